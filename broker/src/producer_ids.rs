@@ -4,7 +4,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use quire_engine::controller::mirrors::DISTANT_PRODUCER_IDS;
+use quire_engine::controller::restore::PRODUCER_IDS_SKIPPED;
 use quire_engine::controller::{Request, Response};
 use quire_protocol::{BrokerId, ErrorCode, ProducerId};
 use tokio::sync::Mutex;
@@ -28,9 +28,8 @@ impl ProducerIds {
     pub(crate) async fn allocate(&self) -> Result<ProducerId, RequestError> {
         let (metadata, broker) = (&self.metadata, self.broker);
         let mut block = self.block.lock().await;
-        // The first mirror makes the cluster leave the ids that its source uses.
-        let distant = DISTANT_PRODUCER_IDS.start;
-        if block.start < distant && metadata.image().next_producer_id() >= distant {
+        // The first mirror and a restore make the cluster leave the ids that another cluster uses.
+        if metadata.image().next_producer_id().saturating_sub(block.start) >= PRODUCER_IDS_SKIPPED {
             *block = 0..0;
         }
         if let Some(id) = block.next() {

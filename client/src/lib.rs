@@ -162,6 +162,7 @@ pub mod acl {
 pub mod archive {
     pub use crate::admin::archive::{ArchiveStatus, ArchivedPartition, ArchivedTopic};
     pub use crate::admin::checkpoint::ArchiveCheckpoint;
+    pub use crate::admin::restore::RestoreReport;
 }
 
 /// Topics that follow another cluster, for [`Admin::start_mirrors`], [`Admin::describe_mirrors`] and [`Admin::promote_mirrors`].

@@ -19,6 +19,7 @@ mod manifest;
 pub mod names;
 mod object;
 pub mod read;
+pub mod restore;
 pub mod verify;
 
 pub use bucket::{

@@ -99,6 +99,11 @@ pub fn marker(cluster: &str) -> String {
     format!("{cluster}/enabled")
 }
 
+/// Returns the name of the object that holds the name of the catalog from which `cluster` is restored.
+pub fn origin(cluster: &str) -> String {
+    format!("{cluster}/origin")
+}
+
 /// Returns whether `cluster` wrote the object. A cluster deletes no other object.
 pub fn is_own(cluster: &str, name: &str) -> bool {
     name.split_once('/').is_some_and(|(first, _)| first == cluster)

@@ -4,6 +4,7 @@ pub(crate) mod catalog;
 mod cuts;
 mod enable;
 pub(crate) mod refill;
+pub(crate) mod restore;
 pub(crate) mod status;
 mod uploader;
 mod watched;
@@ -33,6 +34,7 @@ pub(crate) struct Archive {
     coordinators: Coordinators,
     transactions: Arc<Transactions>,
     cuts: cuts::Cuts,
+    restores: restore::Restores,
     clock: SystemClock,
     /// `None` if this broker's configuration has no `archive.url`.
     bucket: Option<Arc<dyn Bucket>>,
@@ -71,12 +73,14 @@ pub(crate) fn start(options: ArchiveOptions<'_>, stopping: &Stopping) -> Arc<Arc
         coordinators,
         transactions,
         cuts: cuts::Cuts::default(),
+        restores: restore::Restores::new(stopping.clone()),
         clock,
         bucket,
         watched,
         uploads: uploader::Uploads::default(),
     });
     archive.serve_probes();
+    restore::serve(&archive);
     crate::threads::spawn_task("archive-refill", refill::run(archive.clone(), stopping.clone()));
     crate::threads::spawn_task("archive-upload", uploader::run(archive.clone(), stopping.clone()));
     status::start(&archive, stopping.clone());

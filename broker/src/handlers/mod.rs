@@ -35,6 +35,7 @@ pub(crate) mod producer_ids;
 pub(crate) mod quotas;
 pub(crate) mod reading;
 pub(crate) mod resources;
+pub(crate) mod restore;
 pub(crate) mod status;
 pub(crate) mod throttle;
 pub(crate) mod topic_pattern;

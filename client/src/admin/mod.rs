@@ -26,6 +26,7 @@ mod open_transactions;
 mod quota_usage;
 mod quotas;
 mod reports;
+pub(crate) mod restore;
 mod transactions;
 mod trim;
 mod users;

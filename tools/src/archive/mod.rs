@@ -2,6 +2,7 @@
 
 mod checkpoint;
 mod enable;
+mod restore;
 mod status;
 
 use clap::Subcommand;
@@ -20,6 +21,8 @@ pub enum ArchiveCommand {
     Checkpoint(checkpoint::CheckpointArgs),
     /// show what is archived, what waits, and why
     Status(status::StatusArgs),
+    /// bring a lost cluster's archived topics into this new cluster
+    Restore(restore::RestoreArgs),
 }
 
 /// Runs an `archive` subcommand.
@@ -34,6 +37,7 @@ pub async fn run(choice: &ClusterChoice, command: &ArchiveCommand) -> Result<Exi
         ArchiveCommand::Checkpoint(args) => {
             connect::with_client(choice, async |client| checkpoint::run(client, args).await).await
         }
+        ArchiveCommand::Restore(args) => restore::run(choice, args).await,
         ArchiveCommand::Status(args) => {
             connect::with_client(choice, async |client| status::run(client, args).await).await
         }

@@ -12,7 +12,7 @@
 //!   [`clocks`] (wrong wall clocks), [`preferred`] (preferred leader election), [`internal_topics`] (their
 //!   replica count).
 //! - Operations: [`voters`], [`removal`], [`rebalance`], [`rebuild`], [`rolling`] (restarts), [`recovery`]
-//!   (from one surviving broker).
+//!   (from one surviving broker), [`restore`] (from the archive).
 
 mod access;
 pub mod acls;
@@ -44,6 +44,7 @@ pub mod recovery;
 mod refusal;
 pub mod removal;
 mod request;
+pub mod restore;
 pub mod rolling;
 mod settings;
 mod successors;
@@ -207,6 +208,7 @@ impl Controller {
                 empty_response(archive::store_catalog(image, index, cuts, cut_time)?)
             }
             Request::ArchiveRemoved { topic } => empty_response(archive::confirm_removal(image, topic)),
+            Request::Restore(records) => empty_response(restore::decide(image, random, records)?),
             Request::AddAcl(acl) => empty_response(access::add_acl(image, acl)?),
             Request::RemoveAcl(acl) => empty_response(access::remove_acl(image, acl)?),
             Request::ChangeAcls(change) => empty_response(access::change_acls(image, change)?),

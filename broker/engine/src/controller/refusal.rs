@@ -54,6 +54,12 @@ pub enum Refusal {
         /// The topic.
         topic: Arc<str>,
     },
+    /// Records of a lost cluster that do not fit this one.
+    #[error("{why}")]
+    Restore {
+        /// The reason.
+        why: String,
+    },
     /// A change that the topic's mirror does not allow, or a topic that cannot become a mirror.
     #[error("topic \"{topic}\" {why}")]
     Mirror {
@@ -444,6 +450,7 @@ impl Refusal {
             | Refusal::UserExists { .. }
             | Refusal::OlderBroker { .. }
             | Refusal::Mirror { .. }
+            | Refusal::Restore { .. }
             | Refusal::Rotating
             | Refusal::NotRotating
             | Refusal::RotationNeedsBroker { .. } => ErrorCode::NotPossible,

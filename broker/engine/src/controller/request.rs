@@ -6,13 +6,13 @@ use std::sync::Arc;
 use quire_protocol::quota::QuotaChange;
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
-use super::Level;
 use super::acls::AclChange;
 use super::archive::HeadProposal;
 use super::image::{Acl, KafkaAddress, Partition, Topic};
 use super::logins::LoginRequest;
 use super::mirrors::{MirrorReport, MirrorRequest};
 use super::throttles::ChangeThrottles;
+use super::{Level, Record};
 
 /// A request to the controller.
 ///
@@ -204,6 +204,9 @@ pub enum Request {
         /// One of [`super::Image::archive_removals`].
         topic: TopicId,
     },
+    /// Takes over records of a lost cluster: permissions, quotas, defaults, its next producer id, and topics followed by their heads.
+    /// Of a topic's partitions, only the leader epochs count.
+    Restore(Vec<Record>),
     /// Grant a permission.
     AddAcl(Acl),
     /// Revoke a permission.

@@ -200,14 +200,14 @@ pub fn check_name(name: &str) -> Result<()> {
     }
 }
 
-fn check_partitions(given: u32, min: u32) -> Result<()> {
+pub(super) fn check_partitions(given: u32, min: u32) -> Result<()> {
     if !(min..=limits::TOPIC_PARTITIONS_MAX).contains(&given) {
         return Err(Refusal::PartitionCount { given, min, max: limits::TOPIC_PARTITIONS_MAX });
     }
     Ok(())
 }
 
-fn check_replicas(image: &Image, replicas: u32) -> Result<u32> {
+pub(super) fn check_replicas(image: &Image, replicas: u32) -> Result<u32> {
     let brokers = image.brokers().len();
     if replicas == 0 || replicas as usize > brokers.min(limits::REPLICAS_MAX) {
         return Err(Refusal::ReplicaCount { given: replicas, brokers });
@@ -238,7 +238,7 @@ fn check_manual_assignment(
     Ok(())
 }
 
-fn assign_replicas(
+pub(super) fn assign_replicas(
     image: &Image,
     random: &mut dyn Random,
     topic: Option<&Topic>,

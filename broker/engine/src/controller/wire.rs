@@ -23,7 +23,8 @@ use super::records::{
 };
 use super::throttles::ChangeThrottles;
 use super::{
-    AlterTopic, ChangeInSync, CreateTopic, Level, Reassign, Refusal, RegisterBroker, Request, Response,
+    AlterTopic, ChangeInSync, CreateTopic, Level, Reassign, Record, Refusal, RegisterBroker, Request,
+    Response,
 };
 
 /// Bytes that are not a request, response or rejection that this version understands.
@@ -173,6 +174,9 @@ impl Request {
                 Body::CatalogStored(encode_catalog(index, &cuts, cut_time))
             }
             Request::ArchiveRemoved { topic } => Body::ArchiveRemoved(topic.0.to_vec()),
+            Request::Restore(records) => {
+                Body::Restore(sent::Restore { records: records.iter().map(Record::encode).collect() })
+            }
             Request::AddAcl(acl) => Body::AddAcl(acl.to_stored()),
             Request::RemoveAcl(acl) => Body::RemoveAcl(acl.to_stored()),
             Request::IssueToken { hash, expires_at } => {
@@ -202,6 +206,9 @@ impl Request {
             }
             Body::RelieveBroker(sent) => {
                 Request::RelieveBroker { broker: BrokerId(sent.broker_id), epoch: sent.broker_epoch }
+            }
+            Body::Restore(sent) => {
+                Request::Restore(sent.records.iter().map(|it| Record::decode(it)).collect::<Result<_, _>>()?)
             }
             Body::RemoveBroker(broker) => Request::RemoveBroker { broker: BrokerId(broker) },
             Body::ChangeInSync(sent) => Request::ChangeInSync(ChangeInSync::from_wire(sent)?),

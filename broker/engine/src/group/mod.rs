@@ -35,6 +35,7 @@ mod quota;
 pub mod records;
 mod refresh;
 pub mod request;
+mod restored;
 mod sessions;
 mod state;
 mod subscribed;
@@ -267,6 +268,7 @@ impl ReplicatedMachine for Groups {
             }
             Request::ResetOffsets(request) => (self.reset_offsets(now, request)?, Response::Done),
             Request::CopyOffsets(request) => self.copy_offsets(now, request)?,
+            Request::RestoreOffsets { group, cut } => self.restore_offsets(now, &group, cut)?,
             Request::DeleteOffsets(request) => self.delete_offsets(now, &request)?,
             Request::DeleteGroup { group } => (self.delete_group(now, &group)?, Response::Done),
         };

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_protocol::batch::{Marker, ProducerIdentity};
+use quire_protocol::cut::GroupCut;
 use quire_protocol::transaction::TransactionNumber;
 use quire_protocol::{LeaderEpoch, Offset, Timestamp, TopicPartition, limits};
 
@@ -57,6 +58,13 @@ pub enum Request {
     ResetOffsets(ResetOffsets),
     /// Stores offsets of a mirror's source. Only the broker sends it. The response is [`Response::OffsetsCopied`].
     CopyOffsets(CopyOffsets),
+    /// Stores offsets from the archive. Only the broker sends it. The response is [`Response::OffsetsCopied`].
+    RestoreOffsets {
+        /// The group, which need not exist.
+        group: Arc<str>,
+        /// Its offsets for topics that are about to be created.
+        cut: GroupCut,
+    },
     /// Removes committed offsets.
     DeleteOffsets(DeleteOffsets),
     /// Deletes a group without members, with its offsets.
@@ -401,6 +409,7 @@ impl Request {
             | Request::Describe { group }
             | Request::ResetOffsets(ResetOffsets { group, .. })
             | Request::CopyOffsets(CopyOffsets { group, .. })
+            | Request::RestoreOffsets { group, .. }
             | Request::DeleteOffsets(DeleteOffsets { group, .. })
             | Request::DeleteGroup { group } => Some(group),
             Request::CommitInTransaction(request) => Some(&request.commit.group),

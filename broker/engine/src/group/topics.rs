@@ -31,6 +31,8 @@ pub struct Topic {
     pub leaders: Vec<BrokerId>,
     /// Whether the topic is a mirror whose promotion has not begun.
     pub is_copying: bool,
+    /// Whether the topic is older than the cluster. Its partitions then are not new when it appears.
+    pub is_restored: bool,
 }
 
 /// Partitions that were added to topics, and partitions of new topics.
@@ -113,7 +115,7 @@ impl Topics {
                 .names
                 .extend(change.before.into_iter().chain(change.after).map(|topic| topic.name.clone()));
             let [had, has] = [change.before, change.after].map(|topic| topic.map_or(0, |it| it.partitions));
-            if had < has {
+            if had < has && !(had == 0 && change.after.is_some_and(|topic| topic.is_restored)) {
                 changes.added.insert(*change.key, TopicGrowth { partitions: had..has, at });
             }
         }
@@ -184,6 +186,7 @@ impl Topic {
                 .collect(),
             leaders: replicas().filter_map(|all| all.first().copied()).collect(),
             is_copying: topic.mirror_state() == MirrorState::Copying,
+            is_restored: topic.is_restored(),
         }
     }
 }

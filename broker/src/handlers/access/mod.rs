@@ -92,7 +92,9 @@ impl GroupAction {
             | Request::CheckMember { .. }
             | Request::Describe { .. }
             | Request::List => GroupAction::Describe,
-            Request::ResetOffsets(_) | Request::CopyOffsets(_) => GroupAction::Reset,
+            Request::ResetOffsets(_) | Request::CopyOffsets(_) | Request::RestoreOffsets { .. } => {
+                GroupAction::Reset
+            }
             Request::DeleteOffsets(_) | Request::DeleteGroup { .. } => GroupAction::Delete,
         }
     }

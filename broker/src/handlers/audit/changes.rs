@@ -106,6 +106,7 @@ pub(super) fn of_metadata(image: &Image, request: &Request) -> Vec<Event> {
         | Request::CatalogStored { .. }
         | Request::ArchiveRemoved { .. }
         | Request::ChangeInSync(_)
+        | Request::Restore(_)
         | Request::ReportSuspect { .. }
         | Request::AllocateProducerIds { .. }
         | Request::AdvertiseKafka { .. }
@@ -145,6 +146,7 @@ pub(super) fn of_group(context: &Context, request: &group::Request) -> Option<Ev
         | group::Request::CommitInTransaction(_)
         | group::Request::WriteMarker { .. }
         | group::Request::CopyOffsets(_)
+        | group::Request::RestoreOffsets { .. }
         | group::Request::Describe { .. }
         | group::Request::List => None,
     }

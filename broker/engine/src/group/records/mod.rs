@@ -197,7 +197,7 @@ pub struct CommittedOffset {
     pub committed_at: Timestamp,
     /// Whether a Kafka client committed it. Kafka's tools store any number, also one that was copied from another cluster.
     pub is_by_kafka_client: bool,
-    /// Whether a mirror copied it from its source, and may replace it.
+    /// Whether a mirror copied it from its source, and may replace it; or a restore from the archive.
     pub is_copied: bool,
 }
 

@@ -47,6 +47,7 @@ pub fn topic(name: &str, partitions: u32) -> Topic {
         racks: Vec::new(),
         leaders: Vec::new(),
         is_copying: false,
+        is_restored: false,
     }
 }
 

@@ -10,6 +10,7 @@ mod mirrors;
 mod offsets;
 mod page;
 mod quotas;
+mod restore;
 mod throttle;
 mod topics;
 mod transactions;
@@ -68,6 +69,9 @@ pub(super) async fn respond(session: &Session, request: Request) -> Result<Respo
         Request::StartMirrors(request) => Response::StartMirrors(mirrors::start(caller, request).await?),
         Request::DescribeMirrors(request) => {
             Response::DescribeMirrors(mirrors::describe(caller, request).await?)
+        }
+        Request::RestoreArchive(request) => {
+            Response::RestoreArchive(restore::restore(caller, request).await?)
         }
         Request::PromoteMirrors(request) => {
             Response::PromoteMirrors(mirrors::promote(caller, request).await?)
@@ -182,6 +186,7 @@ pub(super) fn request_label(request: Option<&Request>) -> &'static str {
         Request::DescribeArchive(_) => "describe_archive",
         Request::StartMirrors(_) => "start_mirrors",
         Request::DescribeMirrors(_) => "describe_mirrors",
+        Request::RestoreArchive(_) => "restore_archive",
         Request::PromoteMirrors(_) => "promote_mirrors",
         Request::PlanElection(_) => "plan_election",
         Request::ChangeAcl(_) => "change_acl",

@@ -1,0 +1,320 @@
+//! Ends a lost cluster's partitions at its cut, for a new cluster.
+//!
+//! ```text
+//!   lost cluster   [ object ][ object ][ object   ┊    ][ object ]
+//!   new cluster     ───── by name ────  [ copy    ┊ abort markers ]
+//!                                                cut
+//! ```
+//! A partition costs at most one object and one manifest, whatever its size. The lost cluster's objects are only read.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use bytes::Bytes;
+use quire_protocol::archive::ArchiveHead;
+use quire_protocol::batch::{BatchHeader, Marker};
+use quire_protocol::cut::PartitionCut;
+use quire_protocol::frame::{FrameHeader, FrameSeed, Placement};
+use quire_protocol::topic_config::archive::{COPY_DISABLE, is_on};
+use quire_protocol::transaction::{
+    AbortedTransaction, OpenTransaction, TransactionNumber, TransactionOutcome,
+};
+use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicPartition};
+use quire_storage::Slice;
+
+use crate::catalog::{self, Catalog, CatalogTopic};
+use crate::names::{self, ObjectKind, ObjectName};
+use crate::{
+    ArchiveError, BLOCK_BYTES, Bucket, Footer, Manifest, ObjectBuilder, ObjectEntry, load_blocks,
+    load_footer, load_manifest, load_page, store_manifest,
+};
+
+/// No catalog could be chosen.
+#[derive(Debug, thiserror::Error)]
+pub enum SelectError {
+    /// The bucket failed, or the catalog is damaged.
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+    /// The bucket holds no cluster.
+    #[error("the archive has no catalog of a cluster to restore: check its URL")]
+    Empty,
+    /// None of the bucket's clusters was named.
+    #[error("choose one of the archive's clusters with --cluster; from the newest to the oldest: {}", .0.join(", "))]
+    Choose(Vec<String>),
+}
+
+/// The part of a partition that a restore keeps.
+#[derive(Debug)]
+pub struct PartitionPlan {
+    /// The restored offsets, without the abort markers.
+    pub offsets: Range<Offset>,
+    /// The transactions that are aborted.
+    pub open: Vec<OpenTransaction>,
+    id: TopicPartition,
+    leader_epoch: LeaderEpoch,
+    /// `None` if no record is restored.
+    tail: Option<Tail>,
+}
+
+/// The object with the last restored frame.
+#[derive(Debug)]
+struct Tail {
+    /// It lists only the earlier objects.
+    manifest: Manifest,
+    object: ObjectEntry,
+    /// It lists only the blocks before `frames`.
+    footer: Footer,
+    /// The restored frames of the last block.
+    frames: Bytes,
+    last: FrameHeader,
+}
+
+impl PartitionPlan {
+    /// Finds the partition's last frame before the cut. It writes nothing.
+    ///
+    /// # Panics
+    /// If the topic has no such partition.
+    pub async fn load(
+        bucket: &dyn Bucket,
+        catalog: &Catalog,
+        topic: &CatalogTopic,
+        index: PartitionIndex,
+    ) -> Result<PartitionPlan, ArchiveError> {
+        let (id, partition) =
+            (TopicPartition { topic: topic.id, partition: index }, &topic.partitions[index.0 as usize]);
+        let head = partition.head.clone().unwrap_or_default();
+        let PartitionCut { end, mut open } =
+            match catalog.cut.as_ref().and_then(|cut| cut.partitions.get(&id)) {
+                Some(cut) => cut.clone(),
+                None if is_outside_cut(catalog, topic) => PartitionCut { end: head.end, open: Vec::new() },
+                None => PartitionCut::default(),
+            };
+        let tail = Tail::load(bucket, id, &head, end.min(head.end)).await?;
+        open.retain(|_| tail.is_some());
+        let offsets = head.start..tail.as_ref().map_or(head.start, |tail| tail.last.next_offset());
+        Ok(PartitionPlan { offsets, open, id, leader_epoch: partition.leader_epoch, tail })
+    }
+
+    /// Returns when the last restored frame was appended.
+    pub fn last_append_time(&self) -> Option<Timestamp> {
+        self.tail.as_ref().map(|tail| tail.last.append_time)
+    }
+
+    /// Writes the partition's archive for the new `cluster`, and returns its head. `random` distinguishes attempts.
+    pub async fn store(
+        self,
+        bucket: &dyn Bucket,
+        cluster: &str,
+        now: Timestamp,
+        random: u64,
+    ) -> Result<ArchiveHead, ArchiveError> {
+        let PartitionPlan { offsets: Range { start, end }, open, id, leader_epoch, tail } = self;
+        let Some(Tail { mut manifest, object, mut footer, frames, mut last }) = tail else {
+            return Ok(ArchiveHead {
+                generation: u64::from(start > Offset::ZERO),
+                start,
+                end,
+                ..ArchiveHead::default()
+            });
+        };
+        let (generation, prefix) = (1, names::partition_prefix(cluster, id));
+        let name = |kind| ObjectName { kind, generation, leader_epoch, random }.under(&prefix);
+        let is_divided = end < object.offsets.end;
+        let from = if is_divided { object.offsets.start } else { end };
+        let mut builder = ObjectBuilder::new(from, BLOCK_BYTES);
+        if is_divided {
+            let mut blocks = load_blocks(bucket, &object, &footer.blocks).await?;
+            blocks.push(frames);
+            footer.aborted.retain(|range| range.marker_offset < end);
+            builder.push(&slice_of(blocks, end), &footer.aborted);
+        } else {
+            manifest.objects.push(object);
+        }
+        for transaction in open {
+            let frame;
+            (last, frame) = abort_marker(id, &last, &transaction);
+            let (producer, first_offset) = (transaction.producer.id, transaction.first_offset);
+            let aborted = AbortedTransaction { producer, first_offset, marker_offset: last.base_offset };
+            builder.push(&slice_of(vec![frame], last.next_offset()), &[aborted]);
+            manifest.aborted.push(aborted);
+        }
+        if builder.bytes() > 0 {
+            let (parts, entry) = builder.finish(name(ObjectKind::Frames(from)));
+            bucket.put(&entry.name, parts).await?;
+            manifest.objects.push(entry);
+        }
+        manifest.epochs.truncate(end);
+        manifest.retired.clear();
+        (manifest.generation, manifest.written_at) = (generation, now);
+        Ok(ArchiveHead {
+            generation,
+            manifest: Some(store_manifest(bucket, name(ObjectKind::Manifest), &manifest).await?),
+            start,
+            end: last.next_offset(),
+            bytes: manifest
+                .pages
+                .iter()
+                .map(|page| page.bytes)
+                .chain(manifest.objects.iter().map(|it| it.bytes))
+                .sum(),
+            chain: Some(last.chain),
+            leader_epoch: last.leader_epoch,
+        })
+    }
+}
+
+impl Tail {
+    async fn load(
+        bucket: &dyn Bucket,
+        id: TopicPartition,
+        head: &ArchiveHead,
+        mut end: Offset,
+    ) -> Result<Option<Tail>, ArchiveError> {
+        let Some(stored) = head.manifest.as_ref().filter(|_| head.start < end) else { return Ok(None) };
+        let mut manifest = load_manifest(bucket, stored, head.start..head.end).await?;
+        // A second round is needed only if compaction has left a gap before the cut.
+        while head.start < end {
+            manifest.pages.retain(|page| page.offsets.start < end);
+            manifest.objects.retain(|object| object.offsets.start < end);
+            if let Some(page) = manifest.pages.pop_if(|_| manifest.objects.is_empty()) {
+                manifest.objects = load_page(bucket, &page).await?.objects;
+                manifest
+                    .objects
+                    .retain(|object| manifest.start < object.offsets.end && object.offsets.start < end);
+            }
+            let Some(object) = manifest.objects.pop().filter(|object| end <= object.offsets.end) else {
+                return Err(ArchiveError::damaged(
+                    &stored.name,
+                    head.start..end,
+                    "it lists no object for the last of these offsets",
+                ));
+            };
+            let mut footer = load_footer(bucket, &object).await?;
+            footer.blocks.retain(|block| block.offsets.start < end);
+            let block = footer.blocks.pop().expect("a footer covers its object");
+            let mut frames = load_blocks(bucket, &object, std::slice::from_ref(&block)).await?.remove(0);
+            let (mut kept, mut last) = (0, None);
+            while kept < frames.len() {
+                let checked = FrameHeader::check(FrameSeed::new(id), &frames[kept..]);
+                let frame =
+                    checked.map_err(|why| ArchiveError::damaged(&object.name, block.offsets.clone(), why))?;
+                if frame.base_offset >= end {
+                    break;
+                }
+                (kept, last) = (kept + frame.frame_len(), Some(frame));
+            }
+            frames.truncate(kept);
+            if let Some(last) = last {
+                return Ok((head.start < last.next_offset()).then_some(Tail {
+                    manifest,
+                    object,
+                    footer,
+                    frames,
+                    last,
+                }));
+            }
+            end = block.offsets.start;
+            manifest.objects.push(object);
+        }
+        Ok(None)
+    }
+}
+
+/// Loads the newest catalog of the `wanted` cluster, or of the only one. The cluster `own` does not count.
+pub async fn select_catalog(
+    bucket: &dyn Bucket,
+    wanted: Option<&str>,
+    own: Option<&str>,
+) -> Result<Catalog, SelectError> {
+    let mut clusters = catalog::clusters(bucket).await?;
+    clusters.retain(|id| Some(id.as_str()) != own);
+    let chosen =
+        clusters.iter().find(|id| wanted.map_or(clusters.len() == 1, |wanted| wanted == id.as_str()));
+    if let Some(id) = chosen {
+        return catalog::load_newest(bucket, id).await?.ok_or(SelectError::Empty);
+    }
+    let mut by_age = BTreeSet::new();
+    for id in clusters {
+        let written_at = match catalog::load_newest(bucket, &id).await {
+            Err(ArchiveError::Damaged { .. }) => None,
+            loaded => loaded?.map(|it| it.written_at),
+        };
+        by_age.insert((written_at, if written_at.is_some() { id } else { format!("{id} (unreadable)") }));
+    }
+    Err(if by_age.is_empty() {
+        SelectError::Empty
+    } else {
+        SelectError::Choose(by_age.into_iter().rev().map(|(_, id)| id).collect())
+    })
+}
+
+/// Describes how a restore from this catalog differs from the lost cluster at the cut.
+pub fn list_warnings(catalog: &Catalog) -> Vec<String> {
+    const TORN: &str = "up to the last upload: transactions may be partial, and groups have no offsets";
+    let mut warnings = Vec::from_iter(
+        catalog.cut.is_none().then(|| format!("the archive has no cut, so topics are restored {TORN}")),
+    );
+    for (topic, cut) in catalog.topics.iter().filter_map(|topic| Some((topic, catalog.cut.as_ref()?))) {
+        let why = match () {
+            () if is_outside_cut(catalog, topic) => format!("is not part of the cut, and is restored {TORN}"),
+            () if !cut.partitions.contains_key(&first_partition(topic)) => {
+                "was created after the cut, and is restored empty".to_owned()
+            }
+            () if is_on(&topic.inert, COPY_DISABLE) => {
+                format!("lacks the records since {COPY_DISABLE} was set")
+            }
+            () => continue,
+        };
+        warnings.push(format!("topic \"{}\" {why}", topic.name));
+    }
+    // Trims and retention after the cut stay in force.
+    let topics = BTreeMap::from_iter(catalog.topics.iter().map(|topic| (topic.id, topic)));
+    for (name, group) in catalog.cut.iter().flat_map(|cut| &cut.groups) {
+        let behind = group.offsets.iter().filter_map(|(id, committed)| {
+            let topic = topics.get(&id.topic)?;
+            let start = topic.partitions.get(id.partition.0 as usize)?.head.as_ref()?.start;
+            (committed.negative.is_none() && committed.offset < start).then_some(&topic.name)
+        });
+        for topic in BTreeSet::from_iter(behind) {
+            warnings.push(format!(
+                "group {name:?} misses records of \"{topic}\" that a trim or retention has deleted"
+            ));
+        }
+    }
+    let lost =
+        |name| format!("topic \"{name}\" was not archived: it is lost, with its part of any transaction");
+    warnings.extend(catalog.unarchived.iter().map(lost));
+    warnings
+}
+
+/// Whether the topic existed at the cut, but its ends at that moment are unknown.
+fn is_outside_cut(catalog: &Catalog, topic: &CatalogTopic) -> bool {
+    catalog.cut.as_ref().is_none_or(|cut| {
+        topic.created_at < cut.time && !cut.partitions.contains_key(&first_partition(topic))
+    })
+}
+
+fn first_partition(topic: &CatalogTopic) -> TopicPartition {
+    TopicPartition { topic: topic.id, partition: PartitionIndex(0) }
+}
+
+/// Returns the frame after `previous`. It has the same time, so that it does not prolong the object's retention.
+fn abort_marker(id: TopicPartition, previous: &FrameHeader, open: &OpenTransaction) -> (FrameHeader, Bytes) {
+    let FrameHeader { leader_epoch, append_time, digest, is_copied, .. } = *previous;
+    let marker = Marker {
+        producer: open.producer,
+        number: TransactionNumber::default(),
+        outcome: TransactionOutcome::Abort,
+    };
+    let (seed, base_offset, mut batch) =
+        (FrameSeed::new(id), previous.next_offset(), marker.encode(append_time));
+    let header = BatchHeader::parse(&batch).expect("a marker is well-formed");
+    let placement = Placement { base_offset, leader_epoch, append_time, durable_floor: base_offset, digest };
+    let frame = FrameHeader::seal(seed, &previous.chain, placement, &header, &mut batch);
+    let frame = FrameHeader { is_copied, ..frame }.resealed(seed, &batch);
+    (frame, [&frame.encode()[..], &batch[..]].concat().into())
+}
+
+fn slice_of(frames: Vec<Bytes>, next_offset: Offset) -> Slice {
+    Slice { bytes: frames.iter().map(Bytes::len).sum(), frames, next_offset }
+}

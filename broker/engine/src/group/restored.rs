@@ -1,0 +1,54 @@
+//! Stores the offsets of a restore.
+//!
+//! They arrive before their topics exist, so no member can read from another position. Once a topic exists, its offsets belong to the
+//! groups, and a late or repeated request changes nothing.
+
+use std::sync::Arc;
+
+use quire_protocol::cut::{CutOffset, GroupCut};
+use quire_protocol::{Timestamp, group_name, limits};
+
+use super::error::Result;
+use super::records::{CommittedOffset, Record};
+use super::request::{NotCopied, Response};
+use super::{GroupUpdate, Groups};
+
+impl Groups {
+    pub(super) fn restore_offsets(
+        &mut self,
+        now: Timestamp,
+        group: &Arc<str>,
+        cut: GroupCut,
+    ) -> Result<(Vec<Record>, Response)> {
+        group_name::check_len(group)?;
+        let (mut change, mut refused) = (GroupUpdate::of(self, group, now), Vec::new());
+        for (partition, CutOffset { offset, negative, metadata }) in cut.offsets {
+            if change.groups.topics.has_partition(partition) {
+                continue;
+            }
+            let value = CommittedOffset {
+                offset,
+                negative: negative.filter(|number| *number < 0),
+                leader_epoch: None,
+                metadata,
+                // The retention starts again, because no member could commit while the cluster was lost.
+                committed_at: now,
+                is_by_kafka_client: false,
+                // The offset may lie beyond the restored log, so a member must be able to lower it.
+                is_copied: true,
+            };
+            let known = change.state().offsets.get(&partition).map_or(0, CommittedOffset::stored_bytes);
+            let fits = change.groups.copy_fits_quota(group, value.stored_bytes().saturating_sub(known));
+            if value.metadata.len() > limits::COMMIT_METADATA_BYTES_MAX {
+                refused.push((partition, NotCopied::MetadataTooLong));
+            } else if fits && change.state().has_room_for(partition) {
+                change.store_offset(partition, value);
+            } else {
+                refused.push((partition, NotCopied::TooMany));
+            }
+        }
+        let mut records = change.finish();
+        records.extend(self.claim_ownership(now, group, &cut.owner.unwrap_or_default()));
+        Ok((records, Response::OffsetsCopied { refused }))
+    }
+}

@@ -1,0 +1,218 @@
+//! The steps of a restore.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use quire_archive::catalog::{Catalog, CatalogTopic};
+use quire_archive::restore::{PartitionPlan, list_warnings};
+use quire_archive::{ArchiveError, names};
+use quire_engine::controller::archive::ArchiveChange;
+use quire_engine::controller::restore::unplaced_partitions;
+use quire_engine::controller::{ConfigNotes, Record, Request};
+use quire_protocol::archive::ArchiveHead;
+use quire_protocol::{PartitionIndex, TopicId, TopicPartition, limits};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::{JobState, RestoreReport, not_possible, offsets};
+use crate::archive::Archive;
+use crate::clock::Clock;
+use crate::error::{RequestError, Result};
+use crate::metadata_log::Metadata;
+use crate::random::random;
+
+/// Each partition may hold one object in memory.
+const PARTITIONS_AT_ONCE: usize = 8;
+const REQUESTS_AT_ONCE: usize = 16;
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(20);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
+const RETRY_TIME_MAX: Duration = Duration::from_secs(60);
+
+type Heads = Vec<(TopicPartition, ArchiveHead)>;
+
+pub(super) struct RestoreJob {
+    pub(super) archive: Arc<Archive>,
+    pub(super) catalog: Catalog,
+    pub(super) replicas: Option<u32>,
+    pub(super) state: watch::Sender<JobState>,
+}
+
+impl RestoreJob {
+    pub(super) async fn run(&self) -> Result<RestoreReport> {
+        let RestoreJob { archive, catalog, .. } = self;
+        archive.enable().await?;
+        let origin = names::origin(&archive.cluster_id);
+        archive.bucket()?.put(&origin, vec![catalog.name().into()]).await.map_err(not_possible)?;
+        let image = archive.cluster.metadata.image();
+        let missing = Vec::from_iter(catalog.topics.iter().filter(|topic| image.topic(topic.id).is_none()));
+        // After the first topic, a repetition could bring back a permission that an administrator has removed.
+        if missing.len() == catalog.topics.len() {
+            self.restore_settings().await?;
+        }
+        let mut heads = self.store_partitions(&missing).await?;
+        let refused = self.restore_groups(&missing).await?;
+        let creations = missing
+            .iter()
+            .map(|topic| self.create_topic(topic, heads.remove(&topic.id).unwrap_or(Ok(Vec::new()))));
+        let errors = self.run_all("topics", REQUESTS_AT_ONCE, creations.collect()).await?;
+        let mut report = self.count_restored();
+        report.errors = errors.into_iter().flatten().collect();
+        report.warnings = refused.into_iter().chain(list_warnings(catalog)).collect();
+        Ok(report)
+    }
+
+    /// Restores the permissions, quotas and defaults, and skips the lost cluster's producer ids.
+    async fn restore_settings(&self) -> Result<()> {
+        let (broker, next) = (self.archive.cluster.broker, self.catalog.next_producer_id);
+        let mut records = vec![Record::ProducerIdsAllocated { broker, next }];
+        for bytes in &self.catalog.records {
+            records.push(
+                Record::decode(bytes)
+                    .map_err(|why| not_possible(format!("a record of the catalog is unreadable: {why}")))?,
+            );
+        }
+        // No state between two requests may allow more than the result.
+        records
+            .sort_by_key(|record| !matches!(record, Record::AclBindingAdded(binding) if binding.is_denial()));
+        for records in records.chunks(limits::ACCESS_ITEMS_AT_ONCE) {
+            self.propose(records).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns each topic's heads, or a damaged object that it needs.
+    async fn store_partitions(&self, topics: &[&CatalogTopic]) -> Result<BTreeMap<TopicId, Result<Heads>>> {
+        let (mut ids, mut stores) = (Vec::new(), Vec::new());
+        for &topic in topics {
+            for partition in (0..topic.partitions.len() as u32).map(PartitionIndex) {
+                ids.push(TopicPartition { topic: topic.id, partition });
+                stores.push(self.retry(move || self.store_partition(topic, partition)));
+            }
+        }
+        let stored = self.run_all("partitions", PARTITIONS_AT_ONCE, stores).await?;
+        let mut by_topic = BTreeMap::<_, Vec<_>>::new();
+        for (id, head) in ids.into_iter().zip(stored) {
+            by_topic.entry(id.topic).or_default().push(head.map(|head| (id, head)));
+        }
+        Ok(by_topic.into_iter().map(|(topic, heads)| (topic, heads.into_iter().collect())).collect())
+    }
+
+    /// The inner error concerns only this partition.
+    async fn store_partition(
+        &self,
+        topic: &CatalogTopic,
+        index: PartitionIndex,
+    ) -> Result<Result<ArchiveHead>> {
+        let (bucket, now) = (&**self.archive.bucket()?, self.archive.clock.now().timestamp);
+        let stored = async {
+            let plan = PartitionPlan::load(bucket, &self.catalog, topic, index).await?;
+            plan.store(bucket, &self.archive.cluster_id, now, u64::from_le_bytes(random())).await
+        };
+        match stored.await {
+            Err(ArchiveError::Bucket(error)) => Err(RequestError::unavailable(&error.message)),
+            result => Ok(result.map_err(not_possible)),
+        }
+    }
+
+    /// Returns warnings about the groups that lack offsets.
+    async fn restore_groups(&self, topics: &[&CatalogTopic]) -> Result<BTreeSet<String>> {
+        let topics = BTreeSet::from_iter(topics.iter().map(|topic| topic.id));
+        let parts = self.catalog.cut.as_ref().map(|cut| offsets::split(cut, &topics)).unwrap_or_default();
+        let mut sends = Vec::new();
+        for (group, part) in &parts {
+            sends.push(self.retry(move || offsets::send(&self.archive, group, part)));
+        }
+        let refused = self.run_all("sets of group offsets", REQUESTS_AT_ONCE, sends).await?;
+        let groups = parts.iter().zip(refused).filter(|(_, refused)| *refused > 0);
+        Ok(groups
+            .map(|((group, _), _)| {
+                format!("group {group:?} lacks offsets, because they exceed the limits for groups")
+            })
+            .collect())
+    }
+
+    /// Returns the reason if this topic cannot be restored. The other topics do not depend on it.
+    async fn create_topic(&self, topic: &CatalogTopic, heads: Result<Heads>) -> Result<Option<String>> {
+        let CatalogTopic { id, name, replicas, settings, inert, inherited, created_at, creator, partitions } =
+            topic.clone();
+        let creation = Record::TopicCreated {
+            id,
+            name,
+            replicas: self.replicas.unwrap_or(replicas),
+            partitions: unplaced_partitions(partitions.into_iter().map(|it| it.leader_epoch)),
+            config: settings,
+            notes: ConfigNotes { inert, inherited },
+            created_at,
+            creator,
+        };
+        let created =
+            async { self.propose(&[creation, Record::Archive(ArchiveChange::Heads(heads?))]).await };
+        match created.await {
+            Err(error) if !error.code.is_retriable() => {
+                Ok(Some(format!("topic \"{}\" is not restored: {}", topic.name, error.message)))
+            }
+            result => result.map(|()| None),
+        }
+    }
+
+    fn count_restored(&self) -> RestoreReport {
+        let (catalog, image) = (&self.catalog, self.archive.cluster.metadata.image());
+        let mut report =
+            RestoreReport { cluster_id: catalog.cluster_id.to_string(), ..RestoreReport::default() };
+        for topic in catalog.topics.iter().filter_map(|topic| image.topic(topic.id)) {
+            report.topics += 1;
+            report.partitions += topic.partitions.len() as u64;
+            report.bytes += topic
+                .partition_ids()
+                .filter_map(|id| image.archive_head(id))
+                .map(|head| head.bytes)
+                .sum::<u64>();
+        }
+        if let Some(cut) = &catalog.cut {
+            let open = cut.partitions.values().flat_map(|partition| &partition.open);
+            report.aborted_transactions = BTreeSet::from_iter(open.map(|it| it.producer.id)).len() as u64;
+            (report.moment, report.groups) = (Some(cut.time), cut.groups.len() as u64);
+        }
+        report
+    }
+
+    async fn propose(&self, records: &[Record]) -> Result<()> {
+        let metadata = &self.archive.cluster.metadata;
+        self.retry(
+            || async move { Ok(metadata.propose(Request::Restore(records.to_vec())).await.map(drop)?) },
+        )
+        .await
+    }
+
+    /// Runs `at_once` steps at a time, and reports their count. The results keep their order.
+    async fn run_all<T>(
+        &self,
+        what: &str,
+        at_once: usize,
+        steps: Vec<impl Future<Output = Result<T>>>,
+    ) -> Result<Vec<T>> {
+        let (count, mut results) = (steps.len(), Vec::new());
+        let mut steps = stream::iter(steps).buffered(at_once);
+        loop {
+            self.state
+                .send_replace(JobState::Running(format!("{} of {count} {what} are restored", results.len())));
+            let Some(result) = steps.next().await else { return Ok(results) };
+            results.push(result?);
+        }
+    }
+
+    async fn retry<T, F: Future<Output = Result<T>>>(&self, attempt: impl Fn() -> F) -> Result<T> {
+        let began = Instant::now();
+        loop {
+            match Box::pin(attempt()).await {
+                Err(error) if error.code.is_retriable() && began.elapsed() < RETRY_TIME_MAX => {
+                    self.state.send_replace(JobState::Running(error.message));
+                }
+                result => return result,
+            }
+            sleep((began.elapsed() / 4).clamp(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX)).await;
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! Restores a lost cluster's archived topics into this one.
+//!
+//! The topics are created last, so no client reaches one before its permissions and its groups' offsets are back. Every step can be
+//! repeated, by any broker. The object `<cluster>/origin` names the catalog, so that a repetition continues with the same moment.
+
+mod job;
+mod offsets;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quire_archive::catalog::Catalog;
+use quire_archive::restore::select_catalog;
+use quire_archive::{BucketErrorKind, names};
+use quire_protocol::{ErrorCode, Timestamp, is_internal_topic, limits};
+use tokio::sync::{Mutex, watch};
+use tokio::time::{Instant, timeout};
+
+use super::Archive;
+use crate::error::{RequestError, Result};
+use crate::metadata_log::Metadata;
+use crate::shutdown::Stopping;
+use crate::threads;
+use job::RestoreJob;
+pub(super) use offsets::serve;
+
+/// How long a request waits for the result before it returns the current step.
+const POLL_TIME: Duration = Duration::from_secs(1);
+/// An older result belongs to a command that was interrupted.
+const RESULT_AGE_MAX: Duration = Duration::from_secs(10);
+/// The client must receive the cause before its own timeout.
+const CHECK_TIME_MAX: Duration = Duration::from_secs(25);
+
+/// The restore that this broker runs.
+pub(super) struct Restores {
+    current: Mutex<Option<(RestoreOptions, watch::Receiver<JobState>)>>,
+    stopping: Stopping,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct RestoreOptions {
+    pub(crate) cluster: Option<String>,
+    pub(crate) replicas: Option<u32>,
+}
+
+pub(crate) enum RestoreProgress {
+    WaitingFor(String),
+    Done(RestoreReport),
+}
+
+/// The totals include the topics of an earlier attempt.
+#[derive(Clone, Default)]
+pub(crate) struct RestoreReport {
+    pub(crate) cluster_id: String,
+    pub(crate) moment: Option<Timestamp>,
+    pub(crate) topics: u64,
+    pub(crate) partitions: u64,
+    pub(crate) bytes: u64,
+    pub(crate) groups: u64,
+    pub(crate) aborted_transactions: u64,
+    pub(crate) warnings: Vec<String>,
+    /// One for each topic that is not restored.
+    pub(crate) errors: Vec<String>,
+}
+
+#[derive(Clone)]
+enum JobState {
+    Running(String),
+    Ended(Instant, Result<RestoreReport>),
+}
+
+impl Restores {
+    pub(super) fn new(stopping: Stopping) -> Restores {
+        Restores { current: Mutex::default(), stopping }
+    }
+}
+
+impl Archive {
+    /// Checks the request, and starts the restore. It goes on if the client disconnects.
+    pub(crate) async fn start_restore(self: &Arc<Self>, options: RestoreOptions) -> Result<()> {
+        let mut current = self.restores.current.lock().await;
+        if current.as_ref().is_some_and(|(_, state)| matches!(*state.borrow(), JobState::Running(_))) {
+            return Err(not_possible("another restore is running; repeat its command to wait for it"));
+        }
+        let checked = timeout(CHECK_TIME_MAX, self.check_restore(&options)).await;
+        let catalog = checked.map_err(|_| not_possible("the bucket does not respond"))??;
+        let (state, receiver) = watch::channel(JobState::Running("the brokers check the bucket".to_owned()));
+        let job = RestoreJob { archive: self.clone(), catalog, replicas: options.replicas, state };
+        let mut stopping = self.restores.stopping.clone();
+        threads::spawn_task("restore", async move {
+            let result = tokio::select! {
+                result = job.run() => result,
+                () = stopping.wait_for_stop() => Err(RequestError::shutting_down()),
+            };
+            match &result {
+                Ok(it) => tracing::info!(
+                    cluster = it.cluster_id,
+                    topics = it.topics,
+                    failed = it.errors.len(),
+                    "restored"
+                ),
+                Err(error) => {
+                    tracing::warn!(%error, "the restore stopped; 'quire archive restore' continues it")
+                }
+            }
+            job.state.send_replace(JobState::Ended(Instant::now(), result));
+        });
+        *current = Some((options, receiver));
+        Ok(())
+    }
+
+    /// Waits a moment for the restore with these options; `None` if there is none. A result is returned once.
+    pub(crate) async fn poll_restore(&self, options: &RestoreOptions) -> Result<Option<RestoreProgress>> {
+        let mut current = self.restores.current.lock().await;
+        let Some((_, receiver)) = current.as_mut().filter(|(running, _)| running == options) else {
+            return Ok(None);
+        };
+        // The state is returned in any case.
+        let _ = timeout(POLL_TIME, receiver.wait_for(|state| matches!(state, JobState::Ended(..)))).await;
+        let state = receiver.borrow().clone();
+        match state {
+            JobState::Running(step) => Ok(Some(RestoreProgress::WaitingFor(step))),
+            JobState::Ended(at, result) => {
+                *current = None;
+                (at.elapsed() < RESULT_AGE_MAX).then_some(result.map(RestoreProgress::Done)).transpose()
+            }
+        }
+    }
+
+    /// Returns the catalog if it can be restored here. It changes nothing.
+    async fn check_restore(&self, options: &RestoreOptions) -> Result<Catalog> {
+        let (bucket, image) = (&**self.bucket()?, self.cluster.metadata.image());
+        let origin = if image.archive().is_some() { self.load_origin().await? } else { None };
+        if let Some(topic) = image.topics().find(|topic| origin.is_none() && !is_internal_topic(&topic.name))
+        {
+            return Err(not_possible(format!(
+                "a restore needs a new cluster without topics, and this one has \"{}\"",
+                topic.name
+            )));
+        }
+        let begun = origin.as_deref().and_then(|name| name.split('/').next());
+        let selected =
+            select_catalog(bucket, options.cluster.as_deref().or(begun), Some(&self.cluster_id)).await;
+        let catalog = selected.map_err(not_possible)?;
+        if let Some(begun) = begun.filter(|_| origin != Some(catalog.name())) {
+            return Err(not_possible(match *begun == *catalog.cluster_id {
+                true => format!(
+                    "cluster {begun} has run since this restore began: stop it for good, and restore into a new cluster"
+                ),
+                false => {
+                    format!("this cluster is restored from {begun}; another restore needs a new cluster")
+                }
+            }));
+        }
+        let most = image.brokers().len().min(limits::REPLICAS_MAX) as u32;
+        let missing = catalog.topics.iter().filter(|topic| image.topic(topic.id).is_none());
+        let counts = BTreeSet::from_iter(missing.map(|topic| options.replicas.unwrap_or(topic.replicas)));
+        match counts.into_iter().rfind(|count| !(1..=most).contains(count)) {
+            Some(count) => Err(not_possible(format!(
+                "topics cannot have {count} replicas in this cluster: let more brokers join first, or add --replicas {most}"
+            ))),
+            None => Ok(catalog),
+        }
+    }
+
+    /// Returns the name of the catalog that this cluster is restored from.
+    async fn load_origin(&self) -> Result<Option<String>> {
+        match self.bucket()?.get(&names::origin(&self.cluster_id), None).await {
+            Ok(name) => Ok(Some(String::from_utf8_lossy(&name).into_owned())),
+            Err(error) if error.kind == BucketErrorKind::NotFound => Ok(None),
+            Err(error) => Err(not_possible(error)),
+        }
+    }
+}
+
+fn not_possible(why: impl ToString) -> RequestError {
+    RequestError::new(ErrorCode::NotPossible, why.to_string())
+}

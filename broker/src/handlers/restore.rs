@@ -1,0 +1,38 @@
+//! Restores a lost cluster from the archive, for administrators.
+
+use quire_engine::controller::Request;
+use quire_protocol::ErrorCode;
+
+use super::access::{self, Operation, Resource};
+use super::audit::PendingChange;
+use super::caller::Caller;
+use super::topics;
+use crate::archive::restore::{RestoreOptions, RestoreProgress};
+use crate::audit::Event;
+use crate::config::BucketUrl;
+use crate::error::{RequestError, Result};
+
+/// Starts the restore, or returns its progress. `url` is only compared, so no request points the broker at a new address.
+pub(crate) async fn restore(caller: &Caller, url: &str, options: RestoreOptions) -> Result<RestoreProgress> {
+    access::authorize(caller, Operation::Alter, Resource::Cluster)?;
+    let (archive, own) = (&caller.context.features.archive, caller.context.settings.archive.url.as_ref());
+    if let Some(own) = own.filter(|own| url.parse::<BucketUrl>().as_ref() != Ok(*own)) {
+        let message = format!("brokers restore only from their archive.url, which is {own}");
+        return Err(RequestError::new(ErrorCode::NotPossible, message));
+    }
+    loop {
+        if let Some(progress) = archive.poll_restore(&options).await? {
+            return Ok(progress);
+        }
+        let change = PendingChange::begin(caller, || {
+            Event::change("archive.restore")
+                .with_detail("cluster", options.cluster.as_deref())
+                .with_detail("replicas", options.replicas)
+        });
+        let started = async {
+            topics::decide_on_copy(&caller.context, Request::EnableArchive)?;
+            archive.start_restore(options.clone()).await
+        };
+        change.finish(started.await)?;
+    }
+}

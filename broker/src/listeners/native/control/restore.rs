@@ -1,0 +1,42 @@
+//! Translates the request for a restore.
+
+use quire_protocol::rpc::control::{RestoreArchiveRequest, RestoreArchiveResponse};
+
+use crate::archive::restore::{RestoreOptions, RestoreProgress};
+use crate::error::Result;
+use crate::handlers::caller::Caller;
+use crate::handlers::restore;
+
+/// The most warnings, and the most errors, in a response.
+const LINES_MAX: usize = 1000;
+
+pub(super) async fn restore(
+    caller: &Caller,
+    request: RestoreArchiveRequest,
+) -> Result<RestoreArchiveResponse> {
+    let options = RestoreOptions { cluster: request.cluster_id, replicas: request.replicas };
+    Ok(match restore::restore(caller, &request.url, options).await? {
+        RestoreProgress::WaitingFor(step) => {
+            RestoreArchiveResponse { waiting_for: Some(step), ..Default::default() }
+        }
+        RestoreProgress::Done(report) => RestoreArchiveResponse {
+            waiting_for: None,
+            cluster_id: report.cluster_id,
+            moment: report.moment.map(|time| time.0),
+            topics: report.topics,
+            partitions: report.partitions,
+            bytes: report.bytes,
+            groups: report.groups,
+            aborted_transactions: report.aborted_transactions,
+            warnings: shortened(report.warnings),
+            errors: shortened(report.errors),
+        },
+    })
+}
+
+fn shortened(mut lines: Vec<String>) -> Vec<String> {
+    let more = lines.len().saturating_sub(LINES_MAX);
+    lines.truncate(LINES_MAX);
+    lines.extend((more > 0).then(|| format!("and {more} more; see --dry-run")));
+    lines
+}
