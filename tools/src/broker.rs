@@ -192,6 +192,7 @@ pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
     let config = args.load_config()?;
     if args.check {
         let checked = args.config.as_ref().map_or("the environment".into(), |file| file.to_string_lossy());
+        config.additions().archive.open().map_err(Failure::usage)?;
         let mut warnings = quire_broker::check_issuer(config).await.map_err(Failure::usage)?;
         let traces = quire_broker::traces::variables_error();
         warnings.extend(traces.map(|why| format!("the broker would start, but export no traces: {why}")));

@@ -108,3 +108,26 @@ pub fn origin(cluster: &str) -> String {
 pub fn is_own(cluster: &str, name: &str) -> bool {
     name.split_once('/').is_some_and(|(first, _)| first == cluster)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A parsed name may be deleted, so a person's copy of an object must not parse.
+    #[test]
+    fn only_written_names_parse() {
+        for (kind, text) in [
+            (ObjectKind::Frames(Offset(12)), "c/00000000000000000012-5-3-00000000000000ff.frames"),
+            (ObjectKind::Manifest, "c/00000000000000000005-3-00000000000000ff.manifest"),
+            (ObjectKind::Page, "c/00000000000000000005-3-00000000000000ff.page"),
+        ] {
+            let name = ObjectName { kind, generation: 5, leader_epoch: LeaderEpoch(3), random: 255 };
+            assert_eq!((&*name.under("c/"), ObjectName::parse(text)), (text, Some(name)));
+            assert_eq!(ObjectName::parse(&format!("{text}.9f.tmp")).is_some(), text.ends_with(".frames"));
+            for copy in [format!("{text}.bak"), text.replace('.', "-1."), text.replace("/0", "/")] {
+                assert_eq!(ObjectName::parse(&copy), None, "{copy}");
+            }
+        }
+        assert!(is_own("c", "c/x") && !is_own("c", "cc/x"));
+    }
+}

@@ -242,3 +242,84 @@ fn is_endpoint(text: &str) -> bool {
 fn invalid_url(option: &'static str, url: &str, expected: &str) -> ConfigError {
     invalid_value(option, if url.contains(['@', '?']) { "..." } else { url }, expected)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::Config;
+    use super::*;
+
+    fn parse(section: &str) -> Result<ArchiveConfig, String> {
+        let config = Config::parse(&format!("[archive]\n{section}"), "quire.toml", []);
+        config.map(|config| config.additions().archive.clone()).map_err(|error| error.to_string())
+    }
+
+    /// Returns the endpoint, the region and the keys. It creates no client.
+    fn resolve(section: &str, variables: &[(&str, &str)]) -> Result<String, String> {
+        let lookup = |name: &str| {
+            variables.iter().find(|(known, _)| *known == name).map(|(_, value)| value.to_string())
+        };
+        let options = parse(section)?.s3_options("logs", "", &lookup)?;
+        let S3Credentials::Keys { id, secret, session_token } = options.credentials else {
+            panic!("no role was asked for")
+        };
+        Ok(format!(
+            "{} {} {id} {secret} {session_token:?}",
+            options.endpoint.unwrap_or_default(),
+            options.region
+        ))
+    }
+
+    #[test]
+    fn spellings_of_one_url_are_equal() {
+        let url = |text: &str| parse(&format!("url = {text:?}")).unwrap().url;
+        assert_eq!(
+            url(" S3://logs//a/b/\n"),
+            Some(BucketUrl::S3 { bucket: "logs".into(), prefix: "a/b/".into() })
+        );
+        assert_eq!(url("s3://logs/").unwrap().to_string(), "s3://logs");
+        assert_eq!(url("file:///srv/a b/"), Some(BucketUrl::Directory("/srv/a b".into())));
+        assert_eq!(url("./a:b"), Some(BucketUrl::Directory(std::env::current_dir().unwrap().join("a:b"))));
+        assert_eq!(url(""), None);
+    }
+
+    #[test]
+    fn a_mistake_is_named_without_its_secret() {
+        for (section, expected) in [
+            ("url = 's3:/logs'", "expected s3://BUCKET/PREFIX"),
+            ("url = 'gs://logs'", "expected s3://BUCKET/PREFIX"),
+            ("url = 'https://s3.example.com/logs'", "archive.endpoint"),
+            ("url = 's3://id:hunter2@logs'", "without a login"),
+            ("url = 's3://logs/../a'", "a prefix"),
+            ("url = 'logs/a'\nendpoint = 'http://s3.example.com'", "because archive.endpoint is set"),
+            ("endpoint = 's3.example.com:9000'", "https://HOST"),
+            ("endpoint = 'https://id:hunter2@s3.example.com'", "without a login"),
+            ("secret_access_key = 'hunter2'", "archive.secret_access_key_file"),
+            ("access_key_id = 'id'\nsecret_access_key_file = 'hunter2'", "cannot read the file"),
+            ("credentials = 'hunter2'", "for an access key"),
+            ("access_key_id = 'id'", "no secret key"),
+            ("", "no credentials"),
+            ("region = 'EU (Ireland)'", "such as eu-west-1"),
+            ("cache_bytes = 256", "archive.cache_bytes"),
+        ] {
+            let error = resolve(section, &[]).unwrap_err();
+            assert!(error.contains(expected) && !error.contains("hunter2"), "{section}: {error}");
+        }
+    }
+
+    #[test]
+    fn options_override_the_variables_of_aws() {
+        let variables = [
+            ("AWS_ENDPOINT_URL", "http://a.example.com"),
+            ("AWS_DEFAULT_REGION", "north"),
+            ("AWS_ACCESS_KEY_ID", "ann"),
+            ("AWS_SECRET_ACCESS_KEY", "one"),
+            ("AWS_SESSION_TOKEN", "t"),
+        ];
+        assert_eq!(resolve("", &variables).unwrap(), "http://a.example.com north ann one Some(\"t\")");
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "\u{feff}two\r\n").unwrap();
+        let keys = format!("access_key_id = 'bob'\nsecret_access_key_file = {:?}", file.path());
+        let section = format!("endpoint = 'http://b.example.com'\nregion = 'south'\n{keys}");
+        assert_eq!(resolve(&section, &variables).unwrap(), "http://b.example.com south bob two None");
+    }
+}

@@ -2,6 +2,7 @@
 
 mod acks;
 mod backups;
+mod buckets;
 mod certificates;
 mod chaos;
 mod checkpoints;

@@ -2,8 +2,10 @@
 
 mod checkpoint;
 mod enable;
+mod location;
 mod restore;
 mod status;
+mod verify;
 
 use clap::Subcommand;
 use quire_command::choice::ClusterChoice;
@@ -21,6 +23,8 @@ pub enum ArchiveCommand {
     Checkpoint(checkpoint::CheckpointArgs),
     /// show what is archived, what waits, and why
     Status(status::StatusArgs),
+    /// download and check every archived record, without a broker
+    Verify(verify::VerifyArgs),
     /// bring a lost cluster's archived topics into this new cluster
     Restore(restore::RestoreArgs),
 }
@@ -31,6 +35,7 @@ pub enum ArchiveCommand {
 /// If a request fails, or the output cannot be written.
 pub async fn run(choice: &ClusterChoice, command: &ArchiveCommand) -> Result<Exit, Failure> {
     match command {
+        ArchiveCommand::Verify(args) => verify::run(args).await,
         ArchiveCommand::Enable(args) => {
             connect::with_client(choice, async |client| enable::run(client, args).await).await
         }

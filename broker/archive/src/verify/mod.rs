@@ -191,3 +191,6 @@ fn check_frames(
     }
     Ok(chain)
 }
+
+#[cfg(test)]
+mod tests;
