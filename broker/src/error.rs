@@ -1,5 +1,6 @@
 //! Maps internal errors to the protocol's error codes. No other module does.
 
+use quire_archive::ArchiveError;
 use quire_engine::controller::{Refusal, Response};
 use quire_engine::group::CoordinatorError;
 use quire_engine::producer::SequenceError;
@@ -164,6 +165,17 @@ impl From<ReadError> for RequestError {
             ReadError::Io { .. } => ErrorCode::StorageFailed,
         };
         RequestError::new(code, error.to_string())
+    }
+}
+
+impl From<ArchiveError> for RequestError {
+    fn from(error: ArchiveError) -> RequestError {
+        match error {
+            ArchiveError::Bucket(_) => {
+                RequestError::unavailable(&format!("the archive is unavailable: {error}"))
+            }
+            ArchiveError::Damaged { .. } => RequestError::new(ErrorCode::CorruptLog, error.to_string()),
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 pub(crate) mod catalog;
 mod cuts;
 mod enable;
+pub(crate) mod reader;
 pub(crate) mod refill;
 pub(crate) mod restore;
 pub(crate) mod status;
@@ -34,6 +35,7 @@ pub(crate) struct Archive {
     coordinators: Coordinators,
     transactions: Arc<Transactions>,
     cuts: cuts::Cuts,
+    pub(crate) reader: Arc<reader::ArchiveReader>,
     restores: restore::Restores,
     clock: SystemClock,
     /// `None` if this broker's configuration has no `archive.url`.
@@ -74,6 +76,11 @@ pub(crate) fn start(options: ArchiveOptions<'_>, stopping: &Stopping) -> Arc<Arc
         transactions,
         cuts: cuts::Cuts::default(),
         restores: restore::Restores::new(stopping.clone()),
+        reader: reader::ArchiveReader::new(
+            bucket.clone(),
+            settings.archive.cache_bytes as usize,
+            settings.memory.threads.div_ceil(2),
+        ),
         clock,
         bucket,
         watched,

@@ -142,6 +142,15 @@ impl<'a, P> AuthorizedPartition<'a, P> {
     }
 
     pub(crate) fn log_start(&self) -> Offset {
-        self.handle.reader().log_start()
+        self.handle.log_start()
+    }
+
+    /// Returns the first offset that can be read without the archive.
+    pub(crate) fn local_log_start(&self) -> Offset {
+        self.handle.reader().log_start().max(self.log_start())
+    }
+
+    pub(crate) fn last_archived_offset(&self) -> Option<Offset> {
+        self.handle.archive_head().filter(|head| head.start < head.end).map(|head| Offset(head.end.0 - 1))
     }
 }

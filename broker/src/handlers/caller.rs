@@ -29,6 +29,8 @@ pub(crate) struct Caller {
     pub(crate) time_lookups: Account,
     pub(crate) key_reads: Account,
     pub(crate) request_threads: Account,
+    /// The account for blocks in the archive's cache.
+    pub(crate) archive_blocks: Account,
     /// Bounds the total announced length of batches that are still arriving (bytes). Together they must fit
     /// the connection's share of produce memory, or they could deadlock.
     pub(crate) receiving: Semaphore,
@@ -44,6 +46,7 @@ impl Caller {
             time_lookups: context.memory.time_lookups.open_account(&principal),
             key_reads: context.memory.key_reads.open_account(&principal),
             request_threads: context.memory.request_threads.open_account(&principal),
+            archive_blocks: context.features.archive.reader.open_account(&principal),
             receiving: Semaphore::new(context.memory.produce.connection_max()),
             matches: MatchCache::default(),
             context,

@@ -155,7 +155,7 @@ pub(crate) fn log_state(context: &Context, id: TopicPartition) -> LogState {
     };
     let reader = partition.reader();
     LogState {
-        log_start: reader.log_start(),
+        log_start: partition.log_start(),
         high_watermark: reader.high_watermark(),
         log_end: reader.end_offset(),
         size_bytes: reader.size_bytes(),

@@ -1,19 +1,27 @@
 //! Resolves positions in a partition (beginning, end, offset, timestamp) to offsets.
 
+use std::time::Duration;
+
+use futures_util::future::join_all;
 use quire_protocol::frame::FrameHeader;
 use quire_protocol::transaction::{IsolationLevel, OpenTransaction};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
 use quire_storage::{ReadError, Residency};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::access::{self, Operation, Resource};
 use super::authorized::AuthorizedPartition;
 use super::caller::Caller;
 use super::leadership;
-use super::reading::{VisibleLog, readable_end};
+use super::reading::{CountBack, VisibleLog, archived, readable_end};
 use crate::clock::{Clock, SystemClock};
 use crate::error::{RequestError, Result};
 use crate::shard::{PartitionHandle, not_leader_error};
+
+/// How long a response waits for the bucket to supply a detail that it may omit.
+pub(super) const OPTIONAL_LOOKUP_TIME_MAX: Duration = Duration::from_secs(1);
+/// The lookups of one request that run at once.
+const CONCURRENT_LOOKUPS: usize = 128;
 
 /// A resolved offset. The timestamp is set only if a timestamp lookup found a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,7 +74,7 @@ impl<'a> OffsetFinder<'a> {
         }
         match self.caller.context.partitions.leader_replica(id) {
             Ok(partition) => ListedOffset {
-                log_start: partition.reader().log_start(),
+                log_start: partition.log_start(),
                 found: find_offset(self.caller, &partition, at, isolation).await,
                 // Read last, because `find` checks that they are confirmed.
                 last_stable_offset: partition.reader().last_stable_offset(),
@@ -103,9 +111,8 @@ impl<P> AuthorizedPartition<'_, P> {
         time: i64,
         isolation: IsolationLevel,
     ) -> Result<Option<FoundOffset>> {
-        let find = move |log: &VisibleLog| log.reader.offset_at_time(Timestamp(time), log.end);
-        let found = look_up(self.caller, &self.handle, isolation, find).await?;
-        Ok(found.map(|(offset, timestamp)| FoundOffset { offset, timestamp }))
+        let end = self.readable_end(isolation);
+        look_up_time(self.caller, &self.handle, Timestamp(time), None, end).await
     }
 
     /// Finds the readable record with the largest timestamp. The log's own maximum may belong to a deleted or uncommitted record; then
@@ -114,7 +121,11 @@ impl<P> AuthorizedPartition<'_, P> {
         &self,
         isolation: IsolationLevel,
     ) -> Result<Option<FoundOffset>> {
-        let (mut low, mut high) = (0, self.handle.reader().max_timestamp().map_or(-1, |latest| latest.0));
+        let mut latest = self.handle.reader().max_timestamp();
+        if let Some(log) = archived::open(self.caller, &self.handle) {
+            latest = latest.max(Box::pin(archived::max_timestamp(&log)).await?);
+        }
+        let (mut low, mut high) = (0, latest.map_or(-1, |latest| latest.0));
         let (mut sought, mut best) = (high, None);
         while low <= high {
             match self.offset_for_time(sought, isolation).await? {
@@ -127,23 +138,25 @@ impl<P> AuthorizedPartition<'_, P> {
         Ok(best)
     }
 
-    /// Returns the leader epoch that wrote this offset, or else the current one.
-    pub(crate) fn epoch_at(&self, offset: Offset) -> LeaderEpoch {
-        self.handle.reader().epochs().epoch_at(offset).unwrap_or_else(|| self.leader_epoch())
+    /// Returns the leader epoch that wrote this offset, or else the current one. `None` if the bucket has it and is unavailable.
+    pub(crate) async fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
+        let epochs = archived::epochs_from(self.caller, &self.handle, offset, None);
+        let epochs = timeout(OPTIONAL_LOOKUP_TIME_MAX, epochs).await.ok()?.ok()?;
+        Some(epochs.epoch_at(offset).unwrap_or_else(|| self.leader_epoch()))
     }
 
     /// Returns the last leader epoch up to `epoch`, with its end offset. `None` if `epoch` has not started.
-    pub(crate) fn epoch_end(&self, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
+    pub(crate) async fn epoch_end(&self, epoch: LeaderEpoch) -> Result<Option<(LeaderEpoch, Offset)>> {
         let current = self.leader_epoch();
         // Read the end first, so that the epoch cache includes every epoch that wrote before it.
         let log_end = self.log_end();
         if epoch >= current {
-            return (epoch == current).then_some((epoch, log_end));
+            return Ok((epoch == current).then_some((epoch, log_end)));
         }
-        let epochs = self.handle.reader().epochs();
+        let epochs = archived::epochs_from(self.caller, &self.handle, Offset::MAX, Some(epoch)).await?;
         // An epoch whose records are all deleted ended no later than the first known epoch started.
         let before_all = (epoch, epochs.entries().first().map_or(log_end, |first| first.start_offset));
-        Some(epochs.end_offset_for(epoch, log_end).unwrap_or(before_all))
+        Ok(Some(epochs.end_offset_for(epoch, log_end).unwrap_or(before_all)))
     }
 }
 
@@ -156,6 +169,16 @@ impl From<RequestError> for ListedOffset {
             high_watermark: Offset::ZERO,
         }
     }
+}
+
+/// Runs the lookups of one request, several at once, because each may take round trips to the bucket. Keeps their order.
+pub(crate) async fn look_up_all<T, F: Future>(requests: Vec<T>, look_up: impl Fn(T) -> F) -> Vec<F::Output> {
+    let (mut results, mut rest) = (Vec::with_capacity(requests.len()), requests.into_iter());
+    while !rest.as_slice().is_empty() {
+        let running = join_all(rest.by_ref().take(CONCURRENT_LOOKUPS).map(&look_up));
+        results.extend(running.await);
+    }
+    results
 }
 
 fn check_topic_exists(caller: &Caller, topic: TopicId) -> Result<()> {
@@ -177,15 +200,24 @@ async fn find_offset(
     if at != OffsetSpec::Beginning {
         check_end_current(caller, partition)?;
     }
-    let (log_start, end) = (partition.reader().log_start(), readable_end(partition, isolation));
+    let (log_start, end) = (partition.log_start(), readable_end(partition, isolation));
     let offset = match at {
         OffsetSpec::Beginning => log_start,
         OffsetSpec::End => end,
         OffsetSpec::Offset(offset) => check_in_range(partition, offset)?,
-        OffsetSpec::BeforeEnd(records) if partition.reader().has_transactions() => {
-            look_up(caller, partition, isolation, move |log| log.offset_before_end(records)).await?
+        OffsetSpec::BeforeEnd(records) => {
+            let mut back = CountBack::new(log_start..end, records);
+            if partition.reader().has_transactions() {
+                back = look_up(caller, partition, isolation, move |log| log.count_back(back)).await?;
+            } else {
+                let local = partition.reader().log_start()..end;
+                back.pass(local.start, vec![local]);
+            }
+            if let Some(log) = archived::open(caller, partition) {
+                back = Box::pin(archived::count_back(&log, back, isolation)).await?;
+            }
+            back.offset()
         }
-        OffsetSpec::BeforeEnd(records) => Offset(end.0.saturating_sub(records)).max(log_start),
         OffsetSpec::Timestamp(timestamp) => {
             return find_by_timestamp(caller, partition, timestamp, isolation).await;
         }
@@ -217,7 +249,7 @@ pub(super) fn check_end_current(caller: &Caller, partition: &PartitionHandle) ->
 
 /// Checks that the offset is between log start and high watermark, inclusive. The error names the range.
 pub(super) fn check_in_range(partition: &PartitionHandle, offset: Offset) -> Result<Offset> {
-    let (log_start, end) = (partition.reader().log_start(), partition.reader().high_watermark());
+    let (log_start, end) = (partition.log_start(), partition.reader().high_watermark());
     if offset < log_start || offset > end {
         return Err(RequestError::out_of_range(offset, log_start, end));
     }
@@ -229,6 +261,11 @@ async fn record_age_ms(caller: &Caller, id: TopicPartition, offset: Offset) -> O
     let partition = caller.context.partitions.leader_replica(id).ok()?;
     if offset >= partition.reader().high_watermark() {
         return None;
+    }
+    if let Some(log) = archived::open(caller, &partition).filter(|log| offset < log.end) {
+        let found =
+            timeout(OPTIONAL_LOOKUP_TIME_MAX, Box::pin(archived::first_append(&log, offset, None))).await;
+        return found.ok()?.ok()?.map(|(_, appended_at)| elapsed_ms(appended_at));
     }
     let frame = frame_header_at(caller, &partition, offset).await.ok()??;
     Some(elapsed_ms(frame.append_time))
@@ -266,15 +303,47 @@ pub(super) async fn find_by_timestamp(
     timestamp: Timestamp,
     isolation: IsolationLevel,
 ) -> Result<FoundOffset> {
-    // A request may name thousands of partitions without such a record, and a blocking task for each would take most of its time.
     let end = readable_end(partition, isolation);
-    if partition.reader().max_timestamp() < Some(timestamp) {
-        return Ok(FoundOffset { offset: end, timestamp: Timestamp::NONE });
-    }
-    let find =
-        move |log: &VisibleLog| Ok(log.offset_at_time(timestamp)?.unwrap_or((log.end, Timestamp::NONE)));
-    let (offset, timestamp) = look_up(caller, partition, isolation, find).await?;
-    Ok(FoundOffset { offset, timestamp })
+    let found = look_up_time(caller, partition, timestamp, Some(isolation), end).await?;
+    Ok(found.unwrap_or(FoundOffset { offset: end, timestamp: Timestamp::NONE }))
+}
+
+/// Finds the first record below `end` with this timestamp or a later one, in the archive and then in the local log. With
+/// `visible_to`, only the records that such a consumer receives count.
+async fn look_up_time(
+    caller: &Caller,
+    partition: &PartitionHandle,
+    time: Timestamp,
+    visible_to: Option<IsolationLevel>,
+    end: Offset,
+) -> Result<Option<FoundOffset>> {
+    let isolation = visible_to.unwrap_or(IsolationLevel::ReadUncommitted);
+    let find = move |log: &VisibleLog| match visible_to {
+        Some(_) => log.offset_at_time(time),
+        None => log.reader.offset_at_time(time, end),
+    };
+    let unsearched = |from| archived::open(caller, partition).filter(|log| log.end > from);
+    let mut from = Offset::ZERO;
+    let found = loop {
+        if let Some(log) = unsearched(from) {
+            match Box::pin(archived::offset_at_time(caller, &log, from.max(log.head.start), time, isolation))
+                .await?
+            {
+                None => from = log.end,
+                found => break found.filter(|(offset, _)| *offset < end),
+            }
+        }
+        // A request may name thousands of partitions without such a record, and a blocking task for each would take most of its time.
+        let found = match partition.reader().max_timestamp() < Some(time) {
+            true => Ok(None),
+            false => look_up(caller, partition, isolation, find).await,
+        };
+        // Local retention may have deleted records between the two searches.
+        if unsearched(from).is_none() {
+            break found?;
+        }
+    };
+    Ok(found.map(|(offset, timestamp)| FoundOffset { offset, timestamp }))
 }
 
 /// Runs a lookup that may read from disk.

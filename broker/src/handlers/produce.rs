@@ -268,7 +268,7 @@ pub fn admit(partition: &PartitionHandle, header: &ProduceHeader) -> Result<Open
         window: limits::PRODUCE_WINDOW_BATCHES,
         batch_bytes_max: partition.config().message_bytes_max as u32,
         next_offset: reader.end_offset(),
-        log_start: reader.log_start(),
+        log_start: partition.log_start(),
         high_watermark: reader.high_watermark(),
     })
 }

@@ -1,10 +1,11 @@
 //! Starts the features, in two stages. Each registers its own peer requests and spawns its own tasks.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use quire_engine::group::GroupSettings;
 
 use super::opening::OpenStorage;
+use crate::archive::reader::ArchiveReader;
 use crate::archive::{self, ArchiveOptions};
 use crate::audit::{self, AuditLog, AuditWriter};
 use crate::cluster::{Cluster, ClusterOptions};
@@ -28,6 +29,8 @@ use crate::{elections, mirror, peers, rebuild, replication, usage};
 pub(super) struct EarlyFeatures {
     pub(super) certificates: Arc<Certificates>,
     status: BrokerStatus,
+    /// The second stage sets it.
+    archive_reader: Arc<OnceLock<Arc<ArchiveReader>>>,
 }
 
 /// The tasks whose queues a shutdown flushes.
@@ -55,13 +58,14 @@ pub(super) fn start_early(
     status.serve();
     usage::serve(&cluster.peers, settings.broker.data_dir.clone(), partitions.clone());
     replication::log_starts::serve(&cluster.peers, partitions.clone());
-    group_lag::serve(&cluster.peers, partitions.clone(), clock.clone());
+    let archive_reader = Arc::new(OnceLock::new());
+    group_lag::serve(&cluster.peers, partitions.clone(), archive_reader.clone(), clock.clone());
     audit::peer::serve(&cluster.view, partitions.clone());
     elections::start(cluster, partitions.clone());
     if let Some(delay) = settings.cluster.rebuild_after {
         cluster.spawn(rebuild::rebuild_lost_replicas(cluster.view.clone(), delay));
     }
-    EarlyFeatures { certificates, status }
+    EarlyFeatures { certificates, status, archive_reader }
 }
 
 /// Starts the other features, after the broker has registered and before it serves clients.
@@ -122,6 +126,7 @@ pub(super) fn start(
         status: early.status,
         tracer,
     };
+    early.archive_reader.get_or_init(|| features.archive.reader.clone());
     let start_writer = |log| AuditWriter::start(log, cluster.clone(), features.producer_ids.clone());
     let audit = features.audit.clone().map(start_writer);
     (features, Writers { audit, exporter })

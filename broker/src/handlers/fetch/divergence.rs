@@ -5,12 +5,15 @@ use quire_protocol::{LeaderEpoch, Offset};
 use quire_storage::epochs::Divergence;
 
 use crate::error::RequestError;
+use crate::handlers::caller::Caller;
 use crate::handlers::offsets;
+use crate::handlers::reading::archived;
 use crate::shard::{PartitionHandle, not_leader_error};
 
 /// Returns where the log diverges from the consumer's position. `last_epoch` is the last read record's leader
 /// epoch. Fails if only the leader can tell, or if the leader's high watermark is not confirmed yet.
-pub(super) fn find(
+pub(super) async fn find(
+    caller: &Caller,
     partition: &PartitionHandle,
     offset: Offset,
     last_epoch: Option<LeaderEpoch>,
@@ -23,7 +26,8 @@ pub(super) fn find(
             if last > role.leader_epoch {
                 offsets::check_end_known(partition)?;
             }
-            reader.epochs().divergence(last, offset, reader.end_offset())
+            let epochs = archived::epochs_from(caller, partition, offset, Some(last)).await?;
+            epochs.divergence(last, offset, reader.end_offset())
         }
         None if !role.is_leading || offset <= high_watermark => None,
         // A log only grows while one broker leads it: it was truncated before the current leader epoch started.
@@ -40,7 +44,7 @@ pub(super) fn find(
         // A follower may simply be behind its leader.
         Some(_) if !role.is_leading => Err(not_leader_error(role.leader)),
         Some(Divergence { epoch, epoch_start, end }) => {
-            let (leader_epoch, log_start) = (role.leader_epoch, reader.log_start());
+            let (leader_epoch, log_start) = (role.leader_epoch, partition.log_start());
             Ok(Some(Diverging { leader_epoch, epoch, epoch_start, end, log_start, high_watermark }))
         }
         None => Ok(None),

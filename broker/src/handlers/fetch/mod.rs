@@ -2,10 +2,10 @@
 
 mod divergence;
 
+use futures_util::future::{BoxFuture, OptionFuture};
 use quire_protocol::stream::{Diverging, Start};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition};
-use quire_storage::LogReader;
 use tokio::sync::watch;
 
 use super::access::{Operation, StreamPermission};
@@ -13,7 +13,7 @@ use super::authorized::ReadablePartition;
 use super::caller::Caller;
 use super::context::Context;
 use super::offsets;
-use super::reading::{FrameReader, Read, readable_end};
+use super::reading::{FrameReader, Read, ReadOutcome, readable_end};
 use crate::error::{RequestError, Result};
 use crate::shard::{PartitionHandle, Watermarks};
 use crate::shutdown::Stopping;
@@ -26,6 +26,8 @@ pub(crate) struct Reader<'a> {
     changes: watch::Receiver<Watermarks>,
     stopping: Stopping,
     is_alive: watch::Receiver<bool>,
+    /// The download from the archive that the last read lacked.
+    download: Option<BoxFuture<'static, ()>>,
     /// The first offset not read yet.
     next: Offset,
 }
@@ -44,7 +46,8 @@ pub(crate) async fn open(
     let partition = ReadablePartition::new(caller, context.partitions.find_replica(id)?);
     partition.check_readable()?;
     if let Start::After { offset, last_epoch } = start
-        && let Some(diverging) = divergence::find(&partition.handle, offset, last_epoch)?
+        && let Some(diverging) =
+            Box::pin(divergence::find(caller, &partition.handle, offset, last_epoch)).await?
     {
         return Ok(Err(diverging));
     }
@@ -56,6 +59,7 @@ pub(crate) async fn open(
         stopping: context.stopping.clone(),
         is_alive: context.is_alive.clone(),
         reading: FrameReader::new(partition, isolation),
+        download: None,
         next,
     }))
 }
@@ -75,7 +79,7 @@ impl<'a> Reader<'a> {
         self.reading.partition.leader_epoch()
     }
 
-    /// Reads up to `bytes_max` of frames, or one longer frame. Returns `None` at the readable end or if
+    /// Reads up to `bytes_max` of frames, or one longer frame. Returns `None` at the readable end, during a download, or if
     /// `bytes_max` is 0. Fails if the partition is no longer served here, or retention passed the position.
     pub(crate) async fn next(&mut self, bytes_max: usize) -> Result<Option<Read<'a>>> {
         // Mark the change as seen before reading any state, so that `changed` misses nothing.
@@ -91,7 +95,15 @@ impl<'a> Reader<'a> {
         if self.next >= end || bytes_max == 0 {
             return Ok(None);
         }
-        let read = self.reading.read(self.next, bytes_max).await?;
+        self.download = None;
+        let read = match self.reading.read(self.next, bytes_max).await? {
+            ReadOutcome::Local(read) | ReadOutcome::Archived(read) => read,
+            ReadOutcome::Downloading(download) => {
+                self.download = Some(download);
+                return Ok(None);
+            }
+            ReadOutcome::NoMemory => unreachable!("a stream holds one read at a time"),
+        };
         self.next = read.slice.next_offset;
         self.context.metrics.consume_bytes.increment(read.slice.bytes as u64);
         Ok(Some(read))
@@ -102,6 +114,10 @@ impl<'a> Reader<'a> {
     pub(crate) async fn wait_for_change(&mut self) -> Result<()> {
         tokio::select! {
             error = self.permission.wait_until_revoked() => Err(error),
+            Some(()) = OptionFuture::from(self.download.as_mut()) => {
+                self.download = None;
+                Ok(())
+            }
             Ok(()) = self.is_alive.changed() => Ok(()),
             changed = self.changes.changed() => changed.map_err(|_| self.closed_error()),
             () = self.stopping.wait_for_stop() => Err(RequestError::shutting_down()),
@@ -125,14 +141,14 @@ async fn resolve_start(
 ) -> Result<Offset> {
     let reader = partition.reader();
     match start {
-        Start::Beginning => Ok(reader.log_start()),
+        Start::Beginning => Ok(partition.log_start()),
         Start::End => {
             offsets::check_end_current(caller, partition)?;
             Ok(readable_end(partition, isolation))
         }
         // The consumer may have read further at the leader. This follower's high watermark soon catches up.
         Start::Offset(offset) | Start::After { offset, .. }
-            if !partition.role().is_leading && is_in_log(reader, offset) =>
+            if !partition.role().is_leading && is_in_log(partition, offset) =>
         {
             Ok(offset)
         }
@@ -144,13 +160,13 @@ async fn resolve_start(
         }
         Start::Timestamp(timestamp) => {
             offsets::check_end_current(caller, partition)?;
-            let found = offsets::find_by_timestamp(caller, partition, timestamp, isolation).await?;
+            let found = Box::pin(offsets::find_by_timestamp(caller, partition, timestamp, isolation)).await?;
             Ok(found.offset)
         }
     }
 }
 
 /// Whether the offset is between log start and log end, inclusive.
-fn is_in_log(reader: &LogReader, offset: Offset) -> bool {
-    reader.log_start() <= offset && offset <= reader.end_offset()
+fn is_in_log(partition: &PartitionHandle, offset: Offset) -> bool {
+    partition.log_start() <= offset && offset <= partition.reader().end_offset()
 }

@@ -1,6 +1,7 @@
 //! Both ends of the request that asks a leader for the records after committed offsets.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use futures_util::future::join_all;
@@ -9,11 +10,15 @@ use quire_engine::group::description::GroupOffsets;
 use quire_protocol::rpc::peer::{Backlog, BacklogsRequest, BacklogsResponse, LogPosition, request, response};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{BrokerId, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits};
+use tokio::time::timeout;
 
+use crate::archive::reader::{ArchiveReader, ArchivedLog};
+use crate::budget::Account;
 use crate::clock::{Clock, SystemClock};
-use crate::handlers::reading::VisibleLog;
+use crate::handlers::offsets::OPTIONAL_LOOKUP_TIME_MAX;
+use crate::handlers::reading::{VisibleLog, archived};
 use crate::peers::{Peers, request_kind};
-use crate::shard::{LatePartitions, Partitions};
+use crate::shard::{LatePartitions, PartitionHandle};
 use crate::threads::blocking;
 
 /// Each position may cost a read from the disk, and the request shares the heartbeats' connection.
@@ -59,33 +64,66 @@ fn encode((id, offset): &Position) -> LogPosition {
     LogPosition { topic_id: id.topic.0.to_vec().into(), partition: id.partition.0, offset: offset.0 }
 }
 
-pub(crate) fn serve(peers: &Peers, partitions: LatePartitions, clock: SystemClock) {
-    peers.register(request_kind!(Backlogs), (partitions, clock), |(partitions, clock), _, request| {
-        blocking(move || {
-            let now = clock.now().timestamp;
-            // On a slow disk the response covers only the first positions, so that it arrives in time. The caller asks for the rest.
-            let deadline = Instant::now() + limits::PEER_MESSAGE_TIME_MAX / 2;
-            let positions = request
-                .positions
-                .iter()
-                .take(POSITIONS_PER_REQUEST)
-                .take_while(|_| Instant::now() < deadline);
-            let backlogs = positions.map(|position| read_backlog(partitions.get()?, position, now));
-            response::Body::Backlogs(BacklogsResponse {
-                backlogs: backlogs.map(Option::unwrap_or_default).collect(),
-            })
-        })
+/// `archive` is set once the broker has started.
+pub(crate) fn serve(
+    peers: &Peers,
+    partitions: LatePartitions,
+    archive: Arc<OnceLock<Arc<ArchiveReader>>>,
+    clock: SystemClock,
+) {
+    let state = (partitions, archive, clock);
+    peers.register(request_kind!(Backlogs), state, |(partitions, archive, clock), _, request| async move {
+        // On a slow disk the response covers only the first positions, so that it arrives in time. The caller asks for the rest.
+        let deadline = Instant::now() + limits::PEER_MESSAGE_TIME_MAX / 2;
+        let archive = archive.get().map(|reader| (reader, reader.open_account("")));
+        let positions = request.positions.into_iter().take(POSITIONS_PER_REQUEST);
+        let positions = join_all(positions.map(|position| locate(&partitions, archive.as_ref(), position)));
+        let (positions, now) = (positions.await, clock.now().timestamp);
+        let read = move || {
+            let positions = positions.into_iter().take_while(|_| Instant::now() < deadline);
+            positions.map(|position| read_backlog(position?, now)).map(Option::unwrap_or_default).collect()
+        };
+        response::Body::Backlogs(BacklogsResponse { backlogs: blocking(read).await })
     });
 }
 
-/// Markers and aborted records at the position do not count as a backlog, because many consumers never commit past them.
-fn read_backlog(partitions: &Partitions, position: &LogPosition, now: Timestamp) -> Option<Backlog> {
+/// A position in a partition that this broker leads.
+struct LedPosition {
+    partition: PartitionHandle,
+    offset: Offset,
+    /// The backlog's first offset and its append time, if it starts in the archive.
+    archived: Option<(Offset, Timestamp)>,
+}
+
+async fn locate(
+    partitions: &LatePartitions,
+    archive: Option<&(&Arc<ArchiveReader>, Account)>,
+    position: LogPosition,
+) -> Option<LedPosition> {
     let id = TopicPartition {
         topic: TopicId::from_slice(&position.topic_id)?,
         partition: PartitionIndex(position.partition),
     };
-    let reader = partitions.leader_replica(id).ok()?.reader().clone();
-    let from = Offset(position.offset).max(reader.log_start());
+    let partition = partitions.get()?.leader_replica(id).ok()?;
+    let offset = Offset(position.offset).max(partition.log_start());
+    let mut archived = None;
+    if offset < partition.reader().log_start() {
+        let (reader, account) = archive?;
+        let log = ArchivedLog::new(reader, account, &partition)?;
+        let first = Box::pin(archived::first_append(&log, offset, Some(IsolationLevel::ReadCommitted)));
+        archived = match timeout(OPTIONAL_LOOKUP_TIME_MAX, first).await {
+            Ok(Ok(first)) => first,
+            // Without the bucket, every offset counts, and the age is that of the oldest local record.
+            _ => Some((offset, Timestamp(i64::MAX))),
+        };
+    }
+    Some(LedPosition { partition, offset, archived })
+}
+
+/// Markers and aborted records at the position do not count as a backlog, because many consumers never commit past them.
+fn read_backlog(position: LedPosition, now: Timestamp) -> Option<Backlog> {
+    let reader = position.partition.reader();
+    let from = position.offset.max(reader.log_start());
     let (stable, end) = (reader.last_stable_offset(), reader.high_watermark());
     let first =
         |isolation, from, end| VisibleLog { reader: reader.clone(), isolation, end }.first_append(from).ok();
@@ -94,6 +132,8 @@ fn read_backlog(partitions: &Partitions, position: &LogPosition, now: Timestamp)
         found => found,
     };
     let (offset, appended_at) = oldest.unwrap_or((end, now));
+    let (offset, appended_at) =
+        position.archived.map_or((offset, appended_at), |(first, time)| (first, time.min(appended_at)));
     Some(Backlog {
         is_known: true,
         records: end.since(offset),

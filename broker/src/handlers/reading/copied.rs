@@ -5,7 +5,7 @@ use quire_protocol::batch::{BatchHeader, narrow_bridge};
 use quire_protocol::frame::{FrameHeader, FrameSeed};
 use quire_storage::Slice;
 
-use super::aborted::split_frames;
+use super::frames::split_frames;
 
 /// Returns the bytes of a read without the flag, and with the same length. A frame whose batch no producer could have written is
 /// flagged as compacted instead. Consumers verify the chain of all others.

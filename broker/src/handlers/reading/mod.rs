@@ -2,14 +2,18 @@
 //!
 //! Frames are zero-copy slices of the log's memory maps. Those not in the page cache are read on the blocking
 //! pool, and count against a memory budget until sent. Such a read also starts read-ahead (`ahead.rs`).
+//!
+//! Offsets below the local log start come from the archive, and count against the same budget. A read never waits for the bucket.
 
-mod aborted;
 mod ahead;
+pub(super) mod archived;
 mod copied;
+mod frames;
 mod visible;
 
 use std::ops::Range;
 
+use futures_util::future::BoxFuture;
 use metrics::Counter;
 use quire_protocol::aborted::AbortedTransactions;
 use quire_protocol::transaction::IsolationLevel;
@@ -17,27 +21,44 @@ use quire_protocol::{ErrorCode, Offset, frame, limits};
 use quire_storage::{LogReader, ReadError, Residency, Slice};
 use tokio::sync::{SemaphorePermit, watch};
 
-pub(crate) use self::aborted::remove_aborted_records;
 pub(crate) use self::ahead::ReadAheadState;
 pub(crate) use self::copied::without_copied_flags;
-pub(super) use self::visible::VisibleLog;
+pub(super) use self::visible::{CountBack, VisibleLog};
 use super::authorized::{AuthorizedPartition, ReadablePartition};
+pub(crate) use crate::archive::reader::ArchiveCursor;
 use crate::budget::Reservation;
 use crate::error::{RequestError, Result};
 use crate::shard::{PartitionHandle, PartitionState, Watermarks, not_leader_error};
+
+pub(crate) enum ReadOutcome<'a> {
+    Local(Read<'a>),
+    Archived(Read<'a>),
+    /// The frames are being downloaded. The read can be repeated when the future completes.
+    Downloading(BoxFuture<'static, ()>),
+    /// The read would wait for memory, and the caller [holds some](FrameReader::is_holding_memory).
+    NoMemory,
+}
 
 pub(crate) struct Read<'a> {
     pub(crate) slice: Slice,
     /// The aborted transactions that have a frame in the slice. Empty if the consumer reads uncommitted records.
     pub(crate) aborted: AbortedTransactions,
-    /// The memory reserved for a disk read, held until the frames are sent.
+    /// The memory reserved for a read from the disk or the archive, held until the frames are sent.
     pub(crate) memory: Option<ColdRead<'a>>,
 }
 
-/// The resources of a disk read: the connection's permit, then the broker's memory, acquired in this order.
+/// The resources of a disk read: the connection's permit, then the broker's memory, acquired in this order. Reads from the
+/// archive need no permit.
 pub(crate) struct ColdRead<'a> {
-    _permit: SemaphorePermit<'a>,
-    _memory: Reservation,
+    _permit: Option<SemaphorePermit<'a>>,
+    memory: Vec<Reservation>,
+}
+
+impl ColdRead<'_> {
+    /// Adds the memory of a later read from the archive.
+    pub(crate) fn add(&mut self, later: Option<Self>) {
+        self.memory.extend(later.into_iter().flat_map(|later| later.memory));
+    }
 }
 
 /// Reads frames of one partition for one consumer.
@@ -46,33 +67,88 @@ pub(crate) struct FrameReader<'a> {
     pub(super) isolation: IsolationLevel,
     /// The read-ahead state, which the Kafka listener keeps between Fetch requests.
     pub(crate) ahead: ReadAheadState,
+    /// Likewise for the archive.
+    pub(crate) cursor: ArchiveCursor,
+    /// Whether the caller holds a [`ColdRead`]. Waiting for another could then deadlock.
+    pub(crate) is_holding_memory: bool,
     topic_bytes: Counter,
 }
 
 impl<'a> FrameReader<'a> {
     pub(crate) fn new(partition: ReadablePartition<'a>, isolation: IsolationLevel) -> FrameReader<'a> {
         let topic_bytes = partition.caller.context.metrics.topic_consume_bytes.for_key(&partition.id().topic);
-        FrameReader { topic_bytes, partition, isolation, ahead: ReadAheadState::default() }
+        FrameReader {
+            topic_bytes,
+            partition,
+            isolation,
+            ahead: ReadAheadState::default(),
+            cursor: ArchiveCursor::default(),
+            is_holding_memory: false,
+        }
     }
 
     /// Reads frames from `next` to the readable end: up to `bytes_max`, or a single longer frame.
-    pub(crate) async fn read(&mut self, next: Offset, bytes_max: usize) -> Result<Read<'a>> {
-        self.ahead.prefetch_if_due(
-            &self.partition.caller.context.memory.read_aheads,
-            self.partition.handle.reader(),
-            next,
-        );
+    pub(crate) async fn read(&mut self, next: Offset, bytes_max: usize) -> Result<ReadOutcome<'a>> {
         let bytes_max = bytes_max.min(limits::READ_BYTES_MAX);
         let end = self.partition.readable_end(self.isolation);
-        let reader = self.partition.handle.reader();
-        let read = match read_log(reader, self.isolation, next..end, bytes_max, Residency::Resident) {
-            Ok((slice, aborted)) => Ok(Read { slice, aborted, memory: None }),
-            // Boxed, to keep the future of an idle consumer small.
-            Err(ReadError::NotResident) => Box::pin(self.read_cold(next, bytes_max, end)).await,
-            Err(error) => Err(Box::pin(self.map_read_error(next, error)).await),
-        }?;
-        self.topic_bytes.increment(read.slice.bytes as u64);
-        Ok(read)
+        let outcome = loop {
+            if self.is_below_local_log(next) {
+                break Box::pin(self.read_archived(next..end, bytes_max)).await?;
+            }
+            self.cursor = ArchiveCursor::default();
+            let reader = self.partition.handle.reader();
+            self.ahead.prefetch_if_due(&self.partition.caller.context.memory.read_aheads, reader, next);
+            let read = match read_log(reader, self.isolation, next..end, bytes_max, Residency::Resident) {
+                Ok((slice, aborted)) => Ok(Read { slice, aborted, memory: None }),
+                Err(ReadError::NotResident) if self.is_holding_memory => break ReadOutcome::NoMemory,
+                // Boxed, to keep the future of an idle consumer small.
+                Err(ReadError::NotResident) => Box::pin(self.read_cold(next, bytes_max, end)).await,
+                Err(error) => Err(Box::pin(self.map_read_error(next, error)).await),
+            };
+            // If local retention deleted the segment meanwhile, the read moves to the archive.
+            if read.is_ok() || !self.is_below_local_log(next) {
+                break ReadOutcome::Local(read?);
+            }
+        };
+        if let ReadOutcome::Local(read) | ReadOutcome::Archived(read) = &outcome {
+            self.topic_bytes.increment(read.slice.bytes as u64);
+        }
+        Ok(outcome)
+    }
+
+    fn is_below_local_log(&self, offset: Offset) -> bool {
+        offset < self.partition.handle.reader().log_start()
+    }
+
+    async fn read_archived(&mut self, offsets: Range<Offset>, bytes_max: usize) -> Result<ReadOutcome<'a>> {
+        let (caller, next) = (self.partition.caller, offsets.start);
+        let Some(log) = archived::open(caller, &self.partition.handle)
+            .filter(|log| (log.head.start..log.end).contains(&next))
+        else {
+            return Err(self.out_of_range(next));
+        };
+        let mut reserved = None;
+        loop {
+            let slice = match self.cursor.block_at(&log, next)? {
+                Some(block) => block.read(next..offsets.end.min(log.end), bytes_max, self.isolation),
+                None => return Ok(ReadOutcome::Downloading(self.cursor.wait_for_block())),
+            };
+            let bytes = slice.bytes;
+            if let Some(memory) = reserved.or_else(|| caller.cold_read.try_reserve(bytes)) {
+                let memory = Some(ColdRead { _permit: None, memory: vec![memory] });
+                return Ok(ReadOutcome::Archived(Read {
+                    slice,
+                    aborted: AbortedTransactions::default(),
+                    memory,
+                }));
+            }
+            if self.is_holding_memory {
+                return Ok(ReadOutcome::NoMemory);
+            }
+            // No budget would count the frames during the wait.
+            drop(slice);
+            reserved = Some(caller.cold_read.reserve(bytes).await);
+        }
     }
 
     /// Reads on a thread that may block on the disk.
@@ -99,8 +175,10 @@ impl<'a> FrameReader<'a> {
         let (reader, next) = (self.partition.handle.reader().clone(), offsets.start);
         let permit =
             self.partition.caller.cold_reads.acquire().await.map_err(|_| RequestError::shutting_down())?;
-        let memory =
-            ColdRead { _permit: permit, _memory: self.partition.caller.cold_read.reserve(needed).await };
+        let memory = ColdRead {
+            _permit: Some(permit),
+            memory: Vec::from([self.partition.caller.cold_read.reserve(needed).await]),
+        };
         self.partition.caller.context.metrics.consume_cold_reads.increment(1);
         let isolation = self.isolation;
         let read = move || read_log(&reader, isolation, offsets, bytes_max, Residency::Any);
@@ -114,13 +192,15 @@ impl<'a> FrameReader<'a> {
         }
     }
 
+    fn out_of_range(&self, next: Offset) -> RequestError {
+        let (log_start, end) = self.partition.readable_range(IsolationLevel::ReadUncommitted);
+        RequestError::out_of_range(next, log_start, end)
+    }
+
     async fn map_read_error(&self, next: Offset, error: ReadError) -> RequestError {
         match error {
             // The log's error names the log end, which is beyond the readable end.
-            ReadError::OutOfRange { .. } => {
-                let (log_start, end) = self.partition.readable_range(IsolationLevel::ReadUncommitted);
-                RequestError::out_of_range(next, log_start, end)
-            }
+            ReadError::OutOfRange { .. } => self.out_of_range(next),
             // The shard logs this error, once.
             error @ ReadError::Corrupt { .. } => self.partition.handle.read_failed(error).await,
             error => {

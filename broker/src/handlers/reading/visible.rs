@@ -9,13 +9,13 @@ use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{Offset, Timestamp, limits};
 use quire_storage::{LogReader, ReadError, Residency};
 
-use super::aborted::{StoredFrame, split_frames};
+use super::frames::{StoredFrame, split_frames};
 use super::read_log;
 
 /// Most lookups end within a few frames, so one read is short (bytes).
 const READ_BYTES: usize = 64 * 1024;
 /// The most markers and aborted batches that [`VisibleLog::first_append`] skips (bytes).
-const SKIPPED_BYTES_MAX: usize = 16 * 1024 * 1024;
+pub(super) const SKIPPED_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// The part of a log that consumers with one isolation level receive.
 pub(crate) struct VisibleLog {
@@ -23,6 +23,48 @@ pub(crate) struct VisibleLog {
     pub(crate) isolation: IsolationLevel,
     /// The readable end.
     pub(crate) end: Offset,
+}
+
+/// The progress of a search for the offset that is a number of records before the end.
+#[derive(Clone, Copy)]
+pub(crate) struct CountBack {
+    pub(super) log_start: Offset,
+    /// The records from here on are counted.
+    pub(super) end: Offset,
+    /// The records that remain.
+    count: u64,
+    /// The bytes that may still be read.
+    pub(super) budget: usize,
+}
+
+impl CountBack {
+    pub(crate) fn new(offsets: Range<Offset>, count: u64) -> CountBack {
+        CountBack { log_start: offsets.start, end: offsets.end, count, budget: limits::COUNT_BACK_BYTES_MAX }
+    }
+
+    /// Returns the result, or else the log start. Each offset that was not read counts as a record, also within a compacted batch.
+    pub(crate) fn offset(self) -> Offset {
+        Offset(self.end.0.saturating_sub(self.count)).max(self.log_start)
+    }
+
+    /// The count reaches the log start whatever the offsets hold, if there are no more of them.
+    pub(super) fn should_continue(self) -> bool {
+        self.count > 0 && self.budget > 0 && self.offset() > self.log_start
+    }
+
+    /// Moves back to `start` at most. `spans` are the offsets of the visible frames on the way, in ascending order.
+    pub(crate) fn pass(&mut self, start: Offset, spans: Vec<Range<Offset>>) {
+        for span in spans.into_iter().rev() {
+            let end = span.end.min(self.end);
+            let records = end.0.saturating_sub(span.start.max(start).0);
+            if records >= self.count {
+                (self.end, self.count) = (Offset(end.0 - self.count), 0);
+                return;
+            }
+            self.count -= records;
+        }
+        self.end = self.end.min(start);
+    }
 }
 
 impl VisibleLog {
@@ -41,7 +83,7 @@ impl VisibleLog {
                 if frame.header.base_offset <= first {
                     return Ok(indexed);
                 }
-                if let Some(found) = first_at_time(&frame, timestamp) {
+                if let Some(found) = first_at_time(&frame, first, timestamp) {
                     return Ok(Some(found));
                 }
             }
@@ -51,25 +93,18 @@ impl VisibleLog {
         Ok(None)
     }
 
-    /// Returns the offset that is `count` records before the end, or else the log start. It counts offsets within a compacted
-    /// batch, and once it has read [`limits::COUNT_BACK_BYTES_MAX`].
-    pub(crate) fn offset_before_end(&self, mut count: u64) -> Result<Offset, ReadError> {
-        let log_start = self.reader.log_start();
-        let back = |from: Offset, offsets: u64| Offset(from.0.saturating_sub(offsets)).max(log_start);
-        let (mut end, mut window, mut budget) = (self.end, count, limits::COUNT_BACK_BYTES_MAX);
-        // The count reaches the log start whatever the offsets hold, if there are no more of them.
-        while count > 0 && end.since(log_start) > count {
-            let start = back(end, window);
-            let Some(spans) = self.visible_spans(start..end, &mut budget)? else { break };
-            for span in spans.into_iter().rev() {
-                match count.checked_sub(span.end.since(span.start)) {
-                    Some(left @ 1..) => count = left,
-                    _ => return Ok(back(span.end, count)),
-                }
-            }
-            (end, window) = (start, window.saturating_mul(2));
+    /// Counts back as far as the local log reaches.
+    pub(crate) fn count_back(&self, mut back: CountBack) -> Result<CountBack, ReadError> {
+        let mut window = back.count;
+        while back.should_continue() && back.end > self.reader.log_start() {
+            let start = Offset(back.end.0.saturating_sub(window));
+            let Some(spans) = self.visible_spans(start..back.end, &mut back.budget)? else {
+                return Ok(CountBack { budget: 0, ..back });
+            };
+            back.pass(start.max(self.reader.log_start()), spans);
+            window = window.saturating_mul(2);
         }
-        Ok(back(end, count))
+        Ok(back)
     }
 
     /// Returns the first offset from `from` on that a consumer receives, and when it was appended. After
@@ -94,7 +129,7 @@ impl VisibleLog {
         Ok(None)
     }
 
-    /// Returns the offsets of the visible frames within `offsets`; `None` if reading them exceeds the budget (bytes).
+    /// Returns the offsets of the visible frames that cover `offsets`; `None` if reading them exceeds the budget (bytes).
     fn visible_spans(
         &self,
         offsets: Range<Offset>,
@@ -106,10 +141,7 @@ impl VisibleLog {
         {
             let Some(left) = budget.checked_sub(bytes) else { return Ok(None) };
             *budget = left;
-            let within = |frame: &StoredFrame| {
-                frame.header.base_offset.max(offsets.start)..frame.header.next_offset().min(offsets.end)
-            };
-            spans.extend(frames.iter().map(within).filter(|span| !span.is_empty()));
+            spans.extend(frames.iter().map(StoredFrame::offsets));
         }
         Ok(Some(spans))
     }
@@ -126,21 +158,31 @@ impl VisibleLog {
     }
 }
 
-fn is_visible(frame: &StoredFrame, aborted: &AbortedTransactions) -> bool {
+pub(super) fn is_visible(frame: &StoredFrame, aborted: &AbortedTransactions) -> bool {
     let batch = &frame.batch_header;
     !batch.is_control && batch.record_count > 0 && aborted.find(batch).is_none()
 }
 
-/// A malformed batch that is late enough counts from its start. A consumer that starts there reports it.
-fn first_at_time(frame: &StoredFrame, timestamp: Timestamp) -> Option<(Offset, Timestamp)> {
-    if frame.header.max_timestamp < timestamp {
+/// A malformed batch that is late enough counts from its first unreadable offset. A consumer that starts there reports it.
+pub(super) fn first_at_time(
+    frame: &StoredFrame,
+    from: Offset,
+    timestamp: Timestamp,
+) -> Option<(Offset, Timestamp)> {
+    let latest = frame.header.max_timestamp;
+    if latest < timestamp && latest != Timestamp::NONE {
         return None;
     }
-    let found = Records::open(&frame.batch_header, &frame.batch()).and_then(|mut records| {
-        records.find(|record| !matches!(record, Ok(record) if record.timestamp < timestamp)).transpose()
+    let mut unread = frame.header.base_offset.max(from);
+    let found = Records::open(&frame.batch_header, &frame.batch()).and_then(|records| {
+        for record in records {
+            let record = record?;
+            if record.offset >= from && record.timestamp >= timestamp {
+                return Ok(Some((record.offset, record.timestamp)));
+            }
+            unread = unread.max(Offset(record.offset.0 + 1));
+        }
+        Ok(None)
     });
-    match found {
-        Ok(record) => record.map(|record| (record.offset, record.timestamp)),
-        Err(_) => Some((frame.header.base_offset, frame.header.max_timestamp)),
-    }
+    found.unwrap_or((latest >= timestamp && unread < frame.header.next_offset()).then_some((unread, latest)))
 }

@@ -156,15 +156,19 @@ fn write_resource_metrics(page: &mut Page, context: &Context) {
         ("cold_read", &context.memory.cold_read),
         ("control", &context.memory.rpc),
     ];
-    let mut family = page
-        .add_family("quire_memory_budget_bytes", "Size of a memory budget: produce, cold_read or control.");
-    for (name, budget) in budgets {
-        family.add(&[("budget", &name)], budget.size());
+    let mut budgets = budgets.map(|(name, budget)| (name, (budget.size(), budget.used()))).to_vec();
+    budgets.extend(context.features.archive.reader.memory_bytes().map(|bytes| ("archive_cache", bytes)));
+    let mut family = page.add_family(
+        "quire_memory_budget_bytes",
+        "Size of a memory budget: produce, cold_read, control or archive_cache.",
+    );
+    for &(name, (size, _)) in &budgets {
+        family.add(&[("budget", &name)], size);
     }
     let mut family =
         page.add_family("quire_memory_used_bytes", "The part of a memory budget that is in use.");
-    for (name, budget) in budgets {
-        family.add(&[("budget", &name)], budget.used());
+    for (name, (_, used)) in budgets {
+        family.add(&[("budget", &name)], used);
     }
 }
 

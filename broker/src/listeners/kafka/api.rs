@@ -419,7 +419,7 @@ async fn dispatch<'a>(client: &'a Client, request: &mut Request) -> Result<Encod
         LIST_TRANSACTIONS => head.encode(&transactions::admin::list(client, decode(request)?).await),
         DESCRIBE_GROUPS => head.encode(&group_admin::describe(client, decode(request)?, head.version).await),
         LIST_GROUPS => head.encode(&group_admin::list(client, &decode(request)?, head.version).await),
-        OFFSET_FOR_LEADER_EPOCH => head.encode(&epochs::epoch_end_offsets(client, decode(request)?)),
+        OFFSET_FOR_LEADER_EPOCH => head.encode(&epochs::epoch_end_offsets(client, decode(request)?).await),
         DESCRIBE_ACLS => head.encode(&acls::describe(client, decode(request)?)),
         CREATE_ACLS => head.encode(&acls::create(client, decode(request)?).await),
         DELETE_ACLS => head.encode(&acls::delete(client, decode(request)?).await),

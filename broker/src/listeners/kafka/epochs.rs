@@ -7,28 +7,43 @@ use kafka_protocol::messages::{OffsetForLeaderEpochRequest, OffsetForLeaderEpoch
 use quire_protocol::LeaderEpoch;
 
 use super::client::Client;
+use super::errors::{self, RequestKind};
 use super::partitions;
+use crate::handlers::offsets::look_up_all;
 
-pub(super) fn epoch_end_offsets(
+pub(super) async fn epoch_end_offsets(
     client: &Client,
     request: OffsetForLeaderEpochRequest,
 ) -> OffsetForLeaderEpochResponse {
-    let topics = request.topics.into_iter().map(|topic| {
+    let (mut lookups, mut topics) = (Vec::new(), Vec::new());
+    for topic in request.topics {
         let found = partitions::authorize_describe(client, &topic.topic);
-        let ends = topic.partitions.iter().map(|request| {
-            let response = EpochEndOffset::default().with_partition(request.partition);
-            let led = found.and_then(|topic| {
-                partitions::led_partition(client, topic, request.partition, request.current_leader_epoch)
-            });
-            match led.map(|led| led.epoch_end(LeaderEpoch(request.leader_epoch.try_into().ok()?))) {
-                Ok(Some((epoch, end))) => {
-                    response.with_leader_epoch(epoch.0 as i32).with_end_offset(end.0 as i64)
-                }
-                Ok(None) => response,
-                Err(error_code) => response.with_error_code(error_code),
+        topics.push((topic.topic, topic.partitions.len()));
+        lookups.extend(topic.partitions.into_iter().map(|request| (found, request)));
+    }
+    let ends = look_up_all(lookups, |(found, request)| async move {
+        let find = async {
+            let led =
+                partitions::led_partition(client, found?, request.partition, request.current_leader_epoch)?;
+            let Ok(epoch) = request.leader_epoch.try_into() else { return Ok(None) };
+            led.epoch_end(LeaderEpoch(epoch))
+                .await
+                .map_err(|error| errors::error_code(error.code, RequestKind::Offsets))
+        };
+        let response = EpochEndOffset::default().with_partition(request.partition);
+        match find.await {
+            Ok(Some((epoch, end))) => {
+                response.with_leader_epoch(epoch.0 as i32).with_end_offset(end.0 as i64)
             }
-        });
-        OffsetForLeaderTopicResult::default().with_partitions(ends.collect()).with_topic(topic.topic)
+            Ok(None) => response,
+            Err(error_code) => response.with_error_code(error_code),
+        }
+    });
+    let mut ends = ends.await.into_iter();
+    let topics = topics.into_iter().map(|(name, count)| {
+        OffsetForLeaderTopicResult::default()
+            .with_partitions(ends.by_ref().take(count).collect())
+            .with_topic(name)
     });
     OffsetForLeaderEpochResponse::default().with_topics(topics.collect())
 }

@@ -13,7 +13,7 @@ use super::errors::{self, RequestKind};
 use super::partitions;
 use crate::error::RequestError;
 use crate::handlers::authorized::{AuthorizedPartition, AuthorizedTopic, ToDescribe};
-use crate::handlers::offsets::FoundOffset;
+use crate::handlers::offsets::{FoundOffset, look_up_all};
 
 /// The first version whose responses have a leader epoch.
 const LEADER_EPOCH_VERSION: i16 = 4;
@@ -29,27 +29,29 @@ const LATEST_TIERED: i64 = -5;
 /// Returns one result per partition. The replica id is ignored: replicas use QUIC, and Kafka accepts any.
 pub(super) async fn list(client: &Client, request: ListOffsetsRequest, version: i16) -> ListOffsetsResponse {
     let isolation = partitions::isolation_level(request.isolation_level);
-    let mut topics = Vec::with_capacity(request.topics.len());
+    let (mut lookups, mut topics) = (Vec::new(), Vec::new());
     for ListOffsetsTopic { name, partitions, .. } in request.topics {
         let found = partitions::authorize_describe(client, &name);
-        let mut results = Vec::with_capacity(partitions.len());
-        for partition in partitions {
-            results.push(match found {
-                Ok(topic) => {
-                    let mut response = partition_response(client, topic, &partition, isolation).await;
-                    if version < OFFSET_NOT_AVAILABLE_VERSION
-                        && response.error_code == errors::OFFSET_NOT_AVAILABLE
-                    {
-                        response.error_code = errors::LEADER_NOT_AVAILABLE;
-                    }
-                    if version < LEADER_EPOCH_VERSION { response.with_leader_epoch(-1) } else { response }
-                }
-                Err(error_code) => empty_response(&partition, error_code),
-            });
-        }
-        topics.push(ListOffsetsTopicResponse::default().with_name(name).with_partitions(results));
+        topics.push((name, partitions.len()));
+        lookups.extend(partitions.into_iter().map(|partition| (found, partition)));
     }
-    ListOffsetsResponse::default().with_topics(topics)
+    let results = look_up_all(lookups, |(found, partition)| async move {
+        let mut response = match found {
+            Ok(topic) => partition_response(client, topic, &partition, isolation).await,
+            Err(error_code) => empty_response(&partition, error_code),
+        };
+        if version < OFFSET_NOT_AVAILABLE_VERSION && response.error_code == errors::OFFSET_NOT_AVAILABLE {
+            response.error_code = errors::LEADER_NOT_AVAILABLE;
+        }
+        if version < LEADER_EPOCH_VERSION { response.with_leader_epoch(-1) } else { response }
+    });
+    let mut results = results.await.into_iter();
+    let topics = topics.into_iter().map(|(name, count)| {
+        ListOffsetsTopicResponse::default()
+            .with_name(name)
+            .with_partitions(results.by_ref().take(count).collect())
+    });
+    ListOffsetsResponse::default().with_topics(topics.collect())
 }
 
 fn empty_response(request: &ListOffsetsPartition, error_code: i16) -> ListOffsetsPartitionResponse {
@@ -75,7 +77,7 @@ async fn partition_response(
         Ok(Some(FoundOffset { offset, timestamp })) => empty_response(request, errors::NONE)
             .with_offset(offset.0 as i64)
             .with_timestamp(timestamp.0)
-            .with_leader_epoch(partition.epoch_at(offset).0 as i32),
+            .with_leader_epoch(partition.epoch_at(offset).await.map_or(-1, |epoch| epoch.0 as i32)),
         Err(error_code) => empty_response(request, error_code),
     }
 }
@@ -88,14 +90,14 @@ async fn find_offset(
 ) -> Result<Option<FoundOffset>, i16> {
     let at = |offset: Offset| Ok(Some(FoundOffset { offset, timestamp: Timestamp::NONE }));
     let error_code = |error: RequestError| errors::error_code(error.code, RequestKind::Offsets);
-    if matches!(time, EARLIEST_TIMESTAMP | EARLIEST_LOCAL) {
-        return at(partition.log_start());
+    if !matches!(time, EARLIEST_TIMESTAMP | EARLIEST_LOCAL) {
+        partition.check_end_known().map_err(error_code)?;
     }
-    partition.check_end_known().map_err(error_code)?;
     match time {
         LATEST_TIMESTAMP => at(partition.readable_end(isolation)),
-        // There is no tiered storage.
-        LATEST_TIERED => Ok(None),
+        EARLIEST_TIMESTAMP => at(partition.log_start()),
+        EARLIEST_LOCAL => at(partition.local_log_start()),
+        LATEST_TIERED => partition.last_archived_offset().map_or(Ok(None), at),
         MAX_TIMESTAMP => partition.max_timestamp_offset(isolation).await.map_err(error_code),
         ..0 => Err(errors::UNSUPPORTED_VERSION),
         time => partition.offset_for_time(time, isolation).await.map_err(error_code),

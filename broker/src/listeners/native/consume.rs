@@ -6,6 +6,7 @@
 use std::pin::pin;
 
 use bytes::Bytes;
+use quire_archive::read::remove_aborted_records;
 use quire_protocol::frame::FrameSeed;
 use quire_protocol::quota::QuotaKind;
 use quire_protocol::stream::{Answer, ConsumeHeader, Frames, Opened};
@@ -19,7 +20,7 @@ use crate::budget::Account;
 use crate::error::RequestError;
 use crate::handlers::caller::Caller;
 use crate::handlers::fetch::{self, Reader};
-use crate::handlers::reading::{Read, remove_aborted_records, without_copied_flags};
+use crate::handlers::reading::{Read, without_copied_flags};
 use crate::handlers::throttle::Throttle;
 
 const CREDIT_MESSAGE_LEN: usize = 8;

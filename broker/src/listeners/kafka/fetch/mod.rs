@@ -2,6 +2,8 @@
 //!
 //! Batches are sent as zero-copy slices of the log's memory maps, without our frame headers. Only those of
 //! `__consumer_offsets` are converted (`offsets_view.rs`). A fetch session (`session.rs`) shortens requests and responses.
+//!
+//! A fetch starts the downloads of all its archived partitions, and responds with what is ready.
 
 mod framing;
 mod offsets_view;
@@ -9,8 +11,10 @@ mod part;
 pub(super) mod session;
 pub(super) mod state;
 
+use std::future::poll_fn;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use kafka_protocol::messages::FetchRequest;
@@ -18,8 +22,8 @@ use kafka_protocol::messages::fetch_request::FetchTopic;
 use quire_engine::controller::Image;
 use quire_engine::controller::acls::Resource;
 use quire_protocol::acl::Operation;
-use quire_protocol::limits;
 use quire_protocol::quota::QuotaKind;
+use quire_protocol::{TopicPartition, limits};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
@@ -101,6 +105,7 @@ pub(super) async fn respond<'a>(
     throttle.charge(fetch.bytes);
     let (cold_read, throttle_time) = (fetch.cold_read, fetch_throttle_time_ms(throttle.delay()));
     state.throttle = Some(throttle);
+    parts.iter_mut().flatten().for_each(|part| part.store_cursor(&mut state));
     let session_id = session.finish(kind, &mut request.topics, &mut parts);
     FetchEncoder::new(head, errors::NONE, session_id, throttle_time).encode_response(
         &request.topics,
@@ -139,14 +144,15 @@ async fn long_poll<'a>(
     for part in parts.iter_mut().flatten() {
         part.refresh_and_read(fetch).await;
     }
-    let (pace, memory) = (StallDetector::new(0), [&fetch.client.requests]);
-    while !fetch.is_full && !has_min_bytes(parts, bytes_min) && Instant::now() < due {
+    let (pace, memory) = (StallDetector::new(0), [&fetch.client.requests, &fetch.client.caller.cold_read]);
+    while !fetch.is_full && !is_ready(parts, bytes_min, fetch.cold_read.is_some()) && Instant::now() < due {
         let changed = tokio::select! {
             changed = fetch.state.wait_for_changes() => changed,
+            downloaded = poll_fn(|context| poll_downloads(parts, context)) => downloaded,
             () = sleep_until(due) => return,
             () = fetch.client.fetch_interrupt.wait_until_set() => return,
             // Other requests are waiting for the memory that this request holds.
-            () = pace.wait_for_stall(&memory), if memory[0].held() > 0 => return,
+            () = pace.wait_for_stall(&memory), if memory[0].held() + memory[1].held() > 0 => return,
             () = stopping.wait_for_stop() => return,
             _ = access.changed() => return,
         };
@@ -158,9 +164,27 @@ async fn long_poll<'a>(
     }
 }
 
-fn has_min_bytes(parts: &[Vec<PartitionRead<'_>>], bytes_min: usize) -> bool {
+/// Returns the partitions whose download has ended, in order.
+fn poll_downloads(
+    parts: &mut [Vec<PartitionRead<'_>>],
+    context: &mut Context<'_>,
+) -> Poll<Vec<TopicPartition>> {
+    let mut ended = Vec::new();
+    for part in parts.iter_mut().flatten() {
+        if part.download.take_if(|download| download.as_mut().poll(context).is_ready()).is_some() {
+            ended.extend(part.topic_partition());
+        }
+    }
+    ended.sort_unstable();
+    if ended.is_empty() { Poll::Pending } else { Poll::Ready(ended) }
+}
+
+/// A response that holds memory does not wait for `bytes_min`.
+fn is_ready(parts: &[Vec<PartitionRead<'_>>], bytes_min: usize, is_holding_memory: bool) -> bool {
+    let has_enough = is_holding_memory
+        || parts.iter().flatten().map(PartitionRead::available_bytes).sum::<usize>() >= bytes_min;
     // A request without partitions closes a session, and its client waits for the response.
     parts.iter().all(Vec::is_empty)
         || parts.iter().flatten().any(PartitionRead::must_respond_now)
-        || parts.iter().flatten().map(PartitionRead::available_bytes).sum::<usize>() >= bytes_min
+        || (has_enough && !parts.iter().flatten().any(PartitionRead::is_download_overdue))
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use kafka_protocol::messages::fetch_request::FetchPartition;
 use quire_protocol::aborted::AbortedTransactions;
 use quire_protocol::batch::{BatchHeader, narrow_bridge};
@@ -15,7 +16,7 @@ use super::offsets_view::OffsetsView;
 use super::state::FetchState;
 use crate::error::RequestError;
 use crate::handlers::authorized::{AuthorizedTopic, ReadablePartition, ToConsume};
-use crate::handlers::reading::{ColdRead, FrameReader, ReadAheadState};
+use crate::handlers::reading::{ArchiveCursor, ColdRead, FrameReader, ReadAheadState, ReadOutcome};
 use crate::listeners::kafka::addresses::NewLeader;
 use crate::listeners::kafka::client::Client;
 use crate::listeners::kafka::errors::{self, RequestKind};
@@ -35,7 +36,7 @@ pub(super) struct FetchContext<'a, 'b> {
     pub(super) converted: usize,
     /// Whether the response takes no more batches.
     pub(super) is_full: bool,
-    /// The memory of a disk read. Its holder must not wait for more, so that read is the response's last.
+    /// The memory of reads from the archive, or of one disk read, which is the response's last. Its holder must not wait for more.
     pub(super) cold_read: Option<ColdRead<'a>>,
 }
 
@@ -63,6 +64,12 @@ pub(super) struct PartitionRead<'a> {
     pub(super) aborted: AbortedTransactions,
     /// Whether the response has null for that list. Kafka sends null for an existing partition, except after a committed read.
     pub(super) is_aborted_null: bool,
+    /// The connection's cursor for the partition. It is here during the fetch, because a request may name a partition twice.
+    cursor: ArchiveCursor,
+    /// The download from the archive that the last read lacked.
+    pub(super) download: Option<BoxFuture<'static, ()>>,
+    /// Whether the client fetches so rarely that the cursor's blocks were released.
+    was_cursor_expired: bool,
 }
 
 impl<'a> PartitionRead<'a> {
@@ -84,6 +91,9 @@ impl<'a> PartitionRead<'a> {
             len: 0,
             aborted: AbortedTransactions::default(),
             is_aborted_null: false,
+            cursor: ArchiveCursor::default(),
+            download: None,
+            was_cursor_expired: false,
         }
     }
 
@@ -98,22 +108,45 @@ impl<'a> PartitionRead<'a> {
 
     /// Returns the bytes counted for `min_bytes`: the partition's whole limit if not all records fit.
     pub(super) fn available_bytes(&self) -> usize {
-        if self.next < self.readable_end { self.len.max(self.bytes_max) } else { self.len }
+        if self.next < self.readable_end && self.download.is_none() {
+            self.len.max(self.bytes_max)
+        } else {
+            self.len
+        }
+    }
+
+    /// Whether the response waits for this download although it has other records. A slow client would otherwise never get the block.
+    pub(super) fn is_download_overdue(&self) -> bool {
+        self.was_cursor_expired && self.download.is_some() && self.batches.is_empty()
+    }
+
+    /// Keeps the cursor and its downloads for the next fetch.
+    pub(super) fn store_cursor(&mut self, state: &mut FetchState) {
+        if self.cursor.is_started()
+            && let Some(id) = self.topic_partition()
+        {
+            state.cursors.insert(id, std::mem::take(&mut self.cursor));
+        }
     }
 
     /// Refreshes the partition's offsets, and reads new batches as far as they fit.
     pub(super) async fn refresh_and_read(&mut self, fetch: &mut FetchContext<'a, '_>) {
         let Some((topic, id)) = self.topic.zip(self.topic_partition()) else { return };
+        self.download = None;
         let outcome = match self.check_readable(fetch, topic, id) {
             Ok(partition) if self.preferred.is_none() && self.next < self.readable_end && !fetch.is_full => {
                 let mut reading = FrameReader::new(partition, fetch.isolation);
                 reading.ahead = fetch.state.ahead.remove(&id).unwrap_or_default();
+                reading.cursor =
+                    fetch.state.cursors.remove(&id).unwrap_or_else(|| std::mem::take(&mut self.cursor));
+                self.was_cursor_expired |= reading.cursor.is_expired();
                 let outcome = match topic.is_offsets_topic {
                     // Boxed, to keep the future of every other fetch small.
                     true => Box::pin(self.read_converted(fetch, &mut reading)).await,
                     false => self.read_batches(fetch, &mut reading).await,
                 }
                 .map_err(error_code);
+                self.cursor = reading.cursor;
                 if !matches!(reading.ahead, ReadAheadState::Off) {
                     fetch.state.ahead.insert(id, reading.ahead);
                 }
@@ -180,14 +213,29 @@ impl<'a> PartitionRead<'a> {
         reading: &mut FrameReader<'a>,
     ) -> Result<(), RequestError> {
         while self.next < self.readable_end && !fetch.is_full {
-            let (before, from) = (self.len, Offset(self.next as u64));
+            let from = Offset(self.next as u64);
             let response_room = fetch.bytes_max.saturating_sub(fetch.bytes);
             let room = self.bytes_max.saturating_sub(self.len).min(response_room);
             // A read verifies at least one batch. Skip it if another batch as long as the last would not fit.
             if self.batches.last().is_some_and(|last| last.len() > room) {
                 break;
             }
-            let read = reading.read(from, room).await?;
+            let follows_archive = reading.cursor.is_started() && !self.batches.is_empty();
+            reading.is_holding_memory = fetch.cold_read.is_some();
+            let (read, is_archived) = match reading.read(from, room).await? {
+                ReadOutcome::Archived(read) => (read, true),
+                ReadOutcome::Local(read) if !follows_archive || read.aborted.is_empty() => (read, false),
+                // Archived abort markers are not listed, and a client might match one with a later transaction that is.
+                ReadOutcome::Local(_) => {
+                    fetch.is_full = true;
+                    break;
+                }
+                ReadOutcome::NoMemory => break,
+                ReadOutcome::Downloading(download) => {
+                    self.download = Some(download);
+                    break;
+                }
+            };
             // Only the response's first batch may exceed the requested limits.
             let least = read.slice.bytes.saturating_sub(frame::HEADER_LEN);
             if least > room && fetch.bytes > 0 {
@@ -199,12 +247,21 @@ impl<'a> PartitionRead<'a> {
                 break;
             }
             self.advance_to(read.slice.next_offset, fetch.isolation);
-            read.slice.frames.into_iter().for_each(|frames| self.push_batches(frames));
+            if follows_archive && read.slice.bytes > 0 {
+                self.pop_empty_batch(fetch);
+            }
+            // The next download may take longer than the fetch. An empty batch at the end moves the client past aborted records.
+            let end = Offset(if is_archived { self.next } else { self.readable_end } as u64);
+            let before = self.len;
+            read.slice.frames.into_iter().for_each(|frames| self.push_batches(frames, end));
             if self.len > before {
                 fetch.bytes += self.len - before;
-                fetch.cold_read = read.memory;
-                fetch.is_full = fetch.cold_read.is_some()
+                fetch.is_full = (read.memory.is_some() && !is_archived)
                     || fetch.bytes >= fetch.bytes_max.min(limits::KAFKA_FETCH_BYTES_MAX);
+                match &mut fetch.cold_read {
+                    Some(held) => held.add(read.memory),
+                    none => *none = read.memory,
+                }
             } else if read.slice.next_offset == from {
                 break;
             }
@@ -222,17 +279,15 @@ impl<'a> PartitionRead<'a> {
         let mut view = OffsetsView::new(fetch.client);
         while self.next < self.readable_end && !fetch.is_full {
             let room = limits::KAFKA_CONVERTED_BYTES_MAX.saturating_sub(fetch.converted);
-            let read = reading.read(Offset(self.next as u64), room).await?;
+            reading.is_holding_memory = fetch.cold_read.is_some();
+            let ReadOutcome::Local(read) = reading.read(Offset(self.next as u64), room).await? else { break };
             if read.slice.frames.is_empty() {
                 break;
             }
             for (stored, end) in read.slice.frames.into_iter().flat_map(split_batches) {
                 let batch = view.convert(&stored, end.0 as i64 >= self.readable_end).await?;
                 fetch.converted += stored.len().max(batch.len());
-                // A batch without records stays only at the end, where it moves the client past the gap.
-                if let Some(empty) = self.batches.pop_if(|last| has_no_records(last)) {
-                    (self.len, fetch.bytes) = (self.len - empty.len(), fetch.bytes - empty.len());
-                }
+                self.pop_empty_batch(fetch);
                 let fits =
                     self.len + batch.len() <= self.bytes_max && fetch.bytes + batch.len() <= fetch.bytes_max;
                 fetch.is_full = fetch.converted >= limits::KAFKA_CONVERTED_BYTES_MAX;
@@ -262,9 +317,16 @@ impl<'a> PartitionRead<'a> {
         }
     }
 
-    fn push_batches(&mut self, frames: Bytes) {
+    /// A batch without records stays only at the end, where it moves the client past the gap.
+    fn pop_empty_batch(&mut self, fetch: &mut FetchContext<'_, '_>) {
+        if let Some(empty) = self.batches.pop_if(|last| has_no_records(last)) {
+            (self.len, fetch.bytes) = (self.len - empty.len(), fetch.bytes - empty.len());
+        }
+    }
+
+    fn push_batches(&mut self, frames: Bytes, readable_end: Offset) {
         for (batch, end) in split_batches(frames) {
-            if should_send_batch(&batch, end, Offset(self.readable_end as u64)) {
+            if should_send_batch(&batch, end, readable_end) {
                 self.len += batch.len();
                 self.batches.push(batch);
             }

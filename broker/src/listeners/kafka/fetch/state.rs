@@ -11,7 +11,7 @@ use futures_util::{FutureExt, StreamExt};
 use quire_protocol::TopicPartition;
 
 use crate::handlers::authorized::ReadablePartition;
-use crate::handlers::reading::ReadAheadState;
+use crate::handlers::reading::{ArchiveCursor, ReadAheadState};
 use crate::handlers::throttle::Throttle;
 
 /// State is kept for twice the partitions of a fetch plus this many, because clients omit partitions whose
@@ -24,6 +24,7 @@ pub(in crate::listeners::kafka) struct FetchState {
     /// One future for each watched partition; it completes at the partition's next change.
     changes: FuturesUnordered<BoxFuture<'static, TopicPartition>>,
     pub(super) ahead: HashMap<TopicPartition, ReadAheadState>,
+    pub(super) cursors: HashMap<TopicPartition, ArchiveCursor>,
     /// `None` before the first fetch, and during a fetch.
     pub(super) throttle: Option<Throttle>,
 }
@@ -32,7 +33,9 @@ impl FetchState {
     /// Clears the state once most of it concerns partitions that are no longer fetched.
     pub(super) fn shrink_to(&mut self, partitions: usize) {
         if self.watched.len().max(self.ahead.len()) > 2 * partitions + SPARE_PARTITIONS {
-            *self = FetchState { throttle: self.throttle.take(), ..FetchState::default() };
+            let mut cursors = std::mem::take(&mut self.cursors);
+            cursors.retain(|_, cursor| !cursor.is_expired());
+            *self = FetchState { cursors, throttle: self.throttle.take(), ..FetchState::default() };
         }
     }
 

@@ -11,7 +11,7 @@ use quire_protocol::{Offset, PartitionIndex, Timestamp, limits};
 use super::values::decode_topic_id;
 use crate::error::{RequestError, Result};
 use crate::handlers::caller::Caller;
-use crate::handlers::offsets::{ListedOffset, OffsetFinder, OffsetSpec};
+use crate::handlers::offsets::{ListedOffset, OffsetFinder, OffsetSpec, look_up_all};
 use crate::handlers::trim::{self, TrimRequest};
 
 /// Looks up offsets in several partitions; a partition that fails does not fail the others.
@@ -19,8 +19,8 @@ pub(super) async fn list(caller: &Caller, request: ListOffsetsRequest) -> Result
     let finder = OffsetFinder::open(caller, decode_topic_id(&request.topic_id)?)?;
     let isolation =
         if request.read_committed { IsolationLevel::ReadCommitted } else { IsolationLevel::ReadUncommitted };
-    let mut partitions = Vec::with_capacity(request.partitions.len());
-    for wanted in request.partitions {
+    let (finder, with_ages) = (&finder, request.with_ages);
+    let partitions = look_up_all(request.partitions, |wanted| async move {
         let index = PartitionIndex(wanted.partition);
         let at = wanted.position.and_then(|position| position.at).map(decode_position);
         let ListedOffset { found, log_start, last_stable_offset, high_watermark } = match at {
@@ -29,14 +29,14 @@ pub(super) async fn list(caller: &Caller, request: ListOffsetsRequest) -> Result
         };
         let age_ms = match at {
             // A deleted record gets the age of the oldest remaining one.
-            Some(OffsetSpec::Offset(offset)) if request.with_ages => {
+            Some(OffsetSpec::Offset(offset)) if with_ages => {
                 finder.age_ms(index, offset.max(log_start)).await
             }
             _ => None,
         };
-        let open = if request.with_ages { finder.open_transactions(index) } else { Vec::new() };
+        let open = if with_ages { finder.open_transactions(index) } else { Vec::new() };
         let open = open.into_iter().take(limits::LISTED_OPEN_TRANSACTIONS_MAX);
-        partitions.push(PartitionOffset {
+        PartitionOffset {
             partition: index.0,
             offset: found.as_ref().map_or(0, |found| found.offset.0),
             timestamp: found.as_ref().map_or(Timestamp::NONE, |found| found.timestamp).0,
@@ -46,9 +46,9 @@ pub(super) async fn list(caller: &Caller, request: ListOffsetsRequest) -> Result
             open_transactions: open.map(encode_transaction).collect(),
             age_ms,
             error: found.err().map(Into::into),
-        });
-    }
-    Ok(ListOffsetsResponse { partitions })
+        }
+    });
+    Ok(ListOffsetsResponse { partitions: partitions.await })
 }
 
 pub(super) async fn trim_topic(caller: &Caller, request: TrimTopicRequest) -> Result<TrimTopicResponse> {

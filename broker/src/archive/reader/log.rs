@@ -1,0 +1,266 @@
+//! Finds and downloads the blocks of one partition.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quire_archive::read::{BlockFrames, unlisted_error};
+use quire_archive::{
+    ArchiveError, BLOCK_BYTES, Footer, Manifest, ObjectEntry, Page, PageEntry, check_block, check_footer,
+    load_footer, load_manifest, load_page,
+};
+use quire_protocol::archive::ArchiveHead;
+use quire_protocol::frame::FrameSeed;
+use quire_protocol::transaction::AbortedTransaction;
+use quire_protocol::{Offset, Timestamp};
+
+use super::cache::Download;
+use super::{ArchiveReader, LISTED_BYTES, cached_manifest};
+use crate::budget::{Account, Reservation};
+use crate::error::{RequestError, Result};
+use crate::shard::PartitionHandle;
+
+/// The offsets of a partition that are only in the archive, for one client.
+#[derive(Clone)]
+pub(crate) struct ArchivedLog {
+    pub(super) reader: Arc<ArchiveReader>,
+    pub(super) account: Account,
+    pub(super) seed: FrameSeed,
+    pub(crate) head: Arc<ArchiveHead>,
+    /// The local log start.
+    pub(crate) end: Offset,
+}
+
+/// An entry of a manifest, with the transactions in it that a restore aborted.
+pub(super) struct ListedObject {
+    pub(super) entry: ObjectEntry,
+    aborted: Vec<AbortedTransaction>,
+}
+
+/// The place of a block in the bucket.
+pub(super) struct BlockLocation {
+    object: Arc<ListedObject>,
+    index: usize,
+    range: Range<u64>,
+    /// An object's first block is downloaded together with the footer, which saves a round trip.
+    footer: Option<Arc<Footer>>,
+}
+
+/// A block that stays in the cache while this value exists.
+pub(crate) struct HeldBlock {
+    pub(super) download: Arc<Download<BlockFrames>>,
+    pub(super) bytes: usize,
+    _memory: Arc<Reservation>,
+}
+
+impl ArchivedLog {
+    /// Returns `None` if the local log has all of the partition's offsets.
+    pub(crate) fn new(
+        reader: &Arc<ArchiveReader>,
+        account: &Account,
+        partition: &PartitionHandle,
+    ) -> Option<ArchivedLog> {
+        // Read in this order: a head is published before the local deletion that relies on it.
+        let end = partition.reader().log_start();
+        let head = partition.archive_head().filter(|head| head.start < end)?;
+        Some(ArchivedLog {
+            reader: reader.clone(),
+            account: account.clone(),
+            seed: FrameSeed::new(partition.id()),
+            head,
+            end,
+        })
+    }
+
+    pub(crate) async fn manifest(&self) -> Result<Arc<Manifest>> {
+        let Some(stored) = self.head.manifest.clone() else { return Ok(Arc::default()) };
+        let (reader, key, offsets) =
+            (self.reader.clone(), (stored.name.clone(), 0), self.head.start..self.head.end);
+        let load = async move {
+            reader.request(load_manifest(reader.bucket()?, &stored, offsets)).await.map(cached_manifest)
+        };
+        self.reader.start_download(&self.reader.manifests, key, 0, load).wait().await
+    }
+
+    /// Downloads the first block that ends after `from` and may have a record stamped `time` or later. Any block matches `None`.
+    pub(crate) async fn find_block(
+        &self,
+        mut from: Offset,
+        time: Option<Timestamp>,
+    ) -> Result<Option<(Arc<BlockFrames>, HeldBlock)>> {
+        while let Some(object) = self.list_objects(from, time, 1).await?.pop() {
+            let location =
+                match object.has_one_block() || (time.is_none() && from == object.entry.offsets.start) {
+                    true => Some(BlockLocation::first(&object)),
+                    false => self.list_blocks(&object, from, time).await?.into_iter().next(),
+                };
+            if let Some(location) = location {
+                let memory = self.account.reserve(location.reserved_bytes()).await;
+                let held = self.hold_block(location, memory);
+                return Ok(Some((held.download.wait().await?, held)));
+            }
+            from = object.entry.offsets.end;
+        }
+        Ok(None)
+    }
+
+    /// Returns some of the next objects that match as in [`ArchivedLog::find_block`]; none only if there are no more.
+    pub(super) async fn list_objects(
+        &self,
+        from: Offset,
+        time: Option<Timestamp>,
+        count_max: usize,
+    ) -> Result<Vec<Arc<ListedObject>>> {
+        if from >= self.end {
+            return Ok(Vec::new());
+        }
+        let manifest = self.manifest().await?;
+        let is_match = self.matcher(from, time);
+        let select = |entries: &[ObjectEntry]| -> Vec<_> {
+            let matching = entries.iter().filter(|entry| is_match(&entry.offsets, entry.max_timestamp));
+            matching.take(count_max).map(|entry| ListedObject::new(entry, &manifest)).collect()
+        };
+        let mut objects = Vec::new();
+        for page in &manifest.pages {
+            if objects.is_empty() && is_match(&page.offsets, page.max_timestamp) {
+                objects = select(&self.page(page.clone()).wait().await?.objects);
+            }
+        }
+        if objects.is_empty() {
+            objects = select(&manifest.objects);
+        }
+        // A follower's metadata may be behind its log, and `cluster recover` can set a head back.
+        if objects.is_empty() && self.head.end < self.end {
+            let (first, last) = (self.head.end, self.end.0 - 1);
+            return Err(RequestError::unavailable(&format!(
+                "this broker's metadata does not list the archived offsets {first} to {last} yet"
+            )));
+        }
+        let first = objects.first().map_or(self.end, |object| object.entry.offsets.start);
+        if time.is_none() && first > from {
+            return Err(self.reader.report(unlisted_error(&self.head, from..first)));
+        }
+        Ok(objects)
+    }
+
+    /// Returns the blocks of an object that match as in [`ArchivedLog::find_block`].
+    pub(super) async fn list_blocks(
+        &self,
+        object: &Arc<ListedObject>,
+        from: Offset,
+        time: Option<Timestamp>,
+    ) -> Result<Vec<BlockLocation>> {
+        let (footer, is_match) = (self.footer(object).wait().await?, self.matcher(from, time));
+        let matching = footer
+            .blocks
+            .iter()
+            .enumerate()
+            .filter(|(_, block)| is_match(&block.offsets, block.max_timestamp));
+        let locations = matching.map(|(index, block)| BlockLocation {
+            object: object.clone(),
+            index,
+            range: block.range.clone(),
+            footer: Some(footer.clone()),
+        });
+        Ok(locations.collect())
+    }
+
+    pub(super) fn footer(&self, object: &Arc<ListedObject>) -> Arc<Download<Footer>> {
+        let (key, bytes) = ((object.entry.name.clone(), 0), object.entry.footer_len as usize);
+        let (reader, object) = (self.reader.clone(), object.clone());
+        let load =
+            async move { Ok((reader.request(load_footer(reader.bucket()?, &object.entry)).await?, bytes)) };
+        self.reader.start_download(&self.reader.footers, key, bytes, load)
+    }
+
+    /// Starts a block's download unless it is cached. The download keeps the reservation, even if the client leaves.
+    pub(super) fn hold_block(&self, location: BlockLocation, memory: Reservation) -> HeldBlock {
+        let (key, bytes) = ((location.object.entry.name.clone(), location.index), location.reserved_bytes());
+        let memory = Arc::new(memory);
+        let (log, reserved) = (self.clone(), memory.clone());
+        let load = async move {
+            let _reserved = reserved;
+            let frames = log.load_block(location).await?;
+            let bytes = frames.memory_bytes();
+            Ok((frames, bytes))
+        };
+        HeldBlock {
+            download: self.reader.start_download(&self.reader.blocks, key, bytes, load),
+            bytes,
+            _memory: memory,
+        }
+    }
+
+    fn page(&self, entry: PageEntry) -> Arc<Download<Page>> {
+        let (reader, key) = (self.reader.clone(), (entry.page.name.clone(), 0));
+        self.reader.start_download(&self.reader.pages, key, 0, async move {
+            let page = reader.request(load_page(reader.bucket()?, &entry)).await?;
+            let bytes = LISTED_BYTES * page.objects.len();
+            Ok((page, bytes))
+        })
+    }
+
+    async fn load_block(&self, location: BlockLocation) -> Result<BlockFrames> {
+        let BlockLocation { object, index, range, footer } = location;
+        let (entry, report) = (&object.entry, |error| self.reader.report(error));
+        let (mut bytes, footer) = match footer {
+            Some(footer) => (self.load_range(entry, range).await?, footer),
+            None if object.has_one_block() => {
+                let mut bytes = self.load_range(entry, 0..entry.bytes + u64::from(entry.footer_len)).await?;
+                let footer = bytes.split_off(bytes.len().min(entry.bytes as usize));
+                (bytes, Arc::new(check_footer(entry, &footer).map_err(report)?))
+            }
+            None => {
+                let footer = self.footer(&object);
+                (self.load_range(entry, range).await?, footer.wait().await?)
+            }
+        };
+        // A short response may be a slice of a connection's much longer buffer.
+        if bytes.len() < BLOCK_BYTES / 2 {
+            bytes = Bytes::copy_from_slice(&bytes);
+        }
+        let block = &footer.blocks[index];
+        check_block(entry, block, &bytes).map_err(report)?;
+        let aborted = footer.aborted.iter().chain(&object.aborted);
+        BlockFrames::new(self.seed, &entry.name, block.offsets.clone(), bytes, aborted).map_err(report)
+    }
+
+    async fn load_range(&self, entry: &ObjectEntry, range: Range<u64>) -> Result<Bytes> {
+        let bucket = self.reader.bucket()?;
+        let classify = |error| ArchiveError::from_get(&entry.name, entry.offsets.clone(), error);
+        self.reader.request(async { bucket.get(&entry.name, Some(range)).await.map_err(classify) }).await
+    }
+
+    /// Returns a test for the offsets and the largest timestamp of a page, object or block.
+    fn matcher(&self, from: Offset, time: Option<Timestamp>) -> impl Fn(&Range<Offset>, Timestamp) -> bool {
+        move |offsets, latest| offsets.end > from && offsets.start < self.end && Some(latest) >= time
+    }
+}
+
+impl ListedObject {
+    fn new(entry: &ObjectEntry, manifest: &Manifest) -> Arc<ListedObject> {
+        let Range { start, end } = entry.offsets;
+        let aborted = manifest.aborted.iter().filter(|it| it.first_offset < end && it.marker_offset >= start);
+        Arc::new(ListedObject { entry: entry.clone(), aborted: aborted.copied().collect() })
+    }
+
+    pub(super) fn has_one_block(&self) -> bool {
+        u64::from(self.entry.first_block_len) == self.entry.bytes
+    }
+}
+
+impl BlockLocation {
+    pub(super) fn first(object: &Arc<ListedObject>) -> BlockLocation {
+        BlockLocation {
+            object: object.clone(),
+            index: 0,
+            range: 0..object.entry.first_block_len.into(),
+            footer: None,
+        }
+    }
+
+    /// A short block counts as half a usual one, so that memory limits also bound the number of requests.
+    pub(super) fn reserved_bytes(&self) -> usize {
+        ((self.range.end - self.range.start) as usize).max(BLOCK_BYTES / 2)
+    }
+}

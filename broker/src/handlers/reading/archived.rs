@@ -1,0 +1,131 @@
+//! Lookups in the offsets that are only in the archive. They hold no thread and no permit while they wait for the bucket.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use quire_archive::read::BlockFrames;
+use quire_protocol::aborted::AbortedTransactions;
+use quire_protocol::transaction::IsolationLevel;
+use quire_protocol::{LeaderEpoch, Offset, Timestamp};
+use quire_storage::epochs::EpochCache;
+
+use super::frames::{StoredFrame, split_frames};
+use super::visible::{CountBack, SKIPPED_BYTES_MAX, first_at_time, is_visible};
+use crate::archive::reader::ArchivedLog;
+use crate::error::Result;
+use crate::handlers::caller::Caller;
+use crate::shard::PartitionHandle;
+use crate::threads::blocking;
+
+/// A block counts at least this much against a lookup's limit, because each takes a round trip (bytes).
+const BLOCK_COST_MIN: usize = 256 * 1024;
+
+/// Returns the offsets of a partition that are only in the archive, if there are any.
+pub(crate) fn open(caller: &Caller, partition: &PartitionHandle) -> Option<ArchivedLog> {
+    ArchivedLog::new(&caller.context.features.archive.reader, &caller.archive_blocks, partition)
+}
+
+/// Returns the offset and time of the first visible record from `from` on with this timestamp or a later one.
+pub(crate) async fn offset_at_time(
+    caller: &Caller,
+    log: &ArchivedLog,
+    mut from: Offset,
+    time: Timestamp,
+    isolation: IsolationLevel,
+) -> Result<Option<(Offset, Timestamp)>> {
+    while let Some((block, held)) = log.find_block(from, Some(time)).await? {
+        let (next, end) = (block.offsets().end, log.end);
+        let permit = caller.time_lookups.reserve(1).await;
+        let search = move || {
+            let _resources = (permit, held);
+            visible_frames(&block, from..end, isolation)
+                .iter()
+                .find_map(|frame| first_at_time(frame, from, time))
+        };
+        match blocking(search).await {
+            None => from = next,
+            found => return Ok(found),
+        }
+    }
+    Ok(None)
+}
+
+/// Returns an upper bound on the timestamps of the archived records.
+pub(crate) async fn max_timestamp(log: &ArchivedLog) -> Result<Option<Timestamp>> {
+    let manifest = log.manifest().await?;
+    let pages = manifest.pages.iter().map(|page| page.max_timestamp);
+    Ok(pages.chain(manifest.objects.iter().map(|object| object.max_timestamp)).max())
+}
+
+/// Continues a count that has reached the local log start.
+pub(crate) async fn count_back(
+    log: &ArchivedLog,
+    mut back: CountBack,
+    isolation: IsolationLevel,
+) -> Result<CountBack> {
+    while back.should_continue()
+        && let Some((block, _held)) = log.find_block(Offset(back.end.0 - 1), None).await?
+    {
+        let start = block.offsets().start.max(back.log_start);
+        back.budget = back.budget.saturating_sub(block.memory_bytes().max(BLOCK_COST_MIN));
+        let frames = visible_frames(&block, start..back.end, isolation);
+        back.pass(start, frames.iter().map(StoredFrame::offsets).collect());
+    }
+    Ok(back)
+}
+
+/// Like [`super::VisibleLog::first_append`]. Without an isolation level, any batch counts.
+pub(crate) async fn first_append(
+    log: &ArchivedLog,
+    mut from: Offset,
+    isolation: Option<IsolationLevel>,
+) -> Result<Option<(Offset, Timestamp)>> {
+    let mut skipped = 0;
+    while let Some((block, _held)) = log.find_block(from, None).await? {
+        let first = match isolation.filter(|_| skipped <= SKIPPED_BYTES_MAX) {
+            Some(isolation) => visible_frames(&block, from..log.end, isolation).into_iter().next(),
+            None => split_frames(&block.read(from..log.end, 0, IsolationLevel::ReadUncommitted)).next(),
+        };
+        if let Some(frame) = first {
+            return Ok(Some((frame.header.base_offset.max(from), frame.header.append_time)));
+        }
+        (from, skipped) = (block.offsets().end, skipped + block.memory_bytes().max(BLOCK_COST_MIN));
+    }
+    Ok(None)
+}
+
+/// Returns the partition's leader epochs, at least from `offset` on and from `epoch` on. It uses the bucket only if one of them is
+/// older than the local log, so that live consumers survive an election during an outage.
+pub(crate) async fn epochs_from(
+    caller: &Caller,
+    partition: &PartitionHandle,
+    offset: Offset,
+    epoch: Option<LeaderEpoch>,
+) -> Result<Arc<EpochCache>> {
+    let local = partition.reader().epochs();
+    let Some(log) = open(caller, partition) else { return Ok(local) };
+    let first = local.entries().first().copied();
+    let ends_locally =
+        |epoch| epoch >= log.head.leader_epoch || first.is_some_and(|first| first.epoch <= epoch);
+    if offset >= log.end && epoch.is_none_or(ends_locally) {
+        return Ok(local);
+    }
+    let mut epochs = Box::pin(log.manifest()).await?.epochs.clone();
+    epochs.truncate(log.end);
+    for entry in local.entries() {
+        // An entry that is out of order lies below the local log start, where the archive has it.
+        let _ = epochs.assign(entry.epoch, entry.start_offset);
+    }
+    epochs.forget_before(log.head.start);
+    Ok(Arc::new(epochs))
+}
+
+fn visible_frames(
+    block: &BlockFrames,
+    offsets: Range<Offset>,
+    isolation: IsolationLevel,
+) -> Vec<StoredFrame> {
+    // The block has emptied the aborted batches.
+    let (slice, aborted) = (block.read(offsets, usize::MAX, isolation), AbortedTransactions::default());
+    split_frames(&slice).filter(|frame| is_visible(frame, &aborted)).collect()
+}

@@ -1,0 +1,42 @@
+//! Splits a read into its frames.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use quire_protocol::Offset;
+use quire_protocol::batch::BatchHeader;
+use quire_protocol::frame::{self, FrameHeader};
+use quire_storage::Slice;
+
+/// A frame that was read from a log.
+pub(super) struct StoredFrame {
+    pub(super) header: FrameHeader,
+    pub(super) batch_header: BatchHeader,
+    /// The whole frame.
+    bytes: Bytes,
+}
+
+impl StoredFrame {
+    pub(super) fn offsets(&self) -> Range<Offset> {
+        self.header.base_offset..self.header.next_offset()
+    }
+
+    pub(super) fn batch(&self) -> Bytes {
+        self.bytes.slice(frame::HEADER_LEN..)
+    }
+}
+
+/// Returns the frames of a read one by one.
+pub(super) fn split_frames(slice: &Slice) -> impl Iterator<Item = StoredFrame> {
+    slice.frames.iter().cloned().flat_map(|mut rest| {
+        std::iter::from_fn(move || {
+            (!rest.is_empty()).then(|| {
+                let header = FrameHeader::parse(&rest).expect("it was checked when it was read");
+                let bytes = rest.split_to(header.frame_len());
+                let batch_header =
+                    BatchHeader::parse(&bytes[frame::HEADER_LEN..]).expect("it was checked when it was read");
+                StoredFrame { header, batch_header, bytes }
+            })
+        })
+    })
+}
