@@ -8,9 +8,9 @@ use quire_archive::catalog::{self, Catalog};
 use quire_archive::verify::verify_with_progress;
 use quire_archive::{ArchiveError, Bucket, BucketError, BucketUrl};
 use quire_command::failure::{Exit, Failure};
-use quire_command::flags::path_parser;
+use quire_command::flags::{JsonArg, path_parser};
 use quire_command::output::{self, Palette, counted, one_line};
-use quire_command::time::format_relative;
+use quire_command::time;
 use quire_protocol::{PartitionIndex, Timestamp, TopicPartition};
 use serde::Serialize;
 
@@ -30,9 +30,8 @@ pub struct VerifyArgs {
     /// A broker's configuration file with the bucket's endpoint and keys [default: only the variables QUIRE_ARCHIVE_* and AWS_*]
     #[arg(short, long, value_name = "FILE", value_parser = path_parser())]
     config: Option<PathBuf>,
-    /// Write one JSON object a line
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    output: JsonArg,
 }
 
 /// The result for one cluster.
@@ -70,7 +69,7 @@ pub(super) async fn run(args: &VerifyArgs) -> Result<Exit, Failure> {
             report.damage.iter().for_each(|damage| output::note(&damage.render()));
             return Err(Failure::failed(format!("the check is incomplete: {error}")));
         }
-        match args.json {
+        match args.output.json {
             true => output::print_json(&report)?,
             false => output::print(&report.render(Palette::stdout()))?,
         }
@@ -149,7 +148,9 @@ impl Report {
         text +=
             &format!("The archive of cluster {cluster} is {verdict}: checked {topics}, {objects}, {size}.\n");
         match self.cut_time {
-            Some(time) => text + &format!("Its last checkpoint was {}.\n", format_relative(Timestamp(time))),
+            Some(moment) => {
+                text + &format!("Its last checkpoint is from {}.\n", time::show(Timestamp(moment)))
+            }
             None => text + "It has no checkpoint to restore.\n",
         }
     }
