@@ -54,8 +54,20 @@ impl ProducerIds {
 
 #[cfg(test)]
 mod tests {
+    use quire_engine::controller::Record;
+
     use super::*;
     use crate::replication::tests::SharedMetadata;
+
+    #[tokio::test]
+    async fn a_restore_ends_the_current_block() {
+        let metadata = SharedMetadata::with_current_broker();
+        let ids = ProducerIds::new(metadata.clone(), BrokerId(0));
+        assert_eq!(ids.allocate().await, Ok(ProducerId(1)));
+        let lost = Record::ProducerIdsAllocated { broker: BrokerId(0), next: 5000 };
+        metadata.propose(Request::Restore(vec![lost])).await.expect("it is accepted");
+        assert_eq!(ids.allocate().await, Ok(ProducerId(5000 + PRODUCER_IDS_SKIPPED)));
+    }
 
     #[tokio::test]
     async fn first_mirror_ends_the_current_block() {

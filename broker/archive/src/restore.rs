@@ -318,3 +318,138 @@ fn abort_marker(id: TopicPartition, previous: &FrameHeader, open: &OpenTransacti
 fn slice_of(frames: Vec<Bytes>, next_offset: Offset) -> Slice {
     Slice { bytes: frames.iter().map(Bytes::len).sum(), frames, next_offset }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use quire_protocol::batch::{self, BatchBuilder, Compression, ProducerIdentity, Record};
+    use quire_protocol::cut::Cut;
+    use quire_protocol::frame::{Chain, Digest};
+    use quire_protocol::transaction::IsolationLevel;
+    use quire_protocol::{ProducerEpoch, ProducerId, Sequence, TopicId};
+
+    use super::*;
+    use crate::catalog::CatalogPartition;
+    use crate::read::read_frames;
+    use crate::verify::verify_partition;
+    use crate::{MemoryBucket, Page, store_page};
+
+    const ID: TopicPartition = TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(0) };
+    const PRODUCER: ProducerIdentity = ProducerIdentity { id: ProducerId(9), epoch: ProducerEpoch(2) };
+    const END: u64 = 20;
+
+    fn done<T, E: std::fmt::Debug>(future: impl Future<Output = Result<T, E>>) -> T {
+        future.now_or_never().expect("the bucket responds at once").expect("it succeeds")
+    }
+
+    /// Archives four objects of three blocks, the first two in a page. The odd offsets belong to one transaction.
+    fn archive(bucket: &MemoryBucket) -> Catalog {
+        let (mut manifest, mut chain) = (Manifest::default(), Chain::START);
+        for from in (0..END).step_by(5) {
+            let (mut object, leader_epoch) =
+                (ObjectBuilder::new(Offset(from), 400), LeaderEpoch(from as u32));
+            manifest.epochs.assign(leader_epoch, Offset(from)).expect("it is in order");
+            for base_offset in (from..from + 5).map(Offset) {
+                let (mut builder, append_time) = (BatchBuilder::new(Compression::None), Timestamp(1));
+                builder.push(&Record::default(), append_time).expect("it fits");
+                let mut batch =
+                    Vec::from(builder.finish_numbered(Some((PRODUCER, Sequence::ZERO))).expect("it fits"));
+                if base_offset.0 % 2 == 1 {
+                    batch::mark_transactional(&mut batch);
+                }
+                let header = BatchHeader::parse(&batch).expect("it is valid");
+                let placement = Placement {
+                    base_offset,
+                    leader_epoch,
+                    append_time,
+                    durable_floor: base_offset,
+                    digest: Digest::Crc32c,
+                };
+                let frame = FrameHeader::seal(FrameSeed::new(ID), &chain, placement, &header, &mut batch);
+                chain = frame.chain;
+                object.push(
+                    &slice_of(vec![[&frame.encode()[..], &batch].concat().into()], frame.next_offset()),
+                    &[],
+                );
+            }
+            let (parts, entry) = object.finish(format!("old/{from}").into());
+            done(bucket.put(&entry.name, parts));
+            manifest.objects.push(entry);
+        }
+        let page = Page { objects: manifest.objects.drain(..2).collect() };
+        manifest.pages.push(done(store_page(bucket, "old/page".into(), &page)));
+        let manifest = Some(done(store_manifest(bucket, "old/manifest".into(), &manifest)));
+        let head = Some(ArchiveHead {
+            generation: 4,
+            manifest,
+            start: Offset(2),
+            end: Offset(END),
+            ..ArchiveHead::default()
+        });
+        let topic = CatalogTopic {
+            id: ID.topic,
+            name: "t".into(),
+            replicas: 1,
+            settings: BTreeMap::new(),
+            inert: BTreeMap::new(),
+            inherited: BTreeSet::new(),
+            created_at: Timestamp(5),
+            creator: None,
+            partitions: vec![CatalogPartition { head, leader_epoch: LeaderEpoch(15) }],
+        };
+        Catalog { topics: vec![topic], ..Catalog::default() }
+    }
+
+    fn restore(bucket: &MemoryBucket, catalog: &Catalog) -> ArchiveHead {
+        let plan = done(PartitionPlan::load(bucket, catalog, &catalog.topics[0], ID.partition));
+        let head = done(plan.store(bucket, "new", Timestamp(9), 0));
+        assert_eq!(done(verify_partition(bucket, ID, &head)).damage, []);
+        head
+    }
+
+    #[test]
+    fn every_cut_keeps_the_records_before_it_except_those_of_open_transactions() {
+        for (end, is_open) in (0..=END).flat_map(|end| [(end, false), (end, true)]) {
+            let bucket = MemoryBucket::new();
+            let open =
+                OpenTransaction { producer: PRODUCER, first_offset: Offset(1), started_at: Timestamp(1) };
+            let partitions =
+                [(ID, PartitionCut { end: Offset(end), open: Vec::from_iter(is_open.then_some(open)) })]
+                    .into();
+            let head = restore(
+                &bucket,
+                &Catalog { cut: Some(Cut { partitions, ..Cut::default() }), ..archive(&bucket) },
+            );
+            assert_eq!(head.start.0..head.end.0, 2..if end > 2 { end + u64::from(is_open) } else { 2 });
+            let (mut next, mut committed) = (head.start, Vec::new());
+            while next < head.end {
+                let slice = done(read_frames(&bucket, ID, &head, next, IsolationLevel::ReadCommitted));
+                let batches =
+                    slice.batches().map(|(_, batch)| BatchHeader::parse(batch).expect("it is valid"));
+                committed.extend(
+                    batches.filter(|it| it.record_count > 0 && !it.is_control).map(|it| it.base_offset.0),
+                );
+                next = slice.next_offset;
+            }
+            assert_eq!(
+                committed,
+                Vec::from_iter((2..end).filter(|offset| !is_open || offset % 2 == 0)),
+                "cut at {end}"
+            );
+            assert!(done(bucket.list("new/")).len() <= 2);
+        }
+    }
+
+    #[test]
+    fn a_topic_outside_the_cut_is_empty_only_if_it_is_younger() {
+        for (time, end, warning) in
+            [(None, END, "no cut"), (Some(6), END, "last upload"), (Some(4), 2, "restored empty")]
+        {
+            let (bucket, cut) =
+                (MemoryBucket::new(), time.map(|time| Cut { time: Timestamp(time), ..Cut::default() }));
+            let catalog = Catalog { cut, ..archive(&bucket) };
+            assert_eq!(restore(&bucket, &catalog).end, Offset(end));
+            assert!(matches!(&list_warnings(&catalog)[..], [only] if only.contains(warning)));
+        }
+    }
+}

@@ -23,6 +23,7 @@ mod orders;
 mod pages;
 mod readers;
 mod replaced_leaders;
+mod restore;
 mod retries;
 mod support;
 mod torn_backups;

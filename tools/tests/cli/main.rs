@@ -3,6 +3,7 @@
 
 mod acls;
 mod apply;
+mod archive_restore;
 mod archive_status;
 mod archive_verify;
 mod audit;

@@ -13,6 +13,7 @@ mod reassignments;
 mod rebalance_plans;
 mod recovery;
 mod relieved;
+mod restore;
 mod rolling;
 mod settings;
 mod spreading;

@@ -11,6 +11,7 @@ mod members;
 mod offsets;
 mod quota;
 mod records;
+mod restored;
 mod rig;
 mod script;
 mod simulation;

@@ -1,0 +1,34 @@
+//! Offsets that a restore stores before it creates their topic.
+
+use std::sync::Arc;
+
+use quire_engine::group::coordinator::Input;
+use quire_engine::group::topics::Topic;
+use quire_engine::group::{Request, Response, Topics};
+use quire_protocol::Offset;
+use quire_protocol::cut::{CutOffset, GroupCut};
+
+use crate::groups::rig::{GROUP, Rig, partition, topic, topics};
+
+fn restore(rig: &mut Rig, offset: u64) {
+    let offsets = [(partition("a", 0), CutOffset { offset: Offset(offset), ..CutOffset::default() })].into();
+    let response =
+        rig.request(Request::RestoreOffsets { group: GROUP.into(), cut: GroupCut { owner: None, offsets } });
+    assert_eq!(response, Ok(Response::OffsetsCopied { refused: Vec::new() }));
+}
+
+#[test]
+fn a_restored_topic_appears_with_exactly_the_restored_offsets() {
+    let mut rig = Rig::with_topics(topics(&[]));
+    rig.join("waiting", &["a"]);
+    restore(&mut rig, 7);
+    rig.become_leader();
+    let restored = |partitions| {
+        Input::Topics(Arc::new(Topics::new([Topic { is_restored: true, ..topic("a", partitions) }], [])))
+    };
+    rig.handle(restored(2));
+    restore(&mut rig, 3);
+    assert_eq!(rig.offsets(), [(partition("a", 0), 7)].into());
+    rig.handle(restored(3));
+    assert_eq!(rig.offsets(), [(partition("a", 0), 7), (partition("a", 2), 0)].into());
+}

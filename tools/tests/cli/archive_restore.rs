@@ -1,0 +1,92 @@
+//! `quire archive restore`, from a directory.
+
+use std::fs;
+
+use serde_json::{Value, json};
+
+use crate::support::{Dev, Home, numbered, path, words};
+
+fn start(bucket: &Home) -> Dev {
+    Dev::start_in(Home::new(), &["--ephemeral", "--archive", path(bucket.path())])
+}
+
+fn restore<'a>(bucket: &'a Home, flags: &[&'a str]) -> Vec<&'a str> {
+    [&["archive", "restore", path(bucket.path())], flags].concat()
+}
+
+fn cluster_id(dev: &Dev) -> String {
+    dev.home.status(&[])["cluster_id"].as_str().expect("an id").to_owned()
+}
+
+#[test]
+fn a_restore_can_be_repeated_and_its_cluster_restored_again() {
+    let bucket = Home::new();
+    assert!(bucket.expect_failure(&restore(&bucket, &["--dry-run"]), 1).contains("no catalog"));
+    let first = start(&bucket);
+    first.create_topic("t", "1");
+    first.home.run_with_stdin(&words("produce t"), numbered(0..5));
+    for line in
+        ["group reset g --topic t --to 3 --yes", "acl add billing consume --topic t", "archive checkpoint"]
+    {
+        first.home.stdout(&words(line));
+    }
+    assert!(first.home.expect_failure(&restore(&bucket, &[]), 1).contains("this one has \"t\""));
+    let (first_id, permissions) = (cluster_id(&first), first.home.stdout(&words("acl list")));
+    first.stop();
+    let plan = bucket.json(&restore(&bucket, &["--dry-run", "--json"])).remove(0);
+    assert_eq!(plan["plan"][0]["last_offset"], 4);
+
+    let second = start(&bucket);
+    let home = &second.home;
+    assert!(home.expect_failure(&restore(home, &[]), 1).contains("only from their archive.url"));
+    assert!(home.expect_failure(&restore(&bucket, &["--replicas", "2"]), 1).contains("add --replicas 1"));
+    let report = home.json(&restore(&bucket, &["--json"])).remove(0);
+    assert_eq!([&report["time"], &report["warnings"]], [&plan["time"], &json!([])]);
+    assert_eq!(home.stdout(&words("acl list")), permissions);
+    assert_eq!(home.stdout(&words("consume t --group g -n 2")), numbered(3..5));
+    home.run_with_stdin(&words("produce t"), numbered(5..7));
+    home.stdout(&words("acl remove billing consume --topic t"));
+    home.stdout(&restore(&bucket, &[]));
+    assert!(!home.stdout(&words("acl list")).contains("billing"));
+    let second_id = cluster_id(&second);
+    second.stop();
+
+    let third = start(&bucket);
+    let home = &third.home;
+    assert!(home.expect_failure(&restore(&bucket, &[]), 1).contains(&format!("{second_id}, {first_id}")));
+    home.stdout(&restore(&bucket, &["--cluster", &second_id]));
+    assert_eq!(home.stdout(&words("consume t")), numbered(0..7));
+    assert_eq!(home.stdout(&words("consume t --group g -n 2")), numbered(5..7));
+    assert!(
+        home.expect_failure(&restore(&bucket, &["--cluster", &first_id]), 1).contains("needs a new cluster")
+    );
+}
+
+#[test]
+fn a_missing_object_stops_only_its_topic_until_it_is_back() {
+    let bucket = Home::new();
+    let lost = start(&bucket);
+    for topic in ["a", "b"] {
+        lost.create_topic(topic, "1");
+        lost.home.run_with_stdin(&["produce", topic], numbered(0..3));
+    }
+    lost.home.stdout(&words("archive checkpoint"));
+    let topic = lost.home.json(&words("topic describe a --json")).remove(0);
+    let folder = bucket.path().join(cluster_id(&lost)).join(topic["id"].as_str().expect("an id"));
+    lost.stop();
+
+    let dev = start(&bucket);
+    let (home, away) = (&dev.home, dev.home.path().join("away"));
+    fs::rename(&folder, &away).expect("it is moved");
+    let report: Value =
+        serde_json::from_str(&home.output(&restore(&bucket, &["--json"]), 1).0).expect("one object");
+    let error = report["errors"][0].as_str().expect("an error");
+    assert!(
+        error.starts_with("topic \"a\" is not restored") && error.contains(".manifest (offsets 0 to 2)"),
+        "{error}"
+    );
+    assert_eq!((&report["topics"], home.stdout(&words("consume b"))), (&json!(1), numbered(0..3)));
+    fs::rename(&away, &folder).expect("it is moved");
+    assert!(home.stdout(&restore(&bucket, &[])).contains("2 topics"));
+    assert_eq!(home.stdout(&words("consume a")), numbered(0..3));
+}
