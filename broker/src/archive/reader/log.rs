@@ -62,7 +62,7 @@ impl ArchivedLog {
     ) -> Option<ArchivedLog> {
         // Read in this order: a head is published before the local deletion that relies on it.
         let end = partition.reader().log_start();
-        let head = partition.archive_head().filter(|head| head.start < end)?;
+        let head = partition.archive_head().filter(|head| head.start.max(partition.log_start()) < end)?;
         Some(ArchivedLog {
             reader: reader.clone(),
             account: account.clone(),

@@ -12,6 +12,8 @@
 mod cache;
 mod cursor;
 mod log;
+#[cfg(test)]
+mod tests;
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};

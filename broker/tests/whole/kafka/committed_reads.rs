@@ -21,7 +21,7 @@ const UNCOMMITTED: i8 = 0;
 const COMMITTED: i8 = 1;
 
 /// A transactional producer of KIP-890.
-struct Writer {
+pub(super) struct Writer {
     client: Client,
     name: TransactionalId,
     id: i64,
@@ -30,7 +30,7 @@ struct Writer {
 }
 
 impl Writer {
-    async fn start(broker: &TestBroker, name: &str) -> Result<Writer> {
+    pub(super) async fn start(broker: &TestBroker, name: &str) -> Result<Writer> {
         let find = FindCoordinatorRequest::default().with_key(str_bytes(name)).with_key_type(1);
         let (mut client, name) = (Client::connect(broker).await?, TransactionalId(str_bytes(name)));
         let init = InitProducerIdRequest::default().with_transactional_id(Some(name.clone()));
@@ -46,7 +46,7 @@ impl Writer {
     }
 
     /// Appends one record with the timestamp 1.
-    async fn write(&mut self) -> Result<()> {
+    pub(super) async fn write(&mut self) -> Result<()> {
         let mut batch = idempotent_batch(self.id, self.epoch as u16, self.sequence);
         mark_transactional(&mut batch);
         let request =
@@ -58,7 +58,7 @@ impl Writer {
     }
 
     /// Ends the transaction, and waits until its marker can be read.
-    async fn end(&mut self, is_committed: bool) -> Result<()> {
+    pub(super) async fn end(&mut self, is_committed: bool) -> Result<()> {
         let before = self.client.fetch(0).await?.high_watermark;
         let request = EndTxnRequest::default().with_transactional_id(self.name.clone());
         let request = request.with_producer_id(self.id.into()).with_producer_epoch(self.epoch);
@@ -83,7 +83,7 @@ fn batch_offsets(data: &PartitionData) -> Vec<u64> {
     offsets
 }
 
-fn aborted(data: &PartitionData) -> Vec<(i64, i64)> {
+pub(super) fn aborted(data: &PartitionData) -> Vec<(i64, i64)> {
     data.aborted_transactions.iter().flatten().map(|it| (it.producer_id.0, it.first_offset)).collect()
 }
 

@@ -2,6 +2,7 @@
 
 mod acls;
 mod admission;
+mod archived_reads;
 mod audit;
 mod batches;
 mod client_quotas;

@@ -1,0 +1,187 @@
+//! The clock is paused, so a sleep only lets the other tasks run until they all wait.
+
+use quire_archive::{MemoryBucket, ObjectBuilder, store_manifest, store_page};
+use quire_protocol::archive::ArchiveHead;
+use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record};
+use quire_protocol::frame::{Chain, Digest, FrameHeader, FrameSeed, Placement};
+use quire_protocol::transaction::IsolationLevel::ReadCommitted;
+use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
+use quire_storage::Slice;
+
+use super::*;
+
+const MIB: usize = 1024 * 1024;
+
+/// Archives `objects` of `blocks` each, the first half in a page. A block has one record, whose timestamp is its offset.
+async fn archive(
+    objects: u64,
+    blocks: u64,
+    value_len: usize,
+    cache_bytes: usize,
+) -> (Arc<MemoryBucket>, ArchivedLog) {
+    let seed = FrameSeed::new(TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(0) });
+    let (bucket, mut manifest) = (Arc::new(MemoryBucket::new()), Manifest::default());
+    for first in (0..objects).map(|index| index * blocks) {
+        let mut object = ObjectBuilder::new(Offset(first), 1);
+        (first..first + blocks).for_each(|offset| object.push(&frame(seed, offset, value_len), &[]));
+        let (parts, entry) = object.finish(format!("{first}.frames").into());
+        bucket.put(&entry.name, parts).await.expect("no faults");
+        manifest.objects.push(entry);
+    }
+    let page = Page { objects: manifest.objects.drain(..objects as usize / 2).collect() };
+    manifest.pages.push(store_page(&*bucket, "page".into(), &page).await.expect("no faults"));
+    let (stored, end) = (store_manifest(&*bucket, "manifest".into(), &manifest).await.ok(), manifest.end());
+    let head = Arc::new(ArchiveHead { manifest: stored, end, ..ArchiveHead::default() });
+    let reader = ArchiveReader::new(Some(bucket.clone()), cache_bytes, 0);
+    (bucket, ArchivedLog { account: reader.open_account("a"), reader, seed, head, end })
+}
+
+fn frame(seed: FrameSeed, offset: u64, value_len: usize) -> Slice {
+    let mut builder = BatchBuilder::new(Compression::None);
+    let record = Record { value: Some(vec![0; value_len].into()), ..Record::default() };
+    builder.push(&record, Timestamp(offset as i64)).expect("it fits");
+    let mut batch = builder.finish().expect("it fits").to_vec();
+    let placement = Placement {
+        base_offset: Offset(offset),
+        leader_epoch: LeaderEpoch(0),
+        append_time: Timestamp(0),
+        durable_floor: Offset::ZERO,
+        digest: Digest::Crc32c,
+    };
+    let header = BatchHeader::parse(&batch).expect("it is valid");
+    let header = FrameHeader::seal(seed, &Chain::START, placement, &header, &mut batch);
+    Slice {
+        frames: vec![[&header.encode()[..], &batch].concat().into()],
+        bytes: header.frame_len(),
+        next_offset: Offset(offset + 1),
+    }
+}
+
+/// Reads the offsets, and checks each frame and the cache's size.
+async fn read(
+    cursor: &mut ArchiveCursor,
+    log: &ArchivedLog,
+    offsets: impl IntoIterator<Item = u64>,
+) -> Result<()> {
+    for offset in offsets.into_iter().map(Offset) {
+        let block = loop {
+            match cursor.block_at(log, offset)? {
+                Some(block) => break block,
+                None => cursor.wait_for_block().await,
+            }
+        };
+        let slice = block.read(offset..log.end, MIB, ReadCommitted);
+        assert_eq!(Vec::from_iter(slice.batches().map(|(frame, _)| frame.base_offset)), [offset]);
+        assert!(log.reader.memory_bytes().is_some_and(|(size, used)| used <= size));
+    }
+    Ok(())
+}
+
+async fn settle() {
+    tokio::time::sleep(RETRY_DELAY).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn readers_share_each_download_and_may_seek() {
+    // A footer and three blocks, or one request for a whole object.
+    for (blocks, requests) in [(3, 4), (1, 1)] {
+        let (bucket, log) = archive(140, blocks, 1, 256 * MIB).await;
+        let [mut a, mut b] = <[ArchiveCursor; 2]>::default();
+        let both = tokio::join!(
+            read(&mut a, &log, 0..log.end.0),
+            read(&mut b, &log, (0..log.end.0).chain([7, 3, 100, 99, 102]))
+        );
+        assert_eq!((both, bucket.counts().gets), ((Ok(()), Ok(())), 2 + 140 * requests));
+        drop((a, b));
+        settle().await;
+        assert_eq!(log.reader.budget.used(), 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_block_comes_with_its_footer_and_read_ahead_follows_progress() {
+    let (bucket, log) = archive(2, 20, 1, 256 * MIB).await;
+    let mut cursor = ArchiveCursor::default();
+    log.manifest().await.expect("intact");
+    for (offset, requests) in [(20, 2), (21, 8)] {
+        let before = bucket.counts().gets;
+        bucket.stall();
+        assert!(matches!(cursor.block_at(&log, Offset(offset)), Ok(None)));
+        settle().await;
+        assert_eq!(bucket.counts().gets - before, requests, "in flight at once");
+        bucket.heal();
+        assert_eq!(read(&mut cursor, &log, [offset]).await, Ok(()));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn fifty_readers_finish_within_a_small_cache_beside_stalled_ones() {
+    let (_bucket, log) = archive(26, 4, 64 * 1024, 4 * MIB).await;
+    let mut stalled = <[ArchiveCursor; 8]>::default();
+    stalled.iter_mut().for_each(|cursor| drop(cursor.block_at(&log, Offset::ZERO)));
+    settle().await;
+    let readers = (0..50).map(|index| {
+        let log = ArchivedLog { account: log.reader.open_account("a"), ..log.clone() };
+        async move { read(&mut ArchiveCursor::default(), &log, 2 * index..2 * index + 3).await }
+    });
+    let readers = futures_util::future::try_join_all(readers);
+    assert!(matches!(timeout(Duration::from_secs(3600), readers).await, Ok(Ok(_))));
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert!(stalled.iter().all(ArchiveCursor::is_expired) && log.reader.budget.used() == 0);
+    assert_eq!(read(&mut stalled[0], &log, 0..2).await, Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lookup_by_time_downloads_one_block() {
+    let (bucket, log) = archive(10, 10, 1, 256 * MIB).await;
+    for (from, time, expected, requests) in
+        [(0, 100, None, 1), (0, 75, Some(75), 3), (0, 19, Some(19), 6), (17, 5, Some(17), 7)]
+    {
+        let found = log.find_block(Offset(from), Some(Timestamp(time))).await.expect("intact");
+        assert_eq!(
+            (found.map(|(block, _)| block.offsets().start.0), bucket.counts().gets),
+            (expected, requests)
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn damage_is_reported_after_the_records_before_it() {
+    let (bucket, log) = archive(4, 3, 1, 256 * MIB).await;
+    let (intact, mut cursor) = (bucket.objects()["6.frames"].clone(), ArchiveCursor::default());
+    let mut altered = intact.to_vec();
+    altered[100] ^= 1;
+    for (bytes, offsets) in
+        [(None, "6 to 8"), (Some(intact.slice(..50)), "6 to 8"), (Some(altered.into()), "6 to 6")]
+    {
+        bucket.set("6.frames", bytes);
+        assert_eq!(read(&mut cursor, &log, 0..6).await, Ok(()));
+        let error = read(&mut cursor, &log, [6]).await.expect_err("damaged");
+        assert!(
+            error.code == ErrorCode::CorruptLog
+                && error.message.contains(&format!("6.frames (offsets {offsets})")),
+            "{error}"
+        );
+        settle().await;
+    }
+    bucket.set("6.frames", Some(intact));
+    assert_eq!(read(&mut cursor, &log, 6..12).await, Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_bucket_and_a_head_that_is_behind_are_retriable() {
+    let (bucket, log) = archive(2, 2, 1, 256 * MIB).await;
+    let (log, mut cursor) = (ArchivedLog { end: Offset(9), ..log }, ArchiveCursor::default());
+    bucket.stall();
+    for _ in 0..3 {
+        assert_eq!(
+            read(&mut cursor, &log, [0]).await.map_err(|error| error.code),
+            Err(ErrorCode::Unavailable)
+        );
+    }
+    assert_eq!(bucket.counts().gets, 1, "immediate retries cost no request");
+    bucket.heal();
+    settle().await;
+    assert_eq!(read(&mut cursor, &log, 0..4).await, Ok(()));
+    assert_eq!(read(&mut cursor, &log, [4]).await.map_err(|error| error.code), Err(ErrorCode::Unavailable));
+}
