@@ -8,8 +8,8 @@ use quire_tests::chaos::{quick_or_chaos_rounds, rounds};
 use quire_tests::sim::mutants;
 use quire_tests::sim::world::membership::{self, Change};
 use quire_tests::sim::world::{
-    Coverage, FIRST_COPIES_SEED, FIRST_EXTENDED_SEED, FIRST_MIRROR_SEED, Options, World, try_options,
-    try_seed, years,
+    Coverage, FIRST_ARCHIVE_SEED, FIRST_COPIES_SEED, FIRST_EXTENDED_SEED, FIRST_MIRROR_SEED, Options, World,
+    try_options, try_seed, years,
 };
 
 #[global_allocator]
@@ -161,6 +161,33 @@ fn a_rule_of_mirrors_left_out_is_noticed() {
         let first = FIRST_MIRROR_SEED + if mutant == Mutant::CopiesNotCompacted { 9 } else { 0 };
         assert!(
             mutants::find_killing_seed_from(mutant, first, 500).is_some(),
+            "{mutant:?} was not noticed in 500 seeds"
+        );
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_archive_equals_the_committed_records_and_restores_whatever_fails() {
+    let mut sum = Coverage::default();
+    (0..rounds(10, 100)).for_each(|index| sum.add(&run_seed(FIRST_ARCHIVE_SEED + u64::from(index))));
+    let counts = [
+        sum.archives_expired,
+        sum.archives_replaced,
+        sum.objects_removed,
+        sum.leaders_restarted,
+        sum.refills,
+        sum.aborted_by_restore,
+    ];
+    assert!(!counts.contains(&0), "a scenario never occurs: {sum:?}");
+}
+
+#[test]
+#[ignore = "slow; needs mutants"]
+fn a_rule_of_the_archive_left_out_is_noticed() {
+    for mutant in Mutant::ARCHIVE_MUTANTS {
+        assert!(
+            mutants::find_killing_seed(*mutant, 500).is_some(),
             "{mutant:?} was not noticed in 500 seeds"
         );
     }

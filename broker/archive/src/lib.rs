@@ -16,6 +16,8 @@ mod codec;
 mod error;
 pub mod jobs;
 mod manifest;
+#[cfg(feature = "mutants")]
+pub mod mutant;
 pub mod names;
 mod object;
 pub mod read;

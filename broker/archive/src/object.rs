@@ -193,6 +193,8 @@ impl ObjectBuilder {
     pub fn finish(mut self, name: Arc<str>) -> (Vec<Bytes>, ObjectEntry) {
         self.open.offsets.end = self.end;
         self.close_block();
+        #[cfg(feature = "mutants")]
+        self.aborted.retain(|_| !crate::mutant::OMITS_ABORTED.get());
         let aborted = self.aborted.iter().map(|&(first_offset, marker_offset, producer)| {
             AbortedTransaction { producer, first_offset, marker_offset }
         });

@@ -159,6 +159,24 @@ pub enum Mutant {
     SubstituteBeyondRemovals,
     /// A tombstone stays until the in-sync replicas have compacted past it.
     TombstonesAwaitCompaction,
+    /// A replica leads only with a log that continues the archive.
+    LeaderContinuesArchive,
+    /// Local retention stops at the end of the committed head.
+    DeleteOnlyArchived,
+    /// The controller accepts a head only from the current leader epoch.
+    HeadFromLeader,
+    /// An archived object lists its aborted transactions. The archive's crate has the switch.
+    AbortedInFooter,
+    /// No append waits for an upload.
+    AppendWithoutBucket,
+    /// A leader removes the objects that earlier leaders left behind. The archive's crate has the switch.
+    OrphansRemoved,
+    /// An object is removed only once a catalog without it is stored.
+    RemoveAfterCatalog,
+    /// No commit marker is written while a cut is taken.
+    CommitsHeldForCut,
+    /// Compaction stops at the head's end and at the stored cut.
+    CompactBelowCut,
 }
 
 impl Mutant {
@@ -223,6 +241,19 @@ impl Mutant {
         Mutant::CopiedMarkersApplied,
         Mutant::CopiesOutsideProducerState,
         Mutant::CopiesNotCompacted,
+    ];
+
+    /// The rules of the archive.
+    pub const ARCHIVE_MUTANTS: &'static [Mutant] = &[
+        Mutant::LeaderContinuesArchive,
+        Mutant::DeleteOnlyArchived,
+        Mutant::HeadFromLeader,
+        Mutant::AbortedInFooter,
+        Mutant::AppendWithoutBucket,
+        Mutant::OrphansRemoved,
+        Mutant::RemoveAfterCatalog,
+        Mutant::CommitsHeldForCut,
+        Mutant::CompactBelowCut,
     ];
 
     /// The rules of copying compacted logs.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use quire_engine::controller::mirrors::MirrorState;
+use quire_engine::mutant::{self, Mutant};
 use quire_engine::replication::{ArchiveAssignment, ArchiveCheck, LogAtHead};
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::{Offset, Timestamp};
@@ -59,6 +60,13 @@ impl PartitionCore {
         self.archive_head().map_or(Offset::ZERO, |head| head.end)
     }
 
+    #[cfg(feature = "mutants")]
+    pub(super) fn awaits_upload(&self) -> bool {
+        mutant::is_on(Mutant::AppendWithoutBucket)
+            && self.archive.is_some()
+            && self.archive_end() < self.log.reader().last_stable_offset()
+    }
+
     /// As [`ArchiveAssignment::deletable_end`].
     pub(super) fn deletable_end(&self) -> Option<Offset> {
         self.archive.as_deref().and_then(ArchiveAssignment::deletable_end)
@@ -100,6 +108,7 @@ impl PartitionCore {
         let gaps_end = self.log.removed_to().min(deletable_end.unwrap_or_default());
         self.log.delete_before(archive.start().max(gaps_end).min(self.log.high_watermark()));
         let Some(end) = deletable_end else { return false };
+        let end = if mutant::is_on(Mutant::DeleteOnlyArchived) { Offset::MAX } else { end };
         // A new replica learns of producers only from the local log, so batches stay there while they may be sent again.
         let hold_ms = i64::try_from(self.limits.producer_hold.as_millis()).unwrap_or(i64::MAX);
         let since = if now.is_trusted { now.timestamp.0.saturating_sub(hold_ms) } else { i64::MIN };

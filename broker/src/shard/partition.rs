@@ -193,6 +193,8 @@ impl Partition {
     /// Queues a batch, which is appended at the end of the round.
     pub(super) fn produce(&mut self, request: ProduceRequest) {
         match &mut self.role {
+            #[cfg(feature = "mutants")]
+            Role::Leading(_) if self.core.awaits_upload() => {}
             Role::Leading(leading) => leading.produce(&mut self.core, request),
             Role::Following(_) | Role::Resuming(_) | Role::Idle => {
                 // This broker may lead again before the producer's next batch arrives.

@@ -10,7 +10,7 @@ use quire_protocol::Offset;
 use quire_protocol::batch::{BatchHeader, Marker, RecordView, Records};
 use quire_protocol::frame::{FrameHeader, HEADER_LEN};
 use quire_protocol::transaction::{AbortedTransaction, TransactionOutcome};
-use quire_storage::{LogReader, ReadError, Residency};
+use quire_storage::{LogReader, ReadError, Residency, Slice};
 
 use super::invariants::concat_bytes;
 
@@ -42,6 +42,13 @@ impl CommittedView {
             view.apply_fetch(concat_bytes(slice.frames), &aborted);
         }
         Ok(view)
+    }
+
+    /// Applies a committed read of the archive, in which aborted batches are empty.
+    pub fn of_archive(slice: &Slice) -> CommittedView {
+        let mut view = CommittedView::default();
+        slice.frames.iter().for_each(|frames| view.apply_fetch(frames.clone(), &[]));
+        view
     }
 
     /// Describes the first difference. A batch that compaction has removed from one replica is none.

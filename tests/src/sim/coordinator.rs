@@ -146,6 +146,11 @@ impl<M: SimMachine> SimCoordinator<M> {
         }
     }
 
+    /// The coordinator, if it is active in this leader epoch.
+    pub fn active_in(&self, epoch: LeaderEpoch) -> Option<&Coordinator<M>> {
+        Some(self.driver.coordinator()).filter(|it| it.active_epoch() == Some(epoch))
+    }
+
     /// Queues a request.
     pub fn enqueue(&mut self, id: RequestId, request: M::Request) {
         self.requests.push((id, request));

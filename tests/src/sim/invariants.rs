@@ -95,6 +95,8 @@ pub enum Violation {
     Transaction { invariant: TransactionInvariant, what: String },
     /// A mirror contradicts its source or its promotion.
     Mirror { broker: BrokerId, partition: TopicPartition, what: String },
+    /// An invariant of the archive does not hold.
+    Archive { what: String },
     /// A committed metadata entry cannot be applied, or brokers' metadata differ.
     Metadata { what: String },
     /// A second process replaced a live one.
@@ -243,6 +245,17 @@ impl Invariants {
             .get(&partition)
             .and_then(|history| history.committed.get(&header.next_offset().0));
         known.is_some_and(|known| known.chain == header.chain)
+    }
+
+    /// Whether no damage has hidden a frame from these checks.
+    pub fn has_seen_all_frames(&self, partition: TopicPartition) -> bool {
+        self.partitions.get(&partition).is_some_and(|history| !history.is_damaged)
+    }
+
+    /// Whether a correct clock may find that the records before `end` have this age.
+    pub fn is_older(&self, partition: TopicPartition, end: Offset, now: Time, age: Duration) -> bool {
+        let last = self.partitions.get(&partition).and_then(|it| it.seen_at.range(..=end.0).next_back());
+        now.since(last.map_or(Time::ZERO, |(_, seen_at)| *seen_at)) + CLOCK_SKEW_MAX >= age
     }
 
     /// Whether other records were committed at the first offset of this frame.

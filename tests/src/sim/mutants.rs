@@ -2,7 +2,9 @@
 
 use quire_engine::mutant::Mutant;
 
-use super::world::{FIRST_COPIES_SEED, FIRST_EXTENDED_SEED, FIRST_MIRROR_SEED, Options, try_options};
+use super::world::{
+    FIRST_ARCHIVE_SEED, FIRST_COPIES_SEED, FIRST_EXTENDED_SEED, FIRST_MIRROR_SEED, Options, try_options,
+};
 
 /// A deliberately disabled safety rule (a mutant) that the simulation detected.
 #[derive(Debug)]
@@ -22,6 +24,7 @@ pub fn find_killing_seed(mutant: Mutant, seeds_max: u64) -> Option<KilledMutant>
         _ if Mutant::REPAIR_MUTANTS.contains(&mutant) => FIRST_COPIES_SEED,
         _ if Mutant::COMPACTED_COPY_MUTANTS.contains(&mutant) => FIRST_COPIES_SEED,
         _ if mirror_mutants().any(|other| other == mutant) => FIRST_MIRROR_SEED,
+        _ if Mutant::ARCHIVE_MUTANTS.contains(&mutant) => FIRST_ARCHIVE_SEED,
         _ => 0,
     };
     find_killing_seed_from(mutant, first, seeds_max)
@@ -41,7 +44,11 @@ pub fn find_killing_seed_from(mutant: Mutant, first: u64, seeds_max: u64) -> Opt
 /// Returns the options of a seed. Transactions only slow down the search for other rules.
 pub fn options_for(mutant: Mutant, seed: u64) -> Options {
     let options = Options::from_seed(seed);
-    if is_about_transactions(mutant) { options } else { options.without_transactions() }
+    if is_about_transactions(mutant) || seed >= FIRST_ARCHIVE_SEED {
+        options
+    } else {
+        options.without_transactions()
+    }
 }
 
 /// Returns the rules of transactions.
@@ -68,6 +75,8 @@ fn is_about_transactions(mutant: Mutant) -> bool {
 fn can_matter(mutant: Mutant, options: &Options) -> bool {
     match mutant {
         Mutant::WitnessFirst => options.allows_hidden_rollback(),
+        Mutant::LeaderContinuesArchive => options.has_disasters(),
+        Mutant::AbortedInFooter | Mutant::CommitsHeldForCut => options.has_transactions(),
         Mutant::ConvertWithOwners => options.mixes_protocols(),
         Mutant::RepairFromAnyReplica => options.repairs_holes(),
         Mutant::NoStateAcrossHole => options.repairs_holes() && options.has_transactions(),
@@ -90,6 +99,8 @@ fn can_matter(mutant: Mutant, options: &Options) -> bool {
 #[cfg(feature = "mutants")]
 pub fn set_mutant(mutant: Option<Mutant>) {
     quire_engine::mutant::set(mutant);
+    quire_archive::mutant::omit_aborted(mutant == Some(Mutant::AbortedInFooter));
+    quire_archive::mutant::keep_orphans(mutant == Some(Mutant::OrphansRemoved));
     quire_storage::mutant::forget_synced_end(mutant == Some(Mutant::SyncedEndNoted));
     quire_storage::mutant::delete_before_refetch(mutant == Some(Mutant::KeepUntilReplaced));
     quire_storage::mutant::treat_records_as_damage(mutant == Some(Mutant::RecordsAreNotDamage));

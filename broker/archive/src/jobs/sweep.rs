@@ -25,6 +25,8 @@ pub(super) async fn sweep(draft: Draft<'_>, generation: Option<u64>) -> Result<J
     let prefix = draft.context.prefix();
     for name in bucket.list(&prefix).await? {
         match ObjectName::parse(&name).filter(|it| *it.under(&prefix) == *name) {
+            #[cfg(feature = "mutants")]
+            Some(it) if it.leader_epoch < leader_epoch && crate::mutant::KEEPS_ORPHANS.get() => {}
             Some(it) if it.generation > head.generation && it.leader_epoch < leader_epoch => {
                 unused.push(name)
             }

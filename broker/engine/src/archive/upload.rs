@@ -16,6 +16,7 @@ use quire_protocol::{Offset, Timestamp};
 
 use super::view::UploadView;
 use crate::Time;
+use crate::mutant::{self, Mutant};
 
 /// An object spans at most this fraction of `retention.ms`, unless the interval is longer.
 const OBJECTS_PER_RETENTION: u32 = 8;
@@ -330,7 +331,7 @@ impl PartitionUpload {
     fn due_sweep(&self, view: &UploadView<'_>, summary: &ManifestSummary) -> Option<ArchiveJob> {
         view.head?;
         let is_released = |(generation, written_at): &&(u64, Timestamp)| {
-            *generation <= self.sweeps.cataloged
+            (*generation <= self.sweeps.cataloged || mutant::is_on(Mutant::RemoveAfterCatalog))
                 && view.now.is_trusted
                 && view.now.age_of(*written_at) >= self.limits.grace
         };

@@ -16,6 +16,7 @@ use quire_protocol::{Offset, TopicPartition};
 
 use crate::controller::Image;
 use crate::controller::archive::ArchivePolicy;
+use crate::mutant::{self, Mutant};
 
 /// The metadata that a replica needs about its partition's archive.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -81,7 +82,9 @@ impl ArchiveAssignment {
     /// Compares an elected replica's log with the head. A leader epoch and an offset identify a record, as between replicas. The chain
     /// also catches an only replica that lost unsynced records without a new election.
     pub fn check(&self, log: &LogAtHead) -> ArchiveCheck {
-        let Some(head) = &self.head else { return ArchiveCheck::Continues };
+        let Some(head) = self.head.as_ref().filter(|_| !mutant::is_on(Mutant::LeaderContinuesArchive)) else {
+            return ArchiveCheck::Continues;
+        };
         let differs =
             head.chain.zip(log.chain).map_or(log.has_other_epoch, |(archived, own)| archived != own);
         let continues = log.end >= head.end && !differs;
@@ -113,7 +116,8 @@ impl ArchiveAssignment {
     /// Compaction reads no record from this offset on. The archive would miss a removed tombstone, and a restore would drop a record
     /// after the cut that has replaced one before it.
     pub fn compactable_end(&self) -> Option<Offset> {
-        self.policy.is_copying.then(|| self.end().min(self.stored_cut.unwrap_or_default()))
+        (self.policy.is_copying && !mutant::is_on(Mutant::CompactBelowCut))
+            .then(|| self.end().min(self.stored_cut.unwrap_or_default()))
     }
 
     fn has_records(&self) -> bool {

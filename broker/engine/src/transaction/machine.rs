@@ -378,7 +378,10 @@ impl TransactionMachine {
             }
             let Some(end) = decided else { continue };
             match (&mut self.hold, self.endings.get(&id)) {
-                (Some(hold), Some(ending)) if end.outcome == TransactionOutcome::Commit => {
+                (Some(hold), Some(ending))
+                    if end.outcome == TransactionOutcome::Commit
+                        && !mutant::is_on(Mutant::CommitsHeldForCut) =>
+                {
                     hold.add(now.time, id.clone(), ending)
                 }
                 _ => self.start_markers(now, &id),

@@ -7,8 +7,8 @@ use quire_broker::simulation::{Event, Now};
 use quire_engine::Time;
 use quire_engine::coordination::{Rejection, RequestId};
 use quire_engine::group::coordinator::{GroupMachine, Notice};
-use quire_engine::group::{GroupSettings, Request};
-use quire_protocol::{BrokerId, OFFSETS_TOPIC, TopicPartition};
+use quire_engine::group::{GroupSettings, Groups, Request};
+use quire_protocol::{BrokerId, LeaderEpoch, OFFSETS_TOPIC, TopicPartition};
 
 use super::super::coordinator::{Output, Report, SimCoordinator, SimMachine};
 use super::super::group_log::partition_of;
@@ -48,6 +48,15 @@ impl RunningBroker {
     /// The partition of a group or transactional id, if this broker is its coordinator.
     pub fn led_partition(&self, topic: &str, key: &str) -> Option<TopicPartition> {
         self.locate_coordinator(topic, key).filter(|(_, leader)| *leader == self.id).map(|(id, _)| id)
+    }
+
+    /// The groups of a partition, if its coordinator is active here in this leader epoch.
+    pub fn active_groups(&self, id: TopicPartition, epoch: LeaderEpoch) -> Option<&Groups> {
+        Some(self.coordinators.get(&id)?.active_in(epoch)?.groups())
+    }
+
+    pub fn coordinates_transactions(&self, id: TopicPartition, epoch: LeaderEpoch) -> bool {
+        self.transactions.coordinators.get(&id).is_some_and(|it| it.active_in(epoch).is_some())
     }
 
     /// Whether a coordinator has pending input.

@@ -3,6 +3,7 @@
 //! It takes events and returns effects. The world decides when and whether they happen.
 
 mod coordinating;
+mod effect;
 mod message;
 mod repairs;
 mod settings;
@@ -17,13 +18,12 @@ use std::time::Duration;
 
 use quire_broker::simulation::{
     Assignment, Closed, Downlink, Event, Feed, Limits, Now, Outcome, Outgoing, PartitionHandle,
-    PartitionState, ProduceReply, Requests, ScrubOptions, ScrubStep, Shard, ShardMetrics, SharedPartition,
-    SlowDisk, Store, Task, Uplink, may_remove_replica, remove_topic,
+    PartitionState, ProduceReply, Requests, ScrubOptions, Shard, ShardMetrics, SharedPartition, SlowDisk,
+    Store, Uplink, may_remove_replica, remove_topic,
 };
 use quire_engine::controller::clocks::ClockStatus;
 use quire_engine::controller::proposals::{Entry, Input, Proposals};
 use quire_engine::controller::{ChangeInSync, Image, Level, RegisterBroker, Request, Response};
-use quire_engine::coordination::RequestId;
 use quire_engine::group::Topics;
 use quire_engine::group::coordinator::GroupMachine;
 use quire_engine::replication::Progress;
@@ -39,11 +39,11 @@ use quire_storage::disk::{Disk, SimDisk};
 use quire_storage::{MergeSettings, remove_log};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-use super::coordinator::GroupResult;
 use super::network::{StreamEnd, StreamId};
 use super::quorum::{self, Index};
 
 use coordinating::Coordinators;
+pub use effect::{CallPurpose, CallResult, Effect};
 pub use message::Message;
 pub use settings::PROFILES_TOPIC;
 use settings::{configure_replica, local_config};
@@ -59,78 +59,6 @@ const SCRUB_SETTINGS: ScrubOptions =
     ScrubOptions { bytes_per_second: 1 << 26, interval: Duration::from_millis(1500) };
 /// The directory of a broker's logs.
 pub const TOPICS_DIR: &str = "/data/topics";
-
-/// An action that a broker requests from the world.
-#[derive(Debug)]
-pub enum Effect {
-    /// Open a stream to a leader.
-    Connect(BrokerId),
-    /// Close a stream.
-    Disconnect(StreamId, StreamEnd),
-    /// Send to the other end of a stream.
-    Send(StreamId, StreamEnd, Message),
-    /// Run a disk task.
-    Run(TopicPartition, Task),
-    /// Check a part of a log for damage.
-    Scrub(ScrubStep),
-    /// Ask another replica for the frames of a hole.
-    FetchFrames(BrokerId, TopicPartition, std::ops::Range<Offset>),
-    /// Send a request to the controller.
-    Call(CallPurpose, Request),
-    /// The leader responded that this replica's log diverges.
-    Diverges(TopicPartition),
-    /// The shard reports that its own replica may lack committed records.
-    ReportsItself(TopicPartition),
-    /// Schedule a shard round for the pending events.
-    Round,
-    /// Schedule a run of the coordinators.
-    Coordinate,
-    /// Send a coordinator's response.
-    GroupResponse(RequestId, GroupResult),
-    /// A coordinator finished loading and is active.
-    Coordinates(TopicPartition, LeaderEpoch),
-    /// A coordinator's loaded state differs from its log.
-    GroupsDiffer(TopicPartition),
-    /// A coordinator removed a member.
-    MemberRemoved,
-    /// Continue a request of a transaction.
-    Transaction(TransactionEffect),
-    /// The broker shut down cleanly.
-    Stopped,
-}
-
-/// The purpose of a request to the controller.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum CallPurpose {
-    Register,
-    /// An ISR change: partition, leader epoch and proposal number.
-    Propose(TopicPartition, LeaderEpoch, u64),
-    /// Reports that the broker's own replica may lack committed records.
-    ReportSuspect(TopicPartition),
-    /// Reports that the leader lacks committed records.
-    ReportSuspectLeader(TopicPartition),
-    /// Reports that a topic's logs are on disk, with its partition count.
-    Hold(TopicId, usize),
-    /// Confirms that a deleted topic's logs are removed.
-    Confirm(TopicId),
-    /// Requests a block of producer ids.
-    ProducerIds,
-    /// Reports an event of a mirrored partition.
-    Mirror(TopicPartition),
-}
-
-/// The outcome of a request to the controller.
-#[derive(Debug, Clone, PartialEq)]
-pub enum CallResult {
-    /// The change was applied.
-    Applied(Response),
-    /// The change will never be applied.
-    Refused,
-    /// The registration must replace the one with this broker epoch.
-    OtherRegistration(u64),
-    /// The change may have been applied, or may still be.
-    Unknown,
-}
 
 /// A broker, running or not.
 #[derive(Debug)]
@@ -375,7 +303,7 @@ impl Broker {
             fetch_bytes: limits::REPLICA_MEMORY_BYTES,
             // Small, so that key indexes write and merge files.
             key_index_run_entries: 16,
-            producer_hold: limits::PRODUCER_IDLE_TIME,
+            producer_hold: Duration::from_millis(500),
             // Two of three brokers merge even the smallest segments.
             merging: match self.directory % 3 {
                 0 => MergeSettings::default(),
@@ -866,7 +794,7 @@ impl RunningBroker {
                 let stream = self.ups.remove(&leader).and_then(|up| up.stream);
                 effects.extend(stream.map(|stream| Effect::Disconnect(stream, StreamEnd::Opener)));
             }
-            Outgoing::Refill(_) => {}
+            Outgoing::Refill(request) => effects.push(Effect::Refill(request)),
             Outgoing::FetchFrames { partition, source, offsets } => {
                 effects.push(Effect::FetchFrames(source, partition, offsets))
             }

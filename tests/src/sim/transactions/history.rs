@@ -64,6 +64,10 @@ impl History {
         self.open.values().flatten().map(|(_, attempt)| *attempt)
     }
 
+    pub fn records_from(&self, start: Offset) -> impl Iterator<Item = (Offset, Payload)> + '_ {
+        self.records.range(start..).map(|(offset, (payload, _))| (*offset, *payload))
+    }
+
     pub fn marker_epoch(&self, producer: ProducerId) -> Option<ProducerEpoch> {
         self.epochs.get(&producer).copied()
     }

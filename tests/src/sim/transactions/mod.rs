@@ -6,6 +6,7 @@
 pub mod batches;
 mod history;
 pub mod replay;
+mod restore;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -28,6 +29,7 @@ use super::invariants::Violation;
 use super::world::Coverage;
 use batches::{Payload, StoredBatch, read_stored};
 use history::History;
+pub use restore::RestoredLog;
 
 /// The group of the read-process-write loop.
 pub const LOOP_GROUP: &str = "copier";
@@ -240,12 +242,11 @@ impl Ledger {
     /// Checks the records that a committed read of `span` returned.
     pub fn check_read(
         &self,
-        handle: &PartitionHandle,
+        (partition, is_compacted): (TopicPartition, bool),
         span: Range<Offset>,
         read: &[(Offset, Payload)],
         coverage: &mut Coverage,
     ) -> Result<(), Violation> {
-        let (partition, is_compacted) = (handle.id(), handle.config().cleanup.compacts());
         let is_complete = self.progress.get(&partition).is_some_and(|(read, shown)| read >= shown);
         let Some(history) = self.histories.get(&partition).filter(|_| is_complete) else { return Ok(()) };
         let invariant = match is_compacted {

@@ -81,6 +81,7 @@ impl World {
             Effect::FetchFrames(source, partition, offsets) => {
                 self.send_frame_request(FrameRequest { process, source, partition, offsets });
             }
+            Effect::Refill(request) => self.start_refill(process, request),
             Effect::Diverges(partition) => self.suspicions.record_divergence(id, partition),
             Effect::ReportsItself(partition) => self.record_suspect_report(id, partition),
             Effect::Call(purpose, request) => {
@@ -155,6 +156,7 @@ impl World {
         if changed.is_empty() {
             return Ok(());
         }
+        changed.iter().try_for_each(|(handle, _)| self.check_archived_replica(id, handle))?;
         self.check_changed_replicas(id, &changed)?;
         self.check_conditions()?;
         changed.iter().try_for_each(|(handle, _)| self.check_mirrored_frames(id, handle))?;
@@ -176,6 +178,7 @@ impl World {
         match running.closed.remove(&partition) {
             Some(had)
                 if has < had
+                    && !self.invariants.is_loss_accepted(partition)
                     && self.invariants.syncs_before_ack(partition)
                     && !running.is_suspect(partition) =>
             {
@@ -193,10 +196,11 @@ impl World {
     ) -> Result<(), Violation> {
         let now = self.schedule.now();
         let internal = self.metadata.0.image().topic_named(OFFSETS_TOPIC).map(|topic| topic.id);
+        let fragile = self.fragile_partition();
         let mut log = |what: fmt::Arguments<'_>| self.trace.iter_mut().for_each(|trace| trace.log(now, what));
         for (handle, retention) in changed {
             let partition = handle.id();
-            if self.invariants.check_replica_log(now, id, handle, *retention)? {
+            if self.invariants.check_replica_log(now, id, handle, *retention)? || Some(partition) == fragile {
                 if Some(partition.topic) == internal {
                     self.group_log.read_new_commits(handle)?;
                 }
@@ -263,6 +267,7 @@ impl World {
             self.invariants.forget_log(id, partition);
         }
         self.check_mirrored_reset(id, partition, &task)?;
+        self.record_archive_reset(id, partition, &task);
         self.record_reset_task(id, partition, &task);
         self.record_repair_task(id, partition, &task);
         self.forget_replaced_replay(id, partition, &task);
@@ -490,6 +495,9 @@ impl World {
     ) -> Result<(), Violation> {
         let Some(call) = self.calls.remove(&key) else { return Ok(()) };
         let id = key.0.0;
+        if let CallPurpose::ArchiveHead(partition, epoch) = call.purpose {
+            self.on_head_proposed((key.0, partition), epoch, &answer);
+        }
         let is_registration = call.purpose == CallPurpose::Register;
         if let CallResult::Applied(Response::ProducerIds { first, count }) = &answer {
             self.coverage.id_blocks += 1;

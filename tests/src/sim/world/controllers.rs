@@ -48,7 +48,7 @@ pub(super) enum Requester {
 pub(super) struct Controller {
     proposals: Proposals,
     random: Rng,
-    applied: Index,
+    pub(super) applied: Index,
     asked: BTreeMap<ProposalId, Requester>,
     next: u64,
     /// The state of the active controller; present only while this node is active.
@@ -79,6 +79,10 @@ impl Controller {
             active: None,
             registered: BTreeMap::new(),
         }
+    }
+
+    pub(super) fn is_active(&self) -> bool {
+        self.active.is_some()
     }
 
     /// The applied metadata.
@@ -407,6 +411,7 @@ impl World {
                         self.log(format_args!("committed: {record:?}"));
                     }
                     self.registrations.check_record(record)?;
+                    self.check_heads(&before, record)?;
                 }
             }
             self.track_temporary_topic();

@@ -179,6 +179,22 @@ pub struct Coverage {
     pub partitions: u64,
     /// Offline partitions at the end of the run.
     pub partitions_offline: u64,
+    /// Heads of archives that were committed.
+    pub archive_heads: u64,
+    /// Heads whose start retention has raised.
+    pub archives_expired: u64,
+    /// Heads that replaced the objects of a compacted topic.
+    pub archives_replaced: u64,
+    /// Objects removed from the bucket.
+    pub objects_removed: u64,
+    /// Elected replicas that dropped their log for the archive.
+    pub leaders_restarted: u64,
+    /// Downloads for a new leader whose topic is whole on disk.
+    pub refills: u64,
+    /// Catalogs that were restored.
+    pub restores: u64,
+    /// Open transactions in the restored partitions.
+    pub aborted_by_restore: u64,
 }
 
 macro_rules! sum_fields {
@@ -201,6 +217,7 @@ impl Coverage {
             inputs_copied, unstable_offsets, transactions_blocked, transactions_unchecked, batches_behind_enlistment,
             pipelines_postponed, commits_stalled_over_load, trims_beyond_stable_offset, trims_inside_batch, trimmed_batches_copied,
             open_at_topic_deletion, ending_at_topic_deletion, trimmed_gaps, compacted_gaps, diverged_copies, planned_promotions,
-            forced_promotions, aborted_by_promotion);
+            forced_promotions, aborted_by_promotion, archive_heads, archives_expired, archives_replaced, objects_removed,
+            leaders_restarted, refills, restores, aborted_by_restore);
     }
 }

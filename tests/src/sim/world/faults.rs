@@ -180,6 +180,7 @@ impl World {
         self.stop_hosted_controller(id);
         let process = self.process_id(id);
         self.brokers.get_mut(&id).expect("it exists").on_process_exit();
+        self.archive.forget_process(process);
         self.missed.remove(&id);
         self.calls.retain(|(asked, _), _| *asked != process);
         self.invariants.forget_broker_logs(id);

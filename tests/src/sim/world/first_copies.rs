@@ -16,7 +16,7 @@ use quire_protocol::{BrokerId, ProducerEpoch, ProducerId, Sequence, Timestamp, T
 use super::super::broker::{PROFILES_TOPIC, RunningBroker};
 use super::super::invariants::Violation;
 use super::super::rng::Rng;
-use super::{FIRST_COPIES_SEED, SimEvent, World};
+use super::{FIRST_ARCHIVE_SEED, FIRST_COPIES_SEED, SimEvent, World};
 
 const WRITE_INTERVAL: Duration = Duration::from_millis(40);
 /// Long enough for a leader to seal a segment, compact it twice, and let its followers do the same.
@@ -38,6 +38,8 @@ pub(super) struct FirstCopies {
     writes: u64,
     /// Counts transactions. Each has its own producer epoch, so that a lost batch leaves no gap in a sequence.
     transactions: u16,
+    /// Whether a transaction that has lost its marker gets the same outcome again.
+    has_fixed_outcomes: bool,
 }
 
 /// Whether a seed has this topic.
@@ -49,7 +51,18 @@ impl FirstCopies {
     pub(super) fn new(seed: u64) -> FirstCopies {
         let mut rng = Rng::new(seed ^ 0xc09a_c7ed);
         let transactional_per_mille = if rng.chance(600) { rng.between(200, 900) } else { 0 };
-        FirstCopies { rng, transactional_per_mille, writes: 0, transactions: 0 }
+        FirstCopies {
+            rng,
+            transactional_per_mille,
+            writes: 0,
+            transactions: 0,
+            has_fixed_outcomes: seed >= FIRST_ARCHIVE_SEED,
+        }
+    }
+
+    /// Makes the next writes end the open transactions, and begin no others.
+    pub(super) fn end_transactions(&mut self) {
+        self.transactional_per_mille = 0;
     }
 
     fn next_batch(&mut self, producer: Option<ProducerIdentity>) -> Bytes {
@@ -82,8 +95,9 @@ impl FirstCopies {
     }
 
     fn marker(&mut self, producer: ProducerIdentity) -> Bytes {
-        let outcome =
-            if self.rng.chance(650) { TransactionOutcome::Commit } else { TransactionOutcome::Abort };
+        let commits =
+            if self.has_fixed_outcomes { !producer.epoch.0.is_multiple_of(3) } else { self.rng.chance(650) };
+        let outcome = if commits { TransactionOutcome::Commit } else { TransactionOutcome::Abort };
         let marker = Marker { producer, number: TransactionNumber(producer.epoch.0.into()), outcome };
         marker.encode(Timestamp(1)).freeze()
     }
@@ -192,7 +206,7 @@ impl World {
     }
 
     /// Appends on every broker that acts as the leader.
-    fn write_profile(&mut self, partition: TopicPartition) -> Result<(), Violation> {
+    pub(super) fn write_profile(&mut self, partition: TopicPartition) -> Result<(), Violation> {
         for id in Vec::from_iter(self.brokers.keys().copied()) {
             let is_awake = self.running_broker(id).is_some_and(|running| !running.is_paused);
             let handle = self.partition_handle(id, partition).filter(|it| is_awake && it.role().is_leading);

@@ -16,6 +16,10 @@ use std::time::Duration;
 impl World {
     /// Whether a partition needs an unclean election, because all complete replicas are suspect, or have holes that no replica fills.
     pub(super) fn needs_unclean_election(&self, id: TopicPartition) -> bool {
+        // An operator elects that partition's leaders all the time.
+        if self.fragile_partition() == Some(id) {
+            return false;
+        }
         let known = self.metadata.0.image().partition(id);
         let is_offline = known.is_some_and(|known| {
             known.leader.is_none() && known.in_sync.is_empty() && known.eligible.is_empty()

@@ -3,6 +3,7 @@
 //! The world owns time, network and randomness. It dispatches events, executes their effects, and checks the
 //! invariants after every step. After a phase of faults the cluster must recover.
 
+mod archive;
 mod brokers;
 mod clients;
 mod clocks;
@@ -55,6 +56,7 @@ use super::rng::Rng;
 use super::schedule::Schedule;
 use super::trace::Trace;
 
+pub use archive::FIRST_ARCHIVE_SEED;
 use clients::Client;
 use clocks::WallClocks;
 use controllers::{Controller, Requester};
@@ -101,6 +103,7 @@ pub struct Options {
     has_first_copies: bool,
     /// Whether a topic is mirrored from another cluster.
     has_mirror: bool,
+    archive: Option<archive::ArchiveOptions>,
     /// The settings of the initial topics.
     topics: Vec<BTreeMap<String, String>>,
     /// Mean time between faults.
@@ -131,21 +134,22 @@ impl Options {
             false => rng.between(60, 500),
         });
         let mut topics: Vec<_> = (0..rng.between(1, 2)).map(|_| topic_settings(&mut rng)).collect();
-        let has_mirror = seed >= FIRST_MIRROR_SEED;
-        let writers = if has_mirror { 0 } else { writers::draw_writers(seed, &mut topics) };
+        let (is_quiet, has_archive) = (seed >= FIRST_MIRROR_SEED, seed >= FIRST_ARCHIVE_SEED);
+        let writers = if is_quiet { 0 } else { writers::draw_writers(seed, &mut topics) };
         let damaged = rng.chance(250).then(|| BrokerId(rng.between(1, brokers.into()) as u32));
         let clients = rng.between(1, 3) as u32;
         let groups =
-            if has_mirror { Vec::new() } else { members::draw_groups(&mut Rng::new(seed ^ 0x9709_b5a3)) };
+            if is_quiet { Vec::new() } else { members::draw_groups(&mut Rng::new(seed ^ 0x9709_b5a3)) };
         let extra_faults = extra_faults::draw_extra_faults(seed, brokers, damaged);
-        Options {
+        let options = Options {
             seed,
             brokers,
-            clients: if has_mirror { 1 } else { clients },
+            clients: if is_quiet { 1 } else { clients },
             writers,
-            transactions: TransactionOptions::draw(seed).filter(|_| !has_mirror),
-            has_first_copies: !has_mirror && first_copies::draw_first_copies(seed),
-            has_mirror,
+            transactions: TransactionOptions::draw(seed).filter(|_| !is_quiet),
+            has_first_copies: !is_quiet && first_copies::draw_first_copies(seed),
+            has_mirror: is_quiet && !has_archive,
+            archive: None,
             topics,
             fault_every,
             damaged,
@@ -155,7 +159,8 @@ impl Options {
             extra_faults,
             session: SESSION_TIMEOUT,
             drifts: true,
-        }
+        };
+        if has_archive { options.with_archive() } else { options }
     }
 
     /// Whether writers race with conditional appends.
@@ -352,6 +357,8 @@ enum SimEvent {
     WriteProfile,
     /// The mirror's source, copiers, operator and producers take a step.
     Mirror,
+    /// The bucket, the uploads and the cuts take a step.
+    Archive,
     /// The standalone consumer polls.
     ReadOn,
     FetchRequest {
@@ -456,6 +463,7 @@ pub struct World {
     transactions: Transactions,
     first_copies: FirstCopies,
     mirror: mirrors::Mirror,
+    archive: archive::Archive,
     readings: ReadPositions,
     next_request: u64,
     reader_rng: Rng,
@@ -517,12 +525,13 @@ impl World {
         };
         World {
             disks: DiskFaults::new(seed, &options.extra_faults),
-            repairs: repairs::Repairs::new(seed, options.repairs_holes),
+            repairs: repairs::Repairs::new(seed, options.repairs_holes && options.archive.is_none()),
             clocks: WallClocks::new(&options),
             writers: Writers::new(seed, options.writers),
             transactions: Transactions::new(seed, options.transactions.as_ref()),
             first_copies: FirstCopies::new(seed),
             mirror: mirrors::Mirror::new(seed, options.has_mirror),
+            archive: archive::Archive::new(&options),
             registrations: Registrations::default(),
             suspicions: suspects::SuspectCauses::default(),
             network: Network::new(rng.split()),
@@ -619,6 +628,9 @@ impl World {
         if self.options.has_mirror {
             self.schedule.after(Duration::from_millis(150), SimEvent::Mirror);
         }
+        if self.options.archive.is_some() {
+            self.schedule.after(Duration::ZERO, SimEvent::Archive);
+        }
         if self.options.has_first_copies {
             self.schedule.after(Duration::from_millis(200), SimEvent::WriteProfile);
         }
@@ -663,6 +675,7 @@ impl World {
                     && self.test_repairs()? =>
                 {
                     self.test_first_copies()?;
+                    self.test_archive()?;
                     self.check_healed()?;
                     return self.elect_offline_partitions();
                 }
@@ -773,6 +786,7 @@ impl World {
             SimEvent::Transaction(event) => self.on_transaction_event(event)?,
             SimEvent::WriteProfile => self.write_profile_under_faults()?,
             SimEvent::Mirror => self.run_mirror()?,
+            SimEvent::Archive => self.run_archive()?,
             SimEvent::ReadOn => self.step_standalone_reader(),
             SimEvent::FetchRequest { leader, fetch } => self.deliver_fetch(leader, fetch)?,
             SimEvent::Read { fetch, result } => self.on_fetched(fetch, result)?,

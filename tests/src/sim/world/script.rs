@@ -34,6 +34,7 @@ impl World {
             transactions: None,
             has_first_copies: false,
             has_mirror: false,
+            archive: None,
             topics: Vec::new(),
             fault_every: Duration::MAX,
             damaged: None,

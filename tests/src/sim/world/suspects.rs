@@ -41,7 +41,8 @@ impl SuspectCauses {
 impl World {
     /// Checks that each electable replica that became suspect has a cause.
     pub(super) fn check_new_suspects(&mut self, before: &Image) -> Result<(), Violation> {
-        for partition in self.partitions() {
+        let fragile = self.fragile_partition();
+        for partition in self.partitions().into_iter().filter(|id| Some(*id) != fragile) {
             let after = self.metadata.0.image().partition(partition);
             let Some((before, after)) = before.partition(partition).zip(after) else { continue };
             let was_complete = |id: &BrokerId| before.in_sync.contains(id) || before.eligible.contains(id);

@@ -8,6 +8,7 @@ use quire_protocol::{LeaderEpoch, Offset, Timestamp, TopicId, TopicPartition, li
 use super::{ArchiveChange, HeadProposal};
 use crate::controller::refusal::Result;
 use crate::controller::{Feature, Image, Record, Refusal, features, topics};
+use crate::mutant::{self, Mutant};
 
 pub(in crate::controller) fn enable(image: &Image) -> Result<Vec<Record>> {
     let mut records = features::raise_level(image, Feature::Archive.level())?;
@@ -85,7 +86,7 @@ fn is_next(image: &Image, proposal: &HeadProposal) -> bool {
     let HeadProposal { partition: id, leader_epoch, head, is_adopted } = proposal;
     let Ok((topic, partition)) = topics::find_partition(image, *id) else { return false };
     let current = current_head(image, *id);
-    let is_leader = partition.leader_epoch == *leader_epoch;
+    let is_leader = partition.leader_epoch == *leader_epoch || mutant::is_on(Mutant::HeadFromLeader);
     let is_next_generation = match is_adopted {
         true => head.generation > current.generation || *head == current,
         false => head.generation == current.generation + 1,

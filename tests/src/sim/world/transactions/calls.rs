@@ -260,6 +260,7 @@ impl World {
                 reply.map(|ack| Success::Appended(ack.base_offset)).map_err(|error| error.code),
             ),
             TransactionEffect::Coordinator(Report::Respond(id, result)) => {
+                self.on_cut_response(id, result.is_ok());
                 let result = result.map_err(|error| error.code()).map(|response| match response {
                     Response::Producer(producer) => Success::Producer(producer),
                     Response::Enlisted(number) => Success::Enlisted(number),

@@ -47,6 +47,7 @@ impl World {
         self.log(format_args!("broker {broker}: trims {partition} before {to}"));
         self.coverage.trims_beyond_stable_offset += u64::from(to > reader.last_stable_offset());
         self.invariants.on_trim(partition, to);
+        self.trim_archive(&handle, to);
         self.with_broker(broker, |running, effects| {
             running.events.push(Event::Trim { partition, to });
             effects.push(Effect::Round);

@@ -59,8 +59,8 @@ pub(super) struct TransactionOptions {
     pub(super) has_trims: bool,
     /// Whether producers also write to a topic that is repeatedly created and deleted.
     has_temporary_topic: bool,
-    transfers: BTreeMap<String, String>,
-    balances: BTreeMap<String, String>,
+    pub(super) transfers: BTreeMap<String, String>,
+    pub(super) balances: BTreeMap<String, String>,
 }
 
 #[derive(Debug)]
@@ -87,7 +87,7 @@ pub(super) struct Transactions {
     /// The last active coordinator.
     coordinator: Option<(BrokerId, LeaderEpoch)>,
     next_serial: u64,
-    ledger: Ledger,
+    pub(super) ledger: Ledger,
     replays: BTreeMap<(Process, TopicPartition), Replay>,
 }
 

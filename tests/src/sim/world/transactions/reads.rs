@@ -120,11 +120,17 @@ impl World {
         let next = slice.next_offset;
         let mut records = visible_records(decode_batches(slice), &aborted);
         records.retain(|(offset, _)| *offset >= from);
-        let checked = self.transactions.ledger.check_read(handle, from..next, &records, &mut self.coverage);
+        let log = (partition, handle.config().cleanup.compacts());
+        let checked = self.transactions.ledger.check_read(log, from..next, &records, &mut self.coverage);
         if checked.is_err() {
             self.log(format_args!("broker {broker}: serves {records:?} with {aborted:?}"));
         }
         checked.map(|()| Some(CommittedRead { records, next }))
+    }
+
+    /// Whether the ledger has the records of this partition.
+    pub(in super::super) fn checks_transactions_in(&self, id: TopicPartition) -> bool {
+        self.transaction_log_kind(id) == Some(LogKind::Records)
     }
 
     /// Returns what transactions store in this log; `None` if nothing, or if an unclean election has ended the checks.

@@ -1,0 +1,290 @@
+//! The active controller's task that sends the steps of cuts, and runs the product's writer of catalogs.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use futures_util::future::LocalBoxFuture;
+use quire_archive::Bucket;
+use quire_broker::simulation::{CatalogHost, CatalogWriter};
+use quire_engine::Time;
+use quire_engine::archive::cut::{CutId, CutPlan, CutStep, Leaderships, PendingCut};
+use quire_engine::controller::{Image, Request};
+use quire_engine::coordination::RequestId;
+use quire_engine::transaction::request::Request as TransactionRequest;
+use quire_protocol::cut::Cut;
+use quire_protocol::{BrokerId, LeaderEpoch, Offset, Timestamp, TopicPartition};
+
+use super::super::clocks::START_TIMESTAMP;
+use super::bucket::{SimBucket, poll_once, wait_for};
+use super::{World, violation};
+use crate::sim::invariants::Violation;
+use crate::sim::network::Node;
+
+/// A step fails after this time. It outlasts a hold that delays a commit.
+const STEP_TIME_MAX: Duration = Duration::from_millis(500);
+const CATALOG_INTERVAL_MS: i64 = 250;
+
+/// One term of an active controller.
+pub(super) struct Term {
+    number: u64,
+    host: Arc<Host>,
+    writer: LocalBoxFuture<'static, ()>,
+    attempt: Option<Attempt>,
+    pending: Option<PendingCut>,
+}
+
+struct Attempt {
+    id: CutId,
+    plan: CutPlan,
+    notes: Cut,
+    /// The end of the committed records at the start, in the partitions that cannot lose any.
+    committed: BTreeMap<TopicPartition, Offset>,
+    step: CutStep,
+    undelivered: Leaderships,
+    /// The request that the transaction coordinator has not answered.
+    awaited: Option<RequestId>,
+    until: Time,
+    has_failed: bool,
+}
+
+struct Host {
+    cluster_id: String,
+    bucket: Arc<SimBucket>,
+    state: Mutex<HostState>,
+}
+
+/// The values that the world and the writer exchange at each tick.
+#[derive(Default)]
+struct HostState {
+    metadata: (u64, Arc<Image>),
+    now: Timestamp,
+    /// Whether the controller leads the quorum, and has applied all committed entries.
+    is_confirmed: bool,
+    uploaded: Option<Cut>,
+    proposals: Vec<Request>,
+}
+
+impl Host {
+    fn lock(&self) -> MutexGuard<'_, HostState> {
+        self.state.lock().expect("a panic ends the run")
+    }
+
+    async fn write_catalogs(self: Arc<Host>, term: u64) {
+        let mut writer = loop {
+            if let Ok(writer) = CatalogWriter::load(&*self, term).await {
+                break writer;
+            }
+        };
+        loop {
+            let uploaded = self.lock().uploaded.take();
+            uploaded.into_iter().for_each(|cut| writer.set_cut(cut, false));
+            // The next round repeats what has failed.
+            let _ = writer.update(&*self).await;
+            let due = Timestamp(self.now().0 + CATALOG_INTERVAL_MS);
+            wait_for(|| (self.now() >= due || self.lock().uploaded.is_some()).then_some(())).await;
+        }
+    }
+}
+
+impl CatalogHost for Host {
+    fn cluster_id(&self) -> &str {
+        &self.cluster_id
+    }
+
+    fn bucket(&self) -> Result<&dyn Bucket, String> {
+        Ok(&*self.bucket)
+    }
+
+    fn metadata(&self) -> (u64, Arc<Image>) {
+        self.lock().metadata.clone()
+    }
+
+    fn now(&self) -> Timestamp {
+        self.lock().now
+    }
+
+    async fn confirm_controller(&self, _: u64) -> Result<(), String> {
+        wait_for(|| self.lock().is_confirmed.then_some(Ok(()))).await
+    }
+
+    async fn propose(&self, request: Request) -> Result<(), String> {
+        self.lock().proposals.push(request);
+        Ok(())
+    }
+}
+
+impl World {
+    pub(super) fn run_cuts(&mut self) -> Result<(), Violation> {
+        for node in Vec::from_iter(self.controllers.keys().copied()) {
+            let (term, controller) = (self.archive.terms.remove(&node), &self.controllers[&node]);
+            let Some(number) =
+                self.quorum.claimed_term(node).filter(|_| controller.image().archive().is_some())
+            else {
+                continue;
+            };
+            let mut term = term.filter(|term| term.number == number).unwrap_or_else(|| {
+                let bucket = Arc::clone(&self.archive.bucket);
+                let host = Arc::new(Host { cluster_id: self.cluster_id(), bucket, state: Mutex::default() });
+                Term {
+                    number,
+                    writer: Box::pin(Arc::clone(&host).write_catalogs(number)),
+                    host,
+                    attempt: None,
+                    pending: None,
+                }
+            });
+            self.update_host(node, &mut term.host.lock());
+            self.advance_cut(&mut term)?;
+            poll_once(term.writer.as_mut());
+            self.archive.terms.insert(node, term);
+        }
+        Ok(())
+    }
+
+    /// Notes a transaction coordinator's response, if a cut waits for it.
+    pub(in super::super) fn on_cut_response(&mut self, id: RequestId, is_ok: bool) {
+        for attempt in self.archive.terms.values_mut().filter_map(|term| term.attempt.as_mut()) {
+            attempt.has_failed |= attempt.awaited.take_if(|awaited| *awaited == id).is_some() && !is_ok;
+        }
+    }
+
+    pub(super) fn true_time(&self) -> Timestamp {
+        Timestamp(START_TIMESTAMP + self.schedule.now().since(Time::ZERO).as_millis() as i64)
+    }
+
+    fn update_host(&mut self, node: Node, state: &mut HostState) {
+        let controller = &self.controllers[&node];
+        state.metadata = (controller.applied as u64, Arc::clone(controller.image()));
+        state.now = self.true_time();
+        state.is_confirmed = self.quorum.leader() == Some(node)
+            && controller.is_active()
+            && controller.applied == self.quorum.committed_count();
+        state.proposals.drain(..).for_each(|request| self.submit(request));
+    }
+
+    fn advance_cut(&mut self, term: &mut Term) -> Result<(), Violation> {
+        let (_, image) = term.host.metadata();
+        if let Some(mut pending) = term.pending.take() {
+            match pending.check(&image).map(|awaited| awaited.is_some()) {
+                Ok(true) => term.pending = Some(pending),
+                Ok(false) => term.host.lock().uploaded = Some(pending.into_cut()),
+                Err(_) => {}
+            }
+            return Ok(());
+        }
+        let Some(mut attempt) = term.attempt.take().or_else(|| self.begin_cut(&image)) else { return Ok(()) };
+        self.deliver_steps(&mut attempt)?;
+        let is_answered = attempt.undelivered.is_empty() && attempt.awaited.is_none();
+        let is_over = is_answered || self.schedule.now() >= attempt.until;
+        attempt.has_failed |= is_over && !is_answered;
+        let next = match attempt.step {
+            _ if !is_over => None,
+            CutStep::Release | CutStep::Collect if attempt.has_failed => return Ok(()),
+            CutStep::Collect if term.host.lock().is_confirmed => {
+                term.pending = self.finish_cut(attempt, &image)?;
+                return Ok(());
+            }
+            _ if attempt.has_failed => Some(CutStep::Release),
+            step => CutStep::ALL.into_iter().skip_while(|other| *other != step).nth(1),
+        };
+        if let Some(step) = next {
+            let until = self.schedule.now() + STEP_TIME_MAX;
+            attempt =
+                Attempt { step, undelivered: attempt.plan.requests(step), awaited: None, until, ..attempt };
+        }
+        term.attempt = Some(attempt);
+        Ok(())
+    }
+
+    fn begin_cut(&mut self, image: &Image) -> Option<Attempt> {
+        let is_due = self.archive.rng.chance(100) && image.archived_topics().next().is_some();
+        let plan = is_due.then(|| CutPlan::new(image).ok())??;
+        let durable = self.archived_partitions().into_iter().filter(|id| self.has_one_history(*id));
+        let committed = durable.map(|id| (id, Offset(self.invariants.max_high_watermark(id)))).collect();
+        Some(Attempt {
+            id: CutId(self.archive.rng.below(u64::MAX)),
+            notes: Cut { time: self.true_time(), ..Cut::default() },
+            committed,
+            step: CutStep::Hold,
+            undelivered: plan.requests(CutStep::Hold),
+            plan,
+            awaited: None,
+            until: self.schedule.now() + STEP_TIME_MAX,
+            has_failed: false,
+        })
+    }
+
+    /// Each broker gets a step at a random time.
+    fn deliver_steps(&mut self, attempt: &mut Attempt) -> Result<(), Violation> {
+        for (broker, led) in std::mem::take(&mut attempt.undelivered) {
+            if self.running_broker(broker).is_none_or(|it| it.is_paused) || self.archive.rng.chance(400) {
+                attempt.undelivered.insert(broker, led);
+                continue;
+            }
+            self.log(format_args!("broker {broker}: takes the step {:?} of {:?}", attempt.step, attempt.id));
+            for (id, epoch) in led {
+                attempt.has_failed |= !self.take_step(attempt, broker, id, epoch)?;
+            }
+            for (id, cut) in attempt.notes.partitions.iter().filter(|_| attempt.step == CutStep::Collect) {
+                let key = (self.process_id(broker), *id);
+                self.archive.leaders.get_mut(&key).into_iter().for_each(|led| led.upload.flush(cut.end));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the partition's leader was ready.
+    fn take_step(
+        &mut self,
+        attempt: &mut Attempt,
+        broker: BrokerId,
+        id: TopicPartition,
+        epoch: LeaderEpoch,
+    ) -> Result<bool, Violation> {
+        let running = self.running_broker(broker).expect("it is awake");
+        let request = match attempt.step {
+            CutStep::NoteOffsets => {
+                let groups = running.active_groups(id, epoch);
+                attempt.notes.groups.extend(groups.iter().flat_map(|groups| groups.offsets_for_cut()));
+                return Ok(groups.is_some());
+            }
+            CutStep::NoteEnds => {
+                let leader = running
+                    .partition(id)
+                    .filter(|it| it.role().leader_epoch == epoch && it.role().is_settled);
+                let cut = leader.filter(|it| it.is_continuing_archive()).and_then(|it| it.reader().cut());
+                return Ok(cut.map(|cut| attempt.notes.partitions.insert(id, cut)).is_some());
+            }
+            CutStep::Collect => return Ok(true),
+            _ if !running.coordinates_transactions(id, epoch) => return Ok(false),
+            CutStep::Hold => TransactionRequest::HoldCommits(attempt.id),
+            CutStep::Release => TransactionRequest::ReleaseCommits(attempt.id),
+        };
+        self.next_request += 1;
+        let number = *attempt.awaited.insert(RequestId(self.next_request));
+        // The topic has one partition, which coordinates every transactional id.
+        self.with_broker(broker, |running, effects| {
+            running.on_transaction_request(number, "", request, effects)
+        })?;
+        Ok(true)
+    }
+
+    /// A cut must have every record that was committed before it began.
+    fn finish_cut(&mut self, attempt: Attempt, image: &Image) -> Result<Option<PendingCut>, Violation> {
+        let Attempt { plan, notes, committed, .. } = attempt;
+        let Ok(pending) = plan.finish(image, notes.time, vec![notes.clone()]) else { return Ok(None) };
+        self.log(format_args!("the controller has taken {notes:?}"));
+        match notes
+            .partitions
+            .iter()
+            .find(|(id, cut)| self.has_one_history(**id) && committed.get(*id) > Some(&cut.end))
+        {
+            Some((id, cut)) => Err(violation(
+                *id,
+                format!("a cut ends at {}, after {} was committed", cut.end, committed[id]),
+            )),
+            None => Ok(Some(pending)),
+        }
+    }
+}
