@@ -67,7 +67,9 @@ class Capture:
 
     @contextlib.contextmanager
     def running(self, side: Side) -> Iterator[None]:
-        with worker(side, f"plugin.path={builds.debezium()[0]}\noffset.storage.partitions=3\n") as rest:
+        # Connect turns idempotence off, so a retry after a broker was killed would repeat events at the source.
+        properties = f"plugin.path={builds.debezium()[0]}\noffset.storage.partitions=3\nproducer.enable.idempotence=true\n"
+        with worker(side, properties) as rest:
             if len(self.expected) == 1:
                 own = {"database.port": self.port, "topic.creation.default.replication.factor": str(side.replicas)}
                 wait_for("the connector", lambda: rest("connectors/shop/config", capturing.CONNECTOR | own))
