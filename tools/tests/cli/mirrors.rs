@@ -245,7 +245,10 @@ fn changes_during_an_outage_halt_or_extend_the_mirror() {
     b.await_status("t", "/0/gaps", json!([{ "from": 3, "to": 7 }]));
     assert_contains(
         &b.run("mirror compare t -c quire.toml"),
-        &["equal up to offset 10 (3 records)", "offsets 3 to 6 are an accepted gap"],
+        &[
+            "equal up to offset 10 (3 records)",
+            "offsets 3 to 6 had lost records at the source before the copy",
+        ],
     );
     b.await_status("replaced", "/0/halt/kind", "topic_replaced");
     b.output("mirror start old replaced --accept-gap", 1);

@@ -47,7 +47,7 @@ pub fn list_risks(topics: &[MirroredTopic]) -> Vec<String> {
     risks
 }
 
-/// Lists the accepted gaps, and the offsets and transactions that a promotion gave up.
+/// Lists the stored gaps, and the offsets and transactions that a promotion gave up.
 pub fn list_losses(topics: &[MirroredTopic]) -> Vec<String> {
     let mut lines = Vec::new();
     for topic in topics {
@@ -55,7 +55,10 @@ pub fn list_losses(topics: &[MirroredTopic]) -> Vec<String> {
             let mut add =
                 |text| lines.push(format!("{} partition {}: {text}", topic.name, partition.partition));
             for gap in &partition.gaps {
-                add(format!("records may be missing at {} (an accepted gap)", format_offsets(gap)));
+                add(format!(
+                    "records may be missing at {} (the source removed them before the copy)",
+                    format_offsets(gap)
+                ));
             }
             if topic.state != MirrorState::Writable {
                 continue;

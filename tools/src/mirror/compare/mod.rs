@@ -246,7 +246,11 @@ impl WorkQueue {
             .errors
             .extend(job.partition.halt.iter().map(|halt| format!("copying has halted: {}", halt.message)));
         for gap in job.partition.gaps.iter().filter(|gap| !gap.is_empty()) {
-            report.notes.push(format!("offsets {} to {} are an accepted gap", gap.start, gap.end.0 - 1));
+            report.notes.push(format!(
+                "offsets {} to {} had lost records at the source before the copy",
+                gap.start,
+                gap.end.0 - 1
+            ));
         }
         report
     }
