@@ -336,10 +336,20 @@ fn unknown_key_error<'a, S: AsRef<str> + 'a>(
 }
 
 fn syntax_error(error: &toml::de::Error, text: &str, origin: &str) -> ConfigError {
+    let message = match error.message().rsplit_once(", expected ") {
+        Some((found, "u64" | "usize")) => {
+            format!(
+                "{found}, expected a whole number; a size or a time may have a unit, as in \"50MiB\" or \"45s\""
+            )
+        }
+        Some((found, "u32")) => format!("{found}, expected a whole number up to {}", u32::MAX),
+        Some((found, "u16")) => format!("{found}, expected a whole number up to {}", u16::MAX),
+        _ => error.message().to_owned(),
+    };
     ConfigError::Syntax {
         origin: origin.to_owned(),
         line: line_number(text, error.span().map_or(0, |span| span.start)),
-        message: error.message().to_owned(),
+        message,
     }
 }
 
@@ -370,6 +380,15 @@ mod tests {
     #[test]
     fn empty_file_gives_the_defaults() {
         assert_eq!(parse("", &[]).expect("empty is fine"), Config::new("/var/lib/quire"));
+    }
+
+    #[test]
+    fn a_malformed_number_is_explained_without_its_rust_type() {
+        let message = parse_error("[mirror.sources.kafka]\nbytes_per_second = 'fast'\n", &[]);
+        assert!(
+            message.contains("line 2: invalid type: string \"fast\", expected a whole number; a size"),
+            "{message}"
+        );
     }
 
     #[test]
