@@ -179,9 +179,12 @@ impl PageSandbox {
                 notified.recv(&mut message).with_context(|| server.failure_message(&stderr_lines))?;
             }
         } else {
-            // A nearly full disk is the machine's fault, not the page's.
+            // A nearly full disk or a busy processor is the machine's fault, not the page's.
             let mut lines = std::iter::from_fn(|| stderr_lines.recv_timeout(READY_TIME_MAX).ok());
-            let ready = lines.find(|line| !line.contains("WARN the disk of broker")).unwrap_or_default();
+            let of_machine = ["WARN the disk of broker", "WARN round trips from broker"];
+            let ready = lines
+                .find(|line| !of_machine.iter().any(|warning| line.contains(warning)))
+                .unwrap_or_default();
             ensure!(ready.starts_with("ready in "), "{}\n{ready}", server.failure_message(&stderr_lines));
         }
         Ok(server)
