@@ -13,7 +13,7 @@ use quire_protocol::{LeaderEpoch, Offset, Timestamp, TopicId};
 use crate::codec::{self, Stored};
 use crate::{ArchiveError, Bucket, BucketError, BucketErrorKind, names};
 
-const MAGIC: [u8; 4] = *b"QCAT";
+const MAGIC: [u8; 4] = *b"QACA";
 /// A running cluster may replace its catalog between a list and a download.
 const LOAD_ATTEMPTS: usize = 5;
 

@@ -75,10 +75,12 @@ impl CatalogWriter {
         let Some(state) = image.archive() else { return Ok(()) };
         let mut next = build_catalog(&image, self.cut.take());
         self.cut.clone_from(&next.cut);
-        // After a damaged catalog or a stale list, compaction may have passed the cut that this controller has.
+        // After a damaged catalog or a stale list, this controller has no cut, or one that compaction may have passed.
+        let is_lost = state.cut_time.is_some() && next.cut.is_none();
         let is_behind = |id| {
-            image.stored_cut(id)
-                > next.cut.as_ref().and_then(|cut| Some(cut.partitions.get(&id)?.stable_end()))
+            is_lost
+                || image.stored_cut(id)
+                    > next.cut.as_ref().and_then(|cut| Some(cut.partitions.get(&id)?.stable_end()))
         };
         if image.archived_topics().flat_map(|topic| topic.partition_ids()).any(is_behind) {
             return Err("the bucket lacks the last cut, so the catalog waits for a new one".to_owned());

@@ -128,13 +128,16 @@ async fn run_step(archive: &Archive, request: CutRequest) -> Result<CutResponse>
 }
 
 fn note_end(archive: &Archive, id: TopicPartition, epoch: LeaderEpoch) -> Result<PartitionCut> {
+    // The uploader ignores the flush of a topic that is not archived in its metadata.
+    let image = archive.cluster.metadata.image();
+    let is_archived = image.topic(id.topic).is_some_and(|topic| image.is_archived(topic));
     // A new leader's high watermark may lie before committed records, and its log may yet give way to the archive.
     let leader = archive.partitions.leader_replica(id).ok().filter(|partition| {
         let role = partition.role();
-        role.leader_epoch == epoch && role.is_settled && partition.is_continuing_archive()
+        is_archived && role.leader_epoch == epoch && role.is_settled && partition.is_continuing_archive()
     });
     leader.and_then(|partition| partition.reader().cut()).ok_or_else(|| {
-        let name = archive.cluster.metadata.image().partition_name(id);
+        let name = image.partition_name(id);
         RequestError::unavailable(&format!("the leader of {name} is not ready"))
     })
 }
