@@ -14,7 +14,7 @@ macro_rules! ask {
 mod acls;
 mod all_groups;
 pub(crate) mod archive;
-mod checkpoint;
+pub(crate) mod checkpoint;
 mod cluster;
 mod defaults;
 mod each_broker;
