@@ -69,7 +69,7 @@ fn adapt(
             if is_internal_topic(name) || image.topic_named(name).is_some() {
                 return Err(Refusal::TopicExists { name: name.to_string() });
             }
-            if image.deleted_topic(*id).is_some() || image.archive_removals().any(|removed| removed == *id) {
+            if image.deleted_topic(*id).is_some() || image.awaits_archive_removal(*id) {
                 return Err(refusal(format!("topic \"{name}\" is being deleted")));
             }
             let count = partitions.len() as u32;

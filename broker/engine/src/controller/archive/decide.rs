@@ -78,7 +78,7 @@ pub(in crate::controller) fn store_catalog(
 }
 
 pub(in crate::controller) fn confirm_removal(image: &Image, topic: TopicId) -> Vec<Record> {
-    record_if(image.archive.removals.contains_key(&topic), ArchiveChange::Removed(topic))
+    record_if(image.awaits_archive_removal(topic), ArchiveChange::Removed(topic))
 }
 
 /// Whether the proposal comes from the current leader, and continues the current head.

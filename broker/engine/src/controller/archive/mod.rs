@@ -127,6 +127,11 @@ impl Image {
             .map(|(id, _)| *id)
     }
 
+    /// Whether the topic's objects still await their removal, which would also remove new ones.
+    pub(super) fn awaits_archive_removal(&self, topic: TopicId) -> bool {
+        self.archive.removals.contains_key(&topic)
+    }
+
     pub(super) fn apply_archive_change(&mut self, change: &ArchiveChange) {
         let state = &mut self.archive;
         match change {

@@ -118,7 +118,7 @@ pub(in crate::controller) fn alter(image: &Image, before: &Topic, after: &Topic)
             "has records in the archive. To keep them and stop uploads, set {COPY_DISABLE}=true. To delete them, set \
              {DELETE_ON_DISABLE}=true with {ENABLE}=false"
         ),
-        (None, Some(_)) if image.archive.removals.contains_key(&after.id) => {
+        (None, Some(_)) if image.awaits_archive_removal(after.id) => {
             "cannot be archived until its earlier archive is removed from the bucket: try again in a few minutes".to_owned()
         }
         // The metadata does not show where each replica's log starts.
