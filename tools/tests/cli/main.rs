@@ -4,6 +4,7 @@
 mod acls;
 mod apply;
 mod archive_restore;
+mod archive_retention;
 mod archive_status;
 mod archive_verify;
 mod audit;

@@ -1,0 +1,49 @@
+//! How records leave the archive: by retention, when it is turned off, and with their topic.
+
+use std::path::Path;
+
+use quire_test_support::block_until;
+use serde_json::Value;
+
+use crate::support::{Dev, Home, numbered, path, words};
+
+fn has_frames(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "frames")
+        || std::fs::read_dir(path).into_iter().flatten().flatten().any(|entry| has_frames(&entry.path()))
+}
+
+#[test]
+fn records_stay_without_copying_until_retention_or_deletion() {
+    let bucket = Home::new();
+    let dev = Dev::start_in(Home::new(), &["--ephemeral", "--archive", path(bucket.path())]);
+    let run = |line: &str| dev.home.stdout(&words(line));
+    let produce = |numbers| dev.home.run_with_stdin(&words("produce t"), numbered(numbers));
+    let wait_for_head = |start: u64, end: u64| {
+        block_until("the archive has these offsets", || {
+            let status: Value =
+                serde_json::from_str(&dev.home.stdout_unchecked(&words("archive status t --json")))
+                    .expect("one object");
+            let head = &status["topics"][0]["partitions"][0];
+            head["start"] == start && head["end"] == end
+        })
+    };
+    run("topic create t --partitions 1 --config archive.interval.ms=100");
+    produce(0..5);
+    wait_for_head(0, 5);
+    run("topic alter t --config remote.log.copy.disable=true");
+    produce(5..8);
+    assert_eq!(run("consume t"), numbered(0..8));
+    run("topic alter t --config retention.bytes=1");
+    wait_for_head(5, 5);
+    assert!(has_frames(bucket.path()), "expired objects stay for the grace period");
+    run("topic alter t --config retention.bytes=-1 --config remote.log.copy.disable=false");
+    wait_for_head(5, 8);
+
+    run("topic create other --partitions 1");
+    dev.home.run_with_stdin(&words("produce other"), numbered(0..1));
+    run("archive checkpoint");
+    run("topic delete other --yes");
+    run("topic alter t --config remote.storage.enable=false --config remote.log.delete.on.disable=true");
+    block_until("the objects of both topics are removed", || !has_frames(bucket.path()));
+    assert_eq!(run("consume t"), numbered(5..8));
+}
