@@ -15,8 +15,7 @@ use quire_protocol::rpc::control::position::At;
 use quire_protocol::rpc::control::{ListOffsetsRequest, PartitionPosition, Position, request, response};
 use quire_protocol::stream::{Answer, Start};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
-use quire_test_support::http::http_get;
-use quire_test_support::wait_until;
+use quire_test_support::{http_get, wait_until};
 use tempfile::TempDir;
 use uuid::Uuid;
 
