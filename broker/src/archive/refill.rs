@@ -15,6 +15,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use super::Archive;
+use crate::metadata_log::Metadata;
 use crate::shard::{Event, RefillData, RefillRequest};
 use crate::shutdown::Stopping;
 
