@@ -39,6 +39,8 @@ fn records_stay_without_copying_until_retention_or_deletion() {
     run("topic alter t --config retention.bytes=-1 --config remote.log.copy.disable=false");
     wait_for_head(5, 8);
 
+    // The removal waits for a catalog, which follows the shortest interval.
+    run("topic create idle --partitions 1 --config archive.interval.ms=100");
     run("topic create other --partitions 1");
     dev.home.run_with_stdin(&words("produce other"), numbered(0..1));
     run("archive checkpoint");
