@@ -75,7 +75,13 @@ def batches(side: Side, topic: str) -> Iterator[tuple[str, int, int, bytes]]:
                     last_offset_delta, records = struct.unpack_from(">7xi30xi", batch["Bytes"])
                     offset = batch["BaseOffset"] + last_offset_delta + 1
                     if records:
-                        yield topic, index, batch["BaseOffset"], batch["Bytes"]
+                        yield topic, index, batch["BaseOffset"], without_delete_horizon(batch["Bytes"])
+
+
+def without_delete_horizon(batch: bytes) -> bytes:
+    """Each of Kafka's replicas stamps its own horizon, from which the records' timestamps count. Only the other header fields agree."""
+    has_horizon = batch[6] & 0x40
+    return batch[5:11] + batch[19:45] if has_horizon else batch
 
 
 def assert_same_seeks(source: Side, copy: Side, *topics: str) -> None:
