@@ -11,7 +11,7 @@ use quire_protocol::frame::Chain;
 
 use super::*;
 
-/// One broker with the topic `t`.
+/// One broker with the topic `t`, in leader epoch 1.
 struct Archived {
     cluster: Cluster,
     id: TopicPartition,
@@ -37,7 +37,7 @@ fn head(generation: u64, start: u64, end: u64) -> ArchiveHead {
         end: Offset(end),
         bytes: 99,
         chain,
-        leader_epoch: LeaderEpoch(0),
+        leader_epoch: LeaderEpoch(1),
     }
 }
 
@@ -53,7 +53,7 @@ impl Archived {
 
     fn with_head(text: &str) -> Archived {
         let mut it = Archived::before_enabling(text);
-        assert!(it.send(Request::EnableArchive) && it.commit(0, head(1, 2, 10)));
+        assert!(it.send(Request::EnableArchive) && it.commit(1, head(1, 2, 10)));
         it
     }
 
@@ -115,7 +115,7 @@ fn stored_settings_have_no_effect_until_the_archive_is_enabled() {
         (it.policy("t"), it.image().archived_topics().count(), it.image().level()),
         (None, 0, Level(0))
     );
-    assert!(!it.commit(0, head(1, 0, 10)) && !it.send(it.trim(0, 3)));
+    assert!(!it.commit(1, head(1, 0, 10)) && !it.send(it.trim(1, 3)));
     assert!(it.send(Request::EnableArchive) && !it.send(Request::EnableArchive));
     let policy = ArchivePolicy {
         is_copying: true,
@@ -135,15 +135,15 @@ fn only_the_leader_commits_and_only_the_next_generation() {
     let mut it = Archived::with_head("");
     let before = it.image().clone();
     for (epoch, stale) in [
-        (1, head(2, 2, 20)),
-        (0, head(1, 2, 20)),
-        (0, head(3, 2, 20)),
-        (0, head(2, 1, 20)),
-        (0, head(2, 2, 9)),
+        (2, head(2, 2, 20)),
+        (1, head(1, 2, 20)),
+        (1, head(3, 2, 20)),
+        (1, head(2, 1, 20)),
+        (1, head(2, 2, 9)),
     ] {
         assert!(!it.commit(epoch, stale.clone()), "{stale:?}");
     }
-    assert!(it.commit(0, head(2, 2, 20)));
+    assert!(it.commit(1, head(2, 2, 20)));
     assert_eq!(Vec::from_iter(it.image().archive_changes(&before)), [it.id]);
     assert_eq!((it.image().topic_changes(&before).count(), it.image().archive_head_index(it.id)), (0, 2));
 }
@@ -151,12 +151,12 @@ fn only_the_leader_commits_and_only_the_next_generation() {
 #[test]
 fn a_trim_fences_uploads_and_can_pass_the_end() {
     let mut it = Archived::with_head("");
-    it.refuses(it.trim(1, 5), "leader epoch");
-    assert!(it.send(it.trim(0, 5)) && !it.send(it.trim(0, 5)) && !it.commit(0, head(2, 5, 20)));
+    it.refuses(it.trim(2, 5), "leader epoch");
+    assert!(it.send(it.trim(1, 5)) && !it.send(it.trim(1, 5)) && !it.commit(1, head(2, 5, 20)));
     assert_eq!(it.head(), Some(&head(2, 5, 10)));
-    it.send(it.trim(0, 10));
+    it.send(it.trim(1, 10));
     assert_eq!(it.head(), Some(&ArchiveHead { bytes: 0, ..head(3, 10, 10) }));
-    it.send(it.trim(0, 11));
+    it.send(it.trim(1, 11));
     assert_eq!(it.head(), Some(&ArchiveHead { bytes: 0, chain: None, ..head(4, 11, 11) }));
 }
 
@@ -207,7 +207,7 @@ fn objects_are_removed_only_after_a_catalog_without_them() {
         assert_eq!(it.image().archive_removals().count(), 0);
         if is_kept {
             it.send(alter("remote.storage.enable=true"));
-            assert!(!it.commit(0, head(1, 2, 10)) && it.commit(1, head(1, 2, 10)));
+            assert!(!it.commit(1, head(1, 2, 10)) && it.commit(2, head(1, 2, 10)));
         }
     }
 }
