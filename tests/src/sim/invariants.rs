@@ -594,8 +594,8 @@ impl Invariants {
         let mut there = BTreeMap::new();
         for handle in logs {
             let reader = handle.reader();
-            let has_own_checks =
-                self.partitions.get(&handle.id()).is_some_and(|history| history.has_own_checks);
+            let has_own_checks = self.is_loss_accepted(handle.id())
+                || self.partitions.get(&handle.id()).is_some_and(|history| history.has_own_checks);
             let read = read_frames(BrokerId(0), handle, reader.log_start(), reader.end_offset())?;
             if read.last().is_some_and(|(frame, _)| frame.next_offset() < reader.end_offset()) {
                 let what = format!("after {:?}", read.last().map(|(frame, _)| frame.next_offset()));
