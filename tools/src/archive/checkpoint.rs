@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use quire_client::Client;
+use quire_client::{Client, Error, ErrorCode};
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, Palette, counted};
@@ -31,8 +31,15 @@ pub struct CheckpointArgs {
 
 pub(super) async fn run(client: &Client, args: &CheckpointArgs) -> Result<Exit, Failure> {
     let mut waiting = Waiting::new(None);
-    let stored = client.admin().checkpoint_archive(args.timeout, |reason| waiting.show(reason)).await?;
+    let stored = client.admin().checkpoint_archive(args.timeout, |reason| waiting.show(reason)).await;
     drop(waiting);
+    let stored = stored.map_err(|error| match error {
+        Error::Broker { code: ErrorCode::TimedOut, message, .. } => {
+            Failure::failed(output::one_line(&message))
+                .hint("the cluster keeps trying; to see its newest checkpoint: quire archive status")
+        }
+        error => error.into(),
+    })?;
     if args.output.json {
         output::print_json(&json!({
             "cut_time": stored.time.0,

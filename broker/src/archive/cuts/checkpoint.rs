@@ -21,8 +21,28 @@ use crate::random::random;
 const WAIT_MAX: Duration = Duration::from_secs(1);
 const TICKET_BYTES: usize = 16;
 
-/// A stored checkpoint, or a ticket and the reason for the wait. Brokers pass it on unchanged.
-pub(crate) type CheckpointState = quire_protocol::rpc::control::CheckpointArchiveResponse;
+/// A stored checkpoint, or a ticket and the reason for the wait. Between brokers, it is encoded like the client's response.
+#[derive(Clone, Message)]
+pub(crate) struct CheckpointState {
+    #[prost(bytes = "vec", tag = "1")]
+    pub(crate) ticket: Vec<u8>,
+    #[prost(string, tag = "2")]
+    pub(crate) delay: String,
+    #[prost(int64, tag = "3")]
+    pub(crate) time_ms: i64,
+    #[prost(string, tag = "4")]
+    pub(crate) catalog: String,
+    #[prost(uint32, tag = "5")]
+    pub(crate) topics: u32,
+    #[prost(uint32, tag = "6")]
+    pub(crate) partitions: u32,
+    #[prost(uint32, tag = "7")]
+    pub(crate) groups: u32,
+    #[prost(uint32, tag = "8")]
+    pub(crate) open_transactions: u32,
+    #[prost(uint32, tag = "9")]
+    pub(crate) unarchived_topics: u32,
+}
 
 /// The checkpoints that were requested from this process, numbered from 1.
 pub(super) struct Checkpoints {

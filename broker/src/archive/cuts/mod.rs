@@ -199,7 +199,9 @@ impl Archive {
 fn describe_wait(image: &Image, id: TopicPartition, cut: &PartitionCut) -> String {
     let archived = image.archive_head(id).map(|head| head.end).unwrap_or_default();
     let cause = match cut.open.iter().find(|open| open.first_offset == archived) {
-        Some(open) => format!("a transaction of producer {} must end first", open.producer.id),
+        Some(open) => {
+            format!("a transaction of producer {} was open there, and must end first", open.producer.id)
+        }
         None => "'quire archive status' shows the uploads".to_owned(),
     };
     format!("{} is archived up to offset {archived} of {}; {cause}", image.partition_name(id), cut.end)

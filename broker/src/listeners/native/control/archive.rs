@@ -11,6 +11,24 @@ pub(super) async fn enable(caller: &Caller) -> Result<sent::EnableArchiveRespons
     archive::enable(caller).await.map(|()| sent::EnableArchiveResponse {})
 }
 
+pub(super) async fn checkpoint(
+    caller: &Caller,
+    request: sent::CheckpointArchiveRequest,
+) -> Result<sent::CheckpointArchiveResponse> {
+    let state = archive::checkpoint(caller, request.ticket).await?;
+    Ok(sent::CheckpointArchiveResponse {
+        ticket: state.ticket,
+        delay: state.delay,
+        time_ms: state.time_ms,
+        catalog: state.catalog,
+        topics: state.topics,
+        partitions: state.partitions,
+        groups: state.groups,
+        open_transactions: state.open_transactions,
+        unarchived_topics: state.unarchived_topics,
+    })
+}
+
 pub(super) async fn describe(
     caller: &Caller,
     request: sent::DescribeArchiveRequest,

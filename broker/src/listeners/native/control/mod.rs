@@ -60,7 +60,7 @@ pub(super) async fn respond(session: &Session, request: Request) -> Result<Respo
         Request::Reassign(request) => Response::Reassign(cluster::reassign(caller, request).await?),
         Request::ElectLeaders(request) => Response::ElectLeaders(elections::elect(caller, request).await?),
         Request::CheckpointArchive(request) => {
-            Response::CheckpointArchive(crate::handlers::archive::checkpoint(caller, request.ticket).await?)
+            Response::CheckpointArchive(archive::checkpoint(caller, request).await?)
         }
         Request::EnableArchive(_) => Response::EnableArchive(archive::enable(caller).await?),
         Request::DescribeArchive(request) => {
