@@ -6,11 +6,15 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quire_archive::{Bucket, BucketError, BucketErrorKind, BucketFuture, names};
 
 use crate::metadata_log::Metadata;
+
+/// A bucket that is full or read-only still serves reads, so other operations do not end a failure for this long.
+const FAILURE_TIME: Duration = Duration::from_secs(120);
 
 #[derive(Debug)]
 pub(super) struct WatchedBucket {
@@ -24,8 +28,10 @@ pub(super) struct WatchedBucket {
 pub(crate) struct BucketState {
     /// By operation.
     pub(crate) requests: BTreeMap<&'static str, u64>,
-    /// Set if the last request failed.
+    /// Set while requests fail.
     pub(crate) failure: Option<String>,
+    /// The operation and the time of that failure.
+    pub(super) failed: Option<(&'static str, Instant)>,
     /// Whether the marker was seen since the last failure.
     pub(super) is_verified: bool,
 }
@@ -56,7 +62,8 @@ impl WatchedBucket {
             _ => error,
         });
         self.record("get", found)?;
-        self.state().is_verified = true;
+        let mut state = self.state();
+        state.is_verified = state.failure.is_none();
         Ok(())
     }
 
@@ -72,15 +79,24 @@ impl WatchedBucket {
     }
 
     fn record<T>(&self, operation: &'static str, result: Result<T, BucketError>) -> Result<T, BucketError> {
-        let mut state = self.state();
-        *state.requests.entry(operation).or_default() += 1;
-        state.failure = result
-            .as_ref()
-            .err()
-            .filter(|error| error.kind != BucketErrorKind::NotFound)
-            .map(ToString::to_string);
-        state.is_verified &= result.is_ok();
+        self.state().record(operation, result.as_ref().err(), Instant::now());
         result
+    }
+}
+
+impl BucketState {
+    fn record(&mut self, operation: &'static str, error: Option<&BucketError>, now: Instant) {
+        *self.requests.entry(operation).or_default() += 1;
+        self.is_verified &= error.is_none();
+        if let Some(error) = error.filter(|error| error.kind != BucketErrorKind::NotFound) {
+            (self.failure, self.failed) = (Some(error.to_string()), Some((operation, now)));
+        } else if self
+            .failed
+            .take_if(|(failed, at)| *failed == operation || now >= *at + FAILURE_TIME)
+            .is_some()
+        {
+            self.failure = None;
+        }
     }
 }
 
@@ -110,5 +126,23 @@ impl Bucket for WatchedBucket {
 
     fn delete<'a>(&'a self, name: &'a str) -> BucketFuture<'a, ()> {
         self.guarded("delete", move || self.unguarded.delete(name))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_do_not_hide_that_writes_fail() {
+        let (now, denied) = (Instant::now(), BucketError::new(BucketErrorKind::Denied, "read-only"));
+        for (operation, at, failure) in
+            [("get", now, Some("read-only")), ("put", now, None), ("get", now + FAILURE_TIME, None)]
+        {
+            let mut state = BucketState::default();
+            state.record("put", Some(&denied), now);
+            state.record(operation, None, at);
+            assert_eq!(state.failure.as_deref(), failure);
+        }
     }
 }

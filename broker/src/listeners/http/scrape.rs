@@ -301,7 +301,7 @@ fn write_archive_metrics(page: &mut Page, context: &Context, image: &Image) {
     let help =
         "The longest time that a record has waited for its upload beyond its topic's archive.interval.ms.";
     page.add_scalar("quire_archive_overdue_seconds", help, summary.overdue.as_secs_f64());
-    let help = "1 if this broker's last request to the bucket failed, or it has no archive.url.";
+    let help = "1 if this broker's requests to the bucket fail, or it has no archive.url.";
     page.add_scalar("quire_archive_bucket_failing", help, u8::from(summary.bucket.failure.is_some()));
     let help = "Partitions that this broker leads, and whose archive does not advance.";
     let mut blocked = page.add_family("quire_archive_blocked_partitions", help);
