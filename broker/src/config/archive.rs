@@ -130,7 +130,7 @@ impl ArchiveConfig {
         let (secret, session_token) = match &self.secret_access_key_file {
             Some(file) => {
                 // The message omits the path, because a secret key that was put there by mistake looks like one.
-                let text = whole_file::read_text(file, limits::PEM_FILE_BYTES_MAX).map_err(|error| {
+                let text = read_without_bom(file).map_err(|error| {
                     format!("cannot read the file in archive.secret_access_key_file: {error}")
                 })?;
                 let secret = non_empty(&text).filter(|secret| !secret.contains(char::is_control));
@@ -159,7 +159,7 @@ impl ArchiveConfig {
             |der: CertificateDer<'_>| RootCertStore::empty().add(der.clone()).is_ok().then(|| der.to_vec());
         let mut found = Vec::new();
         if let Some(file) = &self.ca_file {
-            let pem = whole_file::read_text(file, limits::PEM_FILE_BYTES_MAX)
+            let pem = read_without_bom(file)
                 .map_err(|error| format!("cannot read archive.ca_file {}: {error}", file.display()))?;
             found.extend(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().filter_map(usable));
             if found.is_empty() {
@@ -232,6 +232,10 @@ impl Archive {
 /// Trims the text, because a variable that is filled from a file often ends with a newline.
 fn non_empty(text: &str) -> Option<String> {
     Some(text.trim().to_owned()).filter(|text| !text.is_empty())
+}
+
+fn read_without_bom(file: &Path) -> std::io::Result<String> {
+    Ok(whole_file::read_text(file, limits::PEM_FILE_BYTES_MAX)?.replace('\u{feff}', ""))
 }
 
 fn is_endpoint(text: &str) -> bool {

@@ -1,4 +1,4 @@
-//! Builds archives by hand, checks their stored form, and damages them.
+//! Builds small archives, checks their stored form, and damages them.
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -129,7 +129,10 @@ fn an_object_keeps_its_frames_in_blocks() {
 #[test]
 fn the_stored_form_is_frozen() {
     let (_, head) = archive(|_, _| {});
-    assert_eq!(blake3::Hash::from(head.manifest.unwrap().hash).to_string(), "FROZEN");
+    assert_eq!(
+        blake3::Hash::from(head.manifest.unwrap().hash).to_string(),
+        "2b4b5b36e033c457754ade6c14b6c84378663a9f1e49223d8caae2e17f925571"
+    );
 }
 
 #[test]
