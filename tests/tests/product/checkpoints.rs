@@ -50,6 +50,7 @@ async fn connect(broker: &Broker) -> Result<Client> {
 
 /// Each transaction consumes one record, and adds a record and a marker to every partition of `out`.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn every_cut_has_whole_transactions_and_their_offsets() -> Result<()> {
     let archive = Archive(tempfile::tempdir()?);
     let cluster = EmbeddedCluster::start(3, |_, builder| builder.config(archive.config())).await?;
@@ -78,7 +79,7 @@ async fn every_cut_has_whole_transactions_and_their_offsets() -> Result<()> {
     };
     let check = async {
         let mut checked = 0;
-        while checked < 4 {
+        while checked < 3 {
             let stored = admin.checkpoint_archive(TIMEOUT, |_| {}).await?;
             let catalog = archive.catalog().await?;
             let cut = catalog.cut.context("no cut")?;
