@@ -127,6 +127,29 @@ fn assert_contains(text: &str, parts: &[&str]) {
 }
 
 #[test]
+fn archived_mirror_follows_the_sources_log_start() {
+    let a = Site::start(None);
+    a.admit_mirrors();
+    a.run("topic create t --partitions 1");
+    a.produce("t", 0..10);
+    let mut b = Site { broker: None, home: Home::new(), kafka: String::new() };
+    let bucket = b.home.path().join("bucket");
+    std::fs::create_dir(&bucket).expect("the home is writable");
+    let source = format!("[mirror.sources.old]\nbootstrap = ['{}']\ntls = false\n", a.kafka);
+    b.home.file("quire.toml", format!("{source}[archive]\nurl = '{}'\n", path(&bucket)));
+    b.resume();
+    b.run("archive enable --yes");
+    b.run("mirror start old t");
+    b.run("topic alter t --config remote.storage.enable=true");
+    block_until("the copy is complete", || b.run("consume t") == numbered(0..10));
+    b.run("archive checkpoint");
+    a.run("topic trim t --before 3 --yes");
+    // A read that overlaps the trim may fail.
+    let is_trimmed = || b.command("consume t").output().is_ok_and(|ran| text(&ran.stdout) == numbered(3..10));
+    block_until("the mirror has deleted the records", is_trimmed);
+}
+
+#[test]
 fn planned_move_keeps_records_and_groups_along_a_chain() {
     let (a, b) = Site::pair();
     a.produce("t", 0..10);
