@@ -107,7 +107,7 @@ fn print_report(args: &RestoreArgs, report: &RestoreReport) -> Result<(), Failur
     ))?;
     output::note(&format!(
         "keep {}/{}: this cluster reads its history from there",
-        args.url,
+        args.url.to_string().trim_end_matches('/'),
         one_line(&report.cluster_id)
     ));
     output::note(
