@@ -92,6 +92,11 @@ pub(crate) fn start(options: ArchiveOptions<'_>, stopping: &Stopping) -> Arc<Arc
     crate::threads::spawn_task("archive-upload", uploader::run(archive.clone(), stopping.clone()));
     status::start(&archive, stopping.clone());
     cuts::start(&archive, stopping);
+    let (reader, mut stopping) = (archive.reader.clone(), stopping.clone());
+    tokio::spawn(async move {
+        stopping.wait_for_stop().await;
+        reader.stop();
+    });
     archive
 }
 

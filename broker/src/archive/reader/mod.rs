@@ -23,7 +23,7 @@ use quire_archive::read::BlockFrames;
 use quire_archive::{ArchiveError, Bucket, BucketError, BucketErrorKind, Footer, Manifest, Page};
 use quire_protocol::archive::ObjectRef;
 use tokio::runtime::{Builder, Handle};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SetOnce};
 use tokio::time::{Instant, timeout};
 
 use self::cache::{Cache, Download, Key, RETRY_DELAY};
@@ -57,6 +57,7 @@ pub(crate) struct ArchiveReader {
     threads: usize,
     /// The first download starts it.
     runtime: OnceLock<Option<DedicatedRuntime>>,
+    stopped: SetOnce<()>,
     timed_out: LastTime,
     logged_outage: LastTime,
     logged_damage: LastTime,
@@ -85,10 +86,16 @@ impl ArchiveReader {
             requests: Semaphore::new(REQUESTS_MAX),
             threads,
             runtime: OnceLock::new(),
+            stopped: SetOnce::new(),
             timed_out: LastTime::default(),
             logged_outage: LastTime::default(),
             logged_damage: LastTime::default(),
         })
+    }
+
+    /// Fails all downloads, so that a silent bucket does not delay the broker's stop.
+    pub(super) fn stop(&self) {
+        let _ = self.stopped.set(());
     }
 
     /// Opens a connection's account for the blocks that it holds.
@@ -157,7 +164,12 @@ impl ArchiveReader {
     async fn request<T>(&self, request: impl Future<Output = Result<T, ArchiveError>>) -> Result<T> {
         let _permit = self.requests.acquire().await;
         if !self.timed_out.is_within(RETRY_DELAY) {
-            match timeout(REQUEST_TIME_MAX, request).await {
+            let response = tokio::select! {
+                biased;
+                _ = self.stopped.wait() => return Err(RequestError::shutting_down()),
+                response = timeout(REQUEST_TIME_MAX, request) => response,
+            };
+            match response {
                 Ok(result) => return result.map_err(|error| self.report(error)),
                 Err(_) => self.timed_out.set(),
             }

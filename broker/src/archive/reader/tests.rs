@@ -185,3 +185,15 @@ async fn a_silent_bucket_and_a_head_that_is_behind_are_retriable() {
     assert_eq!(read(&mut cursor, &log, 0..4).await, Ok(()));
     assert_eq!(read(&mut cursor, &log, [4]).await.map_err(|error| error.code), Err(ErrorCode::Unavailable));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_stop_ends_the_downloads_and_releases_the_bucket() {
+    let (bucket, log) = archive(2, 2, 1, 256 * MIB).await;
+    bucket.stall();
+    assert!(matches!(ArchiveCursor::default().block_at(&log, Offset::ZERO), Ok(None)));
+    settle().await;
+    log.reader.stop();
+    drop(log);
+    settle().await;
+    assert_eq!(Arc::strong_count(&bucket), 1);
+}
