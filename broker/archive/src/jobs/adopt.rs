@@ -1,11 +1,12 @@
 //! Finds the newest manifest after `quire cluster recover`, whose metadata may lack the last heads.
 
 use quire_protocol::archive::ArchiveHead;
+use quire_protocol::archive_job::JobReport;
 
 use super::draft::{Draft, head_of};
-use super::{JobContext, JobOutput, Result};
+use super::{JobContext, JobError, JobOutput, Result};
 use crate::names::{ObjectKind, ObjectName};
-use crate::{BucketErrorKind, Manifest};
+use crate::{ArchiveError, BucketErrorKind, Manifest};
 
 /// A manifest that was never committed is as good as any other, because it lists only committed frames.
 pub(super) async fn adopt(context: JobContext<'_>) -> Result<JobOutput> {
@@ -33,7 +34,14 @@ pub(super) async fn adopt(context: JobContext<'_>) -> Result<JobOutput> {
         }
     }
     best.generation = last_generation;
-    let mut draft = Draft::load(JobContext { head: &best, ..context }).await?;
+    let mut draft = match Draft::load(JobContext { head: &best, ..context }).await {
+        // The adoption must end, because it blocks every catalog, and the trim that gives up the lost records.
+        Err(JobError::Archive(ArchiveError::Damaged { .. })) if best.manifest == context.head.manifest => {
+            let head = Some(ArchiveHead { generation: last_generation + 1, ..context.head.clone() });
+            return Ok(JobOutput { report: JobReport { head, ..JobReport::default() }, manifest: None });
+        }
+        draft => draft?,
+    };
     if best.is_empty() {
         draft.restart_at(best.end.max(context.log.log_start()));
     }

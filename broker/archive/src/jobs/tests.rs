@@ -397,3 +397,17 @@ fn adoption_takes_the_newest_whole_manifest_that_the_log_agrees_with() {
         leader.assert_archived_from(0);
     }
 }
+
+#[test]
+fn adoption_keeps_a_head_whose_manifest_is_lost() {
+    let mut leader = Leader::with_records(4);
+    leader.upload_all();
+    let before = leader.head.clone();
+    leader.bucket.set(&before.manifest.as_ref().unwrap().name, None);
+    leader.commit(ArchiveJob::Adopt);
+    assert_eq!(leader.head, ArchiveHead { generation: before.generation + 1, ..before });
+    leader.head = leader.head.trimmed(Offset(4));
+    leader.append_keys(0..2);
+    leader.upload_all();
+    leader.assert_archived_from(4);
+}

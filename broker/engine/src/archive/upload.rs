@@ -85,7 +85,7 @@ struct Sweeps {
     /// The generation that the last sweep used.
     done: Option<u64>,
     orphans_due: Option<Time>,
-    /// No stored catalog has a head before this generation.
+    /// No stored catalog has a manifest before this generation.
     cataloged: u64,
     /// A later generation, and the revision that a catalog must reach to have it.
     awaited: Option<(u64, u64)>,
@@ -135,9 +135,12 @@ impl PartitionUpload {
         if let Some((generation, _)) = sweeps.awaited.take_if(|(_, index)| *index <= view.catalog_index) {
             sweeps.cataloged = generation;
         }
-        match view.head_index <= view.catalog_index {
-            true => sweeps.cataloged = self.head.generation,
-            false => sweeps.awaited = sweeps.awaited.or(Some((self.head.generation, view.head_index))),
+        // The manifest's generation counts, because a trim's head shares its generation with the upload that it has overtaken.
+        if let Some(&(generation, _)) = self.summary.as_ref().and_then(|summary| summary.generations.last()) {
+            match view.head_index <= view.catalog_index {
+                true => sweeps.cataloged = generation,
+                false => sweeps.awaited = sweeps.awaited.or(Some((generation, view.head_index))),
+            }
         }
         if !self.retries.is_empty() && self.summary.is_some() && view.is_continuing {
             let due = self.due_jobs(view);
@@ -248,6 +251,10 @@ impl PartitionUpload {
         self.retries.remove(&Step::Propose);
         self.summary.take_if(|_| !is_trim || before.end != head.end);
         match &mut self.state {
+            // An adoption has kept a damaged manifest.
+            State::Proposing(proposal) if is_trim && proposal.head.manifest == head.manifest => {
+                self.state = State::Idle
+            }
             State::Proposing(proposal) if is_trim => proposal.delivery = Delivery::Due,
             State::Proposing(proposal) => {
                 let is_own = proposal.head.manifest == head.manifest && proposal.head.end == head.end;
@@ -348,8 +355,9 @@ impl PartitionUpload {
     fn postpone(&mut self, step: Step, now: Time, cause: Option<UploadCause>) {
         let delay = self.retries.get(&step).map_or(self.limits.retry_delay_min, |retry| retry.delay * 2);
         // A job that found nothing to do can stay due on an idle partition, where each attempt costs a request.
-        let is_futile = cause.is_none() && step == Step::Expire;
-        let delay = delay.min(if is_futile { self.limits.grace } else { self.limits.retry_delay_max });
+        // Each attempt at a replacement can leave a copy of the whole log in the bucket, and delays the uploads.
+        let is_costly = step == Step::Replace || (cause.is_none() && step == Step::Expire);
+        let delay = delay.min(if is_costly { self.limits.grace } else { self.limits.retry_delay_max });
         self.retries.insert(step, Retry { at: now + delay, delay, cause });
     }
 }

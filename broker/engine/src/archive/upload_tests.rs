@@ -222,3 +222,40 @@ fn replacement_needs_a_cut_and_half_the_size_or_removed_tombstones() {
         );
     }
 }
+
+#[test]
+fn catalog_of_a_trim_does_not_release_the_upload_that_it_overtook() {
+    let summary =
+        |generation| ManifestSummary { generations: vec![(generation, Timestamp(0))], ..with_oldest() };
+    let mut leader = Leader::new(summary(5));
+    leader.commit_to(20);
+    leader.machine.flush(Offset(20));
+    leader.run(upload(20), Ok(JobReport { head: Some(head(6, 20)), summary: summary(6) }));
+    (leader.head, leader.view.head_index, leader.view.catalog_index) = (leader.head.trimmed(Offset(1)), 8, 8);
+    (leader.head, leader.view.head_index) = (leader.proposal().unwrap(), 9);
+    assert_eq!(leader.due_after(DAY), Some(ArchiveJob::Sweep { generation: None }));
+    leader.view.catalog_index = 9;
+    assert_eq!(leader.due(), Some(ArchiveJob::Sweep { generation: Some(6) }));
+}
+
+#[test]
+fn adoption_of_the_same_manifest_is_proposed_once() {
+    let mut leader = Leader::new(with_oldest());
+    leader.view.must_adopt = true;
+    let head = Some(ArchiveHead { generation: 9, ..leader.head.clone() });
+    leader.run(ArchiveJob::Adopt, Ok(JobReport { head, ..JobReport::default() }));
+    (leader.head, leader.view.must_adopt) = (leader.proposal().unwrap(), false);
+    assert_eq!(leader.proposal(), None);
+}
+
+#[test]
+fn delay_of_a_failing_replacement_keeps_doubling() {
+    let mut leader = Leader::new(with_oldest());
+    leader.view.log = LocalLog { bytes: 100, compacted_to: Offset(8), ..leader.view.log };
+    leader.view.stored_cut = Some(Offset(8));
+    for attempt in 0..16 {
+        let job = leader.due_after(MS).unwrap();
+        leader.run(job, Err(UploadCause::Bucket("a put failed".to_owned())));
+        assert_eq!(leader.due_after(((250_u32 << attempt) - 1) * MS), None);
+    }
+}
