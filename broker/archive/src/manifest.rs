@@ -92,6 +92,11 @@ pub struct Retired {
 stored!(Retired { manifest, generation, written_at });
 
 impl Manifest {
+    /// Returns the length of the archived frames.
+    pub fn bytes(&self) -> u64 {
+        self.pages.iter().map(|page| page.bytes).chain(self.objects.iter().map(|object| object.bytes)).sum()
+    }
+
     /// Returns the first offset after the archived ones.
     pub fn end(&self) -> Offset {
         let last =

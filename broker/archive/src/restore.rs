@@ -151,12 +151,7 @@ impl PartitionPlan {
             manifest: Some(store_manifest(bucket, name(ObjectKind::Manifest), &manifest).await?),
             start,
             end: last.next_offset(),
-            bytes: manifest
-                .pages
-                .iter()
-                .map(|page| page.bytes)
-                .chain(manifest.objects.iter().map(|it| it.bytes))
-                .sum(),
+            bytes: manifest.bytes(),
             chain: Some(last.chain),
             leader_epoch: last.leader_epoch,
         })

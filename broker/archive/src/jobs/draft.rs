@@ -149,19 +149,10 @@ pub(super) fn head_of(manifest: &Manifest, stored: ObjectRef, previous: &Archive
         manifest: Some(stored),
         start: manifest.start,
         end,
-        bytes: bytes_of(manifest),
+        bytes: manifest.bytes(),
         chain: last.map(|object| object.end_chain).or(previous.chain.filter(|_| previous.end == end)),
         leader_epoch: manifest.epochs.latest().map_or(previous.leader_epoch, |latest| latest.epoch),
     }
-}
-
-pub(super) fn bytes_of(manifest: &Manifest) -> u64 {
-    manifest
-        .pages
-        .iter()
-        .map(|page| page.bytes)
-        .chain(manifest.objects.iter().map(|object| object.bytes))
-        .sum()
 }
 
 impl From<&ObjectEntry> for OldestObject {

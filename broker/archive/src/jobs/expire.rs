@@ -3,7 +3,7 @@
 use quire_protocol::archive_job::OldestObject;
 use quire_protocol::{Offset, Timestamp};
 
-use super::draft::{Draft, bytes_of};
+use super::draft::Draft;
 use super::{JobContext, JobOutput, Result};
 use crate::{ArchiveError, load_page};
 
@@ -23,7 +23,7 @@ pub(super) async fn expire(
     let JobContext { bucket, head, log, .. } = draft.context;
     let excess = match keep_bytes {
         Some(keep) => {
-            (bytes_of(&draft.manifest) + log.bytes_from(head.end.max(log.log_start()))?).saturating_sub(keep)
+            (draft.manifest.bytes() + log.bytes_from(head.end.max(log.log_start()))?).saturating_sub(keep)
         }
         None => 0,
     };
