@@ -12,6 +12,7 @@ use quire_storage::{LogReader, Residency};
 use super::core::{PartitionCore, retention_clocks};
 use super::handle::PartitionHandle;
 use crate::clock::Now;
+use crate::error::RequestError;
 
 impl PartitionHandle {
     /// Returns the log start that clients see. The records between it and the reader's log start are only in the archive.
@@ -70,6 +71,14 @@ impl PartitionCore {
     /// As [`ArchiveAssignment::deletable_end`].
     pub(super) fn deletable_end(&self) -> Option<Offset> {
         self.archive.as_deref().and_then(ArchiveAssignment::deletable_end)
+    }
+
+    /// Returns the error that rejects a leader's appends. While the head may be outdated, the bucket can hold the next offsets already,
+    /// and adopting it would drop acknowledged records.
+    pub(super) fn append_error(&self) -> Option<RequestError> {
+        let must_adopt = self.archive.as_ref().is_some_and(|archive| archive.must_adopt);
+        let message = "the cluster was recovered, and the partition's leader has not read its archive yet; see: quire archive status";
+        self.health.write_error().cloned().or_else(|| must_adopt.then(|| RequestError::unavailable(message)))
     }
 
     /// Returns what the replica must do before it leads. A log that takes no records is left as it is.

@@ -104,8 +104,8 @@ impl CopyQueue {
     }
 
     fn check(&self, core: &PartitionCore, request: &CopyRequest) -> Result<()> {
-        if let Some(error) = core.health.write_error() {
-            return Err(error.clone());
+        if let Some(error) = core.append_error() {
+            return Err(error);
         }
         if request.leader_epoch != core.role_epoch {
             let message = format!(

@@ -201,7 +201,7 @@ impl LeaderRole {
             return;
         }
         let pending = PendingReply { acks, unknown_producer, reply, permit };
-        let refusal = admission::mirror_error(core, &header).or_else(|| core.health.write_error().cloned());
+        let refusal = admission::mirror_error(core, &header).or_else(|| core.append_error());
         let refusal = refusal.or_else(|| self.produce_error(leader_epoch, acks));
         let refusal =
             refusal.or_else(|| admission::transaction_error(&header, &core.config, condition.is_some()));

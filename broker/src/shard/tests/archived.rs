@@ -182,6 +182,16 @@ fn leader_with_a_shorter_or_other_log_continues_at_the_heads_end() {
 }
 
 #[test]
+fn recovered_leader_takes_no_records_until_it_has_adopted_a_head() {
+    let source = Rig::with_records(CleanupPolicy::Delete, 1, 5, 1);
+    let mut rig = Rig::with_records(CleanupPolicy::Delete, 1, 2, 1);
+    rig.lead_archived(2, ArchiveAssignment { must_adopt: true, ..tiered(&source.head_at(1)) });
+    assert_eq!(rig.produce_once("early"), [Err(ErrorCode::Unavailable)]);
+    rig.lead_archived(2, tiered(&source.head_at(5)));
+    assert_eq!(rig.produce_once("next"), [Ok(5)]);
+}
+
+#[test]
 fn refill_keeps_only_a_proven_prefix() {
     let (source, bucket) = (Rig::with_records(CleanupPolicy::Compact, 1, 20, 1), MemoryBucket::default());
     let head = source.upload(&bucket, 20);
