@@ -166,7 +166,7 @@ async fn delete_before(caller: &Caller, partition: &PartitionHandle, to: Offset)
     let (image, id, role) = (caller.image(), partition.id(), partition.role());
     if role.is_leading && image.topic(id.topic).is_some_and(|topic| image.is_archived(topic)) {
         let request = controller::Request::TrimArchive { partition: id, leader_epoch: role.leader_epoch, to };
-        caller.context.metadata.propose(request).await?;
+        audit::propose(caller, request).await?;
     }
     timeout(WAIT_TIME_MAX, partition.trim(to)).await.unwrap_or_else(|_| {
         let message = "the records are not deleted yet: the log is busy, or its disk does not answer";
