@@ -5,13 +5,17 @@ use std::sync::Arc;
 use quire_archive::catalog::{self, Catalog, CatalogPartition, CatalogTopic};
 use quire_archive::{ArchiveError, Bucket, names};
 use quire_engine::archive::cut::carry_forward;
+use quire_engine::controller::recovery::EPOCHS_SKIPPED;
 use quire_engine::controller::{Image, Record, Request};
 use quire_protocol::cut::Cut;
-use quire_protocol::{Offset, Timestamp, TopicPartition, is_internal_topic, limits};
+use quire_protocol::{Offset, PartitionIndex, Timestamp, TopicPartition, is_internal_topic, limits};
 
 use super::Archive;
 use crate::clock::Clock;
 use crate::metadata_log::Metadata;
+
+pub(super) const OUTDATED: &str = "this cluster runs on older copies of its data directories, and keeps the bucket's newer catalog; stop it, \
+    and run 'quire archive restore' in a new cluster, or 'quire cluster recover' to go on with this one";
 
 /// The controller that writes the catalog. The simulator has its own.
 pub trait CatalogHost {
@@ -40,6 +44,8 @@ pub struct CatalogWriter {
     unconfirmed: Option<Catalog>,
     /// The newest cut that is wholly uploaded.
     cut: Option<Cut>,
+    /// Whether the loaded catalog is ahead of the metadata. It is then the better backup, and is not replaced.
+    pub(super) is_outdated: bool,
 }
 
 impl CatalogWriter {
@@ -55,7 +61,12 @@ impl CatalogWriter {
             }
         };
         let cut = stored.as_ref().and_then(|it| it.cut.clone());
-        Ok(CatalogWriter { term, stored, last_index, unconfirmed: None, cut })
+        let is_outdated = stored.as_ref().is_some_and(|stored| is_ahead(stored, &host.metadata().1));
+        if is_outdated {
+            // The catalog may be that of this controller's successor.
+            host.confirm_controller(term).await?;
+        }
+        Ok(CatalogWriter { term, stored, last_index, unconfirmed: None, cut, is_outdated })
     }
 
     /// Takes an uploaded cut. Unless it `is_requested`, one that differs only in its time is dropped, so an idle cluster writes nothing.
@@ -69,6 +80,9 @@ impl CatalogWriter {
 
     /// Stores a catalog if anything in it has changed, and then allows the removal of the objects that only older ones needed.
     pub async fn update(&mut self, host: &impl CatalogHost) -> Result<(), String> {
+        if self.is_outdated {
+            return Err(OUTDATED.to_owned());
+        }
         self.put(host).await?;
         let (index, image) = host.metadata();
         check_ready(&image)?;
@@ -202,6 +216,31 @@ pub(super) fn check_ready(image: &Image) -> Result<(), String> {
         )),
         None => Ok(()),
     }
+}
+
+/// Whether the catalog has a cut and a head that the metadata never had, and no recovery since then makes the leaders adopt them.
+fn is_ahead(catalog: &Catalog, image: &Image) -> bool {
+    // A recovery skips leader epochs and producer ids.
+    let skipped = EPOCHS_SKIPPED / 2;
+    let mut is_recovered = image.next_producer_id().saturating_sub(catalog.next_producer_id)
+        >= u64::from(skipped) * limits::PRODUCER_ID_BLOCK;
+    let mut has_unknown_head = false;
+    for topic in catalog.topics.iter().filter(|topic| !image.awaits_archive_removal(topic.id)) {
+        for (index, partition) in (0..).map(PartitionIndex).zip(&topic.partitions) {
+            let id = TopicPartition { topic: topic.id, partition: index };
+            is_recovered |= image
+                .partition(id)
+                .is_some_and(|own| own.leader_epoch.0.saturating_sub(partition.leader_epoch.0) >= skipped);
+            has_unknown_head |= partition.head.as_ref().is_some_and(|head| {
+                image.archive_head(id).is_none_or(|own| {
+                    own.end < head.end || own.generation <= head.generation && **own != *head
+                })
+            });
+        }
+    }
+    let has_newer_cut =
+        catalog.cut.as_ref().map(|cut| cut.time) > image.archive().and_then(|state| state.cut_time);
+    has_newer_cut && has_unknown_head && !is_recovered
 }
 
 /// Returns the new limits of compaction. A record of an open transaction must replace no other, because a restore aborts it.

@@ -11,7 +11,7 @@ use quire_broker::Broker;
 use quire_broker::config::Config;
 use quire_client::{Client, ErrorCode, NewTopic, PartitionIndex, Profile, Record};
 use quire_storage::disk::OsDisk;
-use quire_test_support::{EmbeddedCluster, eventually};
+use quire_test_support::{EmbeddedCluster, copy_all, eventually};
 use tempfile::TempDir;
 
 use crate::support::{TIMEOUT, until};

@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use quire_engine::archive::cut::{PendingCut, cut_interval};
 use quire_engine::controller::Image;
-use quire_protocol::TopicPartition;
 use quire_protocol::cut::PartitionCut;
+use quire_protocol::{TopicPartition, limits};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Archive;
-use super::catalog::{CatalogWriter, check_ready};
+use super::catalog::{CatalogWriter, OUTDATED, check_ready};
 use crate::findings::{Finding, HealthCheck, RoundedDuration};
 use crate::metadata_log::Metadata;
 use crate::peers::request_kind;
@@ -32,6 +32,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// A cut or catalog that is this late is reported to operators.
 const REPORT_AFTER: Duration = Duration::from_secs(120);
+/// This exceeds the longest timeout of a transaction, which would end the delay by itself.
+const ACTION_AFTER: Duration = limits::TRANSACTION_TIMEOUT_MAX.saturating_mul(2);
 
 /// This broker's part in cuts.
 #[derive(Default)]
@@ -125,7 +127,8 @@ impl Term {
     }
 
     async fn advance_cut(&mut self, archive: &Archive, interval: Option<Duration>) -> Result<(), String> {
-        let (Some(writer), Some(interval)) = (&mut self.writer, interval) else {
+        let (Some(writer), Some(interval)) = (self.writer.as_mut().filter(|it| !it.is_outdated), interval)
+        else {
             (self.pending, self.cuts) = Default::default();
             return Ok(());
         };
@@ -156,15 +159,21 @@ impl Term {
         let why = Vec::from_iter(delays.iter().map(|(_, why)| why.as_str())).join("; ");
         let late = delays.iter().map(|(since, _)| since.elapsed()).max().filter(|late| *late >= REPORT_AFTER);
         let finding = late.map(|late| Finding {
-            summary: "the archive's checkpoint is late, so a restore would lose more".to_owned(),
+            summary: "the archive's checkpoint is late".to_owned(),
             // The cause names topics, which not every reader of the status may describe.
             detail: format!(
-                "it is {} late; 'quire archive checkpoint' shows the cause",
+                "for {}, the moment of a restore and the compaction of archived topics have not advanced; 'quire archive checkpoint' \
+                 shows the cause, and remote.log.copy.disable=true leaves a stalled topic out",
                 RoundedDuration(late)
             ),
-            needs_action: false,
+            needs_action: late >= ACTION_AFTER,
         });
-        archive.cluster.findings.report(HealthCheck::Cuts, Vec::from_iter(finding));
+        let outdated = self.writer.as_ref().filter(|writer| writer.is_outdated).map(|_| Finding {
+            summary: "the archive is newer than the cluster".to_owned(),
+            detail: OUTDATED.to_owned(),
+            needs_action: true,
+        });
+        archive.cluster.findings.report(HealthCheck::Cuts, Vec::from_iter(outdated.or(finding)));
         archive.cuts.checkpoints.set_delay(why);
     }
 }

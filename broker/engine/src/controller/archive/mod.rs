@@ -128,7 +128,7 @@ impl Image {
     }
 
     /// Whether the topic's objects still await their removal, which would also remove new ones.
-    pub(super) fn awaits_archive_removal(&self, topic: TopicId) -> bool {
+    pub fn awaits_archive_removal(&self, topic: TopicId) -> bool {
         self.archive.removals.contains_key(&topic)
     }
 
