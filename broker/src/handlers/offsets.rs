@@ -282,7 +282,7 @@ pub(super) async fn frame_header_at(
     partition: &PartitionHandle,
     offset: Offset,
 ) -> Result<Option<FrameHeader>> {
-    let permit = caller.time_lookups.reserve(1).await;
+    let permit = caller.time_lookups.reserve_briefly().await;
     let reader = partition.reader().clone();
     let look = move || {
         let _permit = permit;
@@ -353,7 +353,7 @@ async fn look_up<T: Send + 'static>(
     isolation: IsolationLevel,
     find: impl FnOnce(&VisibleLog) -> Result<T, ReadError> + Send + 'static,
 ) -> Result<T> {
-    let permit = caller.time_lookups.reserve(1).await;
+    let permit = caller.time_lookups.reserve_briefly().await;
     let log =
         VisibleLog { reader: partition.reader().clone(), isolation, end: readable_end(partition, isolation) };
     let look = move || {

@@ -35,7 +35,7 @@ pub(crate) async fn offset_at_time(
 ) -> Result<Option<(Offset, Timestamp)>> {
     while let Some((block, held)) = log.find_block(from, Some(time)).await? {
         let (next, end) = (block.offsets().end, log.end);
-        let permit = caller.time_lookups.reserve(1).await;
+        let permit = caller.time_lookups.reserve_briefly().await;
         let search = move || {
             let _resources = (permit, held);
             visible_frames(&block, from..end, isolation)
