@@ -70,6 +70,8 @@ pub(super) struct PartitionRead<'a> {
     pub(super) download: Option<BoxFuture<'static, ()>>,
     /// Whether the client fetches so rarely that the cursor's blocks were released.
     was_cursor_expired: bool,
+    /// Whether any of the batches come from the archive.
+    has_archived: bool,
 }
 
 impl<'a> PartitionRead<'a> {
@@ -94,6 +96,7 @@ impl<'a> PartitionRead<'a> {
             cursor: ArchiveCursor::default(),
             download: None,
             was_cursor_expired: false,
+            has_archived: false,
         }
     }
 
@@ -220,11 +223,10 @@ impl<'a> PartitionRead<'a> {
             if self.batches.last().is_some_and(|last| last.len() > room) {
                 break;
             }
-            let follows_archive = reading.cursor.is_started() && !self.batches.is_empty();
             reading.is_holding_memory = fetch.cold_read.is_some();
             let (read, is_archived) = match reading.read(from, room).await? {
                 ReadOutcome::Archived(read) => (read, true),
-                ReadOutcome::Local(read) if !follows_archive || read.aborted.is_empty() => (read, false),
+                ReadOutcome::Local(read) if !self.has_archived || read.aborted.is_empty() => (read, false),
                 // Archived abort markers are not listed, and a client might match one with a later transaction that is.
                 ReadOutcome::Local(_) => {
                     fetch.is_full = true;
@@ -247,7 +249,7 @@ impl<'a> PartitionRead<'a> {
                 break;
             }
             self.advance_to(read.slice.next_offset, fetch.isolation);
-            if follows_archive && read.slice.bytes > 0 {
+            if self.has_archived && read.slice.bytes > 0 {
                 self.pop_empty_batch(fetch);
             }
             // The next download may take longer than the fetch. An empty batch at the end moves the client past aborted records.
@@ -255,6 +257,7 @@ impl<'a> PartitionRead<'a> {
             let before = self.len;
             read.slice.frames.into_iter().for_each(|frames| self.push_batches(frames, end));
             if self.len > before {
+                self.has_archived |= is_archived;
                 fetch.bytes += self.len - before;
                 fetch.is_full = (read.memory.is_some() && !is_archived)
                     || fetch.bytes >= fetch.bytes_max.min(limits::KAFKA_FETCH_BYTES_MAX);
