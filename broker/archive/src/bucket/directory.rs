@@ -63,13 +63,17 @@ impl DirectoryBucket {
     }
 
     fn write(&self, name: &str, parts: &[Bytes]) -> io::Result<()> {
-        self.check_mounted(name)?;
         let path = self.root.join(name);
         let folder = path.parent().unwrap_or(&self.root);
-        self.disk.create_dir_all(folder)?;
         let temporary =
             self.root.join(format!("{name}.{:x}.tmp", u128::from_le_bytes(self.disk.random_seed())));
-        let file = self.disk.open(&temporary, OpenMode::CreateNew)?;
+        let create = || self.disk.open(&temporary, OpenMode::CreateNew);
+        // The file comes first, because a share that is unmounted right after the check would get its folders on the local disk.
+        let file = create().or_else(|_| {
+            self.check_mounted(name)?;
+            self.disk.create_dir_all(folder)?;
+            create()
+        })?;
         let slices: Vec<_> = parts.iter().map(|part| IoSlice::new(part)).collect();
         let written = file.write_at(0, &slices).and_then(|()| file.sync_data());
         written
