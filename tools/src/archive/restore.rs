@@ -11,7 +11,7 @@ use quire_client::archive::RestoreReport;
 use quire_client::{Client, PartitionIndex};
 use quire_command::choice::ClusterChoice;
 use quire_command::failure::{Exit, Failure};
-use quire_command::flags::JsonArg;
+use quire_command::flags::{JsonArg, path_parser};
 use quire_command::output::{self, Align, Palette, Table, counted, one_line, thousands};
 use quire_command::{connect, time};
 use quire_protocol::{Timestamp, limits};
@@ -47,7 +47,7 @@ pub struct RestoreArgs {
     #[arg(long)]
     dry_run: bool,
     /// With --dry-run: a broker's configuration, for the bucket's endpoint and keys
-    #[arg(long, value_name = "FILE", requires = "dry_run")]
+    #[arg(long, value_name = "FILE", requires = "dry_run", value_parser = path_parser())]
     config: Option<PathBuf>,
     #[command(flatten)]
     output: JsonArg,
