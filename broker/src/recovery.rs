@@ -109,7 +109,10 @@ impl Recovery {
                     recovery::recover_from_survivor(&offline.image, identity.broker).ok_or_else(|| {
                         unreadable("it does not name this broker, which never finished joining".to_owned())
                     })?;
-                if recovered.removed.is_empty() && offline.is_only_voter() {
+                if recovered.removed.is_empty()
+                    && offline.is_only_voter()
+                    && !offline.image.is_behind_archive()
+                {
                     return Err(RecoveryError::Complete(identity.broker));
                 }
                 let lost = recovered.removed.into_iter();

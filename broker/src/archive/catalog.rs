@@ -5,6 +5,7 @@ use std::sync::Arc;
 use quire_archive::catalog::{self, Catalog, CatalogPartition, CatalogTopic};
 use quire_archive::{ArchiveError, Bucket, names};
 use quire_engine::archive::cut::carry_forward;
+use quire_engine::controller::archive::OUTDATED_CUT_TIME;
 use quire_engine::controller::recovery::EPOCHS_SKIPPED;
 use quire_engine::controller::{Image, Record, Request};
 use quire_protocol::cut::Cut;
@@ -61,10 +62,20 @@ impl CatalogWriter {
             }
         };
         let cut = stored.as_ref().and_then(|it| it.cut.clone());
-        let is_outdated = stored.as_ref().is_some_and(|stored| is_ahead(stored, &host.metadata().1));
+        let (_, image) = host.metadata();
+        let is_outdated =
+            image.is_behind_archive() || stored.as_ref().is_some_and(|stored| is_ahead(stored, &image));
         if is_outdated {
             // The catalog may be that of this controller's successor.
             host.confirm_controller(term).await?;
+            // The metadata keeps the verdict, because trims and deletions of topics would hide the difference.
+            let index = image.archive().map_or(0, |state| state.catalog_index);
+            host.propose(Request::CatalogStored {
+                index,
+                cuts: Vec::new(),
+                cut_time: Some(OUTDATED_CUT_TIME),
+            })
+            .await?;
         }
         Ok(CatalogWriter { term, stored, last_index, unconfirmed: None, cut, is_outdated })
     }
@@ -218,12 +229,15 @@ pub(super) fn check_ready(image: &Image) -> Result<(), String> {
     }
 }
 
-/// Whether the catalog has a cut and a head that the metadata never had, and no recovery since then makes the leaders adopt them.
-fn is_ahead(catalog: &Catalog, image: &Image) -> bool {
+/// Whether the catalog has a head that the metadata never had, and no recovery since then makes the leaders adopt it.
+pub(super) fn is_ahead(catalog: &Catalog, image: &Image) -> bool {
     // A recovery skips leader epochs and producer ids.
     let skipped = EPOCHS_SKIPPED / 2;
     let mut is_recovered = image.next_producer_id().saturating_sub(catalog.next_producer_id)
         >= u64::from(skipped) * limits::PRODUCER_ID_BLOCK;
+    // A stale list can show an earlier catalog, with topics that have been removed since.
+    let cut_order =
+        catalog.cut.as_ref().map(|cut| cut.time).cmp(&image.archive().and_then(|state| state.cut_time));
     let mut has_unknown_head = false;
     for topic in catalog.topics.iter().filter(|topic| !image.awaits_archive_removal(topic.id)) {
         for (index, partition) in (0..).map(PartitionIndex).zip(&topic.partitions) {
@@ -232,15 +246,13 @@ fn is_ahead(catalog: &Catalog, image: &Image) -> bool {
                 .partition(id)
                 .is_some_and(|own| own.leader_epoch.0.saturating_sub(partition.leader_epoch.0) >= skipped);
             has_unknown_head |= partition.head.as_ref().is_some_and(|head| {
-                image.archive_head(id).is_none_or(|own| {
+                image.archive_head(id).map_or(cut_order.is_gt(), |own| {
                     own.end < head.end || own.generation <= head.generation && **own != *head
                 })
             });
         }
     }
-    let has_newer_cut =
-        catalog.cut.as_ref().map(|cut| cut.time) > image.archive().and_then(|state| state.cut_time);
-    has_newer_cut && has_unknown_head && !is_recovered
+    cut_order.is_ge() && has_unknown_head && !is_recovered
 }
 
 /// Returns the new limits of compaction. A record of an open transaction must replace no other, because a restore aborts it.

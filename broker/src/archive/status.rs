@@ -14,6 +14,7 @@ use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, TopicId, TopicPartitio
 use tokio::time::{sleep, timeout};
 
 use super::Archive;
+use super::catalog::OUTDATED;
 use super::watched::BucketState;
 use crate::clock::Clock;
 use crate::findings::{Finding, HealthCheck};
@@ -78,6 +79,7 @@ impl Archive {
         let mut led =
             BTreeMap::from_iter(image.brokers().filter(|it| it.is_active()).map(|it| (it.id, Vec::new())));
         let mut reports = BrokerReports::default();
+        reports.problems.extend(image.is_behind_archive().then(|| OUTDATED.to_owned()));
         for id in partitions {
             match image.partition(*id).and_then(|it| it.leader) {
                 Some(leader) => led.entry(leader).or_default().push(*id),

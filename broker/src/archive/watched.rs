@@ -2,6 +2,9 @@
 //!
 //! A broker that joins with another URL, or without its mount, would upload where no other broker reads, and every replica would then
 //! delete those records. So once the archive is enabled, a bucket counts only if it has the marker that `enable` wrote.
+//!
+//! A cluster that starts from older copies of its data directories would take the newer objects for orphans. So a broker changes the
+//! bucket only while its metadata has the heads of the catalog.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -9,18 +12,23 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quire_archive::{Bucket, BucketError, BucketErrorKind, BucketFuture, names};
+use quire_archive::{ArchiveError, Bucket, BucketError, BucketErrorKind, BucketFuture, catalog, names};
 
+use super::catalog::{OUTDATED, is_ahead};
 use crate::metadata_log::Metadata;
 
 /// A bucket that is full or read-only still serves reads, so other operations do not end a failure for this long.
 const FAILURE_TIME: Duration = Duration::from_secs(120);
+/// A comparison with the catalog expires, because a copy can fall behind an original that still runs.
+const COMPARISON_TIME: Duration = Duration::from_secs(600);
 
 #[derive(Debug)]
 pub(super) struct WatchedBucket {
     pub(super) unguarded: Arc<dyn Bucket>,
     metadata: Arc<dyn Metadata>,
     marker: String,
+    /// When the metadata last had the heads of the catalog.
+    compared_at: tokio::sync::Mutex<Option<Instant>>,
     state: Mutex<BucketState>,
 }
 
@@ -42,7 +50,13 @@ impl WatchedBucket {
         metadata: Arc<dyn Metadata>,
         cluster_id: &str,
     ) -> WatchedBucket {
-        WatchedBucket { unguarded, metadata, marker: names::marker(cluster_id), state: Mutex::default() }
+        WatchedBucket {
+            unguarded,
+            metadata,
+            marker: names::marker(cluster_id),
+            compared_at: Default::default(),
+            state: Mutex::default(),
+        }
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, BucketState> {
@@ -64,6 +78,30 @@ impl WatchedBucket {
         self.record("get", found)?;
         let mut state = self.state();
         state.is_verified = state.failure.is_none();
+        Ok(())
+    }
+
+    /// Fails if the catalog is ahead of this broker. It may merely lag, so only the controller gives the lasting verdict.
+    async fn check_current(&self) -> Result<(), BucketError> {
+        let refuse = |why: &str| Err(BucketError::new(BucketErrorKind::Unavailable, why));
+        let mut compared_at = self.compared_at.lock().await;
+        let image = self.metadata.image();
+        if image.is_behind_archive() {
+            return refuse(OUTDATED);
+        }
+        if compared_at.is_some_and(|at| at.elapsed() < COMPARISON_TIME) {
+            return Ok(());
+        }
+        match catalog::load_newest(self, image.cluster_id().unwrap_or_default()).await {
+            Ok(Some(newest)) if is_ahead(&newest, &self.metadata.image()) => {
+                return refuse(
+                    "the catalog is ahead of this broker; if that lasts, another copy of this cluster uses the bucket",
+                );
+            }
+            Err(ArchiveError::Bucket(error)) => return Err(error),
+            // The controller must be able to replace a damaged catalog.
+            Ok(_) | Err(ArchiveError::Damaged { .. }) => *compared_at = Some(Instant::now()),
+        }
         Ok(())
     }
 
@@ -102,7 +140,10 @@ impl BucketState {
 
 impl Bucket for WatchedBucket {
     fn put<'a>(&'a self, name: &'a str, parts: Vec<Bytes>) -> BucketFuture<'a, ()> {
-        self.guarded("put", move || self.unguarded.put(name, parts))
+        Box::pin(async move {
+            self.check_current().await?;
+            self.guarded("put", move || self.unguarded.put(name, parts)).await
+        })
     }
 
     /// Readers check what they get, so only a missing object needs the marker.
@@ -125,7 +166,10 @@ impl Bucket for WatchedBucket {
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> BucketFuture<'a, ()> {
-        self.guarded("delete", move || self.unguarded.delete(name))
+        Box::pin(async move {
+            self.check_current().await?;
+            self.guarded("delete", move || self.unguarded.delete(name)).await
+        })
     }
 }
 

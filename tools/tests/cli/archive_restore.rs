@@ -1,7 +1,10 @@
 //! `quire archive restore`, from a directory.
 
+use std::collections::BTreeSet;
 use std::fs;
+use std::path::{Path, PathBuf};
 
+use quire_test_support::{block_until, copy_all};
 use serde_json::{Value, json};
 
 use crate::support::{Dev, Home, numbered, path, words};
@@ -16,6 +19,60 @@ fn restore<'a>(bucket: &'a Home, flags: &[&'a str]) -> Vec<&'a str> {
 
 fn cluster_id(dev: &Dev) -> String {
     dev.home.status(&[])["cluster_id"].as_str().expect("an id").to_owned()
+}
+
+fn files(folder: &Path) -> BTreeSet<PathBuf> {
+    let entries = fs::read_dir(folder).expect("a folder").map(|entry| entry.expect("an entry").path());
+    entries.flat_map(|path| if path.is_dir() { files(&path) } else { [path].into() }).collect()
+}
+
+#[test]
+fn an_older_copy_leaves_the_bucket_alone_until_it_is_recovered() {
+    let [bucket, original, copy, spare] = [(); 4].map(|()| Home::new());
+    let start = |data: &Home| {
+        Dev::start_in(Home::new(), &["--data", path(data.path()), "--archive", path(bucket.path())])
+    };
+    let archive = |dev: Dev, records| {
+        dev.home.run_with_stdin(&words("produce t"), numbered(records));
+        dev.home.stdout(&words("archive checkpoint"));
+        dev
+    };
+    let start_outdated = |data| {
+        let dev = start(data);
+        block_until("the copy is reported", || {
+            dev.home.stdout_unchecked(&words("archive status")).contains("older copies")
+        });
+        dev
+    };
+    let dev = start(&original);
+    dev.create_topic("t", "1");
+    archive(dev, 0..3).stop();
+    for to in [&copy, &spare] {
+        copy_all(original.path(), to.path()).expect("it is copied");
+    }
+    archive(start(&original), 3..6).stop();
+    let before = files(bucket.path());
+
+    let dev = start_outdated(&copy);
+    dev.home.stdout(&words("topic alter t --config archive.interval.ms=100"));
+    dev.home.run_with_stdin(&words("produce t"), numbered(10..20));
+    block_until("the upload is refused", || {
+        let status: Value =
+            serde_json::from_str(&dev.home.stdout_unchecked(&words("archive status t --json")))
+                .expect("one object");
+        status["topics"][0]["partitions"][0]["problem"]
+            .as_str()
+            .is_some_and(|why| why.contains("older copies"))
+    });
+    dev.home.stdout(&words("topic delete t --yes"));
+    dev.stop();
+    start_outdated(&copy).stop();
+    start_outdated(&spare).stop();
+    assert_eq!(files(bucket.path()), before);
+
+    bucket.stdout(&["cluster", "recover", path(spare.path()), "--yes"]);
+    let dev = archive(start(&spare), 6..8);
+    assert_eq!(dev.home.stdout(&words("consume t")), numbered(0..8));
 }
 
 #[test]

@@ -59,8 +59,9 @@ pub(in crate::controller) fn store_catalog(
     mut cuts: Vec<(TopicPartition, Offset)>,
     cut_time: Option<Timestamp>,
 ) -> Result<Vec<Record>> {
-    let Some(state) = image.archive().filter(|state| (state.catalog_index..=state.revision).contains(&index))
-    else {
+    let Some(state) = image.archive().filter(|state| {
+        (state.catalog_index..=state.revision).contains(&index) && !image.is_behind_archive()
+    }) else {
         return Ok(Vec::new());
     };
     cuts.retain(|(id, end)| {

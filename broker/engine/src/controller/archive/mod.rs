@@ -18,6 +18,9 @@ pub(super) use decide::{commit_heads, confirm_removal, enable, store_catalog, tr
 pub use policy::ArchivePolicy;
 pub(super) use policy::{alter, check_settings};
 
+/// The [`ArchiveState::cut_time`] of a cluster whose bucket has a catalog that its metadata never had. Only a recovery changes it again.
+pub const OUTDATED_CUT_TIME: Timestamp = Timestamp(i64::MIN);
+
 /// The archive's part of the metadata image.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ArchiveState {
@@ -76,6 +79,11 @@ impl Image {
     /// The state of the archive; `None` until it is enabled.
     pub fn archive(&self) -> Option<&ArchiveState> {
         self.archive.is_enabled.then_some(&self.archive)
+    }
+
+    /// Whether the cluster started from copies that are older than its archive, and so must not change the bucket.
+    pub fn is_behind_archive(&self) -> bool {
+        self.archive.cut_time == Some(OUTDATED_CUT_TIME)
     }
 
     /// A partition's head; `None` before its first upload or trim.
@@ -172,5 +180,6 @@ impl Image {
         self.archive.adopting =
             self.archived_topics().flat_map(|topic| topic.partition_ids()).map(|id| (id, ())).collect();
         self.archive.catalog_index = 0;
+        self.archive.cut_time.take_if(|time| *time == OUTDATED_CUT_TIME);
     }
 }

@@ -40,7 +40,12 @@ pub(super) async fn describe(
     Ok(sent::DescribeArchiveResponse {
         topics: topics.collect(),
         is_enabled: page.image.archive().is_some(),
-        cut_time: page.image.archive().and_then(|state| state.cut_time).map(|time| time.0),
+        cut_time: page
+            .image
+            .archive()
+            .and_then(|state| state.cut_time)
+            .filter(|_| !page.image.is_behind_archive())
+            .map(|time| time.0),
         next_topic: page.next.and_then(|id| page.image.topic(id.topic)).map(|topic| topic.name.to_string()),
         next_partition: page.next.map_or(0, |id| id.partition.0),
         url: page.url,
