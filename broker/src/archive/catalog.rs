@@ -15,8 +15,8 @@ use super::Archive;
 use crate::clock::Clock;
 use crate::metadata_log::Metadata;
 
-pub(super) const OUTDATED: &str = "this cluster runs on older copies of its data directories, and keeps the bucket's newer catalog; stop it, \
-    and run 'quire archive restore' in a new cluster, or 'quire cluster recover' to go on with this one";
+pub(super) const OUTDATED: &str = "this cluster runs on older copies of its data directories, and keeps the bucket's newer catalog; \
+    stop it, and run 'quire archive restore' in a new cluster, or 'quire cluster recover' to go on with this one";
 
 /// The controller that writes the catalog. The simulator has its own.
 pub trait CatalogHost {

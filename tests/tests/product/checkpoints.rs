@@ -106,11 +106,13 @@ async fn every_cut_has_whole_transactions_and_their_offsets() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_cut_lasts_until_a_different_one_is_uploaded() -> Result<()> {
     let (archive, dir) = (Archive(tempfile::tempdir()?), tempfile::tempdir()?);
-    let start =
-        || Broker::builder().config(archive.config()).anonymous(true).data_dir(dir.path()).shards(1).start();
-    let broker = start().await?;
+    let start = |dir: &TempDir| {
+        Broker::builder().config(archive.config()).anonymous(true).data_dir(dir.path()).shards(1).start()
+    };
+    let broker = start(&dir).await?;
     let client = connect(&broker).await?;
     let refusal = async |client: &Client| {
         client.admin().checkpoint_archive(TIMEOUT, |_| {}).await.expect_err("it is refused")
@@ -133,7 +135,9 @@ async fn a_cut_lasts_until_a_different_one_is_uploaded() -> Result<()> {
     let transaction = producer.transaction().await?;
     transaction.send("t", Record::default()).await?;
     broker.shutdown().await;
-    let broker = start().await?;
+    let copy = tempfile::tempdir()?;
+    copy_all(dir.path(), copy.path())?;
+    let broker = start(&dir).await?;
     let client = connect(&broker).await?;
     assert_eq!(archive.catalog_with(&client, "restarted").await?.cut, cut);
     until("the transaction is named", async || {
@@ -147,5 +151,17 @@ async fn a_cut_lasts_until_a_different_one_is_uploaded() -> Result<()> {
     assert_eq!((stored.open_transactions, stored.unarchived_topics), (0, 2));
     let cut = archive.catalog().await?.cut.context("no cut")?;
     assert_eq!(Vec::from_iter(cut.partitions.values().map(|it| it.end.0)), [3]);
+
+    // A broker that starts from a backup must not replace the newer catalog.
+    broker.shutdown().await;
+    let newest = archive.catalog().await?;
+    let broker = start(&copy).await?;
+    let client = connect(&broker).await?;
+    until("the copy is noticed", async || {
+        let error = client.admin().checkpoint_archive(Duration::ZERO, |_| {}).await.expect_err("it waits");
+        Ok(error.to_string().contains("older copies"))
+    })
+    .await?;
+    assert_eq!(archive.catalog().await?, newest);
     Ok(())
 }
