@@ -174,7 +174,10 @@ impl From<ArchiveError> for RequestError {
             ArchiveError::Bucket(_) => {
                 RequestError::unavailable(&format!("the archive is unavailable: {error}"))
             }
-            ArchiveError::Damaged { .. } => RequestError::new(ErrorCode::CorruptLog, error.to_string()),
+            ArchiveError::Damaged { .. } => RequestError::new(
+                ErrorCode::CorruptLog,
+                format!("{error}; put the object back, or trim the partition past it"),
+            ),
         }
     }
 }

@@ -129,7 +129,10 @@ impl Archive {
             }
             let finding =
                 self.summarize(&self.cluster.metadata.image()).and_then(|it| it.finding(self.cluster.broker));
-            self.cluster.findings.report(HealthCheck::ArchiveUploads, Vec::from_iter(finding));
+            self.cluster.findings.report(
+                HealthCheck::ArchiveUploads,
+                finding.into_iter().chain(self.damage_finding()).collect(),
+            );
             sleep(MONITOR_INTERVAL).await;
         }
     }
@@ -164,10 +167,22 @@ impl Archive {
         );
         let problem =
             |why| shortened(&format!("broker {} cannot use the bucket: {why}", self.cluster.broker));
+        let damage = || self.damage_finding().map(|it| format!("{}: {}", it.summary, it.detail));
         ArchiveStatusResponse {
             partitions: partitions.map(Option::unwrap_or_default).collect(),
-            problem: self.bucket_state().failure.map(problem),
+            problem: self.bucket_state().failure.map(problem).or_else(damage),
         }
+    }
+
+    fn damage_finding(&self) -> Option<Finding> {
+        self.reader.has_met_damage().then(|| Finding {
+            summary: format!(
+                "broker {} recently read a missing or altered object of the archive",
+                self.cluster.broker
+            ),
+            detail: "'quire archive verify' lists all damage".to_owned(),
+            needs_action: true,
+        })
     }
 
     fn bucket_state(&self) -> BucketState {

@@ -38,6 +38,8 @@ const REQUESTS_MAX: usize = 128;
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(20);
 /// Clients repeat failed reads, so outages and damage are each logged at most this often.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// How long the status reports a read that met damage. The broker does not learn when an object is put back.
+const DAMAGE_REPORT_TIME: Duration = Duration::from_secs(600);
 /// The estimated memory of an entry in a manifest or page, with its name (bytes).
 const LISTED_BYTES: usize = 288;
 
@@ -123,6 +125,11 @@ impl ArchiveReader {
     pub(crate) fn memory_bytes(&self) -> Option<(usize, usize)> {
         let used = self.manifests.bytes() + self.pages.bytes() + self.footers.bytes() + self.blocks.bytes();
         self.bucket.is_some().then_some((self.cache_bytes, used))
+    }
+
+    /// Whether a recent read met a missing or altered object.
+    pub(super) fn has_met_damage(&self) -> bool {
+        self.logged_damage.is_within(DAMAGE_REPORT_TIME)
     }
 
     fn bucket(&self) -> Result<&dyn Bucket> {
