@@ -109,7 +109,7 @@ impl Archive {
     fn missing_bucket(&self) -> RequestError {
         let why = self.watched.as_ref().err().map_or("", String::as_str);
         let message = format!(
-            "broker {} has no bucket: {why}; correct its section [archive], and restart it",
+            "broker {} has no bucket: {why}; correct its section [archive], or the option --archive of quire dev, and restart it",
             self.cluster.broker
         );
         RequestError::new(ErrorCode::NotPossible, message)

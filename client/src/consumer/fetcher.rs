@@ -19,6 +19,7 @@ use crate::error::Error;
 use crate::leadership;
 use crate::metadata::{Racks, TopicMetadata};
 use crate::retry::{Jitter, Retry};
+use crate::slow_warning::WARNING_INTERVAL;
 use crate::streams::StreamPermit;
 
 use super::ConsumeError;
@@ -183,7 +184,19 @@ impl Fetcher {
                     return;
                 }
                 StopReason::Failed(error) => (error, false),
-                StopReason::Lost(error) => (error.into(), lost_for(&mut lost_since) < self.retry_timeout),
+                StopReason::Lost(error) => {
+                    let lost = lost_for(&mut lost_since);
+                    // The metadata does not show such a cause, for example an outage of the archive.
+                    let is_refused = error.code() == Some(ErrorCode::Unavailable) && lost >= WARNING_INTERVAL;
+                    if is_refused && !std::mem::replace(&mut has_warned, true) {
+                        tracing::warn!(
+                            "partition {} of \"{}\" waits: {error}",
+                            self.partition,
+                            self.topic.name
+                        );
+                    }
+                    (error.into(), lost < self.retry_timeout)
+                }
                 StopReason::BeyondEnd(error) => {
                     // Other brokers are asked for the leader before each attempt.
                     lost_for(&mut lost_since);

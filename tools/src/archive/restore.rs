@@ -106,7 +106,7 @@ fn print_report(args: &RestoreArgs, report: &RestoreReport) -> Result<(), Failur
         format_problems(&report.warnings, &report.errors)
     ))?;
     output::note(&format!(
-        "keep {}/{}: this cluster reads its history from there",
+        "keep {}/{}, and the folders of any clusters that it was restored from: this cluster reads its history from there",
         args.url.to_string().trim_end_matches('/'),
         one_line(&report.cluster_id)
     ));

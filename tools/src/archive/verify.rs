@@ -84,7 +84,7 @@ async fn choose_clusters(bucket: &dyn Bucket, args: &VerifyArgs) -> Result<Vec<S
     let clusters = catalog::clusters(bucket).await.map_err(|error| Failure::failed(error.to_string()))?;
     match &args.cluster {
         _ if clusters.is_empty() => Err(Failure::failed(format!("{} has no catalog", args.url))
-            .hint("name the brokers' archive.url; 'quire archive checkpoint' writes a catalog at once")),
+            .hint("name the brokers' archive.url, not a cluster's folder in it; 'quire archive checkpoint' writes a catalog at once")),
         None => Ok(clusters),
         Some(id) if clusters.contains(id) => Ok(vec![id.clone()]),
         Some(id) => {

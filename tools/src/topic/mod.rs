@@ -23,6 +23,7 @@ use quire_command::topic::partitions::{
 use quire_command::topic::settings::{
     CLEANUP_POLICY_KEY, format_value, is_compacted, setting_note, setting_of, special_value,
 };
+use quire_protocol::topic_config::archive as archive_config;
 use quire_protocol::topic_config::kafka::REQUESTED;
 use quire_protocol::{BrokerId, PartitionIndex};
 use serde::Serialize;
@@ -398,6 +399,13 @@ fn format_headline(topic: &TopicDescription, palette: Palette) -> String {
     let shown = ["min.insync.replicas", "sync", "retention.ms", CLEANUP_POLICY_KEY];
     let others = topic.overrides.iter().filter(|(key, _)| !shown.contains(&key.as_str()));
     parts.extend(others.map(|(key, value)| format!("{key} {value}")));
+    if archive_config::is_on(&topic.config, archive_config::ENABLE) {
+        parts.push(format!("{} true", archive_config::ENABLE));
+        let limits = [archive_config::LOCAL_RETENTION_MS, archive_config::LOCAL_RETENTION_BYTES].into_iter();
+        parts.extend(
+            limits.filter_map(|key| Some(format!("{key} {}", archive_config::number(&topic.config, key)?))),
+        );
+    }
     let requested =
         topic.config.iter().filter_map(|(key, value)| Some((key.strip_suffix(REQUESTED)?, value)));
     parts.extend(requested.map(|(key, value)| format!("(requested: {key}={value})")));
