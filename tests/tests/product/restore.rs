@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::try_join_all;
 use quire::drill::cluster::{Cluster, ClusterSetup};
-use quire_client::{BrokerId, Client, IsolationLevel, NewTopic, PartitionIndex, Position, Record, moment};
+use quire_client::{BrokerId, Client, IsolationLevel, NewTopic, PartitionIndex, Position, Record};
 use quire_test_support::s3::S3Server;
 use quire_tests::chaos::lock_cluster;
 use quire_tests::process::quire_binary;
@@ -156,7 +156,7 @@ async fn a_lost_cluster_is_restored_to_one_moment() -> Result<()> {
         report["warnings"],
         json!(["topic \"scratch\" was not archived: it is lost, with its part of any transaction"])
     );
-    assert!(report["time"].as_str().and_then(moment::parse_time) >= Some(checkpoint_time), "{report}");
+    assert!(report["cut_time"].as_i64() >= Some(checkpoint_time.0), "{report}");
     let restored = check_books(&client).await?;
     assert!(
         restored.iter().zip(safe).all(|(restored, safe)| *restored >= safe),

@@ -85,7 +85,7 @@ fn print_report(args: &RestoreArgs, report: &RestoreReport) -> Result<(), Failur
     if args.output.json {
         return output::print_json(&json!({
             "cluster_id": report.cluster_id,
-            "time": report.moment.map(time::show),
+            "cut_time": report.moment.map(|it| it.0),
             "topics": report.topics,
             "partitions": report.partitions,
             "bytes": report.bytes,
@@ -166,7 +166,7 @@ async fn preview(args: &RestoreArgs) -> Result<Exit, Failure> {
     if args.output.json {
         output::print_json(&json!({
             "cluster_id": &*catalog.cluster_id,
-            "time": moment.map(time::show),
+            "cut_time": moment.map(|it| it.0),
             "plan": partitions,
             "warnings": warnings,
             "errors": errors,

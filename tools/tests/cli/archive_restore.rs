@@ -76,6 +76,30 @@ fn an_older_copy_leaves_the_bucket_alone_until_it_is_recovered() {
 }
 
 #[test]
+fn the_status_reports_damage_that_a_read_has_met() {
+    let bucket = Home::new();
+    let first = start(&bucket);
+    assert!(
+        first.home.stdout(&words("topic create t --partitions 1")).contains("remote.storage.enable true")
+    );
+    let archive = |records| {
+        first.home.run_with_stdin(&words("produce t"), numbered(records));
+        first.home.stdout(&words("archive checkpoint"));
+        files(bucket.path())
+    };
+    let oldest = archive(0..3).into_iter().find(|file| path(file).ends_with(".frames")).expect("an object");
+    archive(3..6);
+    first.stop();
+
+    let second = start(&bucket);
+    second.home.stdout(&restore(&bucket, &[]));
+    fs::remove_file(oldest).expect("it is removed");
+    second.home.stdout(&words("archive status"));
+    assert!(second.home.expect_failure(&words("consume t"), 1).contains("put the object back"));
+    assert!(second.home.output(&words("archive status"), 1).0.contains("a missing or altered object"));
+}
+
+#[test]
 fn a_restore_can_be_repeated_and_its_cluster_restored_again() {
     let bucket = Home::new();
     assert!(bucket.expect_failure(&restore(&bucket, &["--dry-run"]), 1).contains("no catalog"));
@@ -98,7 +122,7 @@ fn a_restore_can_be_repeated_and_its_cluster_restored_again() {
     assert!(home.expect_failure(&restore(home, &[]), 1).contains("only from their archive.url"));
     assert!(home.expect_failure(&restore(&bucket, &["--replicas", "2"]), 1).contains("add --replicas 1"));
     let report = home.json(&restore(&bucket, &["--json"])).remove(0);
-    assert_eq!([&report["time"], &report["warnings"]], [&plan["time"], &json!([])]);
+    assert_eq!([&report["cut_time"], &report["warnings"]], [&plan["cut_time"], &json!([])]);
     assert_eq!(home.stdout(&words("acl list")), permissions);
     assert_eq!(home.stdout(&words("consume t --group g -n 2")), numbered(3..5));
     home.run_with_stdin(&words("produce t"), numbered(5..7));
