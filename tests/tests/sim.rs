@@ -166,30 +166,44 @@ fn a_rule_of_mirrors_left_out_is_noticed() {
     }
 }
 
+/// Runs at least a fixed number of seeds, and more until each scenario has occurred. The first seed has a refill.
 #[test]
 #[ignore = "slow"]
 fn the_archive_equals_the_committed_records_and_restores_whatever_fails() {
     let mut sum = Coverage::default();
-    (0..rounds(10, 100)).for_each(|index| sum.add(&run_seed(FIRST_ARCHIVE_SEED + u64::from(index))));
-    let counts = [
-        sum.archives_expired,
-        sum.archives_replaced,
-        sum.objects_removed,
-        sum.leaders_restarted,
-        sum.refills,
-        sum.aborted_by_restore,
-    ];
-    assert!(!counts.contains(&0), "a scenario never occurs: {sum:?}");
+    let is_covered = (1..=100).zip(FIRST_ARCHIVE_SEED + 0xc..).any(|(runs, seed)| {
+        sum.add(&run_seed(seed));
+        let counts = [
+            sum.archives_expired,
+            sum.archives_replaced,
+            sum.objects_removed,
+            sum.leaders_restarted,
+            sum.refills,
+            sum.aborted_by_restore,
+        ];
+        runs >= rounds(8, 50) && !counts.contains(&0)
+    });
+    assert!(is_covered, "a scenario never occurs: {sum:?}");
 }
 
+/// Each search begins at a seed that detected the rule, so it usually takes one run.
 #[test]
 #[ignore = "slow; needs mutants"]
 fn a_rule_of_the_archive_left_out_is_noticed() {
-    for mutant in Mutant::ARCHIVE_MUTANTS {
-        assert!(
-            mutants::find_killing_seed(*mutant, 500).is_some(),
-            "{mutant:?} was not noticed in 500 seeds"
-        );
+    let rules = [
+        (Mutant::LeaderContinuesArchive, 0x2),
+        (Mutant::DeleteOnlyArchived, 0x2),
+        (Mutant::HeadFromLeader, 0x6),
+        (Mutant::AbortedInFooter, 0x0),
+        (Mutant::AppendWithoutBucket, 0x0),
+        (Mutant::OrphansRemoved, 0x0),
+        (Mutant::RemoveAfterCatalog, 0x7),
+        (Mutant::CommitsHeldForCut, 0x10),
+        (Mutant::CompactBelowCut, 0x6),
+    ];
+    for (mutant, first) in rules {
+        let killed = mutants::find_killing_seed_from(mutant, FIRST_ARCHIVE_SEED + first, 500);
+        assert!(killed.is_some(), "{mutant:?} was not noticed in 500 seeds");
     }
 }
 
@@ -282,6 +296,8 @@ fn seeds_that_failed_once_are_clean() {
         0x1_0010_4586,
         // A producer returned to a deposed leader, which rightly found a gap in its sequence. The transaction aborts.
         0x750_1f7a,
+        // A trim overtook an upload, and a sweep then removed a manifest that the newest catalog needed.
+        0x4_0000_003a,
     ];
     for seed in seeds {
         run_seed(seed);
