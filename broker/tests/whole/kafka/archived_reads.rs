@@ -137,7 +137,7 @@ impl Setup {
             let partitions = positions
                 .iter()
                 .map(|at| PartitionPosition { partition: 0, position: Some(Position { at: Some(*at) }) });
-            let topic_id = self.partition.topic.0.to_vec().into();
+            let topic_id = self.partition.topic.0.to_vec();
             let list = ListOffsetsRequest {
                 topic_id,
                 partitions: partitions.collect(),
