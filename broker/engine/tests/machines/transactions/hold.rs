@@ -56,7 +56,8 @@ fn a_hold_delays_commits_until_its_release_and_no_abort() {
 
 #[test]
 fn a_release_fails_if_a_held_commit_has_gone_on() {
-    let interruptions: [(Duration, fn(&mut Rig)); 4] = [
+    type Interrupt = fn(&mut Rig);
+    let interruptions: [(Duration, Interrupt); 4] = [
         (Duration::ZERO, |rig| rig.pass(limits::CUT_HOLD_TIME_MAX)),
         (Duration::ZERO, Rig::fail_over),
         (Duration::ZERO, |rig| _ = rig.send(Request::HoldCommits(CutId(2)))),
