@@ -75,7 +75,8 @@ impl ArchiveReader {
         cache_bytes: usize,
         threads: usize,
     ) -> Arc<ArchiveReader> {
-        let block_bytes = cache_bytes - cache_bytes / 8;
+        // The caches leave a quarter to the connections' buffers, and to freed blocks that the allocator keeps.
+        let block_bytes = cache_bytes / 8 * 5;
         Arc::new(ArchiveReader {
             bucket,
             cache_bytes,
