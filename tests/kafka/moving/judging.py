@@ -79,7 +79,7 @@ def batches(side: Side, topic: str) -> Iterator[tuple[str, int, int, bytes]]:
 
 
 def without_delete_horizon(batch: bytes) -> bytes:
-    """Each of Kafka's replicas stamps its own horizon, from which the records' timestamps count. Only the other header fields agree."""
+    """Each of Kafka's replicas stamps its own horizon, from which the records' timestamps count. Other header fields agree."""
     has_horizon = batch[6] & 0x40
     return batch[5:11] + batch[19:45] if has_horizon else batch
 
