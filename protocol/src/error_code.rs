@@ -55,9 +55,9 @@ error_codes! {
     8  DiskFull             "DISK_FULL"              true  "Free space on the broker's disk, or lower retention; produce resumes by itself."
     9  StorageFailed        "STORAGE_FAILED"         true  "The broker's disk failed a write; whether the records were kept is unknown. \
         Restart the broker after checking its disk."
-    10 CorruptLog           "CORRUPT_LOG"            false "The partition's log is damaged; run 'quire log verify' on the broker's data \
-        directory to see what is affected, or 'quire topic elect --unclean' to give up the damaged records. \
-        For an archived object, run 'quire archive verify' instead."
+    10 CorruptLog           "CORRUPT_LOG"            false "The partition's log is damaged. To see what is affected, run \
+        'quire archive verify' for an archived object, or 'quire log verify' on the broker's data directory. \
+        As a last resort for a local log, 'quire topic elect --unclean' gives up the damaged records."
     11 NotLeader            "NOT_LEADER"             true  "Another broker leads the partition; refresh metadata and retry there."
     12 FencedLeaderEpoch    "FENCED_LEADER_EPOCH"    true  "The request names an older leadership; refresh metadata and retry."
     13 TopicAlreadyExists   "TOPIC_ALREADY_EXISTS"   false "Use the existing topic, or choose another name."
