@@ -113,9 +113,9 @@ pub async fn load_newest(bucket: &dyn Bucket, cluster: &str) -> Result<Option<Ca
 /// If the bucket fails.
 pub async fn store(bucket: &dyn Bucket, catalog: &Catalog) -> Result<(), BucketError> {
     bucket.put(&catalog.name(), vec![catalog.encode()]).await?;
-    for index in list(bucket, &catalog.cluster_id).await? {
-        if index < catalog.index {
-            bucket.delete(&names::catalog(&catalog.cluster_id, index)).await?;
+    for name in bucket.list(&names::catalog_prefix(&catalog.cluster_id)).await? {
+        if index_of(&catalog.cluster_id, names::completed(&name)).is_some_and(|index| index < catalog.index) {
+            bucket.delete(&name).await?;
         }
     }
     Ok(())
@@ -124,9 +124,11 @@ pub async fn store(bucket: &dyn Bucket, catalog: &Catalog) -> Result<(), BucketE
 /// Returns the indexes of a cluster's catalogs, oldest first.
 async fn list(bucket: &dyn Bucket, cluster: &str) -> Result<Vec<u64>, BucketError> {
     let listed = bucket.list(&names::catalog_prefix(cluster)).await?;
-    let index =
-        |name: &String| names::catalog_index(name).filter(|index| names::catalog(cluster, *index) == *name);
-    Ok(listed.iter().filter_map(index).collect())
+    Ok(listed.iter().filter_map(|name| index_of(cluster, name)).collect())
+}
+
+fn index_of(cluster: &str, name: &str) -> Option<u64> {
+    names::catalog_index(name).filter(|index| names::catalog(cluster, *index) == name)
 }
 
 impl Catalog {
@@ -283,7 +285,11 @@ mod tests {
                 ready(load_newest(&bucket, "c")),
                 Ok(Some(sample(if requests == 0 { 9 } else { 10 })))
             );
+            let [crashed, running] = [9, 11].map(|index| names::temporary(&names::catalog("c", index), 7));
+            bucket.set(&crashed, Some(Bytes::new()));
+            bucket.set(&running, Some(Bytes::new()));
             ready(store(&bucket, &sample(10))).expect("it can be repeated");
+            assert_eq!(ready(bucket.list("c/")), Ok(vec![sample(10).name(), running]));
             assert_eq!(ready(list(&bucket, "c")), Ok(vec![10]));
             assert_eq!(ready(clusters(&bucket)), Ok(vec!["c".to_owned()]));
         }

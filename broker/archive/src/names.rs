@@ -46,8 +46,6 @@ impl ObjectName {
     /// Parses the last part of a whole name. Returns `None` for any name that Quire does not write.
     pub fn parse(name: &str) -> Option<ObjectName> {
         let last = name.rsplit('/').next()?;
-        // An interrupted upload to a directory leaves a temporary file, which is removed like any unreferenced object.
-        let last = if last.ends_with(".tmp") { last.split_inclusive(".frames").next()? } else { last };
         let (stem, extension) = last.split_once('.')?;
         let mut numbers = stem.split('-');
         let kind = match extension {
@@ -104,6 +102,19 @@ pub fn origin(cluster: &str) -> String {
     format!("{cluster}/origin")
 }
 
+/// Returns the name under which a directory holds an object until it is complete.
+pub(crate) fn temporary(name: &str, random: u128) -> String {
+    format!("{name}.{random:x}.tmp")
+}
+
+/// Returns the name that a [`temporary`] file would have received, and any other name unchanged.
+pub(crate) fn completed(name: &str) -> &str {
+    match name.strip_suffix(".tmp").and_then(|it| it.rsplit_once('.')) {
+        Some((object, random)) if u128::from_str_radix(random, 16).is_ok() => object,
+        _ => name,
+    }
+}
+
 /// Returns whether `cluster` wrote the object. A cluster deletes no other object.
 pub fn is_own(cluster: &str, name: &str) -> bool {
     name.split_once('/').is_some_and(|(first, _)| first == cluster)
@@ -123,9 +134,15 @@ mod tests {
         ] {
             let name = ObjectName { kind, generation: 5, leader_epoch: LeaderEpoch(3), random: 255 };
             assert_eq!((&*name.under("c/"), ObjectName::parse(text)), (text, Some(name)));
-            assert_eq!(ObjectName::parse(&format!("{text}.9f.tmp")).is_some(), text.ends_with(".frames"));
-            for copy in [format!("{text}.bak"), text.replace('.', "-1."), text.replace("/0", "/")] {
-                assert_eq!(ObjectName::parse(&copy), None, "{copy}");
+            let unfinished = temporary(text, u128::MAX);
+            assert_eq!((ObjectName::parse(&unfinished), completed(&unfinished)), (None, text));
+            for copy in [
+                format!("{text}.bak"),
+                format!("{text}.copy.tmp"),
+                text.replace('.', "-1."),
+                text.replace("/0", "/"),
+            ] {
+                assert_eq!(ObjectName::parse(completed(&copy)), None, "{copy}");
             }
         }
         assert!(is_own("c", "c/x") && !is_own("c", "cc/x"));

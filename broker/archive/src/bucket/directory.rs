@@ -9,6 +9,7 @@ use bytes::Bytes;
 use quire_storage::disk::{Disk, OpenMode};
 
 use super::{Bucket, BucketError, BucketErrorKind, BucketFuture, clamp};
+use crate::names;
 
 /// A directory that all brokers share. Requests run on tokio's blocking threads.
 ///
@@ -65,8 +66,7 @@ impl DirectoryBucket {
     fn write(&self, name: &str, parts: &[Bytes]) -> io::Result<()> {
         let path = self.root.join(name);
         let folder = path.parent().unwrap_or(&self.root);
-        let temporary =
-            self.root.join(format!("{name}.{:x}.tmp", u128::from_le_bytes(self.disk.random_seed())));
+        let temporary = self.root.join(names::temporary(name, u128::from_le_bytes(self.disk.random_seed())));
         let create = || self.disk.open(&temporary, OpenMode::CreateNew);
         // The file comes first, because a share that is unmounted right after the check would get its folders on the local disk.
         let file = create().or_else(|_| {

@@ -12,7 +12,7 @@ use futures_util::future::try_join_all;
 
 use super::draft::Draft;
 use super::{JobContext, JobOutput, Result};
-use crate::names::ObjectName;
+use crate::names::{ObjectName, completed};
 use crate::{ArchiveError, Bucket, BucketError, ObjectEntry, Retired, load_manifest, load_page};
 
 const DELETES_AT_ONCE: usize = 16;
@@ -24,7 +24,9 @@ pub(super) async fn sweep(draft: Draft<'_>, generation: Option<u64>) -> Result<J
     let (mut unused, mut earlier) = (Vec::new(), BTreeSet::new());
     let prefix = draft.context.prefix();
     for name in bucket.list(&prefix).await? {
-        match ObjectName::parse(&name).filter(|it| *it.under(&prefix) == *name) {
+        // No manifest references the temporary file that a crash leaves, so the same rules remove it.
+        let object = completed(&name);
+        match ObjectName::parse(object).filter(|it| *it.under(&prefix) == *object) {
             #[cfg(feature = "mutants")]
             Some(it) if it.leader_epoch < leader_epoch && crate::mutant::KEEPS_ORPHANS.get() => {}
             Some(it) if it.generation > head.generation && it.leader_epoch < leader_epoch => {

@@ -236,6 +236,21 @@ fn upload_that_stops_at_any_request_leaves_no_gap_and_no_orphan() {
 }
 
 #[test]
+fn sweep_removes_temporary_files_once_their_upload_cannot_count() {
+    let mut leader = Leader::with_records(2);
+    leader.run(UPLOAD).unwrap();
+    for name in leader.stored() {
+        leader.bucket.set(&name, None);
+        leader.bucket.set(&names::temporary(&name, 7), Some(Bytes::new()));
+    }
+    let unfinished = leader.stored();
+    leader.sweep(None);
+    assert!(unfinished.len() > 1 && leader.stored() == unfinished);
+    leader.upload_all();
+    leader.assert_archived_from(0);
+}
+
+#[test]
 fn sweep_of_a_deposed_leader_keeps_later_and_foreign_objects() {
     let mut leader = Leader::with_records(2);
     leader.upload_all();
