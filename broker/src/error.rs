@@ -171,9 +171,10 @@ impl From<ReadError> for RequestError {
 impl From<ArchiveError> for RequestError {
     fn from(error: ArchiveError) -> RequestError {
         match error {
-            ArchiveError::Bucket(_) => {
-                RequestError::unavailable(&format!("the archive is unavailable: {error}"))
-            }
+            // The cause names the bucket's address, which only administrators may see.
+            ArchiveError::Bucket(_) => RequestError::unavailable(
+                "the archive is unavailable: the broker cannot read its bucket, and logs the cause",
+            ),
             ArchiveError::Damaged { .. } => RequestError::new(
                 ErrorCode::CorruptLog,
                 format!("{error}; put the object back, or trim the partition past it"),

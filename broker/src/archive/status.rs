@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quire_engine::archive::UploadProgress;
+use quire_engine::archive::{UploadCause, UploadProgress};
 use quire_engine::controller::Image;
 use quire_protocol::rpc::peer::{
     ArchiveProgress, ArchiveStatusRequest, ArchiveStatusResponse, request, response,
@@ -29,6 +29,8 @@ const RESPONSE_TIME_MAX: Duration = Duration::from_secs(2);
 const MONITOR_INTERVAL: Duration = Duration::from_secs(2);
 /// A record that waits this much longer than its topic's interval is a finding.
 const LATE_AFTER: Duration = Duration::from_secs(300);
+/// In a problem, these words precede the bucket's own error, which can name its address and its key.
+const BUCKET_FAILED: &str = "cannot use the bucket";
 
 /// The responses of the brokers that are not fenced.
 #[derive(Default)]
@@ -161,12 +163,14 @@ impl Archive {
                     local_start: self.partitions.leader_replica(id).ok().map(|it| it.reader().log_start().0),
                     lag: Some(progress.lag),
                     waiting_ms: self.waiting_ms(progress),
-                    problem: progress.cause.as_ref().map(|cause| shortened(&cause.to_string())),
+                    problem: progress.cause.as_ref().map(|cause| match cause {
+                        UploadCause::Bucket(why) => shortened(&format!("the leader {BUCKET_FAILED}: {why}")),
+                        _ => shortened(&cause.to_string()),
+                    }),
                 })
             },
         );
-        let problem =
-            |why| shortened(&format!("broker {} cannot use the bucket: {why}", self.cluster.broker));
+        let problem = |why| shortened(&format!("broker {} {BUCKET_FAILED}: {why}", self.cluster.broker));
         let damage = || self.damage_finding().map(|it| format!("{}: {}", it.summary, it.detail));
         ArchiveStatusResponse {
             partitions: partitions.map(Option::unwrap_or_default).collect(),
@@ -197,15 +201,30 @@ impl Archive {
     }
 }
 
+impl BrokerReports {
+    /// Removes the bucket's own errors, for a caller who is not an administrator.
+    pub(crate) fn redact(&mut self) {
+        let of_partitions = self.partitions.values_mut().filter_map(|it| it.problem.as_mut());
+        for problem in self.problems.iter_mut().chain(of_partitions) {
+            if let Some(at) = problem.find(BUCKET_FAILED) {
+                problem.replace_range(at + BUCKET_FAILED.len().., "; administrators see the cause");
+            }
+        }
+    }
+}
+
 impl ArchiveSummary {
-    /// A finding names no topic, because principals that may not describe the topic can read it.
+    /// A finding names neither a topic nor the bucket, because users who are not administrators can read it.
     fn finding(&self, broker: BrokerId) -> Option<Finding> {
         let (is_late, lag) = (self.overdue >= LATE_AFTER, self.lag_records);
         let causes = String::from_iter(
             self.blocked.iter().map(|(cause, count)| format!("; {cause}: {count} of its partitions")),
         );
         let (summary, detail) = match &self.bucket.failure {
-            Some(why) => (format!("broker {broker} cannot use the archive's bucket"), shortened(why)),
+            Some(_) => (
+                format!("broker {broker} cannot use the archive's bucket"),
+                "uploads or reads of older records fail".to_owned(),
+            ),
             None if is_late => (
                 format!("the archive lags on broker {broker}"),
                 format!("{lag} offsets wait on its disk{causes}"),
@@ -243,6 +262,7 @@ mod tests {
         assert_eq!(found(&summary), None);
         summary.bucket.failure = Some("no route".into());
         assert_eq!(found(&summary), Some(("broker 1 cannot use the archive's bucket".into(), false)));
+        assert!(summary.finding(BrokerId(1)).is_some_and(|it| !it.detail.contains("no route")));
         (summary.overdue, summary.bucket.failure) = (LATE_AFTER, None);
         assert_eq!(found(&summary), Some(("the archive lags on broker 1".into(), true)));
     }

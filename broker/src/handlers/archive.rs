@@ -69,10 +69,13 @@ pub(crate) async fn describe(
         .collect();
     let next = partitions.get(PARTITIONS_AT_ONCE).copied();
     partitions.truncate(PARTITIONS_AT_ONCE);
-    let reports = match image.archive().is_some() && (names.is_empty() || !partitions.is_empty()) {
+    let mut reports = match image.archive().is_some() && (names.is_empty() || !partitions.is_empty()) {
         true => caller.context.features.archive.collect_reports(&image, &partitions).await,
         false => BrokerReports::default(),
     };
+    if !is_administrator {
+        reports.redact();
+    }
     let url =
         caller.context.settings.archive.url.as_ref().filter(|_| is_administrator).map(ToString::to_string);
     Ok(ArchivePage { image, url, partitions, reports, next })

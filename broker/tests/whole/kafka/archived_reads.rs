@@ -248,6 +248,7 @@ async fn an_outage_is_retriable_and_a_lost_object_is_named() -> Result<()> {
         let (mut stream, _) = setup.native.consume(setup.partition, Start::Beginning, 1 << 20).await?;
         let failure = expect_failure(stream.next_response().await?)?;
         assert!(failure.code == code && failure.message.contains(text), "{failure:?}");
+        assert!(!failure.message.contains(&*bucket.to_string_lossy()), "{failure:?}");
         assert_eq!(setup.kafka.list_offset(9, EARLIEST).await?.1, 0);
         assert_eq!(record_values(&setup.fetch(1).await?)?.len(), 1, "the local log is still served");
         std::fs::rename(&aside, path)?;
