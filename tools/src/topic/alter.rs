@@ -2,12 +2,13 @@
 
 use clap::Args;
 use quire_client::{Client, TopicAlteration};
-use quire_command::connect;
 use quire_command::failure::Failure;
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, Palette};
 use quire_command::topic::replicas::ReplicaPlan;
 use quire_command::topic::settings::{key_index_warning, setting_of};
+use quire_command::{archive, connect};
+use quire_protocol::topic_config::archive as archive_config;
 
 use super::{TopicJson, format_headline, parse_key_value};
 use crate::retry::retry_if_outcome_unknown;
@@ -60,6 +61,9 @@ pub(super) async fn run(client: &Client, args: &AlterArgs) -> Result<(), Failure
     let warning = |(key, _): &(String, String)| key_index_warning(&altered, key, setting_of(&altered, key));
     if let Some(warning) = args.config.iter().find_map(warning) {
         output::note(warning);
+    }
+    if args.config.iter().any(|(key, _)| archive_config::is_setting(key)) {
+        archive::warn_if_off(&client.admin(), &altered, true).await;
     }
     if args.output.json {
         return output::print_json(&TopicJson::from(&altered));

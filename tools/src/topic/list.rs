@@ -7,6 +7,7 @@ use clap::Args;
 use futures_util::{StreamExt, stream};
 use quire_client::mirror::{MirroredTopic, TopicSelection};
 use quire_client::{Client, TopicDescription, TopicSummary};
+use quire_command::archive::{ArchiveTotals, find_enabled};
 use quire_command::failure::Failure;
 use quire_command::flags::JsonArg;
 use quire_command::mirror::{CopySummary, find_read_only};
@@ -37,6 +38,7 @@ struct ListedTopic {
     summary: TopicSummary,
     description: Option<TopicDescription>,
     mirror: Option<MirroredTopic>,
+    archived_bytes: Option<u64>,
 }
 
 impl ListedTopic {
@@ -64,12 +66,19 @@ pub(super) async fn run(client: &Client, args: &ListArgs) -> Result<(), Failure>
     let describes = topics.into_iter().map(async |summary| {
         let description =
             timeout_at(until, admin.describe_topic_at_leaders(&summary.name)).await.ok().and_then(Result::ok);
-        ListedTopic { summary, description, mirror: None }
+        ListedTopic { summary, description, mirror: None, archived_bytes: None }
     });
     let described = stream::iter(describes).buffered(DESCRIBES_AT_ONCE).collect::<Vec<_>>();
-    let (mut topics, mirrors) = tokio::join!(described, find_read_only(&admin, &TopicSelection::All));
+    let (mut topics, mirrors, archive) =
+        tokio::join!(described, find_read_only(&admin, &TopicSelection::All), find_enabled(&admin));
     let mut mirrors: BTreeMap<_, _> = mirrors.into_iter().map(|it| (it.name.clone(), it)).collect();
-    topics.iter_mut().for_each(|topic| topic.mirror = mirrors.remove(&topic.summary.name));
+    let archived: BTreeMap<_, _> =
+        archive.iter().flat_map(|it| &it.topics).map(|it| (&it.name, it)).collect();
+    for topic in &mut topics {
+        topic.mirror = mirrors.remove(&topic.summary.name);
+        topic.archived_bytes =
+            archived.get(&topic.summary.name).map(|it| ArchiveTotals::of(&it.partitions).bytes);
+    }
     if args.output.json {
         return topics.iter().try_for_each(|topic| output::print_json(&ListedJson::from(topic)));
     }
@@ -95,8 +104,9 @@ fn build_table(topics: &[ListedTopic]) -> Table {
         ("REPLICAS", Align::Right),
         ("OFFSETS", Align::Right),
         ("SIZE", Align::Right),
+        ("ARCHIVED", Align::Right),
     ])
-    .optional_columns(&["REPLICAS", "PARTITIONS", "SIZE"]);
+    .optional_columns(&["REPLICAS", "PARTITIONS", "ARCHIVED", "SIZE"]);
     for topic in topics {
         table.row(vec![
             topic.summary.name.clone(),
@@ -104,6 +114,7 @@ fn build_table(topics: &[ListedTopic]) -> Table {
             topic.summary.replicas.to_string(),
             topic.full_description().and_then(offset_count_cell).unwrap_or_else(|| "-".to_owned()),
             topic.size_bytes().map_or_else(|| "-".to_owned(), output::bytes),
+            topic.archived_bytes.map_or_else(|| "-".to_owned(), output::bytes),
             topic
                 .mirror
                 .as_ref()
@@ -111,7 +122,11 @@ fn build_table(topics: &[ListedTopic]) -> Table {
                 .unwrap_or_default(),
         ]);
     }
-    table
+    if topics.iter().any(|topic| topic.archived_bytes.is_some()) {
+        table
+    } else {
+        table.without_column("ARCHIVED")
+    }
 }
 
 #[derive(Serialize)]
@@ -123,6 +138,8 @@ struct ListedJson<'a> {
     internal: bool,
     records: Option<u64>,
     size_bytes: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    archived_bytes: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     mirror: Option<SummaryJson>,
 }
@@ -137,6 +154,7 @@ impl<'a> From<&'a ListedTopic> for ListedJson<'a> {
             internal: topic.is_internal(),
             records: topic.full_description().map(total_offsets),
             size_bytes: topic.size_bytes(),
+            archived_bytes: topic.archived_bytes,
             mirror: topic.mirror.as_ref().map(|it| SummaryJson::new(&[it])),
         }
     }

@@ -199,6 +199,7 @@ async fn create_one(client: &Client, args: &CreateArgs, name: &str) -> Result<()
         }
         created => created?,
     };
+    archive::warn_if_off(&client.admin(), &created, !args.dry_run).await;
     if args.output.json {
         return output::print_json(&TopicJson::from(&created));
     }

@@ -1,5 +1,6 @@
 //! `quire dev --archive`, `quire archive enable` and `quire archive status`.
 
+use quire_command::output;
 use quire_test_support::block_until;
 use serde_json::{Value, json};
 
@@ -23,6 +24,11 @@ fn status_follows_uploads_an_outage_and_a_trim_without_the_bucket() {
     block_until("the records are uploaded", || partition()["end"] == 5 && partition()["lag_records"] == 0);
     let described = home.stdout(&words("topic describe t"));
     assert!(described.contains("up to date; on disk: the last 1h"), "{described}");
+    let bytes = partition()["bytes"].as_u64().expect("a size");
+    let listed = home.json(&words("topic list --json"));
+    assert_eq!(Vec::from_iter(listed.iter().filter_map(|it| it["archived_bytes"].as_u64())), [bytes]);
+    let table = home.stdout(&words("topic list"));
+    assert!(table.contains("ARCHIVED") && table.trim_end().ends_with(&output::bytes(bytes)), "{table}");
 
     std::fs::rename(&bucket, &away).expect("it is moved");
     home.run_with_stdin(&words("produce t"), numbered(5..8));
@@ -49,7 +55,11 @@ fn enable_lists_the_topics_and_needs_consent() {
         words("dev --json --ephemeral --listen 127.0.0.1:0 --admin 127.0.0.1:0 --no-kafka --no-console");
     let mut broker = home.spawn_with(&args, &[("QUIRE_ARCHIVE_URL", bucket.path())]);
     broker.line();
-    home.stdout(&words("topic create t --config remote.storage.enable=true --config local.retention.ms=1h"));
+    let warns = |command: &str| home.output(&words(command), 0).1.contains("the cluster's archive is off");
+    assert!(warns("topic create t --config remote.storage.enable=true --dry-run"));
+    assert!(warns("topic create t --config remote.storage.enable=true"));
+    assert!(warns("topic alter t --config local.retention.ms=1h"));
+    assert!(!warns("topic create plain"));
     let (_, refused) = home.output(&words("archive enable"), 1);
     assert!(
         refused.contains("t has remote.storage.enable; on disk: the last 1h") && refused.contains("--yes"),
@@ -58,4 +68,5 @@ fn enable_lists_the_topics_and_needs_consent() {
     assert_eq!(std::fs::read_dir(bucket.path()).expect("it exists").count(), 0);
     assert_eq!(home.json(&words("archive enable --yes --json"))[0]["topics"], json!(["t"]));
     assert_eq!(status(&home)["is_enabled"], true);
+    assert!(!warns("topic create u --config remote.storage.enable=true"));
 }
