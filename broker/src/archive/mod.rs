@@ -94,8 +94,10 @@ pub(crate) fn start(options: ArchiveOptions<'_>, stopping: &Stopping) -> Arc<Arc
     cuts::start(&archive, stopping);
     let (reader, mut stopping) = (archive.reader.clone(), stopping.clone());
     tokio::spawn(async move {
-        stopping.wait_for_stop().await;
-        reader.stop();
+        tokio::select! {
+            () = stopping.wait_for_stop() => reader.stop(),
+            () = reader.pacer.run() => {}
+        }
     });
     archive
 }

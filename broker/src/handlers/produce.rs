@@ -217,6 +217,7 @@ impl<'a> Appender<'a> {
     pub(crate) async fn append(&self, batch: Batch, reply: Reply) -> Result<(), RequestError> {
         let Batch { header, bytes, permit } = batch;
         let metrics = &self.partition.caller.context.metrics;
+        self.partition.caller.context.features.archive.reader.pacer.on_produce();
         metrics.produce_records.increment(header.record_count.into());
         for counter in [&metrics.produce_bytes, &self.topic_bytes, &self.principal_bytes] {
             counter.increment(bytes.len() as u64);

@@ -68,6 +68,10 @@ impl<T> Cache<T> {
         entries.insert(key, download, bytes, self.bytes_max);
     }
 
+    pub(super) fn contains(&self, key: &Key) -> bool {
+        self.lock().by_key.contains_key(key)
+    }
+
     pub(super) fn remove(&self, key: &Key) {
         self.lock().remove(key);
     }

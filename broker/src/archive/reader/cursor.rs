@@ -10,13 +10,14 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use quire_archive::BLOCK_BYTES;
 use quire_archive::read::BlockFrames;
 use quire_protocol::Offset;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::log::{ArchivedLog, BlockLocation, HeldBlock, ListedObject};
-use crate::budget::StallDetector;
+use crate::budget::{Reservation, StallDetector};
 use crate::error::Result;
 use crate::threads::spawn_task;
 
@@ -24,6 +25,10 @@ use crate::threads::spawn_task;
 const WINDOW_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// The window grows by this multiple of each finished block.
 const WINDOW_GROWTH: usize = 8;
+/// A request takes at most this fraction of the window, so that others are under way while the consumer reads its blocks.
+const REQUESTS_PER_WINDOW: usize = 3;
+/// Each request is billed and costs processor time, but a bucket limits the rate of each.
+const REQUEST_BLOCKS_MAX: usize = 4;
 /// A cursor copies this many entries at a time, so that it keeps no manifest in memory.
 const LISTED_OBJECTS: usize = 64;
 /// A consumer that finishes no block for this long releases its blocks. They stay cached until their memory is needed.
@@ -217,38 +222,51 @@ impl Prefetcher {
     ) -> Result<()> {
         let is_from_first = object.has_one_block() || from == object.entry.offsets.start;
         if is_from_first {
-            self.queue_block(BlockLocation::first(object)).await;
+            self.queue_request(&mut vec![BlockLocation::first(object)]).await;
         }
         if !object.has_one_block() {
-            for location in
-                self.log.list_blocks(object, from, None).await?.into_iter().skip(is_from_first.into())
-            {
-                self.queue_block(location).await;
+            let mut blocks = Vec::from_iter(
+                self.log.list_blocks(object, from, None).await?.into_iter().skip(is_from_first.into()),
+            );
+            while !blocks.is_empty() {
+                self.queue_request(&mut blocks).await;
                 self.prefetch_footers(later);
             }
         }
         Ok(())
     }
 
-    /// Waits until the block fits the window and has memory, and starts its download.
-    async fn queue_block(&self, location: BlockLocation) {
-        let (bytes, budget) = (location.reserved_bytes(), &self.log.reader.budget);
+    /// Takes the first few of `blocks`, and starts their download. It pays afterwards, so that a consumer's first block never waits.
+    async fn queue_request(&self, blocks: &mut Vec<BlockLocation>) {
+        let memory = self.reserve_request(blocks).await;
+        let taken = Vec::from_iter(blocks.drain(..memory.len()).zip(memory));
+        let bytes = taken.iter().map(|(block, _)| block.bytes()).sum();
+        let held = self.log.hold_blocks(taken);
+        self.queue.send_modify(|queue| queue.blocks.extend(held));
+        self.log.reader.pacer.pay(bytes).await;
+    }
+
+    /// Waits until a request fits the window, and returns the memory for each of its blocks.
+    async fn reserve_request(&self, blocks: &[BlockLocation]) -> Vec<Reservation> {
+        let (account, budget) = (&self.log.account, &self.log.reader.budget);
         let mut queue = self.queue.subscribe();
-        let memory = loop {
+        loop {
             let held: usize = queue.borrow_and_update().blocks.iter().map(|block| block.bytes).sum();
-            if held == 0 {
-                break self.log.account.reserve(bytes).await;
-            }
-            if held + bytes <= self.window_bytes()
+            let window_bytes = self.window_bytes();
+            let count = (window_bytes / REQUESTS_PER_WINDOW / BLOCK_BYTES).clamp(1, REQUEST_BLOCKS_MAX);
+            let sizes = Vec::from_iter(blocks.iter().take(count).map(BlockLocation::reserved_bytes));
+            let bytes: usize = sizes.iter().sum();
+            if held + bytes <= window_bytes
                 && budget.used() + bytes <= budget.size() / 2
-                && let Some(memory) = self.log.account.try_reserve(bytes)
+                && let Some(memory) = sizes.iter().map(|bytes| account.try_reserve(*bytes)).collect()
             {
-                break memory;
+                return memory;
+            }
+            if held == 0 {
+                return vec![account.reserve(sizes[0]).await];
             }
             let _ = queue.changed().await;
-        };
-        let held = self.log.hold_block(location, memory);
-        self.queue.send_modify(|queue| queue.blocks.push_back(held));
+        }
     }
 
     /// Starts the footers' downloads a window ahead of the blocks', so that the queue does not wait at each object.

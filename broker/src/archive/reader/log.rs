@@ -13,8 +13,9 @@ use quire_protocol::archive::ArchiveHead;
 use quire_protocol::frame::FrameSeed;
 use quire_protocol::transaction::AbortedTransaction;
 use quire_protocol::{Offset, Timestamp};
+use tokio::sync::OnceCell;
 
-use super::cache::Download;
+use super::cache::{Download, Key};
 use super::{ArchiveReader, LISTED_BYTES, cached_manifest};
 use crate::budget::{Account, Reservation};
 use crate::error::{RequestError, Result};
@@ -44,6 +45,12 @@ pub(super) struct BlockLocation {
     range: Range<u64>,
     /// An object's first block is downloaded together with the footer, which saves a round trip.
     footer: Option<Arc<Footer>>,
+}
+
+/// One request for consecutive blocks. The first of their downloads sends it.
+struct SharedRequest {
+    range: Range<u64>,
+    response: OnceCell<Result<Bytes>>,
 }
 
 /// A block that stays in the cache while this value exists.
@@ -96,7 +103,7 @@ impl ArchivedLog {
                 };
             if let Some(location) = location {
                 let memory = self.account.reserve(location.reserved_bytes()).await;
-                let held = self.hold_block(location, memory);
+                let held = self.hold_block(location, memory, None);
                 return Ok(Some((held.download.wait().await?, held)));
             }
             from = object.entry.offsets.end;
@@ -173,14 +180,33 @@ impl ArchivedLog {
         self.reader.start_download(&self.reader.footers, key, bytes, load)
     }
 
+    /// Starts one request for those of an object's consecutive blocks that are not cached.
+    pub(super) fn hold_blocks(&self, blocks: Vec<(BlockLocation, Reservation)>) -> Vec<HeldBlock> {
+        let mut missing =
+            blocks.iter().map(|(block, _)| block).filter(|block| !self.reader.blocks.contains(&block.key()));
+        let range =
+            missing.next().zip(missing.next_back()).map(|(first, last)| first.range.start..last.range.end);
+        let request = range.map(|range| Arc::new(SharedRequest { range, response: OnceCell::new() }));
+        let held = blocks.into_iter().map(|(block, memory)| {
+            let request = request.clone().filter(|request| request.range.contains(&block.range.start));
+            self.hold_block(block, memory, request)
+        });
+        held.collect()
+    }
+
     /// Starts a block's download unless it is cached. The download keeps the reservation, even if the client leaves.
-    pub(super) fn hold_block(&self, location: BlockLocation, memory: Reservation) -> HeldBlock {
-        let (key, bytes) = ((location.object.entry.name.clone(), location.index), location.reserved_bytes());
+    fn hold_block(
+        &self,
+        location: BlockLocation,
+        memory: Reservation,
+        request: Option<Arc<SharedRequest>>,
+    ) -> HeldBlock {
+        let (key, bytes) = (location.key(), location.reserved_bytes());
         let memory = Arc::new(memory);
         let (log, reserved) = (self.clone(), memory.clone());
         let load = async move {
             let _reserved = reserved;
-            let frames = log.load_block(location).await?;
+            let frames = log.load_block(location, request).await?;
             let bytes = frames.memory_bytes();
             Ok((frames, bytes))
         };
@@ -200,11 +226,18 @@ impl ArchivedLog {
         })
     }
 
-    async fn load_block(&self, location: BlockLocation) -> Result<BlockFrames> {
+    async fn load_block(
+        &self,
+        location: BlockLocation,
+        request: Option<Arc<SharedRequest>>,
+    ) -> Result<BlockFrames> {
         let BlockLocation { object, index, range, footer } = location;
         let (entry, report) = (&object.entry, |error| self.reader.report(error));
         let (mut bytes, footer) = match footer {
-            Some(footer) => (self.load_range(entry, range).await?, footer),
+            Some(footer) => match request {
+                Some(request) => (self.load_part(entry, &request, range).await?, footer),
+                None => (self.load_range(entry, range).await?, footer),
+            },
             None if object.has_one_block() => {
                 let mut bytes = self.load_range(entry, 0..entry.bytes + u64::from(entry.footer_len)).await?;
                 let footer = bytes.split_off(bytes.len().min(entry.bytes as usize));
@@ -223,6 +256,20 @@ impl ArchivedLog {
         check_block(entry, block, &bytes).map_err(report)?;
         let aborted = footer.aborted.iter().chain(&object.aborted);
         BlockFrames::new(self.seed, &entry.name, block.offsets.clone(), bytes, aborted).map_err(report)
+    }
+
+    /// Returns a copy, because the cache frees each block by itself. It is short if the object is.
+    async fn load_part(
+        &self,
+        entry: &ObjectEntry,
+        request: &SharedRequest,
+        part: Range<u64>,
+    ) -> Result<Bytes> {
+        let bytes =
+            request.response.get_or_init(|| self.load_range(entry, request.range.clone())).await.clone()?;
+        let [start, end] =
+            [part.start, part.end].map(|at| bytes.len().min((at - request.range.start) as usize));
+        Ok(Bytes::copy_from_slice(&bytes[start..end]))
     }
 
     async fn load_range(&self, entry: &ObjectEntry, range: Range<u64>) -> Result<Bytes> {
@@ -261,6 +308,14 @@ impl BlockLocation {
 
     /// A short block counts as half a usual one, so that memory limits also bound the number of requests.
     pub(super) fn reserved_bytes(&self) -> usize {
-        ((self.range.end - self.range.start) as usize).max(BLOCK_BYTES / 2)
+        (self.bytes() as usize).max(BLOCK_BYTES / 2)
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.range.end - self.range.start
+    }
+
+    fn key(&self) -> Key {
+        (self.object.entry.name.clone(), self.index)
     }
 }

@@ -12,6 +12,7 @@
 mod cache;
 mod cursor;
 mod log;
+mod pacer;
 #[cfg(test)]
 mod tests;
 
@@ -29,6 +30,7 @@ use tokio::time::{Instant, timeout};
 use self::cache::{Cache, Download, Key, RETRY_DELAY};
 pub(crate) use self::cursor::ArchiveCursor;
 pub(crate) use self::log::ArchivedLog;
+use self::pacer::Pacer;
 use crate::budget::{Account, Budget};
 use crate::error::{RequestError, Result};
 use crate::threads::{DedicatedRuntime, spawn_task};
@@ -54,6 +56,7 @@ pub(crate) struct ArchiveReader {
     budget: Arc<Budget>,
     /// The number of cursors that share the memory for read-ahead.
     cursors: AtomicUsize,
+    pub(crate) pacer: Pacer,
     requests: Semaphore,
     /// With no threads, downloads use the caller's runtime.
     threads: usize,
@@ -86,6 +89,7 @@ impl ArchiveReader {
             blocks: Cache::new(block_bytes),
             budget: Budget::new(block_bytes, block_bytes / 8 * 5),
             cursors: AtomicUsize::new(0),
+            pacer: Pacer::new(),
             requests: Semaphore::new(REQUESTS_MAX),
             threads,
             runtime: OnceLock::new(),

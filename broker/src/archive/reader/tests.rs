@@ -83,8 +83,8 @@ async fn settle() {
 
 #[tokio::test(start_paused = true)]
 async fn readers_share_each_download_and_may_seek() {
-    // A footer and three blocks, or one request for a whole object.
-    for (blocks, requests) in [(3, 4), (1, 1)] {
+    // A footer and two blocks, or one request for a whole object.
+    for (blocks, requests) in [(2, 3), (1, 1)] {
         let (bucket, log) = archive(140, blocks, 1, 256 * MIB).await;
         let [mut a, mut b] = <[ArchiveCursor; 2]>::default();
         let both = tokio::join!(
@@ -111,6 +111,48 @@ async fn the_first_block_comes_with_its_footer_and_read_ahead_follows_progress()
         assert_eq!(bucket.counts().gets - before, requests, "in flight at once");
         bucket.heal();
         assert_eq!(read(&mut cursor, &log, [offset]).await, Ok(()));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replay_requests_four_blocks_at_once_and_reports_the_first_damaged_one() {
+    let (bucket, log) = archive(2, 201, 1, 256 * MIB).await;
+    let [mut a, mut b] = <[ArchiveCursor; 2]>::default();
+    assert_eq!(read(&mut a, &log, 0..100).await, Ok(()));
+    let object = log.manifest().await.expect("intact").objects[0].clone();
+    let listed = log.list_objects(Offset(201), None, 1).await.expect("intact");
+    let footer = log.footer(&listed[0]).wait().await.expect("intact");
+    bucket.set(
+        &object.name,
+        Some(bucket.objects()[&*object.name].slice(..footer.blocks[199].range.start as usize + 1)),
+    );
+    assert_eq!(tokio::join!(read(&mut a, &log, 100..400), read(&mut b, &log, 100..400)), (Ok(()), Ok(())));
+    assert!((100..125).contains(&bucket.counts().gets), "{}", bucket.counts().gets);
+    let error = read(&mut a, &log, [400]).await.expect_err("cut off");
+    assert!(error.message.contains("201.frames (offsets 400 to 400)"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn late_timers_slow_a_replay_to_its_least_rate_only_while_clients_produce() {
+    let (_bucket, log) = archive(2, 8, MIB / 4, 256 * MIB).await;
+    let (reader, pacer) = (log.reader.clone(), &log.reader.pacer);
+    tokio::spawn(async move { reader.pacer.run().await });
+    // On the paused clock, the blocks take 125 ms at 32 MiB/s, less the last request, the credit and the growth meanwhile.
+    for (is_live, step_ms, expected_ms) in [(true, 1, 0..1), (true, 20, 70..118), (false, 20, 0..1)] {
+        for _ in 0..500 {
+            pacer.pay(0).await;
+            if is_live {
+                pacer.on_produce();
+            }
+            tokio::time::advance(Duration::from_millis(step_ms)).await;
+        }
+        let start = Instant::now();
+        assert_eq!(read(&mut ArchiveCursor::default(), &log, 0..16).await, Ok(()));
+        assert!(
+            expected_ms.contains(&start.elapsed().as_millis()),
+            "{is_live}, {step_ms}: {:?}",
+            start.elapsed()
+        );
     }
 }
 
