@@ -72,6 +72,11 @@ pub fn partition_prefix(cluster: &str, partition: TopicPartition) -> String {
     format!("{cluster}/{}/{}/", partition.topic, partition.partition)
 }
 
+/// Returns the prefix of the objects that mark a cluster's restored topics. A topic's id follows it.
+pub fn restored_prefix(cluster: &str) -> String {
+    format!("{cluster}/restored/")
+}
+
 /// Returns the prefix of a cluster's catalogs.
 pub fn catalog_prefix(cluster: &str) -> String {
     format!("{cluster}/catalog/")

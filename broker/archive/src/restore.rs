@@ -86,7 +86,7 @@ impl PartitionPlan {
         let PartitionCut { end, mut open } =
             match catalog.cut.as_ref().and_then(|cut| cut.partitions.get(&id)) {
                 Some(cut) => cut.clone(),
-                None if is_outside_cut(catalog, topic) => PartitionCut { end: head.end, open: Vec::new() },
+                None if catalog.cut.is_none() => PartitionCut { end: head.end, open: Vec::new() },
                 None => PartitionCut::default(),
             };
         let tail = Tail::load(bucket, id, &head, end.min(head.end)).await?;
@@ -245,16 +245,17 @@ pub async fn select_catalog(
 
 /// Describes how a restore from this catalog differs from the lost cluster at the cut.
 pub fn list_warnings(catalog: &Catalog) -> Vec<String> {
-    const TORN: &str = "up to the last upload: transactions may be partial, and groups have no offsets";
-    let mut warnings = Vec::from_iter(
-        catalog.cut.is_none().then(|| format!("the archive has no cut, so topics are restored {TORN}")),
-    );
+    const NO_CUT: &str = "the archive has no cut, so topics are restored up to the last upload: \
+        transactions may be partial, and groups have no offsets";
+    let mut warnings = Vec::from_iter(catalog.cut.is_none().then(|| NO_CUT.to_owned()));
     for (topic, cut) in catalog.topics.iter().filter_map(|topic| Some((topic, catalog.cut.as_ref()?))) {
+        let is_outside = !cut.partitions.contains_key(&first_partition(topic));
         let why = match () {
-            () if is_outside_cut(catalog, topic) => format!("is not part of the cut, and is restored {TORN}"),
-            () if !cut.partitions.contains_key(&first_partition(topic)) => {
-                "was created after the cut, and is restored empty".to_owned()
+            () if is_outside && topic.created_at < cut.time => {
+                "was not yet archived at the cut: it is restored empty, without its part of any transaction"
+                    .to_owned()
             }
+            () if is_outside => "was created after the cut, and is restored empty".to_owned(),
             () if is_on(&topic.inert, COPY_DISABLE) => {
                 format!("lacks the records since {COPY_DISABLE} was set")
             }
@@ -262,7 +263,6 @@ pub fn list_warnings(catalog: &Catalog) -> Vec<String> {
         };
         warnings.push(format!("topic \"{}\" {why}", topic.name));
     }
-    // Trims and retention after the cut stay in force.
     let topics = BTreeMap::from_iter(catalog.topics.iter().map(|topic| (topic.id, topic)));
     for (name, group) in catalog.cut.iter().flat_map(|cut| &cut.groups) {
         let behind = group.offsets.iter().filter_map(|(id, committed)| {
@@ -280,13 +280,6 @@ pub fn list_warnings(catalog: &Catalog) -> Vec<String> {
         |name| format!("topic \"{name}\" was not archived: it is lost, with its part of any transaction");
     warnings.extend(catalog.unarchived.iter().map(lost));
     warnings
-}
-
-/// Whether the topic existed at the cut, but its ends at that moment are unknown.
-fn is_outside_cut(catalog: &Catalog, topic: &CatalogTopic) -> bool {
-    catalog.cut.as_ref().is_none_or(|cut| {
-        topic.created_at < cut.time && !cut.partitions.contains_key(&first_partition(topic))
-    })
 }
 
 fn first_partition(topic: &CatalogTopic) -> TopicPartition {
@@ -436,9 +429,9 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_outside_the_cut_is_empty_only_if_it_is_younger() {
+    fn a_topic_outside_the_cut_is_empty() {
         for (time, end, warning) in
-            [(None, END, "no cut"), (Some(6), END, "last upload"), (Some(4), 2, "restored empty")]
+            [(None, END, "no cut"), (Some(6), 2, "not yet archived"), (Some(4), 2, "created after")]
         {
             let (bucket, cut) =
                 (MemoryBucket::new(), time.map(|time| Cut { time: Timestamp(time), ..Cut::default() }));

@@ -1,13 +1,15 @@
 //! Keeps the catalog in the bucket current, during one term of the active controller.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quire_archive::catalog::{self, Catalog, CatalogPartition, CatalogTopic};
 use quire_archive::{ArchiveError, Bucket, names};
-use quire_engine::archive::cut::carry_forward;
+use quire_engine::archive::cut::{archived_start, carry_forward};
 use quire_engine::controller::archive::OUTDATED_CUT_TIME;
 use quire_engine::controller::recovery::EPOCHS_SKIPPED;
 use quire_engine::controller::{Image, Record, Request};
+use quire_protocol::archive::ArchiveHead;
 use quire_protocol::cut::Cut;
 use quire_protocol::{Offset, PartitionIndex, Timestamp, TopicPartition, is_internal_topic, limits};
 
@@ -45,6 +47,10 @@ pub struct CatalogWriter {
     unconfirmed: Option<Catalog>,
     /// The newest cut that is wholly uploaded.
     cut: Option<Cut>,
+    /// The newest heads that still have all records of that cut. Catalogs keep them, so that a restore undoes later trims.
+    heads: BTreeMap<TopicPartition, ArchiveHead>,
+    /// None of those heads was replaced up to this revision. Reporting a later one would allow the removal of their objects.
+    revision: u64,
     /// Whether the loaded catalog is ahead of the metadata. It is then the better backup, and is not replaced.
     pub(super) is_outdated: bool,
 }
@@ -63,30 +69,42 @@ impl CatalogWriter {
         };
         let cut = stored.as_ref().and_then(|it| it.cut.clone());
         let (_, image) = host.metadata();
+        let revision = image.archive().map_or(0, |state| state.catalog_index);
+        let heads = stored.as_ref().map(heads_in_cut).unwrap_or_default();
         let is_outdated =
             image.is_behind_archive() || stored.as_ref().is_some_and(|stored| is_ahead(stored, &image));
         if is_outdated {
             // The catalog may be that of this controller's successor.
             host.confirm_controller(term).await?;
             // The metadata keeps the verdict, because trims and deletions of topics would hide the difference.
-            let index = image.archive().map_or(0, |state| state.catalog_index);
             host.propose(Request::CatalogStored {
-                index,
+                index: revision,
                 cuts: Vec::new(),
                 cut_time: Some(OUTDATED_CUT_TIME),
             })
             .await?;
         }
-        Ok(CatalogWriter { term, stored, last_index, unconfirmed: None, cut, is_outdated })
+        Ok(CatalogWriter { term, stored, last_index, unconfirmed: None, cut, heads, revision, is_outdated })
     }
 
     /// Takes an uploaded cut. Unless it `is_requested`, one that differs only in its time is dropped, so an idle cluster writes nothing.
-    pub fn set_cut(&mut self, cut: Cut, is_requested: bool) {
+    pub fn set_cut(&mut self, cut: Cut, image: &Image, is_requested: bool) {
         if is_requested
+            || self.heads.iter().any(|(id, head)| head.start < archived_start(image, *id))
             || self.cut.as_ref().is_none_or(|it| it.partitions != cut.partitions || it.groups != cut.groups)
         {
-            self.cut = Some(cut);
+            let catalog = build_catalog(image, Some(cut));
+            (self.heads, self.cut) = (heads_in_cut(&catalog), catalog.cut);
+            self.revision = image.archive().map_or(0, |state| state.revision);
         }
+    }
+
+    /// Whether a topic existed at the cut, and was archived only later.
+    pub(super) fn lacks_topic(&self, image: &Image) -> bool {
+        self.cut.as_ref().is_some_and(|cut| {
+            let older = image.archived_topics().filter(|topic| topic.created_at < cut.time);
+            older.filter_map(|topic| topic.partition_ids().next()).any(|id| !cut.partitions.contains_key(&id))
+        })
     }
 
     /// Stores a catalog if anything in it has changed, and then allows the removal of the objects that only older ones needed.
@@ -100,6 +118,8 @@ impl CatalogWriter {
         let Some(state) = image.archive() else { return Ok(()) };
         let mut next = build_catalog(&image, self.cut.take());
         self.cut.clone_from(&next.cut);
+        self.undo_trims(&mut next, state.revision);
+        let revision = self.revision.max(state.catalog_index);
         // After a damaged catalog or a stale list, this controller has no cut, or one that compaction may have passed.
         let is_lost = state.cut_time.is_some() && next.cut.is_none();
         let is_behind = |id| {
@@ -119,16 +139,33 @@ impl CatalogWriter {
             self.last_index = index.max(self.last_index.saturating_add(1));
             self.unconfirmed = Some(Catalog { index: self.last_index, written_at: host.now(), ..next });
             self.put(host).await?;
-        } else if cuts.is_empty() && state.catalog_index == state.revision && state.cut_time >= cut_time {
+        } else if cuts.is_empty() && state.catalog_index == revision && state.cut_time >= cut_time {
             return Ok(());
         }
         // The put has then ended before the next controller's term, which therefore starts from this catalog.
         host.confirm_controller(self.term).await?;
         for first in (0..cuts.len().max(1)).step_by(limits::ARCHIVE_CUTS_MAX) {
             let cuts = cuts[first..].iter().take(limits::ARCHIVE_CUTS_MAX).copied().collect();
-            host.propose(Request::CatalogStored { index: state.revision, cuts, cut_time }).await?;
+            host.propose(Request::CatalogStored { index: revision, cuts, cut_time }).await?;
         }
         Ok(())
+    }
+
+    /// Replaces the heads that have lost records since the cut. `next` is the catalog of `revision`.
+    fn undo_trims(&mut self, next: &mut Catalog, mut revision: u64) {
+        self.heads.retain(|id, _| next.cut.as_ref().is_some_and(|cut| cut.partitions.contains_key(id)));
+        for topic in &mut next.topics {
+            for (partition, it) in (0..).map(PartitionIndex).zip(&mut topic.partitions) {
+                match (self.heads.get_mut(&TopicPartition { topic: topic.id, partition }), &mut it.head) {
+                    (Some(kept), Some(head)) if kept.start < head.start => {
+                        (*head, revision) = (kept.clone(), self.revision)
+                    }
+                    (Some(kept), Some(head)) => kept.clone_from(head),
+                    _ => {}
+                }
+            }
+        }
+        self.revision = revision;
     }
 
     async fn put(&mut self, host: &impl CatalogHost) -> Result<(), String> {
@@ -216,6 +253,16 @@ pub fn build_catalog(image: &Image, mut cut: Option<Cut>) -> Catalog {
         cut,
         ..Catalog::default()
     }
+}
+
+/// Returns the heads of the cut's partitions.
+fn heads_in_cut(catalog: &Catalog) -> BTreeMap<TopicPartition, ArchiveHead> {
+    let topics = BTreeMap::from_iter(catalog.topics.iter().map(|topic| (topic.id, topic)));
+    let ids = catalog.cut.iter().flat_map(|cut| cut.partitions.keys());
+    ids.filter_map(|id| {
+        Some((*id, topics.get(&id.topic)?.partitions.get(id.partition.0 as usize)?.head.clone()?))
+    })
+    .collect()
 }
 
 /// Fails while the metadata does not describe the whole archive.

@@ -55,6 +55,9 @@ pub(crate) async fn trim(caller: &Caller, request: TrimRequest) -> Result<Vec<Re
     if !request.validate_only {
         let partitions = request.before.len();
         tracing::info!(topic = %known.name, partitions, principal = caller.principal, "deleting records on request");
+        if image.is_archived(known) {
+            caller.context.features.archive.wait_for_cut().await;
+        }
     }
     let mut found = Vec::with_capacity(request.before.len());
     let arrived_at = Instant::now();

@@ -144,7 +144,7 @@ fn a_restore_can_be_repeated_and_its_cluster_restored_again() {
 }
 
 #[test]
-fn a_missing_object_stops_only_its_topic_until_it_is_back() {
+fn a_missing_object_stops_only_its_topic_and_a_deleted_topic_stays_deleted() {
     let bucket = Home::new();
     let lost = start(&bucket);
     for topic in ["a", "b"] {
@@ -170,4 +170,9 @@ fn a_missing_object_stops_only_its_topic_until_it_is_back() {
     fs::rename(&away, &folder).expect("it is moved");
     assert!(home.stdout(&restore(&bucket, &[])).contains("2 topics"));
     assert_eq!(home.stdout(&words("consume a")), numbered(0..3));
+
+    home.stdout(&words("topic delete a --yes"));
+    let report = home.json(&restore(&bucket, &["--json"])).remove(0);
+    let warning = "topic \"a\" was deleted after its restore, and stays deleted";
+    assert_eq!([&report["topics"], &report["warnings"]], [&json!(1), &json!([warning])]);
 }

@@ -174,6 +174,21 @@ pub fn carry_forward(cut: &mut Cut, image: &Image) {
     });
 }
 
+/// Whether records that a group had yet to read at the cut were deleted between two images.
+pub fn is_overtaken(cut: &Cut, before: &Image, after: &Image) -> bool {
+    let committed = cut.groups.values().flat_map(|group| &group.offsets).map(|(id, it)| (id, it.offset));
+    // A group may have made its first commit after the cut.
+    committed.chain(cut.partitions.keys().map(|id| (id, Offset::ZERO))).any(|(id, next)| {
+        cut.partitions.get(id).is_some_and(|partition| next < partition.end)
+            && (archived_start(before, *id)..archived_start(after, *id)).contains(&next)
+    })
+}
+
+/// Returns the start of a partition's head; 0 without one.
+pub fn archived_start(image: &Image, id: TopicPartition) -> Offset {
+    image.archive_head(id).map_or(Offset::ZERO, |head| head.start)
+}
+
 fn archived(image: &Image) -> impl Iterator<Item = &Topic> {
     image.archived_topics().map(|topic| &**topic)
 }

@@ -8,10 +8,11 @@ mod steps;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quire_engine::archive::cut::{PendingCut, cut_interval};
+use quire_engine::archive::cut::{PendingCut, cut_interval, is_overtaken};
 use quire_engine::controller::Image;
 use quire_protocol::cut::PartitionCut;
 use quire_protocol::{TopicPartition, limits};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Archive;
@@ -34,12 +35,20 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 const REPORT_AFTER: Duration = Duration::from_secs(120);
 /// This exceeds the longest timeout of a transaction, which would end the delay by itself.
 const ACTION_AFTER: Duration = limits::TRANSACTION_TIMEOUT_MAX.saturating_mul(2);
+/// Trims wait this long after the start of a cut, because they could delete its records before their upload.
+const TRIM_HOLD_MAX: Duration = Duration::from_secs(8);
+/// After so many cuts in a row that a trim has overtaken, the next one counts, because a restore would otherwise lose ever more.
+const OVERTAKEN_MAX: u32 = 3;
 
 /// This broker's part in cuts.
 #[derive(Default)]
 pub(super) struct Cuts {
     notes: Mutex<Option<steps::Notes>>,
     checkpoints: Checkpoints,
+    /// Set while this controller has a cut under way.
+    trims_held_until: watch::Sender<Option<Instant>>,
+    /// One trim at a time waits at the controller, because markers use the same connection.
+    trim_turn: tokio::sync::Mutex<()>,
 }
 
 /// The state of one term as the active controller.
@@ -47,8 +56,9 @@ pub(super) struct Cuts {
 struct Term {
     term: u64,
     writer: Option<CatalogWriter>,
-    /// The cut that is being uploaded, and the last checkpoint that was requested before it began.
-    pending: Option<(PendingCut, u64)>,
+    /// The cut that is being uploaded, with the last requested checkpoint and the image from before it began.
+    pending: Option<(PendingCut, u64, Arc<Image>)>,
+    overtaken: u32,
     /// The last checkpoint that the writer's cut covers.
     covered: u64,
     cuts: Schedule,
@@ -86,6 +96,7 @@ async fn run(archive: &Archive) {
         let quorum = metadata.quorum();
         if state.term != quorum.term || !quorum.is_leader() {
             state = Term { term: quorum.term, covered: archive.cuts.checkpoints.served(), ..Term::default() };
+            archive.cuts.trims_held_until.send_replace(None);
         }
         let interval = cut_interval(&images.borrow_and_update());
         if quorum.is_leader() {
@@ -115,6 +126,9 @@ impl Term {
         if let Err(why) = self.advance_cut(archive, interval).await {
             self.cuts.on_failure(why);
         }
+        if self.pending.is_none() {
+            archive.cuts.trims_held_until.send_replace(None);
+        }
         let interval = interval.map_or(CATALOG_INTERVAL, |interval| interval.min(CATALOG_INTERVAL));
         let Some(writer) = self.writer.as_mut().filter(|_| self.catalogs.is_due(interval)) else { return };
         match writer.update(archive).await {
@@ -133,23 +147,31 @@ impl Term {
             return Ok(());
         };
         let requested = *archive.cuts.checkpoints.requested.borrow();
-        let (mut pending, covers) = match self.pending.take() {
+        let image = archive.cluster.metadata.image();
+        let is_urgent = requested > self.covered || writer.lacks_topic(&image);
+        let (mut pending, covers, before) = match self.pending.take() {
             Some(pending) => pending,
-            None if self.cuts.is_due(if requested > self.covered { Duration::ZERO } else { interval }) => {
-                check_ready(&archive.cluster.metadata.image())?;
+            None if self.cuts.is_due(if is_urgent { Duration::ZERO } else { interval }) => {
+                check_ready(&image)?;
+                archive.cuts.trims_held_until.send_replace(Some(Instant::now() + TRIM_HOLD_MAX));
                 self.cuts.last_done = Some(Instant::now());
-                (steps::take_cut(archive, self.term).await?, requested)
+                (steps::take_cut(archive, self.term).await?, requested, image)
             }
             None => return Ok(()),
         };
         let image = archive.cluster.metadata.image();
         if let Some((id, awaited)) = pending.check(&image).map_err(|error| error.to_string())? {
             self.cuts.on_delay(describe_wait(&image, id, awaited));
-            self.pending = Some((pending, covers));
+            self.pending = Some((pending, covers, before));
             return Ok(());
         }
-        writer.set_cut(pending.into_cut(), covers > self.covered);
-        self.covered = covers;
+        let cut = pending.into_cut();
+        if self.overtaken < OVERTAKEN_MAX && is_overtaken(&cut, &before, &image) {
+            self.overtaken += 1;
+            return Err("a trim or retention deleted unread records during the cut".to_owned());
+        }
+        writer.set_cut(cut, &image, covers > self.covered);
+        (self.covered, self.overtaken) = (covers, 0);
         (self.cuts.retry, self.cuts.delay, self.catalogs.last_done) = (None, None, None);
         Ok(())
     }

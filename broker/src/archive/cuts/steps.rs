@@ -9,6 +9,7 @@ use quire_engine::archive::cut::{CUT_TIME_MAX, CutId, CutPlan, CutStep, PendingC
 use quire_protocol::cut::{Cut, PartitionCut};
 use quire_protocol::rpc::peer::{CutLeadership, CutRequest, CutResponse, request, response};
 use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, TopicId, TopicPartition};
+use tokio::time::{timeout, timeout_at};
 
 use crate::archive::Archive;
 use crate::clock::Clock;
@@ -19,6 +20,8 @@ use crate::random::random;
 
 /// Notes are sent in pieces of this size, because markers use the same connection.
 const PIECE_BYTES: usize = 256 * 1024;
+/// A leader sends this in place of a step, and the controller responds once trims may go on.
+const AWAIT_CUT: u32 = 6;
 
 /// This broker's part of one cut.
 pub(super) struct Notes {
@@ -26,6 +29,19 @@ pub(super) struct Notes {
     cut: Cut,
     /// Replaces `cut` when the controller begins to collect it.
     encoded: Option<Bytes>,
+}
+
+impl Archive {
+    /// Gives a cut that is under way some time to upload the records that a trim is about to delete.
+    pub(crate) async fn wait_for_cut(&self) {
+        let wait = async {
+            let _turn = self.cuts.trim_turn.lock().await;
+            let (_, controller) = self.cluster.metadata.quorum().leader?;
+            call(self, controller, CutRequest { step: AWAIT_CUT, ..CutRequest::default() }).await.ok()
+        };
+        // After a failure the trim goes on, and the controller repeats the cut if necessary.
+        let _ = timeout(super::TRIM_HOLD_MAX, Box::pin(wait)).await;
+    }
 }
 
 /// Takes a cut as the controller of `term`.
@@ -97,6 +113,15 @@ pub(super) async fn respond(archive: Arc<Archive>, _: BrokerId, request: CutRequ
 }
 
 async fn run_step(archive: &Archive, request: CutRequest) -> Result<CutResponse> {
+    if request.step == AWAIT_CUT {
+        let mut hold = archive.cuts.trims_held_until.subscribe();
+        let until = *hold.borrow_and_update();
+        if let Some(until) = until {
+            // Trims must also work while the bucket is away.
+            let _ = timeout_at(until, hold.changed()).await;
+        }
+        return Ok(CutResponse::default());
+    }
     let led: Option<Vec<_>> = request.partitions.iter().map(decode_leadership).collect();
     let step = CutStep::ALL.into_iter().find(|step| *step as u32 == request.step);
     let (step, led) =

@@ -45,21 +45,32 @@ impl RestoreJob {
         archive.enable().await?;
         let origin = names::origin(&archive.cluster_id);
         archive.bucket()?.put(&origin, vec![catalog.name().into()]).await.map_err(not_possible)?;
+        let unmarked = archive.unmarked_topics(catalog).await?;
         let image = archive.cluster.metadata.image();
-        let missing = Vec::from_iter(catalog.topics.iter().filter(|topic| image.topic(topic.id).is_none()));
+        let missing =
+            Vec::from_iter(unmarked.iter().copied().filter(|topic| image.topic(topic.id).is_none()));
         // After the first topic, a repetition could bring back a permission that an administrator has removed.
         if missing.len() == catalog.topics.len() {
             self.restore_settings().await?;
         }
         let mut heads = self.store_partitions(&missing).await?;
         let refused = self.restore_groups(&missing).await?;
-        let creations = missing
+        // The creation of an existing topic only adds its mark.
+        let creations = unmarked
             .iter()
             .map(|topic| self.create_topic(topic, heads.remove(&topic.id).unwrap_or(Ok(Vec::new()))));
         let errors = self.run_all("topics", REQUESTS_AT_ONCE, creations.collect()).await?;
         let mut report = self.count_restored();
         report.errors = errors.into_iter().flatten().collect();
         report.warnings = refused.into_iter().chain(list_warnings(catalog)).collect();
+        let unmarked = BTreeSet::from_iter(unmarked.iter().map(|topic| topic.id));
+        for topic in
+            catalog.topics.iter().filter(|it| !unmarked.contains(&it.id) && image.topic(it.id).is_none())
+        {
+            report
+                .warnings
+                .push(format!("topic \"{}\" was deleted after its restore, and stays deleted", topic.name));
+        }
         Ok(report)
     }
 
@@ -153,8 +164,15 @@ impl RestoreJob {
             Err(error) if !error.code.is_retriable() => {
                 Ok(Some(format!("topic \"{}\" is not restored: {}", topic.name, error.message)))
             }
-            result => result.map(|()| None),
+            Err(error) => Err(error),
+            Ok(()) => self.retry(move || self.mark_restored(topic)).await.map(|()| None),
         }
+    }
+
+    async fn mark_restored(&self, topic: &CatalogTopic) -> Result<()> {
+        let name = format!("{}{}", names::restored_prefix(&self.archive.cluster_id), topic.id);
+        let stored = self.archive.bucket()?.put(&name, vec![topic.name.to_string().into()]).await;
+        stored.map_err(|error| RequestError::unavailable(&error.message))
     }
 
     fn count_restored(&self) -> RestoreReport {

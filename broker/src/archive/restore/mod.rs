@@ -2,6 +2,7 @@
 //!
 //! The topics are created last, so no client reaches one before its permissions and its groups' offsets are back. Every step can be
 //! repeated, by any broker. The object `<cluster>/origin` names the catalog, so that a repetition continues with the same moment.
+//! Each restored topic is marked in the bucket, because the metadata forgets a deleted one, and a repetition must not bring it back.
 
 mod job;
 mod offsets;
@@ -10,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_archive::catalog::Catalog;
+use quire_archive::catalog::{Catalog, CatalogTopic};
 use quire_archive::restore::select_catalog;
 use quire_archive::{BucketErrorKind, names};
 use quire_protocol::{ErrorCode, Timestamp, is_internal_topic, limits};
@@ -154,7 +155,8 @@ impl Archive {
             }));
         }
         let most = image.brokers().len().min(limits::REPLICAS_MAX) as u32;
-        let missing = catalog.topics.iter().filter(|topic| image.topic(topic.id).is_none());
+        let unmarked = self.unmarked_topics(&catalog).await?;
+        let missing = unmarked.into_iter().filter(|topic| image.topic(topic.id).is_none());
         let counts = BTreeSet::from_iter(missing.map(|topic| options.replicas.unwrap_or(topic.replicas)));
         match counts.into_iter().rfind(|count| !(1..=most).contains(count)) {
             Some(count) => Err(not_possible(format!(
@@ -162,6 +164,13 @@ impl Archive {
             ))),
             None => Ok(catalog),
         }
+    }
+
+    /// Returns the topics that no earlier attempt has marked as restored.
+    async fn unmarked_topics<'a>(&self, catalog: &'a Catalog) -> Result<Vec<&'a CatalogTopic>> {
+        let prefix = names::restored_prefix(&self.cluster_id);
+        let marks = BTreeSet::from_iter(self.bucket()?.list(&prefix).await.map_err(not_possible)?);
+        Ok(catalog.topics.iter().filter(|topic| !marks.contains(&format!("{prefix}{}", topic.id))).collect())
     }
 
     /// Returns the name of the catalog that this cluster is restored from.

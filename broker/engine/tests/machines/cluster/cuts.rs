@@ -1,6 +1,6 @@
 //! When a cut of the archive counts, and when it is given up.
 
-use quire_engine::archive::cut::{CutError, CutPlan, PendingCut, carry_forward};
+use quire_engine::archive::cut::{CutError, CutPlan, PendingCut, carry_forward, is_overtaken};
 use quire_engine::controller::Level;
 use quire_protocol::Offset;
 use quire_protocol::cut::{Cut, CutOffset, GroupCut, PartitionCut};
@@ -64,6 +64,29 @@ fn a_cut_is_given_up_if_a_leader_changes_before_its_upload() {
     move_head(&mut cluster, id, 10);
     assert_eq!(plan.finish(cluster.image(), NOW, vec![cut_at(id, 10, 7)]), Err(CutError::Changed));
     assert_eq!(pending.check(cluster.image()), Err(CutError::Changed));
+}
+
+#[test]
+fn a_trim_overtakes_a_cut_if_it_deletes_unread_records() {
+    // The start before and after the upload, and the group's offset.
+    for (from, to, committed, expected) in [
+        (2, 7, 7, false),
+        (2, 8, 7, true),
+        (7, 12, 7, true),
+        (8, 9, 7, false),
+        (2, 12, 10, false),
+        (0, 1, 7, true),
+    ] {
+        let (mut cluster, id) = archiving();
+        move_head(&mut cluster, id, from);
+        let before = cluster.image().clone();
+        move_head(&mut cluster, id, to);
+        assert_eq!(
+            is_overtaken(&cut_at(id, 10, committed), &before, cluster.image()),
+            expected,
+            "{from} to {to}"
+        );
+    }
 }
 
 #[test]

@@ -78,7 +78,7 @@ impl Host {
         };
         loop {
             let uploaded = self.lock().uploaded.take();
-            uploaded.into_iter().for_each(|cut| writer.set_cut(cut, false));
+            uploaded.into_iter().for_each(|cut| writer.set_cut(cut, &self.metadata().1, false));
             // The next round repeats what has failed.
             let _ = writer.update(&*self).await;
             let due = Timestamp(self.now().0 + CATALOG_INTERVAL_MS);

@@ -59,6 +59,21 @@ impl World {
         }
         // Later heads change a restore too, but rarely.
         let has_new_cut = self.archive.catalog.as_ref().is_none_or(|before| before.cut != catalog.cut);
+        let earlier =
+            BTreeMap::from_iter(self.archive.catalog.iter().filter(|_| !has_new_cut).flat_map(heads_of));
+        for (id, head) in heads_of(&catalog) {
+            let end = catalog
+                .cut
+                .as_ref()
+                .and_then(|cut| cut.partitions.get(&id))
+                .map_or(Offset::ZERO, |it| it.end);
+            if earlier.get(&id).is_some_and(|earlier| earlier.start < head.start.min(end)) {
+                return Err(violation(
+                    id,
+                    format!("catalog {} lacks records that its cut had", catalog.index),
+                ));
+            }
+        }
         if let Some(cut) = catalog.cut.as_ref().filter(|_| has_new_cut || self.archive.rng.chance(300)) {
             self.log(format_args!("catalog {} is restored to {cut:?}", catalog.index));
             self.check_restore(&catalog, cut)?;
