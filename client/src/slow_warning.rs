@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::connection::lock;
 use crate::error::Error;
@@ -23,6 +23,21 @@ impl LastError {
             Some(error) => format!("{error}. {}", error.advice()),
             None => "no answer yet".to_owned(),
         }
+    }
+}
+
+/// Consecutive failures, which cause one warning if they last.
+#[derive(Debug, Default)]
+pub(crate) struct Outage {
+    since: Option<Instant>,
+    has_warned: bool,
+}
+
+impl Outage {
+    /// Returns whether the warning is due.
+    pub(crate) fn on_failure(&mut self, now: Instant) -> bool {
+        now >= *self.since.get_or_insert(now) + WARNING_INTERVAL
+            && !std::mem::replace(&mut self.has_warned, true)
     }
 }
 
@@ -101,6 +116,13 @@ mod tests {
         fn enter(&self, _: &span::Id) {}
 
         fn exit(&self, _: &span::Id) {}
+    }
+
+    #[test]
+    fn a_lasting_outage_warns_once() {
+        let (mut outage, start) = (Outage::default(), Instant::now());
+        let warns = [0, 1, 21, 22].map(|seconds| outage.on_failure(start + Duration::from_secs(seconds)));
+        assert_eq!(warns, [false, false, true, false]);
     }
 
     #[tokio::test]

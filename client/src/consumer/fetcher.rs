@@ -19,7 +19,7 @@ use crate::error::Error;
 use crate::leadership;
 use crate::metadata::{Racks, TopicMetadata};
 use crate::retry::{Jitter, Retry};
-use crate::slow_warning::WARNING_INTERVAL;
+use crate::slow_warning::Outage;
 use crate::streams::StreamPermit;
 
 use super::ConsumeError;
@@ -128,6 +128,7 @@ impl Fetcher {
         let mut retry = Retry::new(backoff, Jitter::from_entropy());
         let (mut lost_since, mut beyond_since): (Option<Instant>, Option<Instant>) = (None, None);
         let (mut has_warned, mut steps_back) = (false, 0);
+        let mut outage = Outage::default();
         loop {
             let before = progress.position();
             let stop = self.read(&mut progress, lost_since.is_some()).await;
@@ -157,6 +158,12 @@ impl Fetcher {
                     retry.succeeded();
                 }
             }
+            // A stream's duration does not end an outage, because a broker waits long for a bucket that does not respond.
+            let is_refused =
+                matches!(&stop, StopReason::Lost(error) if error.code() == Some(ErrorCode::Unavailable));
+            if !is_refused || progress.position() != before {
+                outage = Outage::default();
+            }
             let lost_for = |since: &mut Option<Instant>| since.get_or_insert_with(Instant::now).elapsed();
             let (error, may_wait) = match stop {
                 StopReason::Superseded => return,
@@ -185,17 +192,15 @@ impl Fetcher {
                 }
                 StopReason::Failed(error) => (error, false),
                 StopReason::Lost(error) => {
-                    let lost = lost_for(&mut lost_since);
                     // The metadata does not show such a cause, for example an outage of the archive.
-                    let is_refused = error.code() == Some(ErrorCode::Unavailable) && lost >= WARNING_INTERVAL;
-                    if is_refused && !std::mem::replace(&mut has_warned, true) {
+                    if is_refused && outage.on_failure(Instant::now()) {
                         tracing::warn!(
                             "partition {} of \"{}\" waits: {error}",
                             self.partition,
                             self.topic.name
                         );
                     }
-                    (error.into(), lost < self.retry_timeout)
+                    (error.into(), lost_for(&mut lost_since) < self.retry_timeout)
                 }
                 StopReason::BeyondEnd(error) => {
                     // Other brokers are asked for the leader before each attempt.
