@@ -92,7 +92,11 @@ pub(super) fn parse_raw_config(
     variables: impl IntoIterator<Item = (String, String)>,
 ) -> Result<raw::Config, ConfigError> {
     let known = default_options();
-    let tree = DeTable::parse(text).map_err(|error| syntax_error(&error, text, origin))?;
+    let tree = DeTable::parse(text).map_err(|error| {
+        let at = error.span().map_or(0, |span| span.start);
+        let message = cause_in_line(text, at).unwrap_or(error.message()).to_owned();
+        ConfigError::Syntax { origin: origin.to_owned(), line: line_number(text, at), message }
+    })?;
     reject_unknown(tree.get_ref(), &known, text, origin)?;
     let text = &expand_units(tree.get_ref(), &known, text);
     // Deserialize from the text first, so that errors name the line. Overrides are then applied as values.
@@ -353,6 +357,18 @@ fn syntax_error(error: &toml::de::Error, text: &str, origin: &str) -> ConfigErro
     }
 }
 
+/// Names a leftover of copying from a web page, for which a parser's message is misleading.
+#[doc(hidden)]
+pub fn cause_in_line(text: &str, at: usize) -> Option<&'static str> {
+    match text.lines().nth(line_number(text, at) - 1)?.trim_ascii_start() {
+        line if line.starts_with("```") => Some("remove the Markdown fence"),
+        line if line.starts_with('/') => Some("only TOML has comments, and they begin with #"),
+        line if line.contains('\u{a0}') => Some("the line has a no-break space"),
+        line if line.contains(['“', '”', '‘', '’']) => Some("the line has typographic quotes"),
+        _ => None,
+    }
+}
+
 fn format_location(origin: &str, text: &str, position: usize) -> String {
     format!("{origin}, line {}", line_number(text, position))
 }
@@ -401,6 +417,18 @@ mod tests {
         let message = parse_error("\n[netwrok]\n", &[]);
         assert_eq!(message, "quire.toml, line 2: no option \"netwrok\"; did you mean \"network\"?");
         assert_eq!(parse_error("[tls]\ncolour = 1\n", &[]), "quire.toml, line 2: no option \"tls.colour\"");
+    }
+
+    #[test]
+    fn leftovers_of_a_web_page_are_named() {
+        assert_eq!(
+            parse_error("```toml\n[archive]\n```", &[]),
+            "quire.toml, line 1: remove the Markdown fence"
+        );
+        assert_eq!(
+            parse_error("[archive]\nurl =\u{a0}'a'", &[]),
+            "quire.toml, line 2: the line has a no-break space"
+        );
     }
 
     #[test]

@@ -37,7 +37,7 @@ use crate::tls::token::JoinToken;
 pub use additions::{Additions, KafkaConfig, KafkaListen};
 pub use archive::{ArchiveConfig, BucketUrl};
 pub(crate) use budgets::Budgets;
-pub use load::ConfigError;
+pub use load::{ConfigError, cause_in_line};
 pub use members::{InvalidMembers, Members};
 pub(crate) use mirror::SaslMechanism;
 pub use mirror::SourceSettings;

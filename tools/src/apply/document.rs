@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
+use quire_broker::config::cause_in_line;
 use quire_command::failure::Failure;
 use serde::de::{Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
@@ -107,17 +108,6 @@ pub(super) fn parse(text: &str) -> Result<Node, Problem> {
 
 fn line_at(bytes: &[u8], at: usize) -> usize {
     bytes.iter().take(at).filter(|byte| **byte == b'\n').count() + 1
-}
-
-/// Names a leftover of copying from a web page, for which a parser's message is misleading.
-fn cause_in_line(text: &str, at: usize) -> Option<&'static str> {
-    match text.lines().nth(line_at(text.as_bytes(), at) - 1)?.trim_ascii_start() {
-        line if line.starts_with("```") => Some("remove the Markdown fence"),
-        line if line.starts_with('/') => Some("only TOML has comments, and they begin with #"),
-        line if line.contains('\u{a0}') => Some("the line has a no-break space"),
-        line if line.contains(['“', '”', '‘', '’']) => Some("the line has typographic quotes"),
-        _ => None,
-    }
 }
 
 fn from_toml(at: usize, value: &DeValue) -> Node {
