@@ -6,6 +6,7 @@
 
 mod burst;
 mod ciphers;
+mod congestion;
 mod connection;
 mod endpoint;
 mod pieces;
@@ -18,6 +19,7 @@ mod tests;
 mod transport;
 
 pub use ciphers::provider;
+pub use congestion::{AdaptiveTcpStream, CongestionControl};
 pub use connection::Connection;
 pub use endpoint::endpoint;
 pub use pieces::pieces;

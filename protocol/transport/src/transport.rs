@@ -1,10 +1,8 @@
 //! Windows, datagram sizes and acknowledgements, chosen for bulk transfer on a LAN.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
-use quinn::congestion::CubicConfig;
 use quinn::{AckFrequencyConfig, Connection, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
 use quire_protocol::{limits, window};
 
@@ -22,8 +20,6 @@ const LOOPBACK_MTU_STEP_MIN: u16 = 4_000;
 
 /// The settings of a connection to this address, on which the other side may open no streams.
 pub fn transport(peer: IpAddr) -> TransportConfig {
-    let mut congestion = CubicConfig::default();
-    congestion.initial_window(limits::CONGESTION_WINDOW_INITIAL_BYTES);
     let mut acknowledgements = AckFrequencyConfig::default();
     acknowledgements
         .ack_eliciting_threshold(VarInt::from_u32(ACK_ELICITING_THRESHOLD))
@@ -38,7 +34,7 @@ pub fn transport(peer: IpAddr) -> TransportConfig {
         .send_window(limits::SEND_WINDOW_BYTES_MIN)
         .initial_rtt(limits::RTT_INITIAL)
         .mtu_discovery_config(Some(mtu_discovery_config(peer)))
-        .congestion_controller_factory(Arc::new(congestion))
+        .congestion_controller_factory(crate::congestion::controller_factory())
         .ack_frequency_config(Some(acknowledgements))
         .datagram_receive_buffer_size(None)
         .max_idle_timeout(Some(IdleTimeout::try_from(limits::IDLE_TIME_MAX).expect("a few seconds fit")))

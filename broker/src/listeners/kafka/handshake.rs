@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use quire_protocol::limits;
+use quire_transport::AdaptiveTcpStream;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
@@ -33,15 +34,15 @@ pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {
     fn socket(&self) -> &TcpStream;
 }
 
-impl Stream for TcpStream {
+impl Stream for AdaptiveTcpStream {
     fn socket(&self) -> &TcpStream {
-        self
+        self.get_ref()
     }
 }
 
-impl Stream for TlsStream<TcpStream> {
+impl Stream for TlsStream<AdaptiveTcpStream> {
     fn socket(&self) -> &TcpStream {
-        self.get_ref().0
+        self.get_ref().0.get_ref()
     }
 }
 
@@ -133,10 +134,11 @@ async fn authenticate(
     let client = Origin::unknown(peer, Protocol::Kafka);
     let (security, mut login) =
         (listener.listen.security, Login::without_credentials(&listener.listen.principal));
+    let socket = AdaptiveTcpStream::new(socket);
     let mut stream: Box<dyn Stream> = match &listener.tls {
         None => Box::new(socket),
         Some(acceptor) => {
-            expect_tls(&socket).await?;
+            expect_tls(socket.get_ref()).await?;
             let stream = acceptor.accept(socket).await.map_err(|error| {
                 if security == KafkaSecurity::Mtls {
                     record_login(

@@ -12,6 +12,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until};
 
 use super::FRAME_BYTES_MAX;
+use crate::AdaptiveTcpStream;
 
 /// The encrypted bytes that rustls may hold. A whole frame with its header is then sent in one system call.
 pub(super) const TLS_BUFFER_BYTES: usize = 2 * FRAME_BYTES_MAX as usize;
@@ -19,7 +20,7 @@ pub(super) const TLS_BUFFER_BYTES: usize = 2 * FRAME_BYTES_MAX as usize;
 const READ_BUFFER_BYTES: usize = 64 * 1024;
 
 pub(super) struct Socket {
-    stream: BufReader<TcpStream>,
+    stream: BufReader<AdaptiveTcpStream>,
     activity: Arc<Activity>,
 }
 
@@ -41,7 +42,7 @@ impl Socket {
     pub(super) fn new(stream: TcpStream) -> (Socket, Arc<Activity>) {
         // This only affects speed, so its error is ignored.
         let _ = stream.set_nodelay(true);
-        let stream = BufReader::with_capacity(READ_BUFFER_BYTES, stream);
+        let stream = BufReader::with_capacity(READ_BUFFER_BYTES, AdaptiveTcpStream::new(stream));
         let times = Mutex::new(ActivityTimes { last: Instant::now(), only_reading_since: None });
         let activity = Arc::new(Activity { times, is_write_blocked: false.into() });
         (Socket { stream, activity: Arc::clone(&activity) }, activity)

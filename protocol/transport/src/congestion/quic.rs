@@ -1,0 +1,126 @@
+//! CUBIC for QUIC, behind a filter that hides random loss from it.
+
+use std::any::Any;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use quinn::congestion::{BbrConfig, Controller, ControllerFactory, Cubic, CubicConfig};
+use quinn_proto::RttEstimator;
+use quire_protocol::limits::CONGESTION_WINDOW_INITIAL_BYTES;
+
+use super::{CHOSEN, CongestionControl, LONG_PATH_RTT_MIN};
+
+/// Random loss is at most one byte for this many acknowledged ones: 3 %.
+const ACKED_PER_LOST_MIN: u64 = 32;
+/// Random loss exceeds that share by at most this many packets, plus a small part of the window.
+const EXCESS_PACKETS_MAX: u64 = 8;
+/// How long the filter remembers the window at which a queue overflowed.
+const OVERFLOW_MEMORY: Duration = Duration::from_secs(30);
+
+/// Trial values: the overflow's percentage, the queue's percentage, and the excess packets.
+static TRIAL: std::sync::LazyLock<Vec<u64>> = std::sync::LazyLock::new(|| {
+    let text = std::env::var("LOSS_TRIAL").unwrap_or(format!("90,125,{EXCESS_PACKETS_MAX},3"));
+    text.split(',').filter_map(|number| number.parse().ok()).collect()
+});
+
+pub(crate) fn controller_factory() -> Arc<dyn ControllerFactory + Send + Sync> {
+    match *CHOSEN {
+        CongestionControl::Auto => Arc::new(TolerantCubicFactory),
+        CongestionControl::Cubic => cubic_config(),
+        CongestionControl::Bbr => Arc::new(BbrConfig::default()),
+    }
+}
+
+fn cubic_config() -> Arc<CubicConfig> {
+    let mut config = CubicConfig::default();
+    config.initial_window(CONGESTION_WINDOW_INITIAL_BYTES);
+    Arc::new(config)
+}
+
+struct TolerantCubicFactory;
+
+impl ControllerFactory for TolerantCubicFactory {
+    fn build(self: Arc<Self>, now: Instant, mtu: u16) -> Box<dyn Controller> {
+        Box::new(TolerantCubic::new(now, mtu))
+    }
+}
+
+/// CUBIC that ignores a loss on a long path unless there is another sign of congestion. A deep queue shows as delay, and a shallow one as
+/// heavy loss.
+#[derive(Clone)]
+struct TolerantCubic {
+    cubic: Cubic,
+    mtu: u16,
+    /// The path counts as free of queues until this time; `None` on a LAN.
+    unqueued_until: Option<Instant>,
+    /// The bytes lost beyond the tolerated share.
+    excess_lost_bytes: u64,
+    /// The time and window of the last heavy loss. Any loss near that window counts, so that the queue does not overflow as far again.
+    overflow: Option<(Instant, u64)>,
+}
+
+impl TolerantCubic {
+    fn new(now: Instant, mtu: u16) -> TolerantCubic {
+        let cubic = Cubic::new(cubic_config(), now, mtu);
+        TolerantCubic { cubic, mtu, unqueued_until: None, excess_lost_bytes: 0, overflow: None }
+    }
+
+    fn record_delivery(&mut self, now: Instant, bytes: u64, rtt: Duration, rtt_min: Duration) {
+        self.excess_lost_bytes = self.excess_lost_bytes.saturating_sub(bytes / ACKED_PER_LOST_MIN);
+        // A queue delays every packet, and jitter only some. So one quick packet counts for several round trips.
+        if rtt <= rtt_min * TRIAL[1] as u32 / 100 {
+            self.unqueued_until = Some(now + TRIAL[3] as u32 * rtt_min);
+        }
+    }
+}
+
+impl Controller for TolerantCubic {
+    fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, app_limited: bool, rtt: &RttEstimator) {
+        match rtt.min() < LONG_PATH_RTT_MIN {
+            true => self.unqueued_until = None,
+            // Only the smoothed time excludes the peer's delay in acknowledging a lone packet.
+            false => self.record_delivery(now, bytes, (now - sent).min(rtt.get()), rtt.min()),
+        }
+        self.cubic.on_ack(now, sent, bytes, app_limited, rtt);
+    }
+
+    fn on_congestion_event(&mut self, now: Instant, sent: Instant, is_persistent: bool, lost_bytes: u64) {
+        let window = self.window();
+        self.excess_lost_bytes += lost_bytes;
+        let is_heavy = self.excess_lost_bytes > TRIAL[2] * u64::from(self.mtu) + window / 64;
+        let is_queued = self.unqueued_until.is_none_or(|until| until < now);
+        let is_near_overflow = self
+            .overflow
+            .is_some_and(|(at, full)| now < at + OVERFLOW_MEMORY && window >= full / 100 * TRIAL[0]);
+        let is_ecn_mark = lost_bytes == 0;
+        if is_heavy || is_queued || is_near_overflow || is_ecn_mark || is_persistent {
+            self.cubic.on_congestion_event(now, sent, is_persistent, lost_bytes);
+            self.excess_lost_bytes = 0;
+        }
+        // CUBIC shrinks its window only for the first loss of a round trip.
+        if is_heavy && self.window() < window {
+            self.overflow = Some((now, window));
+        }
+    }
+
+    fn on_mtu_update(&mut self, mtu: u16) {
+        self.mtu = mtu;
+        self.cubic.on_mtu_update(mtu);
+    }
+
+    fn window(&self) -> u64 {
+        self.cubic.window()
+    }
+
+    fn clone_box(&self) -> Box<dyn Controller> {
+        Box::new(self.clone())
+    }
+
+    fn initial_window(&self) -> u64 {
+        self.cubic.initial_window()
+    }
+
+    fn into_any(self: Box<Self>) -> Box<dyn Any> {
+        self
+    }
+}
