@@ -154,6 +154,8 @@ pub use net::tcp;
 pub use oauth::check_issuer;
 pub use peers::PeersOpenError;
 pub use progress::{StartPhase, StartProgress};
+#[doc(hidden)]
+pub use quire_transport::CongestionControl;
 pub use running::{ClientCredentials, StartError, TokenError};
 pub use shutdown::ShutdownReport;
 pub use tls::certificates::CertificatesError;

@@ -132,7 +132,7 @@ pub fn parse() -> Cli {
         let what = format!("'quire {name}' connects to no broker: leave out --broker");
         command().error(ErrorKind::ArgumentConflict, what).exit();
     }
-    if let Err(what) = quire_transport::CongestionControl::from_env() {
+    if let Err(what) = quire_broker::CongestionControl::from_env() {
         command().error(ErrorKind::InvalidValue, what).exit();
     }
     let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());

@@ -1,15 +1,16 @@
 //! Linux's statistics and congestion control of a TCP connection. The statistics come from sock_diag(7), as those of `ss` do, because no
 //! dependency wraps the socket option `TCP_INFO`.
 
-use std::io::{self, Read};
+use std::fs::File;
+use std::io::{self, Read, Write};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use socket2::{Domain, Socket, Type};
+use rustix::net::{AddressFamily, SocketFlags, SocketType, netlink, socket_with, sockopt};
 use tokio::net::TcpStream;
 
-const AF_NETLINK: i32 = 16;
-const NETLINK_SOCK_DIAG: i32 = 4;
+use super::PathStatistics;
+
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const NLM_F_REQUEST: u16 = 1;
 const IPPROTO_TCP: u8 = 6;
@@ -21,30 +22,16 @@ const RESPONSE_HEADER_BYTES: usize = 16 + 72;
 const TCPI_TOTAL_RETRANS_OFFSET: usize = 100;
 const TCPI_MIN_RTT_OFFSET: usize = 148;
 
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct PathStatistics {
-    pub(super) rtt_min: Duration,
-    pub(super) retransmissions: u32,
-}
-
-#[cfg(target_os = "linux")]
 pub(super) fn set_algorithm(stream: &TcpStream, name: &str) -> io::Result<()> {
-    socket2::SockRef::from(stream).set_tcp_congestion(name.as_bytes())
-}
-
-#[cfg(not(target_os = "linux"))]
-pub(super) fn set_algorithm(_: &TcpStream, _: &str) -> io::Result<()> {
-    Err(io::ErrorKind::Unsupported.into())
+    Ok(sockopt::set_tcp_congestion(stream, name)?)
 }
 
 pub(super) fn path_statistics(stream: &TcpStream) -> io::Result<PathStatistics> {
-    if !cfg!(target_os = "linux") {
-        return Err(io::ErrorKind::Unsupported.into());
-    }
-    let mut kernel = Socket::new(AF_NETLINK.into(), Type::DGRAM, Some(NETLINK_SOCK_DIAG.into()))?;
-    // The kernel queues its response before `send` returns.
-    kernel.set_nonblocking(true)?;
-    kernel.send(&encode_request(stream.local_addr()?, stream.peer_addr()?))?;
+    // The kernel queues its response before the write returns.
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    let mut kernel =
+        File::from(socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, Some(netlink::SOCK_DIAG))?);
+    kernel.write_all(&encode_request(stream.local_addr()?, stream.peer_addr()?))?;
     let mut response = [0; 1024];
     let length = kernel.read(&mut response)?;
     decode_response(&response[..length]).ok_or_else(|| io::Error::other("the kernel reported no tcp_info"))
@@ -55,14 +42,14 @@ fn encode_request(local: SocketAddr, peer: SocketAddr) -> Vec<u8> {
         IpAddr::V4(ip) => (u128::from(ip.to_bits()) << 96).to_be_bytes(),
         IpAddr::V6(ip) => ip.octets(),
     };
-    let family = i32::from(Domain::for_address(local)) as u8;
+    let family = if local.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
     let (sequence_and_sender, all_states, any_interface, no_cookie) = ([0; 8], [0xff; 4], [0; 4], [0xff; 8]);
     let fields: &[&[u8]] = &[
         &REQUEST_BYTES.to_ne_bytes(),
         &SOCK_DIAG_BY_FAMILY.to_ne_bytes(),
         &NLM_F_REQUEST.to_ne_bytes(),
         &sequence_and_sender,
-        &[family, IPPROTO_TCP, 1 << (INET_DIAG_INFO - 1), 0],
+        &[family.as_raw() as u8, IPPROTO_TCP, 1 << (INET_DIAG_INFO - 1), 0],
         &all_states,
         &local.port().to_be_bytes(),
         &peer.port().to_be_bytes(),

@@ -1,6 +1,7 @@
 //! Congestion control. CUBIC treats every lost packet as congestion, so it barely uses a long path that loses packets at random. Both
 //! transports depart from it only on such a path.
 
+#[cfg(target_os = "linux")]
 mod kernel;
 mod quic;
 mod tcp;
@@ -48,3 +49,24 @@ static CHOSEN: LazyLock<CongestionControl> = LazyLock::new(|| {
         .inspect_err(|error| tracing::warn!("{error}; using auto"))
         .unwrap_or_default()
 });
+
+#[derive(Debug, PartialEq, Eq)]
+struct PathStatistics {
+    rtt_min: Duration,
+    retransmissions: u32,
+}
+
+#[cfg(not(target_os = "linux"))]
+mod kernel {
+    use std::io;
+
+    use tokio::net::TcpStream;
+
+    pub(super) fn set_algorithm(_: &TcpStream, _: &str) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    pub(super) fn path_statistics(_: &TcpStream) -> io::Result<super::PathStatistics> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+}
