@@ -1,19 +1,27 @@
-"""Draws a race's medians as an SVG image: horizontal bars from zero, with one scale for each panel.
+"""Draws a race's medians as an SVG image: a panel for each size of cluster, a column for each client, and bars from zero.
 
 The README shows the image, and an image cannot run the script that draws the console's charts.
 """
 from html import escape
-from typing import NamedTuple
 
-from .results import SIDE_NAMES, Results, format_number
+from .results import SIDE_NAMES, Results, format_number, format_ratio, measured_sides
+from .summary import CLUSTERS, ROWS, Line, lines, medians
 
-WIDTH, MARGIN = 720, 20
-BARS_LEFT, BAR_WIDTH_MAX, BAR_HEIGHT, BAR_STEP, GROUP_GAP, LINE_STEP = 200, 370, 15, 19, 11, 17
+MARGIN, COLUMN_WIDTH, COLUMN_GAP = 20, 380, 40
+# The space behind the longest bar, for its number and the ratio, and for each letter of the first side's name.
+LABEL_WIDTH, LETTER_WIDTH = 135, 7
+BAR_HEIGHT, BAR_STEP, GROUP_GAP, LINE_STEP = 14, 17, 10, 18
+CLIENTS = {
+    "franz-go": ("The same client on both", "franz-go, plain text"),
+    "own": ("Each with its own client", "Rust and Java, TLS"),
+    "librdkafka": ("The same client on both", "librdkafka, plain text"),
+}
 # The image has a background of its own, because a page's theme need not be the system's.
 STYLE = """
 text { font: 13px system-ui, -apple-system, "Segoe UI", Helvetica, Arial, sans-serif; fill: #1f2328 }
-.heading { font-weight: 600; font-size: 14px } .note { font-weight: 400; font-size: 12px; fill: #59636e }
-.card { fill: #fff; stroke: #d1d9e0 } .kafka { fill: #9aa4af }
+.heading { font-weight: 600; font-size: 17px } .strong { font-weight: 600 }
+.note { font-weight: 400; font-size: 12px; fill: #59636e }
+.card { fill: #fff; stroke: #d1d9e0 } .kafka { fill: #9aa4af } .kafka-synced { fill: #bf8700 }
 .quire { fill: #1f6feb } .quire-tcp { fill: #1a9c8b } .quire-quic { fill: #a371f7 }
 @media (prefers-color-scheme: dark) {
   text { fill: #e6edf3 } .note { fill: #9ea7b3 }
@@ -22,83 +30,69 @@ text { font: 13px system-ui, -apple-system, "Segoe UI", Helvetica, Arial, sans-s
 """
 
 
-class Group(NamedTuple):
-    row: str
-    figure: str
-    label: str
-
-
-class Panel(NamedTuple):
-    heading: str
-    note: str
-    unit: str
-    groups: list[Group]
-
-
 def draw(results: Results) -> str:
+    drawn = [line for line in lines(results) if line.is_drawn]
+    clients = [client for client in CLIENTS if any(ROWS[line.row].client == client for line in drawn)]
+    inner = max(len(clients), 2) * (COLUMN_WIDTH + COLUMN_GAP)
+    width, step, top = inner - COLUMN_GAP + 2 * MARGIN, inner // len(clients), MARGIN
     shapes: list[str] = []
-    top = MARGIN
-    for panel in panels(results):
-        if groups := [group for group in panel.groups if group.row in results["figures"]]:
-            top = draw_panel(results, panel._replace(groups=groups), top, shapes)
+    for replicas, heading in CLUSTERS.items():
+        if not (panel := [line for line in drawn if ROWS[line.row].replicas == replicas]):
+            continue
+        shapes.append(f'<text class="heading" x="{MARGIN}" y="{top + 14}">{heading.capitalize()}</text>')
+        bottom = top
+        for index, client in enumerate(clients):
+            if column := [line for line in panel if ROWS[line.row].client == client]:
+                elements, height = draw_column(results, column, step - COLUMN_GAP)
+                shapes += [f'<g transform="translate({MARGIN + index * step} {top + 26})">', *elements, "</g>"]
+                bottom = max(bottom, top + 26 + height)
+        shapes.append(f'<path class="card" d="M{MARGIN} {bottom + 2.5}H{width - MARGIN}"/>')
+        top = bottom + 16
     for line in conditions(results):
         shapes.append(f'<text class="note" x="{MARGIN}" y="{top + 12}">{escape(line)}</text>')
         top += LINE_STEP
     height = top + MARGIN - 4
-    size = f'width="{WIDTH}" height="{height}" viewBox="0 0 {WIDTH} {height}"'
+    size = f'width="{width}" height="{height}" viewBox="0 0 {width} {height}"'
     opening = f'<svg xmlns="http://www.w3.org/2000/svg" {size} role="img">'
-    title = f"<title>Speed: {' beside '.join(SIDE_NAMES[side] for side in results['settings']['sides'])}</title>"
-    card = f'<rect class="card" x="0.5" y="0.5" width="{WIDTH - 1}" height="{height - 1}" rx="6"/>'
+    title = f"<title>Speed: {' beside '.join(SIDE_NAMES[side] for side in measured_sides(results))}</title>"
+    card = f'<rect class="card" x="0.5" y="0.5" width="{width - 1}" height="{height - 1}" rx="6"/>'
     return "\n".join([opening, title, f"<style>{STYLE}</style>", card, *shapes, "</svg>\n"])
 
 
-def panels(results: Results) -> list[Panel]:
-    throughput = [
-        Group("standalone", "produce_per_second", "Produce, one broker"),
-        Group("standalone", "consume_per_second", "Consume, one broker"),
-        Group("replicated", "produce_per_second", "Produce, three replicas"),
-    ]
-    latency = [Group("latency", "p50_ms", "Median"), Group("latency", "p99_ms", "99th percentile")]
-    rate = results["settings"]["rows"].get("latency", {}).get("rate", 0)
-    return [
-        Panel("Records a second", "more is better", "", throughput),
-        Panel("From producer to consumer", f"at {rate:,} records a second, three replicas; less is better", " ms", latency),
-    ]
-
-
-def draw_panel(results: Results, panel: Panel, top: int, shapes: list[str]) -> int:
-    """Adds to `shapes`, and returns the top of the space below the panel."""
-    note = f'<tspan class="note" dx="8">{panel.note}</tspan>'
-    shapes.append(f'<text class="heading" x="{MARGIN}" y="{top + 12}">{panel.heading}{note}</text>')
-    top += 26
-    sides = results["settings"]["sides"]
-    medians = [[results["figures"][group.row][group.figure][side]["median"] for side in sides] for group in panel.groups]
-    largest = max(map(max, medians))
-    for group, values in zip(panel.groups, medians):
-        shapes.append(f'<text x="{MARGIN}" y="{top + 12 + (len(sides) - 1) * BAR_STEP // 2}">{group.label}</text>')
-        for side, value in zip(sides, values):
-            width = max(round(BAR_WIDTH_MAX * value / largest), 1)
-            label = f'{format_number(value)}{panel.unit}<tspan class="note" dx="6">{SIDE_NAMES[side]}</tspan>'
-            shapes.append(f'<rect class="{side}" x="{BARS_LEFT}" y="{top}" width="{width}" height="{BAR_HEIGHT}" rx="2"/>')
-            shapes.append(f'<text x="{BARS_LEFT + width + 6}" y="{top + 12}">{label}</text>')
+def draw_column(results: Results, column: list[Line], width: int) -> tuple[list[str], int]:
+    """Returns the shapes and their height."""
+    heading, note = CLIENTS[ROWS[column[0].row].client]
+    shapes, top = [f'<text class="strong" y="12">{heading}<tspan class="note" dx="8">{note}</tspan></text>'], 24
+    for line in column:
+        values = medians(results, line.row, line.figure)
+        unit, note = (" ms", "less is better") if line.is_time() else ("", "records/s")
+        shapes.append(f'<text y="{top + 12}">{line.label.capitalize()}<tspan class="note" dx="8">{note}</tspan></text>')
+        top += LINE_STEP
+        if ratio := format_ratio(list(values.values())):
+            shapes.append(f'<text class="strong" x="{width}" y="{top + 12}" text-anchor="end">{ratio}&#215;</text>')
+        longest = width - LABEL_WIDTH - LETTER_WIDTH * len(SIDE_NAMES[next(iter(values))])
+        for side, value in values.items():
+            length = max(round(longest * value / max(values.values())), 1)
+            label = f'{format_number(value)}{unit}<tspan class="note" dx="6">{SIDE_NAMES[side]}</tspan>'
+            shapes.append(f'<rect class="{side}" y="{top}" width="{length}" height="{BAR_HEIGHT}" rx="2"/>')
+            shapes.append(f'<text x="{length + 6}" y="{top + 12}">{label}</text>')
             top += BAR_STEP
         top += GROUP_GAP
-    return top + 4
+    return shapes, top
 
 
 def conditions(results: Results) -> list[str]:
-    settings, versions = results["settings"], results["versions"]
-    sides = []
-    if results["transports"]:
-        transports = " and ".join(sorted({name.upper() for names in results["transports"].values() for name in names}))
-        sides.append(f"Quire over {transports} syncs every record before it acknowledges it.")
-    if "kafka" in settings["sides"]:
-        sides.append(f"Apache Kafka {versions['kafka']} does not sync.")
-    rounds = f"Medians of {settings['rounds']} rounds" if settings["rounds"] > 1 else "One round"
-    partitions = {name: row["partitions"] for name, row in settings["rows"].items()}
-    replicated = f" Producing to three replicas uses {partitions['replicated']} partitions." if "replicated" in partitions else ""
+    settings, sides, rows = results["settings"], measured_sides(results), [ROWS[name] for name in results["figures"]]
+    syncing = ["Quire syncs every record before it acknowledges it."] * any(side.startswith("quire") for side in sides)
+    if "kafka" in sides:
+        syncing.append(f"Apache Kafka {results['versions']['kafka']} does not sync{' unless marked' * ('kafka-synced' in sides)}.")
+    small = " (200 for the services)" * any(row.waiting_seconds for row in rows)
+    load = f"Records of {settings['record_bytes']:,} bytes{small}"
+    plain = any(row.client == "franz-go" and row.replicas > 1 for row in rows)
+    counts = {len(one["rounds"]) for row in results["figures"].values() for by_side in row.values() for one in by_side.values()}
+    rounds = "One round" if counts == {1} else f"Medians of {' or '.join(map(str, sorted(counts)))} rounds"
     return [
-        " ".join(sides),
-        f"Records of {settings['record_bytes']:,} bytes, one producer, acks=all, TLS on every connection.{replicated}",
+        " ".join([*syncing, "Each load has its own scale."]),
+        f"{load}, acks=all.{' With franz-go, Quire replicates with TLS and Kafka in plain text.' * plain}",
         f"{rounds} on loopback with an MTU of {settings['mtu']:,}. Clients and brokers share {results['machine']['cores']} cores.",
     ]

@@ -1,23 +1,26 @@
-"""Apache Kafka's side of the race: brokers with TLS on every listener, and one JVM that runs the clients."""
+"""Apache Kafka's side of the race: brokers with a TLS and a plain listener, and one JVM that runs the Java clients."""
 import base64
 import contextlib
-import itertools
 import os
 import random
 import re
 import subprocess
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from harness import installs
 from harness.apache import CLUSTER_ID, DELETE_SOON, KAFKA_JVM
 from harness.installs import installed, java
-from harness.processes import Process, connect, kill, processor_seconds, reserve_address, run, start, wait_for
-from harness.quire import binary
+from harness.processes import Process, kill, processor_seconds, reserve_address, run, start, wait_for
 
-from .rows import BATCH_BYTES, RECORD_BYTES, Figures, Row, per_gb
+from . import same_client
+from .brokers import Brokers, call
+from .rows import BATCH_BYTES, RECORD_BYTES, Figures, Row, Setup, per_gb
 
+# A compiler's thread that ended would take its processor time out of `compiler_seconds`.
+JVM = [*KAFKA_JVM, "-XX:-UseDynamicNumberOfCompilerThreads"]
+# The default of flush.messages, so it also applies to the coordinator's log.
+SYNCED = "log.flush.interval.messages=1\n"
 STORE_PASSWORD = "only-for-the-race"
 TLS = """
 ssl.keystore.location={store}
@@ -32,13 +35,16 @@ process.roles=broker,controller
 node.id={number}
 controller.quorum.voters={voters}
 controller.listener.names=CONTROLLER
-listeners=SSL://{address},CONTROLLER://{controller}
-listener.security.protocol.map=SSL:SSL,CONTROLLER:SSL
-inter.broker.listener.name=SSL
+listeners=SSL://{address},PLAINTEXT://{plain},CONTROLLER://{controller}
+listener.security.protocol.map=SSL:SSL,PLAINTEXT:PLAINTEXT,CONTROLLER:{protocol}
+inter.broker.listener.name={protocol}
 log.dirs={data}
 min.insync.replicas={majority}
 offsets.topic.replication.factor={brokers}
 offsets.topic.num.partitions=1
+transaction.state.log.replication.factor={brokers}
+transaction.state.log.min.isr={majority}
+transaction.state.log.num.partitions=1
 group.initial.rebalance.delay.ms=0
 """
 CLIENT = """
@@ -66,33 +72,36 @@ def versions() -> dict[str, str]:
 class KafkaSide:
     """Starts a cluster, whose processes end with `stack`."""
 
-    def __init__(self, folder: Path, brokers: int, stack: contextlib.ExitStack) -> None:
+    def __init__(self, folder: Path, setup: Setup, stack: contextlib.ExitStack) -> None:
         folder.mkdir()
         self.folder, self.stack = folder, stack
-        self.topics = (f"race-{number}" for number in itertools.count(1))
-        self.addresses = [reserve_address() for _ in range(brokers)]
+        self.addresses, plain = ([reserve_address() for _ in range(setup.brokers)] for _ in range(2))
         tls = self.create_certificate()
-        self.brokers = self.start_brokers(tls)
+        self.brokers = Brokers(folder, plain, self.start_brokers(setup, plain, tls), {})
         self.config, self.payloads = folder / "client.properties", folder / "payloads"
         self.config.write_text(CLIENT.format(addresses=",".join(self.addresses), batch_bytes=BATCH_BYTES) + tls)
         # Without a file of payloads, Apache's tool draws a random number for every byte that it sends.
         source = random.Random(1)
         self.payloads.write_bytes(b"\n".join(base64.b64encode(source.randbytes(RECORD_BYTES * 3 // 4)) for _ in range(PAYLOADS)))
-        command = [*java("Load", jvm=["-Duser.language=en", *KAFKA_JVM], more=[race_classes()]), self.config]
+        command = [*java("Load", jvm=["-Duser.language=en", *JVM], more=[race_classes()]), self.config]
         self.load = start(command, folder / "load.log", stdout=subprocess.PIPE)
         stack.callback(kill, self.load)
 
-    def measure(self, row: Row) -> Figures:
-        topic = next(self.topics)
-        self.command("create", topic, row.partitions, row.replicas)
-        os.sync()
-        with warm_memory(row.memory_bytes()):
+    def measure(self, side: str, row: Row, is_warm_up: bool = False) -> Figures:
+        """The figure `compiling_percent` is the compilers' share of the JVMs' processor time, which falls as they warm up."""
+        settings = {"flush.messages": "1"} if side == "kafka-synced" else {}
+        brokers, jvms = self.brokers._replace(topic_settings=settings, is_warm_up=is_warm_up), [*self.brokers.processes, self.load]
+        compiling, total = sum(map(compiler_seconds, jvms)), sum(map(processor_seconds, jvms))
+        figures = self.measure_java(brokers, row) if row.client == "own" else same_client.measure(brokers, row)
+        compiling, total = sum(map(compiler_seconds, jvms)) - compiling, sum(map(processor_seconds, jvms)) - total
+        return figures | {"compiling_percent": 100 * compiling / total if total else 0}
+
+    def measure_java(self, brokers: Brokers, row: Row) -> Figures:
+        with brokers.topic(row) as topic:
             figures = self.latency(topic, row.records, row.rate) if row.rate else self.produce(topic, row.records)
-        if row.consumes:
-            os.sync()
-            figures |= self.consume(topic, row.records)
-        self.command("delete", topic)
-        wait_for("the topic's files to be removed", lambda: not list(self.folder.glob(f"data*/{topic}-*")))
+            if row.consumes:
+                brokers.sync()
+                figures |= self.consume(topic, row.records)
         return figures
 
     def produce(self, topic: str, records: int) -> Figures:
@@ -120,10 +129,8 @@ class KafkaSide:
 
     def timed(self, *words: object) -> tuple[str, float]:
         """Returns a command's output, and the processor seconds that the brokers used meanwhile."""
-        before = sum(map(processor_seconds, self.brokers))
-        output = self.command(*words)
-        assert all(broker.poll() is None for broker in self.brokers), "a Kafka broker has ended"
-        return output, sum(map(processor_seconds, self.brokers)) - before
+        usage = self.brokers.watch(lambda: self.command(*words))
+        return usage.output, usage.cpu_seconds
 
     def command(self, *words: object) -> str:
         """Runs a command of Load.java, and returns its output."""
@@ -143,30 +150,33 @@ class KafkaSide:
         run("keytool", "-genkeypair", "-keyalg", "EC", *subject, "-keystore", store, "-storepass", STORE_PASSWORD)
         return TLS.format(store=store, password=STORE_PASSWORD)
 
-    def start_brokers(self, tls: str) -> list[Process]:
+    def start_brokers(self, setup: Setup, plain: list[str], tls: str) -> list[Process]:
         controllers = [reserve_address() for _ in self.addresses]
         voters = ",".join(f"{number}@{controller}" for number, controller in enumerate(controllers, 1))
         shared = {"voters": voters, "brokers": len(controllers), "majority": len(controllers) // 2 + 1}
+        shared["protocol"] = "SSL" if setup.kafka_replicates_with_tls else "PLAINTEXT"
+        more = tls + DELETE_SOON + SYNCED * setup.kafka_syncs_every_log
         files = []
         for number, (address, controller) in enumerate(zip(self.addresses, controllers), 1):
             own = {"number": number, "address": address, "controller": controller, "data": self.folder / f"data{number}"}
             files.append(self.folder / f"broker{number}.properties")
-            files[-1].write_text(BROKER.format(**shared, **own) + tls + DELETE_SOON)
+            files[-1].write_text(BROKER.format(**shared, **own, plain=plain[number - 1]) + more)
         with ThreadPoolExecutor() as pool:
             list(pool.map(lambda file: run(*java("kafka.tools.StorageTool"), "format", "-t", CLUSTER_ID, "-c", file), files))
         brokers = []
         for file in files:
-            brokers.append(start([*java("kafka.Kafka", jvm=KAFKA_JVM), file], file.with_suffix(".log")))
+            brokers.append(start([*java("kafka.Kafka", jvm=JVM), file], file.with_suffix(".log")))
             self.stack.callback(kill, brokers[-1])
-        for address in self.addresses:
-            wait_for("Apache Kafka", lambda: connect(address), seconds=300).close()
+        for address in plain:
+            wait_for("Apache Kafka", lambda: len(call(address, "Metadata", 7, Topics=[])["Brokers"]) == len(plain), seconds=300)
         return brokers
 
 
-@contextlib.contextmanager
-def warm_memory(size: int) -> Iterator[None]:
-    """Runs the helper with which `quire bench` warms up memory for its own brokers."""
-    command = [str(binary()), "bench", "hold", "--bytes", str(size)]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as helper:
-        assert helper.stdout and helper.stdout.readline(), f"cannot warm up {size:,} bytes of memory"
-        yield
+def compiler_seconds(jvm: Process) -> float:
+    ticks = 0
+    for thread in Path(f"/proc/{jvm.pid}/task").iterdir():
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # the thread has ended
+            name, _, fields = (thread / "stat").read_text().rpartition(")")
+            if "CompilerThre" in name:  # Linux keeps 15 characters of "C2 CompilerThread0"
+                ticks += sum(map(int, fields.split()[11:13]))
+    return ticks / os.sysconf("SC_CLK_TCK")

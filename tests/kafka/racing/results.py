@@ -1,8 +1,10 @@
 """The results of a race, as its JSON file has them, and their table."""
+import json
 import os
 import platform
 import re
 import statistics
+import sys
 from pathlib import Path
 from typing import Any, TypedDict
 
@@ -10,7 +12,9 @@ from harness.processes import run
 
 from .rows import Figures
 
-SIDE_NAMES = {"quire": "Quire", "quire-tcp": "Quire, TCP", "quire-quic": "Quire, QUIC", "kafka": "Kafka"}
+SIDE_NAMES = {
+    "quire": "Quire", "quire-tcp": "Quire, TCP", "quire-quic": "Quire, QUIC", "kafka": "Kafka", "kafka-synced": "Kafka, synced",
+}
 
 
 class Figure(TypedDict):
@@ -27,6 +31,29 @@ class Results(TypedDict):
     transports: dict[str, list[str]]
     # By row, figure and side.
     figures: dict[str, dict[str, dict[str, Figure]]]
+
+
+def read_results(file: Path) -> Results:
+    try:
+        results: Results = json.loads(file.read_bytes())
+    except (OSError, ValueError) as error:
+        sys.exit(f"cannot read results from {file}: {error}")
+    if not isinstance(results, dict) or not Results.__required_keys__ <= results.keys() or not results["figures"]:
+        sys.exit(f"{file} has no results of a race")
+    return results
+
+
+def save_results(results: Results, file: Path) -> None:
+    """An interrupted run leaves a whole file."""
+    file.parent.mkdir(parents=True, exist_ok=True)
+    new = file.with_name(f"{file.name}.new")
+    new.write_text(json.dumps(results, indent=2) + "\n")
+    new.replace(file)
+
+
+def measured_sides(results: Results) -> list[str]:
+    found = {side for figures in results["figures"].values() for by_side in figures.values() for side in by_side}
+    return [side for side in dict.fromkeys([*results["settings"]["sides"], *SIDE_NAMES]) if side in found]
 
 
 def add_round(results: Results, row: str, side: str, figures: Figures) -> None:
@@ -55,18 +82,23 @@ def format_number(number: float) -> str:
 
 
 def format_table(results: Results) -> str:
-    """With two sides, the last column has the ratio of the first to the second."""
-    sides = results["settings"]["sides"]
-    columns = ["median (range)", *(SIDE_NAMES[side] for side in sides), *["ratio"] * (len(sides) == 2)]
-    lines = [columns, ["---"] * len(columns)]
+    sides = measured_sides(results)
+    table = [["median (range)", *(SIDE_NAMES[side] for side in sides), *["ratio"] * (len(sides) > 1)]]
     for row, figures in results["figures"].items():
         for name, by_side in figures.items():
-            measured = [by_side[side] for side in sides]
-            cells = [f"{row}, {name}", *map(format_figure, measured)]
-            if len(sides) == 2:
-                cells.append(f"{measured[0]['median'] / measured[1]['median']:.2f}" if measured[1]["median"] else "")
-            lines.append(cells)
-    return "\n".join(f"| {' | '.join(cells)} |" for cells in lines)
+            cells = [format_figure(by_side[side]) if side in by_side else "" for side in sides]
+            ratio = format_ratio([by_side[side]["median"] for side in sides if side in by_side])
+            table.append([f"{row}, {name}", *cells, *[ratio] * (len(sides) > 1)])
+    return format_markdown(table)
+
+
+def format_ratio(values: list[float]) -> str:
+    """The first side's value to the second's."""
+    return f"{values[0] / values[1]:.2f}" if len(values) > 1 and values[1] else ""
+
+
+def format_markdown(table: list[list[str]]) -> str:
+    return "\n".join(f"| {' | '.join(cells)} |" for cells in [table[0], ["---"] * len(table[0]), *table[1:]])
 
 
 def format_figure(figure: Figure) -> str:

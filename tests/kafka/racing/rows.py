@@ -1,5 +1,5 @@
 """The loads that both sides run, and the figures that they report."""
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 RECORD_BYTES = 1024
 BATCH_BYTES = 256 * 1024
@@ -7,33 +7,65 @@ LATENCY_RATE = 10_000
 # Memory for the processes of a measurement, beyond that for its records.
 HEADROOM_BYTES = 512 * 2**20
 
-# One measurement: produce_per_second, consume_per_second, p50_ms, p99_ms, and produce_, consume_ or latency_cpu_seconds_per_gb.
+# One measurement, by names that end with their unit, such as produce_per_second and p99_ms.
 Figures = dict[str, float]
+
+
+class Setup(NamedTuple):
+    """Neighbouring rows with the same setup share their brokers, and so the code that Kafka's JVMs have compiled."""
+
+    brokers: int
+    kafka_replicates_with_tls: bool
+    kafka_syncs_every_log: bool
 
 
 class Row(NamedTuple):
     name: str
+    # "own" is Quire's client on Quire, and Apache's Java client on Kafka.
+    client: Literal["own", "franz-go", "librdkafka"]
     replicas: int
     partitions: int
-    records: int
+    records: int = 0
     rate: int | None = None
     consumes: bool = False
+    waiting_seconds: int = 0
+    transacts: bool = False
+
+    def setup(self) -> Setup:
+        return Setup(self.replicas, self.client == "own" and self.replicas > 1, self.transacts)
+
+    def sides(self, chosen: list[str]) -> list[str]:
+        """Only Quire's own client has a choice of transports, and transactions are compared with a Kafka that syncs."""
+        replaced = {} if self.client == "own" else {"quire-tcp": "quire", "quire-quic": "quire"}
+        if self.transacts:
+            replaced["kafka"] = "kafka-synced"
+        return list(dict.fromkeys(replaced.get(side, side) for side in chosen))
 
     def memory_bytes(self) -> int:
         """The memory to warm up for the page cache."""
         return self.records * RECORD_BYTES * self.replicas + HEADROOM_BYTES
 
-    def warm_up(self) -> "Row":
-        """A round of latency is too short for the JVMs to compile the code that serves many small requests."""
-        return self._replace(records=3 * self.records) if self.rate else self
+    def kafka_warm_up(self) -> "Row":
+        """A round of small requests is too short for the JVMs to compile the code that serves them."""
+        return self._replace(records=self.records * (3 if self.rate else 1), waiting_seconds=self.waiting_seconds * 5 // 3)
+
+    def quire_warm_up(self) -> "Row":
+        return self._replace(records=min(self.records, 100_000), waiting_seconds=min(self.waiting_seconds, 1))
 
 
 def all_rows(records: int, seconds: int) -> list[Row]:
-    """Both rows without a rate write the same number of bytes to the disk."""
+    """Three replicas come first, because a run may be cut short."""
+    third = max(records // 3, 1)
     return [
-        Row("standalone", replicas=1, partitions=1, records=records, consumes=True),
-        Row("replicated", replicas=3, partitions=6, records=max(records // 3, 1)),
-        Row("latency", replicas=3, partitions=1, records=seconds * LATENCY_RATE, rate=LATENCY_RATE),
+        Row("franz-replicated", "franz-go", replicas=3, partitions=6, records=third, consumes=True),
+        Row("waiting-replicated", "franz-go", replicas=3, partitions=6, waiting_seconds=seconds),
+        Row("replicated", "own", replicas=3, partitions=6, records=third),
+        Row("latency", "own", replicas=3, partitions=1, records=seconds * LATENCY_RATE, rate=LATENCY_RATE),
+        Row("franz-standalone", "franz-go", replicas=1, partitions=1, records=third, consumes=True),
+        Row("waiting-standalone", "franz-go", replicas=1, partitions=1, waiting_seconds=seconds),
+        Row("standalone", "own", replicas=1, partitions=1, records=records, consumes=True),
+        Row("librdkafka", "librdkafka", replicas=1, partitions=1, records=records, consumes=True),
+        Row("transactions", "librdkafka", replicas=1, partitions=1, records=records, transacts=True),
     ]
 
 

@@ -1,0 +1,19 @@
+"""The parts of the manual that come from a race's results: the README's chart, and one table."""
+import re
+from pathlib import Path
+
+from harness.installs import HERE
+
+from . import chart
+from .results import Results
+from .summary import format_summary
+
+DOCS = HERE.parent.parent / "docs"
+RESULTS = DOCS / "speed.json"
+
+
+def files(results: Results) -> dict[Path, str]:
+    page, table = DOCS / "performance.md", format_summary(results) + "\n"
+    text, count = re.subn(r"\| brokers \| client \|.*\n(\|.*\n)+", lambda _: table, page.read_text(encoding="utf-8"))
+    assert count == 1, f"{page} needs one table whose columns start with brokers and client"
+    return {page: text, RESULTS.with_suffix(".svg"): chart.draw(results)}

@@ -1,0 +1,74 @@
+"""The rows in which one program, with franz-go or librdkafka, runs against both sides."""
+import statistics
+from pathlib import Path
+
+from harness import installs
+from harness.installs import installed
+from harness.processes import run
+
+from .brokers import Brokers, Usage
+from .rows import Figures, Row, per_gb
+
+COMMITS = 200
+
+
+@installed("clients/go/go.*", "clients/go/load/*")
+def franz_load(folder: Path) -> None:
+    """Unlike the card's drivers, the load is optimized."""
+    installs.need("go")
+    installs.download("go", "mod", "download", cwd=installs.SOURCES / "go")
+    installs.build("go", "build", "-buildvcs=false", "-o", folder / "load", "./load", cwd=installs.SOURCES / "go")
+
+
+def program(row: Row) -> Path:
+    return (franz_load() if row.client == "franz-go" else installs.load()) / "load"
+
+
+def measure(brokers: Brokers, row: Row) -> Figures:
+    return (transactions if row.transacts else waiting if row.waiting_seconds else bulk)(brokers, row)
+
+
+def bulk(brokers: Brokers, row: Row) -> Figures:
+    figures = {}
+    with brokers.topic(row) as topic:
+        for action in ("produce", "consume"):
+            brokers.sync()
+            usage = load(brokers, row, action, topic)
+            figures[f"{action}_per_second"] = row.records / float(usage.output)
+            figures[f"{action}_cpu_seconds_per_gb"] = per_gb(usage.cpu_seconds, row.records)
+            figures[f"{action}_memory_mib"] = usage.memory_mib
+    return figures
+
+
+def waiting(brokers: Brokers, row: Row) -> Figures:
+    with brokers.topic(row) as topic:
+        usage = load(brokers, row, "wait", topic)
+    records, seconds, p50, p99 = map(float, usage.output.split())
+    return {
+        "produce_per_second": records / seconds,
+        "p50_ms": p50 * 1e3,
+        "p99_ms": p99 * 1e3,
+        "produce_cpu_us_per_record": usage.cpu_seconds * 1e6 / records,
+        "produce_memory_mib": usage.memory_mib,
+    }
+
+
+def transactions(brokers: Brokers, row: Row) -> Figures:
+    def seconds(action: str, row: Row) -> list[float]:
+        with brokers.topic(row) as topic:
+            return list(map(float, load(brokers, row, action, topic).output.split()))
+
+    percentiles = statistics.quantiles(seconds("commits", row._replace(partitions=2, records=COMMITS)), n=100)
+    (without,), (within,) = seconds("idempotent", row), seconds("transact", row)
+    return {
+        "p50_ms": percentiles[49] * 1e3,
+        "p99_ms": percentiles[98] * 1e3,
+        "idempotent_per_second": row.records / without,
+        "transactional_per_second": row.records / within,
+        "transactional_to_idempotent": without / within,
+    }
+
+
+def load(brokers: Brokers, row: Row, action: str, topic: str) -> Usage:
+    command = (program(row), action, ",".join(brokers.addresses), topic, row.waiting_seconds or row.records)
+    return brokers.watch(lambda: run(*command, timeout=60 + row.waiting_seconds + row.records / 10_000))
