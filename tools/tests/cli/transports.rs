@@ -37,6 +37,7 @@ fn flag_overrides_variable_which_overrides_profile() {
     assert!(dev.home.stdout(&words("ping --transport tcp")).contains(" tcp "));
     assert!(dev.home.stdout(&words("profile show")).contains("\ntransport quic\n"));
     dev.home.quire(&["ping"]).env("QUIRE_TRANSPORT", "udp").assert().code(2);
+    dev.home.quire(&["ping"]).env("QUIRE_CONGESTION_CONTROL", "fast").assert().code(2);
     dev.home.quire(&words("profile list")).env("QUIRE_TRANSPORT", "udp").assert().success();
     assert!(
         dev.home.expect_failure(&words("profile list --transport tcp"), 2).contains("leave out --transport")

@@ -78,3 +78,21 @@ fn decode_response(response: &[u8]) -> Option<PathStatistics> {
         retransmissions: field(TCPI_TOTAL_RETRANS_OFFSET)?,
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_kernel_reports_a_connection_and_changes_its_algorithm() -> io::Result<()> {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
+        let stream = TcpStream::connect(listener.local_addr()?).await?;
+        let path = path_statistics(&stream)?;
+        assert_eq!(path.retransmissions, 0);
+        assert!(!path.rtt_min.is_zero());
+        // Every kernel allows Reno.
+        set_algorithm(&stream, "reno")?;
+        assert_eq!(sockopt::tcp_congestion(&stream)?, "reno");
+        Ok(())
+    }
+}

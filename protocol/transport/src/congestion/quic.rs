@@ -124,3 +124,45 @@ impl Controller for TolerantCubic {
         self
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const RTT: Duration = Duration::from_millis(20);
+
+    /// Runs one round trip with packets of 1,000 bytes, and returns whether the window shrank.
+    fn shrinks(cubic: &mut TolerantCubic, now: &mut Instant, rtt: Duration, acked: u64, lost: u64) -> bool {
+        let (sent, before) = (*now + RTT, cubic.window());
+        *now = sent + rtt;
+        cubic.record_delivery(*now, acked * 1000, rtt, RTT);
+        cubic.on_congestion_event(*now, sent, false, lost * 1000);
+        cubic.window() < before
+    }
+
+    #[test]
+    fn loss_counts_only_with_another_sign_of_congestion() {
+        let first_reduction = |rtt, lost| {
+            let mut now = Instant::now();
+            let mut cubic = TolerantCubic::new(now, 1000);
+            (0..1000).find(|_| shrinks(&mut cubic, &mut now, rtt, 100 - lost, lost))
+        };
+        assert_eq!(first_reduction(RTT, 2), None);
+        assert_eq!(first_reduction(RTT, 10), Some(2), "heavy loss");
+        assert_eq!(first_reduction(2 * RTT, 1), Some(0), "a queue");
+        assert_eq!(first_reduction(RTT, 0), Some(0), "an ECN mark");
+    }
+
+    #[test]
+    fn any_loss_counts_near_the_window_of_a_recent_overflow() {
+        for (pause, expected) in [(Duration::ZERO, true), (OVERFLOW_MEMORY, false)] {
+            let mut now = Instant::now();
+            let mut cubic = TolerantCubic::new(now, 1000);
+            let full = cubic.cubic.clone();
+            assert!(shrinks(&mut cubic, &mut now, RTT, 100, 100));
+            assert!(!shrinks(&mut cubic, &mut now, RTT, 100, 1));
+            cubic.cubic = full;
+            assert_eq!(shrinks(&mut cubic, &mut (now + pause), RTT, 100, 1), expected);
+        }
+    }
+}

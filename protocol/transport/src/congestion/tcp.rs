@@ -133,3 +133,19 @@ impl AsyncWrite for AdaptiveTcpStream {
         Pin::new(&mut self.stream).poll_shutdown(context)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_repeated_loss_marks_a_path_as_lossy() {
+        let first_lossy = |total: fn(u32) -> u32| {
+            let mut watch = LossWatch::default();
+            (1..1000).find(|check| watch.record_check(total(*check)))
+        };
+        assert_eq!(first_lossy(|check| check), Some(3));
+        assert_eq!(first_lossy(|check| check / 2), Some(6));
+        assert_eq!(first_lossy(|check| check / 10 * 500), None, "a full queue now and then");
+    }
+}
