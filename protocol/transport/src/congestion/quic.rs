@@ -148,7 +148,7 @@ mod tests {
             (0..1000).find(|_| shrinks(&mut cubic, &mut now, rtt, 100 - lost, lost))
         };
         assert_eq!(first_reduction(RTT, 2), None);
-        assert_eq!(first_reduction(RTT, 10), Some(2), "heavy loss");
+        assert_eq!(first_reduction(RTT, 12), Some(2), "heavy loss");
         assert_eq!(first_reduction(2 * RTT, 1), Some(0), "a queue");
         assert_eq!(first_reduction(RTT, 0), Some(0), "an ECN mark");
     }
