@@ -4,6 +4,7 @@ A server that listens on NEAR is reached over the link at FAR, and sees such cli
 """
 import contextlib
 import fcntl
+import json
 import multiprocessing
 import os
 import random
@@ -46,6 +47,12 @@ def connected(link: Link) -> Iterator[None]:
         finally:
             relay.kill()
             relay.join()
+
+
+def lost_share() -> float:
+    """The share of all bytes that the link has dropped, at random or at its queue."""
+    counts = json.loads(run("ip", "-json", "-stats", "link", "show", "far"))[0]["stats64"]
+    return float(1 - counts["rx"]["bytes"] / counts["tx"]["bytes"])
 
 
 def reflect(device: int, link: Link) -> None:

@@ -24,7 +24,7 @@ pub enum CongestionControl {
     Auto,
     /// CUBIC on every path.
     Cubic,
-    /// BBR on every path.
+    /// BBR for TCP on every path. QUIC keeps the default.
     Bbr,
 }
 

@@ -1,10 +1,12 @@
 //! CUBIC for QUIC, behind a filter that hides random loss from it.
+//!
+//! quinn's BBR is not used: its estimate of the bandwidth never falls and quinn ignores its pacing rate, so it floods a shallow queue.
 
 use std::any::Any;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quinn::congestion::{BbrConfig, Controller, ControllerFactory, Cubic, CubicConfig};
+use quinn::congestion::{Controller, ControllerFactory, Cubic, CubicConfig};
 use quinn_proto::RttEstimator;
 use quire_protocol::limits::CONGESTION_WINDOW_INITIAL_BYTES;
 
@@ -17,17 +19,10 @@ const EXCESS_PACKETS_MAX: u64 = 8;
 /// How long the filter remembers the window at which a queue overflowed.
 const OVERFLOW_MEMORY: Duration = Duration::from_secs(30);
 
-/// Trial values: the overflow's percentage, the queue's percentage, and the excess packets.
-static TRIAL: std::sync::LazyLock<Vec<u64>> = std::sync::LazyLock::new(|| {
-    let text = std::env::var("LOSS_TRIAL").unwrap_or(format!("90,125,{EXCESS_PACKETS_MAX},3"));
-    text.split(',').filter_map(|number| number.parse().ok()).collect()
-});
-
 pub(crate) fn controller_factory() -> Arc<dyn ControllerFactory + Send + Sync> {
     match *CHOSEN {
-        CongestionControl::Auto => Arc::new(TolerantCubicFactory),
+        CongestionControl::Auto | CongestionControl::Bbr => Arc::new(TolerantCubicFactory),
         CongestionControl::Cubic => cubic_config(),
-        CongestionControl::Bbr => Arc::new(BbrConfig::default()),
     }
 }
 
@@ -68,8 +63,8 @@ impl TolerantCubic {
     fn record_delivery(&mut self, now: Instant, bytes: u64, rtt: Duration, rtt_min: Duration) {
         self.excess_lost_bytes = self.excess_lost_bytes.saturating_sub(bytes / ACKED_PER_LOST_MIN);
         // A queue delays every packet, and jitter only some. So one quick packet counts for several round trips.
-        if rtt <= rtt_min * TRIAL[1] as u32 / 100 {
-            self.unqueued_until = Some(now + TRIAL[3] as u32 * rtt_min);
+        if rtt <= rtt_min * 5 / 4 {
+            self.unqueued_until = Some(now + 3 * rtt_min);
         }
     }
 }
@@ -87,11 +82,10 @@ impl Controller for TolerantCubic {
     fn on_congestion_event(&mut self, now: Instant, sent: Instant, is_persistent: bool, lost_bytes: u64) {
         let window = self.window();
         self.excess_lost_bytes += lost_bytes;
-        let is_heavy = self.excess_lost_bytes > TRIAL[2] * u64::from(self.mtu) + window / 64;
+        let is_heavy = self.excess_lost_bytes > EXCESS_PACKETS_MAX * u64::from(self.mtu) + window / 64;
         let is_queued = self.unqueued_until.is_none_or(|until| until < now);
-        let is_near_overflow = self
-            .overflow
-            .is_some_and(|(at, full)| now < at + OVERFLOW_MEMORY && window >= full / 100 * TRIAL[0]);
+        let is_near_overflow =
+            self.overflow.is_some_and(|(at, full)| now < at + OVERFLOW_MEMORY && window >= full / 10 * 9);
         let is_ecn_mark = lost_bytes == 0;
         if is_heavy || is_queued || is_near_overflow || is_ecn_mark || is_persistent {
             self.cubic.on_congestion_event(now, sent, is_persistent, lost_bytes);
