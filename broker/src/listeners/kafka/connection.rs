@@ -17,7 +17,7 @@ use bytes::{Buf, Bytes};
 use futures_util::FutureExt;
 use quire_protocol::limits;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::api::{self, Api, EncodedResponse};
 use super::client::Client;
@@ -82,7 +82,10 @@ async fn serve_requests(
 ) -> Result<(), CloseReason> {
     let mut queue = VecDeque::new();
     let mut waiting: Option<Request> = None;
-    let mut stopping = client.caller.context.stopping.clone();
+    let stopping = &client.caller.context.stopping;
+    // These outlive a request, because registering a waiter or a timer takes a lock that all connections share.
+    let mut stopped = pin!(async { stopping.clone().wait_for_stop().await });
+    let mut idle_check = pin!(sleep(Duration::ZERO));
     let mut last = Instant::now();
     let mut idle_policy = IdlePolicy::Normal;
     let mut quotas = ConnectionQuotas::new(client);
@@ -139,6 +142,7 @@ async fn serve_requests(
             client.fetch_interrupt.set(admission != PipelineAdmission::Any && api.key != api::FETCH);
             admission.admits_api(api) && !(is_muted && api.key == api::PRODUCE)
         };
+        idle_check.as_mut().reset(last + idle_policy.idle_time_max());
         tokio::select! {
             response = next_response(&mut queue) => {
                 write_ready_responses(stream, response?, &mut queue, &accounts).await?;
@@ -150,13 +154,13 @@ async fn serve_requests(
                 waiting = Some(request);
             }
             () = quotas.wait_until_unmuted(), if is_muted => last = Instant::now(),
-            () = stopping.wait_for_stop(), if is_idle => {}
+            () = &mut stopped, if is_idle => return Ok(()),
             () = &mut socket_check, if !is_idle || is_muted => {
                 stream.socket().peer_addr()?;
                 socket_check.as_mut().reset(Instant::now() + SOCKET_CHECK_INTERVAL);
             }
             // This includes a muted connection, because its unread request hides that the client has disconnected.
-            () = sleep_until(last + idle_policy.idle_time_max()), if is_idle => {
+            () = &mut idle_check, if is_idle => {
                 if is_muted || !requests.is_receiving() {
                     return Ok(());
                 }

@@ -3,10 +3,11 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use futures_util::FutureExt;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use quire_protocol::limits;
 use quire_transport::AdaptiveTcpStream;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsStream;
@@ -25,6 +26,8 @@ use crate::net::tcp::detect_dead_peer;
 use crate::tls::peers::parse_broker_name;
 
 const TLS_HELLO_BYTE: u8 = 0x16;
+/// A shorter request takes one system call and not three. Longer bodies bypass the buffer, and TLS has its own.
+const READ_BUFFER_BYTES: usize = 2048;
 
 pub(super) const LISTENER_FULL_REASON: &str =
     "the listener is full: raise kafka.connections_max, or the limit of open files";
@@ -34,9 +37,9 @@ pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {
     fn socket(&self) -> &TcpStream;
 }
 
-impl Stream for AdaptiveTcpStream {
+impl Stream for BufReader<AdaptiveTcpStream> {
     fn socket(&self) -> &TcpStream {
-        self.get_ref()
+        self.get_ref().get_ref()
     }
 }
 
@@ -105,16 +108,22 @@ async fn log_in_and_serve(
     tracing::debug!(%address, principal = login.principal, "Kafka client connected");
     let client =
         Client::new(Arc::clone(context), Arc::clone(listener), login.principal.clone(), address, host);
+    // The set polls these rare events only when one of them fires, and not for each request.
+    let mut closing = FuturesUnordered::from_iter([async {
+        tokio::select! {
+            () = TokenSession::wait_until_ended(session.as_ref()) => {
+                // This is no rejection: Java's client renews a session only when it has a request to send.
+                tracing::debug!(%address, principal = login.principal, "the client's token has ended");
+                Ok(())
+            }
+            () = context.cluster.wait_until_removed() => Ok(()),
+            () = client.wait_for_close_deadline() => Ok(()),
+            why = login.wait_until_revoked(context) => Err(CloseReason::rejected(why)),
+        }
+    }]);
     let ended = tokio::select! {
         ended = connection::serve(&mut stream, &client, slot, session.as_ref()) => ended,
-        () = TokenSession::wait_until_ended(session.as_ref()) => {
-            // This is no rejection: Java's client renews a session only when it has a request to send.
-            tracing::debug!(%address, principal = login.principal, "the client's token has ended");
-            Ok(())
-        }
-        () = context.cluster.wait_until_removed() => Ok(()),
-        () = client.wait_for_close_deadline() => Ok(()),
-        why = login.wait_until_revoked(context) => Err(CloseReason::rejected(why)),
+        Some(ended) = closing.next() => ended,
     };
     // Send TLS's close_notify, if that needs no waiting.
     let _ = stream.shutdown().now_or_never();
@@ -136,7 +145,7 @@ async fn authenticate(
         (listener.listen.security, Login::without_credentials(&listener.listen.principal));
     let socket = AdaptiveTcpStream::new(socket);
     let mut stream: Box<dyn Stream> = match &listener.tls {
-        None => Box::new(socket),
+        None => Box::new(BufReader::with_capacity(READ_BUFFER_BYTES, socket)),
         Some(acceptor) => {
             expect_tls(socket.get_ref()).await?;
             let stream = acceptor.accept(socket).await.map_err(|error| {
