@@ -160,7 +160,7 @@ async fn receive_all(
             Ok(received) => received,
             Err(end) => return end,
         };
-        router.send(shard, Event::FromLeader { leader: uplink.leader(), message, frames });
+        router.send_batched(shard, Event::FromLeader { leader: uplink.leader(), message, frames });
     }
 }
 

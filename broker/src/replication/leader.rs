@@ -66,7 +66,7 @@ async fn receive_all(link: &Arc<Downlink>, partitions: &Partitions, recv: &mut R
             Err(end) => return end,
         };
         match requests.take(message, router.shards(), |partition| router.shard_of(partition)) {
-            Ok(events) => events.into_iter().for_each(|(shard, event)| router.send(shard, event)),
+            Ok(events) => events.into_iter().for_each(|(shard, event)| router.send_batched(shard, event)),
             Err(error) => return error.into(),
         }
     }

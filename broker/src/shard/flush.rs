@@ -4,20 +4,20 @@
 //! other threads, so no acknowledgement waits behind a recovery. Results return as events.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, Sender};
+use crossbeam_channel::Sender;
 use quire_protocol::{TopicPartition, limits};
 use quire_storage::JobKind;
 use tracing::Span;
 
 use super::event::Event;
-use super::fair_queue::FairQueue;
 use super::health::DiskHealth;
 use super::router::DirectSender;
 use super::task::{ScrubStep, Task, TaskDone};
+use super::task_queue;
 use crate::metrics::ShardMetrics;
 use crate::threads;
 
@@ -75,40 +75,12 @@ impl FlusherQueue {
             | Task::RebuildAndTruncate { .. }
             | Task::Close(_) => &self.openings,
         };
-        queue.send(submitted);
+        queue.send(partition.topic, submitted);
     }
 }
 
-/// One end of a queue of tasks. The channel carries one signal for each task.
-#[derive(Clone)]
-struct TaskChannel<End> {
-    tasks: Arc<Mutex<FairQueue<SubmittedTask>>>,
-    signals: End,
-}
-
-type TaskSender = TaskChannel<Sender<()>>;
-type TaskReceiver = TaskChannel<Receiver<()>>;
-
-fn task_channel() -> (TaskSender, TaskReceiver) {
-    let (tasks, (sender, receiver)) =
-        (Arc::new(Mutex::new(FairQueue::new())), crossbeam_channel::unbounded());
-    (TaskChannel { tasks: Arc::clone(&tasks), signals: sender }, TaskChannel { tasks, signals: receiver })
-}
-
-impl TaskSender {
-    fn send(&self, task: SubmittedTask) {
-        self.tasks.lock().unwrap_or_else(PoisonError::into_inner).push(task.partition.topic, task);
-        self.signals.send(()).expect("flushers run as long as a shard can reach them");
-    }
-}
-
-impl TaskReceiver {
-    /// Waits for a task. Returns `None` once the queue is empty and has no sender.
-    fn recv(&self) -> Option<SubmittedTask> {
-        self.signals.recv().ok()?;
-        self.tasks.lock().unwrap_or_else(PoisonError::into_inner).pop()
-    }
-}
+type TaskSender = task_queue::Sender<SubmittedTask>;
+type TaskReceiver = task_queue::Receiver<SubmittedTask>;
 
 /// The pool's threads. They end when every [`FlusherQueue`] is gone.
 #[derive(Debug)]
@@ -154,7 +126,7 @@ impl Flushers {
         };
         started.push(threads::spawn("scrubber".to_owned(), scrub)?);
         let mut start_paced_thread = |name: &str| -> io::Result<_> {
-            let ((submit, submitted), metrics) = (task_channel(), metrics.clone());
+            let ((submit, submitted), metrics) = (task_queue::channel(), metrics.clone());
             started.push(threads::spawn(name.to_owned(), move || run_paced_steps(&submitted, &metrics))?);
             Ok(submit)
         };
@@ -183,9 +155,9 @@ fn start_threads<P: Fn(TopicPartition, Task) -> TaskDone + Send + 'static>(
     started: &mut Vec<JoinHandle<()>>,
     perform: impl Fn(usize) -> P,
 ) -> io::Result<TaskSender> {
-    let (submit, submitted) = task_channel();
+    let (submit, submitted) = task_queue::channel();
     for number in 0..count {
-        let (submitted, perform) = (submitted.clone(), perform(number));
+        let (submitted, perform) = (Arc::clone(&submitted), perform(number));
         started.push(threads::spawn(format!("{name}-{number}"), move || run_flusher(&submitted, &perform))?);
     }
     Ok(submit)

@@ -50,6 +50,7 @@ mod run;
 mod salvage;
 mod scrubbing;
 mod task;
+mod task_queue;
 #[cfg(test)]
 mod tests;
 mod waiters;

@@ -98,7 +98,7 @@ impl Shards {
         let start = |number| start_shard(number, &options, &queue, &health);
         let shards = (0..options.shards).map(start).collect::<io::Result<Vec<_>>>()?;
         let queues = shards.iter().map(|shard| shard.sender.requests.clone()).collect();
-        let router = Router(shards.iter().map(|shard| shard.sender.direct.clone()).collect());
+        let router = Router(shards.iter().map(|shard| shard.sender.clone()).collect());
         let store = Store { disk: options.disk, dir: options.dir };
         let partitions =
             Partitions::new(metadata.clone(), options.broker, queues, router, health, store.clone());
@@ -168,6 +168,7 @@ fn start_shard(
     let (requests, requests_in) = mpsc::channel(limits::SHARD_QUEUE_EVENTS);
     let (direct, direct_in) = crossbeam_channel::unbounded();
     let (doorbell, rings) = create_doorbell();
+    let waker = doorbell.waker.clone();
     let inbox = Inbox { requests: requests_in, doorbell, direct: direct_in };
     let store = Store { disk: options.disk.clone(), dir: options.dir.clone() };
     let (now, metrics) = (options.clock.now(), options.metrics.clone());
@@ -190,5 +191,5 @@ fn start_shard(
     let direct = DirectSender { events: direct, shard: thread.thread().clone() };
     let parked = thread.thread().clone();
     threads::spawn_task("doorbell", rings.wake_on_ring(move || parked.unpark()));
-    Ok(ShardThread { sender: ShardSender { requests, direct }, thread })
+    Ok(ShardThread { sender: ShardSender { requests, direct, doorbell: waker }, thread })
 }

@@ -1,6 +1,7 @@
 //! Maps partitions to shards, and delivers events to them.
 
 use std::sync::Arc;
+use std::task::Waker;
 use std::thread::Thread;
 
 use crossbeam_channel::Sender;
@@ -17,6 +18,7 @@ pub(super) struct ShardSender {
     pub(super) requests: mpsc::Sender<Request>,
     /// The queue for control events. Sending to it never blocks.
     pub(super) direct: DirectSender,
+    pub(super) doorbell: Waker,
 }
 
 /// Sends events to a shard without blocking. The queue is bounded in effect: two file jobs per partition.
@@ -37,7 +39,7 @@ impl DirectSender {
 
 /// Sends events to any shard without blocking.
 #[derive(Debug, Clone)]
-pub(crate) struct Router(pub(super) Arc<[DirectSender]>);
+pub(crate) struct Router(pub(super) Arc<[ShardSender]>);
 
 impl Router {
     pub(crate) fn shards(&self) -> usize {
@@ -49,7 +51,15 @@ impl Router {
     }
 
     pub(crate) fn send(&self, shard: usize, event: Event) {
-        self.0[shard].send(event);
+        self.0[shard].direct.send(event);
+    }
+
+    /// Like [`Router::send`], but wakes the shard once for all the events that this thread has ready.
+    pub(crate) fn send_batched(&self, shard: usize, event: Event) {
+        let ShardSender { direct, doorbell, .. } = &self.0[shard];
+        if direct.events.send(event).is_ok() {
+            doorbell.wake_by_ref();
+        }
     }
 
     /// Delivers an event to the shard that owns a partition.
