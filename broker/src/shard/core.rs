@@ -44,6 +44,8 @@ pub struct Limits {
     pub key_index_run_entries: usize,
     /// How long local retention keeps the archived batches that a producer may send again.
     pub producer_hold: Duration,
+    /// How long after a replicated write small batches may wait for its commit.
+    pub linger_max: Duration,
 }
 
 impl Default for Limits {
@@ -54,6 +56,7 @@ impl Default for Limits {
             merging: MergeSettings::default(),
             key_index_run_entries: limits::KEY_INDEX_RUN_ENTRIES,
             producer_hold: limits::PRODUCER_IDLE_TIME,
+            linger_max: super::linger::LINGER_MAX,
         }
     }
 }

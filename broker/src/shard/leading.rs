@@ -39,6 +39,7 @@ use super::core::{Outbound, PartitionCore};
 use super::event::{Outcome, SlotProgress};
 use super::handle::PartitionRole;
 use super::key_lookup::KeyLookupDone;
+use super::linger::Linger;
 use super::link::{Downlink, SlotMessage};
 use super::reply::{ProduceReply, Reply};
 use super::request::ProduceRequest;
@@ -59,8 +60,9 @@ pub(super) struct LeaderRole {
     pub(super) copies: CopyQueue,
     /// The log is allocating space for the next batch.
     awaits_space: bool,
-    /// When to check again, while queued batches wait for the wall clock to be verified.
+    /// When to check again, while queued batches wait for the wall clock to be verified or for a commit.
     held_until: Option<Time>,
+    linger: Linger,
     waiters: Waiters,
     /// Streams that were sent an error. Their batches still in flight must not be appended.
     broken: Vec<mpsc::WeakSender<ProduceReply>>,
@@ -138,6 +140,7 @@ impl LeaderRole {
             copies: CopyQueue::default(),
             awaits_space: false,
             held_until: None,
+            linger: Linger::default(),
             waiters,
             broken,
             followers: BTreeMap::new(),
@@ -405,6 +408,8 @@ impl LeaderRole {
             !self.queued.is_empty() || self.conditional.has_batches() || self.copies.has_batches();
         self.held_until =
             (now.awaits_verdict && has_batches).then(|| now.time + limits::CLOCK_VERDICT_POLL_INTERVAL);
+        self.linger.on_high_watermark(now.time, self.leader.high_watermark());
+        self.held_until = self.held_until.or_else(|| self.linger_end(core).filter(|end| now.time < *end));
         match self.conditional.has_batches() {
             true => self.append_in_turns(core, now, tasks),
             false => self.append_queued(core, now),
@@ -541,6 +546,13 @@ impl LeaderRole {
     #[cfg(feature = "mutants")]
     pub(super) fn keeps_stale_progress(&self) -> bool {
         mutant::is_on(Mutant::ProgressReset) || mutant::is_on(Mutant::FollowedInEpoch)
+    }
+
+    fn linger_end(&self, core: &PartitionCore) -> Option<Time> {
+        let written_at = self.linger.awaited_write(self.queued.iter().map(|it| it.batch.bytes.len()))?;
+        let can_wait =
+            self.queued.iter().all(|it| it.pending.acks == Acks::All) && !self.conditional.has_batches();
+        can_wait.then(|| written_at + core.limits.linger_max)
     }
 
     fn can_append(&self) -> bool {
@@ -756,6 +768,9 @@ impl LeaderRole {
             self.waiters.queue_ack(pending, frame.next_offset(), ack);
             core.metrics.appended_records.increment(frame.next_offset().0 - frame.base_offset.0);
             core.metrics.appended_bytes.increment(frame.frame_len() as u64);
+        }
+        if self.leader.in_sync().len() > 1 {
+            self.linger.on_appended(now.time, core.log.end_offset());
         }
         self.handle_input(core, now, LeaderInput::Appended { end: core.log.end_offset() });
         core.on_appended(now);

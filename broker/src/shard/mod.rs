@@ -33,6 +33,7 @@ mod health;
 mod image_change;
 mod key_lookup;
 mod leading;
+mod linger;
 mod link;
 mod missing;
 mod pace;

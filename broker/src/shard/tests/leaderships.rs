@@ -32,7 +32,7 @@ fn follow_request(leader_epoch: u32, last_epoch: u32, end: Offset) -> Follow {
 
 impl Rig {
     /// Creates a leader of three replicas, with one silent follower in the ISR.
-    fn leader_of_three() -> Rig {
+    pub(super) fn leader_of_three() -> Rig {
         let mut rig = Rig::with_first_record(TopicConfig::default());
         rig.assign(leader_assignment(2, &[OTHER, THIRD_BROKER]));
         rig

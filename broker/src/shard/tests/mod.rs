@@ -13,6 +13,7 @@ mod group_commit;
 mod inline_sync;
 mod leaderships;
 mod lifecycle;
+mod lingering;
 mod producers;
 mod scrubbing;
 mod suspects;

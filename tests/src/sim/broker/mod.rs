@@ -71,6 +71,8 @@ pub struct Broker {
     pub down_until: Time,
     pub scrub_interval: Duration,
     pub repairs_holes: bool,
+    /// Whether small batches may wait for a commit.
+    pub lingers: bool,
     /// The number of the current process.
     pub incarnation: u64,
     pub running: Option<RunningBroker>,
@@ -250,6 +252,7 @@ impl Broker {
             down_until: Time::ZERO,
             scrub_interval: SCRUB_SETTINGS.interval,
             repairs_holes: false,
+            lingers: false,
             incarnation: 0,
             running: None,
             left: BTreeMap::new(),
@@ -304,6 +307,7 @@ impl Broker {
             // Small, so that key indexes write and merge files.
             key_index_run_entries: 16,
             producer_hold: Duration::from_millis(500),
+            linger_max: Duration::from_millis(if self.lingers { 50 } else { 0 }),
             // Two of three brokers merge even the smallest segments.
             merging: match self.directory % 3 {
                 0 => MergeSettings::default(),

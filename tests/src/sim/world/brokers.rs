@@ -614,6 +614,8 @@ impl World {
             None => running.apply_entries(&self.quorum.committed_from(0)[..known]),
         };
         broker.repairs_holes = self.options.repairs_holes;
+        // Regression seeds lack this bit, and so keep their runs.
+        broker.lingers = self.options.seed > u32::MAX.into() && self.options.seed & 0x1_0000 != 0;
         broker.start(now, restore, &mut effects);
         let process = self.process_id(id);
         self.log(format_args!("broker {id}: starts"));

@@ -1,0 +1,45 @@
+//! Decides when small batches wait for the commit that is under way, so that they share the next one.
+//!
+//! A replicated write costs each replica a message, a write and a sync, whatever its size. Waiting costs a batch up to one round trip.
+//! So batches wait only while commits take more than twice their shortest time, which means that queues delay them and not the distance.
+
+use std::time::Duration;
+
+use quire_engine::Time;
+use quire_protocol::{Offset, limits};
+
+/// The default for [`super::Limits::linger_max`].
+pub(super) const LINGER_MAX: Duration = Duration::from_millis(10);
+/// So many bytes are worth a write of their own. A full batch of Java's producer exceeds them.
+const BYTES_MAX: usize = 8 * 1024;
+/// A producer can still send while so many of its batches wait.
+const BATCHES_MAX: usize = limits::PRODUCE_WINDOW_BATCHES as usize / 2;
+
+/// Times the commits of a partition's leader, one at a time.
+#[derive(Debug, Default)]
+pub(super) struct Linger {
+    /// The log end after the timed write, and when it was written.
+    timed: Option<(Offset, Time)>,
+    shortest: Option<Duration>,
+    is_congested: bool,
+}
+
+impl Linger {
+    pub(super) fn on_appended(&mut self, now: Time, end: Offset) {
+        self.timed.get_or_insert((end, now));
+    }
+
+    pub(super) fn on_high_watermark(&mut self, now: Time, high_watermark: Offset) {
+        if let Some((_, written_at)) = self.timed.take_if(|(end, _)| *end <= high_watermark) {
+            let took = now.since(written_at);
+            let shortest = self.shortest.unwrap_or(took).min(took);
+            (self.shortest, self.is_congested) = (Some(shortest), took > 2 * shortest);
+        }
+    }
+
+    /// Returns the time of the write whose commit batches of these sizes should wait for, if any.
+    pub(super) fn awaited_write(&self, sizes: impl ExactSizeIterator<Item = usize>) -> Option<Time> {
+        let (_, written_at) = self.timed.filter(|_| self.is_congested)?;
+        ((1..BATCHES_MAX).contains(&sizes.len()) && sizes.sum::<usize>() < BYTES_MAX).then_some(written_at)
+    }
+}
