@@ -181,6 +181,8 @@ mod tests {
     use crate::tls::clients::{self, BrokerCertificate};
     use crate::tls::member::{self, BrokerCredentials, ExistingAuthority};
 
+    const ETHERNET_ENV_VAR: &str = "QUIRE_TEST_ETHERNET_MTU";
+
     fn open_broker(socket: Socket, made: &BrokerCredentials) -> Endpoint {
         let certificate = BrokerCertificate::new(&made.broker, &made.authority_pem).expect("just made");
         let trust = Arc::new(crate::tls::trust::Trust::new(&made.authority_pem).expect("just made"));
@@ -225,7 +227,11 @@ mod tests {
         let address = broker.local_addr().expect("it is bound");
         // The settings for a remote peer are also tried on loopback, which would carry larger datagrams.
         let elsewhere = SocketAddr::from(([192, 0, 2, 1], 0));
-        for (peer, found, probes_max) in [(loopback, 32_000..=32_000, 3), (elsewhere, 8_900..=8_972, 10)] {
+        let cases = match std::env::var_os(ETHERNET_ENV_VAR) {
+            None => [(loopback, 32_000..=32_000, 3), (elsewhere, 8_900..=8_972, 10)],
+            Some(_) => [(loopback, 1_472..=1_472, 4), (elsewhere, 1_452..=1_472, 25)],
+        };
+        for (peer, found, probes_max) in cases {
             let mut config = client_config(&made);
             config.transport_config(Arc::new(transport_config(peer)));
             let client = Endpoint::client(loopback).expect("a port");
@@ -245,6 +251,18 @@ mod tests {
                 connection.stats().path
             );
         }
+    }
+
+    /// Regression: datagrams stayed at 1,200 bytes on a loopback with Ethernet's MTU, as benchmarks have it.
+    #[test]
+    #[ignore = "needs network namespaces"]
+    fn datagrams_fill_a_lowered_mtu() {
+        let script =
+            r#"PATH=$PATH:/usr/sbin; ip link set lo up mtu 1500 && exec "$0" the_largest_datagram_is_found"#;
+        let mut child = std::process::Command::new("unshare");
+        child.args(["--map-root-user", "--net", "sh", "-c", script]).env(ETHERNET_ENV_VAR, "1");
+        let output = child.arg(std::env::current_exe().expect("a program")).output().expect("it runs");
+        assert!(String::from_utf8_lossy(&output.stdout).contains("ok. 1 passed"), "{output:?}");
     }
 
     /// Regression: only one reset was sent every 20 ms.

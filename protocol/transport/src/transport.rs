@@ -51,11 +51,36 @@ pub fn keep_alive_interval(idle_timeout: Duration) -> Duration {
 /// oversized one is lost three times.
 fn mtu_discovery_config(peer: IpAddr) -> MtuDiscoveryConfig {
     let mut discovery = MtuDiscoveryConfig::default();
-    match peer.to_canonical().is_loopback() {
-        true => discovery.upper_bound(limits::UDP_PAYLOAD_BYTES_MAX).minimum_change(LOOPBACK_MTU_STEP_MIN),
-        false => discovery.upper_bound(JUMBO_PAYLOAD_BYTES),
-    };
+    let peer = peer.to_canonical();
+    if !peer.is_loopback() {
+        discovery.upper_bound(JUMBO_PAYLOAD_BYTES);
+    } else if let Some(bytes) =
+        route_payload_bytes(peer).filter(|bytes| *bytes < limits::UDP_PAYLOAD_BYTES_MAX)
+    {
+        // Large steps would pass over a lowered MTU, and leave the datagrams at QUIC's minimum.
+        discovery.upper_bound(bytes);
+    } else {
+        discovery.upper_bound(limits::UDP_PAYLOAD_BYTES_MAX).minimum_change(LOOPBACK_MTU_STEP_MIN);
+    }
     discovery
+}
+
+/// Returns the largest UDP payload of the kernel's route to an address. Sends nothing.
+#[cfg(target_os = "linux")]
+fn route_payload_bytes(peer: IpAddr) -> Option<u16> {
+    use rustix::net::{AddressFamily, SocketFlags, SocketType, connect, socket_with, sockopt};
+
+    let (family, header_bytes) =
+        if peer.is_ipv4() { (AddressFamily::INET, 20 + 8) } else { (AddressFamily::INET6, 40 + 8) };
+    let socket = socket_with(family, SocketType::DGRAM, SocketFlags::CLOEXEC, None).ok()?;
+    connect(&socket, &std::net::SocketAddr::new(peer, 0)).ok()?;
+    let mtu = if peer.is_ipv4() { sockopt::ip_mtu(&socket) } else { sockopt::ipv6_mtu(&socket) };
+    mtu.ok()?.checked_sub(header_bytes)?.try_into().ok()
+}
+
+#[cfg(not(target_os = "linux"))]
+fn route_payload_bytes(_: IpAddr) -> Option<u16> {
+    None
 }
 
 /// Sizes the send window for the connection's path. The shortest round trip counts, because those of a handshake include the time
