@@ -168,7 +168,8 @@ fn start_shard(
     let (requests, requests_in) = mpsc::channel(limits::SHARD_QUEUE_EVENTS);
     let (direct, direct_in) = crossbeam_channel::unbounded();
     let (doorbell, rings) = create_doorbell();
-    let waker = doorbell.waker.clone();
+    // Replication has a doorbell of its own, because polling for more only pays after clients' requests.
+    let (replication, replication_rings) = create_doorbell();
     let inbox = Inbox { requests: requests_in, doorbell, direct: direct_in };
     let store = Store { disk: options.disk.clone(), dir: options.dir.clone() };
     let (now, metrics) = (options.clock.now(), options.metrics.clone());
@@ -189,7 +190,9 @@ fn start_shard(
         run::run(shard, inbox, &outputs, &*clock);
     })?;
     let direct = DirectSender { events: direct, shard: thread.thread().clone() };
-    let parked = thread.thread().clone();
-    threads::spawn_task("doorbell", rings.wake_on_ring(move || parked.unpark()));
-    Ok(ShardThread { sender: ShardSender { requests, direct, doorbell: waker }, thread })
+    for rings in [rings, replication_rings] {
+        let parked = thread.thread().clone();
+        threads::spawn_task("doorbell", rings.wake_on_ring(move || parked.unpark()));
+    }
+    Ok(ShardThread { sender: ShardSender { requests, direct, doorbell: replication.waker }, thread })
 }

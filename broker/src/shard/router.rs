@@ -18,6 +18,7 @@ pub(super) struct ShardSender {
     pub(super) requests: mpsc::Sender<Request>,
     /// The queue for control events. Sending to it never blocks.
     pub(super) direct: DirectSender,
+    /// Wakes the shard after the calling thread has run its ready tasks.
     pub(super) doorbell: Waker,
 }
 
