@@ -16,6 +16,9 @@ use super::{CHOSEN, CongestionControl, LONG_PATH_RTT_MIN};
 const ACKED_PER_LOST_MIN: u64 = 32;
 /// Random loss exceeds that share by at most this many packets, plus a small part of the window.
 const EXCESS_PACKETS_MAX: u64 = 8;
+/// Busy hosts cause smaller or briefer delays than these without any queue in the network.
+const QUEUE_DELAY_MIN: Duration = Duration::from_millis(2);
+const QUEUE_DURATION_MIN: Duration = Duration::from_millis(20);
 /// How long the filter remembers the window at which a queue overflowed.
 const OVERFLOW_MEMORY: Duration = Duration::from_secs(30);
 
@@ -63,8 +66,8 @@ impl TolerantCubic {
     fn record_delivery(&mut self, now: Instant, bytes: u64, rtt: Duration, rtt_min: Duration) {
         self.excess_lost_bytes = self.excess_lost_bytes.saturating_sub(bytes / ACKED_PER_LOST_MIN);
         // A queue delays every packet, and jitter only some. So one quick packet counts for several round trips.
-        if rtt <= rtt_min * 5 / 4 {
-            self.unqueued_until = Some(now + 3 * rtt_min);
+        if rtt <= rtt_min + (rtt_min / 4).max(QUEUE_DELAY_MIN) {
+            self.unqueued_until = Some(now + (3 * rtt_min).max(QUEUE_DURATION_MIN));
         }
     }
 }

@@ -1,5 +1,5 @@
 //! Switches a TCP connection to the kernel's BBR once it keeps losing packets on a long path. Other connections keep the system's
-//! algorithm, because BBR nearly stops sending for 200 ms every 10 s to measure the round trip.
+//! algorithm, because BBR nearly stops a busy connection for 200 ms every 10 s to measure the round trip.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
