@@ -87,7 +87,7 @@ fn switch(stream: &TcpStream, algorithm: &str) {
     static WARNING: Once = Once::new();
     if let Err(error) = kernel::set_algorithm(stream, algorithm) {
         WARNING.call_once(|| {
-            tracing::warn!(%error, "TCP cannot use {algorithm}: it needs Linux, with {algorithm} in net.ipv4.tcp_allowed_congestion_control");
+            tracing::warn!(%error, "TCP cannot use {algorithm}: Linux must list it in net.ipv4.tcp_allowed_congestion_control");
         });
     }
 }
