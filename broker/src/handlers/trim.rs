@@ -55,9 +55,6 @@ pub(crate) async fn trim(caller: &Caller, request: TrimRequest) -> Result<Vec<Re
     if !request.validate_only {
         let partitions = request.before.len();
         tracing::info!(topic = %known.name, partitions, principal = caller.principal, "deleting records on request");
-        if image.is_archived(known) {
-            caller.context.features.archive.wait_for_cut().await;
-        }
     }
     let mut found = Vec::with_capacity(request.before.len());
     let arrived_at = Instant::now();
@@ -69,6 +66,17 @@ pub(crate) async fn trim(caller: &Caller, request: TrimRequest) -> Result<Vec<Re
             leadership::wait_for_lease(caller, id, arrived_at).await;
         }
         found.push(find_new_log_start(caller, id, *before, request.validate_only).await);
+    }
+    // The offsets are resolved first, so that records which arrive during the wait stay.
+    let deletes_records = found.iter().flatten().any(|(partition, to)| *to > partition.log_start());
+    if deletes_records && !request.validate_only && image.is_archived(known) {
+        let time = request.follower_timeout.map_or(WAIT_TIME_MAX, |time| time / 2);
+        caller.context.features.archive.wait_for_cut(time).await;
+        for found in &mut found {
+            if let Ok((partition, to)) = found {
+                *found = find_new_log_start(caller, partition.id(), TrimPoint::Offset(*to), false).await;
+            }
+        }
     }
     let trimmed = found.into_iter().map(async |found| match found {
         Ok((_, to)) if request.validate_only => Ok(to),

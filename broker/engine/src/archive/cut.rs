@@ -177,7 +177,7 @@ pub fn carry_forward(cut: &mut Cut, image: &Image) {
 /// Whether records that a group had yet to read at the cut were deleted between two images.
 pub fn is_overtaken(cut: &Cut, before: &Image, after: &Image) -> bool {
     let committed = cut.groups.values().flat_map(|group| &group.offsets).map(|(id, it)| (id, it.offset));
-    // A group may have made its first commit after the cut.
+    // A group may have made its first commit after the cut. The cut has no log starts, so this covers only a partition's first trim.
     committed.chain(cut.partitions.keys().map(|id| (id, Offset::ZERO))).any(|(id, next)| {
         cut.partitions.get(id).is_some_and(|partition| next < partition.end)
             && (archived_start(before, *id)..archived_start(after, *id)).contains(&next)

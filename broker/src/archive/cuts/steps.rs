@@ -1,6 +1,7 @@
 //! Carries out the steps of a cut: the controller sends them, and each leader keeps its notes until they are collected.
 
 use std::sync::{Arc, MutexGuard};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
@@ -33,14 +34,14 @@ pub(super) struct Notes {
 
 impl Archive {
     /// Gives a cut that is under way some time to upload the records that a trim is about to delete.
-    pub(crate) async fn wait_for_cut(&self) {
+    pub(crate) async fn wait_for_cut(&self, time_max: Duration) {
         let wait = async {
             let _turn = self.cuts.trim_turn.lock().await;
             let (_, controller) = self.cluster.metadata.quorum().leader?;
             call(self, controller, CutRequest { step: AWAIT_CUT, ..CutRequest::default() }).await.ok()
         };
         // After a failure the trim goes on, and the controller repeats the cut if necessary.
-        let _ = timeout(super::TRIM_HOLD_MAX, Box::pin(wait)).await;
+        let _ = timeout(time_max.min(super::TRIM_HOLD_MAX), Box::pin(wait)).await;
     }
 }
 
