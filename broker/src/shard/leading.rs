@@ -238,6 +238,7 @@ impl LeaderRole {
     pub(super) fn configure(&mut self, core: &mut PartitionCore, now: Now, assignment: &Assignment) {
         let (sync, min_insync_replicas) = (core.config.sync, core.config.min_insync_replicas);
         let membership = assignment.membership.clone();
+        self.linger.forget_times();
         self.handle_input(core, now, LeaderInput::Reconfigured { membership, sync, min_insync_replicas });
     }
 

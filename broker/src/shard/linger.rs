@@ -12,7 +12,7 @@ use quire_protocol::{Offset, limits};
 pub(super) const LINGER_MAX: Duration = Duration::from_millis(10);
 /// So many bytes are worth a write of their own. A full batch of Java's producer exceeds them.
 const BYTES_MAX: usize = 8 * 1024;
-/// A producer can still send while so many of its batches wait.
+/// A native producer can still send while so many of its batches wait.
 const BATCHES_MAX: usize = limits::PRODUCE_WINDOW_BATCHES as usize / 2;
 
 /// Times the commits of a partition's leader, one at a time.
@@ -37,9 +37,32 @@ impl Linger {
         }
     }
 
+    /// Starts measuring again, because other replicas or settings change the time of a commit.
+    pub(super) fn forget_times(&mut self) {
+        self.shortest = None;
+    }
+
     /// Returns the time of the write whose commit batches of these sizes should wait for, if any.
     pub(super) fn awaited_write(&self, sizes: impl ExactSizeIterator<Item = usize>) -> Option<Time> {
         let (_, written_at) = self.timed.filter(|_| self.is_congested)?;
         ((1..BATCHES_MAX).contains(&sizes.len()) && sizes.sum::<usize>() < BYTES_MAX).then_some(written_at)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_distant_replica_that_joins_is_not_congestion() {
+        let waits_after = |linger: &mut Linger, millis| {
+            linger.on_appended(Time::ZERO, Offset(1));
+            linger.on_high_watermark(Time::ZERO + Duration::from_millis(millis), Offset(1));
+            linger.is_congested
+        };
+        let mut linger = Linger::default();
+        assert_eq!([1, 20].map(|millis| waits_after(&mut linger, millis)), [false, true]);
+        linger.forget_times();
+        assert_eq!([20, 50].map(|millis| waits_after(&mut linger, millis)), [false, true]);
     }
 }

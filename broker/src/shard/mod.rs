@@ -2,7 +2,7 @@
 //!
 //! In each round a shard applies all ready events, writes each partition's batches with one call, hands
 //! blocking disk work to the flushers, and sends the replies that are due. Producers on one partition thus
-//! share a write and a sync without a timer, and a shard's state needs no lock.
+//! share a write and a sync, and a shard's state needs no lock.
 //!
 //! - From outside: `partitions` finds a partition's `handle`, which sends a `request` and gets a `reply`.
 //! - The loop: `event` lists the inputs, `router` delivers them, `doorbell` wakes the thread, `run` collects
