@@ -66,7 +66,8 @@ impl AdaptiveTcpStream {
             Ok(path) if path.rtt_min < LONG_PATH_RTT_MIN => {}
             Ok(path) if watch.record_check(path.retransmissions) => switch(&self.stream, "bbr"),
             Ok(_) => return,
-            Err(error) => tracing::debug!(%error, "cannot read a TCP connection's statistics"),
+            // The cause may pass, such as a lack of file descriptors.
+            Err(error) => return tracing::trace!(%error, "cannot read a TCP connection's statistics"),
         }
         self.watch = None;
     }
