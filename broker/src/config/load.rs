@@ -362,7 +362,7 @@ fn syntax_error(error: &toml::de::Error, text: &str, origin: &str) -> ConfigErro
 pub fn cause_in_line(text: &str, at: usize) -> Option<&'static str> {
     match text.lines().nth(line_number(text, at) - 1)?.trim_ascii_start() {
         line if line.starts_with("```") => Some("remove the Markdown fence"),
-        line if line.starts_with('/') => Some("only TOML has comments, and they begin with #"),
+        line if line.starts_with('/') => Some("a comment begins with # in TOML, and JSON has none"),
         line if line.contains('\u{a0}') => Some("the line has a no-break space"),
         line if line.contains(['“', '”', '‘', '’']) => Some("the line has typographic quotes"),
         _ => None,
