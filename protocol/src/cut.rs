@@ -35,7 +35,9 @@ pub struct PartitionCut {
 pub struct GroupCut {
     /// The user whose quota the group counts against.
     pub owner: Option<Arc<str>>,
-    /// The committed offsets.
+    /// Whether it is a share group.
+    pub is_share: bool,
+    /// The committed offsets, or a share group's start offsets.
     pub offsets: BTreeMap<TopicPartition, CutOffset>,
 }
 
@@ -84,6 +86,7 @@ impl Cut {
         let groups = self.groups.iter().map(|(group, it)| stored::GroupCut {
             group: group.to_string(),
             owner: it.owner.as_deref().map(str::to_owned),
+            is_share: it.is_share,
             offsets: it.offsets.iter().map(offset).collect(),
         });
         stored::Cut { time: self.time.0, partitions: partitions.collect(), groups: groups.collect() }
@@ -118,7 +121,8 @@ impl Cut {
         };
         let groups = cut.groups.into_iter().map(|it| {
             let offsets = it.offsets.into_iter().map(offset).collect::<Option<_>>()?;
-            Some((Arc::from(it.group), GroupCut { owner: it.owner.map(Arc::from), offsets }))
+            let group = GroupCut { owner: it.owner.map(Arc::from), is_share: it.is_share, offsets };
+            Some((Arc::from(it.group), group))
         });
         Some(Cut {
             time: Timestamp(cut.time),

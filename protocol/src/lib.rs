@@ -13,6 +13,7 @@ pub mod batch;
 pub mod condition;
 pub mod contents;
 pub mod cut;
+pub mod dead_letter;
 pub mod error_code;
 pub mod frame;
 pub mod group_name;

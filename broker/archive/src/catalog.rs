@@ -265,7 +265,11 @@ mod tests {
             cut: Some(Cut {
                 time: Timestamp(13),
                 partitions: [(id, PartitionCut { end: Offset(11), open })].into(),
-                groups: [("billing".into(), GroupCut { owner: Some("bills".into()), offsets })].into(),
+                groups: [(
+                    "billing".into(),
+                    GroupCut { owner: Some("bills".into()), is_share: true, offsets },
+                )]
+                .into(),
             }),
         }
     }

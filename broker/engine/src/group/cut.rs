@@ -14,7 +14,10 @@ impl Groups {
             let offsets = state.offsets.iter().map(|(id, it)| {
                 (*id, CutOffset { offset: it.offset, negative: it.negative, metadata: it.metadata.clone() })
             });
-            (group.clone(), GroupCut { owner: state.owner().cloned(), offsets: offsets.collect() })
+            (
+                group.clone(),
+                GroupCut { owner: state.owner().cloned(), is_share: false, offsets: offsets.collect() },
+            )
         });
         groups.collect()
     }

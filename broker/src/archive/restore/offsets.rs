@@ -36,13 +36,17 @@ pub(in crate::archive) fn serve(archive: &Arc<Archive>) {
 /// Returns the groups' offsets for these topics, in parts that fit one request.
 pub(super) fn split(cut: &Cut, topics: &BTreeSet<TopicId>) -> Vec<(Arc<str>, GroupCut)> {
     let mut parts = Vec::new();
-    for (name, GroupCut { owner, offsets }) in &cut.groups {
+    for (name, GroupCut { owner, is_share, offsets }) in &cut.groups {
         let offsets =
             Vec::from_iter(offsets.clone().into_iter().filter(|(id, _)| topics.contains(&id.topic)));
         for part in offsets.chunks(OFFSETS_PER_REQUEST) {
             parts.push((
                 name.clone(),
-                GroupCut { owner: owner.clone(), offsets: part.iter().cloned().collect() },
+                GroupCut {
+                    owner: owner.clone(),
+                    is_share: *is_share,
+                    offsets: part.iter().cloned().collect(),
+                },
             ));
         }
     }

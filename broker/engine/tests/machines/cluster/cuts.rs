@@ -23,7 +23,7 @@ fn cut_at(id: TopicPartition, end: u64, committed: u64) -> Cut {
     Cut {
         time: NOW,
         partitions: [(id, PartitionCut { end: Offset(end), open: Vec::new() })].into(),
-        groups: [("billing".into(), GroupCut { owner: None, offsets })].into(),
+        groups: [("billing".into(), GroupCut { offsets, ..GroupCut::default() })].into(),
     }
 }
 

@@ -12,8 +12,10 @@ use crate::groups::rig::{GROUP, Rig, partition, topic, topics};
 
 fn restore(rig: &mut Rig, offset: u64) {
     let offsets = [(partition("a", 0), CutOffset { offset: Offset(offset), ..CutOffset::default() })].into();
-    let response =
-        rig.request(Request::RestoreOffsets { group: GROUP.into(), cut: GroupCut { owner: None, offsets } });
+    let response = rig.request(Request::RestoreOffsets {
+        group: GROUP.into(),
+        cut: GroupCut { offsets, ..GroupCut::default() },
+    });
     assert_eq!(response, Ok(Response::OffsetsCopied { refused: Vec::new() }));
 }
 
