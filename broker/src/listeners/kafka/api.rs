@@ -15,7 +15,8 @@ use super::outcomes::{ErrorCodes, HasErrors};
 use super::{
     acls, classic_group, client_quotas, configs, consumer_group, delete_records, elections, epochs, fetch,
     group_admin, groups, isolation, markers, offset_commit, offsets, producers, quorum, reassignments,
-    replicas, sasl, schemas, topic_partitions, topics, transactions, txn_offset_commit, users, versions,
+    replicas, sasl, schemas, share, topic_partitions, topics, transactions, txn_offset_commit, users,
+    versions,
 };
 use crate::budget::Reservation;
 use crate::handlers::reading::ColdRead;
@@ -86,6 +87,13 @@ const CONSUMER_GROUP_HEARTBEAT: i16 = 68;
 const CONSUMER_GROUP_DESCRIBE: i16 = 69;
 const LIST_CONFIG_RESOURCES: i16 = 74;
 const DESCRIBE_TOPIC_PARTITIONS: i16 = 75;
+const SHARE_GROUP_HEARTBEAT: i16 = 76;
+const SHARE_GROUP_DESCRIBE: i16 = 77;
+pub(super) const SHARE_FETCH: i16 = 78;
+const SHARE_ACKNOWLEDGE: i16 = 79;
+const DESCRIBE_SHARE_GROUP_OFFSETS: i16 = 90;
+const ALTER_SHARE_GROUP_OFFSETS: i16 = 91;
+const DELETE_SHARE_GROUP_OFFSETS: i16 = 92;
 
 const fn api(key: i16, name: &'static str, since: i16, until: i16, schema: &'static Schema) -> Api {
     Api { key, name, advertised_from: since, since, until, schema }
@@ -170,6 +178,19 @@ pub(super) static APIS: &[Api] = &[
     api(CONSUMER_GROUP_DESCRIBE, "ConsumerGroupDescribe", 0, 1, &schemas::CONSUMER_GROUP_DESCRIBE),
     api(LIST_CONFIG_RESOURCES, "ListConfigResources", 0, 1, &schemas::LIST_CONFIG_RESOURCES),
     api(DESCRIBE_TOPIC_PARTITIONS, "DescribeTopicPartitions", 0, 0, &schemas::DESCRIBE_TOPIC_PARTITIONS),
+    api(SHARE_GROUP_HEARTBEAT, "ShareGroupHeartbeat", 1, 1, &schemas::SHARE_GROUP_HEARTBEAT),
+    api(SHARE_GROUP_DESCRIBE, "ShareGroupDescribe", 1, 1, &schemas::SHARE_GROUP_DESCRIBE),
+    api(SHARE_FETCH, "ShareFetch", 1, 2, &schemas::SHARE_FETCH),
+    api(SHARE_ACKNOWLEDGE, "ShareAcknowledge", 1, 2, &schemas::SHARE_ACKNOWLEDGE),
+    api(
+        DESCRIBE_SHARE_GROUP_OFFSETS,
+        "DescribeShareGroupOffsets",
+        0,
+        1,
+        &schemas::DESCRIBE_SHARE_GROUP_OFFSETS,
+    ),
+    api(ALTER_SHARE_GROUP_OFFSETS, "AlterShareGroupOffsets", 0, 0, &schemas::ALTER_SHARE_GROUP_OFFSETS),
+    api(DELETE_SHARE_GROUP_OFFSETS, "DeleteShareGroupOffsets", 0, 0, &schemas::DELETE_SHARE_GROUP_OFFSETS),
 ];
 
 pub(super) fn find_api(key: i16) -> Option<&'static Api> {
@@ -274,7 +295,7 @@ pub(super) fn decode<Q: Decodable>(request: &mut Request) -> Result<Q, CloseReas
 }
 
 /// Like [`decode`], for a version that `kafka-protocol` lacks.
-fn decode_with<Q>(request: &mut Request, decoder: fn(Bytes) -> Option<Q>) -> Result<Q, CloseReason> {
+fn decode_with<Q>(request: &mut Request, decoder: impl FnOnce(Bytes) -> Option<Q>) -> Result<Q, CloseReason> {
     let (name, version) = (request.api.name, request.version);
     decoder(validated_body(request)?.freeze())
         .ok_or_else(|| CloseReason::rejected(format!("malformed {name} request, version {version}")))
@@ -288,7 +309,7 @@ pub(super) async fn respond(
     let threads = may_compute_long(&request).then_some(&client.caller.request_threads);
     let response = offload(threads, pin!(dispatch(client, &mut request))).await?;
     // Release the request's memory before acquiring the response's.
-    let is_fetch = request.api.key == FETCH;
+    let is_fetch = matches!(request.api.key, FETCH | SHARE_FETCH);
     drop(request);
     let len = response.pieces.iter().map(Bytes::len).sum::<usize>().min(limits::RPC_BYTES_MAX);
     // Short responses need no budget, and fetched records are slices of the log.
@@ -320,6 +341,9 @@ fn may_compute_long(request: &Request) -> bool {
         END_TXN,
         TXN_OFFSET_COMMIT,
         CONSUMER_GROUP_HEARTBEAT,
+        SHARE_GROUP_HEARTBEAT,
+        SHARE_FETCH,
+        SHARE_ACKNOWLEDGE,
     ];
     request.body.len() > limits::REQUEST_INLINE_BYTES_MAX || !FREQUENT.contains(&request.api.key)
 }

@@ -16,6 +16,8 @@
 //! | `isolation.rs` | redirects clients away from an isolated broker |
 //! | `concurrently.rs` | processes the topics or groups of one request concurrently |
 //! | `transactions/` | requests to a transaction coordinator |
+//! | `share/` | requests about share groups |
+//! | `writer.rs` | writes responses that carry batches |
 //! | all others | one kind of request each |
 
 mod acls;
@@ -58,6 +60,7 @@ mod replicas;
 mod sasl;
 mod schemas;
 mod scram;
+mod share;
 mod throttle;
 mod topic_partitions;
 mod topics;
@@ -65,6 +68,7 @@ mod transactions;
 mod txn_offset_commit;
 mod users;
 mod versions;
+mod writer;
 
 use std::io;
 use std::net::SocketAddr;

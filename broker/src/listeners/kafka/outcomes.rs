@@ -64,6 +64,7 @@ error_codes! {
     AlterClientQuotasResponse [entries];
     AlterConfigsResponse [responses];
     AlterPartitionReassignmentsResponse [] [responses partitions];
+    AlterShareGroupOffsetsResponse [] [responses partitions];
     AlterUserScramCredentialsResponse [results];
     ApiVersionsResponse [];
     ConsumerGroupDescribeResponse [groups];
@@ -74,6 +75,7 @@ error_codes! {
     DeleteAclsResponse [filter_results];
     DeleteGroupsResponse [results];
     DeleteRecordsResponse [topics partitions];
+    DeleteShareGroupOffsetsResponse [] [responses];
     DeleteTopicsResponse [responses];
     DescribeAclsResponse [];
     DescribeClientQuotasResponse [];
@@ -107,6 +109,8 @@ error_codes! {
     ProduceResponse [responses partition_responses];
     SaslAuthenticateResponse [];
     SaslHandshakeResponse [];
+    ShareGroupDescribeResponse [groups];
+    ShareGroupHeartbeatResponse [];
     SyncGroupResponse [];
     TxnOffsetCommitResponse [topics partitions];
     WriteTxnMarkersResponse [markers topics partitions];

@@ -14,6 +14,8 @@ const LEVEL_ZERO_SINCE: i16 = 4;
 const TRANSACTION_FEATURE: &str = "transaction.version";
 /// At this level, clients that know KIP-890 use it.
 const TRANSACTION_VERSION: i16 = 2;
+/// At this level, share groups have dead letters (KIP-1191).
+const SHARE_VERSION: i16 = 2;
 
 /// Responds to a client that has not logged in. It gets only the transaction protocol, because franz-go does not ask again.
 pub(super) fn respond(image: &Image, request: &mut Request) -> Result<EncodedResponse<'static>, CloseReason> {
@@ -46,10 +48,15 @@ pub(super) fn respond_with_features(
 
 /// Returns each feature's name, its highest level in this broker, and its level in the cluster. Kafka's other features are
 /// absent, because clients would expect the requests that come with them.
-fn list_features(image: &Image) -> [(&'static str, i16, i16); 3] {
+fn list_features(image: &Image) -> [(&'static str, i16, i16); 4] {
     [
         ("group.version", 1, image.supports(Feature::ConsumerGroups).into()),
         ("quire.feature.level", Level::CURRENT.0 as i16, image.required_level().0 as i16),
+        (
+            "share.version",
+            SHARE_VERSION,
+            if image.supports(Feature::ShareGroups) { SHARE_VERSION } else { 0 },
+        ),
         (
             TRANSACTION_FEATURE,
             TRANSACTION_VERSION,

@@ -7,6 +7,7 @@ mod groups;
 mod operators;
 mod quotas;
 mod records;
+mod share;
 #[cfg(test)]
 mod tests;
 mod tools;
@@ -20,6 +21,7 @@ pub(super) use groups::*;
 pub(super) use operators::*;
 pub(super) use quotas::*;
 pub(super) use records::*;
+pub(super) use share::*;
 pub(super) use tools::*;
 pub(super) use transactions::*;
 pub(super) use users::*;

@@ -8,7 +8,7 @@ use kafka_protocol::protocol::{Decodable, Encodable};
 use quire_engine::rng::{Random, SplitMix64};
 
 use super::super::api::{APIS, Api};
-use super::super::{offset_codec, offset_commit, produce};
+use super::super::{offset_codec, offset_commit, produce, share};
 use crate::kafka_wire::schema::{SchemaError, check};
 use crate::kafka_wire::tests::generator::{corrupt_bytes, random_message};
 
@@ -84,6 +84,13 @@ fn round_trip_for(api: &Api) -> RoundTrip {
         "DescribeAcls" => round_trip::<DescribeAclsRequest>,
         "CreateAcls" => round_trip::<CreateAclsRequest>,
         "DeleteAcls" => round_trip::<DeleteAclsRequest>,
+        "ShareGroupHeartbeat" => round_trip::<ShareGroupHeartbeatRequest>,
+        "ShareGroupDescribe" => round_trip::<ShareGroupDescribeRequest>,
+        "ShareFetch" => round_trip::<ShareFetchRequest>,
+        "ShareAcknowledge" => round_trip::<ShareAcknowledgeRequest>,
+        "DescribeShareGroupOffsets" => round_trip::<DescribeShareGroupOffsetsRequest>,
+        "AlterShareGroupOffsets" => round_trip::<AlterShareGroupOffsetsRequest>,
+        "DeleteShareGroupOffsets" => round_trip::<DeleteShareGroupOffsetsRequest>,
         other => panic!("no codec for {other}"),
     }
 }
@@ -96,6 +103,7 @@ fn decodes_by_hand(api: &Api, version: i16, body: &[u8]) -> Option<bool> {
         ("OffsetCommit", 10) => Some(offset_codec::decode_commit(body).is_some()),
         ("OffsetFetch", 10) => Some(offset_codec::decode_fetch(body).is_some()),
         ("TxnOffsetCommit", 6) => Some(offset_codec::decode_txn_commit(body).is_some()),
+        ("DescribeShareGroupOffsets", 1) => Some(share::codec::decode_describe_offsets(body).is_some()),
         _ => None,
     }
 }

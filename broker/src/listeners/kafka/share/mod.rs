@@ -1,0 +1,3 @@
+//! Share groups (KIP-932). Members send heartbeats to the group's coordinator, and fetch and acknowledge at each partition's leader.
+
+pub(super) mod codec;

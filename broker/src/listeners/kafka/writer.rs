@@ -1,0 +1,110 @@
+//! Writes a response by hand, around batches that remain slices of the log's memory maps.
+
+use std::collections::BTreeMap;
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::addresses::Endpoint;
+use super::api::{EncodedResponse, RequestHeader};
+use super::outcomes::ErrorCodes;
+use crate::handlers::reading::ColdRead;
+use crate::kafka_wire::schema::put_varint;
+
+/// Batches shorter than this (bytes) are copied between the headers, which is cheaper than a separate slice.
+const ZERO_COPY_BYTES_MIN: usize = 2048;
+/// The maximum number of bytes copied for one response.
+const COPIED_BYTES_MAX: usize = 256 * 1024;
+
+pub(super) struct ResponseWriter {
+    pub(super) is_flexible: bool,
+    pieces: Vec<Bytes>,
+    /// The encoded bytes that follow the last buffer in `pieces`.
+    pub(super) bytes: BytesMut,
+    /// The total length of `pieces`.
+    len: usize,
+    copied: usize,
+    pub(super) errors: ErrorCodes,
+}
+
+impl ResponseWriter {
+    pub(super) fn new(head: RequestHeader) -> ResponseWriter {
+        let mut bytes = head.start_response(1024);
+        // Reserve the length field, which is filled in at the end.
+        let pieces = vec![bytes.split_to(4).freeze()];
+        ResponseWriter {
+            is_flexible: head.is_flexible(),
+            pieces,
+            bytes,
+            len: 0,
+            copied: 0,
+            errors: ErrorCodes::default(),
+        }
+    }
+
+    pub(super) fn put_error(&mut self, error: i16) {
+        self.bytes.put_i16(error);
+        self.errors.add(error);
+    }
+
+    /// Writes the batches behind their total length.
+    pub(super) fn put_batches(&mut self, batches: Vec<Bytes>) {
+        self.put_length(batches.iter().map(Bytes::len).sum());
+        for batch in batches {
+            if batch.len() < ZERO_COPY_BYTES_MIN && self.copied < COPIED_BYTES_MAX {
+                self.copied += batch.len();
+                self.bytes.put_slice(&batch);
+                continue;
+            }
+            self.len += self.bytes.len() + batch.len();
+            if !self.bytes.is_empty() {
+                self.pieces.push(self.bytes.split().freeze());
+            }
+            self.pieces.push(batch);
+        }
+    }
+
+    /// Writes the length of a byte string or an array.
+    pub(super) fn put_length(&mut self, length: usize) {
+        match self.is_flexible {
+            true => put_varint(&mut self.bytes, length as u32 + 1),
+            false => self.bytes.put_i32(length as i32),
+        }
+    }
+
+    pub(super) fn put_single_tag(&mut self, tag: u8, field: &[u8]) {
+        self.bytes.put_slice(&[1, tag]);
+        put_varint(&mut self.bytes, field.len() as u32);
+        self.bytes.put_slice(field);
+    }
+
+    pub(super) fn put_empty_tags(&mut self) {
+        if self.is_flexible {
+            self.bytes.put_u8(0);
+        }
+    }
+
+    pub(super) fn finish(mut self, memory: Option<ColdRead<'_>>) -> EncodedResponse<'_> {
+        let length = (self.len + self.bytes.len()) as i32;
+        self.pieces[0] = Bytes::copy_from_slice(&length.to_be_bytes());
+        self.pieces.push(self.bytes.freeze());
+        EncodedResponse { pieces: self.pieces, errors: self.errors, cold_read: memory, control: None }
+    }
+}
+
+/// Writes the list of the leaders that errors refer to, in a flexible version.
+pub(super) fn put_endpoints(bytes: &mut BytesMut, endpoints: &BTreeMap<i32, Endpoint>) {
+    put_varint(bytes, endpoints.len() as u32 + 1);
+    for Endpoint { id, host, port, rack } in endpoints.values() {
+        bytes.put_i32(id.0);
+        put_text(bytes, Some(host));
+        bytes.put_i32(*port);
+        put_text(bytes, rack.as_deref());
+        bytes.put_u8(0);
+    }
+}
+
+/// Writes a nullable string of a flexible version.
+pub(super) fn put_text(bytes: &mut BytesMut, text: Option<&str>) {
+    put_varint(bytes, text.map_or(0, |text| text.len() as u32 + 1));
+    bytes.put_slice(text.unwrap_or_default().as_bytes());
+}
