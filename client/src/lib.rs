@@ -192,6 +192,7 @@ pub use admin::{
     SuspectReplica, TopicAlteration, TopicDefaults, TopicDescription, TopicSummary, TransactionDescription,
     TransactionFilter, TransactionState, Transactions, UnwritableBroker, User, WrongClock,
 };
+pub use admin::{HeldRecord, ShareGroupReport, ShareProgress};
 pub use client::Client;
 pub use client_builder::ClientBuilder;
 pub use clock::now;

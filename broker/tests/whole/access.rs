@@ -173,7 +173,7 @@ async fn a_reset_that_deletes_offsets_needs_delete_on_the_group() -> Result<()> 
         partitions: vec![0],
         ..Default::default()
     }];
-    let reset = control::ResetOffsetsRequest { group: "billing".into(), offsets: Vec::new(), forget };
+    let reset = control::ResetOffsetsRequest { group: "billing".into(), forget, ..Default::default() };
     let reset = request::Body::ResetOffsets(reset);
     assert_eq!(anonymous.rpc_error(reset.clone()).await?, ErrorCode::NotAuthorized);
     grant(&admin, Operation::Delete, ResourceType::Group, "billing").await?;

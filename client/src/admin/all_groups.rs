@@ -13,7 +13,7 @@ use super::each_broker::PER_BROKER_TIMEOUT;
 use super::groups::{
     committed_or_assigned, decode_progress_log, decode_report, no_log_error, retention, unknown_progress,
 };
-use super::{Admin, GroupDescription, GroupProgress, GroupReport, GroupSummary, TopicDescription};
+use super::{Admin, GroupDescription, GroupProgress, GroupReport, TopicDescription};
 use crate::error::Error;
 use crate::group::coordinator::wrong_response_error;
 
@@ -113,10 +113,10 @@ impl Admin {
         all.into_iter().map(|partitions| partitions.into_iter().map(&finish).collect()).collect()
     }
 
-    async fn fetch_reports(&self, broker: BrokerId, groups: Vec<GroupSummary>) -> GroupReports {
+    async fn fetch_reports(&self, broker: BrokerId, groups: Vec<control::GroupSummary>) -> GroupReports {
         let bodies = groups
             .into_iter()
-            .map(|group| request::Body::DescribeGroup(control::DescribeGroupRequest { group: group.name }));
+            .map(|group| request::Body::DescribeGroup(control::DescribeGroupRequest { group: group.group }));
         let mut all = GroupReports::default();
         for answer in self.send_all(broker, "describe group", bodies.collect()).await {
             let report = answer.and_then(|answer| match answer {

@@ -1,4 +1,4 @@
-//! Lists, describes, resets and deletes consumer groups.
+//! Lists, describes, resets and deletes consumer groups and share groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use quire_protocol::{
 use tokio::time::timeout;
 
 use super::each_broker::{PER_BROKER_TIMEOUT, with_broker_timeout};
+use super::share_groups::{ShareGroupReport, decode_share_report};
 use super::{Admin, TopicDescription, unexpected_response};
 use crate::error::Error;
 use crate::group::coordinator::{Coordinator, wrong_response_error};
@@ -68,11 +69,11 @@ pub struct GroupDescription {
     pub coordinator: BrokerId,
     /// The name of the group's partition assignor.
     pub assignor: String,
-    /// The protocol of the group's members: `native`, Kafka's `consumer` or `classic`, or `mixed` if they differ.
+    /// The protocol of the group's members: `native`, Kafka's `consumer`, `classic` or `share`, or `mixed` if they differ.
     pub protocol: String,
     /// The group's members, by id.
     pub members: Vec<GroupMember>,
-    /// The group's committed offsets, by topic and partition.
+    /// The group's committed offsets, or a share group's start offsets, by topic and partition.
     pub offsets: Vec<GroupOffset>,
     /// How long the group has been reconciling or empty.
     pub since: Option<Duration>,
@@ -96,6 +97,8 @@ pub struct GroupReport {
     pub member_details: BTreeMap<String, MemberDetails>,
     /// The partitions for which open transactions hold offsets of the group.
     pub pending: Vec<PendingOffset>,
+    /// `None` unless the group is a share group.
+    pub share: Option<ShareGroupReport>,
 }
 
 /// An offset that takes effect if its transaction commits. Until then, no member starts reading the partition.
@@ -114,7 +117,7 @@ pub struct PendingOffset {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MemberDetails {
-    /// `native`, or Kafka's `consumer` or `classic`.
+    /// `native`, or Kafka's `consumer`, `classic` or `share`.
     pub protocol: String,
     /// The regular expression that the member subscribes to. [`GroupMember::topics`] includes its matches.
     pub pattern: Option<String>,
@@ -212,7 +215,7 @@ pub struct GroupProgress {
     pub topic: String,
     /// The topic's id and the partition.
     pub id: TopicPartition,
-    /// The member that reads it, as an index into [`GroupDescription::members`].
+    /// The member that reads it, as an index into [`GroupDescription::members`]. `None` in a share group.
     pub member: Option<usize>,
     /// The next record to be processed; `None` if nothing was committed.
     pub committed: Option<Offset>,
@@ -248,18 +251,27 @@ impl Admin {
     /// # Errors
     /// If no broker is reachable.
     pub async fn list_groups(&self) -> Result<Groups, Error> {
+        Ok(self.list_groups_with_types().await?.0)
+    }
+
+    /// As [`Admin::list_groups`], with the names of those that are share groups.
+    ///
+    /// # Errors
+    /// If no broker is reachable.
+    pub async fn list_groups_with_types(&self) -> Result<(Groups, BTreeSet<String>), Error> {
         let mut groups = Groups::default();
         let listed = self.list_groups_by_coordinator(&mut groups.unknown).await?;
-        groups.groups.extend(listed.into_values().flatten());
+        let share_groups = listed.values().flatten().filter(|it| it.is_share_group).map(|it| it.group.clone()).collect();
+        groups.groups.extend(listed.into_values().flatten().map(decode_summary));
         groups.groups.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(groups)
+        Ok((groups, share_groups))
     }
 
     /// Returns the groups of each coordinator that responds, and notes in `unknown` why some may be missing.
     pub(super) async fn list_groups_by_coordinator(
         &self,
         unknown: &mut Vec<String>,
-    ) -> Result<BTreeMap<BrokerId, Vec<GroupSummary>>, Error> {
+    ) -> Result<BTreeMap<BrokerId, Vec<control::GroupSummary>>, Error> {
         let mut groups = BTreeMap::new();
         let coordinators = self.list_coordinators(OFFSETS_TOPIC, unknown).await?;
         let mut asked: FuturesUnordered<_> = (coordinators.into_iter())
@@ -271,7 +283,7 @@ impl Admin {
         while let Some((broker, answer)) = asked.next().await {
             match answer {
                 Ok(answer) => {
-                    groups.insert(broker, answer.groups.into_iter().map(decode_summary).collect());
+                    groups.insert(broker, answer.groups);
                     if !answer.loading.is_empty() {
                         let why = "some of its groups are still being read, or wait for replicas";
                         unknown.push(format!("broker {broker}: {why}"));
@@ -346,6 +358,7 @@ impl Admin {
     }
 
     /// Returns a group's lag in each partition of the topics that it has committed or reads.
+    /// For a share group, see [`ShareGroupReport::subtract_finished`].
     ///
     /// # Errors
     /// If no broker is reachable. An unreachable leader fails only its own partitions.
@@ -388,11 +401,33 @@ impl Admin {
         offsets: &BTreeMap<TopicPartition, Offset>,
         forget: &BTreeSet<TopicPartition>,
     ) -> Result<(), Error> {
+        self.send_reset(name, offsets, forget, false).await
+    }
+
+    /// Sets the start offsets of an empty share group, and creates the group if it does not exist. All later records are delivered again.
+    ///
+    /// # Errors
+    /// As [`Admin::reset_group`], and if the group is a consumer group.
+    pub async fn reset_share_group(&self, name: &str, offsets: &BTreeMap<TopicPartition, Offset>) -> Result<(), Error> {
+        self.send_reset(name, offsets, &BTreeSet::new(), true).await?;
+        // An older broker ignores the type.
+        let is_older = || Error::broker(ErrorCode::NotPossible, "the coordinator's release has no share groups: it reset a consumer group");
+        self.group_report(name).await?.share.map(drop).ok_or_else(is_older)
+    }
+
+    async fn send_reset(
+        &self,
+        name: &str,
+        offsets: &BTreeMap<TopicPartition, Offset>,
+        forget: &BTreeSet<TopicPartition>,
+        is_share_group: bool,
+    ) -> Result<(), Error> {
         group_name::check(name).map_err(|error| Error::InvalidRequest(error.to_string()))?;
         let body = request::Body::ResetOffsets(control::ResetOffsetsRequest {
             group: name.to_owned(),
             offsets: offsets.iter().map(|(id, offset)| encode_offset(*id, (*offset).into())).collect(),
             forget: membership::encode_partitions(forget.iter().copied()),
+            is_share_group,
         });
         match self.call_coordinator(name, "reset offsets", body).await? {
             response::Body::ResetOffsets(_) => Ok(()),
@@ -516,7 +551,7 @@ pub(super) fn committed_or_assigned(group: &GroupDescription) -> BTreeMap<TopicP
         for assigned in &member.assigned {
             let known =
                 progress.entry(assigned.id).or_insert_with(|| unknown_progress(&assigned.topic, assigned.id));
-            known.member = Some(index);
+            known.member = (group.protocol != "share").then_some(index);
         }
     }
     progress
@@ -631,6 +666,7 @@ pub(super) fn decode_report(answer: control::DescribeGroupResponse) -> Result<Gr
         rewound: answer.rewound.into_iter().map(decode_rewound_offset).collect(),
         member_details,
         pending: answer.pending.into_iter().map(decode_pending_offset).collect(),
+        share: answer.share.map(decode_share_report),
     })
 }
 

@@ -27,6 +27,7 @@ mod quota_usage;
 mod quotas;
 mod reports;
 pub(crate) mod restore;
+mod share_groups;
 mod transactions;
 mod trim;
 mod users;
@@ -49,6 +50,7 @@ pub use open_transactions::OpenTransaction;
 pub use quota_usage::{QuotaMeter, QuotaUsage};
 pub use quotas::{AppliedQuota, AppliedQuotas, QuotaEntry};
 pub use reports::{BrokerDetails, BrokerLoad, FeatureLevel, Finding, InSyncCheck, RebalancePlan};
+pub use share_groups::{HeldRecord, ShareGroupReport, ShareProgress};
 
 pub use transactions::{
     MissingMarkers, TransactionDescription, TransactionFilter, TransactionState, Transactions,

@@ -93,11 +93,11 @@ pub async fn run(choice: &ClusterChoice, command: &GroupCommand) -> Result<Exit,
 
 async fn list(client: &Client, json: bool) -> Result<(), Failure> {
     let admin = client.admin();
-    let mut groups = retry_until_complete(|| admin.list_groups(), |listed| listed.unknown.is_empty()).await?;
+    let (mut groups, share_groups) = retry_until_complete(|| admin.list_groups_with_types(), |(listed, _)| listed.unknown.is_empty()).await?;
     fill_in_topics(client, &mut groups.groups).await;
     match json {
-        true => groups.groups.iter().try_for_each(|group| output::print_json(&SummaryJson::from(group)))?,
-        false => print_list(&groups)?,
+        true => groups.groups.iter().try_for_each(|group| output::print_json(&SummaryJson::new(group, &share_groups)))?,
+        false => print_list(&groups, &share_groups)?,
     }
     if groups.unknown.is_empty() {
         return Ok(());
@@ -121,31 +121,42 @@ async fn fill_in_topics(client: &Client, groups: &mut [GroupSummary]) {
     stream::iter(describes).buffer_unordered(DESCRIBES_AT_ONCE).collect::<()>().await;
 }
 
-fn print_list(groups: &Groups) -> Result<(), Failure> {
+fn print_list(groups: &Groups, share_groups: &BTreeSet<String>) -> Result<(), Failure> {
     if groups.groups.is_empty() {
         if groups.unknown.is_empty() {
             output::note("no groups yet, or none that you may join   next: quire consume TOPIC --group NAME");
         }
         return Ok(());
     }
-    let mut table = Table::new(&[
+    let mut columns = vec![
         ("GROUP", Align::Left),
         ("STATE", Align::Left),
         ("MEMBERS", Align::Right),
         ("GENERATION", Align::Right),
         ("TOPICS", Align::Left),
-    ])
-    .optional_columns(&["GENERATION", "MEMBERS", "STATE"]);
+    ];
+    if !share_groups.is_empty() {
+        columns.insert(1, ("TYPE", Align::Left));
+    }
+    let mut table = Table::new(&columns).optional_columns(&["GENERATION", "MEMBERS", "STATE"]);
     for group in &groups.groups {
-        table.row(vec![
+        let mut cells = vec![
             output::one_line(&group.name),
             state_name(group.state).to_owned(),
             thousands(group.members.into()),
             group.generation.to_string(),
             output::list(&group.topics),
-        ]);
+        ];
+        if !share_groups.is_empty() {
+            cells.insert(1, type_name(group, share_groups).to_owned());
+        }
+        table.row(cells);
     }
     output::print(&table.render(Palette::stdout()))
+}
+
+fn type_name(group: &GroupSummary, share_groups: &BTreeSet<String>) -> &'static str {
+    if share_groups.contains(&group.name) { "share" } else { "consumer" }
 }
 
 async fn describe(client: &Client, args: &DescribeArgs) -> Result<(), Failure> {
@@ -232,16 +243,18 @@ struct SummaryJson<'a> {
     generation: u32,
     members: u32,
     topics: &'a [String],
+    r#type: &'static str,
 }
 
-impl<'a> From<&'a GroupSummary> for SummaryJson<'a> {
-    fn from(group: &'a GroupSummary) -> SummaryJson<'a> {
+impl<'a> SummaryJson<'a> {
+    fn new(group: &'a GroupSummary, share_groups: &BTreeSet<String>) -> SummaryJson<'a> {
         SummaryJson {
             name: &group.name,
             state: state_name(group.state),
             generation: group.generation,
             members: group.members,
             topics: &group.topics,
+            r#type: type_name(group, share_groups),
         }
     }
 }

@@ -5,7 +5,7 @@ use quire_client::Client;
 use quire_command::failure::Failure;
 use quire_command::flags::JsonArg;
 use quire_command::group::parse_group_name;
-use quire_command::group::reset::{self, OffsetChange, Plan, Request, Target, parse_shift};
+use quire_command::group::reset::{self, Plan, Request, Target, parse_shift};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_command::position::PositionArg;
 use serde::Serialize;
@@ -39,6 +39,9 @@ pub struct ResetArgs {
     /// Move the committed offsets forward (+100) or back (-100), within the log
     #[arg(long, value_name = "±N", allow_hyphen_values = true, value_parser = parse_shift)]
     shift: Option<i64>,
+    /// Make a new group a share group; an existing one needs no flag
+    #[arg(long)]
+    share: bool,
     /// Only show what it would do
     #[arg(long)]
     dry_run: bool,
@@ -53,8 +56,12 @@ pub(super) async fn run(client: &Client, args: &ResetArgs) -> Result<(), Failure
     let target = args.to.map_or(Target::Shift(args.shift.unwrap_or_default()), |to| Target::To(to.0));
     let request = Request::new(&args.group, target).only(args.topic.clone(), args.partition.clone());
     let plan = reset::plan(client, &request).await?;
+    if args.share && !plan.is_new_group && !plan.is_share_group {
+        let what = format!("group \"{}\" is a consumer group, not a share group", output::one_line(&args.group));
+        return Err(Failure::failed(what).hint("leave out --share, or choose another name"));
+    }
     plan.notes.iter().for_each(|note| output::note(note));
-    print_changes(args, &plan.changes)?;
+    print_changes(args, &plan)?;
     if args.dry_run {
         let made = if plan.is_new_group { ": the group does not exist yet, and would be made" } else { "" };
         output::note(&format!("nothing changed, a dry run{made}"));
@@ -64,7 +71,10 @@ pub(super) async fn run(client: &Client, args: &ResetArgs) -> Result<(), Failure
     if !args.yes && !question::is_confirmed(&question) {
         return Err(Failure::failed("nothing changed: not confirmed"));
     }
-    reset::commit(client, &args.group, &plan.offsets()).await?;
+    match args.share {
+        true => client.admin().reset_share_group(&args.group, &plan.offsets()).await?,
+        false => reset::commit(client, &args.group, &plan.offsets()).await?,
+    }
     let name = output::one_line(&args.group);
     output::note(&match plan.is_new_group {
         false => format!("group {name} continues from the new offsets"),
@@ -84,7 +94,8 @@ fn confirmation_prompt(args: &ResetArgs, plan: &Plan) -> String {
     }
 }
 
-fn print_changes(args: &ResetArgs, moves: &[OffsetChange]) -> Result<(), Failure> {
+fn print_changes(args: &ResetArgs, plan: &Plan) -> Result<(), Failure> {
+    let moves = &plan.changes;
     if args.output.json {
         return moves.iter().try_for_each(|to| {
             output::print_json(&MoveJson {
@@ -101,7 +112,7 @@ fn print_changes(args: &ResetArgs, moves: &[OffsetChange]) -> Result<(), Failure
     let mut table = Table::new(&[
         ("TOPIC", Align::Left),
         ("PART", Align::Right),
-        ("COMMITTED", Align::Right),
+        (if args.share || plan.is_share_group { "START" } else { "COMMITTED" }, Align::Right),
         ("TO", Align::Right),
         ("RECORDS", Align::Right),
     ]);

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quire_client::{GroupProgress, MemberPartition};
-use quire_command::group::explain::{Snapshot, explain, is_beyond_end, member_name};
+use quire_client::{GroupProgress, MemberPartition, ShareProgress};
+use quire_command::group::explain::{Snapshot, explain, is_beyond_end, member_name, share_problem, share_settings, short_member_id};
 use quire_command::group::{offset_problem, state_name, total_lag};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_command::time;
@@ -13,15 +13,16 @@ use serde::Serialize;
 /// `billing   stable   generation 7   coordinator broker 2   sticky   protocol native`
 pub(super) fn format_headline(snapshot: &Snapshot, palette: Palette) -> String {
     let group = &snapshot.group;
-    [
+    let mut facts = vec![
         palette.bold(&output::one_line(&group.summary.name)).into_owned(),
         state_name(group.summary.state).to_owned(),
         format!("generation {}", group.summary.generation),
         format!("coordinator broker {}", group.coordinator),
         output::one_line(&group.assignor),
         format!("protocol {}", output::one_line(&group.protocol)),
-    ]
-    .join("   ")
+    ];
+    facts.retain(|fact| !fact.is_empty());
+    facts.join("   ")
 }
 
 /// Formats the output of `quire group describe`. `compacted` lists the topics with offset gaps.
@@ -44,6 +45,9 @@ pub(super) fn format_group(snapshot: &Snapshot, compacted: &BTreeSet<String>, pa
         ("BEHIND", Align::Right),
         ("EXPIRES IN", Align::Right),
     ];
+    if snapshot.share.is_some() {
+        columns[1..4].copy_from_slice(&[("OLDEST HELD BY", Align::Left), ("ACQUIRED", Align::Right), ("START", Align::Right)]);
+    }
     if is_mixed(snapshot) {
         columns.insert(2, ("PROTOCOL", Align::Left));
     }
@@ -51,7 +55,7 @@ pub(super) fn format_group(snapshot: &Snapshot, compacted: &BTreeSet<String>, pa
         columns.insert(0, ("TOPIC", Align::Left));
     }
     let mut table =
-        Table::new(&columns).optional_columns(&["HOST", "EXPIRES IN", "COMMITTED", "END", "BEHIND"]);
+        Table::new(&columns).optional_columns(&["HOST", "EXPIRES IN", "COMMITTED", "END", "BEHIND", "ACQUIRED", "START"]);
     for progress in &snapshot.progress {
         let mut cells = partition_row(snapshot, progress);
         if several {
@@ -64,11 +68,15 @@ pub(super) fn format_group(snapshot: &Snapshot, compacted: &BTreeSet<String>, pa
     }
     let members = snapshot.group.members.len() as u64;
     text.push_str(&format!(" {}   {}\n", counted(members, "member"), total_lag(snapshot, compacted)));
+    if let Some(share) = &snapshot.share {
+        text.push_str(&format!(" {}\n", share_settings(share).join("   ")));
+    }
+    let offsets = if snapshot.share.is_some() { "start offsets" } else { "committed offsets" };
     text.push_str(&match snapshot.offsets_retention {
-        None => " committed offsets are kept as long as their topics\n".to_owned(),
+        None => format!(" {offsets} are kept as long as their topics\n"),
         Some(time) => {
             format!(
-                " committed offsets are removed {} after the last member left and the last commit\n",
+                " {offsets} are removed {} after the last member left and the last commit\n",
                 format_coarse_duration(time)
             )
         }
@@ -107,6 +115,11 @@ fn partition_row(snapshot: &Snapshot, progress: &GroupProgress) -> Vec<String> {
         member.map_or_else(dash, |member| member.host.clone()),
         progress.committed.map_or_else(dash, |offset| thousands(offset.0)),
     ];
+    let in_flight = snapshot.in_flight(progress);
+    if let Some(ShareProgress { oldest, acquired, .. }) = in_flight {
+        cells[1] = oldest.as_ref().map_or_else(dash, |held| output::one_line(&short_member_id(&held.member)));
+        cells[2] = acquired.map_or_else(dash, thousands);
+    }
     if is_mixed(snapshot) {
         cells.insert(2, member.map_or_else(dash, |member| output::one_line(snapshot.protocol_of(member))));
     }
@@ -116,7 +129,8 @@ fn partition_row(snapshot: &Snapshot, progress: &GroupProgress) -> Vec<String> {
             cells.push(if is_beyond_end(progress) { dash() } else { thousands(log.lag) });
             cells.push(log.behind.map_or_else(dash, time::format_elapsed));
             cells.push(log.retention_in.map_or_else(dash, format_coarse_duration));
-            cells.extend(offset_problem(progress).map(|problem| format!("! {problem}")));
+            let problem = offset_problem(progress).or_else(|| share_problem(in_flight?).map(str::to_owned));
+            cells.extend(problem.map(|problem| format!("! {problem}")));
         }
         Err(error) => cells.extend([dash(), dash(), dash(), dash(), format!("! {error}")]),
     }
@@ -191,6 +205,26 @@ struct PartitionJson {
     retention_in_ms: Option<u64>,
     lost: Option<u64>,
     error: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    share: Option<ShareJson>,
+}
+
+#[derive(Serialize)]
+struct ShareJson {
+    acquired: Option<u64>,
+    finished: u64,
+    rejected: u64,
+    at_lock_limit: bool,
+    oldest: Option<HeldJson>,
+    dead_letter_error: Option<String>,
+}
+
+#[derive(Serialize)]
+struct HeldJson {
+    offset: u64,
+    member: String,
+    held_ms: u64,
+    deliveries: u32,
 }
 
 pub(super) fn to_json(snapshot: &Snapshot) -> GroupJson {
@@ -253,6 +287,18 @@ fn partition_json(snapshot: &Snapshot, progress: &GroupProgress) -> PartitionJso
         retention_in_ms: log.and_then(|log| log.retention_in).map(millis),
         lost: log.map(|log| log.lost),
         error: progress.log.as_ref().err().map(ToString::to_string),
+        share: snapshot.in_flight(progress).cloned().map(share_json),
+    }
+}
+
+fn share_json(in_flight: ShareProgress) -> ShareJson {
+    ShareJson {
+        acquired: in_flight.acquired,
+        finished: in_flight.finished,
+        rejected: in_flight.rejected,
+        at_lock_limit: in_flight.is_at_lock_limit,
+        oldest: in_flight.oldest.map(|held| HeldJson { offset: held.offset.0, member: held.member, held_ms: millis(held.held_for), deliveries: held.deliveries }),
+        dead_letter_error: in_flight.dead_letter_error,
     }
 }
 

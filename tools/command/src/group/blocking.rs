@@ -62,6 +62,9 @@ fn clear_empty_lag(progress: &mut GroupProgress, ends: &CommittedEnds) {
 /// Returns the transactions with offsets of the group, and each partition's oldest one, unless the group is past its start and so
 /// reads uncommitted records.
 fn find_blocking(snapshot: &Snapshot, ends: &CommittedEnds) -> Vec<BlockingTransaction> {
+    if snapshot.share.as_ref().is_some_and(|share| !share.is_read_committed) {
+        return Vec::new();
+    }
     let mut found = BTreeMap::new();
     for progress in &snapshot.progress {
         if let Some(open) = ends.get(&progress.id).and_then(|end| end.oldest_open)

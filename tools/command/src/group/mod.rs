@@ -1,4 +1,4 @@
-//! Consumer groups: snapshots, their diagnosis, and resets.
+//! Groups: snapshots, their diagnosis, and resets.
 
 pub mod away;
 pub mod blocking;

@@ -50,10 +50,12 @@ impl Request {
 pub struct Plan {
     /// One change for each partition, ordered by topic.
     pub changes: Vec<OffsetChange>,
-    /// One sentence for each topic with partitions that the plan leaves out, or that stop at an open transaction.
+    /// Sentences about partitions that the plan leaves out, open transactions, and a share group's records in flight.
     pub notes: Vec<String>,
     /// Whether the reset creates the group.
     pub is_new_group: bool,
+    /// Whether the group exists as a share group.
+    pub is_share_group: bool,
 }
 
 impl Plan {
@@ -126,9 +128,9 @@ pub fn parse_shift(text: &str) -> Result<i64, String> {
 /// # Errors
 /// If the group has members, a topic or partition does not exist, or the request selects no partition.
 pub async fn plan(client: &Client, request: &Request) -> Result<Plan, Failure> {
-    let group = match client.admin().describe_group(&request.group).await {
-        Ok(group) => Some(group),
-        Err(error) if error.code() == Some(ErrorCode::UnknownGroup) => None,
+    let (group, share) = match client.admin().group_report(&request.group).await {
+        Ok(report) => (Some(report.description), report.share),
+        Err(error) if error.code() == Some(ErrorCode::UnknownGroup) => (None, None),
         Err(error) => return Err(error.into()),
     };
     if let Some(group) = group.as_ref().filter(|group| !group.members.is_empty()) {
@@ -148,12 +150,20 @@ pub async fn plan(client: &Client, request: &Request) -> Result<Plan, Failure> {
         let what = format!("group \"{}\" has committed nothing yet", request.group);
         return Err(Failure::usage(what).hint("name its topic: --topic TOPIC"));
     }
-    let mut plan = Plan { changes: Vec::new(), notes: Vec::new(), is_new_group: group.is_none() };
+    let mut plan = Plan { changes: Vec::new(), notes: Vec::new(), is_new_group: group.is_none(), is_share_group: share.is_some() };
     for topic in topics {
         plan_topic(client, request, &topic, &committed, &mut plan).await?;
     }
     if let Target::To(to) = request.target {
         reject_time_as_offset(to, |asked| plan.changes.iter().any(|planned| planned.to >= asked))?;
+    }
+    let in_flight = plan.changes.iter().filter_map(|change| share.as_ref()?.partitions.get(&change.id));
+    let acknowledged: u64 = in_flight.map(|partition| partition.finished + partition.rejected).sum();
+    if acknowledged > 0 {
+        plan.notes.push(format!(
+            "the group has acknowledged {} after its start offsets: those from the new offsets on are delivered again",
+            counted(acknowledged, "record")
+        ));
     }
     Ok(plan)
 }

@@ -92,6 +92,7 @@ pub fn snapshot(members: Vec<GroupMember>, progress: Vec<GroupProgress>) -> Snap
         removed,
         rewound: Vec::new(),
         pending: Vec::new(),
+        share: None,
         transactions: Vec::new(),
         progress,
         at: Timestamp(1_000_000),

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use quire_client::{GroupDescription, GroupProgress, GroupState, ProgressLog};
+use quire_client::{GroupDescription, GroupProgress, GroupState, Offset, ProgressLog};
 use quire_command::group::explain::{
     Finding, Severity, Snapshot, explain, is_beyond_end, retention_findings, waits_for_transaction,
 };
@@ -23,6 +23,7 @@ const COMPARISON_INTERVAL: Duration = Duration::from_secs(15);
 pub struct GroupRow {
     pub name: String,
     pub state: GroupState,
+    pub is_share_group: bool,
     pub members: u32,
     pub topics: Vec<String>,
     /// The lag in records, if it is known for all partitions.
@@ -120,6 +121,7 @@ impl GroupHistory {
         let summary = now.group.summary.clone();
         GroupRow {
             is_mirrored: now.is_mirrored,
+            is_share_group: now.share.is_some(),
             topics: topics_of(&now.group).into_iter().cloned().collect(),
             name: summary.name,
             state: summary.state,
@@ -150,7 +152,7 @@ impl GroupHistory {
         let position = |progress: &GroupProgress| {
             Some(Position {
                 id: progress.id,
-                offset: progress.committed?,
+                offset: Offset(progress.committed?.0 + now.in_flight(progress).map_or(0, |it| it.finished)),
                 counts_from: progress.log.as_ref().ok()?.log_start,
             })
         };
@@ -191,7 +193,7 @@ impl GroupHistory {
 
 #[cfg(test)]
 mod tests {
-    use quire_client::{Error, Offset, PartitionIndex, Timestamp};
+    use quire_client::{Error, PartitionIndex, Timestamp};
     use quire_command::group::sample::{member, progress, snapshot};
 
     use super::*;

@@ -269,6 +269,7 @@ fn encode_summary(group: &GroupSummary) -> control::GroupSummary {
         state: state.into(),
         generation: group.generation.0.max(0) as u32,
         members: group.members as u32,
+        is_share_group: group.protocol.name() == "share",
         topics: group.topics.iter().map(ToString::to_string).collect(),
     }
 }
@@ -306,6 +307,7 @@ fn encode_description(
             })
             .collect(),
         since_ms: rebalancing_for.or(empty_for),
+        share: None,
         unassigned: encode_partitions(image, &group.unassigned),
         removed: departures.iter().map(encode_removed_member).collect(),
         rewound: rewinds

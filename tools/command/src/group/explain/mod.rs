@@ -1,5 +1,6 @@
 //! Diagnoses why a group is stuck or slow by comparing two snapshots of it. Does no I/O.
 
+mod share;
 mod transactions;
 
 use std::collections::HashMap;
@@ -9,9 +10,10 @@ use crate::output::{counted, one_line, shell_command, shell_option, thousands};
 use crate::time;
 use quire_client::{
     GroupDescription, GroupMember, GroupProgress, GroupReport, GroupState, MemberPartition, PendingOffset,
-    ProgressLog, RemovedMember, RewoundOffset, Timestamp,
+    ProgressLog, RemovedMember, RewoundOffset, ShareGroupReport, ShareProgress, Timestamp,
 };
 
+pub use share::{share_problem, share_settings};
 pub(super) use transactions::position;
 pub use transactions::{BlockingTransaction, TRANSACTION_AGE_MIN, TransactionOwner, waits_for_transaction};
 use transactions::{check_transactions, is_group_blocked};
@@ -78,6 +80,8 @@ pub struct Snapshot {
     pub member_details: std::collections::BTreeMap<String, quire_client::MemberDetails>,
     /// The partitions for which open transactions hold offsets of the group.
     pub pending: Vec<PendingOffset>,
+    /// `None` unless the group is a share group.
+    pub share: Option<ShareGroupReport>,
     /// Whether the group has no members and reads only read-only mirrors, so that its consumers run at their source.
     pub is_mirrored: bool,
     /// The open transactions that hold the group up, once [`add_transactions`](super::blocking::add_transactions) has looked for them.
@@ -90,7 +94,10 @@ pub struct Snapshot {
 
 impl Snapshot {
     /// Combines a coordinator's report, which was received `at` this time, with the progress of its group.
-    pub fn new(report: GroupReport, progress: Vec<GroupProgress>, at: Timestamp) -> Snapshot {
+    pub fn new(report: GroupReport, mut progress: Vec<GroupProgress>, at: Timestamp) -> Snapshot {
+        if let Some(share) = &report.share {
+            progress.iter_mut().for_each(|progress| share.subtract_finished(progress));
+        }
         Snapshot {
             is_mirrored: false,
             group: report.description,
@@ -100,13 +107,19 @@ impl Snapshot {
             rewound: report.rewound,
             member_details: report.member_details,
             pending: report.pending,
+            share: report.share,
             transactions: Vec::new(),
             progress,
             at,
         }
     }
 
-    /// Returns a member's protocol: `native`, `consumer` or `classic`.
+    /// Returns a share group's records in flight in one partition.
+    pub fn in_flight(&self, progress: &GroupProgress) -> Option<&ShareProgress> {
+        self.share.as_ref()?.partitions.get(&progress.id)
+    }
+
+    /// Returns a member's protocol: `native`, `consumer`, `classic` or `share`.
     pub fn protocol_of(&self, member: &GroupMember) -> &str {
         self.member_details.get(&member.id).map_or(&self.group.protocol, |details| &details.protocol)
     }
@@ -124,6 +137,7 @@ pub fn explain(earlier: &Snapshot, now: &Snapshot) -> Vec<Finding> {
     check_beyond_end(now, &mut findings);
     check_rewound(now, &mut findings);
     check_transactions(now, &mut findings);
+    share::check_partitions(now, &mut findings);
     check_empty_group(now, &mut findings);
     check_removed_members(now, &mut findings);
     check_unassigned(now, &mut findings);
@@ -161,13 +175,13 @@ pub fn member_name(member: &GroupMember) -> String {
 }
 
 /// Shortens a member id. A classic id is a shared client name plus 32 random digits; only digits are used.
-fn short_member_id(id: &str) -> String {
+pub fn short_member_id(id: &str) -> String {
     let drawn = id.rsplit_once('-').map(|(_, drawn)| drawn).filter(|drawn| drawn.len() == 32);
     drawn.unwrap_or(id).chars().take(8).collect()
 }
 
 fn member_label(member: &GroupMember) -> String {
-    format!("{} ({} at {})", member_name(member), member.client_name, member.host)
+    format!("{} ({} at {})", member_name(member), one_line(&member.client_name), member.host)
 }
 
 /// Formats `partition 3` or `partitions 1, 2, 3, 4 and 12 more`, with topic names if there are several.
@@ -233,7 +247,8 @@ fn check_beyond_end(now: &Snapshot, findings: &mut Vec<Finding>) {
                 thousands(log.end.0)
             ),
             format!(
-                "before the log grows past it, start a consumer, which goes back, or choose the position: {}",
+                "before the log grows past it, {}choose the position: {}",
+                if now.share.is_some() { "" } else { "start a consumer, which goes back, or " },
                 shell_command(
                     "quire group reset",
                     group_name(now),
@@ -274,7 +289,10 @@ fn check_empty_group(now: &Snapshot, findings: &mut Vec<Finding>) {
         now.group.since.map(|since| format!(" for {}", time::format_elapsed(since))).unwrap_or_default();
     let topic = now.progress.first().map_or("TOPIC", |progress| progress.topic.as_str());
     let is_known = now.progress.iter().all(|progress| progress.log.is_ok() && !is_beyond_end(progress));
-    let start = || format!("start its consumers, e.g. {}", consume_command(now, topic));
+    let start = || match now.share {
+        Some(_) => "start its share consumers".to_owned(),
+        None => format!("start its consumers, e.g. {}", consume_command(now, topic)),
+    };
     let (weight, waiting, todo) = match total_lag(now) {
         _ if now.is_mirrored => (
             Severity::Note,
@@ -317,7 +335,7 @@ fn check_removed_members(now: &Snapshot, findings: &mut Vec<Finding>) {
             false => "it sent no heartbeat for its whole session",
         };
         let (id, ago) = (short_member_id(&gone.id), time::format_elapsed(gone.ago));
-        let todo = match now.group.members.is_empty() {
+        let todo = match now.group.members.is_empty() || now.share.is_some() {
             true => "if it should still run, see its log, and start it again",
             false => {
                 "the other members have its partitions; if it should still run, see its log, and start it again"
@@ -350,12 +368,15 @@ fn check_unassigned(now: &Snapshot, findings: &mut Vec<Finding>) {
 fn check_members(now: &Snapshot, findings: &mut Vec<Finding>) {
     let members = &now.group.members;
     for member in members {
-        check_member(now, member, findings);
+        match now.share {
+            Some(_) => share::check_member(member, findings),
+            None => check_member(now, member, findings),
+        }
     }
     if let Some(finding) = check_missing_assignment(now) {
         return findings.push(finding);
     }
-    if now.group.summary.state == GroupState::Reconciling {
+    if now.group.summary.state == GroupState::Reconciling && now.share.is_none() {
         let since = now.group.since.map(|since| format!(" for {}", time::format_elapsed(since)));
         add_finding(
             findings,
@@ -382,7 +403,10 @@ fn check_members(now: &Snapshot, findings: &mut Vec<Finding>) {
                 counted(members.len() as u64, "member"),
                 names.join(", ")
             ),
-            "there are more members than partitions: stop some, or add partitions",
+            match now.share {
+                Some(_) => "check that their topics exist: quire topic list",
+                None => "there are more members than partitions: stop some, or add partitions",
+            },
         );
     }
     if !members.is_empty() && idle.len() == members.len() {
@@ -552,14 +576,16 @@ fn time_since_commit(progress: &GroupProgress, now: &Snapshot) -> Duration {
 fn check_lag_growth(earlier: &Snapshot, now: &Snapshot, findings: &mut Vec<Finding>) {
     let seconds = now.at.0.saturating_sub(earlier.at.0).max(1) as f64 / 1000.0;
     let (mut came, mut done, mut behind) = (0, 0, Vec::new());
-    let earlier: HashMap<_, _> = earlier.progress.iter().map(|progress| (progress.id, progress)).collect();
+    let finished = |group: &Snapshot, progress: &GroupProgress| group.in_flight(progress).map_or(0, |it| it.finished);
+    let by_id: HashMap<_, _> = earlier.progress.iter().map(|progress| (progress.id, progress)).collect();
     for progress in &now.progress {
-        let (Some(before), Ok(log)) = (earlier.get(&progress.id), &progress.log) else { continue };
+        let (Some(before), Ok(log)) = (by_id.get(&progress.id), &progress.log) else { continue };
         let (Ok(log_before), Some(from), Some(to)) = (&before.log, before.committed, progress.committed)
         else {
             continue;
         };
-        let (produced, processed) = (log.end.since(log_before.end), to.since(from));
+        let produced = log.end.since(log_before.end);
+        let processed = (to.since(from) + finished(now, progress)).saturating_sub(finished(earlier, before));
         if produced > processed && log.lag > produced && processed > 0 {
             came += produced;
             done += processed;
@@ -579,7 +605,10 @@ fn check_lag_growth(earlier: &Snapshot, now: &Snapshot, findings: &mut Vec<Findi
             rate(came),
             rate(done)
         ),
-        "add members (at most one a partition helps), or make processing faster",
+        match now.share {
+            Some(_) => "add members, or make processing faster",
+            None => "add members (at most one a partition helps), or make processing faster",
+        },
     );
 }
 

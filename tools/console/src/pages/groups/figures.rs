@@ -1,7 +1,8 @@
 //! A group's state, and the figures of its lag.
 
 use maud::{Markup, html};
-use quire_client::{GroupDescription, GroupState};
+use quire_client::GroupState;
+use quire_command::group::explain::{Snapshot, share_settings};
 use quire_command::group::{TotalLag, state_name};
 use quire_command::output::{counted, thousands};
 use quire_command::time::format_duration;
@@ -13,7 +14,8 @@ use crate::view::{self, Tone};
 
 const NO_VALUE: &str = "–";
 
-pub fn render_facts(group: &GroupDescription) -> Markup {
+pub fn render_facts(snapshot: &Snapshot) -> Markup {
+    let group = &snapshot.group;
     let tone = match group.summary.state {
         GroupState::Stable => Tone::Good,
         GroupState::Reconciling => Tone::Warning,
@@ -23,10 +25,11 @@ pub fn render_facts(group: &GroupDescription) -> Markup {
     html! {
         (view::badge(tone, state_name(group.summary.state)))
         span { (counted(group.members.len() as u64, "member")) }
-        span { "protocol " (name(&group.protocol)) @if ["classic", "consumer"].contains(&group.protocol.as_str()) { " (Kafka)" } }
+        span { "protocol " (name(&group.protocol)) @if ["classic", "consumer", "share"].contains(&group.protocol.as_str()) { " (Kafka)" } }
         @if !group.assignor.is_empty() { span { "assignor " (name(&group.assignor)) } }
         span { "generation " (group.summary.generation) }
         span { "coordinator " a href="/cluster" { "broker " (group.coordinator.0) } }
+        @for setting in snapshot.share.iter().flat_map(share_settings) { span { (view::text(&setting)) } }
     }
 }
 

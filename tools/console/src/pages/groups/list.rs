@@ -1,4 +1,4 @@
-//! The list of consumer groups.
+//! The list of groups.
 
 use std::sync::Arc;
 
@@ -124,6 +124,7 @@ fn render_state(group: &GroupRow) -> Markup {
     let tone = if group.state == GroupState::Reconciling { Tone::Warning } else { Tone::Neutral };
     html! {
         span.optional { (view::badge(tone, state_name(group.state))) }
+        @if group.is_share_group { " " span.optional { (view::badge(Tone::Neutral, "share group")) } }
         @if let Some(finding) = &group.finding {
             " " (findings::render_badge(finding, group.members > 0))
         } @else if group.is_behind() {

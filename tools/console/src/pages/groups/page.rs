@@ -128,7 +128,7 @@ impl Regions {
     fn new(status: &Result<Status, Failure>, query: &Query) -> Regions {
         match status {
             Ok(status) => Regions {
-                facts: figures::render_facts(&status.snapshot.group),
+                facts: figures::render_facts(&status.snapshot),
                 figures: figures::render_lag(&status.lag, status.outlook),
                 findings: findings::render_list(status),
                 members: members::render_table(&status.snapshot, query),

@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 
 use maud::{Markup, html};
-use quire_client::GroupProgress;
-use quire_command::group::explain::{RETENTION_WARNING_TIME, Snapshot, is_beyond_end, member_name};
+use quire_client::{GroupProgress, ShareProgress};
+use quire_command::group::explain::{RETENTION_WARNING_TIME, Snapshot, is_beyond_end, member_name, share_problem, short_member_id};
 use quire_command::group::offset_problem;
 use quire_command::output::thousands;
 use quire_command::time::format_duration;
@@ -12,7 +12,7 @@ use quire_command::time::format_duration;
 use super::members::NAME_CHARS_MAX;
 use super::page::{Query, Sort};
 use crate::address;
-use crate::view::{self, Paging};
+use crate::view::{self, Paging, Tone};
 
 const COLUMNS: [(&str, &str); 8] = [
     ("Topic", ""),
@@ -24,6 +24,9 @@ const COLUMNS: [(&str, &str); 8] = [
     ("Time behind", "number"),
     ("Retention of unprocessed records", ""),
 ];
+
+const SHARE_LAG_NOTE: &str = "The start offset is that of the oldest unfinished record. Lag counts the unfinished offsets from there on, \
+    so it can include transaction markers, aborted records and compacted records.";
 
 pub fn render_table(snapshot: &Snapshot, query: &Query) -> Markup {
     if snapshot.progress.is_empty() {
@@ -45,10 +48,14 @@ pub fn render_table(snapshot: &Snapshot, query: &Query) -> Markup {
     }
     let paging = Paging::new(query.page, sorted.len());
     let rows = html! { @for progress in &sorted[paging.range()] { (render_row(snapshot, progress)) } };
+    let (mut columns, mut note) = (COLUMNS, super::LAG_NOTE);
+    if snapshot.share.is_some() {
+        (columns[2].0, columns[3].0, note) = ("In flight", "Start offset", SHARE_LAG_NOTE);
+    }
     html! {
-        (view::table("Partitions", &COLUMNS, rows))
+        (view::table("Partitions", &columns, rows))
         (paging.links(|page| Query { page: Some(page), ..query.clone() }.address() + "#partitions"))
-        p.footnote { (super::LAG_NOTE) }
+        p.footnote { (note) }
     }
 }
 
@@ -60,12 +67,15 @@ fn render_row(snapshot: &Snapshot, progress: &GroupProgress) -> Markup {
         tr {
             td.clip { a href=(address::topic(&progress.topic)) { (view::text(&progress.topic)) } }
             td.number { (progress.id.partition.0) }
-            td.clip.mono.optional { (owner.unwrap_or_else(|| view::absent("none"))) }
+            @match snapshot.in_flight(progress) {
+                Some(in_flight) => td.optional { (render_in_flight(in_flight)) },
+                None => td.clip.mono.optional { (owner.unwrap_or_else(|| view::absent("none"))) },
+            }
             td.number {
                 @match (progress.committed, next_record(progress)) {
                     (Some(committed), Some(address)) => a href=(address) title="The next record to process" { (thousands(committed.0)) },
                     (Some(committed), None) => (thousands(committed.0)),
-                    (None, _) => (view::absent("no commit")),
+                    (None, _) => (view::absent(if snapshot.share.is_some() { "not started" } else { "no commit" })),
                 }
             }
             @match &progress.log {
@@ -88,6 +98,21 @@ fn render_row(snapshot: &Snapshot, progress: &GroupProgress) -> Markup {
                     }
                 }
                 Err(error) => { td.optional {} td.wrap.bad colspan="3" { (view::text(&error.to_string())) } }
+            }
+        }
+    }
+}
+
+fn render_in_flight(in_flight: &ShareProgress) -> Markup {
+    html! {
+        @if let Some(acquired) = in_flight.acquired { (thousands(acquired)) " acquired, " }
+        @if in_flight.rejected > 0 { (thousands(in_flight.rejected)) " rejected, " }
+        (thousands(in_flight.finished)) " finished"
+        @if let Some(problem) = share_problem(in_flight) { " " (view::badge(Tone::Warning, problem)) }
+        @if let Some(held) = &in_flight.oldest {
+            .muted {
+                span.mono { (view::text(&short_member_id(&held.member))) }
+                " has held offset " (thousands(held.offset.0)) " for " (format_duration(held.held_for))
             }
         }
     }

@@ -113,7 +113,8 @@ impl Change for ResetGroup {
             .optional("--partition", Some(listed).filter(|listed| !listed.is_empty()))
             .option(flag, value);
         self.planned = plan.changes.iter().map(encode_change).collect::<Vec<_>>().join("*");
-        let confirmation = if plan.changes.iter().all(|change| change.from == Some(change.to)) {
+        // A reset also clears the acknowledgements and delivery counts of a share group.
+        let confirmation = if !plan.is_share_group && plan.changes.iter().all(|change| change.from == Some(change.to)) {
             Confirmation::NothingToDo
         } else if plan.changes.iter().any(|change| change.skipped() > 0 || change.from.is_none()) {
             Confirmation::Destructive("Reset offsets")
@@ -175,7 +176,7 @@ fn dry_run(plan: &Plan) -> Markup {
     let columns = [
         ("Topic", ""),
         ("Partition", "number"),
-        ("Committed", "number"),
+        (if plan.is_share_group { "Start offset" } else { "Committed" }, "number"),
         ("New offset", "number"),
         ("Effect", ""),
     ];

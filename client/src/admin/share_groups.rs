@@ -1,0 +1,105 @@
+//! The state that share groups have beside members and offsets.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quire_protocol::rpc::control;
+use quire_protocol::{Offset, PartitionIndex, TopicId, TopicPartition};
+
+use super::GroupProgress;
+
+/// A share group's settings, and its records in flight.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ShareGroupReport {
+    /// The partitions that have a start offset.
+    pub partitions: BTreeMap<TopicPartition, ShareProgress>,
+    /// How long a member may hold a record without renewing its lock.
+    pub lock_duration: Duration,
+    /// How often a record is delivered at most.
+    pub delivery_limit: u32,
+    /// How many records of a partition may be in flight.
+    pub locks_max: u32,
+    /// The topic that receives rejected records.
+    pub dead_letter_topic: Option<String>,
+    /// Whether the group skips the records that a topic has when the group first reads it.
+    pub starts_at_end: bool,
+    /// Whether the group reads only committed records.
+    pub is_read_committed: bool,
+}
+
+/// The records after a share group's start offset in one partition.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ShareProgress {
+    /// How many are finished.
+    pub finished: u64,
+    /// How many wait for their dead letters.
+    pub rejected: u64,
+    /// How many the members hold; `None` if no member has fetched lately, or the leader did not respond.
+    pub acquired: Option<u64>,
+    /// Whether the leader delivers no new record until the oldest one is finished.
+    pub is_at_lock_limit: bool,
+    /// The oldest unfinished record, if a member holds it.
+    pub oldest: Option<HeldRecord>,
+    /// Why the last dead letter was not appended.
+    pub dead_letter_error: Option<String>,
+}
+
+/// A record that a member of a share group has acquired.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HeldRecord {
+    /// The record's offset.
+    pub offset: Offset,
+    /// The member's id.
+    pub member: String,
+    /// The time since the member acquired the record.
+    pub held_for: Duration,
+    /// How often the record has been delivered, including this time.
+    pub deliveries: u32,
+}
+
+impl ShareGroupReport {
+    /// Removes the records that will not be delivered from the lag of a partition. Call it once for each result of
+    /// [`Admin::group_progress`](super::Admin::group_progress), which counts all offsets after the start offset.
+    pub fn subtract_finished(&self, progress: &mut GroupProgress) {
+        let Ok(log) = &mut progress.log else { return };
+        match self.partitions.get(&progress.id) {
+            // Retention may have deleted finished records, which must not be subtracted twice.
+            Some(partition) => log.lag = log.lag.saturating_sub(partition.finished.saturating_sub(log.lost)),
+            None if self.starts_at_end => (log.lag, log.behind, log.retention_in) = (0, None, None),
+            None => {}
+        }
+    }
+}
+
+pub(super) fn decode_share_report(report: control::ShareGroupReport) -> ShareGroupReport {
+    ShareGroupReport {
+        partitions: report.partitions.into_iter().filter_map(decode_progress).collect(),
+        lock_duration: Duration::from_millis(report.lock_duration_ms),
+        delivery_limit: report.delivery_limit,
+        locks_max: report.locks_max,
+        dead_letter_topic: report.dead_letter_topic,
+        starts_at_end: report.starts_at_end,
+        is_read_committed: report.is_read_committed,
+    }
+}
+
+fn decode_progress(sent: control::ShareProgress) -> Option<(TopicPartition, ShareProgress)> {
+    let id = TopicPartition { topic: TopicId::from_slice(&sent.topic_id)?, partition: PartitionIndex(sent.partition) };
+    let progress = ShareProgress {
+        finished: sent.finished,
+        rejected: sent.rejected,
+        acquired: sent.acquired,
+        is_at_lock_limit: sent.is_at_lock_limit,
+        oldest: sent.oldest.map(|held| HeldRecord {
+            offset: Offset(held.offset),
+            member: held.member,
+            held_for: Duration::from_millis(held.held_for_ms),
+            deliveries: held.deliveries,
+        }),
+        dead_letter_error: sent.dead_letter_error,
+    };
+    Some((id, progress))
+}

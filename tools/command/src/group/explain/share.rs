@@ -1,0 +1,130 @@
+//! The records, members and dead letters that hold a share group back.
+
+use std::time::Duration;
+
+use quire_client::{GroupMember, GroupProgress, ShareGroupReport, ShareProgress};
+
+use super::{
+    COMMIT_AGE_MAX, Finding, Severity, Snapshot, add_finding, format_partitions, group_name, is_heartbeat_overdue, member_label,
+    short_member_id, time_since_commit, waits_for_transaction,
+};
+use crate::output::{counted, one_line, shell_command, thousands};
+use crate::time::{format_duration, format_elapsed};
+
+/// A busy partition is often at its lock limit for a moment, so younger locks are not reported.
+const LOCK_AGE_MIN: Duration = Duration::from_secs(1);
+
+/// Describes the settings that decide what happens to a record.
+pub fn share_settings(share: &ShareGroupReport) -> [String; 4] {
+    [
+        format!("locks last {}", format_duration(share.lock_duration)),
+        format!("lock limit {}", thousands(share.locks_max.into())),
+        format!("delivery limit {}", share.delivery_limit),
+        match &share.dead_letter_topic {
+            Some(topic) => format!("dead letters in {}", one_line(topic)),
+            None => "no dead-letter topic".to_owned(),
+        },
+    ]
+}
+
+/// Returns a few words about a partition that is held back.
+pub fn share_problem(in_flight: &ShareProgress) -> Option<&'static str> {
+    match in_flight.dead_letter_error {
+        Some(_) => Some("dead letters fail"),
+        None => is_held_at_limit(in_flight).then_some("at the lock limit"),
+    }
+}
+
+fn is_held_at_limit(in_flight: &ShareProgress) -> bool {
+    in_flight.is_at_lock_limit && in_flight.oldest.as_ref().is_some_and(|held| held.held_for >= LOCK_AGE_MIN)
+}
+
+pub(super) fn check_partitions(now: &Snapshot, findings: &mut Vec<Finding>) {
+    let Some(share) = &now.share else { return };
+    for progress in &now.progress {
+        findings.extend(check_dead_letters(now, share, progress));
+        findings.extend(check_oldest_record(now, share, progress));
+    }
+    let unfetched: Vec<_> = now.progress.iter().filter(|progress| is_unfetched(now, progress)).collect();
+    if !unfetched.is_empty() {
+        let named: Vec<_> = unfetched.iter().map(|it| (it.topic.as_str(), it.id.partition.0)).collect();
+        let records = counted(unfetched.iter().flat_map(|it| &it.log).map(|log| log.lag).sum(), "waiting record");
+        let what = format!("{}: no member fetches the {records}", format_partitions(&named));
+        add_finding(findings, Severity::Slow, what, "check that the members poll and may read the topic; if all are busy, add members");
+    }
+}
+
+fn check_dead_letters(now: &Snapshot, share: &ShareGroupReport, progress: &GroupProgress) -> Option<Finding> {
+    let in_flight = now.in_flight(progress)?;
+    let (topic, error) = (one_line(share.dead_letter_topic.as_ref()?), one_line(in_flight.dead_letter_error.as_ref()?));
+    let (weight, effect) = match in_flight.is_at_lock_limit {
+        true => (Severity::Stuck, "has stopped"),
+        false => (Severity::Slow, "will stop"),
+    };
+    let records = counted(in_flight.rejected, "rejected record");
+    Some(Finding {
+        weight,
+        what: format!("{}: the dead-letter topic {topic} is unavailable for {records}: {error}", place(progress)),
+        todo: format!(
+            "the partition {effect} at its lock limit; repair the topic, or name another one: {}",
+            config_command(now, "errors.deadletterqueue.topic.name")
+        ),
+    })
+}
+
+fn check_oldest_record(now: &Snapshot, share: &ShareGroupReport, progress: &GroupProgress) -> Option<Finding> {
+    let in_flight = now.in_flight(progress)?;
+    let held = in_flight.oldest.as_ref()?;
+    // If the members hold other records, they still have work.
+    let is_stopped = in_flight.acquired < Some(in_flight.finished);
+    let weight = match (is_held_at_limit(in_flight), held.held_for >= COMMIT_AGE_MAX) {
+        (true, true) if is_stopped => Severity::Stuck,
+        (true, _) => Severity::Slow,
+        (false, true) => Severity::Note,
+        (false, false) => return None,
+    };
+    let member = now.group.members.iter().find(|member| member.id == held.member);
+    let mut what = format!(
+        "{}: member {} has held offset {} for {} (delivery {} of {})",
+        place(progress),
+        member.map_or_else(|| one_line(&short_member_id(&held.member)), member_label),
+        thousands(held.offset.0),
+        format_elapsed(held.held_for),
+        held.deliveries,
+        share.delivery_limit
+    );
+    let mut todo = match share.lock_duration.checked_sub(held.held_for) {
+        Some(left) => format!("check that member: its lock expires in {} unless it is renewed", format_elapsed(left)),
+        None => "check that member: it renews its lock, and stopping it releases the record".to_owned(),
+    };
+    if in_flight.is_at_lock_limit {
+        what += &format!(", and new records wait at the lock limit of {}", thousands(share.locks_max.into()));
+        todo += &format!("; or raise the limit: {}", config_command(now, "share.partition.max.record.locks"));
+    }
+    Some(Finding { weight, what, todo })
+}
+
+/// Whether records of a subscribed topic have been available for a while, and no member has acquired one.
+fn is_unfetched(now: &Snapshot, progress: &GroupProgress) -> bool {
+    progress.log.as_ref().is_ok_and(|log| log.lag > 0 && log.behind >= Some(COMMIT_AGE_MAX))
+        && now.in_flight(progress).is_none_or(|it| it.acquired.unwrap_or(0) == 0 && it.dead_letter_error.is_none())
+        && time_since_commit(progress, now) >= COMMIT_AGE_MAX
+        && now.group.summary.topics.contains(&progress.topic)
+        && !waits_for_transaction(now, progress)
+}
+
+/// A silent member blocks no partition, because the other members read the same ones.
+pub(super) fn check_member(member: &GroupMember, findings: &mut Vec<Finding>) {
+    let Some(silent) = member.silent_for.filter(|_| is_heartbeat_overdue(member)) else { return };
+    let what = format!("member {} has sent no heartbeat for {}", member_label(member), format_elapsed(silent));
+    let left = format_elapsed(member.session_timeout.saturating_sub(silent));
+    add_finding(findings, Severity::Slow, what, format!("check whether it still runs; in {left} the group removes it"));
+}
+
+fn place(progress: &GroupProgress) -> String {
+    format!("partition {} of {}", progress.id.partition, progress.topic)
+}
+
+fn config_command(now: &Snapshot, setting: &str) -> String {
+    shell_command("quire group config", group_name(now), &format!("--set {setting}=…"))
+}
