@@ -361,6 +361,16 @@ pub const ACL_FILTERS_MAX: usize = 10_000;
 pub const ACL_MATCHES_MAX: usize = ACLS_MAX;
 /// Most entities with quotas that a cluster stores.
 pub const QUOTA_ENTITIES_MAX: usize = 50_000;
+/// Most groups with settings that a cluster stores.
+pub const GROUP_CONFIGS_MAX: usize = 10_000;
+/// The metadata record with every setting of one group stays below this size (bytes).
+pub const GROUP_CONFIG_BYTES_MAX: usize = 3 * 1024;
+/// Highest value of `share.partition.max.record.locks`.
+pub const SHARE_LOCKS_MAX: u32 = 10_000;
+/// Highest value of `share.delivery.count.limit`.
+pub const SHARE_DELIVERY_LIMIT_MAX: u16 = 25;
+/// Highest value of `share.record.lock.duration.ms`.
+pub const SHARE_LOCK_DURATION_MAX: Duration = Duration::from_secs(60 * 60);
 /// Most users of a cluster.
 pub const USERS_MAX: usize = 50_000;
 /// Most permissions, quota entries or users in one decision of the controller, and in one page of a native list. Below feature
@@ -693,7 +703,9 @@ const _: () = {
     // The largest permission, with its principal's type and its framing. A quota entry is smaller.
     let acl_bytes = PRINCIPAL_BYTES_MAX + ACL_NAME_BYTES_MAX + ACL_HOST_BYTES_MAX + 100;
     assert!(RAFT_APPEND_BYTES + ACCESS_ITEMS_AT_ONCE * acl_bytes < RPC_BYTES_MAX);
-    assert!((ACLS_MAX + QUOTA_ENTITIES_MAX) * acl_bytes + USERS_MAX * 1024 < METADATA_SNAPSHOT_BYTES_MAX);
+    let access_bytes = (ACLS_MAX + QUOTA_ENTITIES_MAX) * acl_bytes + USERS_MAX * 1024;
+    assert!(access_bytes + GROUP_CONFIGS_MAX * GROUP_CONFIG_BYTES_MAX < METADATA_SNAPSHOT_BYTES_MAX);
+    assert!(GROUP_CONFIGS_MAX * (GROUP_ID_BYTES_MAX + 8) < RPC_BYTES_MAX);
     // The status of a certificate authority's rotation can name every user, and must fit one response.
     assert!(USERS_MAX * (USER_NAME_BYTES_MAX + 8) < RPC_BYTES_MAX);
     // These proposals must leave room for heartbeats and ISR changes, which use the same connection and the same queue.

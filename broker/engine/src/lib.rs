@@ -10,6 +10,7 @@
 //! - [`controller`]: the cluster's metadata.
 //! - [`group`]: consumer groups and their offsets.
 //! - [`transaction`]: transactional ids and their transactions.
+//! - [`group_config`]: the settings of groups.
 //! - [`coordination`]: runs a machine on a partition.
 //! - [`shared_map`]: the map that makes versions of the metadata cheap to keep and to compare.
 //! - [`token_bucket`]: how long a client with a quota waits.
@@ -21,6 +22,7 @@ pub mod condition;
 pub mod controller;
 pub mod coordination;
 pub mod group;
+pub mod group_config;
 pub mod machine;
 pub mod mirror;
 pub mod mutant;

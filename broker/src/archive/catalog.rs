@@ -232,6 +232,7 @@ pub fn build_catalog(image: &Image, mut cut: Option<Cut>) -> Catalog {
         .quotas()
         .entries()
         .map(|(entity, values)| Record::QuotasChanged { entity: entity.clone(), values: values.clone() });
+    let groups = image.configured_groups().map(|(group, set)| Record::GroupConfigChanged { group: group.to_owned(), overrides: set.clone() });
     let defaults = Record::TopicDefaultsChanged {
         cluster_id: cluster_id.into(),
         defaults: image.topic_defaults().clone(),
@@ -246,6 +247,7 @@ pub fn build_catalog(image: &Image, mut cut: Option<Cut>) -> Catalog {
         records: roles
             .chain(bindings)
             .chain(quotas)
+            .chain(groups)
             .chain([defaults])
             .map(|record| record.encode())
             .collect(),

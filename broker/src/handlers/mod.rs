@@ -18,6 +18,7 @@ pub(crate) mod describe;
 pub(crate) mod elections;
 pub(crate) mod features;
 pub(crate) mod fetch;
+pub(crate) mod group_config;
 pub(crate) mod group_lag;
 pub(crate) mod groups;
 pub(crate) mod hanging_transactions;

@@ -57,7 +57,8 @@ impl Values {
         }
     }
 
-    pub(super) fn describe_valid(self) -> String {
+    /// Describes the valid values, for an error message.
+    pub fn describe_valid(self) -> String {
         match self {
             Values::Int(min, max) => format!("a whole number from {min} to {max}"),
             Values::Long(min) => format!("a whole number from {min} to {}", i64::MAX),

@@ -66,6 +66,10 @@ pub enum Feature {
     Mirrors,
     /// The archive: its metadata, and logs that start after the log start that clients see.
     Archive,
+    /// Settings of groups. Older brokers stop at their record.
+    GroupConfigs,
+    /// Share groups: their members and delivery state in the offsets topic, and the requests between brokers for that state.
+    ShareGroups,
 }
 
 impl Level {
@@ -111,6 +115,8 @@ impl Feature {
             | Feature::LogStartInsideBatch
             | Feature::Mirrors
             | Feature::Archive
+            | Feature::GroupConfigs
+            | Feature::ShareGroups
             | Feature::NegativeOffsets => Level(3),
         }
     }

@@ -4,8 +4,8 @@
 //! and pending state. The [`Image`] changes only by applying committed records.
 //!
 //! - Requests, by subject: `topics`, `settings`, `brokers`, `in_sync`, `reassignment`, `producers`, `access`,
-//!   `users`, `features`, [`throttles`], [`quotas`]. `placement` assigns replicas, and `leadership` updates a partition's leader and ISR
-//!   after any change.
+//!   `users`, `features`, [`throttles`], [`quotas`], `group_configs`. `placement` assigns replicas, and `leadership` updates a
+//!   partition's leader and ISR after any change.
 //! - [`acls`] evaluates permissions, [`mirrors`] has the topics that follow another cluster, and [`archive`] the heads of archived ones.
 //! - [`proposals`] runs the controller on a Raft log.
 //! - On the active controller only: [`liveness`] (broker sessions), [`presence`] (duplicate processes),
@@ -22,6 +22,7 @@ mod brokers;
 pub mod clocks;
 pub mod election;
 mod features;
+mod group_configs;
 pub mod image;
 mod in_sync;
 pub mod internal_topics;
@@ -63,6 +64,7 @@ use crate::Random;
 use crate::machine::{Decision, ReplicatedMachine};
 pub use access::{check_acl, check_acl_binding};
 pub use features::{Feature, Level};
+pub use group_configs::ChangeGroupConfig;
 pub use image::{Conflict, Image};
 pub use records::Record;
 pub use refusal::Refusal;
@@ -212,6 +214,7 @@ impl Controller {
             Request::AddAcl(acl) => empty_response(access::add_acl(image, acl)?),
             Request::RemoveAcl(acl) => empty_response(access::remove_acl(image, acl)?),
             Request::ChangeAcls(change) => empty_response(access::change_acls(image, change)?),
+            Request::ChangeGroupConfig(change) => empty_response(group_configs::change(image, change)?),
             Request::ChangeQuotas(changes) => empty_response(quotas::change(image, changes)?),
             Request::IssueToken { hash, expires_at } => {
                 empty_response(access::issue_token(image, now, hash, expires_at)?)

@@ -181,6 +181,13 @@ pub enum Record {
         /// Every value that is set after the change.
         values: QuotaValues,
     },
+    /// The settings of one group from here on.
+    GroupConfigChanged {
+        /// The group.
+        group: String,
+        /// Every value that is set after the change.
+        overrides: BTreeMap<String, String>,
+    },
     /// A join token was issued.
     TokenIssued {
         /// The hash of the token's secret.
@@ -330,6 +337,7 @@ impl Record {
             Record::Archive(change) => Body::ArchiveChanged(change.to_stored()),
             Record::AclBindingAdded(binding) => Body::AclBindingAdded((&binding).into()),
             Record::AclBindingRemoved(binding) => Body::AclBindingRemoved((&binding).into()),
+            Record::GroupConfigChanged { group, overrides } => Body::GroupConfigChanged(stored::GroupConfig { group, overrides }),
             Record::QuotasChanged { entity, values } => {
                 Body::QuotasChanged(quotas::to_stored(&entity, &values))
             }
@@ -421,6 +429,7 @@ impl Record {
             Body::ArchiveChanged(change) => Record::Archive(ArchiveChange::from_stored(change)?),
             Body::AclBindingAdded(binding) => Record::AclBindingAdded(decode_acl_binding(binding)?),
             Body::AclBindingRemoved(binding) => Record::AclBindingRemoved(decode_acl_binding(binding)?),
+            Body::GroupConfigChanged(stored::GroupConfig { group, overrides }) => Record::GroupConfigChanged { group, overrides },
             Body::QuotasChanged(record) => {
                 let (entity, values) = quotas::from_stored(record);
                 Record::QuotasChanged { entity, values }

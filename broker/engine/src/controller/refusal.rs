@@ -310,6 +310,12 @@ pub enum Refusal {
         /// Why the ACL is invalid.
         why: &'static str,
     },
+    /// An invalid change of a group's settings.
+    #[error("{why}")]
+    InvalidGroupConfig {
+        /// Why the change is invalid.
+        why: String,
+    },
     /// An invalid change of quotas.
     #[error("{why}")]
     InvalidQuota {
@@ -422,6 +428,7 @@ impl Refusal {
                 ErrorCode::InvalidConfig
             }
             Refusal::ArchiveSettings { .. } | Refusal::ArchiveDefault { .. } => ErrorCode::InvalidConfig,
+            Refusal::InvalidGroupConfig { .. } => ErrorCode::InvalidConfig,
             Refusal::ArchiveNotAdopted { .. } => ErrorCode::Unavailable,
             Refusal::UnknownBroker { .. } => ErrorCode::UnknownBroker,
             Refusal::StaleBrokerEpoch { .. } | Refusal::OtherRegistration { .. } => {

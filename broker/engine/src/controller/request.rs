@@ -8,6 +8,7 @@ use quire_protocol::{BrokerId, LeaderEpoch, Offset, PartitionIndex, Timestamp, T
 
 use super::acls::AclChange;
 use super::archive::HeadProposal;
+use super::group_configs::ChangeGroupConfig;
 use super::image::{Acl, KafkaAddress, Partition, Topic};
 use super::logins::LoginRequest;
 use super::mirrors::{MirrorReport, MirrorRequest};
@@ -215,6 +216,8 @@ pub enum Request {
     ChangeAcls(AclChange),
     /// Change the quotas of some entities, all at once.
     ChangeQuotas(Vec<QuotaChange>),
+    /// Change the settings of a group.
+    ChangeGroupConfig(ChangeGroupConfig),
     /// Store a token with which one broker can join.
     IssueToken {
         /// The hash of the token's secret.

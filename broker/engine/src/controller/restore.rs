@@ -112,6 +112,8 @@ fn adapt(
             defaults.0.extend(image.topic_defaults().0.clone());
             defaults != image.topic_defaults()
         }
+        // A group's settings are valid only together, so those of the two clusters are not merged.
+        Record::GroupConfigChanged { group, .. } => image.group_overrides(group).is_empty(),
         Record::AclAdded(acl) => !image.acls.has_role(acl),
         Record::AclBindingAdded(binding) => !image.acls.has_binding(binding),
         Record::QuotasChanged { .. } => true,

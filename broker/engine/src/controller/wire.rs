@@ -14,6 +14,7 @@ use std::sync::Arc;
 use super::acls::AclChange;
 use super::archive::HeadProposal;
 use super::archive::wire::{decode_cuts, encode_catalog};
+use super::group_configs::ChangeGroupConfig;
 use super::image::snapshot::SnapshotError;
 use super::image::{Acl, KafkaAddress, Partition, Topic};
 use super::logins::LoginRequest;
@@ -154,6 +155,7 @@ impl Request {
                     remove_roles: change.remove_roles.iter().map(Acl::to_stored).collect(),
                 })
             }
+            Request::ChangeGroupConfig(ChangeGroupConfig { group, set, unset }) => Body::ChangeGroupConfig(sent::ChangeGroupConfig { group, set, unset }),
             Request::ChangeQuotas(changes) => {
                 Body::ChangeQuotas(sent::ChangeQuotas { changes: changes.iter().map(Into::into).collect() })
             }
@@ -296,6 +298,7 @@ impl Request {
                     .map(Acl::from_stored)
                     .collect::<Result<_, _>>()?,
             }),
+            Body::ChangeGroupConfig(sent::ChangeGroupConfig { group, set, unset }) => Request::ChangeGroupConfig(ChangeGroupConfig { group, set, unset }),
             Body::ChangeQuotas(sent) => {
                 Request::ChangeQuotas(sent.changes.into_iter().map(Into::into).collect())
             }

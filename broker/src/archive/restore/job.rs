@@ -74,7 +74,7 @@ impl RestoreJob {
         Ok(report)
     }
 
-    /// Restores the permissions, quotas and defaults, and skips the lost cluster's producer ids.
+    /// Restores the permissions, quotas, defaults and groups' settings, and skips the lost cluster's producer ids.
     async fn restore_settings(&self) -> Result<()> {
         let (broker, next) = (self.archive.cluster.broker, self.catalog.next_producer_id);
         let mut records = vec![Record::ProducerIdsAllocated { broker, next }];
@@ -87,7 +87,10 @@ impl RestoreJob {
         // No state between two requests may allow more than the result.
         records
             .sort_by_key(|record| !matches!(record, Record::AclBindingAdded(binding) if binding.is_denial()));
-        for records in records.chunks(limits::ACCESS_ITEMS_AT_ONCE) {
+        // The settings of a group can be several times as large as a permission.
+        let (groups, others): (Vec<_>, Vec<_>) = records.into_iter().partition(|record| matches!(record, Record::GroupConfigChanged { .. }));
+        let groups = groups.chunks(limits::RAFT_APPEND_BYTES / limits::GROUP_CONFIG_BYTES_MAX);
+        for records in others.chunks(limits::ACCESS_ITEMS_AT_ONCE).chain(groups) {
             self.propose(records).await?;
         }
         Ok(())

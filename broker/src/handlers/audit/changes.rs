@@ -71,6 +71,11 @@ pub(super) fn of_metadata(image: &Image, request: &Request) -> Vec<Event> {
             .with_detail("broker", broker.map(|id| id.0))
             .with_list("set", set.iter().map(|(name, rate)| format!("{name}={rate}")))
             .with_list("unset", unset.iter().map(String::as_str)),
+        // The handler proposes only known names with valid values.
+        Request::ChangeGroupConfig(change) => Event::change("group.config")
+            .on(&change.group)
+            .with_detail("set", json!(change.set))
+            .with_list("unset", change.unset.iter().map(String::as_str)),
         Request::RaiseLevel { level } => Event::change("cluster.raise-level").with_detail("level", level.0),
         Request::DrainBroker { broker, .. } => on_broker("broker.drain", broker),
         Request::UnfenceBroker { broker, .. } => on_broker("broker.undrain", broker),

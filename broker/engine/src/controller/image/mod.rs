@@ -16,6 +16,7 @@ use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, Timestamp, TopicId, 
 use super::acls::Acls;
 pub use super::acls::{Acl, Role};
 use super::archive::ArchiveState;
+use super::group_configs::StoredGroupConfig;
 use super::logins::Logins;
 use super::mirrors::TopicMirror;
 use super::quotas::Quotas;
@@ -39,6 +40,7 @@ pub struct Image {
     pub(super) next_producer_id: u64,
     pub(super) acls: Arc<Acls>,
     pub(super) quotas: Arc<Quotas>,
+    pub(super) group_configs: SharedMap<Arc<str>, Arc<StoredGroupConfig>>,
     pub(super) tokens: BTreeMap<[u8; 32], Token>,
     pub(super) authority: Option<Arc<[u8]>>,
     pub(super) logins: Arc<Logins>,

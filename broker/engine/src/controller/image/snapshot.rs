@@ -76,6 +76,7 @@ impl Image {
             acls: self.acls.roles().map(Acl::to_stored).collect(),
             acl_bindings: self.acls.bindings().map(Into::into).collect(),
             quotas: self.quotas.entries().map(|(entity, values)| quotas::to_stored(entity, values)).collect(),
+            group_configs: self.configured_groups().map(|(group, set)| stored::GroupConfig { group: group.to_owned(), overrides: set.clone() }).collect(),
             tokens: self.tokens.iter().map(token).collect(),
             authority: self.authority.as_deref().unwrap_or_default().to_vec(),
             archive: self.archive().map(ArchiveState::to_stored),
@@ -135,6 +136,9 @@ impl Image {
         }
         for (entity, values) in snapshot.quotas.into_iter().map(quotas::from_stored) {
             Arc::make_mut(&mut image.quotas).replace(entity, values);
+        }
+        for config in snapshot.group_configs {
+            image.replace_group_config(&config.group, config.overrides);
         }
         for token in snapshot.tokens {
             let hash = decode_array(&token.secret_hash, "secret hash")?;

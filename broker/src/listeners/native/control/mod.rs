@@ -4,6 +4,7 @@ mod acl;
 mod archive;
 mod cluster;
 mod elections;
+mod group_config;
 mod groups;
 mod keys;
 mod mirrors;
@@ -91,6 +92,9 @@ pub(super) async fn respond(session: &Session, request: Request) -> Result<Respo
         }
         Request::CheckAcl(request) => Response::CheckAcl(acl::check(caller, &request)?),
         Request::ListAcls(request) => Response::ListAcls(acl::list(session, request)?),
+        Request::ListGroupConfigs(_) => Response::ListGroupConfigs(group_config::list(caller)),
+        Request::DescribeGroupConfig(request) => Response::DescribeGroupConfig(group_config::describe(caller, &request.group)?),
+        Request::AlterGroupConfig(request) => Response::AlterGroupConfig(group_config::alter(caller, request).await?),
         Request::ChangeQuota(request) => Response::ChangeQuota(quotas::change(caller, request).await?),
         Request::ListQuotas(request) => Response::ListQuotas(quotas::list(caller, request)?),
         Request::ResolveQuotas(request) => Response::ResolveQuotas(quotas::resolve(caller, request)?),
@@ -197,6 +201,9 @@ pub(super) fn request_label(request: Option<&Request>) -> &'static str {
         Request::ChangeAclBindings(_) | Request::ChangeHostAclBindings(_) => "change_acl_bindings",
         Request::CheckAcl(_) => "check_acl",
         Request::ListAcls(_) => "list_acls",
+        Request::ListGroupConfigs(_) => "list_group_configs",
+        Request::DescribeGroupConfig(_) => "describe_group_config",
+        Request::AlterGroupConfig(_) => "alter_group_config",
         Request::ChangeQuota(_) => "change_quota",
         Request::ListQuotas(_) => "list_quotas",
         Request::ResolveQuotas(_) => "resolve_quotas",

@@ -1,0 +1,66 @@
+//! The settings of groups. As in Kafka, changing them needs AlterConfigs on the group, and reading them DescribeConfigs.
+
+use quire_engine::controller::{ChangeGroupConfig, Feature, Request};
+use quire_engine::group_config::{self, DescribedSetting, keys};
+use quire_protocol::group_name::{self, GroupNameError};
+
+use super::access::{self, Operation, Resource};
+use super::caller::Caller;
+use super::topics;
+use crate::error::{RequestError, Result};
+
+/// Returns every setting of a group, which need not exist.
+pub(crate) fn describe(caller: &Caller, group: &str) -> Result<Vec<DescribedSetting>> {
+    authorize(caller, Operation::DescribeConfigs, group)?;
+    Ok(group_config::describe(caller.image().group_overrides(group)))
+}
+
+/// Returns the groups that have overrides, and whose settings the caller may read.
+pub(crate) fn list(caller: &Caller) -> Vec<String> {
+    let image = caller.image();
+    let may_read = |group: &&str| access::is_allowed(&image, caller.requester(), Operation::DescribeConfigs, Resource::Group(group));
+    image.configured_groups().map(|(group, _)| group).filter(may_read).map(str::to_owned).collect()
+}
+
+/// Makes all changes, or none.
+pub(crate) async fn change(caller: &Caller, mut change: ChangeGroupConfig) -> Result<()> {
+    // An older controller could not decode the request. No setting exists yet, so only a removal passes, and it changes nothing.
+    // A request with too many or too long settings fails here too, because it may not fit a message to the controller.
+    let is_invalid = change.set.iter().any(|(name, value)| keys::find(name).and_then(|key| key.normalize(value)).is_err());
+    if is_invalid || !caller.context.metadata.supports(Feature::GroupConfigs) {
+        return validate(caller, change);
+    }
+    authorize_change(caller, &change)?;
+    change.unset.retain(|name| keys::KEYS.iter().any(|key| key.name == name));
+    topics::propose(caller, Request::ChangeGroupConfig(change.clone())).await?;
+    let ChangeGroupConfig { group, set, unset } = change;
+    tracing::info!(?group, ?set, ?unset, by = caller.principal, "group settings changed");
+    Ok(())
+}
+
+/// Returns the error that [`change`] would return, and changes nothing.
+pub(crate) fn validate(caller: &Caller, change: ChangeGroupConfig) -> Result<()> {
+    authorize_change(caller, &change)?;
+    topics::decide_on_copy(&caller.context, Request::ChangeGroupConfig(change)).map(drop)
+}
+
+/// Fails unless the caller may change the group's settings.
+pub(crate) fn check_may_change(caller: &Caller, group: &str) -> Result<()> {
+    authorize(caller, Operation::AlterConfigs, group)
+}
+
+/// Brokers write dead letters with their own authority, so the user who names their topic must be allowed to write to it.
+fn authorize_change(caller: &Caller, change: &ChangeGroupConfig) -> Result<()> {
+    check_may_change(caller, &change.group)?;
+    let named = change.set.get(keys::DEAD_LETTER_TOPIC);
+    match named.and_then(|name| keys::find(keys::DEAD_LETTER_TOPIC).ok()?.normalize(name).ok()) {
+        Some(topic) if !topic.is_empty() => access::authorize(caller, Operation::Write, Resource::Topic(&topic)),
+        _ => Ok(()),
+    }
+}
+
+fn authorize(caller: &Caller, operation: Operation, group: &str) -> Result<()> {
+    access::authorize(caller, operation, Resource::Group(group))?;
+    let checked = if group.is_empty() { Err(GroupNameError::Empty) } else { group_name::check_len(group) };
+    checked.map_err(|why| RequestError::invalid(why.to_string()))
+}
