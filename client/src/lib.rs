@@ -186,7 +186,7 @@ pub use admin::{
     Acl, AclCheck, AclOperation, Admin, Authority, Broker, BrokerDetails, BrokerLoad, BrokerState,
     BrokerStatus, ClusterDescription, ClusterReport, ClusterStatus, ElectionCandidate, ElectionPlan,
     FeatureLevel, Finding, GroupDescription, GroupMember, GroupOffset, GroupProgress, GroupReport,
-    GroupReports, GroupState, GroupSummary, Groups, InSyncCheck, MemberDetails, MemberPartition,
+    GroupReports, GroupSetting, GroupState, GroupSummary, Groups, InSyncCheck, MemberDetails, MemberPartition,
     MissingMarkers, NewTopic, OpenTransaction, PartitionDescription, PartitionMove, PendingOffset,
     Permissions, ProgressLog, RebalancePlan, RecordAges, RemovedMember, ReplicaLog, RewoundOffset,
     SuspectReplica, TopicAlteration, TopicDefaults, TopicDescription, TopicSummary, TransactionDescription,

@@ -1,5 +1,6 @@
 //! The settings of groups. As in Kafka, changing them needs AlterConfigs on the group, and reading them DescribeConfigs.
 
+use quire_engine::controller::acls::Authorization;
 use quire_engine::controller::{ChangeGroupConfig, Feature, Request};
 use quire_engine::group_config::{self, DescribedSetting, keys};
 use quire_protocol::group_name::{self, GroupNameError};
@@ -15,10 +16,15 @@ pub(crate) fn describe(caller: &Caller, group: &str) -> Result<Vec<DescribedSett
     Ok(group_config::describe(caller.image().group_overrides(group)))
 }
 
-/// Returns the groups that have overrides, and whose settings the caller may read.
+/// Returns the groups that have overrides, and whose settings the caller may read. As in Kafka, a grant on the cluster lists all.
 pub(crate) fn list(caller: &Caller) -> Vec<String> {
     let image = caller.image();
-    let may_read = |group: &&str| access::is_allowed(&image, caller.requester(), Operation::DescribeConfigs, Resource::Group(group));
+    let check = |resource: Resource| image.acls().authorize(caller.requester(), Operation::DescribeConfigs, resource);
+    let lists_all = matches!(check(Resource::Cluster), Authorization::Allowed(_));
+    let may_read = |group: &&str| match check(Resource::Group(group)) {
+        Authorization::Denied(_) => false,
+        found => lists_all || found.is_allowed(),
+    };
     image.configured_groups().map(|(group, _)| group).filter(may_read).map(str::to_owned).collect()
 }
 
@@ -44,14 +50,9 @@ pub(crate) fn validate(caller: &Caller, change: ChangeGroupConfig) -> Result<()>
     topics::decide_on_copy(&caller.context, Request::ChangeGroupConfig(change)).map(drop)
 }
 
-/// Fails unless the caller may change the group's settings.
-pub(crate) fn check_may_change(caller: &Caller, group: &str) -> Result<()> {
-    authorize(caller, Operation::AlterConfigs, group)
-}
-
 /// Brokers write dead letters with their own authority, so the user who names their topic must be allowed to write to it.
 fn authorize_change(caller: &Caller, change: &ChangeGroupConfig) -> Result<()> {
-    check_may_change(caller, &change.group)?;
+    authorize(caller, Operation::AlterConfigs, &change.group)?;
     let named = change.set.get(keys::DEAD_LETTER_TOPIC);
     match named.and_then(|name| keys::find(keys::DEAD_LETTER_TOPIC).ok()?.normalize(name).ok()) {
         Some(topic) if !topic.is_empty() => access::authorize(caller, Operation::Write, Resource::Topic(&topic)),

@@ -11,6 +11,18 @@ macro_rules! ask {
     }};
 }
 
+/// Like `ask!`, but names the cause if the broker is too old for the feature.
+macro_rules! ask_about {
+    ($admin:expr, $feature:expr, $what:literal, $kind:ident, $request:expr) => {{
+        let connection = $admin.client.brokers().any_connection().await?;
+        match connection.rpc($what, request::Body::$kind($request)).await {
+            Ok(response::Body::$kind(answer)) => answer,
+            Ok(_) => return Err(unexpected_response(&connection, $what)),
+            Err(error) => return Err(explain_unsupported(error, &connection, $feature)),
+        }
+    }};
+}
+
 mod acls;
 mod all_groups;
 pub(crate) mod archive;
@@ -19,6 +31,7 @@ mod cluster;
 mod defaults;
 mod each_broker;
 mod elections;
+mod group_config;
 mod groups;
 mod logs;
 pub(crate) mod mirrors;
@@ -46,6 +59,7 @@ pub use cluster::{
     Acl, AclOperation, BrokerState, BrokerStatus, ClusterReport, ClusterStatus, PartitionMove,
     SuspectReplica, UnwritableBroker, WrongClock,
 };
+pub use group_config::GroupSetting;
 pub use open_transactions::OpenTransaction;
 pub use quota_usage::{QuotaMeter, QuotaUsage};
 pub use quotas::{AppliedQuota, AppliedQuotas, QuotaEntry};

@@ -9,18 +9,6 @@ use super::acls::{PAGE_ITEMS, explain_unsupported};
 use super::{Admin, unexpected_response};
 use crate::error::Error;
 
-/// Like `ask!`, but names the cause if the broker is too old for quotas.
-macro_rules! ask_about_quotas {
-    ($admin:expr, $what:literal, $kind:ident, $request:expr) => {{
-        let connection = $admin.client.brokers().any_connection().await?;
-        match connection.rpc($what, request::Body::$kind($request)).await {
-            Ok(response::Body::$kind(answer)) => answer,
-            Ok(_) => return Err(unexpected_response(&connection, $what)),
-            Err(error) => return Err(explain_unsupported(error, &connection, "quotas")),
-        }
-    }};
-}
-
 /// The quotas that are set for one entity.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -66,7 +54,7 @@ impl Admin {
     /// # Errors
     /// If the client may not alter the cluster's settings, the change is invalid, a broker is too old, or the request fails.
     pub async fn alter_quota(&self, change: &QuotaChange) -> Result<(), Error> {
-        ask_about_quotas!(self, "alter quota", ChangeQuota, change.into());
+        ask_about!(self, "quotas", "alter quota", ChangeQuota, change.into());
         Ok(())
     }
 
@@ -100,7 +88,7 @@ impl Admin {
         entries: &mut Vec<QuotaEntry>,
     ) -> Result<Option<QuotaEntity>, Error> {
         let request = control::ListQuotasRequest { limit, from: Some(from.into()) };
-        let answer = ask_about_quotas!(self, "list quotas", ListQuotas, request);
+        let answer = ask_about!(self, "quotas", "list quotas", ListQuotas, request);
         entries.extend(answer.entries.into_iter().map(|entry| QuotaEntry {
             entity: entry.entity.unwrap_or_default().into(),
             values: quota::decode_values(entry.values),
@@ -115,7 +103,7 @@ impl Admin {
     pub async fn applied_quotas(&self, user: Option<&str>, client_id: &str) -> Result<AppliedQuotas, Error> {
         let request =
             control::ResolveQuotasRequest { user: user.map(str::to_owned), client_id: client_id.to_owned() };
-        let answer = ask_about_quotas!(self, "find quotas", ResolveQuotas, request);
+        let answer = ask_about!(self, "quotas", "find quotas", ResolveQuotas, request);
         // Skips kinds that this version does not know.
         let quotas = answer.quotas.into_iter().filter_map(|quota| {
             let applied = AppliedQuota { limit: quota.limit, entity: quota.entity?.into() };

@@ -1,5 +1,6 @@
-//! `quire group`: list, describe, explain, reset, delete.
+//! `quire group`: list, describe, explain, config, reset, delete.
 
+mod config;
 mod reset;
 mod table;
 
@@ -38,6 +39,8 @@ pub enum GroupCommand {
     Describe(DescribeArgs),
     /// Say why a group is stuck or slow, and what to do
     Explain(ExplainArgs),
+    /// Show or change a group's settings
+    Config(config::ConfigArgs),
     /// Move a group that has no members to another position
     Reset(reset::ResetArgs),
     /// Delete groups that have no members, and their committed offsets
@@ -85,6 +88,7 @@ pub async fn run(choice: &ClusterChoice, command: &GroupCommand) -> Result<Exit,
         GroupCommand::List(args) => list(client, args.json).await,
         GroupCommand::Describe(args) => describe(client, args).await,
         GroupCommand::Explain(args) => explain_group(client, args).await,
+        GroupCommand::Config(args) => config::run(client, args).await,
         GroupCommand::Reset(args) => reset::run(client, args).await,
         GroupCommand::Delete(args) => delete(client, args).await,
     };

@@ -6,6 +6,7 @@ mod copies;
 mod cuts;
 mod election;
 mod features;
+mod group_configs;
 mod membership;
 mod mirrors;
 mod quotas;

@@ -1,4 +1,4 @@
-//! AlterConfigs, which replaces all settings of a topic or broker, and IncrementalAlterConfigs, which changes some.
+//! AlterConfigs, which replaces all settings of a topic, broker or group, and IncrementalAlterConfigs, which changes some.
 
 use std::collections::BTreeSet;
 
@@ -7,15 +7,16 @@ use kafka_protocol::messages::{
     AlterConfigsRequest, AlterConfigsResponse, IncrementalAlterConfigsRequest,
     IncrementalAlterConfigsResponse, alter_configs_response, incremental_alter_configs_response,
 };
-use quire_engine::controller::{AlterTopic, check_topic_name, throttles};
+use quire_engine::controller::{AlterTopic, ChangeGroupConfig, check_topic_name, throttles};
+use quire_engine::group_config::{describe, keys};
 use quire_protocol::BrokerId;
 use quire_protocol::acl::Operation;
 use quire_protocol::topic_config::{kafka, values};
 
-use super::brokers;
+use super::{brokers, groups};
 use super::entry::{self, BROKER, ConfigEntry, ConfigType, SOURCE_TOPIC, TOPIC};
 use crate::handlers::broker_config::{self, AlterBrokerConfig};
-use crate::handlers::topics;
+use crate::handlers::{group_config, topics};
 use crate::listeners::kafka::client::Client;
 use crate::listeners::kafka::concurrently::concurrently;
 use crate::listeners::kafka::errors::{self, Failure, reject_duplicates};
@@ -85,6 +86,7 @@ async fn alter_resource(
 ) -> Result<(), Failure> {
     match kind {
         TOPIC => alter_topic(client, name, changes, mode).await,
+entry::GROUP => alter_group(client, name, changes, mode).await,
         // Kafka's AlterConfigs does not know this type.
         entry::LOGGERS if mode.replaces => Err(entry::no_settings_error()),
         BROKER => {
@@ -125,6 +127,27 @@ async fn alter_broker(
         }
     }
     broker_config::alter(&client.caller, alter).await.map_err(Failure::of_cluster)
+}
+
+async fn alter_group(client: &Client, name: &str, changes: Vec<AlterableConfig>, mode: AlterOptions) -> Result<(), Failure> {
+    // This check has the error code for groups. The handler's refusal then concerns the dead-letter topic.
+    super::authorize(client, Operation::AlterConfigs, entry::GROUP, name)?;
+    let entries = groups::group_entries(describe(client.caller.image().group_overrides(name)));
+    let mut alter = ChangeGroupConfig { group: name.to_owned(), ..ChangeGroupConfig::default() };
+    for (key, change) in reject_duplicates(changes, |change| change.name.to_string()) {
+        match altered_value(&entries, &change?)? {
+            Some(value) => _ = alter.set.insert(key, value),
+            None => alter.unset.push(key),
+        }
+    }
+    if mode.replaces {
+        let all = keys::KEYS.iter().map(|key| key.name.to_owned());
+        alter.unset = all.filter(|key| !alter.set.contains_key(key)).collect();
+    }
+    match mode.validate_only {
+        true => Ok(group_config::validate(&client.caller, alter)?),
+        false => Ok(group_config::change(&client.caller, alter).await?),
+    }
 }
 
 async fn alter_topic(

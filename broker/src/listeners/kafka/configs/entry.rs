@@ -12,14 +12,16 @@ pub(super) const TOPIC: i8 = 2;
 pub(super) const BROKER: i8 = 4;
 pub(super) const LOGGERS: i8 = 8;
 pub(super) const GROUP: i8 = 32;
-/// Loggers, client metrics and groups have settings in Kafka, and none here.
-pub(super) const RESOURCES_WITHOUT_SETTINGS: [i8; 3] = [LOGGERS, 16, GROUP];
+/// Loggers and client metrics have settings in Kafka, and none here.
+pub(super) const RESOURCES_WITHOUT_SETTINGS: [i8; 2] = [LOGGERS, 16];
 /// Kafka's config sources. Tools that compare a topic with a plan consider only `SOURCE_TOPIC`.
 pub(super) const SOURCE_TOPIC: i8 = 1;
 pub(super) const SOURCE_BROKER: i8 = 2;
 pub(super) const SOURCE_CLUSTER: i8 = 3;
 pub(super) const SOURCE_FILE: i8 = 4;
 pub(super) const SOURCE_DEFAULT: i8 = 5;
+pub(super) const SOURCE_GROUP: i8 = 8;
+pub(super) const NO_EFFECT: &str = "Kept and shown; it has no effect.";
 
 pub(in crate::listeners::kafka) struct ConfigEntry {
     pub name: &'static str,
@@ -56,7 +58,7 @@ impl ConfigEntry {
 }
 
 impl ConfigType {
-    fn of(values: Values) -> ConfigType {
+    pub(super) fn of(values: Values) -> ConfigType {
         match values {
             Values::Int(..) => ConfigType::Int,
             Values::Long(_) => ConfigType::Long,
@@ -91,7 +93,7 @@ pub(in crate::listeners::kafka) fn topic_entries(topic: &Topic) -> Vec<ConfigEnt
             kind: ConfigType::of(key.values),
             doc: match key.values {
                 Values::Replicas => "The replicas to which the brokers' throttle rates apply.",
-                _ => archive::doc(key.name).unwrap_or("Kept and shown; it has no effect."),
+                _ => archive::doc(key.name).unwrap_or(NO_EFFECT),
             },
             overridden: None,
         };
@@ -142,5 +144,5 @@ pub(super) fn invalid_topic_error() -> Failure {
 }
 
 pub(super) fn no_settings_error() -> Failure {
-    Failure::new(errors::INVALID_REQUEST, "only topics and brokers have settings")
+    Failure::new(errors::INVALID_REQUEST, "only topics, brokers and groups have settings")
 }

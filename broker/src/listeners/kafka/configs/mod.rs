@@ -1,8 +1,9 @@
-//! DescribeConfigs and ListConfigResources for topics and brokers. Every described topic setting is accepted by AlterConfigs.
+//! DescribeConfigs and ListConfigResources for topics, brokers and groups. Every described topic setting is accepted by AlterConfigs.
 
 mod alter;
 mod brokers;
 mod entry;
+mod groups;
 
 use std::collections::BTreeSet;
 
@@ -20,10 +21,10 @@ use quire_protocol::acl::Operation;
 
 use super::client::Client;
 use super::errors::{self, Failure};
-use crate::handlers::describe;
+use crate::handlers::{describe, group_config};
 pub(super) use alter::{alter_configs, alter_incrementally};
 pub(super) use entry::topic_entries;
-use entry::{BROKER, ConfigEntry, SOURCE_DEFAULT, TOPIC};
+use entry::{BROKER, ConfigEntry, GROUP, SOURCE_DEFAULT, TOPIC};
 
 /// Handles DescribeConfigs, with one result for each distinct resource.
 pub(super) fn describe(client: &Client, request: DescribeConfigsRequest) -> DescribeConfigsResponse {
@@ -41,6 +42,7 @@ pub(super) fn describe(client: &Client, request: DescribeConfigsRequest) -> Desc
                 let written = entries.into_iter().map(|entry| {
                     let is_read_only = match resource.resource_type {
                         BROKER => brokers::is_read_only(&resource.resource_name, entry.name),
+GROUP => false,
                         _ => entry.is_read_only(),
                     };
                     encode_entry(entry, &request).with_read_only(is_read_only)
@@ -55,7 +57,7 @@ pub(super) fn describe(client: &Client, request: DescribeConfigsRequest) -> Desc
     DescribeConfigsResponse::default().with_results(results.collect())
 }
 
-/// Handles ListConfigResources: the topics, and the brokers that are up. No types mean all.
+/// Handles ListConfigResources: the groups that have settings, the topics, and the brokers that are up. No types mean all.
 pub(super) fn list_resources(
     client: &Client,
     request: &ListConfigResourcesRequest,
@@ -66,7 +68,7 @@ pub(super) fn list_resources(
         return ListConfigResourcesResponse::default().with_error_code(errors::CLUSTER_AUTHORIZATION_FAILED);
     };
     let is_known =
-        |kind: &i8| [TOPIC, BROKER].contains(kind) || entry::RESOURCES_WITHOUT_SETTINGS.contains(kind);
+        |kind: &i8| [TOPIC, BROKER, GROUP].contains(kind) || entry::RESOURCES_WITHOUT_SETTINGS.contains(kind);
     if !kinds.iter().all(is_known) {
         return ListConfigResourcesResponse::default().with_error_code(errors::UNSUPPORTED_VERSION);
     }
@@ -76,6 +78,7 @@ pub(super) fn list_resources(
         ConfigResource::default().with_resource_type(kind).with_resource_name(name.into())
     };
     let mut resources = Vec::new();
+if is_wanted(GROUP) { resources.extend(group_config::list(&client.caller).into_iter().map(|group| resource(GROUP, group))); }
     if is_wanted(BROKER) {
         let brokers = image.brokers().filter(|broker| broker.is_active());
         resources.extend(brokers.map(|broker| resource(BROKER, broker.id.to_string())));
@@ -90,7 +93,7 @@ pub(super) fn list_resources(
 fn authorize(client: &Client, operation: Operation, kind: i8, name: &str) -> Result<(), Failure> {
     let (resource, error_code) = match kind {
         TOPIC => (Resource::Topic(name), errors::TOPIC_AUTHORIZATION_FAILED),
-        entry::GROUP => (Resource::Group(name), errors::GROUP_AUTHORIZATION_FAILED),
+        GROUP => (Resource::Group(name), errors::GROUP_AUTHORIZATION_FAILED),
         _ => (Resource::Cluster, errors::CLUSTER_AUTHORIZATION_FAILED),
     };
     match describe::admits(&client.caller, &client.caller.image(), operation, resource) {
@@ -110,7 +113,7 @@ fn resource_entries(
         TOPIC => {
             image.topic_named(name).map(|topic| topic_entries(topic)).ok_or_else(entry::unknown_topic_error)
         }
-
+GROUP => Ok(groups::group_entries(group_config::describe(&client.caller, name)?)),
         BROKER => brokers::broker_entries(client, &image, name),
         kind if entry::RESOURCES_WITHOUT_SETTINGS.contains(&kind) => Ok(Vec::new()),
         _ => Err(entry::no_settings_error()),

@@ -1,0 +1,140 @@
+//! The settings of groups: validation, typed values, storage and limits.
+
+use std::time::Duration;
+
+use quire_engine::controller::{ChangeGroupConfig, Level};
+use quire_engine::group_config::keys::{self, KEYS};
+use quire_engine::group_config::{GroupConfig, MemberTiming, OffsetReset, Overrides, ShareConfig};
+use quire_protocol::limits;
+use quire_protocol::topic_config::values::Values;
+use quire_protocol::transaction::IsolationLevel;
+
+use super::*;
+use crate::fixtures::settings_map;
+
+const LIMIT: &str = "share.delivery.count.limit";
+
+/// The request passes through the wire encoding.
+fn change(group: &str, set: &[(&str, &str)], unset: &[&str]) -> Request {
+    let unset = unset.iter().map(|name| (*name).to_owned()).collect();
+    let change = ChangeGroupConfig { group: group.to_owned(), set: settings_map(set), unset };
+    Request::decode(&Request::ChangeGroupConfig(change).encode()).expect("a request")
+}
+
+#[test]
+fn settings_are_typed_and_survive_replay() {
+    let mut cluster = Cluster::with_upgraded_brokers();
+    let set = [
+        ("consumer.session.timeout.ms", "6000"),
+        ("errors.deadletterqueue.copy.record.enable", "TRUE"),
+        (keys::DEAD_LETTER_TOPIC, " dlq.mail "),
+        ("share.auto.offset.reset", "by_duration:PT1H"),
+        (LIMIT, "+03"),
+        ("share.heartbeat.interval.ms", "9000"),
+        ("share.isolation.level", "read_committed"),
+        ("share.partition.max.record.locks", "150"),
+        ("share.record.lock.duration.ms", "1000"),
+        ("share.renew.acknowledge.enable", "false"),
+        ("share.session.timeout.ms", "10000"),
+    ];
+    cluster.request(change("mailers", &set, &[]));
+    let seconds = Duration::from_secs;
+    let expected = GroupConfig {
+        share: ShareConfig {
+            lock_duration: seconds(1),
+            delivery_limit: 3,
+            locks_max: 150,
+            offset_reset: OffsetReset::ByDuration(seconds(3600)),
+            isolation: IsolationLevel::ReadCommitted,
+            can_renew: false,
+            dead_letter_topic: Some("dlq.mail".into()),
+            copies_record: true,
+        },
+        share_timing: MemberTiming { session: seconds(10), heartbeat: seconds(9) },
+        consumer_timing: MemberTiming { session: seconds(6), heartbeat: seconds(2) },
+    };
+    assert_eq!(cluster.image().group_config("mailers"), expected);
+    assert_eq!(cluster.image().group_config("mailer"), GroupConfig::default());
+    cluster.request(change("other", &[(LIMIT, "2")], &[]));
+    (0..cluster.log.len() as u64).for_each(|seed| check_replay(&cluster, seed));
+    cluster.request(change("mailers", &[], &set.map(|(name, _)| name)));
+    assert_eq!(Vec::from_iter(cluster.image().configured_groups().map(|(group, _)| group)), ["other"]);
+}
+
+#[test]
+fn described_defaults_are_valid_and_in_effect() {
+    assert!(KEYS.is_sorted_by_key(|key| key.name));
+    let defaults = KEYS.iter().map(|key| (key.name.to_owned(), key.normalize(key.default).expect(key.name)));
+    assert_eq!(GroupConfig::from_overrides(&defaults.collect()), GroupConfig::default());
+}
+
+#[test]
+fn an_invalid_change_names_its_cause_and_leaves_the_feature_level() {
+    let mut cluster = Cluster::with_upgraded_brokers();
+    for (name, value, cause) in [
+        ("auto.offset.reset", "earliest", "did you mean share.auto.offset.reset?"),
+        ("share.auto.offset.reset", "none", "expected earliest, latest"),
+        ("share.record.lock.duration.ms", "999", "from 1000 to 3600000"),
+        ("share.partition.max.record.locks", "10001", "from 100 to 10000"),
+        ("consumer.heartbeat.interval.ms", "45000", "consumer.session.timeout.ms = 45000 must be greater"),
+        (keys::DEAD_LETTER_TOPIC, " __consumer_offsets", "does not start with __"),
+        (keys::DEAD_LETTER_TOPIC, "dlq/mail", "'/' is not a letter"),
+        (keys::RACK_TAGS, "zone, zone", "different tags"),
+        (keys::RACK_TAGS, &"z".repeat(256), "at most 255 bytes"),
+    ] {
+        let refusal = cluster.try_request(change("g", &[(LIMIT, "3"), (name, value)], &[])).expect_err(name);
+        assert!(refusal.to_string().contains(cause), "{refusal}");
+    }
+    cluster.request(change("g", &[], &[LIMIT, "colour"]));
+    assert_eq!(cluster.image().level(), Level(0));
+    let set = change("g", &[(LIMIT, "3")], &[]);
+    cluster.request(set.clone());
+    assert_eq!(cluster.image().level(), Level(3));
+    assert!(matches!(Cluster::with_three_brokers("2").0.try_request(set), Err(Refusal::OlderBroker { .. })));
+}
+
+#[test]
+fn stored_settings_are_bounded() {
+    let longest = |values| "9".repeat(if values == Values::Text { limits::GROUP_TEXT_BYTES_MAX } else { 19 });
+    let overrides = Overrides::from_iter(KEYS.iter().map(|key| (key.name.to_owned(), longest(key.values))));
+    let largest = Record::GroupConfigChanged { group: "g".repeat(limits::GROUP_ID_BYTES_MAX), overrides };
+    assert!(largest.encode().len() < limits::GROUP_CONFIG_BYTES_MAX);
+
+    let mut image = Image::default();
+    for number in 0..limits::GROUP_CONFIGS_MAX {
+        let record = Record::GroupConfigChanged { group: number.to_string(), overrides: settings_map(&[(LIMIT, "2")]) };
+        image.apply(&record).expect("it conflicts with nothing");
+    }
+    let mut controller = Controller::with_image(image.into());
+    let mut decide = |request| controller.decide(Timestamp::NONE, &mut SplitMix64::new(0), request).map(drop);
+    assert!(matches!(decide(change("new", &[(LIMIT, "3")], &[])), Err(Refusal::TooMany { .. })));
+    decide(change("0", &[(LIMIT, "3")], &[])).expect("the group has its place");
+    decide(change("0", &[], &[LIMIT])).expect("a removal");
+    decide(change("new", &[(LIMIT, "3")], &[])).expect("there is room again");
+}
+
+#[test]
+fn a_restore_keeps_the_settings_that_the_new_cluster_has() {
+    let mut cluster = Cluster::with_upgraded_brokers();
+    cluster.request(change("a", &[(LIMIT, "3")], &[]));
+    let lost = ["a", "b"].map(|group| Record::GroupConfigChanged { group: group.to_owned(), overrides: settings_map(&[(LIMIT, "7")]) });
+    cluster.request(Request::Restore(lost.into()));
+    assert_eq!(["a", "b"].map(|group| cluster.image().group_config(group).share.delivery_limit), [3, 7]);
+}
+
+#[test]
+fn durations_are_read_as_java_reads_them() {
+    let parse = |text: &str| OffsetReset::parse(&format!("by_duration:{text}"));
+    for (text, millis) in [("P2DT3H4M5.6S", 183_845_600), ("pt0,25s", 250), ("PT1.S", 1000), ("-PT-0.5S", 500), ("PT1H-1M", 3_540_000), ("P0D", 0)] {
+        assert_eq!(parse(text), Some(OffsetReset::ByDuration(Duration::from_millis(millis))), "{text}");
+    }
+    for text in ["", "P", "PT", "P1DT", "1h", "P1M", "P1W", "PT1M1H", "PT1.5H", "PT.5S", "-PT1S", "PT-0.5S", "PT1", "PT1.0123456789S"] {
+        assert_eq!(parse(text), None, "{text}");
+    }
+    let pieces = ["T", "D", "H", "M", "S", "-", ".", "7", "9223372036854775807", "\u{e9}"];
+    let mut random = SplitMix64::new(1);
+    for length in (0..10).cycle().take(5000) {
+        let text = String::from_iter((0..length).map(|_| pieces[random.below(pieces.len() as u64) as usize]));
+        assert_eq!(parse(&format!("P{text}")), parse(&format!("+p{}", text.to_lowercase())));
+    }
+}

@@ -1,0 +1,19 @@
+//! The settings of a group, as DescribeConfigs reports them.
+
+use quire_engine::group_config::{DescribedSetting, keys};
+
+use super::entry::{ConfigEntry, ConfigType, NO_EFFECT, SOURCE_DEFAULT, SOURCE_GROUP};
+
+/// Converts a group's settings. Those that are internal in Kafka appear only if they are set.
+pub(super) fn group_entries(settings: Vec<DescribedSetting>) -> Vec<ConfigEntry> {
+    let shown = settings.into_iter().filter(|it| it.is_set || !it.key.name.ends_with(".assignor.offload.enable"));
+    let entries = shown.map(|DescribedSetting { key, value, is_set }| ConfigEntry {
+        name: key.name,
+        value,
+        source: if is_set { SOURCE_GROUP } else { SOURCE_DEFAULT },
+        kind: if key.name == keys::RACK_TAGS { ConfigType::List } else { ConfigType::of(key.values) },
+        doc: key.effect.unwrap_or(NO_EFFECT),
+        overridden: is_set.then(|| key.default.to_owned()),
+    });
+    entries.collect()
+}

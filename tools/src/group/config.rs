@@ -1,0 +1,82 @@
+//! `quire group config`: shows or changes the settings of a group.
+
+use std::collections::BTreeMap;
+
+use clap::Args;
+use quire_client::{Client, GroupSetting};
+use quire_command::failure::Failure;
+use quire_command::flags::JsonArg;
+use quire_command::output::{self, Align, Palette, Table};
+use quire_protocol::quantity::Unit;
+use serde_json::json;
+
+use crate::topic::parse_key_value;
+
+/// Changes to a group's settings; without any they are only shown.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+The settings apply to share groups and to members with group.protocol=consumer. They stay when the group is deleted.
+
+Examples:
+  quire group config mailers
+  quire group config mailers --set share.auto.offset.reset=earliest --set share.record.lock.duration.ms=2m")]
+pub struct ConfigArgs {
+    /// Its name; the group need not exist [default: list the groups that have settings]
+    group: Option<String>,
+    /// A setting to change; may be repeated
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_key_value, requires = "group")]
+    set: Vec<(String, String)>,
+    /// A setting to return to its default; may be repeated
+    #[arg(long, value_name = "KEY", requires = "group")]
+    unset: Vec<String>,
+    #[command(flatten)]
+    output: JsonArg,
+}
+
+pub(super) async fn run(client: &Client, args: &ConfigArgs) -> Result<(), Failure> {
+    let Some(group) = &args.group else { return list(client, args.output.json).await };
+    if !args.set.is_empty() || !args.unset.is_empty() {
+        client.admin().alter_group_config(group, convert_units(&args.set)?, args.unset.clone()).await?;
+    }
+    let mut settings = client.admin().group_config(group).await?;
+    settings.retain(|setting| setting.has_effect || setting.is_set);
+    if args.output.json {
+        let pair = |setting: &GroupSetting| (setting.name.clone(), setting.value.clone());
+        let overrides = BTreeMap::from_iter(settings.iter().filter(|setting| setting.is_set).map(pair));
+        let values = BTreeMap::from_iter(settings.iter().map(pair));
+        return output::print_json(&json!({ "name": group, "overrides": overrides, "values": values }));
+    }
+    let mut table = Table::new(&[("SETTING", Align::Left), ("VALUE", Align::Left), ("", Align::Left)]);
+    for setting in settings {
+        let note = match (setting.is_set, setting.has_effect) {
+            (_, false) => "has no effect",
+            (true, true) => "set for this group",
+            (false, true) => "",
+        };
+        table.row(vec![setting.name, output::one_line(&setting.value), note.to_owned()]);
+    }
+    output::print(&table.render(Palette::stdout()))
+}
+
+async fn list(client: &Client, json: bool) -> Result<(), Failure> {
+    let groups = client.admin().list_configured_groups().await?;
+    if groups.is_empty() && !json {
+        output::note("no group has settings that you may see   next: quire group config GROUP");
+    }
+    groups.iter().try_for_each(|group| match json {
+        true => output::print_json(&json!({ "name": group })),
+        false => output::print(&format!("{}\n", output::one_line(group))),
+    })
+}
+
+/// Converts durations such as `2m` to milliseconds. The broker checks all values.
+fn convert_units(given: &[(String, String)]) -> Result<BTreeMap<String, String>, Failure> {
+    let mut set = BTreeMap::new();
+    for (key, value) in given {
+        let count = Unit::of(key).and_then(|unit| unit.count(value));
+        if set.insert(key.clone(), count.map_or_else(|| value.clone(), |count| count.to_string())).is_some() {
+            return Err(Failure::usage(format!("{key:?} is given twice")).hint("leave one out"));
+        }
+    }
+    Ok(set)
+}
