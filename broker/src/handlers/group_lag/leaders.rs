@@ -136,6 +136,7 @@ fn read_backlog(position: LedPosition, now: Timestamp) -> Option<Backlog> {
         position.archived.map_or((offset, appended_at), |(first, time)| (first, time.min(appended_at)));
     Some(Backlog {
         is_known: true,
+        high_watermark: end.0,
         records: end.since(offset),
         age_ms: now.0.saturating_sub(appended_at.0).max(0) as u64,
     })

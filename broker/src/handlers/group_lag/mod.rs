@@ -120,7 +120,7 @@ mod tests {
         let at = |partition, offset| {
             (TopicPartition { topic, partition: PartitionIndex(partition) }, Offset(offset))
         };
-        let backlog = |records, seconds: u64| Backlog { is_known: true, records, age_ms: seconds * 1000 };
+        let backlog = |records, seconds: u64| Backlog { is_known: true, records, age_ms: seconds * 1000, high_watermark: 9 };
         let backlogs = Backlogs::from([
             (at(0, 0), backlog(9, 5000)),
             (at(0, 5), backlog(4, 900)),
