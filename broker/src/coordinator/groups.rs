@@ -7,7 +7,7 @@ use quire_engine::coordination::Now;
 use quire_engine::group::classic::request::ClassicRequest;
 use quire_engine::group::coordinator::{GroupMachine, Notice};
 use quire_engine::group::request::{Commit, CopyOffsets, ResetOffsets, TransactionalCommit};
-use quire_engine::group::{EvictedGroup, GroupSettings, Request};
+use quire_engine::group::{EvictedGroup, GroupSettings, Request, ShareRequest};
 use quire_protocol::{OFFSETS_TOPIC, limits};
 
 use super::hosted::HostedCoordinator;
@@ -19,6 +19,8 @@ const QUEUE_SLOT_BYTES: usize =
     limits::GROUP_QUEUED_APPENDS_MAX * limits::GROUP_APPEND_BYTES / limits::GROUP_REQUESTS_MAX;
 /// The estimated size of an offset record without its strings.
 const OFFSET_RECORD_BYTES: usize = 48;
+/// The estimated size of one run in a share partition's record.
+const SHARE_RUN_BYTES: usize = 4;
 
 /// Shared by the group coordinators of this broker.
 #[derive(Clone, Default)]
@@ -63,6 +65,8 @@ impl HostedCoordinator for GroupMachine {
                         / QUEUE_SLOT_BYTES,
                 )
             }
+Request::Share(ShareRequest::Write { state, .. }) => Some(1 + state.runs.len() * SHARE_RUN_BYTES / QUEUE_SLOT_BYTES),
+Request::Share(ShareRequest::Reset { group, starts, .. }) => Some(1 + starts.len() * (OFFSET_RECORD_BYTES + group.len()) / QUEUE_SLOT_BYTES),
             _ => Some(1),
         }
     }

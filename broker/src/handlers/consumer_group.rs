@@ -1,4 +1,4 @@
-//! Heartbeats of Kafka's consumer protocol (KIP-848): permissions, patterns and the feature level.
+//! Heartbeats of Kafka's consumer protocol (KIP-848) and share protocol (KIP-932): permissions, patterns and the feature level.
 //!
 //! A pattern is matched at its member's first heartbeat after each change of topics or permissions, against the topics that the member
 //! may consume. New topics and changed permissions therefore take effect within one heartbeat interval, also after a change of
@@ -11,6 +11,7 @@ use quire_engine::controller::acls::Acls;
 use quire_engine::controller::{self, Feature, Image};
 use quire_engine::group::classic::request::JoinGroup;
 use quire_engine::group::classic::subscription::decode_topics;
+use quire_engine::group::records::MemberKind;
 use quire_engine::group::request::{
     Heartbeat, HeartbeatResponse, PatternMatches, Rematch, Request, Response,
 };
@@ -102,6 +103,8 @@ pub(crate) enum HeartbeatError {
     Pattern(#[from] PatternError),
     #[error("group.protocol=consumer is not available yet, use group.protocol=classic: {0}")]
     OlderBroker(ProposeError),
+    #[error("share groups are not available yet: {0}")]
+    NoShareGroups(ProposeError),
     #[error("the cluster's feature level could not be raised, try again: {0}")]
     LevelNotRaised(ProposeError),
     #[error(transparent)]
@@ -125,7 +128,8 @@ pub(crate) async fn heartbeat(
     }
     if heartbeat.epoch == Generation::JOIN_EPOCH {
         heartbeat.validate_join()?;
-        enable_feature(caller).await?;
+        let is_share = heartbeat.kind == MemberKind::Share;
+enable_feature(caller, if is_share { Feature::ShareGroups } else { Feature::ConsumerGroups }).await?;
     }
     let (is_matched, principal) = (heartbeat.pattern.is_some(), Arc::clone(&heartbeat.principal));
     let Response::Heartbeat(mut response) = group.send_raw(Request::Heartbeat(heartbeat)).await? else {
@@ -161,15 +165,15 @@ pub(crate) fn denied_topics(caller: &Caller, join: &JoinGroup) -> BTreeSet<Arc<s
 }
 
 /// Raises the feature level before the first member is stored, because older brokers cannot read its record.
-async fn enable_feature(caller: &Caller) -> Result<(), HeartbeatError> {
-    if caller.image().is_enabled(Feature::ConsumerGroups) {
+pub(super) async fn enable_feature(caller: &Caller, feature: Feature) -> Result<(), HeartbeatError> {
+    if caller.image().is_enabled(feature) {
         return Ok(());
     }
-    match audit::propose(caller, controller::Request::enable_feature(Feature::ConsumerGroups)).await {
+    match audit::propose(caller, controller::Request::enable_feature(feature)).await {
         Ok(_) => Ok(()),
         // A controller on another broker reports an older broker by the code alone.
         Err(ProposeError::Refused(refusal)) if refusal.code() == ErrorCode::NotPossible => {
-            Err(HeartbeatError::OlderBroker(refusal.into()))
+            Err(match feature { Feature::ShareGroups => HeartbeatError::NoShareGroups(refusal.into()), _ => HeartbeatError::OlderBroker(refusal.into()) })
         }
         Err(error) => Err(HeartbeatError::LevelNotRaised(error)),
     }

@@ -1,6 +1,6 @@
 //! The results of describing and listing groups.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::assignment::Assignor;
 use super::classic::subscription::{self, TopicDecoder};
 use super::records::{
     ClassicMember, ClassicProtocol, CommittedOffset, Generation, MemberKind, MemberRecord, PendingOffset,
-    Phase, Protocol,
+    Phase, Protocol, ShareRecord,
 };
 use super::state::Group;
 use super::topics::{Partitions, TopicNames, Topics};
@@ -52,8 +52,10 @@ pub struct GroupOffsets {
     pub group: Arc<str>,
     /// How many members the group has.
     pub members: usize,
-    /// The group's committed offsets.
+    /// The group's committed offsets, or a share group's start offsets.
     pub offsets: Vec<(TopicPartition, Offset)>,
+    /// How many records a share group has finished beyond each start offset.
+    pub finished: BTreeMap<TopicPartition, u64>,
     /// The latest commit among the offsets that the limit admits.
     pub committed_at: Timestamp,
 }
@@ -77,10 +79,12 @@ pub struct GroupDescription {
     pub offsets_retention: Option<Duration>,
     /// Subscribed partitions that are unassigned because all members are at their read limit.
     pub unassigned: Partitions,
-    /// The committed offset of each partition, with its time, sorted by partition.
+    /// The committed offset of each partition, with its time, sorted by partition. A share group has its start offsets here.
     pub offsets: Vec<(TopicPartition, CommittedOffset)>,
     /// The offsets of open transactions, each with its producer.
     pub pending: Vec<(TopicPartition, ProducerId, PendingOffset)>,
+    /// A share group's states, sorted by partition.
+    pub shares: Vec<(TopicPartition, ShareRecord)>,
 }
 
 /// The description of a member.
@@ -123,6 +127,7 @@ impl MemberDescription {
             (Some(_), _) => "classic",
             (None, MemberKind::Consumer) => "consumer",
             (None, MemberKind::Native) => "native",
+(None, MemberKind::Share) => "share",
         }
     }
 }
@@ -171,11 +176,14 @@ impl Groups {
         let positions = self.groups.iter().take(limit).map(|(id, group)| {
             // A standby's groups have their members at the source, and must not raise alerts here.
             let own = group.offsets.iter().filter(|(id, it)| !self.follows_source(id, it));
-            let offsets: Vec<_> = own.filter_map(|(id, it)| Some((*id, it.position()?))).take(left).collect();
+            let shares = || group.shares.iter().take(left);
+let starts = shares().map(|(id, it)| (*id, it.state.start));
+let finished = shares().map(|(id, it)| (*id, it.state.finished_count())).collect();
+let offsets: Vec<_> = own.filter_map(|(id, it)| Some((*id, it.position()?))).chain(starts).take(left).collect();
             let commits = group.offsets.iter().take(left).map(|(_, it)| it.committed_at);
-            let committed_at = commits.max().unwrap_or(Timestamp::NONE);
+            let committed_at = commits.chain(shares().map(|(_, it)| it.written_at)).max().unwrap_or(Timestamp::NONE);
             left -= offsets.len();
-            GroupOffsets { group: Arc::clone(id), members: group.member_count(), offsets, committed_at }
+            GroupOffsets { group: Arc::clone(id), members: group.member_count(), offsets, finished, committed_at }
         });
         positions.collect()
     }
@@ -221,6 +229,7 @@ impl Group {
             empty_since: record.and_then(|record| record.empty_since),
             rebalancing_for: None,
             offsets_retention: None,
+shares: Vec::new(),
             unassigned: Partitions::new(),
             members: native.chain(classic).collect(),
             offsets: self.offsets.iter().map(|(id, committed)| (*id, committed.clone())).collect(),

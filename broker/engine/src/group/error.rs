@@ -109,6 +109,20 @@ pub enum CoordinatorError {
         /// The members' protocol.
         have: Arc<str>,
     },
+    /// A request for consumer groups names a share group, or the reverse.
+    #[error("group \"{group}\" is {}a share group; use another group id, or delete the group", if *is_share { "" } else { "not " })]
+    WrongType {
+        /// The group.
+        group: Arc<str>,
+        /// Whether the existing group is a share group.
+        is_share: bool,
+    },
+    /// A share partition has no state, and is not assigned to any member.
+    #[error("the partition is not assigned to any member of share group \"{group}\"")]
+    NotSubscribed {
+        /// The group.
+        group: Arc<str>,
+    },
     /// The coordinator cannot take over the assignment of a classic group.
     #[error(
         "group \"{group}\" has members of the classic protocol that cannot share it with others: {why}; \
@@ -220,7 +234,8 @@ impl CoordinatorError {
             | CoordinatorError::StaleConsumerEpoch { .. }
             | CoordinatorError::Rebalancing { .. } => ErrorCode::StaleMemberEpoch,
             CoordinatorError::MemberIdRequired { .. } => ErrorCode::UnknownMember,
-            CoordinatorError::OtherProtocol { .. } | CoordinatorError::NotConvertible { .. } => {
+            CoordinatorError::NotSubscribed { .. } => ErrorCode::UnknownPartition,
+CoordinatorError::WrongType { .. } | CoordinatorError::OtherProtocol { .. } | CoordinatorError::NotConvertible { .. } => {
                 ErrorCode::NotPossible
             }
             CoordinatorError::OlderBrokers => ErrorCode::Unavailable,

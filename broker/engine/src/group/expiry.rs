@@ -43,7 +43,7 @@ impl ExpirySchedule {
                 self.visited = due.last().cloned();
                 break;
             }
-            items += 1 + group.offsets.len();
+            items += 1 + group.offsets.len() + group.shares.len();
             due.push(Arc::clone(id));
         }
         self.next_slice =

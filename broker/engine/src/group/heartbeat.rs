@@ -19,7 +19,7 @@ use super::{CoordinatorError, GroupUpdate, Groups};
 use crate::Random;
 use crate::mutant::{self, Mutant};
 
-type HeartbeatResult = Result<(Vec<Record>, Response)>;
+pub(super) type HeartbeatResult = Result<(Vec<Record>, Response)>;
 
 impl Groups {
     pub(super) fn decide_heartbeat(
@@ -29,11 +29,12 @@ impl Groups {
         mut request: Heartbeat,
     ) -> HeartbeatResult {
         validate_heartbeat(&request)?;
-        if request.kind == MemberKind::Consumer && request.epoch != Generation::JOIN_EPOCH {
+        if request.kind != MemberKind::Native && request.epoch != Generation::JOIN_EPOCH {
             self.existing_group(&request.group)?;
         }
         self.check_instance(&request)?;
         match request.epoch {
+Generation(0..) if request.kind == MemberKind::Share => self.share_heartbeat(now, &request),
             Generation::JOIN_EPOCH => {
                 if request.member.is_empty() {
                     request.member = format!("{:032x}", u128::from_be_bytes(random.next_id())).into();
@@ -79,7 +80,7 @@ impl Groups {
     /// Returns the record of a member that joins, if its subscription is valid.
     pub(super) fn joining_member(&self, request: &Heartbeat) -> Result<MemberRecord> {
         let record = self.member_record(request);
-        if request.kind == MemberKind::Native && record.topics.is_empty() {
+        if request.kind != MemberKind::Consumer && record.topics.is_empty() {
             return Err(CoordinatorError::Invalid(
                 "a member that joins names the topics that it subscribes to",
             ));
@@ -89,7 +90,7 @@ impl Groups {
     }
 
     /// Validates a join, and returns the static member that it replaces, if any.
-    fn check_join(&self, request: &Heartbeat, topics: &TopicNames) -> Result<Option<Arc<str>>> {
+    pub(super) fn check_join(&self, request: &Heartbeat, topics: &TopicNames) -> Result<Option<Arc<str>>> {
         let Some(state) = self.groups.get(&request.group) else {
             self.check_can_create_group(&request.principal)?;
             self.check_partitions(&request.group, &request.member, topics)?;
@@ -160,9 +161,11 @@ impl Groups {
         Ok(())
     }
 
+pub(super) fn heartbeat_interval(&self, request: &Heartbeat, session: Duration) -> Duration {
+request.interval.unwrap_or(self.settings.heartbeat_interval.min(session / 3)) }
+
     fn member_record(&self, request: &Heartbeat) -> MemberRecord {
-        let session = request.session.unwrap_or(self.settings.session);
-        let session = whole_millis(session.clamp(limits::GROUP_SESSION_MIN, limits::GROUP_SESSION_MAX));
+        let session = session_timeout(request.session.unwrap_or(self.settings.session));
         let rebalance = request.rebalance.unwrap_or(self.settings.rebalance);
         let record = MemberRecord {
             instance: request.instance.clone(),
@@ -340,6 +343,7 @@ impl GroupUpdate<'_> {
     /// Removes the records that the group's protocol does not use. A conversion leaves them, and so do tombstones that this
     /// replica missed. Returns whether the group is a classic one.
     pub(super) fn drop_other_protocol(&mut self) -> bool {
+if !self.state().is_share() { self.remove_shares_where(|_, _| true); }
         let state = self.state();
         let is_classic = state.classic_protocol().is_some();
         let native = state
@@ -392,7 +396,7 @@ impl GroupUpdate<'_> {
         let record = state.record.as_ref();
         let next = GroupRecord {
             generation: state.generation().next(),
-            protocol: Protocol::Native,
+            protocol: if state.is_share() { Protocol::Share } else { Protocol::Native },
             assignor: state.preferred_assignor(),
             created_at: record.map_or(self.now, |record| record.created_at),
             empty_since: state
@@ -402,6 +406,7 @@ impl GroupUpdate<'_> {
                 .then(|| record.and_then(|record| record.empty_since).unwrap_or(self.now)),
             owner: state.owner().cloned(),
         };
+if state.is_share() { return self.add(Record::Group { group: self.id.clone(), value: Some(next) }); }
         let topics = &self.groups.topics;
         let subscribers = state.subscribers();
         let mut targets = assign(next.assignor, &subscribers, topics, &state.previous_targets(&subscribers));
@@ -435,7 +440,7 @@ impl GroupUpdate<'_> {
         let current = state.current_assignment(&request.member);
         let record = state.native().members.get(&request.member);
         let session = record.map_or(Duration::ZERO, |member| member.session);
-        let calm = self.groups.settings.heartbeat_interval.min(session / 3);
+        let calm = self.groups.heartbeat_interval(request, session);
         let is_stable = self.groups.is_stable(&self.id);
         Response::Heartbeat(HeartbeatResponse {
             member: request.member.clone(),
@@ -467,7 +472,7 @@ fn check_epoch(request: &Heartbeat, current: &CurrentAssignment) -> Result<()> {
 
 pub(super) fn validate_heartbeat(request: &Heartbeat) -> Result<()> {
     match request.kind {
-        MemberKind::Consumer if !request.group.is_empty() => group_name::check_len(&request.group)?,
+        MemberKind::Consumer | MemberKind::Share if !request.group.is_empty() => group_name::check_len(&request.group)?,
         _ => group_name::check(&request.group)?,
     }
     check_text("member id", &request.member, limits::GROUP_MEMBER_ID_BYTES_MAX)?;
@@ -506,6 +511,8 @@ pub(super) fn check_text(what: &'static str, text: &str, max: usize) -> Result<(
 pub(super) fn too_many_error(what: &'static str, given: usize, max: usize) -> CoordinatorError {
     CoordinatorError::TooMany { what, given, max }
 }
+
+pub(super) fn session_timeout(given: Duration) -> Duration { whole_millis(given.clamp(limits::GROUP_SESSION_MIN, limits::GROUP_SESSION_MAX)) }
 
 /// Truncates to whole milliseconds, as in the log.
 pub(super) fn whole_millis(duration: Duration) -> Duration {

@@ -9,6 +9,8 @@
 //! - [`classic`] members, which are Kafka's clients, assign partitions among themselves. While their group has other
 //!   members too, the coordinator assigns for all.
 //!
+//! The members of a share group get all partitions, and it stores delivery states in place of offsets; see `share`.
+//!
 //! [`Groups`] is the replicated state. Membership is in `heartbeat`, offsets in `offsets`, those of open transactions in `pending`.
 //! [`assignment`] computes target assignments, and `member` reconciles towards them. [`coordinator`] adds the timers.
 //!
@@ -37,6 +39,7 @@ mod refresh;
 pub mod request;
 mod restored;
 mod sessions;
+mod share;
 mod state;
 mod subscribed;
 mod subscriber;
@@ -58,8 +61,9 @@ pub use error::CoordinatorError;
 pub use pending::UnstableOffset;
 pub use quota::EvictedGroup;
 use quota::Quotas;
-pub use records::{Generation, Record};
+pub use records::{Generation, Record, ShareRecord, ShareToken};
 pub use request::{Heartbeat, Request, Response};
+pub use share::request::{ShareRequest, ShareResponse};
 use state::Group;
 use topics::TopicChanges;
 pub use topics::{AddedPartitions, Partitions, Topics};
@@ -239,7 +243,9 @@ impl ReplicatedMachine for Groups {
         random: &mut dyn Random,
         request: Request,
     ) -> Result<Decision<Record, Response>, CoordinatorError> {
+        self.check_request_type(&request)?;
         let (records, response) = match request {
+            Request::Share(request) => self.decide_share(now, random, request)?,
             Request::Heartbeat(request) => self.decide_heartbeat(now, random, request)?,
             Request::Rematch(request) => (self.rematch(now, &request)?, Response::Done),
             Request::CheckMember { group, sender } => {
@@ -257,9 +263,11 @@ impl ReplicatedMachine for Groups {
             Request::FetchOffsets(request) => (Vec::new(), Response::Offsets(self.fetch_offsets(&request))),
             Request::FetchStableOffsets(request) => (Vec::new(), self.fetch_stable_offsets(&request)),
             Request::Describe { group } => {
-                let mut description = self.existing_group(&group)?.describe(&group, &self.topics);
+                let state = self.existing_group(&group)?;
+let mut description = state.describe(&group, &self.topics);
                 description.offsets_retention = self.settings.offsets_retention;
-                description.unassigned = self.existing_group(&group)?.unassigned_partitions(&self.topics);
+                description.unassigned = state.unassigned_partitions(&self.topics);
+if state.is_share() { state.describe_share(&mut description, &self.topics); }
                 (Vec::new(), Response::Description(Box::new(description)))
             }
             Request::List => {

@@ -161,6 +161,7 @@ impl Groups {
         change.drop_orphans();
         let offsets: Vec<TopicPartition> = change.state().offsets.keys().copied().collect();
         offsets.into_iter().for_each(|partition| change.remove_offset(partition));
+change.remove_shares_where(|_, _| true);
         change.remove_group_record();
         change.finish()
     }
@@ -205,7 +206,7 @@ impl Groups {
         Ok(())
     }
 
-    fn check_empty_or_new(&self, group: &Arc<str>, principal: &str) -> Result<()> {
+    pub(super) fn check_empty_or_new(&self, group: &Arc<str>, principal: &str) -> Result<()> {
         if self.groups.contains_key(group) {
             return self.existing_empty_group(group).map(|_| ());
         }
@@ -283,11 +284,15 @@ impl GroupUpdate<'_> {
 
     /// Creates the group if it does not exist.
     pub(super) fn create_group_record(&mut self) {
+self.create_group_record_of(Protocol::Native);
+}
+
+pub(super) fn create_group_record_of(&mut self, protocol: Protocol) {
         let (group, now) = (self.id.clone(), self.now);
         if self.state().record.is_none() {
             let record = GroupRecord {
                 generation: Generation::JOIN_EPOCH,
-                protocol: Protocol::Native,
+                protocol,
                 assignor: Assignor::default(),
                 created_at: now,
                 empty_since: Some(now),
@@ -323,7 +328,7 @@ impl GroupUpdate<'_> {
         let Some(created_at) = state.record.as_ref().map(|record| record.created_at) else { return };
         let subscribed = state.subscribed_names();
         let subscribed = subscribed.iter().filter_map(|name| topics.by_name(name)).map(|topic| topic.id);
-        let read: BTreeSet<TopicId> = subscribed.chain(state.committed_topics()).collect();
+        let read: BTreeSet<TopicId> = subscribed.chain(state.committed_topics()).chain(state.shares.keys().map(|id| id.topic)).collect();
         let new = read.into_iter().filter_map(|topic| Some((topic, added.get(&topic)?)));
         let new = new.filter(|(_, added)| created_at <= added.at).flat_map(|(topic, added)| {
             added
@@ -333,6 +338,7 @@ impl GroupUpdate<'_> {
         });
         let new: Vec<_> =
             new.filter(|id| topics.has_partition(*id) && !state.offsets.contains_key(id)).collect();
+if state.is_share() { return self.init_added_shares(new); }
         // This commit does not count as a use of the group.
         let committed_at = state.unused_since().unwrap_or(self.now);
         for partition in new {
@@ -357,6 +363,7 @@ impl GroupUpdate<'_> {
     /// Removes the offsets of deleted topics, but not of unknown ones: the metadata may be behind.
     pub(super) fn remove_deleted_topics(&mut self, topics: &Topics) {
         self.remove_offsets_where(|topic| topics.is_deleted(topic), |_| true);
+self.remove_shares_where(|id, _| topics.is_deleted(id.topic));
     }
 
     /// Removes old offsets of topics that are not in the metadata, and offsets beyond the retention time.
@@ -372,6 +379,7 @@ impl GroupUpdate<'_> {
             |topic| topics.topic(topic).is_none(),
             |committed| is_over(committed.committed_at, limits::GROUP_EMPTY_RETENTION),
         );
+self.remove_shares_where(|id, it| topics.topic(id.topic).is_none() && is_over(it.written_at, limits::GROUP_EMPTY_RETENTION));
         if let Some(retention) = self.groups.settings.offsets_retention {
             self.renew_copied_offsets(|at| is_over(at, retention / 2));
         }
@@ -386,7 +394,7 @@ impl GroupUpdate<'_> {
         if let Some(retention) = retention {
             self.remove_offsets_where(|_| true, |it| is_over(it.committed_at, retention));
         }
-        if self.state().offsets.is_empty() {
+        if self.state().offsets.is_empty() && self.state().shares.is_empty() {
             self.remove_group_record();
         }
     }
@@ -459,7 +467,7 @@ impl OffsetToCommit {
     }
 }
 
-fn check_offset_count(given: usize) -> Result<()> {
+pub(super) fn check_offset_count(given: usize) -> Result<()> {
     if given > limits::GROUP_OFFSETS_MAX {
         return Err(too_many_error("offsets", given, limits::GROUP_OFFSETS_MAX));
     }

@@ -13,13 +13,14 @@ use super::classic::request::{ClassicRequest, ClassicResponse};
 use super::description::{GroupDescription, GroupSummary};
 pub use super::member_ref::MemberRef;
 use super::records::{CommittedOffset, Generation, MemberKind, MemberRecord};
+use super::share::request::{ShareRequest, ShareResponse};
 use super::topics::{Partitions, TopicNames};
 use crate::Time;
 
 /// A request to a group coordinator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request {
-    /// The heartbeat of a native member, or of one of Kafka's consumer protocol. It also joins and leaves with one.
+    /// The heartbeat of a native member, or of one of Kafka's consumer or share protocol. It also joins and leaves with one.
     Heartbeat(Heartbeat),
     /// Replaces the matches of a member's pattern.
     Rematch(Rematch),
@@ -32,6 +33,8 @@ pub enum Request {
     },
     /// A request of a classic member.
     Classic(ClassicRequest),
+    /// A request for a share group's stored state.
+    Share(ShareRequest),
     /// Commits offsets.
     Commit(Commit),
     /// Stores offsets that take effect if their transaction commits. The response is [`Response::Commit`].
@@ -98,8 +101,10 @@ pub struct Heartbeat {
     pub client: Arc<str>,
     /// The member's address, as the broker sees it. Only joins set it.
     pub host: Arc<str>,
-    /// The session timeout; `None`: the default. Only joins set it.
+    /// The session timeout; `None`: the default, or as before. A native member sets it only when it joins.
     pub session: Option<Duration>,
+    /// The time between heartbeats while the group is stable; `None`: the default.
+    pub interval: Option<Duration>,
     /// The rebalance timeout, at least the session timeout; `None`: the default. Only joins set it.
     pub rebalance: Option<Duration>,
     /// The names of the topics that it subscribes to, existing or not; `None`: as before. A native join needs at least one.
@@ -299,6 +304,8 @@ pub enum Response {
     Left,
     /// The response to a classic member.
     Classic(ClassicResponse),
+    /// The response to [`Request::Share`].
+    Share(ShareResponse),
     /// The outcome of each offset, in the order of the request.
     Commit(Vec<(TopicPartition, CommitOutcome)>),
     /// The committed offsets of the requested partitions.
@@ -414,6 +421,7 @@ impl Request {
             | Request::DeleteGroup { group } => Some(group),
             Request::CommitInTransaction(request) => Some(&request.commit.group),
             Request::Classic(request) => Some(request.group()),
+            Request::Share(request) => Some(request.group()),
             Request::List => None,
         }
     }
@@ -424,6 +432,7 @@ impl Request {
             Request::Heartbeat(Heartbeat { principal, .. })
             | Request::Rematch(Rematch { principal, .. })
             | Request::Commit(Commit { principal, .. })
+| Request::Share(ShareRequest::Reset { principal, .. })
             | Request::ResetOffsets(ResetOffsets { principal, .. }) => Some(principal),
             Request::CommitInTransaction(request) => Some(&request.commit.principal),
             Request::Classic(ClassicRequest::Join(join)) => Some(&join.principal),

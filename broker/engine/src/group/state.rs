@@ -13,7 +13,7 @@ use super::classic::subscription::TopicDecoder;
 use super::pending::PendingOffsets;
 use super::records::{
     ClassicMember, ClassicProtocol, CommittedOffset, CurrentAssignment, Generation, GroupRecord,
-    MemberRecord, PendingOffset, Protocol, Record,
+    MemberRecord, PendingOffset, Protocol, Record, ShareRecord,
 };
 use super::subscribed::{SubscribedTopics, count_down, count_up};
 use super::subscriber::SubscriptionGraph;
@@ -49,12 +49,13 @@ pub(super) static EMPTY_GROUP: Group = Group {
     instances: BTreeMap::new(),
     offsets: BTreeMap::new(),
     pending: PendingOffsets::new(),
+    shares: BTreeMap::new(),
     commits: BTreeMap::new(),
     bytes: 0,
 };
 
 /// The estimated memory of a record without its strings and partitions: key, map entries and counters.
-const RECORD_OVERHEAD_BYTES: usize = 96;
+pub(super) const RECORD_OVERHEAD_BYTES: usize = 96;
 /// The estimated memory of one partition in a set.
 const PARTITION_BYTES: usize = 24;
 
@@ -67,6 +68,7 @@ pub(super) struct Group {
     pub(super) instances: BTreeMap<Arc<str>, Arc<str>>,
     pub(super) offsets: BTreeMap<TopicPartition, CommittedOffset>,
     pub(super) pending: PendingOffsets,
+    pub(super) shares: BTreeMap<TopicPartition, ShareRecord>,
     /// The number of offsets for each commit time.
     commits: BTreeMap<Timestamp, usize>,
     /// The estimated memory of the whole group.
@@ -210,6 +212,7 @@ impl Group {
             Record::Current { member, value, .. } => self.apply_assignment(member, value.as_ref()),
             Record::Classic { member, value, .. } => self.apply_classic_member(member, value.as_ref()),
             Record::Offset { partition, value, .. } => self.apply_offset(partition, value.as_ref()),
+Record::Share { partition, value, .. } => insert_or_remove(&mut self.shares, partition, value.as_ref()),
             Record::Pending { partition, producer, value, .. } => {
                 self.pending.apply(*partition, *producer, value.as_ref())
             }
@@ -235,6 +238,7 @@ impl Group {
             Record::Offset { partition, .. } => {
                 self.offsets.get(partition).map(CommittedOffset::stored_bytes)
             }
+Record::Share { partition, .. } => self.shares.get(partition).map(ShareRecord::stored_bytes),
             Record::Pending { partition, producer, .. } => {
                 self.pending.get(*partition, *producer).map(PendingOffset::stored_bytes)
             }
@@ -309,9 +313,9 @@ impl Group {
     }
 
     /// Returns when the last member left or the last offset was committed, whichever is later. `None` if the
-    /// group has members or pending offsets, or does not exist.
+    /// group has members, pending offsets or share states, or does not exist.
     pub(super) fn unused_since(&self) -> Option<Timestamp> {
-        if self.member_count() > 0 || !self.pending.is_empty() || self.has_no_records() {
+        if self.member_count() > 0 || !self.pending.is_empty() || !self.shares.is_empty() || self.has_no_records() {
             return None;
         }
         let empty_since = self.record.as_ref().and_then(|record| record.empty_since);
@@ -334,6 +338,8 @@ impl Group {
         self.classic_protocol().is_some() && !self.classic().is_empty()
     }
 
+    pub(super) fn is_share(&self) -> bool { self.record.as_ref().is_some_and(|record| record.protocol == Protocol::Share) }
+
     /// Returns the generation that a classic member must send: in a mixed group, its member epoch.
     pub(super) fn classic_generation(&self, member: &str) -> Generation {
         if self.is_classic() { self.generation() } else { self.current_assignment(member).epoch }
@@ -343,7 +349,7 @@ impl Group {
     pub(super) fn classic_protocol(&self) -> Option<&ClassicProtocol> {
         match &self.record.as_ref()?.protocol {
             Protocol::Classic(protocol) => Some(protocol),
-            Protocol::Native => None,
+            Protocol::Native | Protocol::Share => None,
         }
     }
 
@@ -370,11 +376,12 @@ impl Group {
             && self.kind == GroupKind::Empty
             && self.offsets.is_empty()
             && self.pending.is_empty()
+&& self.shares.is_empty()
     }
 
     /// Returns whether the group may have an offset for this partition. Each pending offset reserves room for a committed one.
     pub(super) fn has_room_for(&self, partition: TopicPartition) -> bool {
-        self.offsets.len() + self.pending.len() < limits::GROUP_OFFSETS_MAX
+        self.offsets.len() + self.pending.len() + self.shares.len() < limits::GROUP_OFFSETS_MAX || self.shares.contains_key(&partition)
             || self.offsets.contains_key(&partition)
             || self.pending.has_partition(partition)
     }
@@ -399,7 +406,7 @@ impl Group {
 
     /// Returns whether every native member has reached its target.
     pub(super) fn is_stable(&self) -> bool {
-        self.native().progress.keys().all(|progress| progress.is_settled_in(self.generation()))
+        self.is_share() || self.native().progress.keys().all(|progress| progress.is_settled_in(self.generation()))
     }
 
     /// Returns the assignor that most members prefer: the first in a tie, the default if none prefers one.
@@ -470,6 +477,7 @@ impl Group {
             false => self.offsets.keys().any(|partition| changes.ids.contains(&partition.topic)),
         };
         has_offsets
+|| self.shares.keys().any(|partition| changes.ids.contains(&partition.topic))
             || self.pending.iter().any(|(partition, ..)| changes.ids.contains(&partition.topic))
             || self.distinct_subscriptions().any(|names| !names.is_disjoint(&changes.names))
     }
@@ -481,7 +489,7 @@ impl Group {
     /// Returns the subscribed partitions that are in no member's target.
     pub(super) fn unassigned_partitions(&self, topics: &Topics) -> Partitions {
         let given: usize = self.native().targets.values().map(BTreeSet::len).sum();
-        if given >= self.subscribed_partitions(topics) {
+        if self.is_share() || given >= self.subscribed_partitions(topics) {
             return Partitions::new();
         }
         let all = self.native().subscribed.ids().filter_map(|id| topics.topic(id));
@@ -492,6 +500,9 @@ impl Group {
 
     /// Returns whether the targets give each subscribed partition one subscriber, as read limits allow.
     pub(super) fn has_current_targets(&self, topics: &Topics) -> bool {
+if self.is_share() {
+// No targets are stored, so any member may have an outdated assignment.
+return self.member_count() == 0; }
         let subscribers = self.subscribers();
         let expected = self.subscribed_partitions(topics);
         let mut given = Partitions::new();

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use quire_protocol::{Timestamp, limits};
 
 use super::error::Result;
-use super::heartbeat::too_many_error;
+use super::heartbeat::{session_timeout, too_many_error};
 use super::records::{MemberKind, MemberRecord, Pattern, Record};
 use super::request::{Heartbeat, PatternMatches, Rematch};
 use super::topics::TopicNames;
@@ -82,14 +82,14 @@ impl MemberRecord {
 
     /// Returns the record after a heartbeat; `None` if the heartbeat has none of its fields.
     pub(super) fn updated_by(&self, request: &Heartbeat) -> Option<MemberRecord> {
-        let assignor = match self.kind {
-            MemberKind::Native => request.topics.as_ref().map(|_| request.assignor)?,
-            MemberKind::Consumer => request.assignor.or(self.assignor),
+        let (assignor, session) = match self.kind {
+MemberKind::Native => (request.topics.as_ref().map(|_| request.assignor)?, self.session),
+MemberKind::Consumer | MemberKind::Share => (request.assignor.or(self.assignor), request.session.map_or(self.session, session_timeout)),
         };
-        if request.topics.is_none() && request.pattern.is_none() && assignor == self.assignor {
+        if request.topics.is_none() && request.pattern.is_none() && assignor == self.assignor && session == self.session {
             return None;
         }
-        let record = MemberRecord { assignor, principal: Some(request.principal.clone()), ..self.clone() };
+        let record = MemberRecord { assignor, session, rebalance: self.rebalance.max(session), principal: Some(request.principal.clone()), ..self.clone() };
         Some(record.with_subscription(request.topics.as_deref(), request.pattern.as_ref()))
     }
 
@@ -126,7 +126,7 @@ impl MemberKind {
     pub(super) fn check_topic_count(self, count: usize) -> Result<()> {
         let max = match self {
             MemberKind::Native => limits::GROUP_TOPICS_MAX,
-            MemberKind::Consumer => limits::GROUP_CONSUMER_TOPICS_MAX,
+            MemberKind::Consumer | MemberKind::Share => limits::GROUP_CONSUMER_TOPICS_MAX,
         };
         if count > max { Err(too_many_error("topics of one member", count, max)) } else { Ok(()) }
     }

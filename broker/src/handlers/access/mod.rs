@@ -14,6 +14,7 @@ use std::sync::Arc;
 use quire_engine::controller::Image;
 use quire_engine::controller::acls::{Authorization, Role};
 pub(super) use quire_engine::controller::acls::{Requester, Resource};
+use quire_engine::group::ShareRequest;
 use quire_engine::group::request::{Commit, Request};
 pub(super) use quire_protocol::acl::Operation;
 use quire_protocol::{ErrorCode, TopicPartition, is_internal_topic};
@@ -86,6 +87,10 @@ impl GroupAction {
             Request::Commit(commit) if commit.sender.is_some() => GroupAction::Commit,
             Request::Commit(_) => GroupAction::CommitFromOutside,
             Request::CommitInTransaction(request) => GroupAction::of_transactional(&request.commit),
+Request::Share(ShareRequest::Offsets { .. }) => GroupAction::Describe,
+Request::Share(ShareRequest::Reset { .. }) => GroupAction::Reset,
+Request::Share(ShareRequest::DeleteOffsets { .. }) => GroupAction::Delete,
+Request::Share(_) => GroupAction::Join,
             Request::WriteMarker { .. } => GroupAction::CommitFromOutside,
             Request::FetchOffsets(_)
             | Request::FetchStableOffsets(_)

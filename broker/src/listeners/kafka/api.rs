@@ -396,6 +396,11 @@ async fn dispatch<'a>(client: &'a Client, request: &mut Request) -> Result<Encod
             head.encode(&consumer_group::heartbeat(client, &client_id, decode(request)?, head.version).await)
         }
         CONSUMER_GROUP_DESCRIBE => head.encode(&consumer_group::describe(client, decode(request)?).await),
+        SHARE_GROUP_HEARTBEAT => {
+            let client_id = std::mem::take(&mut request.client_id);
+            head.encode(&share::members::heartbeat(client, &client_id, decode(request)?).await)
+        }
+        SHARE_GROUP_DESCRIBE => head.encode(&share::members::describe(client, decode(request)?).await),
         OFFSET_COMMIT => {
             let request = match head.version {
                 1 => decode_with(request, offset_commit::decode_v1)?,

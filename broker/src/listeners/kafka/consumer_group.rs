@@ -18,6 +18,7 @@ use quire_engine::group::description::{
 use quire_engine::group::records::{MemberKind, Protocol};
 use quire_engine::group::request::{Heartbeat, HeartbeatResponse, PatternMatches};
 use quire_engine::group::{Assignor, CoordinatorError, Generation, Partitions};
+use quire_engine::group_config::MemberTiming;
 use quire_protocol::{TopicId, limits};
 
 use super::client::Client;
@@ -42,6 +43,7 @@ const MEMBER_TYPE_CLASSIC: i8 = 0;
 const MEMBER_TYPE_CONSUMER: i8 = 1;
 /// Kafka's name for [`Assignor::Sticky`].
 const UNIFORM: &str = "uniform";
+pub(super) const IS_SHARE_GROUP: &str = "this is a share group: use kafka-share-groups, or ShareGroupDescribe";
 
 pub(super) async fn heartbeat(
     client: &Client,
@@ -49,19 +51,17 @@ pub(super) async fn heartbeat(
     request: ConsumerGroupHeartbeatRequest,
     version: i16,
 ) -> ConsumerGroupHeartbeatResponse {
+let timing = client.caller.image().group_config(&request.group_id).consumer_timing;
+let topics = request.subscribed_topic_names.as_deref().unwrap_or_default();
     let handling = async {
         let heartbeat = check_required_fields(&request, version)
-            .and_then(|()| decode_heartbeat(client, client_id, &request))
-            .map_err(|invalid| missing_permission(client, &request).unwrap_or(invalid))?;
-        client
-            .check_coordinator_known(&request.group_id)
-            .map_err(|error| Failure::new(errors::NOT_COORDINATOR, error.message))?;
-        let epoch = heartbeat.epoch;
-        consumer_group::heartbeat(&client.caller, heartbeat).await.map_err(|error| failure(&error, epoch))
+            .and_then(|()| decode_heartbeat(client, client_id, &request, timing))
+            .map_err(|invalid| missing_permission(client, &request.group_id, topics).unwrap_or(invalid))?;
+send_heartbeat(client, heartbeat).await
     };
     let empty = ConsumerGroupHeartbeatResponse::default();
     match handling.await {
-        Ok(Some(response)) => encode_response(&response),
+        Ok(Some(response)) => encode_response(&response, timing),
         Ok(None) => empty.with_member_id(Some(request.member_id)).with_member_epoch(request.member_epoch),
         Err(failure) => {
             empty.with_error_code(failure.error_code).with_error_message(Some(failure.message.into()))
@@ -69,13 +69,20 @@ pub(super) async fn heartbeat(
     }
 }
 
+/// Returns `None` if the member left.
+pub(super) async fn send_heartbeat(client: &Client, heartbeat: Heartbeat) -> Result<Option<HeartbeatResponse>, Failure> {
+client.check_coordinator_known(&heartbeat.group).map_err(|error| Failure::new(errors::NOT_COORDINATOR, error.message))?;
+let epoch = heartbeat.epoch;
+consumer_group::heartbeat(&client.caller, heartbeat).await.map_err(|error| failure(&error, epoch))
+}
+
 /// Kafka reports a missing permission before an invalid field.
-fn missing_permission(client: &Client, request: &ConsumerGroupHeartbeatRequest) -> Option<Failure> {
-    if let Err(error) = AuthorizedGroup::authorize(&client.caller, GroupAction::Join, &request.group_id) {
+pub(super) fn missing_permission(client: &Client, group: &str, topics: &[TopicName]) -> Option<Failure> {
+    if let Err(error) = AuthorizedGroup::authorize(&client.caller, GroupAction::Join, group) {
         return Some(Failure::new(errors::GROUP_AUTHORIZATION_FAILED, error.message));
     }
-    let (image, mut names) = (client.caller.image(), request.subscribed_topic_names.iter().flatten());
-    names.find_map(|name| topic_by_name(&client.caller, &image, name).err()).map(Failure::from)
+    let image = client.caller.image();
+topics.iter().find_map(|name| topic_by_name(&client.caller, &image, name).err()).map(Failure::from)
 }
 
 fn check_required_fields(request: &ConsumerGroupHeartbeatRequest, version: i16) -> Result<(), Failure> {
@@ -100,6 +107,7 @@ fn decode_heartbeat(
     client: &Client,
     client_id: &str,
     request: &ConsumerGroupHeartbeatRequest,
+timing: MemberTiming,
 ) -> Result<Heartbeat, Failure> {
     let text = |text: &StrBytes| Arc::<str>::from(text.as_str());
     let assignor = match request.server_assignor.as_deref() {
@@ -122,7 +130,8 @@ fn decode_heartbeat(
         rack: request.rack_id.as_ref().map(text),
         client: client_id.into(),
         host: client.address.ip().to_string().into(),
-        session: Some(limits::GROUP_CONSUMER_SESSION),
+        session: Some(timing.session),
+interval: Some(timing.heartbeat),
         rebalance: u64::try_from(request.rebalance_timeout_ms).ok().map(Duration::from_millis),
         topics: names.map(|names| names.iter().map(|name| text(name)).collect()),
         // One fetch reads any number of partitions.
@@ -142,7 +151,7 @@ fn decode_partitions(topics: &[requested::TopicPartitions]) -> Partitions {
     ids.collect()
 }
 
-fn encode_response(response: &HeartbeatResponse) -> ConsumerGroupHeartbeatResponse {
+fn encode_response(response: &HeartbeatResponse, timing: MemberTiming) -> ConsumerGroupHeartbeatResponse {
     let assignment = response.assignment.as_ref().map(|partitions| {
         let topics = by_topic(partitions).into_iter().map(|(topic, indexes)| {
             assigned::TopicPartitions::default().with_topic_id(topic_uuid(topic)).with_partitions(indexes)
@@ -152,7 +161,7 @@ fn encode_response(response: &HeartbeatResponse) -> ConsumerGroupHeartbeatRespon
     ConsumerGroupHeartbeatResponse::default()
         .with_member_id(Some(str_bytes(&response.member)))
         .with_member_epoch(response.epoch.0)
-        .with_heartbeat_interval_ms(response.interval.max(HEARTBEAT_INTERVAL_MIN).as_millis() as i32)
+        .with_heartbeat_interval_ms(response.interval.max(HEARTBEAT_INTERVAL_MIN).min(timing.heartbeat).as_millis() as i32)
         .with_assignment(assignment)
 }
 
@@ -162,7 +171,7 @@ fn failure(error: &HeartbeatError, epoch: Generation) -> Failure {
         HeartbeatError::TopicDenied(_) => errors::TOPIC_AUTHORIZATION_FAILED,
         HeartbeatError::Pattern(_) => INVALID_REGULAR_EXPRESSION,
         // Kafka returns this code while the protocol is disabled. franz-go then uses the classic protocol.
-        HeartbeatError::OlderBroker(_) => errors::UNSUPPORTED_VERSION,
+        HeartbeatError::OlderBroker(_) | HeartbeatError::NoShareGroups(_) => errors::UNSUPPORTED_VERSION,
         HeartbeatError::LevelNotRaised(_) => errors::COORDINATOR_NOT_AVAILABLE,
         HeartbeatError::Rejected(rejection) => match rejection {
             CoordinatorError::FencedMemberEpoch { .. } => FENCED_MEMBER_EPOCH,
@@ -204,6 +213,7 @@ pub(super) async fn describe(
                     ),
                 }
             }
+Ok(description) if description.summary.protocol == Protocol::Share => failed(errors::GROUP_ID_NOT_FOUND, IS_SHARE_GROUP.to_owned()),
             // Clients send DescribeGroups after this error.
             Ok(_) => {
                 failed(errors::GROUP_ID_NOT_FOUND, "this is a classic group: use DescribeGroups".to_owned())
@@ -219,7 +229,7 @@ pub(super) async fn describe(
     ConsumerGroupDescribeResponse::default().with_groups(results.await)
 }
 
-fn may_describe_assignments(client: &Client, group: &GroupDescription) -> bool {
+pub(super) fn may_describe_assignments(client: &Client, group: &GroupDescription) -> bool {
     let image = client.caller.image();
     let partitions = group.members.iter().flat_map(|member| &held_partitions(member) | &member.target);
     let topics: BTreeSet<_> = partitions.map(|id| id.topic).collect();
@@ -292,7 +302,7 @@ fn encode_assignment(image: &Image, partitions: &Partitions) -> described::Assig
     described::Assignment::default().with_topic_partitions(topics.collect())
 }
 
-fn by_topic(partitions: &Partitions) -> BTreeMap<TopicId, Vec<i32>> {
+pub(super) fn by_topic(partitions: &Partitions) -> BTreeMap<TopicId, Vec<i32>> {
     let mut topics = BTreeMap::<_, Vec<_>>::new();
     for id in partitions {
         topics.entry(id.topic).or_default().push(id.partition.0 as i32);

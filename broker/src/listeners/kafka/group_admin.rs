@@ -29,6 +29,7 @@ use super::errors::{self, RequestKind};
 use super::metadata::str_bytes;
 use super::partitions::{self, topic_partition};
 use super::{consumer_group, consumer_protocol, operations};
+use crate::error::RequestError;
 use crate::handlers::groups;
 
 /// From this version of ListGroups on, groups have a type, and clients know the states of each type.
@@ -50,6 +51,7 @@ pub(super) async fn list(client: &Client, request: &ListGroupsRequest, version: 
         let (group_type, state) =
             match version >= GROUP_TYPE_VERSION && consumer_group::is_consumer_group(group) {
                 true => ("consumer", consumer_group::state_name(group.state)),
+false if group.protocol == Protocol::Share => ("share", group_state_name(group)),
                 false => ("classic", group_state_name(group)),
             };
         (passes(&types, group_type) && passes(&states, state)).then(|| {
@@ -77,7 +79,10 @@ pub(super) async fn describe(
         let mut response = DescribedGroup::default();
         let describing = async {
             client.check_coordinator_known(&group)?;
-            groups::describe_members(&client.caller, &group).await
+            let description = groups::describe_members(&client.caller, &group).await?;
+match description.summary.protocol {
+Protocol::Share => Err(RequestError::new(ErrorCode::UnknownGroup, consumer_group::IS_SHARE_GROUP)),
+_ => Ok(description) }
         };
         match describing.await {
             Ok(description) => response = encode_group(&client.caller.image(), &description),
@@ -150,6 +155,7 @@ fn protocol_type(group: &GroupSummary) -> &str {
         Protocol::Classic(classic) => &classic.protocol_type,
         Protocol::Native if group.generation == Generation::JOIN_EPOCH => "",
         Protocol::Native => CONSUMER_PROTOCOL_TYPE,
+Protocol::Share => "share",
     }
 }
 

@@ -4,7 +4,7 @@
 //! key    | v | kind | group | member             of kinds 2, 3, 4 and 6
 //!        | 1 | 1    | text  | text
 //!        | v | kind | group                      of kind 1
-//!        | v | kind | group | topic | partition  of kind 5
+//!        | v | kind | group | topic | partition  of kinds 5 and 8
 //!        |   |      |       | 16    | u32
 //!        | v | kind | group | topic | partition | producer id (i64)  of kind 7
 //!        | v | kind                              of kind 0, the no-op record
@@ -15,6 +15,7 @@
 //! A value's version is 1, with these exceptions. A member has had a principal since version 2. A member of
 //! Kafka's consumer protocol has version 3: the principal is optional there, and an optional pattern follows it.
 //! A group with classic members has version 2, and more fields. A negative offset has version 2, and the same fields.
+//! A share group has version 3, with the fields of version 1. Its members have version 4, with the fields of version 3.
 //! Three values can have a [`note`]: a group has its owner's name, an offset that a Kafka client committed has `kafka`,
 //! one that a mirror copied has `copied`, and a current assignment has the epochs in which the member got its partitions.
 //! Only a key's latest value counts, so compaction and a second replay change nothing.
@@ -22,6 +23,7 @@
 mod assignment_epochs;
 mod classic;
 mod pending;
+mod share;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,6 +41,7 @@ pub use crate::coordination::KeyValue;
 use crate::coordination::note;
 pub use classic::{ClassicMember, ClassicProtocol, MemberProtocol, Phase};
 pub use pending::PendingOffset;
+pub use share::{ShareRecord, ShareToken};
 
 const VERSION: u8 = 1;
 /// The version of a group with classic members.
@@ -47,6 +50,10 @@ const CLASSIC_VERSION: u8 = 2;
 const MEMBER_VERSION: u8 = 2;
 /// The version of a member record of [`MemberKind::Consumer`].
 const CONSUMER_VERSION: u8 = 3;
+/// The version of a share group.
+const SHARE_GROUP_VERSION: u8 = 3;
+/// The version of a member record of [`MemberKind::Share`].
+const SHARE_MEMBER_VERSION: u8 = 4;
 /// The version of a committed or pending offset that is negative.
 const NEGATIVE_VERSION: u8 = 2;
 
@@ -90,6 +97,8 @@ pub enum Protocol {
     Native,
     /// Members join each generation together, and one of them assigns.
     Classic(ClassicProtocol),
+    /// Every member gets all partitions of its topics. No group changes to or from this protocol.
+    Share,
 }
 
 impl Protocol {
@@ -98,6 +107,7 @@ impl Protocol {
         match self {
             Protocol::Native => "native",
             Protocol::Classic(_) => "classic",
+Protocol::Share => "share",
         }
     }
 }
@@ -127,6 +137,8 @@ pub enum MemberKind {
     Native,
     /// Kafka's consumer protocol (KIP-848).
     Consumer,
+    /// Kafka's share protocol (KIP-932).
+    Share,
 }
 
 /// A subscription by regular expression.
@@ -288,6 +300,15 @@ pub enum Record {
         /// The pending offset; `None` deletes it.
         value: Option<PendingOffset>,
     },
+    /// The state of a share partition.
+Share {
+/// The group.
+group: Arc<str>,
+/// The partition.
+partition: TopicPartition,
+/// The state; `None` deletes it.
+value: Option<ShareRecord>,
+},
 }
 
 /// Why this release cannot decode a record.
@@ -325,7 +346,7 @@ impl Record {
             | Record::Target { group, .. }
             | Record::Current { group, .. }
             | Record::Classic { group, .. }
-            | Record::Pending { group, .. }
+            | Record::Pending { group, .. } | Record::Share { group, .. }
             | Record::Offset { group, .. } => group,
         }
     }
@@ -363,6 +384,9 @@ impl Record {
                 key.put_bytes(&producer.0.to_le_bytes());
                 value.as_ref().map(pending::encode)
             }
+Record::Share { group, partition, value } => {
+key.put_u8(8).put_text(group).put_bytes(&partition.topic.0).put_u32(partition.partition.0);
+value.as_ref().map(share::encode) }
         };
         (key.0.into(), value.map(|value| note::prepend_note(value.into(), &self.note())))
     }
@@ -410,11 +434,11 @@ impl Record {
         let kind = key.read_u8()?;
         let group = key.read_text(limits::GROUP_ID_BYTES_MAX)?;
         let record = match kind {
-            1 => Record::Group { group, value: decode_value(value, CLASSIC_VERSION, decode_group)? },
+            1 => Record::Group { group, value: decode_value(value, SHARE_GROUP_VERSION, decode_group)? },
             2 => Record::Member {
                 group,
                 member: key.read_member_id()?,
-                value: decode_value(value, CONSUMER_VERSION, decode_member)?,
+                value: decode_value(value, SHARE_MEMBER_VERSION, decode_member)?,
             },
             3 => Record::Target {
                 group,
@@ -444,6 +468,7 @@ impl Record {
                 ),
                 value: decode_value(value, NEGATIVE_VERSION, pending::decode)?,
             },
+8 => Record::Share { group, partition: key.read_partition()?, value: decode_value(value, VERSION, share::decode)? },
             _ => return Err(DecodeError::Field("kind")),
         };
         key.expect_end()?;
@@ -455,6 +480,7 @@ fn encode_group(group: &GroupRecord) -> Vec<u8> {
     let (version, protocol) = match group.protocol {
         Protocol::Native => (VERSION, 1),
         Protocol::Classic(_) => (CLASSIC_VERSION, 2),
+Protocol::Share => (SHARE_GROUP_VERSION, 3),
     };
     let mut out = Writer(vec![version]);
     out.put_u32(group.generation.0 as u32).put_u8(protocol).put_u8(assignor_number(group.assignor));
@@ -471,19 +497,17 @@ fn decode_group(fields: &mut FieldReader<'_>) -> Result<GroupRecord, DecodeError
     if generation.0 < 0 {
         return Err(DecodeError::Field("generation"));
     }
-    let is_classic = match (fields.version, fields.read_u8()?) {
-        (VERSION, 1) => false,
-        (CLASSIC_VERSION, 2) => true,
-        _ => return Err(DecodeError::Field("protocol")),
-    };
+    let protocol = fields.read_u8()?;
     Ok(GroupRecord {
         generation,
         assignor: fields.read_assignor()?,
         created_at: Timestamp(fields.read_i64()?),
         empty_since: fields.read_option(|fields| fields.read_i64().map(Timestamp))?,
-        protocol: match is_classic {
-            true => Protocol::Classic(classic::decode_protocol(fields)?),
-            false => Protocol::Native,
+        protocol: match (fields.version, protocol) {
+(VERSION, 1) => Protocol::Native,
+(CLASSIC_VERSION, 2) => Protocol::Classic(classic::decode_protocol(fields)?),
+            (SHARE_GROUP_VERSION, 3) => Protocol::Share,
+_ => return Err(DecodeError::Field("protocol")),
         },
         owner: None,
     })
@@ -491,6 +515,7 @@ fn decode_group(fields: &mut FieldReader<'_>) -> Result<GroupRecord, DecodeError
 
 fn encode_member(member: &MemberRecord) -> Vec<u8> {
     let version = match (member.kind, &member.principal) {
+(MemberKind::Share, _) => SHARE_MEMBER_VERSION,
         (MemberKind::Consumer, _) => CONSUMER_VERSION,
         (MemberKind::Native, Some(_)) => MEMBER_VERSION,
         (MemberKind::Native, None) => VERSION,
@@ -501,7 +526,7 @@ fn encode_member(member: &MemberRecord) -> Vec<u8> {
     out.put_text(&member.client).put_text(&member.host).put_topic_names(&member.topics);
     out.put_option(member.assignor, |out, assignor| out.put_u8(assignor_number(assignor)));
     out.put_u32(member.session.as_millis() as u32).put_u32(member.rebalance.as_millis() as u32);
-    if version == CONSUMER_VERSION {
+    if version >= CONSUMER_VERSION {
         out.put_option(member.principal.as_ref(), |out, text| out.put_text(text));
         out.put_option(member.pattern.as_ref(), |out, pattern| {
             out.put_text(&pattern.source).put_topic_names(&pattern.named)
@@ -524,9 +549,10 @@ fn decode_member(fields: &mut FieldReader<'_>) -> Result<MemberRecord, DecodeErr
     let (kind, principal, pattern) = match fields.version {
         VERSION => (MemberKind::Native, None, None),
         MEMBER_VERSION => (MemberKind::Native, Some(fields.read_text(limits::PRINCIPAL_BYTES_MAX)?), None),
-        _ => {
-            let principal = fields.read_option(|fields| fields.read_text(limits::PRINCIPAL_BYTES_MAX))?;
-            (MemberKind::Consumer, principal, fields.read_option(decode_pattern)?)
+version => {
+let kind = if version == CONSUMER_VERSION { MemberKind::Consumer } else { MemberKind::Share };
+let principal = fields.read_option(|fields| fields.read_text(limits::PRINCIPAL_BYTES_MAX))?;
+            (kind, principal, fields.read_option(decode_pattern)?)
         }
     };
     Ok(MemberRecord {

@@ -14,6 +14,7 @@ mod records;
 mod restored;
 mod rig;
 mod script;
+mod share;
 mod simulation;
 mod slices;
 mod sticky;

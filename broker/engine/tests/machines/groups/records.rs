@@ -8,11 +8,12 @@ use proptest::prelude::*;
 use quire_engine::coordination::note::split_note;
 use quire_engine::group::records::{
     ClassicMember, ClassicProtocol, CommittedOffset, CurrentAssignment, GroupRecord, KeyValue, MemberKind,
-    MemberProtocol, MemberRecord, Pattern, PendingOffset, Phase, Protocol,
+    MemberProtocol, MemberRecord, Pattern, PendingOffset, Phase, Protocol, ShareRecord, ShareToken,
 };
 use quire_engine::group::request::PatternMatches;
 use quire_engine::group::request::{Commit, MemberRef, OffsetChange, OffsetToCommit, ResetOffsets};
 use quire_engine::group::{Assignor, Generation, Heartbeat, Partitions, Record, Request};
+use quire_engine::share::ShareState;
 use quire_protocol::transaction::TransactionNumber;
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
 
@@ -43,7 +44,7 @@ fn any_protocol() -> impl Strategy<Value = Protocol> {
         (any_text(), phase, any_text(), any_text()).prop_map(|(protocol_type, phase, protocol, leader)| {
             ClassicProtocol { protocol_type, phase, protocol, leader }
         });
-    prop_oneof![Just(Protocol::Native), classic.prop_map(Protocol::Classic)]
+    prop_oneof![Just(Protocol::Native), Just(Protocol::Share), classic.prop_map(Protocol::Classic)]
 }
 
 fn any_bytes() -> impl Strategy<Value = bytes::Bytes> {
@@ -150,6 +151,9 @@ fn any_record() -> impl Strategy<Value = Record> {
         (group(), 0..3u32, proptest::option::of(any_committed_offset())).prop_map(|(group, index, value)| {
             Record::Offset { group, partition: partition("a", index), value }
         }),
+        (group(), 0..3u32, proptest::option::of(any_share())).prop_map(|(group, index, value)| {
+            Record::Share { group, partition: partition("a", index), value }
+        }),
         (group(), 0..3u32, 0..3u64, proptest::option::of(any_pending_offset())).prop_map(
             |(group, index, producer, value)| {
                 Record::Pending {
@@ -161,6 +165,12 @@ fn any_record() -> impl Strategy<Value = Record> {
             }
         ),
     ]
+}
+
+/// The state is one byte, because a corrupted longer varint can decode and yet encode differently.
+fn any_share() -> impl Strategy<Value = ShareRecord> {
+(any::<u32>(), any::<Option<u64>>(), any::<u64>(), any::<i64>(), 0..128u64).prop_map(|(epoch, token, sequence, at, start)| ShareRecord {
+leader_epoch: LeaderEpoch(epoch), token: token.map(ShareToken), sequence, written_at: Timestamp(at), state: ShareState::at(Offset(start)) })
 }
 
 fn any_pending_offset() -> impl Strategy<Value = PendingOffset> {
@@ -202,7 +212,7 @@ fn any_request() -> impl Strategy<Value = Request> {
     let topics = proptest::option::of(proptest::collection::vec(topic, 0..3));
     let rest =
         (-3..4i32, topics, proptest::option::of(any_assignor()), proptest::option::of(any_partitions()));
-    let kind = prop_oneof![Just(MemberKind::Native), Just(MemberKind::Consumer)];
+    let kind = prop_oneof![Just(MemberKind::Native), Just(MemberKind::Consumer), Just(MemberKind::Share)];
     let pattern = text().prop_map(|source| PatternMatches { source, topics: Arc::new(["b".into()].into()) });
     let consumer = (kind, proptest::option::of(pattern));
     let heartbeat = (words, times, rest, consumer).prop_map(|(words, times, rest, consumer)| Heartbeat {
@@ -220,6 +230,7 @@ fn any_request() -> impl Strategy<Value = Request> {
         assignor: rest.2,
         owned: rest.3,
         seen: None,
+interval: None,
         reads_max: None,
         kind: consumer.0,
         pattern: consumer.1,
@@ -287,6 +298,13 @@ fn record_encoding_is_stable() {
     member.kind = MemberKind::Consumer;
     member.pattern = Some(Pattern { source: ".".into(), named: Arc::new(["t".into()].into()) });
     assert_eq!(named(&member).1, format!("03{before}010100700101002e01000000010074"));
+member.kind = MemberKind::Share;
+member.pattern = None;
+assert_eq!(named(&member).1, format!("04{before}0101007000"));
+let share = ShareRecord { leader_epoch: LeaderEpoch(2), token: Some(ShareToken(3)), sequence: 4, written_at: Timestamp(5), state: ShareState::at(Offset(6)) };
+let (key, value) = hex(Record::Share { group: "g".into(), partition: partition("a", 7), value: Some(share) }.encode());
+assert_eq!(key, format!("010801006761{}07000000", "09".repeat(15)));
+assert_eq!(value, format!("01020000000103{0}04{0}05{0}0100000006", "00".repeat(7)));
     let current = CurrentAssignment {
         epoch: Generation(-2),
         previous: Generation(1),

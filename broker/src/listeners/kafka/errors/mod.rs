@@ -256,7 +256,8 @@ pub(super) fn group_error_code(rejection: &CoordinatorError) -> i16 {
         CoordinatorError::Unknown | CoordinatorError::Unreadable(_) | CoordinatorError::OlderBrokers => {
             COORDINATOR_NOT_AVAILABLE
         }
-        CoordinatorError::UnknownGroup { .. } | CoordinatorError::NotConvertible { .. } => GROUP_ID_NOT_FOUND,
+        CoordinatorError::NotSubscribed { .. } => UNKNOWN_TOPIC_OR_PARTITION,
+CoordinatorError::UnknownGroup { .. } | CoordinatorError::WrongType { .. } | CoordinatorError::NotConvertible { .. } => GROUP_ID_NOT_FOUND,
         CoordinatorError::UnknownMember { .. } => UNKNOWN_MEMBER_ID,
         // Listeners on two brokers can give one client two principals. The client rejoins as a new member.
         CoordinatorError::WrongPrincipal { .. } => UNKNOWN_MEMBER_ID,

@@ -1,3 +1,4 @@
 //! Share groups (KIP-932). Members send heartbeats to the group's coordinator, and fetch and acknowledge at each partition's leader.
 
 pub(super) mod codec;
+pub(super) mod members;

@@ -65,7 +65,7 @@ impl ClassicRig {
     fn phase(&mut self) -> Option<Phase> {
         match self.rig.describe().summary.protocol {
             Protocol::Classic(protocol) => Some(protocol.phase),
-            Protocol::Native => None,
+            Protocol::Native | Protocol::Share => None,
         }
     }
 }

@@ -1,0 +1,42 @@
+//! The value of a share partition.
+
+use quire_protocol::{LeaderEpoch, Timestamp};
+
+use super::{DecodeError, FieldReader, VERSION, Writer};
+use crate::share::ShareState;
+
+/// Identifies one load of a share partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ShareToken(pub u64);
+
+/// A share group's stored state for one partition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ShareRecord {
+    /// The leader epoch of the latest load; 0 before the first.
+    pub leader_epoch: LeaderEpoch,
+    /// The token of the latest load; `None` if no leader has loaded this start offset.
+    pub token: Option<ShareToken>,
+    /// The number of the latest write with this token; 0 before the first.
+    pub sequence: u64,
+    /// When `state` was written.
+    pub written_at: Timestamp,
+    /// The start offset, and the states of later records.
+    pub state: ShareState,
+}
+
+pub(super) fn encode(share: &ShareRecord) -> Vec<u8> {
+    let mut out = Writer(vec![VERSION]);
+    out.put_u32(share.leader_epoch.0).put_option(share.token, |out, token| out.put_bytes(&token.0.to_le_bytes()));
+    out.put_bytes(&share.sequence.to_le_bytes()).put_i64(share.written_at.0).put_blob(&share.state.encode());
+    out.0
+}
+
+pub(super) fn decode(fields: &mut FieldReader<'_>) -> Result<ShareRecord, DecodeError> {
+    Ok(ShareRecord {
+        leader_epoch: LeaderEpoch(fields.read_u32()?),
+        token: fields.read_option(|fields| fields.read_array().map(u64::from_le_bytes))?.map(ShareToken),
+        sequence: u64::from_le_bytes(fields.read_array()?),
+        written_at: Timestamp(fields.read_i64()?),
+        state: ShareState::decode(&fields.read_blob(usize::MAX)?).map_err(|_| DecodeError::Field("share state"))?,
+    })
+}

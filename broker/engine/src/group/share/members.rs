@@ -1,0 +1,95 @@
+//! The members of share groups.
+//!
+//! Every member is assigned every partition of its topics, so no assignment is stored, and a member's epoch is the group's
+//! generation. A change of the topics or of the coordinator starts a generation. A member that sends an earlier one gets its assignment.
+
+use std::sync::Arc;
+
+use quire_protocol::{Timestamp, limits};
+
+use crate::group::description::GroupDescription;
+use crate::group::heartbeat::HeartbeatResult;
+use crate::group::records::{CommittedOffset, Generation, MemberRecord, Protocol};
+use crate::group::request::{Heartbeat, HeartbeatResponse, Response};
+use crate::group::state::Group;
+use crate::group::{CoordinatorError, GroupUpdate, Groups, Partitions, Topics};
+
+/// A description omits the assignments of further members once it lists this many partitions.
+const DESCRIBED_PARTITIONS_MAX: usize = 4 * limits::GROUP_PARTITIONS_MAX;
+
+impl Groups {
+    /// Handles a join, or the heartbeat of a member that stays.
+    pub(in crate::group) fn share_heartbeat(&mut self, now: Timestamp, request: &Heartbeat) -> HeartbeatResult {
+        let Heartbeat { group, member, .. } = request;
+        let record = if request.epoch == Generation::JOIN_EPOCH {
+            let record = self.joining_member(request)?;
+            self.check_join(request, &record.topics)?;
+            record
+        } else {
+            let (known, _) = self.member(group, member)?;
+            self.check_principal(group, member, &request.principal)?;
+            let have = self.existing_group(group)?.generation();
+            if request.epoch > have {
+                return Err(CoordinatorError::FencedMemberEpoch { member: member.clone(), have, given: request.epoch });
+            }
+            known.updated_by(request).unwrap_or_else(|| known.clone())
+        };
+        let before = self.member(group, member).ok().map(|(known, _)| known.clone());
+        let mut change = GroupUpdate::of(self, group, now);
+        if before.as_ref() != Some(&record) {
+            change.groups.check_partitions(group, member, &record.topics)?;
+            change.groups.check_growth_quota(group, member, &record)?;
+            change.create_group_record_of(Protocol::Share);
+            change.put_member(member, before, record.clone());
+            change.start_generation();
+        }
+        let epoch = change.state().generation();
+        // A client repeats its topics after an error, and then expects its assignment.
+        let needs_assignment = request.epoch != epoch || request.topics.is_some();
+        let response = HeartbeatResponse {
+            member: member.clone(),
+            epoch,
+            revision: 0,
+            assignment: needs_assignment.then(|| assignment_of(&record, &change.groups.topics)),
+            revoke_within: None,
+            session: record.session,
+            interval: change.groups.heartbeat_interval(request, record.session),
+            with_pattern: None,
+        };
+        Ok((change.finish(), Response::Heartbeat(response)))
+    }
+}
+
+impl Group {
+    /// Adds a share group's states, and the epochs and assignments that are not stored.
+    pub(in crate::group) fn describe_share(&self, description: &mut GroupDescription, topics: &Topics) {
+        let mut listed = 0;
+        for member in &mut description.members {
+            member.epoch = self.generation();
+            if listed < DESCRIBED_PARTITIONS_MAX {
+                member.assigned = assignment_of(&member.record, topics);
+                member.target = member.assigned.clone();
+                listed += member.assigned.len();
+            }
+        }
+        let starts = self.shares.iter().map(|(partition, share)| {
+            let start = CommittedOffset {
+                offset: share.state.start,
+                negative: None,
+                leader_epoch: None,
+                metadata: Arc::default(),
+                committed_at: share.written_at,
+                is_by_kafka_client: false,
+                is_copied: false,
+            };
+            (*partition, start)
+        });
+        description.offsets = starts.collect();
+        description.offsets_retention = None;
+        description.shares = Vec::from_iter(self.shares.clone());
+    }
+}
+
+fn assignment_of(member: &MemberRecord, topics: &Topics) -> Partitions {
+    member.topics.iter().filter_map(|name| topics.by_name(name)).flat_map(|topic| topic.partitions()).collect()
+}

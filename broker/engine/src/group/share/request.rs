@@ -1,0 +1,106 @@
+//! The requests for a share group's stored state, and their responses.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use quire_protocol::{LeaderEpoch, Offset, TopicId, TopicPartition};
+
+use crate::group::records::{ShareRecord, ShareToken};
+use crate::share::ShareState;
+
+/// A request for the stored state of a share group. Partition leaders send the first three, and operators the others.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ShareRequest {
+    /// Invalidates a share partition's token. The response is `Loaded`, `NoState`, or `Fenced` if a later leader has loaded it.
+    Load {
+        /// The group, which must exist.
+        group: Arc<str>,
+        /// The partition. If it has no state, a member must subscribe to its topic.
+        partition: TopicPartition,
+        /// The epoch in which the sender leads the partition.
+        leader_epoch: LeaderEpoch,
+        /// The start offset to store if the partition has no state.
+        initial: Option<Offset>,
+    },
+    /// Replaces a share partition's state. The response is `Done` or `Fenced`.
+    Write {
+        /// The group.
+        group: Arc<str>,
+        /// The partition.
+        partition: TopicPartition,
+        /// The token of the load.
+        token: ShareToken,
+        /// At least 1, and higher for each write with this token, so that a late write cannot undo a later one.
+        sequence: u64,
+        /// The whole state.
+        state: ShareState,
+    },
+    /// Checks that a token is still valid. The response is `Done` or `Fenced`.
+    Check {
+        /// The group.
+        group: Arc<str>,
+        /// The partition.
+        partition: TopicPartition,
+        /// The token of the load.
+        token: ShareToken,
+    },
+    /// Returns all states of a group. The response is `Offsets`; it is empty unless the group is a share group.
+    Offsets {
+        /// The group.
+        group: Arc<str>,
+    },
+    /// Sets start offsets of a group without members, and discards the states of their records. The response is `Done`.
+    Reset {
+        /// The group. It is created if it does not exist.
+        group: Arc<str>,
+        /// The new start offsets, of existing partitions.
+        starts: Vec<(TopicPartition, Offset)>,
+        /// The states of these partitions are removed.
+        forget: Vec<TopicPartition>,
+        /// The principal that sends the request.
+        principal: Arc<str>,
+    },
+    /// Removes the states of whole topics from a group without members. The response is `Deleted`.
+    DeleteOffsets {
+        /// The group, which must exist.
+        group: Arc<str>,
+        /// The topics.
+        topics: Vec<TopicId>,
+    },
+}
+
+/// The response to a [`ShareRequest`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ShareResponse {
+    /// The sender is now the only writer of the share partition.
+    Loaded {
+        /// The stored state.
+        state: ShareState,
+        /// The token for writes and checks.
+        token: ShareToken,
+    },
+    /// The partition has no state, and the load had no initial start offset. Nothing has changed.
+    NoState,
+    /// Another load, a reset or a deletion came first. Nothing has changed, and the sender must discard its state.
+    Fenced,
+    /// The request was carried out.
+    Done,
+    /// The states, sorted by partition.
+    Offsets(Vec<(TopicPartition, ShareRecord)>),
+    /// Those of the requested topics that had states.
+    Deleted(BTreeSet<TopicId>),
+}
+
+impl ShareRequest {
+    /// Returns the group id.
+    pub fn group(&self) -> &Arc<str> {
+        match self {
+            ShareRequest::Load { group, .. }
+            | ShareRequest::Write { group, .. }
+            | ShareRequest::Check { group, .. }
+            | ShareRequest::Offsets { group }
+            | ShareRequest::Reset { group, .. }
+            | ShareRequest::DeleteOffsets { group, .. } => group,
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! The members and the stored states of share groups.
+
+use std::time::Duration;
+
+use quire_engine::group::classic::request::{ClassicRequest, JoinGroup};
+use quire_engine::group::coordinator::Input;
+use quire_engine::group::description::GroupState;
+use quire_engine::group::records::MemberKind;
+use quire_engine::group::{CoordinatorError, GroupSettings, Heartbeat, Request, Response, ShareRequest, ShareResponse, ShareToken};
+use quire_engine::share::{RecordState, ShareState, StateRun};
+use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition};
+
+use crate::groups::rig::{
+    GROUP, Rig, commit_request, compact_log, error_code, heartbeat_request, join_request, offset, partition, partitions, reset_request,
+    test_topic_id, topics,
+};
+
+type Outcome = Result<ShareResponse, CoordinatorError>;
+
+fn share(heartbeat: Heartbeat) -> Heartbeat {
+    Heartbeat { kind: MemberKind::Share, ..heartbeat }
+}
+
+fn with_worker(settings: GroupSettings) -> Rig {
+    let mut rig = Rig::with_settings(settings, topics(&[("a", 2), ("b", 1)]));
+    assert_eq!(rig.join_group(share(join_request("m", &["a"]))), (1, partitions("a", 0..2)));
+    rig
+}
+
+fn leave(rig: &mut Rig) {
+    assert_eq!(rig.request(Request::Heartbeat(share(heartbeat_request("m", -1)))), Ok(Response::Left));
+}
+
+fn send(rig: &mut Rig, request: ShareRequest) -> Outcome {
+    let Response::Share(response) = rig.request(Request::Share(request))? else { panic!("another response") };
+    Ok(response)
+}
+
+fn try_load(rig: &mut Rig, epoch: u32, initial: Option<Offset>) -> Outcome {
+    send(rig, ShareRequest::Load { group: GROUP.into(), partition: partition("a", 0), leader_epoch: LeaderEpoch(epoch), initial })
+}
+
+/// Loads a partition that starts at offset 5.
+fn load(rig: &mut Rig, epoch: u32) -> (ShareState, ShareToken) {
+    match try_load(rig, epoch, Some(Offset(5))) {
+        Ok(ShareResponse::Loaded { state, token }) => (state, token),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn write(rig: &mut Rig, token: ShareToken, sequence: u64, state: ShareState) -> Outcome {
+    send(rig, ShareRequest::Write { group: GROUP.into(), partition: partition("a", 0), token, sequence, state })
+}
+
+fn is_valid(rig: &mut Rig, token: ShareToken) -> bool {
+    send(rig, ShareRequest::Check { group: GROUP.into(), partition: partition("a", 0), token }) == Ok(ShareResponse::Done)
+}
+
+fn reset(rig: &mut Rig, group: &str, start: u64) -> Outcome {
+    let starts = vec![(partition("a", 0), Offset(start))];
+    send(rig, ShareRequest::Reset { group: group.into(), starts, forget: Vec::new(), principal: "".into() })
+}
+
+fn starts(rig: &mut Rig) -> Vec<(TopicPartition, u64)> {
+    rig.describe().shares.iter().map(|(id, share)| (*id, share.state.start.0)).collect()
+}
+
+/// Returns a state in which every second record is finished.
+fn state(start: u64, runs: u64) -> ShareState {
+    let run = |at| StateRun { first: Offset(at), end: Offset(at + 1), state: RecordState::Finished, deliveries: 0 };
+    ShareState { start: Offset(start), runs: (0..runs).map(|index| run(start + 1 + 2 * index)).collect() }
+}
+
+#[test]
+fn every_member_gets_all_partitions_of_its_topics() {
+    let mut rig = with_worker(GroupSettings::default());
+    let beat = |rig: &mut Rig, epoch| {
+        let response = rig.expect_heartbeat(share(heartbeat_request("m", epoch)));
+        (response.epoch.0, response.assignment)
+    };
+    assert_eq!(beat(&mut rig, 1), (1, None));
+    let both = &partitions("a", 0..2) | &partitions("b", [0]);
+    assert_eq!(rig.join_group(share(join_request("n", &["a", "b", "missing"]))), (2, both.clone()));
+    let group = rig.describe();
+    assert_eq!((group.protocol_name(), group.summary.state, &group.members[1].assigned), ("share", GroupState::Stable, &both));
+    assert!(group.unassigned.is_empty());
+    rig.handle(Input::Topics(topics(&[("a", 3), ("b", 1)])));
+    assert_eq!(beat(&mut rig, 2), (3, Some(partitions("a", 0..3))));
+    // The response was lost, and the coordinator changes.
+    rig.become_leader();
+    assert_eq!(beat(&mut rig, 2), (4, Some(partitions("a", 0..3))));
+    assert_eq!(rig.rejection(share(heartbeat_request("m", 5))), ErrorCode::FencedMemberEpoch);
+    assert_eq!(rig.rejection(share(heartbeat_request("x", 4))), ErrorCode::UnknownMember);
+    for epoch in [-1, 0, 4] {
+        let foreign = Heartbeat { principal: "other".into(), topics: Some(vec!["a".into()]), ..heartbeat_request("m", epoch) };
+        assert_eq!(rig.rejection(share(foreign)), ErrorCode::NotAuthorized);
+    }
+}
+
+#[test]
+fn changed_timing_applies_at_the_next_heartbeat() {
+    for kind in [MemberKind::Share, MemberKind::Consumer] {
+        let mut rig = Rig::with_topics(topics(&[("a", 1)]));
+        rig.join_group(Heartbeat { kind, ..join_request("m", &["a"]) });
+        let [session, interval] = [90, 40].map(|seconds| Some(Duration::from_secs(seconds)));
+        let response = rig.expect_heartbeat(Heartbeat { kind, session, interval, ..heartbeat_request("m", 1) });
+        assert_eq!(Some(response.interval), interval);
+        rig.wait(Duration::from_secs(89));
+        assert!(rig.removed.is_empty());
+        rig.wait(Duration::from_secs(1));
+        assert_eq!(rig.removed, ["m Silent"]);
+    }
+}
+
+#[test]
+fn only_the_latest_load_can_write() {
+    let mut rig = with_worker(GroupSettings::default());
+    assert_eq!(try_load(&mut rig, 2, None), Ok(ShareResponse::NoState));
+    let (initial, first) = load(&mut rig, 2);
+    assert_eq!(initial, state(5, 0));
+    assert_eq!(write(&mut rig, first, 1, state(6, 0)), Ok(ShareResponse::Done));
+    for _ in 0..2 {
+        assert_eq!(write(&mut rig, first, 2, state(7, 3)), Ok(ShareResponse::Done));
+        rig.log = compact_log(&rig.log);
+        rig.become_leader();
+    }
+    assert_eq!(write(&mut rig, first, 1, state(6, 0)), Ok(ShareResponse::Fenced));
+    assert_eq!(try_load(&mut rig, 1, None), Ok(ShareResponse::Fenced));
+    assert!(is_valid(&mut rig, first));
+    let (stored, second) = load(&mut rig, 2);
+    assert_eq!(stored, state(7, 3));
+    assert_eq!(write(&mut rig, first, 3, state(9, 0)), Ok(ShareResponse::Fenced));
+    assert_eq!(write(&mut rig, second, 1, state(9, 2)), Ok(ShareResponse::Done));
+    let metrics = rig.coordinator().groups().committed_offsets(9).remove(0);
+    assert_eq!((metrics.offsets, metrics.finished), (vec![(partition("a", 0), Offset(9))], [(partition("a", 0), 2)].into()));
+}
+
+#[test]
+fn resets_and_deletions_need_an_empty_group_and_fence_the_leader() {
+    let mut rig = with_worker(GroupSettings::default());
+    let delete = ShareRequest::DeleteOffsets { group: GROUP.into(), topics: ["a", "b"].map(test_topic_id).into() };
+    let (_, first) = load(&mut rig, 1);
+    assert_eq!(error_code(reset(&mut rig, GROUP, 2)), ErrorCode::GroupNotEmpty);
+    assert_eq!(error_code(send(&mut rig, delete.clone())), ErrorCode::GroupNotEmpty);
+    leave(&mut rig);
+    assert_eq!(error_code(reset(&mut rig, GROUP, u64::MAX)), ErrorCode::InvalidRequest);
+    assert_eq!(reset(&mut rig, GROUP, 2), Ok(ShareResponse::Done));
+    assert!(!is_valid(&mut rig, first));
+    assert_eq!(load(&mut rig, 1).0, state(2, 0));
+    assert_eq!(rig.request(Request::DeleteGroup { group: GROUP.into() }), Ok(Response::Done));
+    assert!(compact_log(&rig.log).is_empty());
+    assert_eq!(error_code(try_load(&mut rig, 1, None)), ErrorCode::UnknownGroup);
+    assert_eq!(reset(&mut rig, GROUP, 3), Ok(ShareResponse::Done));
+    let (_, last) = load(&mut rig, 1);
+    assert!(!is_valid(&mut rig, first));
+    assert_eq!(send(&mut rig, delete), Ok(ShareResponse::Deleted([test_topic_id("a")].into())));
+    assert!(!is_valid(&mut rig, last));
+    assert_eq!(error_code(try_load(&mut rig, 1, Some(Offset(9)))), ErrorCode::UnknownPartition);
+}
+
+#[test]
+fn a_group_keeps_its_type() {
+    let wrong = |is_share| Some(CoordinatorError::WrongType { group: GROUP.into(), is_share });
+    let mut rig = with_worker(GroupSettings::default());
+    leave(&mut rig);
+    let offsets = vec![offset(partition("a", 0), 1)];
+    for request in [
+        Request::Heartbeat(join_request("n", &["a"])),
+        Request::Commit(commit_request(GROUP, None, offsets.clone())),
+        Request::ResetOffsets(reset_request(GROUP, offsets)),
+    ] {
+        assert_eq!(rig.request(request).err(), wrong(true));
+    }
+    let join = ClassicRequest::Join(JoinGroup { group: GROUP.into(), ..JoinGroup::default() });
+    assert_eq!(rig.request(Request::Classic(join)), Err(CoordinatorError::OtherProtocol { group: GROUP.into(), have: "share".into() }));
+    let mut rig = Rig::with_one_member();
+    assert_eq!(rig.heartbeat(share(join_request("m", &["a"]))).err(), wrong(false));
+    assert_eq!(try_load(&mut rig, 1, Some(Offset(0))).err(), wrong(false));
+    assert_eq!(reset(&mut rig, GROUP, 0).err(), wrong(false));
+}
+
+#[test]
+fn an_idle_queue_keeps_its_place_as_long_as_its_topic() {
+    let year = Duration::from_secs(365 * 24 * 3600);
+    let mut rig = with_worker(GroupSettings { offsets_retention: Some(Duration::from_secs(60)), ..GroupSettings::default() });
+    load(&mut rig, 1);
+    leave(&mut rig);
+    rig.wait(year);
+    rig.handle(Input::Topics(topics(&[("a", 3), ("b", 2)])));
+    assert_eq!(starts(&mut rig), [(partition("a", 0), 5), (partition("a", 2), 0)]);
+    rig.handle(Input::Topics(topics(&[("a", 0)])));
+    assert_eq!(starts(&mut rig), []);
+    rig.wait(year);
+    assert!(compact_log(&rig.log).is_empty());
+}
+
+#[test]
+fn the_quota_refuses_growth_but_evicts_no_state_and_admits_ordinary_writes() {
+    let mut rig = with_worker(GroupSettings { bytes_max: 4096, ..GroupSettings::default() });
+    let (_, token) = load(&mut rig, 1);
+    assert_eq!(error_code(write(&mut rig, token, 1, state(5, 100))), ErrorCode::LimitExceeded);
+    let refusal = (0..20).find_map(|index| reset(&mut rig, &format!("other-{index}"), 0).err());
+    assert_eq!((refusal.map(|it| it.code()), rig.evicted.len()), (Some(ErrorCode::LimitExceeded), 0));
+    assert_eq!(write(&mut rig, token, 1, state(6, 16)), Ok(ShareResponse::Done));
+}
