@@ -9,6 +9,7 @@
 //! - [`condition`]: whether a batch with a condition is appended.
 //! - [`controller`]: the cluster's metadata.
 //! - [`group`]: consumer groups and their offsets.
+//! - [`share`]: which member of a share group holds which record.
 //! - [`transaction`]: transactional ids and their transactions.
 //! - [`group_config`]: the settings of groups.
 //! - [`coordination`]: runs a machine on a partition.
@@ -28,6 +29,7 @@ pub mod mirror;
 pub mod mutant;
 pub mod producer;
 pub mod replication;
+pub mod share;
 pub mod shared_map;
 pub mod time;
 pub mod token_bucket;

@@ -177,9 +177,31 @@ pub enum Mutant {
     CommitsHeldForCut,
     /// Compaction stops at the head's end and at the stored cut.
     CompactBelowCut,
+    /// A share group's acknowledgement succeeds only once its state is committed.
+    AcknowledgedWhenCommitted,
+    /// A coordinator stores a share partition's state only for the leader that loaded it last.
+    ShareWriteFenced,
+    /// Only the member that holds a record's lock acknowledges it.
+    OnlyHolderAcknowledges,
+    /// Records between the stored runs of a share partition are available.
+    ShareGapsAvailable,
+    /// A `read_committed` share group acquires no aborted record.
+    AbortedNotAcquired,
+    /// A rejected record is stored as finished only after its dead letter is appended.
+    LetterBeforeFinished,
 }
 
 impl Mutant {
+    /// The rules of share groups.
+    pub const SHARE_MUTANTS: &'static [Mutant] = &[
+        Mutant::AcknowledgedWhenCommitted,
+        Mutant::ShareWriteFenced,
+        Mutant::OnlyHolderAcknowledges,
+        Mutant::ShareGapsAvailable,
+        Mutant::AbortedNotAcquired,
+        Mutant::LetterBeforeFinished,
+    ];
+
     /// The rules of groups.
     pub const GROUP_MUTANTS: &'static [Mutant] = &[
         Mutant::MemberEpochOnCommit,
