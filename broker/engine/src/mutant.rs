@@ -192,16 +192,6 @@ pub enum Mutant {
 }
 
 impl Mutant {
-    /// The rules of share groups.
-    pub const SHARE_MUTANTS: &'static [Mutant] = &[
-        Mutant::AcknowledgedWhenCommitted,
-        Mutant::ShareWriteFenced,
-        Mutant::OnlyHolderAcknowledges,
-        Mutant::ShareGapsAvailable,
-        Mutant::AbortedNotAcquired,
-        Mutant::LetterBeforeFinished,
-    ];
-
     /// The rules of groups.
     pub const GROUP_MUTANTS: &'static [Mutant] = &[
         Mutant::MemberEpochOnCommit,

@@ -15,6 +15,7 @@ mod restored;
 mod rig;
 mod script;
 mod share;
+mod share_partition;
 mod simulation;
 mod slices;
 mod sticky;
