@@ -467,6 +467,17 @@ async fn dispatch<'a>(client: &'a Client, request: &mut Request) -> Result<Encod
         }
         LIST_PARTITION_REASSIGNMENTS => head.encode(&replicas::list_reassignments(client, decode(request)?)),
         OFFSET_DELETE => head.encode(&group_admin::delete_offsets(client, decode(request)?).await),
+        SHARE_FETCH => {
+            let (session, options) =
+                decode_with(request, |body| share::codec::decode_fetch(body, head.version))?;
+            let outcome = share::fetch::respond(client, &request.client_id, session, options).await;
+            Ok(share::codec::encode_session_response(client, head, outcome))
+        }
+        SHARE_ACKNOWLEDGE => {
+            let request = decode_with(request, |body| share::codec::decode_acknowledge(body, head.version))?;
+            let outcome = share::acknowledge::respond(client, request).await;
+            Ok(share::codec::encode_session_response(client, head, outcome))
+        }
         FETCH => {
             let client_id = std::mem::take(&mut request.client_id);
             Ok(fetch::respond(client, head, &client_id, decode(request)?).await)

@@ -14,6 +14,7 @@ use tokio_rustls::TlsAcceptor;
 use super::fetch::session::SessionSlot;
 use super::fetch::state::FetchState;
 use super::produce::rejected_batches::RejectedBatches;
+use super::share::session::{ConnectionSessions, ShareSessions};
 use super::transactions::late_ends::TransactionEnds;
 use crate::audit::Protocol;
 use crate::budget::{Account, Budget};
@@ -39,6 +40,7 @@ pub(super) struct ListenerState {
     pub(super) waiting_responses: Arc<Budget>,
     /// Memory for fetch sessions (bytes).
     pub(super) fetch_sessions: Arc<Budget>,
+    pub(super) share_sessions: Arc<ShareSessions>,
     pub(super) transaction_ends: TransactionEnds,
     /// Keeps rejected connections from flooding the log.
     pub(super) rejections: LogThrottle,
@@ -79,6 +81,7 @@ pub(super) struct Client {
     pub(super) close_soon: Notify,
     pub(super) fetch_state: Mutex<FetchState>,
     pub(super) fetch_session: Mutex<SessionSlot>,
+    pub(super) share_sessions: ConnectionSessions,
     pub(super) rejected_batches: Mutex<RejectedBatches>,
 }
 
@@ -98,6 +101,7 @@ impl Client {
             fetch_session: Mutex::new(SessionSlot::new(
                 listener.fetch_sessions.open_account(&caller.principal),
             )),
+            share_sessions: ConnectionSessions::new(&listener.share_sessions),
             caller,
             listener,
             address,

@@ -52,7 +52,7 @@ async fn find_coordinator(client: &Client, key: StrBytes, key_type: i8) -> Coord
         .map_err(|error| Failure::new(TransactionRequest::FindCoordinator.error_code(&error), error.message)),
         _ => Err(Failure::new(
             errors::INVALID_REQUEST,
-            "only consumer groups and transactional ids have coordinators",
+            "only groups and transactional ids have coordinators; a share group's also stores its state",
         )),
     };
     match found {

@@ -161,6 +161,7 @@ pub(crate) fn serve(
             responses: memory(),
             waiting_responses: memory(),
             fetch_sessions: memory(),
+            share_sessions: Arc::default(),
             transaction_ends: Default::default(),
             rejections: LogThrottle::default(),
             metrics,

@@ -98,10 +98,14 @@ pub(super) fn encode_txn_commit(bytes: &mut impl BufMut, response: &TxnOffsetCom
 }
 
 /// The unread fields of a request. Reads return `None` if it is malformed, and `Some(None)` for null.
-struct FlexibleFields(Bytes);
+pub(super) struct FlexibleFields(pub(super) Bytes);
 
 impl FlexibleFields {
-    fn read_int32(&mut self) -> Option<i32> {
+    pub(super) fn read_int8(&mut self) -> Option<i8> {
+        self.0.try_get_i8().ok()
+    }
+
+    pub(super) fn read_int32(&mut self) -> Option<i32> {
         self.0.try_get_i32().ok()
     }
 
@@ -109,7 +113,7 @@ impl FlexibleFields {
         self.0.try_get_u128().ok().map(Uuid::from_u128)
     }
 
-    fn read_text(&mut self) -> Option<Option<StrBytes>> {
+    pub(super) fn read_text(&mut self) -> Option<Option<StrBytes>> {
         let Some(length) = self.read_length()? else { return Some(None) };
         StrBytes::from_utf8(self.0.split_to(length)).ok().map(Some)
     }
@@ -124,7 +128,7 @@ impl FlexibleFields {
     }
 
     /// Reads a list of structures that have not changed since `version`.
-    fn read_structures<T: Decodable>(&mut self, version: i16) -> Option<Vec<T>> {
+    pub(super) fn read_structures<T: Decodable>(&mut self, version: i16) -> Option<Vec<T>> {
         self.read_list(|fields| T::decode(&mut fields.0, version).ok())?
     }
 
@@ -147,7 +151,7 @@ impl FlexibleFields {
         Some(structure)
     }
 
-    fn end_request<T>(mut self, request: T) -> Option<T> {
+    pub(super) fn end_request<T>(mut self, request: T) -> Option<T> {
         self.end(request).filter(|_| self.0.is_empty())
     }
 }

@@ -11,7 +11,7 @@ use super::client::Client;
 use super::errors::{self, Failure, RequestKind};
 use super::metadata::topic_id;
 use crate::handlers::authorized::{
-    AuthorizedOperation, AuthorizedPartition, AuthorizedTopic, ToConsume, ToDescribe, TopicDenial, TopicRef,
+    AuthorizedOperation, AuthorizedPartition, AuthorizedTopic, ToConsume, ToDescribe, TopicRef,
 };
 
 /// Authorizes a topic that a request names by name or, in later versions, by id. Fails with Kafka's error code.
@@ -30,12 +30,7 @@ pub(super) fn authorize_either<'a, P: AuthorizedOperation>(
     id: Option<Uuid>,
 ) -> Result<AuthorizedTopic<'a, P>, i16> {
     let topic = id.map_or(TopicRef::Name(name), |id| TopicRef::Id(topic_id(id)));
-    AuthorizedTopic::authorize(&client.caller, topic).map_err(|denial| match denial {
-        TopicDenial::UnknownId => errors::UNKNOWN_TOPIC_ID,
-        TopicDenial::NotAuthorized => errors::TOPIC_AUTHORIZATION_FAILED,
-        TopicDenial::UnknownName => errors::UNKNOWN_TOPIC_OR_PARTITION,
-        TopicDenial::Internal => errors::INVALID_TOPIC,
-    })
+    AuthorizedTopic::authorize(&client.caller, topic).map_err(errors::denial_code)
 }
 
 pub(super) fn authorize_consume<'a>(

@@ -1,6 +1,6 @@
 //! Quotas for Kafka's clients (KIP-219): a response reports a throttle time, and the broker enforces it on the next request.
 //!
-//! Only Produce and Fetch are held back. A held Produce request stays in the socket. A held Fetch request uses up its own
+//! Only Produce, Fetch and ShareFetch are held back. A held Produce request stays in the socket. A held fetch uses up its own
 //! `max_wait_ms`, and then gets a response without records, so that it never times out.
 
 use std::time::Duration;

@@ -3,6 +3,7 @@
 //! Clients decide by the code whether to retry, and expect only a short list of codes in each kind of
 //! response. `errors/tests.rs` has these lists.
 
+mod share;
 mod transactions;
 
 use std::collections::BTreeMap;
@@ -13,6 +14,7 @@ use quire_protocol::ErrorCode;
 
 pub(super) use self::transactions::TransactionRequest;
 use crate::error::RequestError;
+use crate::handlers::authorized::TopicDenial;
 
 pub(super) const NONE: i16 = 0;
 pub(super) const UNKNOWN_SERVER_ERROR: i16 = -1;
@@ -63,6 +65,9 @@ pub(super) const NO_REASSIGNMENT_IN_PROGRESS: i16 = 85;
 pub(super) const UNSTABLE_OFFSET_COMMIT: i16 = 88;
 pub(super) const UNKNOWN_TOPIC_ID: i16 = 100;
 const STALE_MEMBER_EPOCH: i16 = 113;
+pub(super) const SHARE_SESSION_NOT_FOUND: i16 = 122;
+pub(super) const INVALID_SHARE_SESSION_EPOCH: i16 = 123;
+pub(super) const SHARE_SESSION_LIMIT_REACHED: i16 = 133;
 
 /// The kind of request that failed. Kafka's error code can depend on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -141,6 +146,15 @@ pub(super) fn reject_duplicates<T, K: Ord>(
         (key, _) => Some((key, Err(Failure::new(INVALID_REQUEST, "the request has a name twice")))),
     });
     checked.collect()
+}
+
+pub(super) fn denial_code(denial: TopicDenial) -> i16 {
+    match denial {
+        TopicDenial::UnknownId => UNKNOWN_TOPIC_ID,
+        TopicDenial::NotAuthorized => TOPIC_AUTHORIZATION_FAILED,
+        TopicDenial::UnknownName => UNKNOWN_TOPIC_OR_PARTITION,
+        TopicDenial::Internal => INVALID_TOPIC,
+    }
 }
 
 pub(super) fn error_code(code: ErrorCode, kind: RequestKind) -> i16 {
@@ -257,7 +271,9 @@ pub(super) fn group_error_code(rejection: &CoordinatorError) -> i16 {
             COORDINATOR_NOT_AVAILABLE
         }
         CoordinatorError::NotSubscribed { .. } => UNKNOWN_TOPIC_OR_PARTITION,
-CoordinatorError::UnknownGroup { .. } | CoordinatorError::WrongType { .. } | CoordinatorError::NotConvertible { .. } => GROUP_ID_NOT_FOUND,
+        CoordinatorError::UnknownGroup { .. }
+        | CoordinatorError::WrongType { .. }
+        | CoordinatorError::NotConvertible { .. } => GROUP_ID_NOT_FOUND,
         CoordinatorError::UnknownMember { .. } => UNKNOWN_MEMBER_ID,
         // Listeners on two brokers can give one client two principals. The client rejoins as a new member.
         CoordinatorError::WrongPrincipal { .. } => UNKNOWN_MEMBER_ID,

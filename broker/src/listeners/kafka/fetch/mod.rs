@@ -22,7 +22,6 @@ use kafka_protocol::messages::fetch_request::FetchTopic;
 use quire_engine::controller::Image;
 use quire_engine::controller::acls::Resource;
 use quire_protocol::acl::Operation;
-use quire_protocol::quota::QuotaKind;
 use quire_protocol::{TopicPartition, limits};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -35,7 +34,6 @@ use super::throttle::{fetch_throttle_time_ms, hold_fetch};
 use crate::budget::StallDetector;
 use crate::handlers::authorized::{AuthorizedTopic, ToConsume};
 use crate::handlers::describe;
-use crate::handlers::throttle::Throttle;
 use framing::{FetchEncoder, TOPIC_ID_VERSION};
 use part::{FetchContext, PartitionRead};
 use session::NO_SESSION;
@@ -69,11 +67,7 @@ pub(super) async fn respond<'a>(
         }
     };
     let mut state = client.fetch_state.lock().await;
-    let mut throttle = state
-        .throttle
-        .take()
-        .unwrap_or_else(|| Throttle::new(&client.caller, QuotaKind::ConsumeBytes, client_id));
-    throttle.set_client_id(client_id);
+    let mut throttle = state.take_throttle(&client.caller, client_id);
     // Boxed, to keep the future of a fetch without a quota small.
     let may_read = throttle.limit().is_none()
         || Box::pin(hold_fetch(client, &mut throttle, &mut request.max_wait_ms)).await;

@@ -9,8 +9,10 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use quire_protocol::TopicPartition;
+use quire_protocol::quota::QuotaKind;
 
 use crate::handlers::authorized::ReadablePartition;
+use crate::handlers::caller::Caller;
 use crate::handlers::reading::{ArchiveCursor, ReadAheadState};
 use crate::handlers::throttle::Throttle;
 
@@ -26,10 +28,22 @@ pub(in crate::listeners::kafka) struct FetchState {
     pub(super) ahead: HashMap<TopicPartition, ReadAheadState>,
     pub(super) cursors: HashMap<TopicPartition, ArchiveCursor>,
     /// `None` before the first fetch, and during a fetch.
-    pub(super) throttle: Option<Throttle>,
+    pub(in crate::listeners::kafka) throttle: Option<Throttle>,
 }
 
 impl FetchState {
+    /// Takes the quota on fetched bytes for one request, which puts it back.
+    pub(in crate::listeners::kafka) fn take_throttle(
+        &mut self,
+        caller: &Caller,
+        client_id: &str,
+    ) -> Throttle {
+        let mut throttle =
+            self.throttle.take().unwrap_or_else(|| Throttle::new(caller, QuotaKind::ConsumeBytes, client_id));
+        throttle.set_client_id(client_id);
+        throttle
+    }
+
     /// Clears the state once most of it concerns partitions that are no longer fetched.
     pub(super) fn shrink_to(&mut self, partitions: usize) {
         if self.watched.len().max(self.ahead.len()) > 2 * partitions + SPARE_PARTITIONS {

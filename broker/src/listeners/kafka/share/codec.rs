@@ -2,15 +2,156 @@
 //!
 //! Each request has passed its schema check.
 
-use bytes::{BufMut, Bytes};
-use kafka_protocol::messages::{DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse};
-use kafka_protocol::protocol::Decodable;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use crate::listeners::kafka::api::{EncodedResponse, RequestHeader};
-use crate::listeners::kafka::writer::{ResponseWriter, put_text};
+use bytes::{BufMut, Bytes};
+use kafka_protocol::messages::share_acknowledge_request::{AcknowledgeTopic, AcknowledgementBatch};
+use kafka_protocol::messages::share_fetch_request::ForgottenTopic;
+use kafka_protocol::messages::{DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse};
+use kafka_protocol::protocol::{Decodable, StrBytes};
+use quire_engine::share::Acquired;
+use quire_protocol::TopicPartition;
+
+use crate::handlers::reading::ColdRead;
+use crate::listeners::kafka::addresses::NewLeader;
+use crate::listeners::kafka::api::{EncodedResponse, RequestHeader, SHARE_FETCH};
+use crate::listeners::kafka::client::Client;
+use crate::listeners::kafka::errors::{self, Failure};
+use crate::listeners::kafka::metadata::{topic_id, topic_uuid};
+use crate::listeners::kafka::offset_codec::FlexibleFields;
+use crate::listeners::kafka::partitions::topic_partition;
+use crate::listeners::kafka::writer::{ResponseWriter, put_endpoints, put_text};
 
 /// The first version of DescribeShareGroupOffsets that reports lag.
 const LAG_VERSION: i16 = 1;
+/// The first version of ShareFetch and ShareAcknowledge with lock renewal and exact record limits.
+const RENEWAL_VERSION: i16 = 2;
+const ACQUIRE_MODE_RECORD_LIMIT: i8 = 1;
+/// Errors have no message beyond this length of a response, or a request of short elements would cause a long response.
+const MESSAGES_BYTES_MAX: usize = 64 * 1024;
+
+/// The fields that ShareFetch and ShareAcknowledge have in common.
+pub(in crate::listeners::kafka) struct SessionRequest {
+    pub(super) group: Option<StrBytes>,
+    pub(super) member: Option<StrBytes>,
+    pub(super) epoch: i32,
+    pub(super) is_renewal: bool,
+    pub(super) partitions: BTreeMap<TopicPartition, Vec<AcknowledgementBatch>>,
+}
+
+/// The other fields of ShareFetch.
+pub(in crate::listeners::kafka) struct FetchOptions {
+    pub(super) max_wait_ms: i32,
+    pub(super) min_bytes: i32,
+    pub(super) max_bytes: i32,
+    pub(super) max_records: i32,
+    pub(super) is_exact: bool,
+    pub(super) forgotten: BTreeSet<TopicPartition>,
+}
+
+/// The response to ShareFetch or ShareAcknowledge.
+#[derive(Default)]
+pub(in crate::listeners::kafka) struct SessionResponse<'a> {
+    pub(super) throttle_time_ms: i32,
+    lock_duration: Duration,
+    pub(super) partitions: BTreeMap<TopicPartition, PartitionResult>,
+    pub(super) memory: Option<ColdRead<'a>>,
+}
+
+#[derive(Default)]
+pub(super) struct PartitionResult {
+    pub(super) fetch_failure: Option<Failure>,
+    pub(super) acknowledge_failure: Option<Failure>,
+    pub(super) batches: Vec<Bytes>,
+    pub(super) acquired: Vec<Acquired>,
+}
+
+impl SessionResponse<'_> {
+    /// Starts a response that lists the request's partitions.
+    pub(super) fn new(request: &SessionRequest, lock_duration: Duration) -> Self {
+        let partitions = request.partitions.keys().map(|id| (*id, PartitionResult::default())).collect();
+        SessionResponse { lock_duration, partitions, ..SessionResponse::default() }
+    }
+}
+
+impl PartitionResult {
+    /// Returns the leader, if an error means that the client must move there.
+    pub(super) fn other_leader(&self, client: &Client, id: TopicPartition) -> Option<NewLeader> {
+        let leader = client.new_leader_hint(id, self.leader_error()?)?;
+        (leader.endpoint.id.0 != client.caller.context.identity.broker.0 as i32).then_some(leader)
+    }
+
+    fn leader_error(&self) -> Option<i16> {
+        let mut codes =
+            self.fetch_failure.iter().chain(&self.acknowledge_failure).map(|failure| failure.error_code);
+        codes.find(|code| matches!(*code, errors::NOT_LEADER_OR_FOLLOWER | errors::FENCED_LEADER_EPOCH))
+    }
+}
+
+pub(in crate::listeners::kafka) fn decode_fetch(
+    body: Bytes,
+    version: i16,
+) -> Option<(SessionRequest, FetchOptions)> {
+    let mut fields = FlexibleFields(body);
+    let (group, member, epoch) = (fields.read_text()?, fields.read_text()?, fields.read_int32()?);
+    let (max_wait_ms, min_bytes, max_bytes) =
+        (fields.read_int32()?, fields.read_int32()?, fields.read_int32()?);
+    // The batch size only tunes how Kafka stores its locks.
+    let (max_records, _batch_size) = (fields.read_int32()?, fields.read_int32()?);
+    let is_exact = version >= RENEWAL_VERSION && fields.read_int8()? == ACQUIRE_MODE_RECORD_LIMIT;
+    let is_renewal = version >= RENEWAL_VERSION && fields.read_int8()? != 0;
+    let request =
+        SessionRequest { group, member, epoch, is_renewal, partitions: read_partitions(&mut fields)? };
+    let mut forgotten = BTreeSet::new();
+    for topic in fields.read_structures::<ForgottenTopic>(1)? {
+        forgotten
+            .extend(topic.partitions.iter().map(|index| topic_partition(topic_id(topic.topic_id), *index)));
+    }
+    fields.end_request((
+        request,
+        FetchOptions { max_wait_ms, min_bytes, max_bytes, max_records, is_exact, forgotten },
+    ))
+}
+
+pub(in crate::listeners::kafka) fn decode_acknowledge(body: Bytes, version: i16) -> Option<SessionRequest> {
+    let mut fields = FlexibleFields(body);
+    let (group, member, epoch) = (fields.read_text()?, fields.read_text()?, fields.read_int32()?);
+    let is_renewal = version >= RENEWAL_VERSION && fields.read_int8()? != 0;
+    let partitions = read_partitions(&mut fields)?;
+    fields.end_request(SessionRequest { group, member, epoch, is_renewal, partitions })
+}
+
+pub(in crate::listeners::kafka) fn encode_session_response<'a>(
+    client: &Client,
+    head: RequestHeader,
+    outcome: Result<SessionResponse<'a>, Failure>,
+) -> EncodedResponse<'a> {
+    let (mut out, is_fetch) = (ResponseWriter::new(head), head.api.key == SHARE_FETCH);
+    out.bytes.put_i32(outcome.as_ref().map_or(0, |response| response.throttle_time_ms));
+    put_failure(&mut out, outcome.as_ref().err());
+    let response = outcome.unwrap_or_default();
+    if is_fetch || head.version >= RENEWAL_VERSION {
+        out.bytes.put_i32(response.lock_duration.as_millis() as i32);
+    }
+    let (mut partitions, mut endpoints) = (Vec::from_iter(response.partitions), BTreeMap::new());
+    let topics = Vec::from_iter(partitions.chunk_by_mut(|(one, _), (next, _)| one.topic == next.topic));
+    out.put_length(topics.len());
+    for partitions in topics {
+        out.bytes.put_slice(topic_uuid(partitions[0].0.topic).as_bytes());
+        out.put_length(partitions.len());
+        for (id, result) in partitions {
+            let leader = result.other_leader(client, *id);
+            out.bytes.put_u32(id.partition.0);
+            put_partition(&mut out, std::mem::take(result), leader.as_ref(), is_fetch);
+            endpoints.extend(leader.map(|leader| (leader.endpoint.id.0, leader.endpoint)));
+        }
+        out.put_empty_tags();
+    }
+    put_endpoints(&mut out.bytes, &endpoints);
+    out.put_empty_tags();
+    out.finish(response.memory)
+}
 
 /// Both versions have the same fields.
 pub(in crate::listeners::kafka) fn decode_describe_offsets(
@@ -54,4 +195,55 @@ pub(in crate::listeners::kafka) fn encode_describe_offsets(
     }
     out.put_empty_tags();
     out.finish(None)
+}
+
+/// Reads the topics, which have the same fields in both requests and both versions.
+fn read_partitions(
+    fields: &mut FlexibleFields,
+) -> Option<BTreeMap<TopicPartition, Vec<AcknowledgementBatch>>> {
+    let mut partitions = BTreeMap::<_, Vec<_>>::new();
+    for topic in fields.read_structures::<AcknowledgeTopic>(1)? {
+        for partition in topic.partitions {
+            let id = topic_partition(topic_id(topic.topic_id), partition.partition_index);
+            partitions.entry(id).or_default().extend(partition.acknowledgement_batches);
+        }
+    }
+    Some(partitions)
+}
+
+fn put_partition(
+    out: &mut ResponseWriter,
+    result: PartitionResult,
+    leader: Option<&NewLeader>,
+    is_fetch: bool,
+) {
+    if is_fetch {
+        put_failure(out, result.fetch_failure.as_ref());
+    }
+    put_failure(out, result.acknowledge_failure.as_ref());
+    // Clients read the leader only after an error about it. Otherwise Kafka sends zeros.
+    let unknown = if result.leader_error().is_some() { -1 } else { 0 };
+    out.bytes.put_i32(leader.map_or(unknown, |leader| leader.endpoint.id.0));
+    out.bytes.put_i32(leader.map_or(unknown, |leader| leader.epoch));
+    out.put_empty_tags();
+    if is_fetch {
+        out.put_batches(result.batches);
+        out.put_length(result.acquired.len());
+        for range in result.acquired {
+            out.bytes.put_u64(range.first.0);
+            out.bytes.put_u64(range.end.0 - 1);
+            out.bytes.put_u16(range.deliveries);
+            out.put_empty_tags();
+        }
+    }
+    out.put_empty_tags();
+}
+
+fn put_failure(out: &mut ResponseWriter, failure: Option<&Failure>) {
+    out.put_error(failure.map_or(errors::NONE, |failure| failure.error_code));
+    let has_room = out.bytes.len() < MESSAGES_BYTES_MAX;
+    put_text(
+        &mut out.bytes,
+        failure.map(|failure| &*failure.message).filter(|message| has_room && !message.is_empty()),
+    );
 }
