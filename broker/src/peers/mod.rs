@@ -12,6 +12,7 @@
 //! Every resource that a peer can hold has a limit or a deadline: a certificate proves its identity, not its health.
 
 mod accept;
+pub(crate) mod append;
 pub(crate) mod certificates;
 mod lane;
 mod link;

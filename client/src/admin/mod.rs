@@ -51,7 +51,7 @@ use std::time::Duration;
 use quire_protocol::rpc::control::{self, request, response};
 use quire_protocol::topic_config::KEY_INDEX;
 use quire_protocol::transaction::IsolationLevel;
-use quire_protocol::{BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicId};
+use quire_protocol::{BrokerId, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId};
 
 pub use acls::{AclCheck, Permissions};
 pub use all_groups::{GroupReports, RecordAges};
@@ -394,6 +394,14 @@ impl Admin {
     pub async fn describe_topic_metadata(&self, name: &str) -> Result<TopicDescription, Error> {
         let (topic, connection) = self.client.metadata().describe(name).await?;
         decode_topic(&connection, Some(topic))
+    }
+
+    /// Returns when a topic was created. It is unknown for a topic that is or was a mirror, and with brokers of 0.1.2 or earlier.
+    ///
+    /// # Errors
+    /// As [`Admin::describe_topic`].
+    pub async fn topic_created_at(&self, name: &str) -> Result<Option<Timestamp>, Error> {
+        Ok(self.client.metadata().describe(name).await?.0.created_at_ms.map(Timestamp))
     }
 
     /// Creates a token that lets one broker join the cluster within `age`.

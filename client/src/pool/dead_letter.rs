@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use bytes::Bytes;
 use quire_protocol::batch::{Header, Record};
-use quire_protocol::{Offset, PartitionIndex, Timestamp};
+use quire_protocol::{Offset, PartitionIndex, Timestamp, dead_letter as share};
 
 use crate::consumer::ConsumedRecord;
 
@@ -12,6 +12,8 @@ use crate::consumer::ConsumedRecord;
 ///
 /// The origin is always the position at which the pool read the record, so that a producer cannot choose it. A record that already
 /// has these headers keeps them, and the last of each name counts.
+///
+/// The letters of a share group have Kafka's headers, `__dlq.errors.*`, in place of these.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DeadLetter {
@@ -29,6 +31,9 @@ pub struct DeadLetter {
     pub attempts: u32,
     /// The error of the last attempt.
     pub error: String,
+    /// Whether a share group wrote the letter. It then lacks the original's headers, and `timestamp` is [`Timestamp::NONE`].
+    /// Unless the group copies records, it also lacks the key and value: read the original at `offset`.
+    pub is_from_share_group: bool,
 }
 
 impl DeadLetter {
@@ -60,6 +65,18 @@ impl DeadLetter {
     /// Parses the headers of a dead letter. Returns `None` if one is missing or malformed.
     pub fn parse(record: &ConsumedRecord) -> Option<DeadLetter> {
         let headers = &record.headers;
+        if !is_from_pool(headers) {
+            return Some(DeadLetter {
+                topic: parse_header(headers, share::TOPIC_HEADER)?,
+                partition: PartitionIndex(parse_header(headers, share::PARTITION_HEADER)?),
+                offset: Offset(parse_header(headers, share::OFFSET_HEADER)?),
+                timestamp: Timestamp::NONE,
+                group: parse_header(headers, share::GROUP_HEADER)?,
+                attempts: parse_header(headers, share::DELIVERY_COUNT_HEADER).unwrap_or_default(),
+                error: parse_header(headers, share::MESSAGE_HEADER).unwrap_or_default(),
+                is_from_share_group: true,
+            });
+        }
         Some(DeadLetter {
             topic: parse_header(headers, DeadLetter::TOPIC_HEADER)?,
             partition: PartitionIndex(parse_header(headers, DeadLetter::PARTITION_HEADER)?),
@@ -68,13 +85,16 @@ impl DeadLetter {
             group: parse_header(headers, DeadLetter::GROUP_HEADER)?,
             attempts: parse_header(headers, DeadLetter::ATTEMPTS_HEADER)?,
             error: parse_header(headers, DeadLetter::ERROR_HEADER)?,
+            is_from_share_group: false,
         })
     }
 
     /// Returns the key, value and headers of the original record. It has no timestamp, so it gets the time of sending.
+    /// The result may be empty if the letter [is from a share group](DeadLetter::is_from_share_group).
     pub fn original_record(record: &ConsumedRecord) -> Record {
         let mut headers = record.headers.clone();
-        for name in DeadLetter::HEADERS {
+        let names = if is_from_pool(&headers) { DeadLetter::HEADERS } else { &share::HEADERS };
+        for name in names {
             if let Some(index) = headers.iter().rposition(|header| header.key == *name) {
                 headers.remove(index);
             }
@@ -99,6 +119,11 @@ pub(super) fn build_dead_letter(record: &ConsumedRecord, group: &str, attempts: 
     let added = added.map(|(key, text)| Header { key: key.into(), value: Some(Bytes::from(text)) });
     let headers = record.headers.iter().cloned().chain(added).collect();
     Record { key: record.key.clone(), value: record.value.clone(), timestamp: None, headers }
+}
+
+/// A share group copies no headers, so a letter with both kinds is a pool's.
+fn is_from_pool(headers: &[Header]) -> bool {
+    headers.iter().any(|header| DeadLetter::HEADERS.contains(&header.key.as_str()))
 }
 
 fn parse_header<T: FromStr>(headers: &[Header], name: &str) -> Option<T> {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use quire_protocol::dead_letter::MESSAGE_HEADER;
 
 use crate::consumer::ConsumedRecord;
 use crate::pool::DeadLetter;
@@ -38,11 +39,18 @@ impl Filter {
             && self
                 .header_parts
                 .iter()
-                .all(|(name, part)| record.header_str(name).is_some_and(|value| value.contains(part)))
+                .all(|(name, part)| header_text(record, name).is_some_and(|value| value.contains(part)))
     }
 
     fn has_key(&self, record: &ConsumedRecord) -> bool {
         self.keys.is_empty() || record.key.as_ref().is_some_and(|key| self.keys.contains(key))
+    }
+}
+
+fn header_text<'a>(record: &'a ConsumedRecord, name: &str) -> Option<&'a str> {
+    match record.header_str(name) {
+        None if name == DeadLetter::ERROR_HEADER => record.header_str(MESSAGE_HEADER),
+        text => text,
     }
 }
 

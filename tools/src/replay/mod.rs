@@ -59,7 +59,7 @@ If the output is piped into another command, that one gets the keys.
 --into produces the records again, into partitions by their keys, with their keys, values and headers. Their timestamps are
 those of the replay; quire.replay.timestamp (ms), .topic, .partition and .offset are headers that say where they come from.
 
---to-origin sends the dead letters of a worker pool back to the topic and partition that they came from, as they were there,
+--to-origin sends the dead letters of a worker pool or share group back to the partition that they came from, as they were there,
 and flat out unless --speed is given. Every group of that topic gets them again. They also stay in the dead-letter topic, so
 a second run sends them a second time: choose with --from, --until and the filters, and try --dry-run first. It prints
 each partition's next offset, and whether it is safe to trim the dead letters before it.

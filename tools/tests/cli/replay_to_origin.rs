@@ -195,3 +195,43 @@ fn origins_that_keep_a_latest_record_per_key_need_a_flag() {
     dev.home.stdout(&words("replay dead --to-origin --overwrite-keys"));
     assert_eq!(values(), ["a\n", "a\n"]);
 }
+
+/// Returns a share group's dead letter for an offset of partition 1 of `orders`.
+fn share_letter(offset: u64, copy: Option<&str>, cause: &str) -> Value {
+    let headers = json!({
+        "__dlq.errors.topic": "orders",
+        "__dlq.errors.partition": "1",
+        "__dlq.errors.offset": offset.to_string(),
+        "__dlq.errors.group": "billing",
+        "__dlq.errors.message": cause,
+    });
+    json!({ "key": copy, "value": copy, "headers": headers })
+}
+
+#[test]
+fn a_share_groups_letter_sends_its_original_or_its_copy_and_no_other_record() {
+    let mut before_the_topic = share_letter(0, None, "lost");
+    before_the_topic["timestamp"] = 9.into();
+    let mut letters = Vec::from(["a", "b", "c"].map(|name| dead_letter(name, "orders", 1, "pool")));
+    letters.extend(
+        [(0, None), (2, Some("c")), (1, None)].map(|(offset, copy)| share_letter(offset, copy, "kept")),
+    );
+    letters.extend(
+        [(70, None), (71, Some("x")), (1, Some("y"))]
+            .map(|(offset, copy)| share_letter(offset, copy, "lost")),
+    );
+    letters.push(before_the_topic);
+    let dev = dev_with_dead(&letters);
+    dev.home.stdout(&words("replay dead --to-origin --error pool"));
+    dev.home.stdout(&words("replay dead --to-origin --error kept"));
+    let (out, stderr) = dev.home.output(&words("replay dead --to-origin --error lost"), 1);
+    assert!(out.contains("the record at offset 70 was deleted, and its dead letter has no copy"), "{out}");
+    assert!(
+        stderr.starts_with("2 dead letters sent back (2 without headers") && stderr.contains(", 2 failed"),
+        "{stderr}"
+    );
+    let orders = orders(&dev);
+    assert_eq!(orders[3..6], ["1 3 a a 5 region=eu", "1 4 c c 5 region=eu", "1 5 b b 5 region=eu"]);
+    assert_eq!(Vec::from_iter(orders[6..].iter().map(|line| &line[..7])), ["1 6 x x", "1 7 y y"]);
+    assert!(!orders.concat().contains("__dlq"));
+}

@@ -16,7 +16,7 @@ use quire_engine::controller::image::Topic;
 use quire_engine::controller::mirrors::MirrorState;
 use quire_engine::group::request::{CopyOffsets, NotCopied};
 use quire_engine::group::{Groups, Request, Response};
-use quire_protocol::{Offset, TopicId, TopicPartition};
+use quire_protocol::{ErrorCode, Offset, TopicId, TopicPartition};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Mirrors;
@@ -260,6 +260,10 @@ impl GroupCopier {
                     }
                 }
                 Ok(other) => unreachable!("a coordinator responded to CopyOffsets with {other:?}"),
+                // A share group has the name here. No retry changes that, so it must not prevent a promotion.
+                Err(error) if error.code == ErrorCode::NotPossible => {
+                    snapshot.warnings.push(format!("group {group:?} is not copied: {}", error.message));
+                }
                 Err(error) => {
                     snapshot.error =
                         Some(format!("the offsets of group {group:?} cannot be stored: {}", error.message))

@@ -3,5 +3,6 @@
 pub mod copy;
 pub mod dry_run;
 pub mod next_offsets;
+mod originals;
 pub mod speed;
 pub mod to_origin;

@@ -14,6 +14,7 @@ use quire_protocol::limits;
 use serde::Serialize;
 
 use super::next_offsets::{NextOffset, SourcePosition, SourceProgress};
+use super::originals::{Originals, has_copy};
 use crate::failure::Failure;
 use crate::output::{self, counted, thousands};
 
@@ -32,6 +33,9 @@ pub struct OriginSender {
     origins: BTreeMap<Origin, OriginSummary>,
     outstanding: VecDeque<(Origin, SourcePosition, Delivery)>,
     progress: SourceProgress,
+    originals: Originals,
+    /// The letters of share groups whose copy stands in for a deleted original.
+    copies: u64,
     not_dead_letters: u64,
     first_not_dead_letter: Option<SourcePosition>,
 }
@@ -73,6 +77,8 @@ impl OriginSender {
             producers: (!is_dry_run).then(build_producers),
             may_overwrite_keys,
             progress: SourceProgress::default(),
+            originals: Originals::default(),
+            copies: 0,
             topics: HashMap::new(),
             origins: BTreeMap::new(),
             outstanding: VecDeque::new(),
@@ -88,13 +94,14 @@ impl OriginSender {
     pub async fn enqueue(&mut self, record: &ConsumedRecord) -> Result<(), Failure> {
         let source = SourcePosition { partition: record.partition.0, offset: record.offset.0 };
         self.progress.mark_reached(source);
-        let Some((origin, original)) = parse_dead_letter(record) else {
+        let Some(letter) = DeadLetter::parse(record) else {
             self.not_dead_letters += 1;
             self.first_not_dead_letter.get_or_insert(source);
             self.progress.mark_unsent(source);
             self.progress.mark_handled(source);
             return Ok(());
         };
+        let origin = Origin { topic: letter.topic.as_str().into(), partition: letter.partition.0 };
         if self.origins.len() >= ORIGINS_MAX && !self.origins.contains_key(&origin) {
             let what = format!("the dead letters have more than {} origins", thousands(ORIGINS_MAX as u64));
             return Err(Failure::failed(what).hint("replay a part of them: --partition, --from, --until"));
@@ -102,19 +109,52 @@ impl OriginSender {
         while self.outstanding.len() >= limits::PRODUCE_OUTSTANDING_RECORDS {
             self.next_ack().await?;
         }
-        let unusable = self.check_origin(&origin).await?.err();
+        let original = match self.check_origin(&origin).await? {
+            Ok(()) => self.find_original(record, &letter).await?,
+            Err(why) => Err(why),
+        };
         let summary = self.origins.entry(origin.clone()).or_default();
         summary.records += 1;
-        match (unusable, self.producers.clone()) {
-            (Some(why), _) => {
+        match (original, self.producers.clone()) {
+            (Err(why), _) => {
                 summary.count_failure(source, why);
                 self.progress.mark_unsent(source);
             }
-            (None, None) => {}
-            (None, Some(producers)) => self.enqueue_original(&producers, origin, source, original).await?,
+            (Ok(_), None) => {}
+            (Ok(original), Some(producers)) => {
+                self.enqueue_original(&producers, origin, source, original).await?
+            }
         }
         self.progress.mark_handled(source);
         Ok(())
+    }
+
+    /// Returns the record as it was at its origin. The inner error says why it cannot be sent.
+    async fn find_original(
+        &mut self,
+        record: &ConsumedRecord,
+        letter: &DeadLetter,
+    ) -> Result<Result<Record, String>, Failure> {
+        if letter.is_from_share_group {
+            match Box::pin(self.originals.read(&self.client, record, letter)).await {
+                Ok(Some(ConsumedRecord { key, value, headers, timestamp, .. })) => {
+                    return Ok(Ok(with_timestamp(
+                        Record { key, value, headers, timestamp: None },
+                        timestamp,
+                    )));
+                }
+                Ok(None) if has_copy(record) => self.copies += 1,
+                Ok(None) => {
+                    return Ok(Err(format!(
+                        "the record at offset {} was deleted, and its dead letter has no copy",
+                        letter.offset
+                    )));
+                }
+                Err(error) if error.is_retriable() => return Err(error.into()),
+                Err(error) => return Ok(Err(format!("the original record cannot be read: {error}"))),
+            }
+        }
+        Ok(Ok(with_timestamp(DeadLetter::original_record(record), letter.timestamp)))
     }
 
     /// Enqueues the record, compressed if it is too large otherwise.
@@ -243,6 +283,12 @@ impl OriginSender {
         let (sent, failed) = (self.sent(), self.total(|origin| origin.failed));
         let verb = if self.is_dry_run() { "would be sent" } else { "sent" };
         let mut totals = format!("{} {verb} back", counted(sent, "dead letter"));
+        if self.copies > 0 {
+            totals += &format!(
+                " ({} without headers and timestamp, because the original was deleted)",
+                thousands(self.copies)
+            );
+        }
         if failed > 0 {
             totals += &format!(", {} failed", thousands(failed));
         }
@@ -311,10 +357,6 @@ fn describe_key_state(topic: &TopicDescription) -> Option<&'static str> {
     topic.overrides.get("key.index.enable").is_some_and(|value| value == "true").then_some("has a key index")
 }
 
-/// Returns a dead letter's origin, and the record as it was there.
-fn parse_dead_letter(record: &ConsumedRecord) -> Option<(Origin, Record)> {
-    let letter = DeadLetter::parse(record)?;
-    let timestamp = Some(letter.timestamp).filter(|time| *time != Timestamp::NONE);
-    let origin = Origin { topic: letter.topic.into(), partition: letter.partition.0 };
-    Some((origin, Record { timestamp, ..DeadLetter::original_record(record) }))
+fn with_timestamp(record: Record, timestamp: Timestamp) -> Record {
+    Record { timestamp: Some(timestamp).filter(|time| *time != Timestamp::NONE), ..record }
 }

@@ -2,6 +2,7 @@
 
 use quire_engine::controller::TopicDefaults;
 use quire_engine::controller::image::Topic;
+use quire_protocol::dead_letter;
 use quire_protocol::topic_config::values::Values;
 use quire_protocol::topic_config::{self, TopicConfig, archive, inert, kafka};
 
@@ -93,6 +94,7 @@ pub(in crate::listeners::kafka) fn topic_entries(topic: &Topic) -> Vec<ConfigEnt
             kind: ConfigType::of(key.values),
             doc: match key.values {
                 Values::Replicas => "The replicas to which the brokers' throttle rates apply.",
+                _ if key.name == dead_letter::TOPIC_SETTING => "Share groups may write dead letters here.",
                 _ => archive::doc(key.name).unwrap_or(NO_EFFECT),
             },
             overridden: None,

@@ -111,6 +111,7 @@ fn encode_topic(topic: &image::Topic, logs: Option<&Context>) -> control::Topic 
         partitions: described.collect(),
         overrides: topic.overrides.clone().into_iter().filter(|(key, _)| key != KEY_INDEX).collect(),
         has_key_index: topic.config.has_key_index,
+        created_at_ms: topic.mirror.is_none().then_some(topic.created_at.0),
         config: topic
             .config
             .entries()

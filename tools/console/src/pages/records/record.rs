@@ -246,6 +246,7 @@ fn dead_letter(origin: &DeadLetter) -> Markup {
             "This is a dead letter from "
             @if is_topic_name { a href=(address::record(&origin.topic, origin.partition.0, origin.offset.0)) { (place) } } @else { (place) }
             ". The group " (short(&origin.group)) " gave up after " (counted(origin.attempts.into(), "attempt")) ": " (short(&origin.error))
+            @if origin.is_from_share_group { " Only the original has the whole record." }
         }
     }
 }

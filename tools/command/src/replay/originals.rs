@@ -1,0 +1,91 @@
+//! Reads the records that a share group's dead letters name. Such a letter has at most a copy of the key and the value.
+
+use std::collections::{BTreeMap, HashMap};
+
+use quire_client::{
+    Client, ConsumeError, ConsumedRecord, Consumer, DeadLetter, IsolationLevel, Offset, PartitionIndex,
+    Position, Timestamp,
+};
+
+const CONSUMERS_MAX: usize = 64;
+const CONSUMER_MEMORY_BYTES: usize = 256 * 1024;
+/// A consumer reads across this many offsets to reach a record. For a longer gap, a new consumer starts at the record.
+const GAP_MAX: u64 = 1000;
+
+/// Keeps a consumer open for each origin, because its letters mostly have ascending offsets.
+#[derive(Default)]
+pub(super) struct Originals {
+    /// Each consumer, with the offset of its last record.
+    consumers: BTreeMap<(String, PartitionIndex), (Consumer, Offset)>,
+    created_at: HashMap<String, Option<Timestamp>>,
+}
+
+impl Originals {
+    /// Returns the record that `letter` names, or `None` if the origin no longer has it. Cancel safe.
+    pub(super) async fn read(
+        &mut self,
+        client: &Client,
+        letter: &ConsumedRecord,
+        origin: &DeadLetter,
+    ) -> Result<Option<ConsumedRecord>, ConsumeError> {
+        if !self.created_at.contains_key(&origin.topic) {
+            let created_at = client.admin().topic_created_at(&origin.topic).await?;
+            self.created_at.insert(origin.topic.clone(), created_at);
+        }
+        // A topic that was deleted and created again has other records at the same offsets.
+        if self.created_at[&origin.topic] > Some(letter.timestamp) {
+            return Ok(None);
+        }
+        let found = match self.read_offset(client, origin).await {
+            Err(ConsumeError::OffsetOutOfRange { .. }) => None,
+            found => found?,
+        };
+        Ok(found
+            .filter(|found| !has_copy(letter) || (found.key == letter.key && found.value == letter.value)))
+    }
+
+    async fn read_offset(
+        &mut self,
+        client: &Client,
+        origin: &DeadLetter,
+    ) -> Result<Option<ConsumedRecord>, ConsumeError> {
+        let (id, offset) = ((origin.topic.clone(), origin.partition), origin.offset);
+        // After an error or at its end, an old consumer proves nothing about the record.
+        if let Some((mut consumer, last)) = self.consumers.remove(&id)
+            && (1..=GAP_MAX).contains(&offset.0.saturating_sub(last.0))
+            && let Ok(Some(record)) = advance_to(&mut consumer, offset).await
+        {
+            self.consumers.insert(id, (consumer, offset));
+            return Ok(Some(record));
+        }
+        if self.consumers.len() >= CONSUMERS_MAX {
+            self.consumers.pop_last();
+        }
+        let builder = client
+            .consumer()
+            .topic(&origin.topic)
+            .partitions([origin.partition])
+            .from(Position::Offset(offset));
+        // The group has received the record, whatever its isolation level.
+        let builder =
+            builder.isolation_level(IsolationLevel::ReadUncommitted).memory_bytes(CONSUMER_MEMORY_BYTES);
+        let mut consumer = Box::pin(builder.build()).await?;
+        let record = advance_to(&mut consumer, offset).await?;
+        self.consumers.insert(id, (consumer, offset));
+        Ok(record)
+    }
+}
+
+/// Whether a share group's letter has the key and value of its record.
+pub(super) fn has_copy(letter: &ConsumedRecord) -> bool {
+    letter.key.is_some() || letter.value.is_some()
+}
+
+async fn advance_to(consumer: &mut Consumer, offset: Offset) -> Result<Option<ConsumedRecord>, ConsumeError> {
+    loop {
+        match consumer.try_next().await? {
+            Some(record) if record.offset < offset => {}
+            next => return Ok(next.filter(|record| record.offset == offset)),
+        }
+    }
+}
