@@ -4,12 +4,26 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::support::{ChildProcess, Dev, ignores_signal, text};
+use crate::support::{ChildProcess, Dev, ignores_signal, text, words};
 
 fn fill_topic(dev: &Dev) {
     dev.create_topic("flights", "2");
     let lines: String = (0..100).map(|number| format!("{number}:{number}\n")).collect();
     dev.home.run_with_stdin(&["produce", "flights", "--key-separator", ":"], lines.as_str());
+}
+
+#[test]
+fn settings_are_set_listed_and_unset() {
+    let dev = Dev::with_topic("flights");
+    let home = &dev.home;
+    let shown = home.json(&words("group config mailers --set share.session.timeout.ms=6s --json")).remove(0);
+    assert_eq!(shown["overrides"], serde_json::json!({"share.session.timeout.ms": "6000"}));
+    assert_eq!(shown["values"]["share.heartbeat.interval.ms"], "2000");
+    assert_eq!(home.stdout(&words("group config")), "mailers\n");
+    let error = home.expect_failure(&words("group config mailers --unset share.session.timeout"), 1);
+    assert!(error.contains("did you mean share.session.timeout.ms?"), "{error}");
+    home.stdout(&words("group config mailers --unset share.session.timeout.ms"));
+    assert_eq!(home.stdout(&words("group config")), "");
 }
 
 #[test]

@@ -108,6 +108,7 @@ async fn changes_of_both_protocols_are_recorded_and_the_log_is_protected() -> Re
     kafka.call(1, &alter_request(TOPIC_RESOURCE, 0, "retention.ms", "5").with_validate_only(true)).await?;
     kafka.alter_broker("", "log.retention.ms", Some("1000")).await?;
     kafka.delete_records(TOPIC, &[(0, -1)]).await?;
+    kafka.call(1, &alter_request((32, "mailers"), 0, "share.delivery.count.limit", "3")).await?;
     let quota = QuotaChange::new(QuotaEntity::user("billing")).set(QuotaKind::ProduceBytes, 1024);
     native.rpc(request::Body::ChangeQuota((&quota).into())).await?;
     let denial = AclBinding::new("billing", Operation::Write, ResourceType::Topic, TOPIC).denied();
@@ -152,6 +153,7 @@ async fn changes_of_both_protocols_are_recorded_and_the_log_is_protected() -> Re
             "admin kafka topic.alter flights ok",
             "admin kafka cluster.defaults ok",
             "admin kafka topic.trim flights ok",
+            "admin kafka group.config mailers ok",
             "admin native quota.alter user \"billing\" ok",
             "admin native acl.add billing ok",
             "admin native acl.remove billing ok",
@@ -178,6 +180,7 @@ async fn changes_of_both_protocols_are_recorded_and_the_log_is_protected() -> Re
         first("group.commit")?["details"],
         json!({"offsets": [{"partition": "flights-0", "offset": 1}]})
     );
+    assert_eq!(first("group.config")?["details"], json!({"set": {"share.delivery.count.limit": "3"}}));
     assert_eq!(first("quota.alter")?["details"], json!({"set": {"producer_byte_rate": 1024.0}}));
     assert_eq!(first("topic.trim")?["details"], json!({"partition": 0, "before": 1}));
     let entry = json!({"permission": "deny", "operation": "write", "resource_type": "topic", "pattern_type": "literal", "name": TOPIC});

@@ -14,6 +14,7 @@ mod delete_records;
 mod descriptions;
 mod fetch_sessions;
 mod group_admin;
+mod group_configs;
 mod groups;
 mod isolation;
 mod key_index;

@@ -83,8 +83,8 @@ def config_resources(talk: Dialogue) -> None:
     talk.create(talk.name)
     for step, kinds in {"all": [], "topics": [TOPIC], "brokers": [BROKER], "others": [16, 32], "unknown type": [TOPIC, 99]}.items():
         answer = talk.ask("ListConfigResources", None, ResourceTypes=kinds)
-        # The two brokers have accepted different topics in other scripts.
-        own = [one for one in answer["ConfigResources"] if one.get("ResourceType") != TOPIC or one["ResourceName"] == talk.name]
+        # The two brokers have accepted different topics and groups in other scripts.
+        own = [one for one in answer["ConfigResources"] if one.get("ResourceType") not in (TOPIC, 32) or one["ResourceName"] == talk.name]
         listed = {f"type {one.get('ResourceType')}": one["ResourceName"] for one in own}
         talk.record("ListConfigResources", step, {"ErrorCode": answer["ErrorCode"]} | listed)
 

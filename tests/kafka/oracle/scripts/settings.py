@@ -1,4 +1,4 @@
-"""Every setting of a topic: the values that are accepted, and how they are read back."""
+"""Every setting of a topic and of a group: the values that are accepted, and how they are read back."""
 from typing import Any
 
 from ..dialogue import Dialogue
@@ -36,6 +36,22 @@ RANGES = {
 NUMBERS = [" 5000 ", "\t5000\n", "+5000", "005000", "-0", "", " ", "5000L", "0x10", "5 000", "5e3", "- 1", "\u0665"]
 FLAGS = ["true", "TRUE", " False ", "yes", "1", ""]
 REPLICAS = ["", "*", " * ", "0:1", "1:2,0:1", "0:1,0:1", "0:1,", "*,0:1", "0", "a:b", "-1:1"]
+DURATIONS = ["", "P1DT2H3M4.5S", "pt1h", "P1DT", "PT", "P1M", "-PT1S", "-PT-1S", "PT1H-1M", "PT0,5S", "1h"]
+GROUP_SPELLINGS = {
+    "colour": ["red"],
+    "consumer.assignor.offload.enable": ["false"],
+    "consumer.heartbeat.interval.ms": ["0", "15000", "45000"],
+    "consumer.session.timeout.ms": ["0", " +060000 "],
+    "errors.deadletterqueue.topic.name": ["", " dlq.a ", "other", "__a", "no spaces"],
+    "share.auto.offset.reset": [" earliest ", "EARLIEST", "none", "by_duration", *(f"by_duration:{one}" for one in DURATIONS)],
+    "share.delivery.count.limit": ["1", "2", "10", "26"],
+    "share.isolation.level": ["read_committed", "READ_COMMITTED"],
+    "share.partition.max.record.locks": ["99", "100", "4000", "10001"],
+    "share.record.lock.duration.ms": ["999", "15000", "60000", "3600000", "3600001"],
+    "share.renew.acknowledge.enable": FLAGS,
+    "streams.assignor.name": ["sticky"],
+    "streams.rack.aware.assignment.tags": ["a , b", "a,a", "a,"],
+}
 SPELLINGS = {
     "retention.ms": [*NUMBERS, "-01", " -1"],
     "flush.ms": NUMBERS,
@@ -187,4 +203,27 @@ def odd_requests(talk: Dialogue) -> None:
             talk.ask(api, step, Resources=resources, ValidateOnly=True)
 
 
-SCRIPTS = [values, changes, odd_requests]
+def group_settings(talk: Dialogue) -> None:
+    def resources(name: str, **fields: Any) -> list[dict[str, Any]]:
+        return [dict(ResourceType=32, ResourceName=name, **fields)]
+
+    def read(step: str | None, name: str) -> Any:
+        return talk.ask("DescribeConfigs", step, Resources=resources(name, ConfigurationKeys=None))["Results"][0]
+
+    read("group's defaults", talk.name)
+    read("group without a name", "")
+    for api in ("AlterConfigs", "IncrementalAlterConfigs"):
+        talk.ask(api, "group without a name", Resources=resources("", Configs=[dict(Name="share.auto.offset.reset", Value="latest")]))
+    cases = [(key, SET, value) for key, spellings in GROUP_SPELLINGS.items() for value in spellings]
+    cases += [("colour", DELETE, ""), ("share.isolation.level", APPEND, "a"), ("streams.rack.aware.assignment.tags", APPEND, "a")]
+    codes = []
+    for number, (key, operation, value) in enumerate(cases):
+        changed = resources(f"{talk.name}-{number}", Configs=[dict(Name=key, ConfigOperation=operation, Value=value)])
+        codes.append(talk.ask("IncrementalAlterConfigs", None, Resources=changed)["Responses"][0]["ErrorCode"])
+    talk.settle()
+    for number, ((key, operation, value), code) in enumerate(zip(cases, codes, strict=True)):
+        outcome = f"error {code}" if code else shown(read(None, f"{talk.name}-{number}"), key)
+        talk.record("IncrementalAlterConfigs", f"group's {key}={value!r} by {operation}", {"Described": outcome})
+
+
+SCRIPTS = [values, changes, odd_requests, group_settings]
