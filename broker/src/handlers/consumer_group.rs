@@ -129,7 +129,7 @@ pub(crate) async fn heartbeat(
     if heartbeat.epoch == Generation::JOIN_EPOCH {
         heartbeat.validate_join()?;
         let is_share = heartbeat.kind == MemberKind::Share;
-enable_feature(caller, if is_share { Feature::ShareGroups } else { Feature::ConsumerGroups }).await?;
+        enable_feature(caller, if is_share { Feature::ShareGroups } else { Feature::ConsumerGroups }).await?;
     }
     let (is_matched, principal) = (heartbeat.pattern.is_some(), Arc::clone(&heartbeat.principal));
     let Response::Heartbeat(mut response) = group.send_raw(Request::Heartbeat(heartbeat)).await? else {
@@ -173,7 +173,10 @@ pub(super) async fn enable_feature(caller: &Caller, feature: Feature) -> Result<
         Ok(_) => Ok(()),
         // A controller on another broker reports an older broker by the code alone.
         Err(ProposeError::Refused(refusal)) if refusal.code() == ErrorCode::NotPossible => {
-            Err(match feature { Feature::ShareGroups => HeartbeatError::NoShareGroups(refusal.into()), _ => HeartbeatError::OlderBroker(refusal.into()) })
+            Err(match feature {
+                Feature::ShareGroups => HeartbeatError::NoShareGroups(refusal.into()),
+                _ => HeartbeatError::OlderBroker(refusal.into()),
+            })
         }
         Err(error) => Err(HeartbeatError::LevelNotRaised(error)),
     }

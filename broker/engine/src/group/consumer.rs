@@ -52,7 +52,8 @@ impl Groups {
     /// Classic members are not checked.
     pub(super) fn check_offset_fetcher(&self, group: &Arc<str>, sender: &MemberRef) -> Result<()> {
         let has_epochs = self.group(group).is_some_and(|state| {
-            state.classic_protocol().is_none() && !state.is_share()
+            state.classic_protocol().is_none()
+                && !state.is_share()
                 && state.generation() != Generation::JOIN_EPOCH
                 && !state.classic().contains_key(&sender.member)
         });

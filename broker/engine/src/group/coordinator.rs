@@ -165,7 +165,9 @@ impl StateMachine for GroupMachine {
             self.refresh_group(now, group, output);
         }
         // These two can change a classic group before `Groups::decide` makes the same check.
-        if matches!(request, Request::Classic(_) | Request::Heartbeat(_)) && let Err(error) = self.groups.check_request_type(&request) {
+        if matches!(request, Request::Classic(_) | Request::Heartbeat(_))
+            && let Err(error) = self.groups.check_request_type(&request)
+        {
             return output.respond(id, Err(error), false);
         }
         let principal = request.principal().cloned();
@@ -332,7 +334,9 @@ impl GroupMachine {
     /// Queues the records of one group. Each `chunk` of them is committed atomically.
     fn append_in_chunks(&mut self, now: Now, records: &[Record], chunk: usize, output: &mut Output) {
         let Some(first) = records.first() else { return };
-        if records.iter().any(|record| !matches!(record, Record::Offset { .. } | Record::Pending { .. } | Record::Share { .. })) {
+        if records.iter().any(|record| {
+            !matches!(record, Record::Offset { .. } | Record::Pending { .. } | Record::Share { .. })
+        }) {
             let id = first.group().clone();
             self.sessions.update(now.time, &id, self.groups.group(&id), records);
             if records.iter().any(|record| matches!(record, Record::Group { value: Some(_), .. })) {

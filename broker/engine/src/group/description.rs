@@ -127,7 +127,7 @@ impl MemberDescription {
             (Some(_), _) => "classic",
             (None, MemberKind::Consumer) => "consumer",
             (None, MemberKind::Native) => "native",
-(None, MemberKind::Share) => "share",
+            (None, MemberKind::Share) => "share",
         }
     }
 }
@@ -177,13 +177,21 @@ impl Groups {
             // A standby's groups have their members at the source, and must not raise alerts here.
             let own = group.offsets.iter().filter(|(id, it)| !self.follows_source(id, it));
             let shares = || group.shares.iter().take(left);
-let starts = shares().map(|(id, it)| (*id, it.state.start));
-let finished = shares().map(|(id, it)| (*id, it.state.finished_count())).collect();
-let offsets: Vec<_> = own.filter_map(|(id, it)| Some((*id, it.position()?))).chain(starts).take(left).collect();
+            let starts = shares().map(|(id, it)| (*id, it.state.start));
+            let finished = shares().map(|(id, it)| (*id, it.state.finished_count())).collect();
+            let offsets: Vec<_> =
+                own.filter_map(|(id, it)| Some((*id, it.position()?))).chain(starts).take(left).collect();
             let commits = group.offsets.iter().take(left).map(|(_, it)| it.committed_at);
-            let committed_at = commits.chain(shares().map(|(_, it)| it.written_at)).max().unwrap_or(Timestamp::NONE);
+            let committed_at =
+                commits.chain(shares().map(|(_, it)| it.written_at)).max().unwrap_or(Timestamp::NONE);
             left -= offsets.len();
-            GroupOffsets { group: Arc::clone(id), members: group.member_count(), offsets, finished, committed_at }
+            GroupOffsets {
+                group: Arc::clone(id),
+                members: group.member_count(),
+                offsets,
+                finished,
+                committed_at,
+            }
         });
         positions.collect()
     }
@@ -229,7 +237,7 @@ impl Group {
             empty_since: record.and_then(|record| record.empty_since),
             rebalancing_for: None,
             offsets_retention: None,
-shares: Vec::new(),
+            shares: Vec::new(),
             unassigned: Partitions::new(),
             members: native.chain(classic).collect(),
             offsets: self.offsets.iter().map(|(id, committed)| (*id, committed.clone())).collect(),

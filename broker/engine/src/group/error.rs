@@ -235,9 +235,9 @@ impl CoordinatorError {
             | CoordinatorError::Rebalancing { .. } => ErrorCode::StaleMemberEpoch,
             CoordinatorError::MemberIdRequired { .. } => ErrorCode::UnknownMember,
             CoordinatorError::NotSubscribed { .. } => ErrorCode::UnknownPartition,
-CoordinatorError::WrongType { .. } | CoordinatorError::OtherProtocol { .. } | CoordinatorError::NotConvertible { .. } => {
-                ErrorCode::NotPossible
-            }
+            CoordinatorError::WrongType { .. }
+            | CoordinatorError::OtherProtocol { .. }
+            | CoordinatorError::NotConvertible { .. } => ErrorCode::NotPossible,
             CoordinatorError::OlderBrokers => ErrorCode::Unavailable,
             CoordinatorError::GroupNotEmpty { .. } | CoordinatorError::PendingOffsets { .. } => {
                 ErrorCode::GroupNotEmpty

@@ -34,7 +34,7 @@ impl Groups {
         }
         self.check_instance(&request)?;
         match request.epoch {
-Generation(0..) if request.kind == MemberKind::Share => self.share_heartbeat(now, &request),
+            Generation(0..) if request.kind == MemberKind::Share => self.share_heartbeat(now, &request),
             Generation::JOIN_EPOCH => {
                 if request.member.is_empty() {
                     request.member = format!("{:032x}", u128::from_be_bytes(random.next_id())).into();
@@ -161,8 +161,9 @@ Generation(0..) if request.kind == MemberKind::Share => self.share_heartbeat(now
         Ok(())
     }
 
-pub(super) fn heartbeat_interval(&self, request: &Heartbeat, session: Duration) -> Duration {
-request.interval.unwrap_or(self.settings.heartbeat_interval.min(session / 3)) }
+    pub(super) fn heartbeat_interval(&self, request: &Heartbeat, session: Duration) -> Duration {
+        request.interval.unwrap_or(self.settings.heartbeat_interval.min(session / 3))
+    }
 
     fn member_record(&self, request: &Heartbeat) -> MemberRecord {
         let session = session_timeout(request.session.unwrap_or(self.settings.session));
@@ -343,7 +344,9 @@ impl GroupUpdate<'_> {
     /// Removes the records that the group's protocol does not use. A conversion leaves them, and so do tombstones that this
     /// replica missed. Returns whether the group is a classic one.
     pub(super) fn drop_other_protocol(&mut self) -> bool {
-if !self.state().is_share() { self.remove_shares_where(|_, _| true); }
+        if !self.state().is_share() {
+            self.remove_shares_where(|_, _| true);
+        }
         let state = self.state();
         let is_classic = state.classic_protocol().is_some();
         let native = state
@@ -406,7 +409,9 @@ if !self.state().is_share() { self.remove_shares_where(|_, _| true); }
                 .then(|| record.and_then(|record| record.empty_since).unwrap_or(self.now)),
             owner: state.owner().cloned(),
         };
-if state.is_share() { return self.add(Record::Group { group: self.id.clone(), value: Some(next) }); }
+        if state.is_share() {
+            return self.add(Record::Group { group: self.id.clone(), value: Some(next) });
+        }
         let topics = &self.groups.topics;
         let subscribers = state.subscribers();
         let mut targets = assign(next.assignor, &subscribers, topics, &state.previous_targets(&subscribers));
@@ -472,7 +477,9 @@ fn check_epoch(request: &Heartbeat, current: &CurrentAssignment) -> Result<()> {
 
 pub(super) fn validate_heartbeat(request: &Heartbeat) -> Result<()> {
     match request.kind {
-        MemberKind::Consumer | MemberKind::Share if !request.group.is_empty() => group_name::check_len(&request.group)?,
+        MemberKind::Consumer | MemberKind::Share if !request.group.is_empty() => {
+            group_name::check_len(&request.group)?
+        }
         _ => group_name::check(&request.group)?,
     }
     check_text("member id", &request.member, limits::GROUP_MEMBER_ID_BYTES_MAX)?;
@@ -512,7 +519,9 @@ pub(super) fn too_many_error(what: &'static str, given: usize, max: usize) -> Co
     CoordinatorError::TooMany { what, given, max }
 }
 
-pub(super) fn session_timeout(given: Duration) -> Duration { whole_millis(given.clamp(limits::GROUP_SESSION_MIN, limits::GROUP_SESSION_MAX)) }
+pub(super) fn session_timeout(given: Duration) -> Duration {
+    whole_millis(given.clamp(limits::GROUP_SESSION_MIN, limits::GROUP_SESSION_MAX))
+}
 
 /// Truncates to whole milliseconds, as in the log.
 pub(super) fn whole_millis(duration: Duration) -> Duration {

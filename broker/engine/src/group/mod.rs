@@ -264,10 +264,12 @@ impl ReplicatedMachine for Groups {
             Request::FetchStableOffsets(request) => (Vec::new(), self.fetch_stable_offsets(&request)),
             Request::Describe { group } => {
                 let state = self.existing_group(&group)?;
-let mut description = state.describe(&group, &self.topics);
+                let mut description = state.describe(&group, &self.topics);
                 description.offsets_retention = self.settings.offsets_retention;
                 description.unassigned = state.unassigned_partitions(&self.topics);
-if state.is_share() { state.describe_share(&mut description, &self.topics); }
+                if state.is_share() {
+                    state.describe_share(&mut description, &self.topics);
+                }
                 (Vec::new(), Response::Description(Box::new(description)))
             }
             Request::List => {

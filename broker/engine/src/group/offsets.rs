@@ -161,7 +161,7 @@ impl Groups {
         change.drop_orphans();
         let offsets: Vec<TopicPartition> = change.state().offsets.keys().copied().collect();
         offsets.into_iter().for_each(|partition| change.remove_offset(partition));
-change.remove_shares_where(|_, _| true);
+        change.remove_shares_where(|_, _| true);
         change.remove_group_record();
         change.finish()
     }
@@ -284,10 +284,10 @@ impl GroupUpdate<'_> {
 
     /// Creates the group if it does not exist.
     pub(super) fn create_group_record(&mut self) {
-self.create_group_record_of(Protocol::Native);
-}
+        self.create_group_record_of(Protocol::Native);
+    }
 
-pub(super) fn create_group_record_of(&mut self, protocol: Protocol) {
+    pub(super) fn create_group_record_of(&mut self, protocol: Protocol) {
         let (group, now) = (self.id.clone(), self.now);
         if self.state().record.is_none() {
             let record = GroupRecord {
@@ -328,7 +328,10 @@ pub(super) fn create_group_record_of(&mut self, protocol: Protocol) {
         let Some(created_at) = state.record.as_ref().map(|record| record.created_at) else { return };
         let subscribed = state.subscribed_names();
         let subscribed = subscribed.iter().filter_map(|name| topics.by_name(name)).map(|topic| topic.id);
-        let read: BTreeSet<TopicId> = subscribed.chain(state.committed_topics()).chain(state.shares.keys().map(|id| id.topic)).collect();
+        let read: BTreeSet<TopicId> = subscribed
+            .chain(state.committed_topics())
+            .chain(state.shares.keys().map(|id| id.topic))
+            .collect();
         let new = read.into_iter().filter_map(|topic| Some((topic, added.get(&topic)?)));
         let new = new.filter(|(_, added)| created_at <= added.at).flat_map(|(topic, added)| {
             added
@@ -338,7 +341,9 @@ pub(super) fn create_group_record_of(&mut self, protocol: Protocol) {
         });
         let new: Vec<_> =
             new.filter(|id| topics.has_partition(*id) && !state.offsets.contains_key(id)).collect();
-if state.is_share() { return self.init_added_shares(new); }
+        if state.is_share() {
+            return self.init_added_shares(new);
+        }
         // This commit does not count as a use of the group.
         let committed_at = state.unused_since().unwrap_or(self.now);
         for partition in new {
@@ -363,7 +368,7 @@ if state.is_share() { return self.init_added_shares(new); }
     /// Removes the offsets of deleted topics, but not of unknown ones: the metadata may be behind.
     pub(super) fn remove_deleted_topics(&mut self, topics: &Topics) {
         self.remove_offsets_where(|topic| topics.is_deleted(topic), |_| true);
-self.remove_shares_where(|id, _| topics.is_deleted(id.topic));
+        self.remove_shares_where(|id, _| topics.is_deleted(id.topic));
     }
 
     /// Removes old offsets of topics that are not in the metadata, and offsets beyond the retention time.
@@ -379,7 +384,9 @@ self.remove_shares_where(|id, _| topics.is_deleted(id.topic));
             |topic| topics.topic(topic).is_none(),
             |committed| is_over(committed.committed_at, limits::GROUP_EMPTY_RETENTION),
         );
-self.remove_shares_where(|id, it| topics.topic(id.topic).is_none() && is_over(it.written_at, limits::GROUP_EMPTY_RETENTION));
+        self.remove_shares_where(|id, it| {
+            topics.topic(id.topic).is_none() && is_over(it.written_at, limits::GROUP_EMPTY_RETENTION)
+        });
         if let Some(retention) = self.groups.settings.offsets_retention {
             self.renew_copied_offsets(|at| is_over(at, retention / 2));
         }

@@ -432,7 +432,7 @@ impl Request {
             Request::Heartbeat(Heartbeat { principal, .. })
             | Request::Rematch(Rematch { principal, .. })
             | Request::Commit(Commit { principal, .. })
-| Request::Share(ShareRequest::Reset { principal, .. })
+            | Request::Share(ShareRequest::Reset { principal, .. })
             | Request::ResetOffsets(ResetOffsets { principal, .. }) => Some(principal),
             Request::CommitInTransaction(request) => Some(&request.commit.principal),
             Request::Classic(ClassicRequest::Join(join)) => Some(&join.principal),

@@ -212,7 +212,9 @@ impl Group {
             Record::Current { member, value, .. } => self.apply_assignment(member, value.as_ref()),
             Record::Classic { member, value, .. } => self.apply_classic_member(member, value.as_ref()),
             Record::Offset { partition, value, .. } => self.apply_offset(partition, value.as_ref()),
-Record::Share { partition, value, .. } => insert_or_remove(&mut self.shares, partition, value.as_ref()),
+            Record::Share { partition, value, .. } => {
+                insert_or_remove(&mut self.shares, partition, value.as_ref())
+            }
             Record::Pending { partition, producer, value, .. } => {
                 self.pending.apply(*partition, *producer, value.as_ref())
             }
@@ -238,7 +240,7 @@ Record::Share { partition, value, .. } => insert_or_remove(&mut self.shares, par
             Record::Offset { partition, .. } => {
                 self.offsets.get(partition).map(CommittedOffset::stored_bytes)
             }
-Record::Share { partition, .. } => self.shares.get(partition).map(ShareRecord::stored_bytes),
+            Record::Share { partition, .. } => self.shares.get(partition).map(ShareRecord::stored_bytes),
             Record::Pending { partition, producer, .. } => {
                 self.pending.get(*partition, *producer).map(PendingOffset::stored_bytes)
             }
@@ -315,7 +317,11 @@ Record::Share { partition, .. } => self.shares.get(partition).map(ShareRecord::s
     /// Returns when the last member left or the last offset was committed, whichever is later. `None` if the
     /// group has members, pending offsets or share states, or does not exist.
     pub(super) fn unused_since(&self) -> Option<Timestamp> {
-        if self.member_count() > 0 || !self.pending.is_empty() || !self.shares.is_empty() || self.has_no_records() {
+        if self.member_count() > 0
+            || !self.pending.is_empty()
+            || !self.shares.is_empty()
+            || self.has_no_records()
+        {
             return None;
         }
         let empty_since = self.record.as_ref().and_then(|record| record.empty_since);
@@ -338,7 +344,9 @@ Record::Share { partition, .. } => self.shares.get(partition).map(ShareRecord::s
         self.classic_protocol().is_some() && !self.classic().is_empty()
     }
 
-    pub(super) fn is_share(&self) -> bool { self.record.as_ref().is_some_and(|record| record.protocol == Protocol::Share) }
+    pub(super) fn is_share(&self) -> bool {
+        self.record.as_ref().is_some_and(|record| record.protocol == Protocol::Share)
+    }
 
     /// Returns the generation that a classic member must send: in a mixed group, its member epoch.
     pub(super) fn classic_generation(&self, member: &str) -> Generation {
@@ -376,12 +384,13 @@ Record::Share { partition, .. } => self.shares.get(partition).map(ShareRecord::s
             && self.kind == GroupKind::Empty
             && self.offsets.is_empty()
             && self.pending.is_empty()
-&& self.shares.is_empty()
+            && self.shares.is_empty()
     }
 
     /// Returns whether the group may have an offset for this partition. Each pending offset reserves room for a committed one.
     pub(super) fn has_room_for(&self, partition: TopicPartition) -> bool {
-        self.offsets.len() + self.pending.len() + self.shares.len() < limits::GROUP_OFFSETS_MAX || self.shares.contains_key(&partition)
+        self.offsets.len() + self.pending.len() + self.shares.len() < limits::GROUP_OFFSETS_MAX
+            || self.shares.contains_key(&partition)
             || self.offsets.contains_key(&partition)
             || self.pending.has_partition(partition)
     }
@@ -406,7 +415,8 @@ Record::Share { partition, .. } => self.shares.get(partition).map(ShareRecord::s
 
     /// Returns whether every native member has reached its target.
     pub(super) fn is_stable(&self) -> bool {
-        self.is_share() || self.native().progress.keys().all(|progress| progress.is_settled_in(self.generation()))
+        self.is_share()
+            || self.native().progress.keys().all(|progress| progress.is_settled_in(self.generation()))
     }
 
     /// Returns the assignor that most members prefer: the first in a tie, the default if none prefers one.
@@ -477,7 +487,7 @@ Record::Share { partition, .. } => self.shares.get(partition).map(ShareRecord::s
             false => self.offsets.keys().any(|partition| changes.ids.contains(&partition.topic)),
         };
         has_offsets
-|| self.shares.keys().any(|partition| changes.ids.contains(&partition.topic))
+            || self.shares.keys().any(|partition| changes.ids.contains(&partition.topic))
             || self.pending.iter().any(|(partition, ..)| changes.ids.contains(&partition.topic))
             || self.distinct_subscriptions().any(|names| !names.is_disjoint(&changes.names))
     }
@@ -500,9 +510,10 @@ Record::Share { partition, .. } => self.shares.get(partition).map(ShareRecord::s
 
     /// Returns whether the targets give each subscribed partition one subscriber, as read limits allow.
     pub(super) fn has_current_targets(&self, topics: &Topics) -> bool {
-if self.is_share() {
-// No targets are stored, so any member may have an outdated assignment.
-return self.member_count() == 0; }
+        if self.is_share() {
+            // No targets are stored, so any member may have an outdated assignment.
+            return self.member_count() == 0;
+        }
         let subscribers = self.subscribers();
         let expected = self.subscribed_partitions(topics);
         let mut given = Partitions::new();

@@ -71,7 +71,9 @@ impl SubscribedTopics {
         self.counts.keys().copied()
     }
 
-pub(super) fn contains(&self, topic: TopicId) -> bool { self.counts.contains_key(&topic) }
+    pub(super) fn contains(&self, topic: TopicId) -> bool {
+        self.counts.contains_key(&topic)
+    }
 
     /// Returns the topics that have a subscriber after one member has replaced its subscription.
     pub(super) fn ids_after(

@@ -83,13 +83,25 @@ impl MemberRecord {
     /// Returns the record after a heartbeat; `None` if the heartbeat has none of its fields.
     pub(super) fn updated_by(&self, request: &Heartbeat) -> Option<MemberRecord> {
         let (assignor, session) = match self.kind {
-MemberKind::Native => (request.topics.as_ref().map(|_| request.assignor)?, self.session),
-MemberKind::Consumer | MemberKind::Share => (request.assignor.or(self.assignor), request.session.map_or(self.session, session_timeout)),
+            MemberKind::Native => (request.topics.as_ref().map(|_| request.assignor)?, self.session),
+            MemberKind::Consumer | MemberKind::Share => {
+                (request.assignor.or(self.assignor), request.session.map_or(self.session, session_timeout))
+            }
         };
-        if request.topics.is_none() && request.pattern.is_none() && assignor == self.assignor && session == self.session {
+        if request.topics.is_none()
+            && request.pattern.is_none()
+            && assignor == self.assignor
+            && session == self.session
+        {
             return None;
         }
-        let record = MemberRecord { assignor, session, rebalance: self.rebalance.max(session), principal: Some(request.principal.clone()), ..self.clone() };
+        let record = MemberRecord {
+            assignor,
+            session,
+            rebalance: self.rebalance.max(session),
+            principal: Some(request.principal.clone()),
+            ..self.clone()
+        };
         Some(record.with_subscription(request.topics.as_deref(), request.pattern.as_ref()))
     }
 

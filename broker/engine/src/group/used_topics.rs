@@ -36,10 +36,10 @@ impl UsedTopics {
                 let exists = [group.offsets.contains_key(partition), value.is_some()];
                 self.replace(exists.map(|it| it.then_some(partition.topic)), std::iter::once);
             }
-Record::Share { partition, value, .. } => {
-let exists = [group.shares.contains_key(partition), value.is_some()];
-self.replace(exists.map(|it| it.then_some(partition.topic)), std::iter::once);
-}
+            Record::Share { partition, value, .. } => {
+                let exists = [group.shares.contains_key(partition), value.is_some()];
+                self.replace(exists.map(|it| it.then_some(partition.topic)), std::iter::once);
+            }
             Record::Pending { partition, producer, value, .. } => {
                 let exists = [group.pending.get(*partition, *producer).is_some(), value.is_some()];
                 self.replace(exists.map(|it| it.then_some(partition.topic)), std::iter::once);

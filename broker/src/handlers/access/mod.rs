@@ -87,10 +87,10 @@ impl GroupAction {
             Request::Commit(commit) if commit.sender.is_some() => GroupAction::Commit,
             Request::Commit(_) => GroupAction::CommitFromOutside,
             Request::CommitInTransaction(request) => GroupAction::of_transactional(&request.commit),
-Request::Share(ShareRequest::Offsets { .. }) => GroupAction::Describe,
-Request::Share(ShareRequest::Reset { .. }) => GroupAction::Reset,
-Request::Share(ShareRequest::DeleteOffsets { .. }) => GroupAction::Delete,
-Request::Share(_) => GroupAction::Join,
+            Request::Share(ShareRequest::Offsets { .. }) => GroupAction::Describe,
+            Request::Share(ShareRequest::Reset { .. }) => GroupAction::Reset,
+            Request::Share(ShareRequest::DeleteOffsets { .. }) => GroupAction::Delete,
+            Request::Share(_) => GroupAction::Join,
             Request::WriteMarker { .. } => GroupAction::CommitFromOutside,
             Request::FetchOffsets(_)
             | Request::FetchStableOffsets(_)

@@ -43,7 +43,8 @@ const MEMBER_TYPE_CLASSIC: i8 = 0;
 const MEMBER_TYPE_CONSUMER: i8 = 1;
 /// Kafka's name for [`Assignor::Sticky`].
 const UNIFORM: &str = "uniform";
-pub(super) const IS_SHARE_GROUP: &str = "this is a share group: use kafka-share-groups, or ShareGroupDescribe";
+pub(super) const IS_SHARE_GROUP: &str =
+    "this is a share group: use kafka-share-groups, or ShareGroupDescribe";
 
 pub(super) async fn heartbeat(
     client: &Client,
@@ -51,13 +52,13 @@ pub(super) async fn heartbeat(
     request: ConsumerGroupHeartbeatRequest,
     version: i16,
 ) -> ConsumerGroupHeartbeatResponse {
-let timing = client.caller.image().group_config(&request.group_id).consumer_timing;
-let topics = request.subscribed_topic_names.as_deref().unwrap_or_default();
+    let timing = client.caller.image().group_config(&request.group_id).consumer_timing;
+    let topics = request.subscribed_topic_names.as_deref().unwrap_or_default();
     let handling = async {
         let heartbeat = check_required_fields(&request, version)
             .and_then(|()| decode_heartbeat(client, client_id, &request, timing))
             .map_err(|invalid| missing_permission(client, &request.group_id, topics).unwrap_or(invalid))?;
-send_heartbeat(client, heartbeat).await
+        send_heartbeat(client, heartbeat).await
     };
     let empty = ConsumerGroupHeartbeatResponse::default();
     match handling.await {
@@ -70,10 +71,15 @@ send_heartbeat(client, heartbeat).await
 }
 
 /// Returns `None` if the member left.
-pub(super) async fn send_heartbeat(client: &Client, heartbeat: Heartbeat) -> Result<Option<HeartbeatResponse>, Failure> {
-client.check_coordinator_known(&heartbeat.group).map_err(|error| Failure::new(errors::NOT_COORDINATOR, error.message))?;
-let epoch = heartbeat.epoch;
-consumer_group::heartbeat(&client.caller, heartbeat).await.map_err(|error| failure(&error, epoch))
+pub(super) async fn send_heartbeat(
+    client: &Client,
+    heartbeat: Heartbeat,
+) -> Result<Option<HeartbeatResponse>, Failure> {
+    client
+        .check_coordinator_known(&heartbeat.group)
+        .map_err(|error| Failure::new(errors::NOT_COORDINATOR, error.message))?;
+    let epoch = heartbeat.epoch;
+    consumer_group::heartbeat(&client.caller, heartbeat).await.map_err(|error| failure(&error, epoch))
 }
 
 /// Kafka reports a missing permission before an invalid field.
@@ -82,7 +88,7 @@ pub(super) fn missing_permission(client: &Client, group: &str, topics: &[TopicNa
         return Some(Failure::new(errors::GROUP_AUTHORIZATION_FAILED, error.message));
     }
     let image = client.caller.image();
-topics.iter().find_map(|name| topic_by_name(&client.caller, &image, name).err()).map(Failure::from)
+    topics.iter().find_map(|name| topic_by_name(&client.caller, &image, name).err()).map(Failure::from)
 }
 
 fn check_required_fields(request: &ConsumerGroupHeartbeatRequest, version: i16) -> Result<(), Failure> {
@@ -107,7 +113,7 @@ fn decode_heartbeat(
     client: &Client,
     client_id: &str,
     request: &ConsumerGroupHeartbeatRequest,
-timing: MemberTiming,
+    timing: MemberTiming,
 ) -> Result<Heartbeat, Failure> {
     let text = |text: &StrBytes| Arc::<str>::from(text.as_str());
     let assignor = match request.server_assignor.as_deref() {
@@ -131,7 +137,7 @@ timing: MemberTiming,
         client: client_id.into(),
         host: client.address.ip().to_string().into(),
         session: Some(timing.session),
-interval: Some(timing.heartbeat),
+        interval: Some(timing.heartbeat),
         rebalance: u64::try_from(request.rebalance_timeout_ms).ok().map(Duration::from_millis),
         topics: names.map(|names| names.iter().map(|name| text(name)).collect()),
         // One fetch reads any number of partitions.
@@ -161,7 +167,9 @@ fn encode_response(response: &HeartbeatResponse, timing: MemberTiming) -> Consum
     ConsumerGroupHeartbeatResponse::default()
         .with_member_id(Some(str_bytes(&response.member)))
         .with_member_epoch(response.epoch.0)
-        .with_heartbeat_interval_ms(response.interval.max(HEARTBEAT_INTERVAL_MIN).min(timing.heartbeat).as_millis() as i32)
+        .with_heartbeat_interval_ms(
+            response.interval.max(HEARTBEAT_INTERVAL_MIN).min(timing.heartbeat).as_millis() as i32,
+        )
         .with_assignment(assignment)
 }
 
@@ -213,7 +221,9 @@ pub(super) async fn describe(
                     ),
                 }
             }
-Ok(description) if description.summary.protocol == Protocol::Share => failed(errors::GROUP_ID_NOT_FOUND, IS_SHARE_GROUP.to_owned()),
+            Ok(description) if description.summary.protocol == Protocol::Share => {
+                failed(errors::GROUP_ID_NOT_FOUND, IS_SHARE_GROUP.to_owned())
+            }
             // Clients send DescribeGroups after this error.
             Ok(_) => {
                 failed(errors::GROUP_ID_NOT_FOUND, "this is a classic group: use DescribeGroups".to_owned())

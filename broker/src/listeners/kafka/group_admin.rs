@@ -51,7 +51,7 @@ pub(super) async fn list(client: &Client, request: &ListGroupsRequest, version: 
         let (group_type, state) =
             match version >= GROUP_TYPE_VERSION && consumer_group::is_consumer_group(group) {
                 true => ("consumer", consumer_group::state_name(group.state)),
-false if group.protocol == Protocol::Share => ("share", group_state_name(group)),
+                false if group.protocol == Protocol::Share => ("share", group_state_name(group)),
                 false => ("classic", group_state_name(group)),
             };
         (passes(&types, group_type) && passes(&states, state)).then(|| {
@@ -80,9 +80,12 @@ pub(super) async fn describe(
         let describing = async {
             client.check_coordinator_known(&group)?;
             let description = groups::describe_members(&client.caller, &group).await?;
-match description.summary.protocol {
-Protocol::Share => Err(RequestError::new(ErrorCode::UnknownGroup, consumer_group::IS_SHARE_GROUP)),
-_ => Ok(description) }
+            match description.summary.protocol {
+                Protocol::Share => {
+                    Err(RequestError::new(ErrorCode::UnknownGroup, consumer_group::IS_SHARE_GROUP))
+                }
+                _ => Ok(description),
+            }
         };
         match describing.await {
             Ok(description) => response = encode_group(&client.caller.image(), &description),
@@ -155,7 +158,7 @@ fn protocol_type(group: &GroupSummary) -> &str {
         Protocol::Classic(classic) => &classic.protocol_type,
         Protocol::Native if group.generation == Generation::JOIN_EPOCH => "",
         Protocol::Native => CONSUMER_PROTOCOL_TYPE,
-Protocol::Share => "share",
+        Protocol::Share => "share",
     }
 }
 

@@ -107,7 +107,7 @@ impl Protocol {
         match self {
             Protocol::Native => "native",
             Protocol::Classic(_) => "classic",
-Protocol::Share => "share",
+            Protocol::Share => "share",
         }
     }
 }
@@ -301,14 +301,14 @@ pub enum Record {
         value: Option<PendingOffset>,
     },
     /// The state of a share partition.
-Share {
-/// The group.
-group: Arc<str>,
-/// The partition.
-partition: TopicPartition,
-/// The state; `None` deletes it.
-value: Option<ShareRecord>,
-},
+    Share {
+        /// The group.
+        group: Arc<str>,
+        /// The partition.
+        partition: TopicPartition,
+        /// The state; `None` deletes it.
+        value: Option<ShareRecord>,
+    },
 }
 
 /// Why this release cannot decode a record.
@@ -346,7 +346,8 @@ impl Record {
             | Record::Target { group, .. }
             | Record::Current { group, .. }
             | Record::Classic { group, .. }
-            | Record::Pending { group, .. } | Record::Share { group, .. }
+            | Record::Pending { group, .. }
+            | Record::Share { group, .. }
             | Record::Offset { group, .. } => group,
         }
     }
@@ -384,9 +385,10 @@ impl Record {
                 key.put_bytes(&producer.0.to_le_bytes());
                 value.as_ref().map(pending::encode)
             }
-Record::Share { group, partition, value } => {
-key.put_u8(8).put_text(group).put_bytes(&partition.topic.0).put_u32(partition.partition.0);
-value.as_ref().map(share::encode) }
+            Record::Share { group, partition, value } => {
+                key.put_u8(8).put_text(group).put_bytes(&partition.topic.0).put_u32(partition.partition.0);
+                value.as_ref().map(share::encode)
+            }
         };
         (key.0.into(), value.map(|value| note::prepend_note(value.into(), &self.note())))
     }
@@ -468,7 +470,11 @@ value.as_ref().map(share::encode) }
                 ),
                 value: decode_value(value, NEGATIVE_VERSION, pending::decode)?,
             },
-8 => Record::Share { group, partition: key.read_partition()?, value: decode_value(value, VERSION, share::decode)? },
+            8 => Record::Share {
+                group,
+                partition: key.read_partition()?,
+                value: decode_value(value, VERSION, share::decode)?,
+            },
             _ => return Err(DecodeError::Field("kind")),
         };
         key.expect_end()?;
@@ -480,7 +486,7 @@ fn encode_group(group: &GroupRecord) -> Vec<u8> {
     let (version, protocol) = match group.protocol {
         Protocol::Native => (VERSION, 1),
         Protocol::Classic(_) => (CLASSIC_VERSION, 2),
-Protocol::Share => (SHARE_GROUP_VERSION, 3),
+        Protocol::Share => (SHARE_GROUP_VERSION, 3),
     };
     let mut out = Writer(vec![version]);
     out.put_u32(group.generation.0 as u32).put_u8(protocol).put_u8(assignor_number(group.assignor));
@@ -504,10 +510,10 @@ fn decode_group(fields: &mut FieldReader<'_>) -> Result<GroupRecord, DecodeError
         created_at: Timestamp(fields.read_i64()?),
         empty_since: fields.read_option(|fields| fields.read_i64().map(Timestamp))?,
         protocol: match (fields.version, protocol) {
-(VERSION, 1) => Protocol::Native,
-(CLASSIC_VERSION, 2) => Protocol::Classic(classic::decode_protocol(fields)?),
+            (VERSION, 1) => Protocol::Native,
+            (CLASSIC_VERSION, 2) => Protocol::Classic(classic::decode_protocol(fields)?),
             (SHARE_GROUP_VERSION, 3) => Protocol::Share,
-_ => return Err(DecodeError::Field("protocol")),
+            _ => return Err(DecodeError::Field("protocol")),
         },
         owner: None,
     })
@@ -515,7 +521,7 @@ _ => return Err(DecodeError::Field("protocol")),
 
 fn encode_member(member: &MemberRecord) -> Vec<u8> {
     let version = match (member.kind, &member.principal) {
-(MemberKind::Share, _) => SHARE_MEMBER_VERSION,
+        (MemberKind::Share, _) => SHARE_MEMBER_VERSION,
         (MemberKind::Consumer, _) => CONSUMER_VERSION,
         (MemberKind::Native, Some(_)) => MEMBER_VERSION,
         (MemberKind::Native, None) => VERSION,
@@ -549,9 +555,9 @@ fn decode_member(fields: &mut FieldReader<'_>) -> Result<MemberRecord, DecodeErr
     let (kind, principal, pattern) = match fields.version {
         VERSION => (MemberKind::Native, None, None),
         MEMBER_VERSION => (MemberKind::Native, Some(fields.read_text(limits::PRINCIPAL_BYTES_MAX)?), None),
-version => {
-let kind = if version == CONSUMER_VERSION { MemberKind::Consumer } else { MemberKind::Share };
-let principal = fields.read_option(|fields| fields.read_text(limits::PRINCIPAL_BYTES_MAX))?;
+        version => {
+            let kind = if version == CONSUMER_VERSION { MemberKind::Consumer } else { MemberKind::Share };
+            let principal = fields.read_option(|fields| fields.read_text(limits::PRINCIPAL_BYTES_MAX))?;
             (kind, principal, fields.read_option(decode_pattern)?)
         }
     };

@@ -26,7 +26,8 @@ pub struct ShareRecord {
 
 pub(super) fn encode(share: &ShareRecord) -> Vec<u8> {
     let mut out = Writer(vec![VERSION]);
-    out.put_u32(share.leader_epoch.0).put_option(share.token, |out, token| out.put_bytes(&token.0.to_le_bytes()));
+    out.put_u32(share.leader_epoch.0)
+        .put_option(share.token, |out, token| out.put_bytes(&token.0.to_le_bytes()));
     out.put_bytes(&share.sequence.to_le_bytes()).put_i64(share.written_at.0).put_blob(&share.state.encode());
     out.0
 }
@@ -37,6 +38,7 @@ pub(super) fn decode(fields: &mut FieldReader<'_>) -> Result<ShareRecord, Decode
         token: fields.read_option(|fields| fields.read_array().map(u64::from_le_bytes))?.map(ShareToken),
         sequence: u64::from_le_bytes(fields.read_array()?),
         written_at: Timestamp(fields.read_i64()?),
-        state: ShareState::decode(&fields.read_blob(usize::MAX)?).map_err(|_| DecodeError::Field("share state"))?,
+        state: ShareState::decode(&fields.read_blob(usize::MAX)?)
+            .map_err(|_| DecodeError::Field("share state"))?,
     })
 }

@@ -19,7 +19,11 @@ const DESCRIBED_PARTITIONS_MAX: usize = 4 * limits::GROUP_PARTITIONS_MAX;
 
 impl Groups {
     /// Handles a join, or the heartbeat of a member that stays.
-    pub(in crate::group) fn share_heartbeat(&mut self, now: Timestamp, request: &Heartbeat) -> HeartbeatResult {
+    pub(in crate::group) fn share_heartbeat(
+        &mut self,
+        now: Timestamp,
+        request: &Heartbeat,
+    ) -> HeartbeatResult {
         let Heartbeat { group, member, .. } = request;
         let record = if request.epoch == Generation::JOIN_EPOCH {
             let record = self.joining_member(request)?;
@@ -30,7 +34,11 @@ impl Groups {
             self.check_principal(group, member, &request.principal)?;
             let have = self.existing_group(group)?.generation();
             if request.epoch > have {
-                return Err(CoordinatorError::FencedMemberEpoch { member: member.clone(), have, given: request.epoch });
+                return Err(CoordinatorError::FencedMemberEpoch {
+                    member: member.clone(),
+                    have,
+                    given: request.epoch,
+                });
             }
             known.updated_by(request).unwrap_or_else(|| known.clone())
         };
@@ -91,5 +99,10 @@ impl Group {
 }
 
 fn assignment_of(member: &MemberRecord, topics: &Topics) -> Partitions {
-    member.topics.iter().filter_map(|name| topics.by_name(name)).flat_map(|topic| topic.partitions()).collect()
+    member
+        .topics
+        .iter()
+        .filter_map(|name| topics.by_name(name))
+        .flat_map(|topic| topic.partitions())
+        .collect()
 }

@@ -43,11 +43,15 @@ impl Groups {
             ShareRequest::Write { partition, token, sequence, state, .. } => {
                 change.write_share(partition, token, sequence, state)?
             }
-            ShareRequest::Check { partition, token, .. } => {
-                change.share_with_token(partition, token).map_or(ShareResponse::Fenced, |_| ShareResponse::Done)
+            ShareRequest::Check { partition, token, .. } => change
+                .share_with_token(partition, token)
+                .map_or(ShareResponse::Fenced, |_| ShareResponse::Done),
+            ShareRequest::Offsets { .. } => {
+                ShareResponse::Offsets(Vec::from_iter(change.state().shares.clone()))
             }
-            ShareRequest::Offsets { .. } => ShareResponse::Offsets(Vec::from_iter(change.state().shares.clone())),
-            ShareRequest::Reset { starts, forget, principal, .. } => change.reset_shares(starts, forget, &principal)?,
+            ShareRequest::Reset { starts, forget, principal, .. } => {
+                change.reset_shares(starts, forget, &principal)?
+            }
             ShareRequest::DeleteOffsets { group, topics } => {
                 change.groups.existing_empty_group(&group)?;
                 let topics = BTreeSet::from_iter(topics);
@@ -61,7 +65,9 @@ impl Groups {
     pub(super) fn check_request_type(&self, request: &Request) -> Result<()> {
         let is_share = match request {
             Request::Heartbeat(heartbeat) => heartbeat.kind == MemberKind::Share,
-            Request::Share(ShareRequest::Load { .. } | ShareRequest::Reset { .. } | ShareRequest::DeleteOffsets { .. }) => true,
+            Request::Share(
+                ShareRequest::Load { .. } | ShareRequest::Reset { .. } | ShareRequest::DeleteOffsets { .. },
+            ) => true,
             Request::Classic(_)
             | Request::Rematch(_)
             | Request::Commit(_)
@@ -82,8 +88,12 @@ impl Groups {
         let Some(group) = request.group() else { return Ok(()) };
         self.check_type(group, is_share).map_err(|error| match request {
             // The classic protocol has no error for a group's type.
-            Request::Classic(ClassicRequest::Join(_)) => CoordinatorError::OtherProtocol { group: group.clone(), have: "share".into() },
-            Request::Classic(_) => CoordinatorError::UnknownMember { group: group.clone(), member: Arc::default() },
+            Request::Classic(ClassicRequest::Join(_)) => {
+                CoordinatorError::OtherProtocol { group: group.clone(), have: "share".into() }
+            }
+            Request::Classic(_) => {
+                CoordinatorError::UnknownMember { group: group.clone(), member: Arc::default() }
+            }
             _ => error,
         })
     }
@@ -114,8 +124,12 @@ impl GroupUpdate<'_> {
     }
 
     /// Removes the matching states, and returns their topics.
-    pub(super) fn remove_shares_where(&mut self, which: impl Fn(&TopicPartition, &ShareRecord) -> bool) -> BTreeSet<TopicId> {
-        let removed: Vec<_> = self.state().shares.iter().filter(|(id, it)| which(id, it)).map(|(id, _)| *id).collect();
+    pub(super) fn remove_shares_where(
+        &mut self,
+        which: impl Fn(&TopicPartition, &ShareRecord) -> bool,
+    ) -> BTreeSet<TopicId> {
+        let removed: Vec<_> =
+            self.state().shares.iter().filter(|(id, it)| which(id, it)).map(|(id, _)| *id).collect();
         removed.iter().for_each(|partition| self.put_share(*partition, None));
         removed.iter().map(|partition| partition.topic).collect()
     }
@@ -134,7 +148,9 @@ impl GroupUpdate<'_> {
             }
             Some(known) => known.clone(),
             // Without this rule, a leader that a deletion has fenced would store the state again.
-            None if !group.native().subscribed.contains(partition.topic) || !self.groups.topics.has_partition(partition) => {
+            None if !group.native().subscribed.contains(partition.topic)
+                || !self.groups.topics.has_partition(partition) =>
+            {
                 return Err(CoordinatorError::NotSubscribed { group: self.id.clone() });
             }
             None => {
@@ -145,11 +161,20 @@ impl GroupUpdate<'_> {
             }
         };
         let state = known.state.clone();
-        self.put_share(partition, Some(ShareRecord { leader_epoch, token: Some(token), sequence: 0, ..known }));
+        self.put_share(
+            partition,
+            Some(ShareRecord { leader_epoch, token: Some(token), sequence: 0, ..known }),
+        );
         Ok(ShareResponse::Loaded { state, token })
     }
 
-    fn write_share(&mut self, partition: TopicPartition, token: ShareToken, sequence: u64, state: ShareState) -> Result<ShareResponse> {
+    fn write_share(
+        &mut self,
+        partition: TopicPartition,
+        token: ShareToken,
+        sequence: u64,
+        state: ShareState,
+    ) -> Result<ShareResponse> {
         let Some(known) = self.share_with_token(partition, token) else { return Ok(ShareResponse::Fenced) };
         if sequence <= known.sequence {
             return Ok(if state == known.state { ShareResponse::Done } else { ShareResponse::Fenced });
@@ -173,7 +198,9 @@ impl GroupUpdate<'_> {
         self.groups.check_empty_or_new(&self.id, principal)?;
         for (partition, start) in &starts {
             if !self.groups.topics.has_partition(*partition) {
-                return Err(CoordinatorError::Invalid("cannot reset the offset of a partition that does not exist"));
+                return Err(CoordinatorError::Invalid(
+                    "cannot reset the offset of a partition that does not exist",
+                ));
             }
             check_start(*start)?;
         }
@@ -188,7 +215,10 @@ impl GroupUpdate<'_> {
     }
 
     fn share_with_token(&self, partition: TopicPartition, token: ShareToken) -> Option<&ShareRecord> {
-        self.state().shares.get(&partition).filter(|known| known.token == Some(token) || mutant::is_on(Mutant::ShareWriteFenced))
+        self.state()
+            .shares
+            .get(&partition)
+            .filter(|known| known.token == Some(token) || mutant::is_on(Mutant::ShareWriteFenced))
     }
 
     fn check_new_share(&self) -> Result<()> {
@@ -226,5 +256,9 @@ impl ShareRecord {
 }
 
 fn check_start(start: Offset) -> Result<()> {
-    if start > Offset::MAX { Err(CoordinatorError::Invalid("an offset is at most 9223372036854775807")) } else { Ok(()) }
+    if start > Offset::MAX {
+        Err(CoordinatorError::Invalid("an offset is at most 9223372036854775807"))
+    } else {
+        Ok(())
+    }
 }

@@ -169,8 +169,15 @@ fn any_record() -> impl Strategy<Value = Record> {
 
 /// The state is one byte, because a corrupted longer varint can decode and yet encode differently.
 fn any_share() -> impl Strategy<Value = ShareRecord> {
-(any::<u32>(), any::<Option<u64>>(), any::<u64>(), any::<i64>(), 0..128u64).prop_map(|(epoch, token, sequence, at, start)| ShareRecord {
-leader_epoch: LeaderEpoch(epoch), token: token.map(ShareToken), sequence, written_at: Timestamp(at), state: ShareState::at(Offset(start)) })
+    (any::<u32>(), any::<Option<u64>>(), any::<u64>(), any::<i64>(), 0..128u64).prop_map(
+        |(epoch, token, sequence, at, start)| ShareRecord {
+            leader_epoch: LeaderEpoch(epoch),
+            token: token.map(ShareToken),
+            sequence,
+            written_at: Timestamp(at),
+            state: ShareState::at(Offset(start)),
+        },
+    )
 }
 
 fn any_pending_offset() -> impl Strategy<Value = PendingOffset> {
@@ -230,7 +237,7 @@ fn any_request() -> impl Strategy<Value = Request> {
         assignor: rest.2,
         owned: rest.3,
         seen: None,
-interval: None,
+        interval: None,
         reads_max: None,
         kind: consumer.0,
         pattern: consumer.1,
@@ -298,13 +305,20 @@ fn record_encoding_is_stable() {
     member.kind = MemberKind::Consumer;
     member.pattern = Some(Pattern { source: ".".into(), named: Arc::new(["t".into()].into()) });
     assert_eq!(named(&member).1, format!("03{before}010100700101002e01000000010074"));
-member.kind = MemberKind::Share;
-member.pattern = None;
-assert_eq!(named(&member).1, format!("04{before}0101007000"));
-let share = ShareRecord { leader_epoch: LeaderEpoch(2), token: Some(ShareToken(3)), sequence: 4, written_at: Timestamp(5), state: ShareState::at(Offset(6)) };
-let (key, value) = hex(Record::Share { group: "g".into(), partition: partition("a", 7), value: Some(share) }.encode());
-assert_eq!(key, format!("010801006761{}07000000", "09".repeat(15)));
-assert_eq!(value, format!("01020000000103{0}04{0}05{0}0100000006", "00".repeat(7)));
+    member.kind = MemberKind::Share;
+    member.pattern = None;
+    assert_eq!(named(&member).1, format!("04{before}0101007000"));
+    let share = ShareRecord {
+        leader_epoch: LeaderEpoch(2),
+        token: Some(ShareToken(3)),
+        sequence: 4,
+        written_at: Timestamp(5),
+        state: ShareState::at(Offset(6)),
+    };
+    let (key, value) =
+        hex(Record::Share { group: "g".into(), partition: partition("a", 7), value: Some(share) }.encode());
+    assert_eq!(key, format!("010801006761{}07000000", "09".repeat(15)));
+    assert_eq!(value, format!("01020000000103{0}04{0}05{0}0100000006", "00".repeat(7)));
     let current = CurrentAssignment {
         epoch: Generation(-2),
         previous: Generation(1),

@@ -6,13 +6,15 @@ use quire_engine::group::classic::request::{ClassicRequest, JoinGroup};
 use quire_engine::group::coordinator::Input;
 use quire_engine::group::description::GroupState;
 use quire_engine::group::records::MemberKind;
-use quire_engine::group::{CoordinatorError, GroupSettings, Heartbeat, Request, Response, ShareRequest, ShareResponse, ShareToken};
+use quire_engine::group::{
+    CoordinatorError, GroupSettings, Heartbeat, Request, Response, ShareRequest, ShareResponse, ShareToken,
+};
 use quire_engine::share::{RecordState, ShareState, StateRun};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition};
 
 use crate::groups::rig::{
-    GROUP, Rig, commit_request, compact_log, error_code, heartbeat_request, join_request, offset, partition, partitions, reset_request,
-    test_topic_id, topics,
+    GROUP, Rig, commit_request, compact_log, error_code, heartbeat_request, join_request, offset, partition,
+    partitions, reset_request, test_topic_id, topics,
 };
 
 type Outcome = Result<ShareResponse, CoordinatorError>;
@@ -37,7 +39,15 @@ fn send(rig: &mut Rig, request: ShareRequest) -> Outcome {
 }
 
 fn try_load(rig: &mut Rig, epoch: u32, initial: Option<Offset>) -> Outcome {
-    send(rig, ShareRequest::Load { group: GROUP.into(), partition: partition("a", 0), leader_epoch: LeaderEpoch(epoch), initial })
+    send(
+        rig,
+        ShareRequest::Load {
+            group: GROUP.into(),
+            partition: partition("a", 0),
+            leader_epoch: LeaderEpoch(epoch),
+            initial,
+        },
+    )
 }
 
 /// Loads a partition that starts at offset 5.
@@ -49,11 +59,15 @@ fn load(rig: &mut Rig, epoch: u32) -> (ShareState, ShareToken) {
 }
 
 fn write(rig: &mut Rig, token: ShareToken, sequence: u64, state: ShareState) -> Outcome {
-    send(rig, ShareRequest::Write { group: GROUP.into(), partition: partition("a", 0), token, sequence, state })
+    send(
+        rig,
+        ShareRequest::Write { group: GROUP.into(), partition: partition("a", 0), token, sequence, state },
+    )
 }
 
 fn is_valid(rig: &mut Rig, token: ShareToken) -> bool {
-    send(rig, ShareRequest::Check { group: GROUP.into(), partition: partition("a", 0), token }) == Ok(ShareResponse::Done)
+    send(rig, ShareRequest::Check { group: GROUP.into(), partition: partition("a", 0), token })
+        == Ok(ShareResponse::Done)
 }
 
 fn reset(rig: &mut Rig, group: &str, start: u64) -> Outcome {
@@ -67,7 +81,8 @@ fn starts(rig: &mut Rig) -> Vec<(TopicPartition, u64)> {
 
 /// Returns a state in which every second record is finished.
 fn state(start: u64, runs: u64) -> ShareState {
-    let run = |at| StateRun { first: Offset(at), end: Offset(at + 1), state: RecordState::Finished, deliveries: 0 };
+    let run =
+        |at| StateRun { first: Offset(at), end: Offset(at + 1), state: RecordState::Finished, deliveries: 0 };
     ShareState { start: Offset(start), runs: (0..runs).map(|index| run(start + 1 + 2 * index)).collect() }
 }
 
@@ -82,7 +97,10 @@ fn every_member_gets_all_partitions_of_its_topics() {
     let both = &partitions("a", 0..2) | &partitions("b", [0]);
     assert_eq!(rig.join_group(share(join_request("n", &["a", "b", "missing"]))), (2, both.clone()));
     let group = rig.describe();
-    assert_eq!((group.protocol_name(), group.summary.state, &group.members[1].assigned), ("share", GroupState::Stable, &both));
+    assert_eq!(
+        (group.protocol_name(), group.summary.state, &group.members[1].assigned),
+        ("share", GroupState::Stable, &both)
+    );
     assert!(group.unassigned.is_empty());
     rig.handle(Input::Topics(topics(&[("a", 3), ("b", 1)])));
     assert_eq!(beat(&mut rig, 2), (3, Some(partitions("a", 0..3))));
@@ -92,7 +110,11 @@ fn every_member_gets_all_partitions_of_its_topics() {
     assert_eq!(rig.rejection(share(heartbeat_request("m", 5))), ErrorCode::FencedMemberEpoch);
     assert_eq!(rig.rejection(share(heartbeat_request("x", 4))), ErrorCode::UnknownMember);
     for epoch in [-1, 0, 4] {
-        let foreign = Heartbeat { principal: "other".into(), topics: Some(vec!["a".into()]), ..heartbeat_request("m", epoch) };
+        let foreign = Heartbeat {
+            principal: "other".into(),
+            topics: Some(vec!["a".into()]),
+            ..heartbeat_request("m", epoch)
+        };
         assert_eq!(rig.rejection(share(foreign)), ErrorCode::NotAuthorized);
     }
 }
@@ -103,7 +125,8 @@ fn changed_timing_applies_at_the_next_heartbeat() {
         let mut rig = Rig::with_topics(topics(&[("a", 1)]));
         rig.join_group(Heartbeat { kind, ..join_request("m", &["a"]) });
         let [session, interval] = [90, 40].map(|seconds| Some(Duration::from_secs(seconds)));
-        let response = rig.expect_heartbeat(Heartbeat { kind, session, interval, ..heartbeat_request("m", 1) });
+        let response =
+            rig.expect_heartbeat(Heartbeat { kind, session, interval, ..heartbeat_request("m", 1) });
         assert_eq!(Some(response.interval), interval);
         rig.wait(Duration::from_secs(89));
         assert!(rig.removed.is_empty());
@@ -132,13 +155,17 @@ fn only_the_latest_load_can_write() {
     assert_eq!(write(&mut rig, first, 3, state(9, 0)), Ok(ShareResponse::Fenced));
     assert_eq!(write(&mut rig, second, 1, state(9, 2)), Ok(ShareResponse::Done));
     let metrics = rig.coordinator().groups().committed_offsets(9).remove(0);
-    assert_eq!((metrics.offsets, metrics.finished), (vec![(partition("a", 0), Offset(9))], [(partition("a", 0), 2)].into()));
+    assert_eq!(
+        (metrics.offsets, metrics.finished),
+        (vec![(partition("a", 0), Offset(9))], [(partition("a", 0), 2)].into())
+    );
 }
 
 #[test]
 fn resets_and_deletions_need_an_empty_group_and_fence_the_leader() {
     let mut rig = with_worker(GroupSettings::default());
-    let delete = ShareRequest::DeleteOffsets { group: GROUP.into(), topics: ["a", "b"].map(test_topic_id).into() };
+    let delete =
+        ShareRequest::DeleteOffsets { group: GROUP.into(), topics: ["a", "b"].map(test_topic_id).into() };
     let (_, first) = load(&mut rig, 1);
     assert_eq!(error_code(reset(&mut rig, GROUP, 2)), ErrorCode::GroupNotEmpty);
     assert_eq!(error_code(send(&mut rig, delete.clone())), ErrorCode::GroupNotEmpty);
@@ -172,7 +199,10 @@ fn a_group_keeps_its_type() {
         assert_eq!(rig.request(request).err(), wrong(true));
     }
     let join = ClassicRequest::Join(JoinGroup { group: GROUP.into(), ..JoinGroup::default() });
-    assert_eq!(rig.request(Request::Classic(join)), Err(CoordinatorError::OtherProtocol { group: GROUP.into(), have: "share".into() }));
+    assert_eq!(
+        rig.request(Request::Classic(join)),
+        Err(CoordinatorError::OtherProtocol { group: GROUP.into(), have: "share".into() })
+    );
     let mut rig = Rig::with_one_member();
     assert_eq!(rig.heartbeat(share(join_request("m", &["a"]))).err(), wrong(false));
     assert_eq!(try_load(&mut rig, 1, Some(Offset(0))).err(), wrong(false));
@@ -182,7 +212,10 @@ fn a_group_keeps_its_type() {
 #[test]
 fn an_idle_queue_keeps_its_place_as_long_as_its_topic() {
     let year = Duration::from_secs(365 * 24 * 3600);
-    let mut rig = with_worker(GroupSettings { offsets_retention: Some(Duration::from_secs(60)), ..GroupSettings::default() });
+    let mut rig = with_worker(GroupSettings {
+        offsets_retention: Some(Duration::from_secs(60)),
+        ..GroupSettings::default()
+    });
     load(&mut rig, 1);
     leave(&mut rig);
     rig.wait(year);

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use kafka_protocol::messages::{
-    ShareGroupDescribeRequest, ShareGroupDescribeResponse, ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse, TopicName,
-    share_group_describe_response as described, share_group_heartbeat_response as assigned,
+    ShareGroupDescribeRequest, ShareGroupDescribeResponse, ShareGroupHeartbeatRequest,
+    ShareGroupHeartbeatResponse, TopicName, share_group_describe_response as described,
+    share_group_heartbeat_response as assigned,
 };
 use quire_engine::controller::Image;
 use quire_engine::group::Generation;
@@ -16,7 +17,9 @@ use crate::error::RequestError;
 use crate::handlers::groups;
 use crate::listeners::kafka::client::Client;
 use crate::listeners::kafka::concurrently::concurrently;
-use crate::listeners::kafka::consumer_group::{by_topic, may_describe_assignments, missing_permission, send_heartbeat, state_name};
+use crate::listeners::kafka::consumer_group::{
+    by_topic, may_describe_assignments, missing_permission, send_heartbeat, state_name,
+};
 use crate::listeners::kafka::errors::{self, Failure, RequestKind};
 use crate::listeners::kafka::metadata::{str_bytes, topic_uuid};
 use crate::listeners::kafka::operations;
@@ -24,7 +27,11 @@ use crate::listeners::kafka::operations;
 /// The name of Kafka's only assignor for share groups.
 const ASSIGNOR: &str = "simple";
 
-pub(in crate::listeners::kafka) async fn heartbeat(client: &Client, client_id: &str, request: ShareGroupHeartbeatRequest) -> ShareGroupHeartbeatResponse {
+pub(in crate::listeners::kafka) async fn heartbeat(
+    client: &Client,
+    client_id: &str,
+    request: ShareGroupHeartbeatRequest,
+) -> ShareGroupHeartbeatResponse {
     let topics = request.subscribed_topic_names.as_deref().unwrap_or_default();
     let result = match check_required_fields(&request) {
         Ok(()) => send_heartbeat(client, decode_heartbeat(client, client_id, &request)).await,
@@ -34,7 +41,9 @@ pub(in crate::listeners::kafka) async fn heartbeat(client: &Client, client_id: &
     match result {
         Ok(Some(response)) => encode_response(&response),
         Ok(None) => empty.with_member_id(Some(request.member_id)).with_member_epoch(request.member_epoch),
-        Err(failure) => empty.with_error_code(failure.error_code).with_error_message(Some(failure.message.into())),
+        Err(failure) => {
+            empty.with_error_code(failure.error_code).with_error_message(Some(failure.message.into()))
+        }
     }
 }
 
@@ -46,7 +55,9 @@ fn check_required_fields(request: &ShareGroupHeartbeatRequest) -> Result<(), Fai
         "the member id is empty: the client must choose one"
     } else if epoch < Generation::LEAVE_EPOCH {
         "the member epoch must be at least -1"
-    } else if epoch == Generation::JOIN_EPOCH && request.subscribed_topic_names.as_ref().is_none_or(Vec::is_empty) {
+    } else if epoch == Generation::JOIN_EPOCH
+        && request.subscribed_topic_names.as_ref().is_none_or(Vec::is_empty)
+    {
         "a member that joins must send topic names"
     } else {
         return Ok(());
@@ -88,32 +99,42 @@ fn encode_response(response: &HeartbeatResponse) -> ShareGroupHeartbeatResponse 
 }
 
 /// Handles ShareGroupDescribe, with one result for each distinct group.
-pub(in crate::listeners::kafka) async fn describe(client: &Client, mut request: ShareGroupDescribeRequest) -> ShareGroupDescribeResponse {
+pub(in crate::listeners::kafka) async fn describe(
+    client: &Client,
+    mut request: ShareGroupDescribeRequest,
+) -> ShareGroupDescribeResponse {
     let mut seen = BTreeSet::new();
     request.group_ids.retain(|group| seen.insert(group.clone()));
     let with_operations = request.include_authorized_operations;
     let results = concurrently(request.group_ids, |group| async move {
-        let response = match describe_group(client, &group).await {
-            Ok(found) if with_operations => {
-                found.with_authorized_operations(operations::allowed_on_group(client, &client.caller.image(), &group))
-            }
-            Ok(found) => found,
-            Err(failure) => described::DescribedGroup::default().with_error_code(failure.error_code).with_error_message(Some(failure.message.into())),
-        };
+        let response =
+            match describe_group(client, &group).await {
+                Ok(found) if with_operations => found.with_authorized_operations(
+                    operations::allowed_on_group(client, &client.caller.image(), &group),
+                ),
+                Ok(found) => found,
+                Err(failure) => described::DescribedGroup::default()
+                    .with_error_code(failure.error_code)
+                    .with_error_message(Some(failure.message.into())),
+            };
         response.with_group_id(group)
     });
     ShareGroupDescribeResponse::default().with_groups(results.await)
 }
 
 async fn describe_group(client: &Client, name: &str) -> Result<described::DescribedGroup, Failure> {
-    let failure = |error: RequestError| Failure::new(errors::error_code(error.code, RequestKind::Group), error.message);
+    let failure =
+        |error: RequestError| Failure::new(errors::error_code(error.code, RequestKind::Group), error.message);
     client.check_coordinator_known(name).map_err(failure)?;
     let group = groups::describe_members(&client.caller, name).await.map_err(failure)?;
     if group.summary.protocol != Protocol::Share {
         return Err(Failure::new(errors::GROUP_ID_NOT_FOUND, format!("group {name:?} is not a share group")));
     }
     if !may_describe_assignments(client, &group) {
-        return Err(Failure::new(errors::TOPIC_AUTHORIZATION_FAILED, "no permission to describe a topic of the group"));
+        return Err(Failure::new(
+            errors::TOPIC_AUTHORIZATION_FAILED,
+            "no permission to describe a topic of the group",
+        ));
     }
     let image = client.caller.image();
     Ok(described::DescribedGroup::default()
@@ -127,7 +148,8 @@ async fn describe_group(client: &Client, name: &str) -> Result<described::Descri
 fn encode_member(image: &Image, member: &MemberDescription) -> described::Member {
     let record = &member.record;
     let topics = by_topic(&member.assigned).into_iter().filter_map(|(topic, indexes)| {
-        let encoded = described::TopicPartitions::default().with_topic_id(topic_uuid(topic)).with_partitions(indexes);
+        let encoded =
+            described::TopicPartitions::default().with_topic_id(topic_uuid(topic)).with_partitions(indexes);
         Some(encoded.with_topic_name(TopicName(str_bytes(&image.topic(topic)?.name))))
     });
     described::Member::default()

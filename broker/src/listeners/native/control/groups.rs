@@ -177,7 +177,7 @@ fn decode_heartbeat(caller: &Caller, request: control::GroupHeartbeatRequest) ->
         seen: request.seen_revision,
         reads_max: request.reads_max,
         kind: MemberKind::Native,
-interval: None,
+        interval: None,
         pattern: None,
     })
 }
