@@ -8,16 +8,19 @@ use super::Groups;
 
 impl Groups {
     /// Returns every group's offsets, without those of open transactions. A plain commit counts before it is committed in the log,
-    /// because the application has already processed its records.
+    /// because the application has already processed its records. A share group has only its start offsets, so a restore delivers
+    /// the finished records after them again.
     pub fn offsets_for_cut(&self) -> Vec<(Arc<str>, GroupCut)> {
         let groups = self.groups.iter().map(|(group, state)| {
             let offsets = state.offsets.iter().map(|(id, it)| {
                 (*id, CutOffset { offset: it.offset, negative: it.negative, metadata: it.metadata.clone() })
             });
-            (
-                group.clone(),
-                GroupCut { owner: state.owner().cloned(), is_share: false, offsets: offsets.collect() },
-            )
+            let starts = state
+                .shares
+                .iter()
+                .map(|(id, it)| (*id, CutOffset { offset: it.state.start, ..CutOffset::default() }));
+            let offsets = offsets.chain(starts).collect();
+            (group.clone(), GroupCut { owner: state.owner().cloned(), is_share: state.is_share(), offsets })
         });
         groups.collect()
     }

@@ -11,6 +11,7 @@ use quire_protocol::{Timestamp, group_name, limits};
 use super::error::Result;
 use super::records::{CommittedOffset, Record};
 use super::request::{NotCopied, Response};
+use super::share::STATE_BYTES_MIN;
 use super::{GroupUpdate, Groups};
 
 impl Groups {
@@ -21,9 +22,22 @@ impl Groups {
         cut: GroupCut,
     ) -> Result<(Vec<Record>, Response)> {
         group_name::check_len(group)?;
+        if self.check_type(group, cut.is_share).is_err() {
+            let refused = cut.offsets.into_keys().map(|id| (id, NotCopied::CommittedHere)).collect();
+            return Ok((Vec::new(), Response::OffsetsCopied { refused }));
+        }
         let (mut change, mut refused) = (GroupUpdate::of(self, group, now), Vec::new());
         for (partition, CutOffset { offset, negative, metadata }) in cut.offsets {
             if change.groups.topics.has_partition(partition) {
+                continue;
+            }
+            if cut.is_share {
+                let more = if change.state().shares.contains_key(&partition) { 0 } else { STATE_BYTES_MIN };
+                if change.groups.copy_fits_quota(group, more) && change.state().has_room_for(partition) {
+                    change.store_share_start(partition, offset);
+                } else {
+                    refused.push((partition, NotCopied::TooMany));
+                }
                 continue;
             }
             let value = CommittedOffset {

@@ -88,7 +88,8 @@ impl RestoreJob {
         records
             .sort_by_key(|record| !matches!(record, Record::AclBindingAdded(binding) if binding.is_denial()));
         // The settings of a group can be several times as large as a permission.
-        let (groups, others): (Vec<_>, Vec<_>) = records.into_iter().partition(|record| matches!(record, Record::GroupConfigChanged { .. }));
+        let (groups, others): (Vec<_>, Vec<_>) =
+            records.into_iter().partition(|record| matches!(record, Record::GroupConfigChanged { .. }));
         let groups = groups.chunks(limits::RAFT_APPEND_BYTES / limits::GROUP_CONFIG_BYTES_MAX);
         for records in others.chunks(limits::ACCESS_ITEMS_AT_ONCE).chain(groups) {
             self.propose(records).await?;
@@ -142,7 +143,7 @@ impl RestoreJob {
         let groups = parts.iter().zip(refused).filter(|(_, refused)| *refused > 0);
         Ok(groups
             .map(|((group, _), _)| {
-                format!("group {group:?} lacks offsets, because they exceed the limits for groups")
+                format!("group {group:?} lacks offsets: they exceed the limits for groups, or a group of another type has its name")
             })
             .collect())
     }

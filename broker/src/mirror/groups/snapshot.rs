@@ -72,9 +72,11 @@ impl GroupCopier {
 
         let listed = source.groups(&before).await;
         let mut groups = with_unlisted(listed.groups, &stored, &before);
-        groups.retain(|it| {
-            it.protocol_type != "share" && led.contains_key(&partition_of(&it.name, coordinator_count))
-        });
+        groups.retain(|it| led.contains_key(&partition_of(&it.name, coordinator_count)));
+        let share_groups = groups.extract_if(.., |it| it.protocol_type == "share");
+        let warnings = Vec::from_iter(share_groups.filter(|_| purpose == Purpose::Promote).map(|it| {
+            format!("share group {:?} is not copied: if it reads these topics, reset it here, or it skips its backlog", it.name)
+        }));
         let fetched = if purpose == Purpose::Promote && groups.len() * partitions.len() <= NAMED_OFFSETS_MAX {
             let all =
                 topics.iter().flat_map(|topic| topic.partitions.iter().map(|it| (&topic.name, it.index.0)));
@@ -90,16 +92,8 @@ impl GroupCopier {
 
         let error = listed.failures.first().map(ToString::to_string).or_else(|| missing_coordinator(&before));
         let topics = topics.into_iter().map(|topic| (topic.id, topic)).collect();
-        let mut snapshot = Snapshot {
-            purpose,
-            read_at,
-            led,
-            topics,
-            partitions,
-            groups: BTreeMap::new(),
-            error,
-            warnings: Vec::new(),
-        };
+        let mut snapshot =
+            Snapshot { purpose, read_at, led, topics, partitions, groups: BTreeMap::new(), error, warnings };
         snapshot.check_topics();
         snapshot.add_groups(best_responses(groups, fetched), &stored);
         Ok(snapshot)

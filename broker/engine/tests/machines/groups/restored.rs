@@ -34,3 +34,20 @@ fn a_restored_topic_appears_with_exactly_the_restored_offsets() {
     rig.handle(restored(3));
     assert_eq!(rig.offsets(), [(partition("a", 0), 7), (partition("a", 2), 0)].into());
 }
+
+#[test]
+fn a_restored_share_group_keeps_its_type_and_start_offset() {
+    let mut rig = Rig::with_topics(topics(&[]));
+    let offsets = [(partition("a", 0), CutOffset { offset: Offset(7), ..CutOffset::default() })].into();
+    let cut = GroupCut { owner: Some("shop".into()), is_share: true, offsets };
+    for (is_share, count) in [(true, 0), (false, 1)] {
+        let response = rig.request(Request::RestoreOffsets {
+            group: GROUP.into(),
+            cut: GroupCut { is_share, ..cut.clone() },
+        });
+        assert!(matches!(response, Ok(Response::OffsetsCopied { refused }) if refused.len() == count));
+    }
+    rig.become_leader();
+    rig.handle(Input::Topics(Arc::new(Topics::new([Topic { is_restored: true, ..topic("a", 1) }], []))));
+    assert_eq!(rig.replay_log(topics(&[("a", 1)])).offsets_for_cut(), [(GROUP.into(), cut)]);
+}

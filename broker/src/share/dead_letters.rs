@@ -1,0 +1,270 @@
+//! Builds a share group's dead letters as Kafka does, and appends them to the group's dead-letter topic.
+//!
+//! A record that cannot be read or does not fit gets a letter with only headers, because it must not hold its partition back forever.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quire_engine::controller::Image;
+use quire_engine::controller::image::Topic;
+use quire_engine::group_config::ShareConfig;
+use quire_engine::share::{DueLetters, RejectCause};
+use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Header, Record, Records};
+use quire_protocol::dead_letter::{HEADERS, TOPIC_PREFIX, TOPIC_SETTING};
+use quire_protocol::rpc::peer::{DeadLettersRequest, DeadLettersResponse, request, response};
+use quire_protocol::topic_config::archive::is_on;
+use quire_protocol::{ErrorCode, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits};
+
+use crate::budget::Budget;
+use crate::clock::{Clock, SystemClock};
+use crate::cluster::ClusterView;
+use crate::error::{RequestError, Result};
+use crate::log_throttle::LogThrottle;
+use crate::metadata_log::Metadata;
+use crate::peers::append::{append_as_leader, call_leader};
+use crate::peers::{failure, request_kind};
+use crate::shard::Partitions;
+
+/// A batch must fit one request between brokers.
+const BATCH_BYTES_MAX: usize = limits::PEER_MESSAGE_BYTES_MAX - 1024;
+/// The most batches that one broker has in flight.
+const APPENDS_MAX: usize = 16;
+/// The most batches that one broker builds at once. Each may need [`limits::LARGE_VALIDATION_BYTES`] to decompress its originals.
+const BUILDS_MAX: usize = 2;
+
+/// Writes the dead letters of this broker's share partitions. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct DeadLetters {
+    cluster: ClusterView,
+    clock: SystemClock,
+    /// Each dead-letter topic counts as one user of these budgets, so a stalled topic leaves room for the others.
+    appends: Arc<Budget>,
+    builds: Arc<Budget>,
+    warnings: Arc<LogThrottle>,
+}
+
+/// The fields that the letters of one batch share.
+struct LetterBatch {
+    group: Arc<str>,
+    topic: Arc<str>,
+    partition: PartitionIndex,
+    now: Timestamp,
+    bytes_max: usize,
+}
+
+impl DeadLetters {
+    /// Serves the appends of all brokers, this one included.
+    pub(crate) fn start(cluster: &ClusterView, partitions: Partitions, clock: SystemClock) -> DeadLetters {
+        cluster.peers.register(request_kind!(DeadLetters), partitions, |partitions, _, request| async move {
+            let Some(topic) = TopicId::from_slice(&request.topic_id) else {
+                return failure(ErrorCode::InvalidRequest, "the topic id is malformed");
+            };
+            let id = TopicPartition { topic, partition: PartitionIndex(request.partition) };
+            match append_as_leader(&partitions, id, request.batch).await {
+                Ok(()) => response::Body::DeadLetters(DeadLettersResponse {}),
+                Err(error) => failure(error.code, error.message),
+            }
+        });
+        let (appends, builds) = (Budget::new(APPENDS_MAX, 1), Budget::new(BUILDS_MAX, 1));
+        DeadLetters { cluster: cluster.clone(), clock, appends, builds, warnings: Arc::default() }
+    }
+
+    /// Fails if the group's topic takes no dead letters.
+    pub(crate) fn check_topic(&self, group: &str, config: &ShareConfig) -> Result<()> {
+        find_topic(&self.cluster.metadata.image(), config)
+            .map(drop)
+            .inspect_err(|error| self.warn(group, error))
+    }
+
+    /// Appends one batch with the first letters of `due`, which is not empty. Returns the offset below which the letters are committed.
+    /// After an error they may still be. `batches` has the records to copy, in ascending order.
+    pub(crate) async fn write(
+        &self,
+        group: &Arc<str>,
+        origin: TopicPartition,
+        config: &ShareConfig,
+        due: Vec<DueLetters>,
+        batches: Vec<Bytes>,
+    ) -> Result<Offset> {
+        let ClusterView { metadata, peers, .. } = &self.cluster;
+        let image = metadata.image();
+        let topic = find_topic(&image, config)?;
+        let source = image
+            .topic(origin.topic)
+            .ok_or_else(|| RequestError::unavailable("the records' topic was deleted"))?;
+        let _append = self.appends.open_account(&topic.name).reserve_briefly().await;
+        let turn = self.builds.open_account(&topic.name).reserve_briefly().await;
+        let letters = LetterBatch {
+            group: group.clone(),
+            topic: source.name.clone(),
+            partition: origin.partition,
+            // The controller's clock may be ahead, and a replay does not read the original of a letter that is older than its topic.
+            now: self.clock.now().timestamp.max(source.created_at),
+            bytes_max: topic.config.message_bytes_max.min(BATCH_BYTES_MAX),
+        };
+        let built = tokio::task::spawn_blocking(move || {
+            let _turn = turn;
+            letters.build(&due, &batches)
+        });
+        let (batch, end) = built.await.map_err(|_| RequestError::shutting_down())?;
+        let partition = origin.partition.0 % topic.partitions.len() as u32;
+        let request = request::Body::DeadLetters(DeadLettersRequest {
+            topic_id: topic.id.0.to_vec().into(),
+            partition,
+            batch,
+        });
+        let id = TopicPartition { topic: topic.id, partition: PartitionIndex(partition) };
+        let appended =
+            call_leader(metadata, id, |leader, time_max| peers.call_for_clients(leader, request, time_max))
+                .await;
+        appended
+            .map(|()| end)
+            .map_err(|error| {
+                RequestError::new(error.code, format!("{}: {}", image.partition_name(id), error.message))
+            })
+            .inspect_err(|error| self.warn(group, error))
+    }
+
+    fn warn(&self, group: &str, error: &RequestError) {
+        if self.warnings.try_log().is_some() {
+            tracing::warn!(group, %error, "rejected records wait, because their dead letters cannot be written");
+        }
+    }
+}
+
+fn find_topic<'a>(image: &'a Image, config: &ShareConfig) -> Result<&'a Topic> {
+    let name = config.dead_letter_topic.as_deref().unwrap_or_default();
+    let why = match image.topic_named(name) {
+        _ if !name.starts_with(TOPIC_PREFIX) => {
+            format!("cannot take dead letters, because its name does not start with {TOPIC_PREFIX:?}")
+        }
+        None => format!("does not exist; create it with {TOPIC_SETTING}=true"),
+        Some(topic) if !is_on(&topic.notes.inert, TOPIC_SETTING) => {
+            format!("needs the setting {TOPIC_SETTING}=true")
+        }
+        Some(topic) => return Ok(topic),
+    };
+    Err(RequestError::new(ErrorCode::NotPossible, format!("topic {name:?} {why}")))
+}
+
+impl LetterBatch {
+    /// Returns a batch with as many letters as fit, and the offset after the last of their records.
+    fn build(&self, due: &[DueLetters], batches: &[Bytes]) -> (Bytes, Offset) {
+        let opened = batches.iter().filter_map(|batch| {
+            let header = BatchHeader::parse(batch).ok()?;
+            let run = due.get(due.partition_point(|run| run.end <= header.base_offset))?;
+            (run.first <= header.last_offset() && !header.is_control)
+                .then(|| Records::open(&header, batch).ok())?
+        });
+        let mut originals = opened.flatten().flatten().peekable();
+        let (mut builder, mut end) = (BatchBuilder::new(Compression::None), Offset::ZERO);
+        for (run, offset) in
+            due.iter().flat_map(|run| (run.first.0..run.end.0).map(move |at| (run, Offset(at))))
+        {
+            while originals.next_if(|record| record.offset < offset).is_some() {}
+            let (key, value) =
+                originals.next_if(|it| it.offset == offset).map(|it| (it.key, it.value)).unwrap_or_default();
+            let letter = Record { key, value, timestamp: None, headers: self.headers(run, offset) };
+            if builder.encoded_len() + BatchBuilder::record_len_max(&letter) > self.bytes_max {
+                if builder.is_empty() {
+                    return (self.build_oversized(letter), Offset(offset.0 + 1));
+                }
+                break;
+            }
+            builder.push(&letter, self.now).expect("the letter fits");
+            end = Offset(offset.0 + 1);
+        }
+        (builder.finish().expect("the letters fit"), end)
+    }
+
+    fn build_oversized(&self, letter: Record) -> Bytes {
+        let encode = |letter: &Record, compression| {
+            let mut builder = BatchBuilder::new(compression);
+            builder.push(letter, self.now).and_then(|()| builder.finish())
+        };
+        match encode(&letter, Compression::Zstd) {
+            Ok(batch) if batch.len() <= self.bytes_max => batch,
+            // The key goes too, because a key without a value is the copy of a tombstone.
+            _ => encode(&Record { key: None, value: None, ..letter }, Compression::None)
+                .expect("the headers fit any topic"),
+        }
+    }
+
+    fn headers(&self, run: &DueLetters, offset: Offset) -> Vec<Header> {
+        // Programs match on Kafka's texts.
+        let cause = match run.cause {
+            RejectCause::Member => "Offset rejected by client.",
+            RejectCause::DeliveryLimit => "Offset delivery count exceeded the threshold.",
+        };
+        let values: [&dyn ToString; 6] =
+            [&self.topic, &self.partition.0, &offset.0, &self.group, &run.deliveries, &cause];
+        let header = |(key, value): (&str, &dyn ToString)| Header {
+            key: key.into(),
+            value: Some(value.to_string().into()),
+        };
+        HEADERS.into_iter().zip(values).map(header).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_protocol::batch::RecordView;
+    use quire_protocol::rng::SplitMix64;
+
+    use super::*;
+
+    /// Builds letters for these runs of a compressed batch with these values.
+    fn build(values: &[Bytes], runs: &[(u64, u64)]) -> (Vec<RecordView>, u64) {
+        let mut originals = BatchBuilder::new(Compression::Gzip);
+        values
+            .iter()
+            .for_each(|it| originals.push(&Record::new("k", it.clone()), Timestamp(1)).expect("it fits"));
+        let run = |&(first, end)| DueLetters {
+            first: Offset(first),
+            end: Offset(end),
+            deliveries: 4,
+            cause: RejectCause::Member,
+        };
+        let letters = LetterBatch {
+            group: "g".into(),
+            topic: "t".into(),
+            partition: PartitionIndex(7),
+            now: Timestamp(9),
+            bytes_max: 1024,
+        };
+        let (batch, end) =
+            letters.build(&Vec::from_iter(runs.iter().map(run)), &[originals.finish().expect("it fits")]);
+        assert!(batch.len() <= 1024);
+        let records = Records::open(&BatchHeader::check(&batch).expect("a batch"), &batch).expect("records");
+        (records.map(|it| it.expect("a record")).collect(), end.0)
+    }
+
+    #[test]
+    fn letters_have_kafkas_headers_and_copy_the_records_that_exist() {
+        let (letters, end) = build(&["a", "b", "c"].map(Bytes::from), &[(0, 1), (2, 4)]);
+        assert_eq!(
+            Vec::from_iter(letters.iter().map(|it| it.value.clone())),
+            [Some("a".into()), Some("c".into()), None]
+        );
+        assert_eq!((letters[1].timestamp, end), (Timestamp(9), 4));
+        let value = |name| {
+            Header::last_value(&letters[1].headers, &format!("__dlq.errors.{name}")).expect("a header")
+        };
+        assert_eq!(
+            ["topic", "partition", "offset", "group", "delivery.count", "message"].map(value),
+            ["t", "7", "2", "g", "4", "Offset rejected by client."].map(str::as_bytes)
+        );
+    }
+
+    #[test]
+    fn an_oversized_record_is_compressed_or_left_out_of_its_letter() {
+        let mut random = SplitMix64::new(1);
+        let values =
+            ["a".into(), vec![0; 5000].into(), (0..1000).map(|_| random.below(256) as u8).collect::<Bytes>()];
+        for (first, value) in (0..).zip([Some(&values[0]), Some(&values[1]), None]) {
+            let (letters, end) = build(&values, &[(first, 4)]);
+            assert_eq!((letters.len(), end), (1, first + 1));
+            assert_eq!((letters[0].key.is_some(), letters[0].value.as_ref()), (value.is_some(), value));
+        }
+    }
+}
