@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from harness import installs
-from harness.apache import CLUSTER_ID, DELETE_SOON, KAFKA_JVM
+from harness.apache import CLUSTER_ID, DELETE_SOON, KAFKA_JVM, QUICK_SHARE_GROUPS
 from harness.installs import installed, java
 from harness.processes import Process, kill, processor_seconds, reserve_address, run, start, wait_for
 
@@ -45,6 +45,8 @@ offsets.topic.num.partitions=1
 transaction.state.log.replication.factor={brokers}
 transaction.state.log.min.isr={majority}
 transaction.state.log.num.partitions=1
+share.coordinator.state.topic.replication.factor={brokers}
+share.coordinator.state.topic.min.isr={majority}
 group.initial.rebalance.delay.ms=0
 """
 CLIENT = """
@@ -155,7 +157,7 @@ class KafkaSide:
         voters = ",".join(f"{number}@{controller}" for number, controller in enumerate(controllers, 1))
         shared = {"voters": voters, "brokers": len(controllers), "majority": len(controllers) // 2 + 1}
         shared["protocol"] = "SSL" if setup.kafka_replicates_with_tls else "PLAINTEXT"
-        more = tls + DELETE_SOON + SYNCED * setup.kafka_syncs_every_log
+        more = tls + DELETE_SOON + QUICK_SHARE_GROUPS + SYNCED * setup.kafka_syncs_every_log
         files = []
         for number, (address, controller) in enumerate(zip(self.addresses, controllers), 1):
             own = {"number": number, "address": address, "controller": controller, "data": self.folder / f"data{number}"}
