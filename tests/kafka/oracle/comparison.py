@@ -24,6 +24,7 @@ from .scripts import (
     quotas,
     records,
     settings,
+    share_groups,
     topics,
     transactions,
     users,
@@ -31,7 +32,7 @@ from .scripts import (
 from .shapes import UNLISTED
 
 SCRIPTS: list[Callable[..., None]] = topics.SCRIPTS + settings.SCRIPTS + records.SCRIPTS + groups.SCRIPTS + batches.SCRIPTS
-SCRIPTS += consumer_groups.SCRIPTS
+SCRIPTS += consumer_groups.SCRIPTS + share_groups.SCRIPTS
 SCRIPTS += odd.SCRIPTS + logins.SCRIPTS + users.SCRIPTS
 SCRIPTS += operators.SCRIPTS + descriptions.SCRIPTS
 SCRIPTS += acls.SCRIPTS + quotas.SCRIPTS + transactions.SCRIPTS

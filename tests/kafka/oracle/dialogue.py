@@ -10,7 +10,7 @@ from .connection import Connection
 
 # The protocol promises neither the wording of messages nor the order of lists. These fields identify an element.
 IDENTIFIERS = ["PartitionIndex", "Index", "Partition", "Name", "Topic", "ResourceName", "GroupId", "MemberId", "ApiKey"]
-IDENTIFIERS += ["User", "Mechanism"]
+IDENTIFIERS += ["User", "Mechanism", "TopicName"]
 # Each broker chooses these itself. They are compared as "the first such value", "the second", and so on.
 CHOSEN = {"TopicId": "id", "ClusterId": "cluster", "MemberId": "member", "Leader": "member", "ProducerId": "producer",
           "Port": "port", "LogDir": "folder"}

@@ -29,6 +29,8 @@ mod operators;
 mod permissions;
 mod records;
 mod refusals;
+mod share_groups;
+mod share_worker;
 mod sharing;
 mod throttling;
 mod topics;

@@ -16,7 +16,7 @@ use super::records::{batch, fetch_request, only_partition, produce_request, reco
 use super::{Client, start_with_topic};
 use crate::support::{RawClient, TIMEOUT, TestBroker};
 
-async fn set_quota(broker: &TestBroker, kind: QuotaKind, limit: u64) -> Result<()> {
+pub(super) async fn set_quota(broker: &TestBroker, kind: QuotaKind, limit: u64) -> Result<()> {
     let change = QuotaChange::new(QuotaEntity::client_id("test")).set(kind, limit);
     let admin = RawClient::connect(&broker.broker).await?;
     let changed = admin.rpc(request::Body::ChangeQuota((&change).into())).await?;

@@ -9,6 +9,7 @@ from ..access import AccessScript, User, entry
 from ..batches import batch
 from .acls import ALLOW, ANY
 from .descriptions import OFFSETS
+from .share_groups import ACCEPT, join_until_assigned, without_counters
 from .transactions import TRANSACTIONAL
 from .users import upsertion
 
@@ -381,6 +382,70 @@ def consumer_describe(user: User) -> None:
     send("assigned topic", user.guarded)
     user.admin.ask("ConsumerGroupHeartbeat", None, **joining(user.open, [existing(user)[1], (MISSING, UNKNOWN_ID)]))
     send("topics that are not assigned", user.open)
+
+
+# Share groups
+
+
+def share_group(user: User, *, is_empty: bool = False) -> str:
+    """Makes the user's guarded group a share group with start offsets in both topics."""
+    wait_for_groups(user)
+    names = [name for name, _ in existing(user)]
+    topics = [dict(TopicName=name, Partitions=[dict(PartitionIndex=0, StartOffset=0)]) for name in names]
+    user.admin.ask("AlterShareGroupOffsets", None, GroupId=user.guarded, Topics=topics)
+    if not is_empty:
+        join_until_assigned(user.admin, user.guarded, names)
+    return user.guarded
+
+
+@needs("ShareGroupHeartbeat", "Read group", "Describe topic")
+def share_heartbeat(user: User) -> None:
+    wait_for_groups(user)
+    for number, (step, topics) in enumerate(topic_lists(user)):
+        body = dict(GroupId=f"{user.guarded}-{number}", MemberId="a", SubscribedTopicNames=[name for name, _ in topics])
+        user.send(step, lambda answer: answer.update(without_counters(answer), Assignment=None), **body)
+
+
+@needs("ShareGroupDescribe", "Describe group", "Describe topic")
+def share_describe(user: User) -> None:
+    def summarize(answer: Any) -> None:
+        for group in answer["Groups"]:
+            group.update(without_counters(group), Members=len(group["Members"]))
+
+    user.send("mixed groups", summarize, GroupIds=[share_group(user), user.open], IncludeAuthorizedOperations=True)
+
+
+@needs("ShareFetch", "Read group", "Read topic")
+@needs("ShareAcknowledge", "Read group", "Read topic")
+def share_session(user: User) -> None:
+    def summarize(answer: Any) -> None:
+        answer.update(without_counters(answer))
+        with_names(user, "Responses")(answer)
+
+    session = dict(GroupId=share_group(user), MemberId="a")
+    ids = [UNKNOWN_ID, *(id for _, id in existing(user))]
+    topics = [dict(TopicId=id, Partitions=[dict(PartitionIndex=0)]) for id in ids]
+    user.ask("ShareFetch", None, **session, MaxWaitMs=300, MinBytes=1, MaxRecords=1, BatchSize=1, Topics=topics[1:])
+    batches = [dict(FirstOffset=0, LastOffset=0, AcknowledgeTypes=[ACCEPT])]
+    topics = [dict(TopicId=id, Partitions=[dict(PartitionIndex=0, AcknowledgementBatches=batches)]) for id in ids]
+    limits = dict(MaxRecords=1, BatchSize=1) if user.api == "ShareFetch" else {}
+    user.send("mixed topics", summarize, **session, **limits, ShareSessionEpoch=1, Topics=topics)
+
+
+@needs("DescribeShareGroupOffsets", "Describe group", "Describe topic")
+def describe_share_offsets(user: User) -> None:
+    group = share_group(user, is_empty=True)
+    for step, topics in topic_lists(user):
+        user.send(step, Groups=[dict(GroupId=group, Topics=[dict(TopicName=name, Partitions=[0]) for name, _ in topics])])
+    user.send("all topics", Groups=[dict(GroupId=group, Topics=None)])
+
+
+@needs("AlterShareGroupOffsets", "Read group", "Read topic")
+@needs("DeleteShareGroupOffsets", "Delete group", "Read topic")
+def change_share_offsets(user: User) -> None:
+    fields = dict(Partitions=[dict(PartitionIndex=0, StartOffset=0)]) if user.api.startswith("Alter") else {}
+    for step, topics in topic_lists(user):
+        user.send(step, GroupId=share_group(user, is_empty=True), Topics=[dict(TopicName=name, **fields) for name, _ in topics])
 
 
 # Transactions

@@ -3,7 +3,7 @@
 //! A session ends with the connection that opened it, which releases its records. As in Kafka, other connections can use it
 //! meanwhile, but here only those of the same user.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -32,7 +32,7 @@ pub(in crate::listeners::kafka) struct ConnectionSessions {
 }
 
 /// Identifies a session whose group the user may read.
-#[derive(Clone, PartialEq, Eq, Hash)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct SessionKey {
     principal: String,
     group: String,
@@ -49,7 +49,7 @@ pub(super) struct OpenSession {
 #[derive(Default)]
 struct SessionTable {
     entries: HashMap<SessionKey, SessionEntry>,
-    by_connection: HashMap<u64, HashSet<SessionKey>>,
+    by_connection: HashMap<u64, BTreeSet<SessionKey>>,
 }
 
 struct SessionEntry {
