@@ -9,12 +9,12 @@ use std::time::Instant;
 
 use quire_engine::controller::{self, Feature, Image};
 use quire_engine::group::description::{GroupDescription, GroupSummary};
-use quire_engine::group::records::CommittedOffset;
+use quire_engine::group::records::{CommittedOffset, Protocol};
 use quire_engine::group::request::{
     Commit, CommitOutcome, FetchOffsets, Heartbeat, HeartbeatResponse, OffsetChange, Request, ResetOffsets,
     Response, TransactionalCommit,
 };
-use quire_engine::group::{CoordinatorError, Generation};
+use quire_engine::group::{CoordinatorError, Generation, ShareRequest, ShareResponse};
 use quire_protocol::transaction::TransactionErrorKind;
 use quire_protocol::{ErrorCode, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPartition, group_name};
 
@@ -22,6 +22,7 @@ pub(crate) use super::access::GroupAction;
 use super::access::{self, Operation, Resource};
 use super::audit::{self, PendingChange};
 use super::caller::Caller;
+use super::share;
 use crate::coordinator::{CoordinatorLocation, MemberTimeout, OffsetRewind, topic};
 use crate::error::{RequestError, Result};
 use crate::metadata_log::ProposeError;
@@ -89,6 +90,10 @@ impl<'a> AuthorizedGroup<'a> {
                 unstable.retain(may_describe);
             }
         }
+        if let Response::Share(ShareResponse::Offsets(states)) = &mut response {
+            let image = context.image();
+            states.retain(|(id, _)| may_describe_id(self.caller, &image, id.topic));
+        }
         Ok(response)
     }
 
@@ -96,6 +101,16 @@ impl<'a> AuthorizedGroup<'a> {
     pub(crate) fn recent_events(&self) -> (Vec<MemberTimeout>, Vec<OffsetRewind>) {
         let coordinators = &self.caller.context.features.coordinators;
         (coordinators.recent_departures(self.name), coordinators.recent_rewinds(self.name))
+    }
+
+    async fn is_share_group(&self) -> Result<bool> {
+        if !self.caller.image().is_enabled(Feature::ShareGroups) {
+            return Ok(false);
+        }
+        match self.description().await {
+            Err(error) if error.code == ErrorCode::UnknownGroup => Ok(false),
+            described => Ok(described?.summary.protocol == Protocol::Share),
+        }
     }
 
     async fn description(&self) -> Result<Box<GroupDescription>> {
@@ -246,7 +261,8 @@ pub(crate) async fn describe_members(caller: &Caller, group: &str) -> Result<Box
 }
 
 /// Resets the offsets of a group that has no members. A reset that deletes offsets also needs Delete on the group.
-pub(crate) async fn reset(caller: &Caller, reset: ResetOffsets) -> Result<()> {
+/// Without `as_share_group`, a new group becomes a consumer group.
+pub(crate) async fn reset(caller: &Caller, reset: ResetOffsets, as_share_group: bool) -> Result<()> {
     let group = Arc::clone(&reset.group);
     let authorized = AuthorizedGroup::open(caller, GroupAction::Reset, &group)?;
     if !reset.forget.is_empty() {
@@ -256,8 +272,16 @@ pub(crate) async fn reset(caller: &Caller, reset: ResetOffsets) -> Result<()> {
     check_partitions(caller, Operation::Read, moved.chain(reset.forget.iter().copied()))?;
     topic::ensure_offsets_topic(&*caller.context.metadata).await?;
     tracing::info!(%group, principal = caller.principal, "resetting a group's offsets");
-    match authorized.send(Request::ResetOffsets(reset)).await? {
-        Response::Done => Ok(()),
+    let request = if as_share_group || authorized.is_share_group().await? {
+        share::offsets::prepare_reset(caller, &group).await?;
+        let ResetOffsets { group, offsets, forget, principal } = reset;
+        let starts = offsets.iter().map(|it| (it.partition, it.offset)).collect();
+        Request::Share(ShareRequest::Reset { group, starts, forget, principal })
+    } else {
+        Request::ResetOffsets(reset)
+    };
+    match authorized.send(request).await? {
+        Response::Done | Response::Share(ShareResponse::Done) => Ok(()),
         _ => Err(unexpected_response()),
     }
 }

@@ -10,6 +10,7 @@ use quire_engine::controller::logins::{LoginRequest, ScramMechanism, UserChange}
 use quire_engine::controller::mirrors::MirrorRequest;
 use quire_engine::controller::throttles::ChangeThrottles;
 use quire_engine::controller::{AlterTopic, CreateTopic, Image, Reassign, Request, TopicDefaults};
+use quire_engine::group::ShareRequest;
 use quire_engine::group::request::{
     self as group, CommitOutcome, DeleteOutcome, OffsetChange, OffsetToCommit, TransactionalCommit,
 };
@@ -140,9 +141,29 @@ pub(super) fn of_group(context: &Context, request: &group::Request) -> Option<Ev
             let (event, image) = (Event::change("group.delete-offsets").on(&delete.group), context.image());
             Some(event.with_list("partitions", delete.partitions.iter().map(|id| image.partition_name(*id))))
         }
+        group::Request::Share(ShareRequest::Reset { group, starts, forget, .. }) => {
+            let image = context.image();
+            let starts = starts
+                .iter()
+                .map(|(id, start)| json!({"partition": image.partition_name(*id), "offset": start.0}));
+            let event = Event::change("group.reset").on(group).with_list("offsets", starts);
+            Some(event.with_list("deleted", forget.iter().map(|id| image.partition_name(*id))))
+        }
+        group::Request::Share(ShareRequest::DeleteOffsets { group, topics }) => {
+            let (event, image) = (Event::change("group.delete-offsets").on(group), context.image());
+            let names: Vec<_> =
+                topics.iter().filter_map(|id| Some(image.topic(*id)?.name.to_string())).collect();
+            Some(event.with_list("topics", names))
+        }
         group::Request::DeleteGroup { group } => Some(Event::change("group.delete").on(group)),
         group::Request::Commit(_)
         | group::Request::Heartbeat(_)
+        | group::Request::Share(
+            ShareRequest::Load { .. }
+            | ShareRequest::Write { .. }
+            | ShareRequest::Check { .. }
+            | ShareRequest::Offsets { .. },
+        )
         | group::Request::Rematch(_)
         | group::Request::CheckMember { .. }
         | group::Request::Classic(_)

@@ -6,7 +6,6 @@ use std::time::Instant;
 
 use futures_util::future::join_all;
 use quire_engine::controller::Image;
-use quire_engine::group::description::GroupOffsets;
 use quire_protocol::rpc::peer::{Backlog, BacklogsRequest, BacklogsResponse, LogPosition, request, response};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{BrokerId, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits};
@@ -28,11 +27,11 @@ type Position = (TopicPartition, Offset);
 type PositionsByLeader = BTreeMap<BrokerId, BTreeSet<Position>>;
 pub(super) type Backlogs = BTreeMap<Position, Backlog>;
 
-pub(super) fn positions_by_leader(groups: &[GroupOffsets], image: &Image) -> PositionsByLeader {
+pub(super) fn positions_by_leader(all: impl Iterator<Item = Position>, image: &Image) -> PositionsByLeader {
     let mut positions = PositionsByLeader::new();
-    for position in groups.iter().flat_map(|group| &group.offsets) {
+    for position in all {
         if let Some(leader) = image.partition(position.0).and_then(|partition| partition.leader) {
-            positions.entry(leader).or_default().insert(*position);
+            positions.entry(leader).or_default().insert(position);
         }
     }
     positions

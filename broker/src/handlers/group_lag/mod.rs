@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::group::description::GroupOffsets;
-use quire_protocol::{Timestamp, TopicId};
+use quire_protocol::{Offset, Timestamp, TopicId, TopicPartition};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
 
@@ -71,13 +71,28 @@ pub(crate) async fn current_lags(context: &Arc<Context>) -> Arc<[TopicLag]> {
     latest.filter(|(at, _)| at.elapsed() < RESULT_AGE_MAX).map(|(_, lags)| lags).unwrap_or_default()
 }
 
+/// Returns the high watermarks of the partitions whose leaders respond.
+pub(super) async fn fetch_high_watermarks(
+    context: &Context,
+    partitions: Vec<TopicPartition>,
+) -> BTreeMap<TopicPartition, Offset> {
+    // A position beyond the end costs the leader no read.
+    let positions =
+        leaders::positions_by_leader(partitions.into_iter().map(|id| (id, Offset::MAX)), &context.image());
+    let found = leaders::fetch_backlogs(&context.cluster.peers, positions).await;
+    found.into_iter().flatten().map(|((id, _), backlog)| (id, Offset(backlog.high_watermark))).collect()
+}
+
 fn measure(context: &Context) -> impl Future<Output = Arc<[TopicLag]>> + use<> {
     let (coordinators, peers) = (context.features.coordinators.clone(), context.cluster.peers.clone());
     let (image, now) = (context.metadata.image(), context.clock.now().timestamp);
     async move {
         let groups = coordinators.committed_offsets(usize::MAX).await;
-        let (positions, groups) =
-            blocking(move || (leaders::positions_by_leader(&groups, &image), groups)).await;
+        let (positions, groups) = blocking(move || {
+            let all = groups.iter().flat_map(|group| &group.offsets).copied();
+            (leaders::positions_by_leader(all, &image), groups)
+        })
+        .await;
         let found = leaders::fetch_backlogs(&peers, positions).await;
         blocking(move || summarize(&groups, &found.into_iter().flatten().collect(), now).into()).await
     }
@@ -90,7 +105,10 @@ fn summarize(groups: &[GroupOffsets], backlogs: &Backlogs, now: Timestamp) -> Ve
         for position in &group.offsets {
             let Some(backlog) = backlogs.get(position) else { continue };
             let (records, age) = topics.entry(position.0.topic).or_default();
-            *records = records.saturating_add(backlog.records);
+            let unfinished = group.finished.get(&position.0).map_or(u64::MAX, |finished| {
+                Offset(backlog.high_watermark).since(position.1).saturating_sub(*finished)
+            });
+            *records = records.saturating_add(backlog.records.min(unfinished));
             *age = Duration::from_millis(backlog.age_ms).max(*age);
         }
         let since_commit = Duration::from_millis(now.0.saturating_sub(group.committed_at.0).max(0) as u64);
@@ -109,8 +127,8 @@ fn summarize(groups: &[GroupOffsets], backlogs: &Backlogs, now: Timestamp) -> Ve
 
 #[cfg(test)]
 mod tests {
+    use quire_protocol::PartitionIndex;
     use quire_protocol::rpc::peer::Backlog;
-    use quire_protocol::{Offset, PartitionIndex, TopicPartition};
 
     use super::*;
 
@@ -120,7 +138,12 @@ mod tests {
         let at = |partition, offset| {
             (TopicPartition { topic, partition: PartitionIndex(partition) }, Offset(offset))
         };
-        let backlog = |records, seconds: u64| Backlog { is_known: true, records, age_ms: seconds * 1000, high_watermark: 9 };
+        let backlog = |records, seconds: u64| Backlog {
+            is_known: true,
+            records,
+            age_ms: seconds * 1000,
+            high_watermark: 9,
+        };
         let backlogs = Backlogs::from([
             (at(0, 0), backlog(9, 5000)),
             (at(0, 5), backlog(4, 900)),
@@ -131,6 +154,7 @@ mod tests {
             group: name.into(),
             members,
             offsets: offsets.to_vec(),
+            finished: BTreeMap::new(),
             committed_at: Timestamp((9000 - seconds_ago) * 1000),
         };
         let groups = [
@@ -139,6 +163,7 @@ mod tests {
             group("assigning", 0, 5, &[at(1, 0)]),
             group("offline", 1, 5, &[at(2, 0)]),
             group("slow", 1, 5, &[at(0, 5), at(1, 0), at(2, 0)]),
+            GroupOffsets { finished: [(at(0, 5).0, 3)].into(), ..group("share", 1, 5, &[at(0, 5)]) },
         ];
         let lags = summarize(&groups, &backlogs, Timestamp(9_000_000));
         let shown = lags
@@ -148,6 +173,7 @@ mod tests {
             Vec::from_iter(shown),
             [
                 ("slow", 6, 900, None),
+                ("share", 1, 900, None),
                 ("assigning", 2, 30, Some(5)),
                 ("abandoned", 9, 5000, Some(5000)),
                 ("done", 0, 0, None)

@@ -467,6 +467,13 @@ async fn dispatch<'a>(client: &'a Client, request: &mut Request) -> Result<Encod
         }
         LIST_PARTITION_REASSIGNMENTS => head.encode(&replicas::list_reassignments(client, decode(request)?)),
         OFFSET_DELETE => head.encode(&group_admin::delete_offsets(client, decode(request)?).await),
+        DESCRIBE_SHARE_GROUP_OFFSETS => {
+            let request = decode_with(request, share::codec::decode_describe_offsets)?;
+            let (response, lags) = share::offsets::describe(client, request).await;
+            Ok(share::codec::encode_describe_offsets(head, &response, &lags))
+        }
+        ALTER_SHARE_GROUP_OFFSETS => head.encode(&share::offsets::alter(client, decode(request)?).await),
+        DELETE_SHARE_GROUP_OFFSETS => head.encode(&share::offsets::delete(client, decode(request)?).await),
         SHARE_FETCH => {
             let (session, options) =
                 decode_with(request, |body| share::codec::decode_fetch(body, head.version))?;

@@ -4,4 +4,5 @@ pub(super) mod acknowledge;
 pub(super) mod codec;
 pub(super) mod fetch;
 pub(super) mod members;
+pub(super) mod offsets;
 pub(super) mod session;

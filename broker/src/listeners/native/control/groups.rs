@@ -12,8 +12,11 @@ use quire_engine::group::request::{
     Commit, CommitOutcome, FetchOffsets, Heartbeat, MemberRef, OffsetChange, OffsetToCommit, ResetOffsets,
 };
 use quire_engine::group::{Assignor, Generation, Partitions, RemovalReason};
+use quire_engine::group_config::OffsetReset;
+use quire_engine::share::RecordState;
 use quire_protocol::acl::{self, Operation};
 use quire_protocol::rpc::control;
+use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{
     ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits,
 };
@@ -23,7 +26,7 @@ use crate::coordinator::{CoordinatorLocation, MemberTimeout, OffsetRewind};
 use crate::error::{RequestError, Result};
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
-use crate::handlers::groups;
+use crate::handlers::{groups, share};
 
 pub(super) async fn find_coordinator(
     caller: &Caller,
@@ -127,7 +130,45 @@ pub(super) async fn describe(
     request: control::DescribeGroupRequest,
 ) -> Result<control::DescribeGroupResponse> {
     let (group, description) = groups::describe(caller, &request.group).await?;
-    Ok(encode_description(&caller.context, &caller.image(), &description, group.recent_events()))
+    let mut response =
+        encode_description(&caller.context, &caller.image(), &description, group.recent_events());
+    if description.summary.protocol == Protocol::Share {
+        response.share = Some(report_share_group(caller, &description).await);
+    }
+    Ok(response)
+}
+
+async fn report_share_group(caller: &Caller, group: &GroupDescription) -> control::ShareGroupReport {
+    let mut locks = share::offsets::fetch_locks(caller, group).await;
+    let partitions = group.shares.iter().map(|(id, stored)| {
+        let status = locks.remove(id).unwrap_or_default();
+        let rejected = stored.state.runs.iter().filter(|run| matches!(run.state, RecordState::Rejected(_)));
+        control::ShareProgress {
+            topic_id: id.topic.as_bytes().to_vec(),
+            partition: id.partition.0,
+            finished: stored.state.finished_count(),
+            rejected: rejected.map(|run| run.end.since(run.first)).sum(),
+            acquired: status.is_loaded.then_some(status.acquired),
+            is_at_lock_limit: status.is_at_lock_limit,
+            oldest: status.holder.map(|member| control::HeldRecord {
+                offset: status.start,
+                member,
+                held_for_ms: status.held_ms,
+                deliveries: status.deliveries,
+            }),
+            dead_letter_error: status.dead_letter_error,
+        }
+    });
+    let config = caller.image().group_config(&group.summary.group).share;
+    control::ShareGroupReport {
+        partitions: partitions.collect(),
+        lock_duration_ms: config.lock_duration.as_millis() as u64,
+        delivery_limit: config.delivery_limit.into(),
+        locks_max: config.locks_max,
+        dead_letter_topic: config.dead_letter_topic.as_deref().map(str::to_owned),
+        starts_at_end: config.offset_reset == OffsetReset::Latest,
+        is_read_committed: config.isolation == IsolationLevel::ReadCommitted,
+    }
 }
 
 pub(super) async fn reset_offsets(
@@ -137,7 +178,12 @@ pub(super) async fn reset_offsets(
     let offsets = decode_offsets(&request.offsets)?;
     let forget = decode_partitions(&request.forget)?.into_iter().collect();
     let principal = caller.principal.as_str().into();
-    groups::reset(caller, ResetOffsets { group: request.group.into(), offsets, forget, principal }).await?;
+    groups::reset(
+        caller,
+        ResetOffsets { group: request.group.into(), offsets, forget, principal },
+        request.is_share_group,
+    )
+    .await?;
     Ok(control::ResetOffsetsResponse {})
 }
 
@@ -270,7 +316,7 @@ fn encode_summary(group: &GroupSummary) -> control::GroupSummary {
         state: state.into(),
         generation: group.generation.0.max(0) as u32,
         members: group.members as u32,
-        is_share_group: group.protocol.name() == "share",
+        is_share_group: group.protocol == Protocol::Share,
         topics: group.topics.iter().map(ToString::to_string).collect(),
     }
 }
@@ -290,6 +336,7 @@ fn encode_description(
         broker_id: context.identity.broker.0,
         assignor: match &group.summary.protocol {
             Protocol::Native => group.assignor.name().to_owned(),
+            Protocol::Share => String::new(),
             Protocol::Classic(classic) => classic.protocol.to_string(),
         },
         protocol: group.protocol_name().to_owned(),

@@ -5,8 +5,8 @@ use std::time::Duration;
 use quire_client::{GroupMember, GroupProgress, ShareGroupReport, ShareProgress};
 
 use super::{
-    COMMIT_AGE_MAX, Finding, Severity, Snapshot, add_finding, format_partitions, group_name, is_heartbeat_overdue, member_label,
-    short_member_id, time_since_commit, waits_for_transaction,
+    COMMIT_AGE_MAX, Finding, Severity, Snapshot, add_finding, format_partitions, group_name,
+    is_heartbeat_overdue, member_label, short_member_id, time_since_commit, waits_for_transaction,
 };
 use crate::output::{counted, one_line, shell_command, thousands};
 use crate::time::{format_duration, format_elapsed};
@@ -48,15 +48,22 @@ pub(super) fn check_partitions(now: &Snapshot, findings: &mut Vec<Finding>) {
     let unfetched: Vec<_> = now.progress.iter().filter(|progress| is_unfetched(now, progress)).collect();
     if !unfetched.is_empty() {
         let named: Vec<_> = unfetched.iter().map(|it| (it.topic.as_str(), it.id.partition.0)).collect();
-        let records = counted(unfetched.iter().flat_map(|it| &it.log).map(|log| log.lag).sum(), "waiting record");
+        let records =
+            counted(unfetched.iter().flat_map(|it| &it.log).map(|log| log.lag).sum(), "waiting record");
         let what = format!("{}: no member fetches the {records}", format_partitions(&named));
-        add_finding(findings, Severity::Slow, what, "check that the members poll and may read the topic; if all are busy, add members");
+        add_finding(
+            findings,
+            Severity::Slow,
+            what,
+            "check that the members poll and may read the topic; if all are busy, add members",
+        );
     }
 }
 
 fn check_dead_letters(now: &Snapshot, share: &ShareGroupReport, progress: &GroupProgress) -> Option<Finding> {
     let in_flight = now.in_flight(progress)?;
-    let (topic, error) = (one_line(share.dead_letter_topic.as_ref()?), one_line(in_flight.dead_letter_error.as_ref()?));
+    let (topic, error) =
+        (one_line(share.dead_letter_topic.as_ref()?), one_line(in_flight.dead_letter_error.as_ref()?));
     let (weight, effect) = match in_flight.is_at_lock_limit {
         true => (Severity::Stuck, "has stopped"),
         false => (Severity::Slow, "will stop"),
@@ -64,7 +71,10 @@ fn check_dead_letters(now: &Snapshot, share: &ShareGroupReport, progress: &Group
     let records = counted(in_flight.rejected, "rejected record");
     Some(Finding {
         weight,
-        what: format!("{}: the dead-letter topic {topic} is unavailable for {records}: {error}", place(progress)),
+        what: format!(
+            "{}: the dead-letter topic {topic} is unavailable for {records}: {error}",
+            place(progress)
+        ),
         todo: format!(
             "the partition {effect} at its lock limit; repair the topic, or name another one: {}",
             config_command(now, "errors.deadletterqueue.topic.name")
@@ -72,7 +82,11 @@ fn check_dead_letters(now: &Snapshot, share: &ShareGroupReport, progress: &Group
     })
 }
 
-fn check_oldest_record(now: &Snapshot, share: &ShareGroupReport, progress: &GroupProgress) -> Option<Finding> {
+fn check_oldest_record(
+    now: &Snapshot,
+    share: &ShareGroupReport,
+    progress: &GroupProgress,
+) -> Option<Finding> {
     let in_flight = now.in_flight(progress)?;
     let held = in_flight.oldest.as_ref()?;
     // If the members hold other records, they still have work.
@@ -94,7 +108,9 @@ fn check_oldest_record(now: &Snapshot, share: &ShareGroupReport, progress: &Grou
         share.delivery_limit
     );
     let mut todo = match share.lock_duration.checked_sub(held.held_for) {
-        Some(left) => format!("check that member: its lock expires in {} unless it is renewed", format_elapsed(left)),
+        Some(left) => {
+            format!("check that member: its lock expires in {} unless it is renewed", format_elapsed(left))
+        }
         None => "check that member: it renews its lock, and stopping it releases the record".to_owned(),
     };
     if in_flight.is_at_lock_limit {
@@ -107,7 +123,9 @@ fn check_oldest_record(now: &Snapshot, share: &ShareGroupReport, progress: &Grou
 /// Whether records of a subscribed topic have been available for a while, and no member has acquired one.
 fn is_unfetched(now: &Snapshot, progress: &GroupProgress) -> bool {
     progress.log.as_ref().is_ok_and(|log| log.lag > 0 && log.behind >= Some(COMMIT_AGE_MAX))
-        && now.in_flight(progress).is_none_or(|it| it.acquired.unwrap_or(0) == 0 && it.dead_letter_error.is_none())
+        && now
+            .in_flight(progress)
+            .is_none_or(|it| it.acquired.unwrap_or(0) == 0 && it.dead_letter_error.is_none())
         && time_since_commit(progress, now) >= COMMIT_AGE_MAX
         && now.group.summary.topics.contains(&progress.topic)
         && !waits_for_transaction(now, progress)
@@ -116,9 +134,15 @@ fn is_unfetched(now: &Snapshot, progress: &GroupProgress) -> bool {
 /// A silent member blocks no partition, because the other members read the same ones.
 pub(super) fn check_member(member: &GroupMember, findings: &mut Vec<Finding>) {
     let Some(silent) = member.silent_for.filter(|_| is_heartbeat_overdue(member)) else { return };
-    let what = format!("member {} has sent no heartbeat for {}", member_label(member), format_elapsed(silent));
+    let what =
+        format!("member {} has sent no heartbeat for {}", member_label(member), format_elapsed(silent));
     let left = format_elapsed(member.session_timeout.saturating_sub(silent));
-    add_finding(findings, Severity::Slow, what, format!("check whether it still runs; in {left} the group removes it"));
+    add_finding(
+        findings,
+        Severity::Slow,
+        what,
+        format!("check whether it still runs; in {left} the group removes it"),
+    );
 }
 
 fn place(progress: &GroupProgress) -> String {
@@ -127,4 +151,54 @@ fn place(progress: &GroupProgress) -> String {
 
 fn config_command(now: &Snapshot, setting: &str) -> String {
     shell_command("quire group config", group_name(now), &format!("--set {setting}=…"))
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_client::Offset;
+
+    use super::*;
+    use crate::group::explain::explain;
+    use crate::group::sample::{id, member, progress, snapshot};
+
+    /// Explains a group whose start offset, 7, has waited a minute.
+    fn findings(change: impl FnOnce(&mut ShareProgress)) -> Vec<(Severity, String)> {
+        let mut now =
+            snapshot(vec![member("a", &[0]), member("b", &[0])], vec![progress(0, 500, 7, 60, None)]);
+        now.progress[0].log.as_mut().expect("it has a log").behind = Some(Duration::from_secs(60));
+        let share = now.share.insert(ShareGroupReport::default());
+        (share.locks_max, share.delivery_limit, share.dead_letter_topic) = (100, 5, Some("dlq.a".into()));
+        change(share.partitions.entry(id(0)).or_default());
+        share.subtract_finished(&mut now.progress[0]);
+        explain(&now, &now).into_iter().map(|finding| (finding.weight, finding.what)).collect()
+    }
+
+    #[test]
+    fn the_record_and_member_that_hold_a_partition_back_are_named() {
+        let held = |seconds, is_at_lock_limit| {
+            findings(|it| {
+                (it.acquired, it.finished, it.is_at_lock_limit) = (Some(1), 99, is_at_lock_limit);
+                let oldest = it.oldest.get_or_insert_default();
+                (oldest.offset, oldest.member) = (Offset(7), member("b", &[]).id);
+                (oldest.held_for, oldest.deliveries) = (Duration::from_secs(seconds), 2);
+            })
+        };
+        let what = "partition 0 of flights: member b (billing/1.0 at 10.0.0.11) has held offset 7 for 12.0 s (delivery 2 of 5)";
+        assert_eq!(held(12, false), [(Severity::Note, what.to_owned())]);
+        assert_eq!(
+            held(12, true),
+            [(Severity::Stuck, format!("{what}, and new records wait at the lock limit of 100"))]
+        );
+        assert_eq!(held(2, true)[0].0, Severity::Slow);
+        assert_eq!((held(0, true), held(2, false)), (Vec::new(), Vec::new()));
+    }
+
+    #[test]
+    fn failed_dead_letters_are_not_blamed_on_the_members() {
+        let failed = findings(|it| (it.rejected, it.dead_letter_error) = (2, Some("no leader".into())));
+        let what = "partition 0 of flights: the dead-letter topic dlq.a is unavailable for 2 rejected records: no leader";
+        assert_eq!(failed, [(Severity::Slow, what.to_owned())]);
+        let what = "partition 0: no member fetches the 490 waiting records";
+        assert_eq!(findings(|it| it.finished = 3), [(Severity::Slow, what.to_owned())]);
+    }
 }

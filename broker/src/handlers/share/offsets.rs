@@ -1,0 +1,46 @@
+//! Operators' view of share groups: lag, records in flight, and resets.
+
+use std::collections::BTreeMap;
+
+use quire_engine::controller::{self, Feature};
+use quire_engine::group::description::GroupDescription;
+use quire_engine::group::records::ShareRecord;
+use quire_protocol::TopicPartition;
+use quire_protocol::rpc::peer::ShareStatus;
+
+use crate::error::Result;
+use crate::handlers::access::{self, GroupAction};
+use crate::handlers::caller::Caller;
+use crate::handlers::{audit, group_lag};
+
+/// Counts the unfinished offsets of states that the caller may describe. Omits partitions whose leaders do not respond.
+pub(crate) async fn measure_lags(
+    caller: &Caller,
+    states: &BTreeMap<TopicPartition, ShareRecord>,
+) -> BTreeMap<TopicPartition, u64> {
+    let ends = group_lag::fetch_high_watermarks(&caller.context, states.keys().copied().collect()).await;
+    let lags = states.iter().filter_map(|(id, ShareRecord { state, .. })| {
+        Some((*id, ends.get(id)?.since(state.start).saturating_sub(state.finished_count())))
+    });
+    lags.collect()
+}
+
+/// Asks the leaders for the locks of a group that the caller may describe.
+pub(crate) async fn fetch_locks(
+    caller: &Caller,
+    group: &GroupDescription,
+) -> BTreeMap<TopicPartition, ShareStatus> {
+    // Without members and stored runs no record is in flight, so idle groups cost no request.
+    let active = group.shares.iter().filter(|(_, it)| !group.members.is_empty() || !it.state.runs.is_empty());
+    let partitions = active.map(|(id, _)| *id).collect();
+    caller.context.features.shares.status(&group.summary.group, partitions).await
+}
+
+/// Raises the feature level if the caller may reset the group, because a reset can create the first share group.
+pub(crate) async fn prepare_reset(caller: &Caller, group: &str) -> Result<()> {
+    access::check_group(caller, GroupAction::Reset, group)?;
+    if !caller.image().is_enabled(Feature::ShareGroups) {
+        audit::propose(caller, controller::Request::enable_feature(Feature::ShareGroups)).await?;
+    }
+    Ok(())
+}
