@@ -70,6 +70,7 @@ mod rebuild;
 mod replication;
 mod running;
 mod shard;
+mod share;
 mod shutdown;
 mod status;
 mod threads;

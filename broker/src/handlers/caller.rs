@@ -57,6 +57,11 @@ impl Caller {
         }
     }
 
+    /// Returns a caller of the same user, for work that may outlive the connection.
+    pub(super) fn for_background_work(&self) -> Caller {
+        Caller::new(self.context.clone(), self.principal.clone(), self.host, self.protocol)
+    }
+
     pub(crate) fn image(&self) -> Arc<Image> {
         self.context.image()
     }

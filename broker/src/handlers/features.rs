@@ -11,6 +11,7 @@ use crate::cluster::join::admit::JoinServer;
 use crate::coordinator::Coordinators;
 use crate::mirror::admin::MirrorAdmin;
 use crate::producer_ids::ProducerIds;
+use crate::share::Shares;
 use crate::status::BrokerStatus;
 use crate::tls::live::Certificates;
 use crate::traces::Tracer;
@@ -28,6 +29,7 @@ pub(crate) struct Features {
     pub(crate) mirrors: Arc<MirrorAdmin>,
     pub(crate) producer_ids: Arc<ProducerIds>,
     pub(crate) quotas: QuotaUsage,
+    pub(crate) shares: Arc<Shares>,
     pub(crate) status: BrokerStatus,
     /// `None` while tracing is off.
     pub(crate) tracer: Option<Tracer>,

@@ -82,6 +82,16 @@ const CHAINS_DIFFERENT: Metric = count_metric(
 const CONSUME_BYTES: Metric = bytes_metric("quire_consume_bytes_total", "Bytes sent to consumers.");
 const CONSUME_COLD_READS: Metric =
     count_metric("quire_consume_cold_reads_total", "Reads for consumers that had to go to the disk.");
+const SHARE_ACCEPTED: Metric =
+    count_metric("quire_share_accepted_records_total", "Records that members of share groups accepted.");
+const SHARE_RELEASED: Metric = count_metric(
+    "quire_share_released_records_total",
+    "Records that members of share groups released, or held when their session ended.",
+);
+const SHARE_REJECTED: Metric =
+    count_metric("quire_share_rejected_records_total", "Records that members of share groups rejected.");
+const SHARE_EXPIRED: Metric =
+    count_metric("quire_share_expired_records_total", "Records of share groups whose lock expired.");
 const REQUESTS: Metric = count_metric("quire_requests_total", "Responses to native control requests.");
 const REQUESTS_FAILED: Metric =
     count_metric("quire_requests_failed_total", "Native control requests that failed.");
@@ -195,6 +205,15 @@ const KAFKA_SENT_BYTES: Metric =
 const TIME_BUCKETS: &[f64] =
     &[0.000_25, 0.000_5, 0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128, 0.256, 0.512, 1.0, 4.0];
 
+/// Counts how the locks of share groups end.
+#[derive(Clone)]
+pub(crate) struct ShareMetrics {
+    pub(crate) accepted: Counter,
+    pub(crate) released: Counter,
+    pub(crate) rejected: Counter,
+    pub(crate) expired: Counter,
+}
+
 /// Handles to all of the broker's metrics.
 pub(crate) struct Metrics {
     handle: PrometheusHandle,
@@ -211,6 +230,7 @@ pub(crate) struct Metrics {
     pub(crate) produce_memory_free: Gauge,
     pub(crate) consume_bytes: Counter,
     pub(crate) consume_cold_reads: Counter,
+    pub(crate) shares: ShareMetrics,
     pub(crate) requests: Counter,
     pub(crate) requests_failed: Counter,
     pub(crate) partitions: Gauge,
@@ -301,6 +321,12 @@ impl Metrics {
             produce_memory_free: registry.gauge(&PRODUCE_MEMORY_FREE),
             consume_bytes: registry.counter(&CONSUME_BYTES),
             consume_cold_reads: registry.counter(&CONSUME_COLD_READS),
+            shares: ShareMetrics {
+                accepted: registry.counter(&SHARE_ACCEPTED),
+                released: registry.counter(&SHARE_RELEASED),
+                rejected: registry.counter(&SHARE_REJECTED),
+                expired: registry.counter(&SHARE_EXPIRED),
+            },
             requests: registry.counter(&REQUESTS),
             requests_failed: registry.counter(&REQUESTS_FAILED),
             partitions: registry.gauge(&PARTITIONS),

@@ -17,6 +17,7 @@ use crate::metadata_log::Metadata;
 use crate::metrics::Metrics;
 use crate::producer_ids::ProducerIds;
 use crate::shard::LatePartitions;
+use crate::share::{ShareOptions, Shares};
 use crate::shutdown::Stopping;
 use crate::status::BrokerStatus;
 use crate::tls::live::Certificates;
@@ -104,8 +105,19 @@ pub(super) fn start(
         transactions: transactions.clone(),
         clock: clock.clone(),
     };
+    let archive = archive::start(archive, stopping);
+    let shares = ShareOptions {
+        cluster: cluster.clone(),
+        partitions: partitions.clone(),
+        coordinators: groups.clone(),
+        archive: archive.reader.clone(),
+        clock: clock.clone(),
+        metrics: metrics.shares.clone(),
+        memory_bytes: settings.memory.rpc_bytes,
+    };
     let features = Features {
-        archive: archive::start(archive, stopping),
+        archive,
+        shares: Shares::start(shares, stopping),
         coordinators: groups.clone(),
         mirrors: mirror::start(
             settings,

@@ -12,7 +12,7 @@ const MODULE_LAYERS: &[&[&str]] = &[
     &["running"],
     &["listeners"],
     &["handlers"],
-    &["mirror"],
+    &["mirror", "share"],
     &["archive"],
     &["audit", "elections", "rebuild", "transactions"],
     &["cluster"],

@@ -9,25 +9,25 @@ use quire_protocol::frame::{self, FrameHeader};
 use quire_storage::Slice;
 
 /// A frame that was read from a log.
-pub(super) struct StoredFrame {
-    pub(super) header: FrameHeader,
-    pub(super) batch_header: BatchHeader,
+pub(crate) struct StoredFrame {
+    pub(crate) header: FrameHeader,
+    pub(crate) batch_header: BatchHeader,
     /// The whole frame.
     bytes: Bytes,
 }
 
 impl StoredFrame {
-    pub(super) fn offsets(&self) -> Range<Offset> {
+    pub(crate) fn offsets(&self) -> Range<Offset> {
         self.header.base_offset..self.header.next_offset()
     }
 
-    pub(super) fn batch(&self) -> Bytes {
+    pub(crate) fn batch(&self) -> Bytes {
         self.bytes.slice(frame::HEADER_LEN..)
     }
 }
 
 /// Returns the frames of a read one by one.
-pub(super) fn split_frames(slice: &Slice) -> impl Iterator<Item = StoredFrame> {
+pub(crate) fn split_frames(slice: &Slice) -> impl Iterator<Item = StoredFrame> {
     slice.frames.iter().cloned().flat_map(|mut rest| {
         std::iter::from_fn(move || {
             (!rest.is_empty()).then(|| {

@@ -8,7 +8,7 @@
 mod ahead;
 pub(super) mod archived;
 mod copied;
-mod frames;
+pub(super) mod frames;
 mod visible;
 
 use std::ops::Range;

@@ -1,0 +1,329 @@
+//! A share fetch: reads the batches of available records, acquires them, and otherwise waits for its turn.
+
+use std::future::pending;
+use std::mem::{swap, take};
+use std::pin::pin;
+use std::sync::atomic::Ordering::Relaxed;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::select_all;
+use quire_engine::share::{Acquired, BatchKind, LogBatch, RecordLimit};
+use quire_protocol::transaction::IsolationLevel;
+use quire_protocol::{ErrorCode, Offset, TopicPartition, frame, limits};
+
+use super::session::{ShareError, ShareSession, authorize_topic};
+use crate::error::{RequestError, Result};
+use crate::handlers::authorized::{AuthorizedTopic, ToConsume};
+use crate::handlers::caller::Caller;
+use crate::handlers::reading::frames::split_frames;
+use crate::handlers::reading::{ColdRead, FrameReader, Read, ReadOutcome};
+use crate::share::{Attachment, NextRead};
+
+/// The most reads of a partition in one turn, so that a long aborted transaction does not keep a fetch beyond its time.
+const READS_PER_TURN: usize = 32;
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct FetchLimits {
+    pub(crate) records_max: usize,
+    /// Only the response's first batch may exceed it.
+    pub(crate) bytes_max: usize,
+    /// Whether `records_max` also holds within a batch.
+    pub(crate) is_exact: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct Fetched<'a> {
+    /// The partitions that have records or an error, in order.
+    pub(crate) partitions: Vec<FetchedPartition>,
+    /// The length of all batches.
+    pub(crate) bytes: usize,
+    /// It must be held until the batches are sent.
+    pub(crate) memory: Option<ColdRead<'a>>,
+}
+
+pub(crate) struct FetchedPartition {
+    pub(crate) id: TopicPartition,
+    pub(crate) error: Option<ShareError>,
+    pub(crate) batches: Vec<Bytes>,
+    pub(crate) acquired: Vec<Acquired>,
+}
+
+/// Where a fetch may acquire records although other fetches wait.
+#[derive(Clone, Copy, PartialEq)]
+enum Turn {
+    Nowhere,
+    At(TopicPartition),
+    /// Its time is over. A fetch before it in the queue may be stalled.
+    Everywhere,
+}
+
+/// A response that is being filled.
+struct Response<'a> {
+    fetched: Fetched<'a>,
+    /// The rest of the limits.
+    records: RecordLimit,
+    bytes_left: usize,
+}
+
+/// The reads of one partition for one response.
+struct PartitionFetch<'a, 'b> {
+    response: &'b mut Response<'a>,
+    part: &'b mut FetchedPartition,
+    attachment: &'b Attachment,
+    reader: FrameReader<'a>,
+    /// The end of the last batch in `part`. Clients need batches in ascending order.
+    sent_end: Offset,
+}
+
+enum Step {
+    Continue,
+    Stop,
+    /// The read must wait for the disk or for memory.
+    Blocked {
+        from: Offset,
+        bytes_max: usize,
+    },
+}
+
+impl ShareSession {
+    /// Returns with the first records, with an error that the client must act on, or when `until` completes. If it is dropped, the
+    /// records that it has acquired stay locked.
+    pub(crate) async fn fetch<'a>(
+        &mut self,
+        caller: &'a Caller,
+        limits: FetchLimits,
+        until: impl Future<Output = ()>,
+    ) -> Fetched<'a> {
+        self.remove_unused_partitions();
+        let (mut access, mut stopping) = (caller.permission_changes(), caller.context.stopping.clone());
+        let (mut until, mut turn) = (pin!(until), Turn::Nowhere);
+        loop {
+            let fetched = self.fetch_available(caller, limits, turn).await;
+            if turn == Turn::Everywhere
+                || limits.records_max == 0
+                || fetched.partitions.iter().any(FetchedPartition::is_urgent)
+            {
+                return fetched;
+            }
+            turn = tokio::select! {
+                biased;
+                // The next request checks the permission on the group.
+                _ = access.changed() => return fetched,
+                () = stopping.wait_for_stop() => return fetched,
+                () = &mut until => Turn::Everywhere,
+                id = self.wait_for_turn(&fetched.partitions) => Turn::At(id),
+            };
+        }
+    }
+
+    async fn wait_for_turn(&self, failed: &[FetchedPartition]) -> TopicPartition {
+        let mut turns = Vec::new();
+        for (id, partition) in &self.partitions {
+            if let Some(attachment) = &partition.attachment
+                && partition.is_fetched
+                && failed.binary_search_by_key(id, |part| part.id).is_err()
+            {
+                turns.push(Box::pin(attachment.share.wait_for_turn().map(|()| *id)));
+            }
+        }
+        if turns.is_empty() { pending().await } else { select_all(turns).await.0 }
+    }
+
+    async fn fetch_available<'a>(
+        &mut self,
+        caller: &'a Caller,
+        limits: FetchLimits,
+        turn: Turn,
+    ) -> Fetched<'a> {
+        let mut response = Response {
+            fetched: Fetched::default(),
+            records: RecordLimit { records: limits.records_max as u64, is_exact: limits.is_exact },
+            bytes_left: limits.bytes_max.min(limits::KAFKA_FETCH_BYTES_MAX),
+        };
+        let mut ids = Vec::from_iter(self.partitions());
+        let first = ids.partition_point(|id| match turn {
+            Turn::At(first) => *id < first,
+            _ => Some(*id) <= self.last_served,
+        });
+        ids.rotate_left(first);
+        let mut authorized = None;
+        // A full response still visits every partition, which starts its load or reports its error.
+        for id in ids {
+            authorized.take_if(|(topic, _)| *topic != id.topic);
+            let (_, topic) = authorized.get_or_insert_with(|| (id.topic, authorize_topic(caller, id.topic)));
+            let mut part = FetchedPartition { id, error: None, batches: Vec::new(), acquired: Vec::new() };
+            let result = match topic {
+                Ok(topic) => self.fetch_partition(*topic, turn, &mut part, &mut response).await,
+                Err(error) => Err(error.clone()),
+            };
+            // Acquired records are sent without the error. The next fetch gets it.
+            part.error = result.err().filter(|_| part.acquired.is_empty());
+            if part.error.is_some() || !part.acquired.is_empty() {
+                response.fetched.partitions.push(part);
+            }
+        }
+        let parts = &mut response.fetched.partitions;
+        self.last_served =
+            parts.iter().find(|part| part.error.is_none()).map(|part| part.id).or(self.last_served);
+        parts.sort_unstable_by_key(|part| part.id);
+        response.fetched
+    }
+
+    async fn fetch_partition<'a>(
+        &mut self,
+        topic: AuthorizedTopic<'a, ToConsume>,
+        turn: Turn,
+        part: &mut FetchedPartition,
+        response: &mut Response<'a>,
+    ) -> Result<(), ShareError> {
+        let log = topic.led_partition(part.id.partition)?;
+        if log.is_closed() {
+            return Err(RequestError::unavailable("the partition is closed").into());
+        }
+        let (attachment, ahead) = self.open_partition(&log)?;
+        let share = &attachment.share;
+        let has_turn = turn == Turn::Everywhere || turn == Turn::At(part.id) || !share.has_waiting_fetches();
+        if !has_turn || response.records.records == 0 || share.next_read(1).is_none() {
+            return Ok(());
+        }
+        // A leader that was replaced would deliver records that members have accepted at its successor.
+        log.check_end_known()?;
+        let mut reader = FrameReader::new(log, IsolationLevel::ReadUncommitted);
+        reader.ahead = take(ahead);
+        let mut fetch = PartitionFetch { response, part, attachment, reader, sent_end: Offset::ZERO };
+        let result = fetch.run().await;
+        *ahead = fetch.reader.ahead;
+        Ok(result?)
+    }
+}
+
+impl FetchedPartition {
+    /// Other errors wait for the end of the fetch, because clients repeat it without a pause.
+    fn is_urgent(&self) -> bool {
+        match &self.error {
+            Some(ShareError::Partition(error)) => matches!(
+                error.code,
+                ErrorCode::NotLeader | ErrorCode::UnknownTopic | ErrorCode::UnknownPartition
+            ),
+            _ => true,
+        }
+    }
+}
+
+impl<'a> PartitionFetch<'a, '_> {
+    async fn run(&mut self) -> Result<()> {
+        let mut has_advanced = false;
+        for _ in 0..READS_PER_TURN {
+            let mut step = self.read_at_once()?;
+            if let Step::Blocked { from, bytes_max } = step
+                && self.response.fetched.bytes == 0
+            {
+                self.reader.is_holding_memory = false;
+                let outcome = Box::pin(self.reader.read(from, bytes_max)).await;
+                step = self.on_read(from, bytes_max, outcome)?;
+            }
+            if !matches!(step, Step::Continue) {
+                break;
+            }
+            has_advanced = true;
+            tokio::task::coop::consume_budget().await;
+        }
+        // Otherwise this fetch could get the turn back, and spin.
+        if has_advanced {
+            self.attachment.share.offer();
+        }
+        Ok(())
+    }
+
+    fn read_at_once(&mut self) -> Result<Step> {
+        let (share, records) = (&self.attachment.share, self.response.records.records);
+        if records == 0 {
+            return Ok(Step::Stop);
+        }
+        let mut cursor = share.lock_reading();
+        let next = share.next_read(records).filter(|next| next.offsets.start >= self.sent_end);
+        let Some(NextRead { offsets, isolation }) = next else { return Ok(Step::Stop) };
+        // A read verifies each of its bytes, so it takes only as many as the records are expected to have.
+        let expected =
+            share.bytes_per_offset.load(Relaxed).saturating_mul(offsets.end.since(offsets.start) as usize);
+        let (from, bytes_max) = (offsets.start, expected.min(self.response.bytes_left));
+        (self.reader.isolation, self.reader.is_holding_memory) = (isolation, true);
+        swap(&mut self.reader.cursor, &mut *cursor);
+        let outcome = self.reader.read(from, bytes_max).now_or_never();
+        swap(&mut self.reader.cursor, &mut *cursor);
+        self.on_read(from, bytes_max, outcome.unwrap_or(Ok(ReadOutcome::NoMemory)))
+    }
+
+    fn on_read(&mut self, from: Offset, bytes_max: usize, outcome: Result<ReadOutcome<'a>>) -> Result<Step> {
+        match outcome {
+            Ok(ReadOutcome::Local(read) | ReadOutcome::Archived(read)) => Ok(self.acquire(from, read)),
+            Ok(ReadOutcome::NoMemory) => Ok(Step::Blocked { from, bytes_max }),
+            Ok(ReadOutcome::Downloading(download)) => {
+                self.attachment.share.clone().offer_after(download);
+                Ok(Step::Stop)
+            }
+            // Retention has passed the offset meanwhile.
+            Err(_) if from < self.reader.partition.log_start() => Ok(Step::Continue),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn acquire(&mut self, from: Offset, read: Read<'a>) -> Step {
+        let Response { fetched, records, bytes_left } = &mut *self.response;
+        let is_first = fetched.bytes == 0;
+        if !is_first && read.slice.bytes > *bytes_left + frame::HEADER_LEN {
+            records.records = 0;
+            return Step::Stop;
+        }
+        let (listed, batches) = list_batches(from, &read);
+        let offsets = read.slice.next_offset.since(listed[0].first).max(1);
+        self.attachment.share.bytes_per_offset.store(read.slice.bytes.div_ceil(offsets as usize), Relaxed);
+        let (acquired, is_alone) = self.attachment.acquire(from, &listed, *records, is_first);
+        if acquired.is_empty() {
+            let is_stuck = read.slice.next_offset <= from || (is_alone && !is_first);
+            return if is_stuck { Step::Stop } else { Step::Continue };
+        }
+        for (offsets, batch) in listed.iter().zip(batches) {
+            let next = acquired.get(acquired.partition_point(|range| range.end <= offsets.first));
+            if next.is_some_and(|range| range.first < offsets.end) {
+                fetched.bytes += batch.len();
+                (*bytes_left, self.sent_end) = (bytes_left.saturating_sub(batch.len()), offsets.end);
+                self.part.batches.push(batch);
+            }
+        }
+        let count: u64 = acquired.iter().map(|range| range.end.since(range.first)).sum();
+        records.records =
+            if is_alone || *bytes_left == 0 { 0 } else { records.records.saturating_sub(count) };
+        for range in acquired {
+            match self.part.acquired.last_mut() {
+                Some(last) if (last.end, last.deliveries) == (range.first, range.deliveries) => {
+                    last.end = range.end
+                }
+                _ => self.part.acquired.push(range),
+            }
+        }
+        match &mut fetched.memory {
+            Some(held) => held.add(read.memory),
+            none => *none = read.memory,
+        }
+        Step::Continue
+    }
+}
+
+/// Returns the offsets and the bytes of each batch. One more entry has the offsets that compaction removed after them.
+fn list_batches(from: Offset, read: &Read<'_>) -> (Vec<LogBatch>, Vec<Bytes>) {
+    let (mut listed, mut batches) = (Vec::new(), Vec::new());
+    for frame in split_frames(&read.slice) {
+        let kind = match &frame.batch_header {
+            header if header.is_control || header.record_count == 0 => BatchKind::Empty,
+            header if read.aborted.find(header).is_some() => BatchKind::Aborted,
+            _ => BatchKind::Records,
+        };
+        listed.push(LogBatch { first: frame.offsets().start, end: frame.offsets().end, kind });
+        batches.push(frame.batch());
+    }
+    let first = listed.last().map_or(from, |last| last.end);
+    listed.push(LogBatch { first, end: read.slice.next_offset, kind: BatchKind::Empty });
+    (listed, batches)
+}

@@ -1,0 +1,9 @@
+//! Share groups: their members, their sessions at partition leaders, and their start offsets.
+
+mod fetch;
+pub(crate) mod members;
+pub(crate) mod offsets;
+mod session;
+
+pub(crate) use fetch::FetchLimits;
+pub(crate) use session::{PendingCommit, ShareError, ShareSession, check_group, open_session};

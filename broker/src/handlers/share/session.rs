@@ -1,0 +1,214 @@
+//! A member's session at a leader: the partitions that it fetches, and its acknowledgements. Every request is authorized again.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::future::ready;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quire_engine::group_config::OffsetReset;
+use quire_engine::share::{AcknowledgeError, Acknowledgement};
+use quire_protocol::transaction::IsolationLevel;
+use quire_protocol::{Timestamp, TopicId, TopicPartition, group_name, limits};
+use tokio::sync::oneshot;
+
+use crate::budget::Reservation;
+use crate::clock::Clock;
+use crate::error::{RequestError, Result};
+use crate::handlers::access::{self, GroupAction};
+use crate::handlers::authorized::{AuthorizedTopic, ReadablePartition, ToConsume, TopicDenial, TopicRef};
+use crate::handlers::caller::Caller;
+use crate::handlers::offsets::find_by_timestamp;
+use crate::handlers::reading::ReadAheadState;
+use crate::share::{Attachment, GroupAccount, Holder, InitialOffset, is_temporary};
+
+/// The estimated memory of a session, and of each of its partitions (bytes).
+const SESSION_BYTES: usize = 2048;
+const PARTITION_BYTES: usize = 384;
+
+/// Dropping it releases the member's records.
+pub(crate) struct ShareSession {
+    account: Arc<GroupAccount>,
+    holder: Holder,
+    pub(super) partitions: BTreeMap<TopicPartition, SessionPartition>,
+    /// The partition that began the last response with records. The next fetch starts after it.
+    pub(super) last_served: Option<TopicPartition>,
+    _memory: Reservation,
+}
+
+pub(super) struct SessionPartition {
+    /// A partition that is no longer fetched stays while the member may hold its records.
+    pub(super) is_fetched: bool,
+    pub(super) attachment: Option<Attachment>,
+    pub(super) ahead: ReadAheadState,
+    _memory: Reservation,
+}
+
+/// Why a fetch or an acknowledgement failed for one partition.
+#[derive(Debug, Clone)]
+pub(crate) enum ShareError {
+    Topic(TopicDenial),
+    /// This broker cannot serve the partition.
+    Partition(RequestError),
+    /// The session holds no record of the partition.
+    NotHeld,
+    Acknowledge(AcknowledgeError),
+    /// The state could not be loaded or stored.
+    State(RequestError),
+}
+
+/// Acknowledgements that are applied. Their commit proceeds whether or not it is awaited.
+pub(crate) struct PendingCommit(oneshot::Receiver<Result<()>>);
+
+/// Fails unless the caller may be a member of the group.
+pub(crate) fn check_group(caller: &Caller, group: &str) -> Result<()> {
+    access::check_group(caller, GroupAction::Join, group)
+}
+
+/// As in Kafka, a leader does not check that the member has joined.
+pub(crate) fn open_session(caller: &Caller, group: &str, member: &str) -> Result<ShareSession> {
+    check_group(caller, group)?;
+    group_name::check_len(group).map_err(|error| RequestError::invalid(error.to_string()))?;
+    let bytes_max = limits::GROUP_MEMBER_ID_BYTES_MAX;
+    if !(1..=bytes_max).contains(&member.len()) || group_name::control_character(member).is_some() {
+        return Err(RequestError::invalid(format!(
+            "a member id has 1 to {bytes_max} bytes, and no control characters"
+        )));
+    }
+    let account = caller.context.features.shares.open_account(&caller.principal, group);
+    Ok(ShareSession {
+        _memory: account.reserve(SESSION_BYTES)?,
+        account,
+        holder: Holder(member.into()),
+        partitions: BTreeMap::new(),
+        last_served: None,
+    })
+}
+
+impl ShareSession {
+    pub(crate) fn group(&self) -> &str {
+        &self.account.group
+    }
+
+    pub(crate) fn lock_duration(&self, caller: &Caller) -> Duration {
+        caller.image().group_config(self.group()).share.lock_duration
+    }
+
+    /// Returns the partitions that it fetches, in order.
+    pub(crate) fn partitions(&self) -> impl Iterator<Item = TopicPartition> {
+        self.partitions.iter().filter(|(_, partition)| partition.is_fetched).map(|(id, _)| *id)
+    }
+
+    /// Adds a partition to later fetches. Fails only for lack of memory: each fetch reports the other errors.
+    pub(crate) fn attach(&mut self, id: TopicPartition) -> Result<()> {
+        let partition = match self.partitions.entry(id) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert(SessionPartition {
+                is_fetched: false,
+                attachment: None,
+                ahead: ReadAheadState::default(),
+                _memory: self.account.reserve(PARTITION_BYTES)?,
+            }),
+        };
+        if !std::mem::replace(&mut partition.is_fetched, true)
+            && let Some(attachment) = &partition.attachment
+        {
+            attachment.share.check_token();
+        }
+        Ok(())
+    }
+
+    /// Removes a partition from later fetches. The member keeps its records, and can acknowledge them.
+    pub(crate) fn detach(&mut self, id: TopicPartition) {
+        if let Some(partition) = self.partitions.get_mut(&id) {
+            partition.is_fetched = false;
+        }
+    }
+
+    pub(crate) fn detach_all(&mut self) {
+        self.partitions.values_mut().for_each(|partition| partition.is_fetched = false);
+    }
+
+    /// Applies all of a partition's acknowledgements, or none.
+    pub(crate) fn acknowledge(
+        &mut self,
+        caller: &Caller,
+        id: TopicPartition,
+        acknowledgements: &[Acknowledgement],
+    ) -> Result<PendingCommit, ShareError> {
+        authorize_topic(caller, id.topic)?.led_partition(id.partition)?;
+        let attachment = self.partitions.get(&id).and_then(|partition| partition.attachment.as_ref());
+        let commit = attachment.ok_or(ShareError::NotHeld)?.acknowledge(acknowledgements);
+        commit.map_err(ShareError::Acknowledge)?.map(PendingCommit).ok_or(ShareError::NotHeld)
+    }
+
+    pub(super) fn remove_unused_partitions(&mut self) {
+        self.partitions.retain(|_, it| {
+            it.is_fetched || it.attachment.as_ref().is_some_and(|it| it.share.closed_by().is_none())
+        });
+    }
+
+    /// Attaches to the share partition, also after it was closed. A cause of that which will last is returned once.
+    pub(super) fn open_partition(
+        &mut self,
+        log: &ReadablePartition<'_>,
+    ) -> Result<(&Attachment, &mut ReadAheadState), ShareError> {
+        let partition = self.partitions.get_mut(&log.id()).expect("the session fetches it");
+        if let Some(cause) = partition.attachment.as_ref().and_then(|it| it.share.closed_by()) {
+            partition.attachment = None;
+            if !is_temporary(&cause) {
+                return Err(ShareError::State(cause));
+            }
+        }
+        let attachment = match &mut partition.attachment {
+            Some(attachment) => attachment,
+            none => {
+                log.check_end_known()?;
+                let initial = initial_offset(log, &self.account.group);
+                none.insert(log.caller.context.features.shares.attach(
+                    &self.account,
+                    &self.holder,
+                    &log.handle,
+                    initial,
+                )?)
+            }
+        };
+        Ok((attachment, &mut partition.ahead))
+    }
+}
+
+impl PendingCommit {
+    /// After an error, the acknowledgements may or may not be stored.
+    pub(crate) async fn wait(self) -> Result<(), ShareError> {
+        self.0.await.unwrap_or_else(|_| Err(RequestError::shutting_down())).map_err(ShareError::State)
+    }
+}
+
+impl From<RequestError> for ShareError {
+    fn from(error: RequestError) -> ShareError {
+        ShareError::Partition(error)
+    }
+}
+
+/// The offsets topic is refused, because each acknowledgement would add a record to it.
+pub(super) fn authorize_topic(
+    caller: &Caller,
+    id: TopicId,
+) -> Result<AuthorizedTopic<'_, ToConsume>, ShareError> {
+    let topic = AuthorizedTopic::authorize(caller, TopicRef::Id(id)).map_err(ShareError::Topic)?;
+    if topic.is_offsets_topic { Err(ShareError::Topic(TopicDenial::NotAuthorized)) } else { Ok(topic) }
+}
+
+fn initial_offset(log: &ReadablePartition<'_>, group: &str) -> InitialOffset {
+    let isolation = IsolationLevel::ReadUncommitted;
+    match log.caller.image().group_config(group).share.offset_reset {
+        OffsetReset::Earliest => Box::pin(ready(Ok(log.log_start()))),
+        OffsetReset::Latest => Box::pin(ready(Ok(log.readable_end(isolation)))),
+        OffsetReset::ByDuration(age) => {
+            let (caller, handle) = (log.caller.for_background_work(), log.handle.clone());
+            let age_ms = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
+            let time = Timestamp(caller.context.clock.now().timestamp.0.saturating_sub(age_ms).max(0));
+            Box::pin(async move { Ok(find_by_timestamp(&caller, &handle, time, isolation).await?.offset) })
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! The share partitions that this broker leads. README.md follows a record through them.
+
+pub(crate) mod dead_letters;
+mod partition;
+mod rejected;
+mod status;
+mod store;
+mod task;
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
+
+use futures_util::future::BoxFuture;
+use quire_protocol::{ErrorCode, Offset, TopicPartition};
+
+use self::dead_letters::DeadLetters;
+pub(crate) use self::partition::{Attachment, Holder, LedShare, NextRead};
+use self::store::StateStore;
+pub(crate) use self::store::is_temporary;
+use crate::archive::reader::ArchiveReader;
+use crate::budget::{Account, Budget, Reservation};
+use crate::clock::SystemClock;
+use crate::cluster::ClusterView;
+use crate::coordinator::Coordinators;
+use crate::error::{RequestError, Result};
+use crate::metrics::ShareMetrics;
+use crate::shard::{PartitionHandle, Partitions};
+use crate::shutdown::Stopping;
+use crate::threads::spawn_task;
+
+/// The estimated memory of a share partition with few runs, and of its task (bytes).
+const PARTITION_BYTES: usize = 4096;
+/// The name under which leaders use budgets. Every share partition has one request at a time, so they get equal turns.
+const LEADERS_ACCOUNT: &str = "share partition leaders";
+
+/// Finds the start offset of a share partition that has no state. It is polled only then.
+pub(crate) type InitialOffset = BoxFuture<'static, Result<Offset>>;
+type ByGroup<K, V> = Mutex<HashMap<(Arc<str>, K), V>>;
+
+pub(crate) struct ShareOptions {
+    pub(crate) cluster: ClusterView,
+    pub(crate) partitions: Partitions,
+    pub(crate) coordinators: Coordinators,
+    pub(crate) archive: Arc<ArchiveReader>,
+    pub(crate) clock: SystemClock,
+    pub(crate) metrics: ShareMetrics,
+    pub(crate) memory_bytes: usize,
+}
+
+pub(crate) struct Shares {
+    cluster: ClusterView,
+    archive: Arc<ArchiveReader>,
+    clock: SystemClock,
+    metrics: ShareMetrics,
+    stopping: Stopping,
+    store: StateStore,
+    dead_letters: DeadLetters,
+    letter_writers: Arc<Budget>,
+    memory: Arc<Budget>,
+    accounts: ByGroup<String, Weak<GroupAccount>>,
+    led: ByGroup<TopicPartition, Arc<LedShare>>,
+}
+
+/// The memory that one user's sessions of one group share.
+pub(crate) struct GroupAccount {
+    pub(crate) group: Arc<str>,
+    memory: Account,
+    letter_writers: Account,
+}
+
+impl Shares {
+    pub(crate) fn start(options: ShareOptions, stopping: &Stopping) -> Arc<Shares> {
+        let ShareOptions { cluster, partitions, coordinators, archive, clock, metrics, memory_bytes } =
+            options;
+        let shares = Arc::new(Shares {
+            store: StateStore::start(&cluster.peers, coordinators),
+            dead_letters: DeadLetters::start(&cluster, partitions, clock.clone()),
+            letter_writers: Budget::new(rejected::WRITERS_MAX, rejected::WRITERS_PER_GROUP),
+            memory: Budget::new(memory_bytes, memory_bytes / 2),
+            accounts: Mutex::default(),
+            led: Mutex::default(),
+            stopping: stopping.clone(),
+            cluster,
+            archive,
+            clock,
+            metrics,
+        });
+        status::serve(&shares);
+        shares
+    }
+
+    pub(crate) fn open_account(&self, user: &str, group: &str) -> Arc<GroupAccount> {
+        let (mut accounts, key) = (lock(&self.accounts), (Arc::from(group), user.to_owned()));
+        if let Some(account) = accounts.get(&key).and_then(Weak::upgrade) {
+            return account;
+        }
+        // Unused accounts are removed only from a full map, so that a session does not cost the number of groups.
+        if accounts.len() == accounts.capacity() {
+            accounts.retain(|_, account| account.strong_count() > 0);
+            let used = accounts.len();
+            accounts.reserve(used);
+        }
+        let account = Arc::new(GroupAccount {
+            group: key.0.clone(),
+            memory: self.memory.open_account(user),
+            letter_writers: self.letter_writers.open_account(user),
+        });
+        accounts.insert(key, Arc::downgrade(&account));
+        account
+    }
+
+    /// Attaches a session to a share partition. The first one starts its load.
+    pub(crate) fn attach(
+        self: &Arc<Self>,
+        account: &Arc<GroupAccount>,
+        holder: &Holder,
+        log: &PartitionHandle,
+        initial: InitialOffset,
+    ) -> Result<Attachment> {
+        let (mut led, key) = (lock(&self.led), (account.group.clone(), log.id()));
+        if let Some(attachment) = led.get(&key).and_then(|share| share.attach(holder)) {
+            return Ok(attachment);
+        }
+        let memory = account.reserve(PARTITION_BYTES)?;
+        let share = Arc::new(LedShare::new(self.clone(), account.clone(), log.clone(), memory));
+        let attachment = share.attach(holder).expect("only its task closes it");
+        led.insert(key.clone(), share.clone());
+        spawn_task("share partition", async move {
+            share.run(initial).await;
+            let mut led = lock(&share.shares.led);
+            if led.get(&key).is_some_and(|current| Arc::ptr_eq(current, &share)) {
+                led.remove(&key);
+            }
+        });
+        Ok(attachment)
+    }
+}
+
+impl GroupAccount {
+    pub(crate) fn reserve(&self, bytes: usize) -> Result<Reservation> {
+        self.memory.try_reserve(bytes).ok_or_else(|| {
+            let message = format!(
+                "share group {:?} can get no more memory on this broker; use fewer members or partitions",
+                self.group
+            );
+            RequestError::new(ErrorCode::LimitExceeded, message)
+        })
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("the lock is not poisoned")
+}

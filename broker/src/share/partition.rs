@@ -1,0 +1,300 @@
+//! One share partition, from its load until it is closed. Sessions call its machine under a lock, so a fetch passes no other task.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use futures_util::future::BoxFuture;
+use quire_engine::Time;
+use quire_engine::group_config::ShareConfig;
+use quire_engine::share::{
+    AcknowledgeError, AcknowledgeKind, Acknowledgement, Acquired, LogBatch, RecordLimit, Revision,
+    SharePartition,
+};
+use quire_protocol::transaction::IsolationLevel;
+use quire_protocol::{LeaderEpoch, Offset};
+use tokio::sync::{Notify, oneshot};
+
+use super::{GroupAccount, Shares, lock};
+use crate::archive::reader::ArchiveCursor;
+use crate::budget::Reservation;
+use crate::clock::Clock;
+use crate::error::{RequestError, Result};
+use crate::metadata_log::Metadata;
+use crate::shard::PartitionHandle;
+use crate::threads::spawn_task;
+
+/// A session's member id. It equals only its own clones, so that no other session can use its locks by naming the member.
+#[derive(Debug, Clone)]
+pub(crate) struct Holder(pub(crate) Arc<str>);
+
+pub(crate) struct LedShare {
+    pub(super) shares: Arc<Shares>,
+    pub(super) account: Arc<GroupAccount>,
+    pub(super) log: PartitionHandle,
+    pub(super) leader_epoch: LeaderEpoch,
+    pub(super) state: Mutex<State>,
+    /// Signals a change to store, or a token to check.
+    pub(super) store_due: Notify,
+    pub(super) letters_due: Notify,
+    /// The queue of waiting fetches, and its length.
+    turns: Notify,
+    waiting: AtomicUsize,
+    cursor: Mutex<ArchiveCursor>,
+    /// The average of the last read, which sizes the next.
+    pub(crate) bytes_per_offset: AtomicUsize,
+    _memory: Reservation,
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    /// `None` before the load, and once it is closed.
+    pub(super) machine: Option<SharePartition<Holder>>,
+    pub(super) token: TokenStatus,
+    pub(super) commits: VecDeque<(Revision, oneshot::Sender<Result<()>>)>,
+    pub(super) sessions: usize,
+    pub(super) letter_error: Option<String>,
+    closed_by: Option<RequestError>,
+}
+
+/// Whether the coordinator has accepted the token since the last session attached. The group may have been reset before that.
+#[derive(Default, PartialEq)]
+pub(super) enum TokenStatus {
+    #[default]
+    Unchecked,
+    Checking,
+    Valid,
+}
+
+/// The offsets that a fetch should read. The first is available.
+pub(crate) struct NextRead {
+    pub(crate) offsets: Range<Offset>,
+    pub(crate) isolation: IsolationLevel,
+}
+
+/// A session's use of a share partition. Dropping it releases the session's records.
+pub(crate) struct Attachment {
+    pub(crate) share: Arc<LedShare>,
+    holder: Holder,
+}
+
+struct Waiting<'a>(&'a AtomicUsize);
+
+impl LedShare {
+    pub(super) fn new(
+        shares: Arc<Shares>,
+        account: Arc<GroupAccount>,
+        log: PartitionHandle,
+        memory: Reservation,
+    ) -> LedShare {
+        LedShare {
+            shares,
+            account,
+            leader_epoch: log.leader_epoch(),
+            log,
+            state: Mutex::default(),
+            store_due: Notify::new(),
+            letters_due: Notify::new(),
+            turns: Notify::new(),
+            waiting: AtomicUsize::new(0),
+            cursor: Mutex::default(),
+            bytes_per_offset: AtomicUsize::new(0),
+            _memory: memory,
+        }
+    }
+
+    /// Returns `None` if it is closed.
+    pub(super) fn attach(self: &Arc<Self>, holder: &Holder) -> Option<Attachment> {
+        let mut state = lock(&self.state);
+        if state.closed_by.is_some() {
+            return None;
+        }
+        state.sessions += 1;
+        drop(state);
+        self.check_token();
+        Some(Attachment { share: self.clone(), holder: holder.clone() })
+    }
+
+    /// Delivers no records until the coordinator has confirmed that the group was not reset.
+    pub(crate) fn check_token(&self) {
+        lock(&self.state).token = TokenStatus::Unchecked;
+        self.store_due.notify_one();
+    }
+
+    pub(crate) fn closed_by(&self) -> Option<RequestError> {
+        lock(&self.state).closed_by.clone()
+    }
+
+    /// A fetch holds this lock from `next_read` to `acquire` unless it must wait, so that two do not read the same batches.
+    pub(crate) fn lock_reading(&self) -> MutexGuard<'_, ArchiveCursor> {
+        lock(&self.cursor)
+    }
+
+    pub(crate) fn next_read(&self, records: u64) -> Option<NextRead> {
+        let mut state = lock(&self.state);
+        if state.token != TokenStatus::Valid {
+            return None;
+        }
+        let machine = state.machine.as_mut()?;
+        machine.on_log_start(self.log.log_start());
+        let (offsets, isolation) = (machine.next_read(records)?, machine.config().isolation);
+        let end = match isolation {
+            IsolationLevel::ReadUncommitted => self.log.reader().high_watermark(),
+            IsolationLevel::ReadCommitted => self.log.reader().last_stable_offset(),
+        };
+        (offsets.start < end).then(|| NextRead { offsets: offsets.start..offsets.end.min(end), isolation })
+    }
+
+    pub(crate) fn has_waiting_fetches(&self) -> bool {
+        self.waiting.load(Relaxed) > 0
+    }
+
+    /// Waits in the queue until records are available or it is closed. If this is dropped, the next fetch gets its turn.
+    pub(crate) async fn wait_for_turn(&self) {
+        self.waiting.fetch_add(1, Relaxed);
+        let (_waiting, turn) = (Waiting(&self.waiting), self.turns.notified());
+        if self.closed_by().is_none() {
+            turn.await;
+        }
+    }
+
+    /// Wakes the first waiting fetch if records are available. That one calls this again after it has acquired some.
+    pub(crate) fn offer(&self) {
+        if self.next_read(1).is_some() {
+            self.turns.notify_one();
+        }
+    }
+
+    pub(crate) fn offer_after(self: Arc<Self>, download: BoxFuture<'static, ()>) {
+        spawn_task("share download", async move {
+            download.await;
+            self.offer();
+        });
+    }
+
+    pub(super) fn config(&self) -> ShareConfig {
+        self.shares.cluster.metadata.image().group_config(&self.account.group).share
+    }
+
+    /// Brings the machine up to date, changes it, and has the result stored. Returns `None` unless it is loaded.
+    pub(super) fn change<T>(&self, apply: impl FnOnce(&mut SharePartition<Holder>, Time) -> T) -> Option<T> {
+        self.change_in(&mut lock(&self.state), apply)
+    }
+
+    fn change_in<T>(
+        &self,
+        state: &mut State,
+        apply: impl FnOnce(&mut SharePartition<Holder>, Time) -> T,
+    ) -> Option<T> {
+        let machine = state.machine.as_mut()?;
+        let (config, now) = (self.config(), self.shares.clock.now().time);
+        if *machine.config() != config {
+            machine.reconfigure(config);
+        }
+        machine.on_log_start(self.log.log_start());
+        self.shares.metrics.expired.increment(machine.expire(now));
+        let result = apply(machine, now);
+        if !machine.is_stored() {
+            self.store_due.notify_one();
+        }
+        Some(result)
+    }
+
+    /// Discards the locks, and fails the acknowledgements that are not committed. The next fetch loads the partition again.
+    pub(super) fn close(&self, cause: RequestError) {
+        let mut state = lock(&self.state);
+        for (_, commit) in state.commits.drain(..) {
+            let _ = commit.send(Err(cause.clone()));
+        }
+        (state.machine, state.closed_by) = (None, Some(cause));
+        self.turns.notify_waiters();
+    }
+}
+
+impl State {
+    pub(super) fn watch_commit(&mut self, revision: Revision) -> oneshot::Receiver<Result<()>> {
+        let (sender, receiver) = oneshot::channel();
+        self.commits.push_back((revision, sender));
+        self.report_commits();
+        receiver
+    }
+
+    pub(super) fn report_commits(&mut self) {
+        let Some(machine) = &self.machine else { return };
+        let count = self.commits.partition_point(|(revision, _)| machine.is_committed(*revision));
+        for (_, commit) in self.commits.drain(..count) {
+            let _ = commit.send(Ok(()));
+        }
+    }
+}
+
+impl Attachment {
+    /// Locks records of the batches that were read from `from`. Also returns whether they have failed so often that they need a
+    /// response of their own. Such records are acquired only if `is_first`.
+    pub(crate) fn acquire(
+        &self,
+        from: Offset,
+        batches: &[LogBatch],
+        limit: RecordLimit,
+        is_first: bool,
+    ) -> (Vec<Acquired>, bool) {
+        let acquired = self.share.change(|machine, now| match machine.is_next_throttled() {
+            true if !is_first => (Vec::new(), true),
+            is_alone => (machine.acquire(now, &self.holder, from, batches.iter().copied(), limit), is_alone),
+        });
+        acquired.unwrap_or_default()
+    }
+
+    /// Applies acknowledgements, and returns the receiver of their commit. Returns `None` unless the partition is loaded.
+    pub(crate) fn acknowledge(
+        &self,
+        acknowledgements: &[Acknowledgement],
+    ) -> Result<Option<oneshot::Receiver<Result<()>>>, AcknowledgeError> {
+        let mut state = lock(&self.share.state);
+        let applied = self.share.change_in(&mut state, |machine, now| {
+            let start = machine.start();
+            machine
+                .acknowledge(now, &self.holder, acknowledgements)
+                .inspect(|_| self.count(acknowledgements, start))
+        });
+        let commit = applied.transpose().map(|revision| Some(state.watch_commit(revision?)));
+        drop(state);
+        self.share.offer();
+        commit
+    }
+
+    fn count(&self, acknowledgements: &[Acknowledgement], start: Offset) {
+        let metrics = &self.share.shares.metrics;
+        for Acknowledgement { first, end, kind } in acknowledgements {
+            let counter = match kind {
+                AcknowledgeKind::Accept => &metrics.accepted,
+                AcknowledgeKind::Release => &metrics.released,
+                AcknowledgeKind::Reject => &metrics.rejected,
+                AcknowledgeKind::Gap | AcknowledgeKind::Renew => continue,
+            };
+            counter.increment(end.since(start.max(*first)));
+        }
+    }
+}
+
+impl Drop for Attachment {
+    fn drop(&mut self) {
+        let released = self.share.change(|machine, _| machine.release_member(&self.holder));
+        self.share.shares.metrics.released.increment(released.unwrap_or(0));
+        lock(&self.share.state).sessions -= 1;
+        self.share.offer();
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Relaxed);
+    }
+}
+
+impl PartialEq for Holder {
+    fn eq(&self, other: &Holder) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}

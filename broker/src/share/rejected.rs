@@ -1,0 +1,94 @@
+//! Reads a share partition's rejected records, and finishes them once their dead letters are committed.
+
+use std::convert::Infallible;
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quire_protocol::transaction::IsolationLevel;
+use quire_protocol::{ErrorCode, Offset};
+use quire_storage::{Residency, Slice};
+use tokio::time::sleep;
+
+use super::{LEADERS_ACCOUNT, LedShare, lock};
+use crate::archive::reader::ArchivedLog;
+use crate::error::Result;
+use crate::threads::blocking;
+
+/// The share partitions that hold a read for their dead letters at once.
+pub(super) const WRITERS_MAX: usize = 16;
+pub(super) const WRITERS_PER_GROUP: usize = 4;
+/// One batch may exceed this (bytes).
+const READ_BYTES: usize = 256 * 1024;
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+impl LedShare {
+    pub(super) async fn write_dead_letters(&self) -> Infallible {
+        loop {
+            // Each append leads to a commit, which signals the letters that remain.
+            self.letters_due.notified().await;
+            while let Err(error) = Box::pin(self.write_first_letters()).await {
+                lock(&self.state).letter_error = Some(error.message);
+                sleep(RETRY_PAUSE).await;
+            }
+            lock(&self.state).letter_error = None;
+            self.offer();
+        }
+    }
+
+    async fn write_first_letters(&self) -> Result<()> {
+        let _permit = self.account.letter_writers.reserve_briefly().await;
+        let found =
+            self.change(|machine, _| (Vec::from_iter(machine.due_letters()), machine.config().clone()));
+        let Some((mut due, config)) = found.filter(|(due, _)| !due.is_empty()) else { return Ok(()) };
+        let (group, letters) = (&self.account.group, &self.shares.dead_letters);
+        letters.check_topic(group, &config)?;
+        let offsets = due[0].first.max(self.log.log_start())..due[due.len() - 1].end;
+        let mut batches = Vec::new();
+        if config.copies_record && !offsets.is_empty() {
+            let read_end;
+            (batches, read_end) = match self.read_originals(offsets.clone()).await {
+                // No repair will come, so the record gets a letter with only headers.
+                Err(error) if error.code == ErrorCode::CorruptLog => {
+                    (Vec::new(), Offset(offsets.start.0 + 1))
+                }
+                read => read?,
+            };
+            due.retain_mut(|range| {
+                range.end = range.end.min(read_end);
+                range.first < range.end
+            });
+        }
+        let end = letters.write(group, self.log.id(), &config, due.clone(), batches).await?;
+        self.change(|machine, _| {
+            for range in due.iter().take_while(|range| range.first < end) {
+                machine.on_letters_appended(range.first..range.end.min(end));
+            }
+        });
+        Ok(())
+    }
+
+    /// Returns the first batches of `offsets`, and the offset after them, which is above the first.
+    async fn read_originals(&self, offsets: Range<Offset>) -> Result<(Vec<Bytes>, Offset)> {
+        let (from, end) = (offsets.start, offsets.end);
+        let copy = move |slice: Slice| {
+            let wanted = slice.batches().take_while(|(frame, _)| frame.base_offset < end);
+            let batches = Vec::from_iter(wanted.map(|(_, batch)| Bytes::copy_from_slice(batch)));
+            (batches, slice.next_offset.max(Offset(from.0 + 1)))
+        };
+        let archive = &self.shares.archive;
+        if let Some(log) = ArchivedLog::new(archive, &archive.open_account(LEADERS_ACCOUNT), &self.log)
+            && from < log.end
+            && let Some((block, _held)) = log.find_block(from, None).await?
+        {
+            return Ok(copy(block.read(from..log.end, READ_BYTES, IsolationLevel::ReadUncommitted)));
+        }
+        let reader = self.log.reader().clone();
+        match blocking(move || reader.read(from, READ_BYTES, reader.end_offset(), Residency::Any).map(copy))
+            .await
+        {
+            Ok(read) => Ok(read),
+            Err(error) => Err(self.log.read_failed(error).await),
+        }
+    }
+}

@@ -1,0 +1,227 @@
+//! Both ends of the requests with which leaders load and store share partitions at their groups' coordinators.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use prost::Message;
+use quire_engine::group::{Request, Response, ShareRequest, ShareResponse, ShareToken};
+use quire_engine::share::ShareState;
+use quire_protocol::rpc::peer::share_outcome::Kind;
+use quire_protocol::rpc::peer::{
+    Failure, ShareOperation, ShareOutcome, ShareStatesRequest, ShareStatesResponse, request, response,
+};
+use quire_protocol::{
+    BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition, limits,
+};
+use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::time::{Instant, sleep};
+
+use super::{LEADERS_ACCOUNT, lock};
+use crate::coordinator::Coordinators;
+use crate::error::{RequestError, Result};
+use crate::peers::{Peers, failure, request_kind};
+use crate::threads::spawn_task;
+
+/// How long a request is repeated. It outlasts a coordinator's failover, and ends before the request timeout of clients.
+const RETRY_TIME_MAX: Duration = Duration::from_secs(15);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The requests in flight to one coordinator. Further operations share the next.
+const REQUESTS_MAX: usize = 2;
+const OPERATIONS_PER_REQUEST: usize = 256;
+/// A message takes no further state once it has this size (bytes).
+const MESSAGE_BYTES: usize = limits::PEER_MESSAGE_BYTES_MAX / 4;
+
+type Queued = (ShareOperation, oneshot::Sender<Result<ShareResponse>>);
+
+pub(super) struct StateStore {
+    peers: Peers,
+    coordinators: Arc<Coordinators>,
+    /// A queue for each coordinator, so that one that cannot commit delays no other.
+    queues: Mutex<HashMap<(BrokerId, PartitionIndex), mpsc::Sender<Queued>>>,
+}
+
+impl StateStore {
+    pub(super) fn start(peers: &Peers, coordinators: Coordinators) -> StateStore {
+        let coordinators = Arc::new(coordinators);
+        peers.register(
+            request_kind!(ShareStates),
+            Arc::downgrade(&coordinators),
+            |coordinators, _, request| async move {
+                match coordinators.upgrade() {
+                    Some(coordinators) => response::Body::ShareStates(respond(&coordinators, request).await),
+                    None => failure(ErrorCode::ShuttingDown, "the broker is shutting down"),
+                }
+            },
+        );
+        StateStore { peers: peers.clone(), coordinators, queues: Mutex::default() }
+    }
+
+    /// Sends a load, write or check. Repeating is safe: a late write has an old sequence, and a late load only causes another.
+    pub(super) async fn send(&self, request: ShareRequest) -> Result<ShareResponse> {
+        let started_at = Instant::now();
+        loop {
+            match self.send_once(&request).await {
+                Err(error) if is_temporary(&error) && started_at.elapsed() < RETRY_TIME_MAX => {
+                    sleep(RETRY_PAUSE).await
+                }
+                result => return result,
+            }
+        }
+    }
+
+    async fn send_once(&self, request: &ShareRequest) -> Result<ShareResponse> {
+        let location = self.coordinators.locate(request.group())?;
+        if location.leader == self.peers.own_id() {
+            return send_locally(&self.coordinators, request.clone()).await;
+        }
+        let start = || {
+            let (queue, queued) = mpsc::channel(OPERATIONS_PER_REQUEST);
+            spawn_task("share states", send_batches(self.peers.clone(), location.leader, queued));
+            queue
+        };
+        let queue = lock(&self.queues)
+            .entry((location.leader, location.partition.partition))
+            .or_insert_with(start)
+            .clone();
+        let (reply, response) = oneshot::channel();
+        let _ = queue.send((encode_request(request), reply)).await;
+        response
+            .await
+            .unwrap_or_else(|_| Err(RequestError::unavailable("the group's coordinator did not respond")))
+    }
+}
+
+/// Whether the error ends without an operator's help.
+pub(crate) fn is_temporary(error: &RequestError) -> bool {
+    error.code.is_retriable() && error.code != ErrorCode::LimitExceeded
+}
+
+async fn send_batches(peers: Peers, coordinator: BrokerId, mut queued: mpsc::Receiver<Queued>) {
+    let in_flight = Arc::new(Semaphore::new(REQUESTS_MAX));
+    while let Some((first, reply)) = queued.recv().await {
+        let permit = in_flight.clone().acquire_owned().await;
+        // One client request wakes the tasks of several partitions.
+        tokio::task::yield_now().await;
+        let (mut bytes, mut operations, mut replies) = (first.encoded_len(), vec![first], vec![reply]);
+        while bytes < MESSAGE_BYTES
+            && operations.len() < OPERATIONS_PER_REQUEST
+            && let Ok((operation, reply)) = queued.try_recv()
+        {
+            bytes += operation.encoded_len();
+            operations.push(operation);
+            replies.push(reply);
+        }
+        let (peers, body) = (peers.clone(), request::Body::ShareStates(ShareStatesRequest { operations }));
+        spawn_task("share states", async move {
+            let result = peers.call_for_clients(coordinator, body, limits::PEER_MESSAGE_TIME_MAX).await;
+            drop(permit);
+            let Ok(response::Body::ShareStates(response)) = result else { return };
+            for (reply, outcome) in replies.into_iter().zip(response.outcomes) {
+                let _ = reply.send(decode_response(outcome));
+            }
+        });
+    }
+}
+
+/// The response may cover only the first operations. The sender repeats the others.
+async fn respond(coordinators: &Coordinators, request: ShareStatesRequest) -> ShareStatesResponse {
+    let apply = |operation| async move { send_locally(coordinators, decode_request(operation)?).await };
+    let results = join_all(request.operations.into_iter().take(OPERATIONS_PER_REQUEST).map(apply)).await;
+    let mut bytes = 0;
+    let outcomes = results.into_iter().map(encode_response).take_while(|outcome| {
+        let has_room = bytes < MESSAGE_BYTES;
+        bytes += outcome.encoded_len();
+        has_room
+    });
+    ShareStatesResponse { outcomes: outcomes.collect() }
+}
+
+async fn send_locally(coordinators: &Coordinators, request: ShareRequest) -> Result<ShareResponse> {
+    let group = request.group().clone();
+    match coordinators.send(LEADERS_ACCOUNT, &group, Request::Share(request)).await? {
+        Response::Share(response) => Ok(response),
+        _ => Err(malformed_error()),
+    }
+}
+
+fn encode_request(request: &ShareRequest) -> ShareOperation {
+    let on = |id: &TopicPartition| ShareOperation {
+        group: request.group().to_string(),
+        topic_id: id.topic.0.to_vec().into(),
+        partition: id.partition.0,
+        ..ShareOperation::default()
+    };
+    match request {
+        ShareRequest::Load { partition, leader_epoch, initial, .. } => ShareOperation {
+            leader_epoch: leader_epoch.0,
+            initial: initial.map(|offset| offset.0),
+            ..on(partition)
+        },
+        ShareRequest::Write { partition, token, sequence, state, .. } => ShareOperation {
+            token: Some(token.0),
+            sequence: *sequence,
+            state: Some(state.encode().into()),
+            ..on(partition)
+        },
+        ShareRequest::Check { partition, token, .. } => {
+            ShareOperation { token: Some(token.0), ..on(partition) }
+        }
+        _ => unreachable!("leaders only load, write and check"),
+    }
+}
+
+fn decode_request(operation: ShareOperation) -> Result<ShareRequest> {
+    let ShareOperation { group, topic_id, partition, leader_epoch, initial, token, sequence, state } =
+        operation;
+    let topic = TopicId::from_slice(&topic_id).ok_or_else(malformed_error)?;
+    let (group, partition) = (group.into(), TopicPartition { topic, partition: PartitionIndex(partition) });
+    Ok(match (token.map(ShareToken), state) {
+        (None, _) => ShareRequest::Load {
+            group,
+            partition,
+            leader_epoch: LeaderEpoch(leader_epoch),
+            initial: initial.map(Offset),
+        },
+        (Some(token), Some(state)) => {
+            ShareRequest::Write { group, partition, token, sequence, state: decode_state(&state)? }
+        }
+        (Some(token), None) => ShareRequest::Check { group, partition, token },
+    })
+}
+
+fn encode_response(result: Result<ShareResponse>) -> ShareOutcome {
+    let (kind, token) = match result {
+        Ok(ShareResponse::Loaded { state, token }) => (Kind::Loaded(state.encode().into()), token.0),
+        Ok(ShareResponse::NoState) => (Kind::NoState(true), 0),
+        Ok(ShareResponse::Fenced) => (Kind::Fenced(true), 0),
+        Ok(ShareResponse::Done) => (Kind::Done(true), 0),
+        Ok(_) => unreachable!("leaders only load, write and check"),
+        Err(error) => (Kind::Failure(Failure::new(error.code, error.message)), 0),
+    };
+    ShareOutcome { kind: Some(kind), token }
+}
+
+fn decode_response(outcome: ShareOutcome) -> Result<ShareResponse> {
+    match outcome.kind.ok_or_else(malformed_error)? {
+        Kind::Loaded(state) => {
+            Ok(ShareResponse::Loaded { state: decode_state(&state)?, token: ShareToken(outcome.token) })
+        }
+        Kind::NoState(_) => Ok(ShareResponse::NoState),
+        Kind::Fenced(_) => Ok(ShareResponse::Fenced),
+        Kind::Done(_) => Ok(ShareResponse::Done),
+        Kind::Failure(failure) => Err(RequestError::new(failure.error_code(), failure.message)),
+    }
+}
+
+fn decode_state(bytes: &[u8]) -> Result<ShareState> {
+    ShareState::decode(bytes).map_err(|_| malformed_error())
+}
+
+fn malformed_error() -> RequestError {
+    RequestError::new(
+        ErrorCode::Internal,
+        "a message between a share partition and its coordinator is malformed",
+    )
+}

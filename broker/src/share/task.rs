@@ -1,0 +1,188 @@
+//! The task of a share partition: it loads and stores the state, expires locks, and watches the log.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use quire_engine::group::{ShareRequest, ShareResponse, ShareToken};
+use quire_engine::share::{SharePartition, ShareState};
+use quire_protocol::ErrorCode;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::partition::{LedShare, TokenStatus};
+use super::{InitialOffset, is_temporary, lock};
+use crate::budget::Reservation;
+use crate::error::{RequestError, Result};
+use crate::shard::not_leader_error;
+
+/// How often a partition without traffic applies changed settings, and is unloaded if it has no session.
+const TICK: Duration = Duration::from_secs(1);
+/// A session can outlive its member, and so a reset of the group. The token is therefore also checked this often.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Delays the error of a load, because the next fetch repeats it at once.
+const LOAD_FAILURE_PAUSE: Duration = Duration::from_millis(200);
+/// How long a former leader waits for the commits of acknowledgements that it has applied.
+const LAST_COMMIT_TIME_MAX: Duration = Duration::from_secs(1);
+/// The estimated memory of a run (bytes). It is reserved for each full step of runs.
+const RUN_BYTES: usize = 128;
+const RUNS_PER_STEP: usize = 32;
+
+impl LedShare {
+    pub(super) async fn run(&self, initial: InitialOffset) {
+        let mut stopping = self.shares.stopping.clone();
+        let cause = tokio::select! {
+            biased;
+            Err(error) = self.keep_stored(initial) => error,
+            error = self.watch_log() => error,
+            () = self.expire_until_unused() => RequestError::unavailable("the share partition has no session"),
+            never = self.write_dead_letters() => match never {},
+            () = stopping.wait_for_stop() => RequestError::shutting_down(),
+        };
+        tracing::debug!(group = ?self.account.group, partition = %self.log, %cause, "closed a share partition");
+        self.close(cause);
+    }
+
+    /// Has one request in flight. All changes that are made meanwhile share the next.
+    async fn keep_stored(&self, initial: InitialOffset) -> Result<Infallible> {
+        let mut memory = Vec::new();
+        let loaded = Box::pin(self.load(initial, &mut memory)).await;
+        if loaded.is_err() {
+            sleep(LOAD_FAILURE_PAUSE).await;
+        }
+        let (token, mut sequence) = (loaded?, 0);
+        loop {
+            let Some(request) = self.next_request(token, sequence + 1) else {
+                self.store_due.notified().await;
+                continue;
+            };
+            let is_write = matches!(request, ShareRequest::Write { .. });
+            if let ShareRequest::Write { state, .. } = &request {
+                self.reserve_runs(state, &mut memory)?;
+                sequence += 1;
+            }
+            match self.send(request).await {
+                Ok(ShareResponse::Done) => self.on_response(),
+                Ok(_) => return Err(fenced_error()),
+                // No acknowledgement depends on a check, so the members keep their locks.
+                Err(error) if !is_write && is_temporary(&error) => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    async fn load(&self, initial: InitialOffset, memory: &mut Vec<Reservation>) -> Result<ShareToken> {
+        let (group, partition, leader_epoch) = (&self.account.group, self.log.id(), self.leader_epoch);
+        let request = |initial| ShareRequest::Load { group: group.clone(), partition, leader_epoch, initial };
+        lock(&self.state).token = TokenStatus::Checking;
+        let mut response = self.send(request(None)).await?;
+        if response == ShareResponse::NoState {
+            response = self.send(request(Some(initial.await?))).await?;
+        }
+        let ShareResponse::Loaded { state, token } = response else { return Err(fenced_error()) };
+        self.reserve_runs(&state, memory)?;
+        let mut machine = SharePartition::new(&state, self.config());
+        machine.truncate(self.log.reader().end_offset());
+        // Only the leader's log end shows which records are lost.
+        self.check_leading()?;
+        lock(&self.state).machine = Some(machine);
+        self.on_response();
+        Ok(token)
+    }
+
+    /// Boxed, to keep the task of an idle partition small.
+    async fn send(&self, request: ShareRequest) -> Result<ShareResponse> {
+        Box::pin(self.shares.store.send(request)).await
+    }
+
+    /// A write also checks the token.
+    fn next_request(&self, token: ShareToken, sequence: u64) -> Option<ShareRequest> {
+        let mut locked = lock(&self.state);
+        if locked.token == TokenStatus::Unchecked {
+            locked.token = TokenStatus::Checking;
+        }
+        let (group, partition) = (self.account.group.clone(), self.log.id());
+        match locked.machine.as_mut()?.take_write() {
+            Some(state) => Some(ShareRequest::Write { group, partition, token, sequence, state }),
+            None => (locked.token == TokenStatus::Checking).then_some(ShareRequest::Check {
+                group,
+                partition,
+                token,
+            }),
+        }
+    }
+
+    fn on_response(&self) {
+        let mut state = lock(&self.state);
+        if let Some(machine) = &mut state.machine {
+            machine.on_committed();
+            if machine.due_letters().next().is_some() {
+                self.letters_due.notify_one();
+            }
+        }
+        state.report_commits();
+        if state.token == TokenStatus::Checking {
+            state.token = TokenStatus::Valid;
+            drop(state);
+            self.offer();
+        }
+    }
+
+    fn reserve_runs(&self, state: &ShareState, memory: &mut Vec<Reservation>) -> Result<()> {
+        let steps = state.runs.len() / RUNS_PER_STEP;
+        memory.truncate(steps);
+        while memory.len() < steps {
+            memory.push(self.account.reserve(RUNS_PER_STEP * RUN_BYTES)?);
+        }
+        Ok(())
+    }
+
+    /// Offers new records until the leadership ends.
+    async fn watch_log(&self) -> RequestError {
+        let mut changes = self.log.changes();
+        while !changes.borrow_and_update().is_closed && self.check_leading().is_ok() {
+            self.offer();
+            changes.changed().await.expect("the handle keeps the sender");
+        }
+        // Writes succeed until the next leader has loaded the state, and each spares the group a second delivery.
+        let last = lock(&self.state).commits.back().map(|(revision, _)| *revision);
+        if let Some(commit) = last.map(|revision| lock(&self.state).watch_commit(revision)) {
+            let _ = timeout(LAST_COMMIT_TIME_MAX, commit).await;
+        }
+        not_leader_error(self.log.role().leader)
+    }
+
+    fn check_leading(&self) -> Result<()> {
+        let role = self.log.role();
+        if role.is_leading && role.leader_epoch == self.leader_epoch {
+            Ok(())
+        } else {
+            Err(not_leader_error(role.leader))
+        }
+    }
+
+    /// It sleeps for at most one lock duration, so a fetch never has to set a timer.
+    async fn expire_until_unused(&self) {
+        let mut checked_at = Instant::now();
+        loop {
+            let expires_in = self.change(|machine, now| Some(machine.deadline()?.since(now))).flatten();
+            self.offer();
+            if checked_at.elapsed() >= CHECK_INTERVAL {
+                checked_at = Instant::now();
+                self.check_token();
+            }
+            sleep(expires_in.unwrap_or(TICK).min(TICK).min(self.config().lock_duration)).await;
+            let state = lock(&self.state);
+            let is_done =
+                |machine: &SharePartition<_>| machine.is_stored() && machine.due_letters().next().is_none();
+            if state.sessions == 0 && state.machine.as_ref().is_some_and(is_done) {
+                return;
+            }
+        }
+    }
+}
+
+fn fenced_error() -> RequestError {
+    RequestError::new(
+        ErrorCode::FencedLeaderEpoch,
+        "the partition has another leader, or the share group was reset or deleted",
+    )
+}
