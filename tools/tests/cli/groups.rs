@@ -27,6 +27,28 @@ fn settings_are_set_listed_and_unset() {
 }
 
 #[test]
+fn a_share_group_is_created_reset_and_deleted() {
+    let dev = Dev::start();
+    let home = &dev.home;
+    fill_topic(&dev);
+    home.stdout(&words("group reset billing --topic flights --to end"));
+    assert!(
+        home.expect_failure(&words("group reset billing --share --to 0"), 1).contains("is a consumer group")
+    );
+    home.stdout(&words("group reset mailers --share --topic flights --partition 1 --to end"));
+    home.stdout(&words("group reset mailers --shift -10"));
+    let listed = home.json(&words("group list --json"));
+    assert_eq!(Vec::from_iter(listed.iter().map(|group| &group["type"])), ["consumer", "share"]);
+    // The other partition will start at its end.
+    let page = home.stdout(&words("group describe mailers"));
+    for shown in ["protocol share", "OLDEST HELD BY", "lag 10 records", "delivery limit 5"] {
+        assert!(page.contains(shown), "{page}");
+    }
+    home.stdout(&words("group delete mailers"));
+    assert_eq!(home.json(&words("group list --json")).len(), 1);
+}
+
+#[test]
 fn group_resumes_resets_and_is_deleted() {
     let dev = Dev::start();
     let home = &dev.home;

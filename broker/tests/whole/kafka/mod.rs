@@ -30,6 +30,7 @@ mod permissions;
 mod records;
 mod refusals;
 mod share_groups;
+mod share_offsets;
 mod share_worker;
 mod sharing;
 mod throttling;
