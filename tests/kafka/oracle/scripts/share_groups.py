@@ -159,7 +159,8 @@ def share_sessions(talk: Dialogue) -> None:
     group.acknowledge("closing", "b", (3, 8, ACCEPT), ShareSessionEpoch=-1)
     for step, topic, index in (("unknown topic", "unknown", 0), ("unknown partition", None, 7)):
         group.fetch(step, step, Topics=group.partition(topic=topic, index=index))
-        group.acknowledge(step, step, Topics=group.partition((0, 0, ACCEPT), topic=topic, index=index))
+        group.acknowledge(step, step, ShareSessionEpoch=1, Topics=group.partition((0, 0, ACCEPT), topic=topic, index=index))
+    group.fetch("long member id", "m" * 37)
     group.acquire("unknown group", "c", GroupId=f"{group.name}-unknown")
 
 

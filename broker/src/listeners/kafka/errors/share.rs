@@ -32,12 +32,12 @@ impl Failure {
             }
             ShareError::State(error) => {
                 let code = match error.code {
+                    ErrorCode::UnknownTopic | ErrorCode::UnknownPartition => UNKNOWN_TOPIC_OR_PARTITION,
+                    ErrorCode::FencedLeaderEpoch => NOT_LEADER_OR_FOLLOWER,
                     ErrorCode::UnknownGroup
                     | ErrorCode::NotPossible
-                    | ErrorCode::UnknownTopic
-                    | ErrorCode::UnknownPartition => UNKNOWN_TOPIC_OR_PARTITION,
-                    ErrorCode::FencedLeaderEpoch => NOT_LEADER_OR_FOLLOWER,
-                    ErrorCode::LimitExceeded | ErrorCode::Internal => UNKNOWN_SERVER_ERROR,
+                    | ErrorCode::LimitExceeded
+                    | ErrorCode::Internal => UNKNOWN_SERVER_ERROR,
                     _ => COORDINATOR_NOT_AVAILABLE,
                 };
                 Failure::new(code, error.message)

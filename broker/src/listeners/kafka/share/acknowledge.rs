@@ -26,7 +26,7 @@ pub(in crate::listeners::kafka) async fn respond(
     }
     let open = client.share_sessions.resume(&key, request.epoch)?;
     let mut session = open.lock().await;
-    let mut response = SessionResponse::new(&request, session.lock_duration(&client.caller));
+    let mut response = SessionResponse::new(session.lock_duration(&client.caller));
     let pending = PendingAcknowledgements::apply(client, &mut session, &request);
     // A closed session releases its other records without waiting for the commit.
     drop(session);

@@ -68,10 +68,8 @@ pub(super) struct PartitionResult {
 }
 
 impl SessionResponse<'_> {
-    /// Starts a response that lists the request's partitions.
-    pub(super) fn new(request: &SessionRequest, lock_duration: Duration) -> Self {
-        let partitions = request.partitions.keys().map(|id| (*id, PartitionResult::default())).collect();
-        SessionResponse { lock_duration, partitions, ..SessionResponse::default() }
+    pub(super) fn new(lock_duration: Duration) -> Self {
+        SessionResponse { lock_duration, ..SessionResponse::default() }
     }
 }
 

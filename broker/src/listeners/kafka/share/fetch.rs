@@ -38,11 +38,11 @@ pub(in crate::listeners::kafka) async fn respond<'a>(
         epoch => client.share_sessions.resume(&key, epoch)?,
     };
     let mut session = open.lock().await;
-    let mut response = SessionResponse::new(&request, session.lock_duration(&client.caller));
+    let mut response = SessionResponse::new(session.lock_duration(&client.caller));
     let pending = PendingAcknowledgements::apply(client, &mut session, &request);
     if request.epoch != CLOSING_EPOCH {
         // After this error, clients open a new session.
-        update_partitions(&mut session, &request, &options)
+        update_partitions(&mut session, &request, &options, &mut response)
             .inspect_err(|_| drop(client.share_sessions.close(&key)))?;
         if !request.is_renewal && !report_stale_leaders(client, &session, &mut response) {
             acquire(client, client_id, (&open, &mut session), options, &mut response).await;
@@ -55,19 +55,27 @@ pub(in crate::listeners::kafka) async fn respond<'a>(
     Ok(response)
 }
 
+/// As in Kafka, the response lists each added partition, also without records.
 fn update_partitions(
     session: &mut ShareSession,
     request: &SessionRequest,
     options: &FetchOptions,
+    response: &mut SessionResponse<'_>,
 ) -> Result<(), Failure> {
     let is_opening = request.epoch == OPENING_EPOCH;
     match is_opening {
         true => session.detach_all(),
         false => options.forgotten.iter().for_each(|id| session.detach(*id)),
     }
-    // A request can acknowledge the last records of a partition that it forgets.
-    let mut added = request.partitions.keys().filter(|id| is_opening || !options.forgotten.contains(id));
-    added.try_for_each(|id| session.attach(*id)).map_err(session_failure)
+    let attached = Vec::from_iter(session.partitions());
+    for id in request.partitions.keys().filter(|id| attached.binary_search(id).is_err()) {
+        // A request can acknowledge the last records of a partition that it forgets.
+        if is_opening || !options.forgotten.contains(id) {
+            session.attach(*id).map_err(session_failure)?;
+            response.partitions.entry(*id).or_default();
+        }
+    }
+    Ok(())
 }
 
 /// Returns whether the broker is isolated, and may have lost one of the session's partitions.
