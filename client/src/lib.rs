@@ -186,11 +186,12 @@ pub use admin::{
     Acl, AclCheck, AclOperation, Admin, Authority, Broker, BrokerDetails, BrokerLoad, BrokerState,
     BrokerStatus, ClusterDescription, ClusterReport, ClusterStatus, ElectionCandidate, ElectionPlan,
     FeatureLevel, Finding, GroupDescription, GroupMember, GroupOffset, GroupProgress, GroupReport,
-    GroupReports, GroupSetting, GroupState, GroupSummary, Groups, InSyncCheck, MemberDetails, MemberPartition,
-    MissingMarkers, NewTopic, OpenTransaction, PartitionDescription, PartitionMove, PendingOffset,
-    Permissions, ProgressLog, RebalancePlan, RecordAges, RemovedMember, ReplicaLog, RewoundOffset,
-    SuspectReplica, TopicAlteration, TopicDefaults, TopicDescription, TopicSummary, TransactionDescription,
-    TransactionFilter, TransactionState, Transactions, UnwritableBroker, User, WrongClock,
+    GroupReports, GroupSetting, GroupState, GroupSummary, Groups, InSyncCheck, MemberDetails,
+    MemberPartition, MissingMarkers, NewTopic, OpenTransaction, PartitionDescription, PartitionMove,
+    PendingOffset, Permissions, ProgressLog, RebalancePlan, RecordAges, RemovedMember, ReplicaLog,
+    RewoundOffset, SuspectReplica, TopicAlteration, TopicDefaults, TopicDescription, TopicSummary,
+    TransactionDescription, TransactionFilter, TransactionState, Transactions, UnwritableBroker, User,
+    WrongClock,
 };
 pub use admin::{HeldRecord, ShareGroupReport, ShareProgress};
 pub use client::Client;

@@ -261,7 +261,8 @@ impl Admin {
     pub async fn list_groups_with_types(&self) -> Result<(Groups, BTreeSet<String>), Error> {
         let mut groups = Groups::default();
         let listed = self.list_groups_by_coordinator(&mut groups.unknown).await?;
-        let share_groups = listed.values().flatten().filter(|it| it.is_share_group).map(|it| it.group.clone()).collect();
+        let share_groups =
+            listed.values().flatten().filter(|it| it.is_share_group).map(|it| it.group.clone()).collect();
         groups.groups.extend(listed.into_values().flatten().map(decode_summary));
         groups.groups.sort_by(|a, b| a.name.cmp(&b.name));
         Ok((groups, share_groups))
@@ -408,10 +409,19 @@ impl Admin {
     ///
     /// # Errors
     /// As [`Admin::reset_group`], and if the group is a consumer group.
-    pub async fn reset_share_group(&self, name: &str, offsets: &BTreeMap<TopicPartition, Offset>) -> Result<(), Error> {
+    pub async fn reset_share_group(
+        &self,
+        name: &str,
+        offsets: &BTreeMap<TopicPartition, Offset>,
+    ) -> Result<(), Error> {
         self.send_reset(name, offsets, &BTreeSet::new(), true).await?;
         // An older broker ignores the type.
-        let is_older = || Error::broker(ErrorCode::NotPossible, "the coordinator's release has no share groups: it reset a consumer group");
+        let is_older = || {
+            Error::broker(
+                ErrorCode::NotPossible,
+                "the coordinator's release has no share groups: it reset a consumer group",
+            )
+        };
         self.group_report(name).await?.share.map(drop).ok_or_else(is_older)
     }
 

@@ -87,7 +87,10 @@ pub(super) fn decode_share_report(report: control::ShareGroupReport) -> ShareGro
 }
 
 fn decode_progress(sent: control::ShareProgress) -> Option<(TopicPartition, ShareProgress)> {
-    let id = TopicPartition { topic: TopicId::from_slice(&sent.topic_id)?, partition: PartitionIndex(sent.partition) };
+    let id = TopicPartition {
+        topic: TopicId::from_slice(&sent.topic_id)?,
+        partition: PartitionIndex(sent.partition),
+    };
     let progress = ShareProgress {
         finished: sent.finished,
         rejected: sent.rejected,

@@ -97,10 +97,15 @@ pub async fn run(choice: &ClusterChoice, command: &GroupCommand) -> Result<Exit,
 
 async fn list(client: &Client, json: bool) -> Result<(), Failure> {
     let admin = client.admin();
-    let (mut groups, share_groups) = retry_until_complete(|| admin.list_groups_with_types(), |(listed, _)| listed.unknown.is_empty()).await?;
+    let (mut groups, share_groups) =
+        retry_until_complete(|| admin.list_groups_with_types(), |(listed, _)| listed.unknown.is_empty())
+            .await?;
     fill_in_topics(client, &mut groups.groups).await;
     match json {
-        true => groups.groups.iter().try_for_each(|group| output::print_json(&SummaryJson::new(group, &share_groups)))?,
+        true => groups
+            .groups
+            .iter()
+            .try_for_each(|group| output::print_json(&SummaryJson::new(group, &share_groups)))?,
         false => print_list(&groups, &share_groups)?,
     }
     if groups.unknown.is_empty() {

@@ -57,7 +57,8 @@ pub(super) async fn run(client: &Client, args: &ResetArgs) -> Result<(), Failure
     let request = Request::new(&args.group, target).only(args.topic.clone(), args.partition.clone());
     let plan = reset::plan(client, &request).await?;
     if args.share && !plan.is_new_group && !plan.is_share_group {
-        let what = format!("group \"{}\" is a consumer group, not a share group", output::one_line(&args.group));
+        let what =
+            format!("group \"{}\" is a consumer group, not a share group", output::one_line(&args.group));
         return Err(Failure::failed(what).hint("leave out --share, or choose another name"));
     }
     plan.notes.iter().for_each(|note| output::note(note));

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quire_client::{GroupProgress, MemberPartition, ShareProgress};
-use quire_command::group::explain::{Snapshot, explain, is_beyond_end, member_name, share_problem, share_settings, short_member_id};
+use quire_command::group::explain::{
+    Snapshot, explain, is_beyond_end, member_name, share_problem, share_settings, short_member_id,
+};
 use quire_command::group::{offset_problem, state_name, total_lag};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_command::time;
@@ -46,7 +48,11 @@ pub(super) fn format_group(snapshot: &Snapshot, compacted: &BTreeSet<String>, pa
         ("EXPIRES IN", Align::Right),
     ];
     if snapshot.share.is_some() {
-        columns[1..4].copy_from_slice(&[("OLDEST HELD BY", Align::Left), ("ACQUIRED", Align::Right), ("START", Align::Right)]);
+        columns[1..4].copy_from_slice(&[
+            ("OLDEST HELD BY", Align::Left),
+            ("ACQUIRED", Align::Right),
+            ("START", Align::Right),
+        ]);
     }
     if is_mixed(snapshot) {
         columns.insert(2, ("PROTOCOL", Align::Left));
@@ -54,8 +60,15 @@ pub(super) fn format_group(snapshot: &Snapshot, compacted: &BTreeSet<String>, pa
     if several {
         columns.insert(0, ("TOPIC", Align::Left));
     }
-    let mut table =
-        Table::new(&columns).optional_columns(&["HOST", "EXPIRES IN", "COMMITTED", "END", "BEHIND", "ACQUIRED", "START"]);
+    let mut table = Table::new(&columns).optional_columns(&[
+        "HOST",
+        "EXPIRES IN",
+        "COMMITTED",
+        "END",
+        "BEHIND",
+        "ACQUIRED",
+        "START",
+    ]);
     for progress in &snapshot.progress {
         let mut cells = partition_row(snapshot, progress);
         if several {
@@ -297,7 +310,12 @@ fn share_json(in_flight: ShareProgress) -> ShareJson {
         finished: in_flight.finished,
         rejected: in_flight.rejected,
         at_lock_limit: in_flight.is_at_lock_limit,
-        oldest: in_flight.oldest.map(|held| HeldJson { offset: held.offset.0, member: held.member, held_ms: millis(held.held_for), deliveries: held.deliveries }),
+        oldest: in_flight.oldest.map(|held| HeldJson {
+            offset: held.offset.0,
+            member: held.member,
+            held_ms: millis(held.held_for),
+            deliveries: held.deliveries,
+        }),
         dead_letter_error: in_flight.dead_letter_error,
     }
 }

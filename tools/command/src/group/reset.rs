@@ -150,7 +150,12 @@ pub async fn plan(client: &Client, request: &Request) -> Result<Plan, Failure> {
         let what = format!("group \"{}\" has committed nothing yet", request.group);
         return Err(Failure::usage(what).hint("name its topic: --topic TOPIC"));
     }
-    let mut plan = Plan { changes: Vec::new(), notes: Vec::new(), is_new_group: group.is_none(), is_share_group: share.is_some() };
+    let mut plan = Plan {
+        changes: Vec::new(),
+        notes: Vec::new(),
+        is_new_group: group.is_none(),
+        is_share_group: share.is_some(),
+    };
     for topic in topics {
         plan_topic(client, request, &topic, &committed, &mut plan).await?;
     }

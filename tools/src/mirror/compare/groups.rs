@@ -39,7 +39,9 @@ pub(super) async fn compare_groups(
     listed.groups.retain(|group| !is_share_group(group));
     let mut failure = listed.failures.first().map(ToString::to_string);
     let mut here = HashMap::new();
-    for group in local.reports.iter().filter(|report| report.share.is_none()).map(|report| &report.description) {
+    for group in
+        local.reports.iter().filter(|report| report.share.is_none()).map(|report| &report.description)
+    {
         let name = group.summary.name.as_str();
         here.extend(
             group.offsets.iter().map(|it| ((name, it.topic.as_str(), it.id.partition.0), it.offset.0)),

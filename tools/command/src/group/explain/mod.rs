@@ -576,7 +576,8 @@ fn time_since_commit(progress: &GroupProgress, now: &Snapshot) -> Duration {
 fn check_lag_growth(earlier: &Snapshot, now: &Snapshot, findings: &mut Vec<Finding>) {
     let seconds = now.at.0.saturating_sub(earlier.at.0).max(1) as f64 / 1000.0;
     let (mut came, mut done, mut behind) = (0, 0, Vec::new());
-    let finished = |group: &Snapshot, progress: &GroupProgress| group.in_flight(progress).map_or(0, |it| it.finished);
+    let finished =
+        |group: &Snapshot, progress: &GroupProgress| group.in_flight(progress).map_or(0, |it| it.finished);
     let by_id: HashMap<_, _> = earlier.progress.iter().map(|progress| (progress.id, progress)).collect();
     for progress in &now.progress {
         let (Some(before), Ok(log)) = (by_id.get(&progress.id), &progress.log) else { continue };

@@ -4,7 +4,9 @@ use std::cmp::Reverse;
 
 use maud::{Markup, html};
 use quire_client::{GroupProgress, ShareProgress};
-use quire_command::group::explain::{RETENTION_WARNING_TIME, Snapshot, is_beyond_end, member_name, share_problem, short_member_id};
+use quire_command::group::explain::{
+    RETENTION_WARNING_TIME, Snapshot, is_beyond_end, member_name, share_problem, short_member_id,
+};
 use quire_command::group::offset_problem;
 use quire_command::output::thousands;
 use quire_command::time::format_duration;

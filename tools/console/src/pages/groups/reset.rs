@@ -114,13 +114,14 @@ impl Change for ResetGroup {
             .option(flag, value);
         self.planned = plan.changes.iter().map(encode_change).collect::<Vec<_>>().join("*");
         // A reset also clears the acknowledgements and delivery counts of a share group.
-        let confirmation = if !plan.is_share_group && plan.changes.iter().all(|change| change.from == Some(change.to)) {
-            Confirmation::NothingToDo
-        } else if plan.changes.iter().any(|change| change.skipped() > 0 || change.from.is_none()) {
-            Confirmation::Destructive("Reset offsets")
-        } else {
-            Confirmation::Normal("Reset offsets")
-        };
+        let confirmation =
+            if !plan.is_share_group && plan.changes.iter().all(|change| change.from == Some(change.to)) {
+                Confirmation::NothingToDo
+            } else if plan.changes.iter().any(|change| change.skipped() > 0 || change.from.is_none()) {
+                Confirmation::Destructive("Reset offsets")
+            } else {
+                Confirmation::Normal("Reset offsets")
+            };
         let title =
             format!("Reset {} of group {}?", counted(plan.changes.len() as u64, "partition"), self.name);
         let effect = html! {
