@@ -27,8 +27,6 @@ use crate::shard::Partitions;
 
 /// A batch must fit one request between brokers.
 const BATCH_BYTES_MAX: usize = limits::PEER_MESSAGE_BYTES_MAX - 1024;
-/// The most batches that one broker has in flight.
-const APPENDS_MAX: usize = 16;
 /// The most batches that one broker builds at once. Each may need [`limits::LARGE_VALIDATION_BYTES`] to decompress its originals.
 const BUILDS_MAX: usize = 2;
 
@@ -37,8 +35,7 @@ const BUILDS_MAX: usize = 2;
 pub(crate) struct DeadLetters {
     cluster: ClusterView,
     clock: SystemClock,
-    /// Each dead-letter topic counts as one user of these budgets, so a stalled topic leaves room for the others.
-    appends: Arc<Budget>,
+    /// Each group counts as one user.
     builds: Arc<Budget>,
     warnings: Arc<LogThrottle>,
 }
@@ -65,8 +62,8 @@ impl DeadLetters {
                 Err(error) => failure(error.code, error.message),
             }
         });
-        let (appends, builds) = (Budget::new(APPENDS_MAX, 1), Budget::new(BUILDS_MAX, 1));
-        DeadLetters { cluster: cluster.clone(), clock, appends, builds, warnings: Arc::default() }
+        let builds = Budget::new(BUILDS_MAX, 1);
+        DeadLetters { cluster: cluster.clone(), clock, builds, warnings: Arc::default() }
     }
 
     /// Fails if the group's topic takes no dead letters.
@@ -92,8 +89,7 @@ impl DeadLetters {
         let source = image
             .topic(origin.topic)
             .ok_or_else(|| RequestError::unavailable("the records' topic was deleted"))?;
-        let _append = self.appends.open_account(&topic.name).reserve_briefly().await;
-        let turn = self.builds.open_account(&topic.name).reserve_briefly().await;
+        let turn = self.builds.open_account(group).reserve_briefly().await;
         let letters = LetterBatch {
             group: group.clone(),
             topic: source.name.clone(),
