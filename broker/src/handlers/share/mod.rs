@@ -1,7 +1,6 @@
 //! Share groups: their members, their sessions at partition leaders, and their start offsets.
 
 mod fetch;
-pub(crate) mod members;
 pub(crate) mod offsets;
 mod session;
 
