@@ -5,11 +5,13 @@ use std::time::Duration;
 use quire_archive::names::{self, ObjectName};
 use quire_archive::verify::verify_partition;
 use quire_archive::{ArchiveError, Bucket, load_manifest};
+use quire_engine::archive::cut::archived_start;
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{Offset, TopicPartition};
 
 use super::super::{HEALING_POLL_INTERVAL, HEALING_TIME_MAX};
 use super::bucket::{Service, at_once};
+use super::restores::heads_of;
 use super::{World, violation};
 use crate::sim::committed_view::CommittedView;
 use crate::sim::invariants::Violation;
@@ -66,6 +68,10 @@ impl World {
             .into_iter()
             .filter(|id| self.is_internal(*id) || self.archive.histories.contains_key(id));
         let can_cut = !needed.any(|id| self.needs_unclean_election(id));
+        // A restore undoes the trims after its cut, so removals wait for the next cut.
+        let mut restorable = self.archive.catalog.iter().flat_map(heads_of);
+        let keeps_objects =
+            !can_cut && restorable.any(|(id, head)| head.start < archived_start(self.image(), id));
         self.archived_partitions().into_iter().filter(|id| !self.needs_unclean_election(*id)).find_map(|id| {
             let (head, known) = (&self.archive.histories[&id].head, self.image().partition(id)?);
             let (leader, policy) =
@@ -86,7 +92,7 @@ impl World {
             } else if let Some(log) = logs.find(|log| frees_space && log.reader().log_start() < head.end) {
                 format!("is archived to {}, and a log starts at {}", head.end, log.reader().log_start())
             } else {
-                format!("keeps {} under {head:?}", self.find_unreferenced(id)?)
+                format!("keeps {} under {head:?}", self.find_unreferenced(id).filter(|_| !keeps_objects)?)
             };
             Some(format!("{id} {what}"))
         })

@@ -149,7 +149,7 @@ impl World {
     }
 }
 
-fn heads_of(catalog: &Catalog) -> impl Iterator<Item = (TopicPartition, &ArchiveHead)> {
+pub(super) fn heads_of(catalog: &Catalog) -> impl Iterator<Item = (TopicPartition, &ArchiveHead)> {
     catalog.topics.iter().flat_map(|topic| {
         (0..)
             .zip(&topic.partitions)
