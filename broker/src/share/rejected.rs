@@ -60,11 +60,7 @@ impl LedShare {
             });
         }
         let end = letters.write(group, self.log.id(), &config, due.clone(), batches).await?;
-        self.change(|machine, _| {
-            for range in due.iter().take_while(|range| range.first < end) {
-                machine.on_letters_appended(range.first..range.end.min(end));
-            }
-        });
+        self.change(|machine, _| machine.on_letters_appended(&due, end));
         Ok(())
     }
 

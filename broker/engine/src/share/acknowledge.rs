@@ -70,8 +70,8 @@ impl<M: Clone + PartialEq> SharePartition<M> {
             if first < previous_end || end <= first {
                 return Err(AcknowledgeError::Unordered);
             }
-            if end > self.runs.end() && self.start() < self.runs.end() {
-                return Err(AcknowledgeError::BeyondInFlight(first.max(self.runs.end())));
+            if end > self.runs.in_flight_end() && self.start() < self.runs.in_flight_end() {
+                return Err(AcknowledgeError::BeyondInFlight(first.max(self.runs.in_flight_end())));
             }
             previous_end = end;
             for (part, phase) in self.runs.within(first.max(self.log_start)..end) {

@@ -140,7 +140,7 @@ impl<M: Clone + PartialEq> SharePartition<M> {
                 }
                 let mut end = part.end.min(after(part.start, room)).min(after(start, SPAN_MAX));
                 let window_end = self.window_end(start);
-                if part.start >= self.runs.end() && (limit.is_exact || part.start >= window_end) {
+                if part.start >= self.runs.in_flight_end() && (limit.is_exact || part.start >= window_end) {
                     end = end.min(window_end);
                 }
                 let (count, deliveries) = (end.since(part.start), deliveries.saturating_add(1));

@@ -1,5 +1,6 @@
 //! A share partition on its leader: its writes, its dead letters, and changes of its log and its settings.
 
+use std::iter::once;
 use std::ops::Range;
 
 use quire_protocol::Offset;
@@ -86,7 +87,7 @@ impl<M: Clone + PartialEq> SharePartition<M> {
     /// Finishes the records below the first readable offset. Rejected records still get their dead letters.
     pub fn on_log_start(&mut self, log_start: Offset) {
         self.log_start = self.log_start.max(log_start);
-        self.finish(Offset::ZERO..log_start, |phase| {
+        self.finish(once(Offset::ZERO..log_start), |phase| {
             matches!(phase, Phase::Available { .. } | Phase::Acquired { .. })
         });
     }
@@ -94,7 +95,7 @@ impl<M: Clone + PartialEq> SharePartition<M> {
     /// Forgets the offsets that the log has lost, as in an unclean election, because new records will reuse them.
     /// `log_end` is never a high watermark: a new leader's can be below records that were delivered.
     pub fn truncate(&mut self, log_end: Offset) {
-        if log_end < self.runs.end() {
+        if log_end < self.runs.in_flight_end() {
             self.runs.truncate(log_end);
             self.revision = self.revision.next();
         }
@@ -136,9 +137,10 @@ impl<M: Clone + PartialEq> SharePartition<M> {
         })
     }
 
-    /// Finishes the rejected records in `offsets`, whose dead letters are committed. The range lies within one [`DueLetters`].
-    pub fn on_letters_appended(&mut self, offsets: Range<Offset>) {
-        self.finish(offsets, |phase| matches!(phase, Phase::Rejected { .. }));
+    /// Finishes the records of `due` that lie below `end`, because their dead letters are committed.
+    pub fn on_letters_appended(&mut self, due: &[DueLetters], end: Offset) {
+        let appended = due.iter().map(|letters| letters.first..letters.end.min(end));
+        self.finish(appended, |phase| matches!(phase, Phase::Rejected { .. }));
     }
 
     /// Applies changes, and begins a revision unless all of them are locks.
@@ -151,12 +153,13 @@ impl<M: Clone + PartialEq> SharePartition<M> {
 
     fn drop_letters_without_topic(&mut self) {
         if self.config.dead_letter_topic.is_none() {
-            self.finish(Offset::ZERO..UNBOUNDED, |phase| matches!(phase, Phase::Rejected { .. }));
+            self.finish(once(Offset::ZERO..UNBOUNDED), |phase| matches!(phase, Phase::Rejected { .. }));
         }
     }
 
-    fn finish(&mut self, offsets: Range<Offset>, selects: impl Fn(&Phase<M>) -> bool) {
-        let selected = self.runs.within(offsets).filter(|(_, phase)| selects(phase));
+    fn finish(&mut self, ranges: impl Iterator<Item = Range<Offset>>, selects: impl Fn(&Phase<M>) -> bool) {
+        let selected =
+            ranges.flat_map(|offsets| self.runs.within(offsets)).filter(|(_, phase)| selects(phase));
         let changes = selected.map(|(part, _)| (part, Phase::Finished)).collect();
         self.apply(changes);
     }

@@ -84,7 +84,7 @@ impl<M: Clone + PartialEq> Runs<M> {
     }
 
     /// The offset from which no record was delivered or finished.
-    pub fn end(&self) -> Offset {
+    pub fn in_flight_end(&self) -> Offset {
         self.0[self.0.len() - 1].first
     }
 

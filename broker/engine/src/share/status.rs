@@ -63,11 +63,11 @@ impl<M: Clone + PartialEq> SharePartition<M> {
             start: self.start(),
             oldest,
             deliveries,
-            in_flight: self.runs.end().since(self.start()),
+            in_flight: self.runs.in_flight_end().since(self.start()),
             acquired: count(|phase| matches!(phase, Phase::Acquired { .. })),
             rejected: count(|phase| matches!(phase, Phase::Rejected { .. })),
             finished: count(|phase| matches!(phase, Phase::Finished)),
-            is_at_lock_limit: self.runs.end() >= self.window_end(self.start()),
+            is_at_lock_limit: self.runs.in_flight_end() >= self.window_end(self.start()),
         }
     }
 }

@@ -231,7 +231,8 @@ fn letter_is_due_from_the_commit_of_its_rejection_until_its_append() {
     assert_eq!(queue.commit().runs, [run(0..3, RecordState::Rejected(RejectCause::Member), 1)]);
     queue.partition.on_log_start(Offset(10));
     queue.acknowledge('a', &[(3..10, Accept)]);
-    queue.partition.on_letters_appended(Offset(0)..Offset(1));
+    let due: Vec<_> = queue.partition.due_letters().collect();
+    queue.partition.on_letters_appended(&due, Offset(1));
     let letters = DueLetters { first: Offset(1), end: Offset(3), deliveries: 1, cause: RejectCause::Member };
     assert_eq!(queue.partition.due_letters().next(), Some(letters));
     assert_eq!(queue.partition.status(queue.now).oldest, OldestRecord::Rejected);

@@ -372,7 +372,7 @@ impl World {
         let Some(due) = load.partition.due_letters().next() else { return };
         self.ledgers[load.ledger].letters.extend(due.first.0..due.end.0);
         if self.random.below(5) > 0 {
-            load.partition.on_letters_appended(due.first..due.end);
+            load.partition.on_letters_appended(&[due], due.end);
         }
     }
 
