@@ -232,7 +232,9 @@ pub fn build_catalog(image: &Image, mut cut: Option<Cut>) -> Catalog {
         .quotas()
         .entries()
         .map(|(entity, values)| Record::QuotasChanged { entity: entity.clone(), values: values.clone() });
-    let groups = image.configured_groups().map(|(group, set)| Record::GroupConfigChanged { group: group.to_owned(), overrides: set.clone() });
+    let groups = image
+        .configured_groups()
+        .map(|(group, set)| Record::GroupConfigChanged { group: group.to_owned(), overrides: set.clone() });
     let defaults = Record::TopicDefaultsChanged {
         cluster_id: cluster_id.into(),
         defaults: image.topic_defaults().clone(),

@@ -19,7 +19,8 @@ pub(crate) fn describe(caller: &Caller, group: &str) -> Result<Vec<DescribedSett
 /// Returns the groups that have overrides, and whose settings the caller may read. As in Kafka, a grant on the cluster lists all.
 pub(crate) fn list(caller: &Caller) -> Vec<String> {
     let image = caller.image();
-    let check = |resource: Resource| image.acls().authorize(caller.requester(), Operation::DescribeConfigs, resource);
+    let check =
+        |resource: Resource| image.acls().authorize(caller.requester(), Operation::DescribeConfigs, resource);
     let lists_all = matches!(check(Resource::Cluster), Authorization::Allowed(_));
     let may_read = |group: &&str| match check(Resource::Group(group)) {
         Authorization::Denied(_) => false,
@@ -32,7 +33,8 @@ pub(crate) fn list(caller: &Caller) -> Vec<String> {
 pub(crate) async fn change(caller: &Caller, mut change: ChangeGroupConfig) -> Result<()> {
     // An older controller could not decode the request. No setting exists yet, so only a removal passes, and it changes nothing.
     // A request with too many or too long settings fails here too, because it may not fit a message to the controller.
-    let is_invalid = change.set.iter().any(|(name, value)| keys::find(name).and_then(|key| key.normalize(value)).is_err());
+    let is_invalid =
+        change.set.iter().any(|(name, value)| keys::find(name).and_then(|key| key.normalize(value)).is_err());
     if is_invalid || !caller.context.metadata.supports(Feature::GroupConfigs) {
         return validate(caller, change);
     }
@@ -55,7 +57,9 @@ fn authorize_change(caller: &Caller, change: &ChangeGroupConfig) -> Result<()> {
     authorize(caller, Operation::AlterConfigs, &change.group)?;
     let named = change.set.get(keys::DEAD_LETTER_TOPIC);
     match named.and_then(|name| keys::find(keys::DEAD_LETTER_TOPIC).ok()?.normalize(name).ok()) {
-        Some(topic) if !topic.is_empty() => access::authorize(caller, Operation::Write, Resource::Topic(&topic)),
+        Some(topic) if !topic.is_empty() => {
+            access::authorize(caller, Operation::Write, Resource::Topic(&topic))
+        }
         _ => Ok(()),
     }
 }

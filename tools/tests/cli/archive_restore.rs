@@ -106,9 +106,12 @@ fn a_restore_can_be_repeated_and_its_cluster_restored_again() {
     let first = start(&bucket);
     first.create_topic("t", "1");
     first.home.run_with_stdin(&words("produce t"), numbered(0..5));
-    for line in
-        ["group reset g --topic t --to 3 --yes", "acl add billing consume --topic t", "group config g --set share.delivery.count.limit=3", "archive checkpoint"]
-    {
+    for line in [
+        "group reset g --topic t --to 3 --yes",
+        "acl add billing consume --topic t",
+        "group config g --set share.delivery.count.limit=3",
+        "archive checkpoint",
+    ] {
         first.home.stdout(&words(line));
     }
     assert!(first.home.expect_failure(&restore(&bucket, &[]), 1).contains("this one has \"t\""));
@@ -123,7 +126,10 @@ fn a_restore_can_be_repeated_and_its_cluster_restored_again() {
     assert!(home.expect_failure(&restore(&bucket, &["--replicas", "2"]), 1).contains("add --replicas 1"));
     let report = home.json(&restore(&bucket, &["--json"])).remove(0);
     assert_eq!([&report["cut_time"], &report["warnings"]], [&plan["cut_time"], &json!([])]);
-    assert_eq!(home.json(&words("group config g --json"))[0]["overrides"], json!({"share.delivery.count.limit": "3"}));
+    assert_eq!(
+        home.json(&words("group config g --json"))[0]["overrides"],
+        json!({"share.delivery.count.limit": "3"})
+    );
     assert_eq!(home.stdout(&words("acl list")), permissions);
     assert_eq!(home.stdout(&words("consume t --group g -n 2")), numbered(3..5));
     home.run_with_stdin(&words("produce t"), numbered(5..7));

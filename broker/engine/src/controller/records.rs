@@ -337,7 +337,9 @@ impl Record {
             Record::Archive(change) => Body::ArchiveChanged(change.to_stored()),
             Record::AclBindingAdded(binding) => Body::AclBindingAdded((&binding).into()),
             Record::AclBindingRemoved(binding) => Body::AclBindingRemoved((&binding).into()),
-            Record::GroupConfigChanged { group, overrides } => Body::GroupConfigChanged(stored::GroupConfig { group, overrides }),
+            Record::GroupConfigChanged { group, overrides } => {
+                Body::GroupConfigChanged(stored::GroupConfig { group, overrides })
+            }
             Record::QuotasChanged { entity, values } => {
                 Body::QuotasChanged(quotas::to_stored(&entity, &values))
             }
@@ -429,7 +431,9 @@ impl Record {
             Body::ArchiveChanged(change) => Record::Archive(ArchiveChange::from_stored(change)?),
             Body::AclBindingAdded(binding) => Record::AclBindingAdded(decode_acl_binding(binding)?),
             Body::AclBindingRemoved(binding) => Record::AclBindingRemoved(decode_acl_binding(binding)?),
-            Body::GroupConfigChanged(stored::GroupConfig { group, overrides }) => Record::GroupConfigChanged { group, overrides },
+            Body::GroupConfigChanged(stored::GroupConfig { group, overrides }) => {
+                Record::GroupConfigChanged { group, overrides }
+            }
             Body::QuotasChanged(record) => {
                 let (entity, values) = quotas::from_stored(record);
                 Record::QuotasChanged { entity, values }

@@ -155,7 +155,9 @@ impl Request {
                     remove_roles: change.remove_roles.iter().map(Acl::to_stored).collect(),
                 })
             }
-            Request::ChangeGroupConfig(ChangeGroupConfig { group, set, unset }) => Body::ChangeGroupConfig(sent::ChangeGroupConfig { group, set, unset }),
+            Request::ChangeGroupConfig(ChangeGroupConfig { group, set, unset }) => {
+                Body::ChangeGroupConfig(sent::ChangeGroupConfig { group, set, unset })
+            }
             Request::ChangeQuotas(changes) => {
                 Body::ChangeQuotas(sent::ChangeQuotas { changes: changes.iter().map(Into::into).collect() })
             }
@@ -298,7 +300,9 @@ impl Request {
                     .map(Acl::from_stored)
                     .collect::<Result<_, _>>()?,
             }),
-            Body::ChangeGroupConfig(sent::ChangeGroupConfig { group, set, unset }) => Request::ChangeGroupConfig(ChangeGroupConfig { group, set, unset }),
+            Body::ChangeGroupConfig(sent::ChangeGroupConfig { group, set, unset }) => {
+                Request::ChangeGroupConfig(ChangeGroupConfig { group, set, unset })
+            }
             Body::ChangeQuotas(sent) => {
                 Request::ChangeQuotas(sent.changes.into_iter().map(Into::into).collect())
             }

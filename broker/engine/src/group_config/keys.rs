@@ -73,7 +73,7 @@ pub const KEYS: &[Key] = &[
     key(SHARE_SESSION, "45000", SESSIONS, "The session timeout of a share group's members."),
     inert("streams.acceptable.recovery.lag", "10000", Values::Long(0)),
     inert("streams.assignment.interval.ms", "1000", NOT_NEGATIVE),
-    inert("streams.assignor.name", "sticky", Values::Text),
+    inert("streams.assignor.name", "sticky", Values::OneOf(&["sticky"])),
     inert("streams.assignor.offload.enable", "true", Values::Flag),
     inert(STREAMS_HEARTBEAT, "5000", HEARTBEATS),
     inert("streams.initial.rebalance.delay.ms", "3000", NOT_NEGATIVE),
@@ -91,7 +91,9 @@ pub const KEYS: &[Key] = &[
 pub fn find(name: &str) -> Result<&'static Key, String> {
     KEYS.iter().find(|key| key.name == name).ok_or_else(|| {
         let names = || KEYS.iter().map(|key| key.name);
-        let prefixed = names().find(|known| known.strip_prefix("share.") == Some(name) || name.strip_prefix("group.") == Some(*known));
+        let prefixed = names().find(|known| {
+            known.strip_prefix("share.") == Some(name) || name.strip_prefix("group.") == Some(*known)
+        });
         let advice = match prefixed.or_else(|| nearest(name, names())) {
             Some(similar) => format!("did you mean {similar}?"),
             None => "'quire group config GROUP' lists them".to_owned(),
@@ -115,7 +117,9 @@ impl Key {
             OFFSET_RESET if OffsetReset::parse(&value).is_none() => {
                 Err(expected("earliest, latest, or an ISO 8601 duration such as by_duration:P1DT12H"))
             }
-            DEAD_LETTER_TOPIC if value.starts_with("__") => Err(expected("a topic that does not start with __")),
+            DEAD_LETTER_TOPIC if value.starts_with("__") => {
+                Err(expected("a topic that does not start with __"))
+            }
             DEAD_LETTER_TOPIC if !value.is_empty() => {
                 check_topic_name(&value).map(|()| value).map_err(|why| format!("{}: {why}", self.name))
             }

@@ -84,13 +84,18 @@ impl GroupConfig {
                 _ => IsolationLevel::ReadUncommitted,
             },
             can_renew: text(keys::RENEW).parse().unwrap_or(default.can_renew),
-            dead_letter_topic: Some(text(keys::DEAD_LETTER_TOPIC)).filter(|name| !name.is_empty()).map(Arc::from),
+            dead_letter_topic: Some(text(keys::DEAD_LETTER_TOPIC))
+                .filter(|name| !name.is_empty())
+                .map(Arc::from),
             copies_record: text(keys::COPY_RECORD).parse().unwrap_or(default.copies_record),
         };
         GroupConfig {
             share,
             share_timing: MemberTiming::new(millis(keys::SHARE_SESSION), millis(keys::SHARE_HEARTBEAT)),
-            consumer_timing: MemberTiming::new(millis(keys::CONSUMER_SESSION), millis(keys::CONSUMER_HEARTBEAT)),
+            consumer_timing: MemberTiming::new(
+                millis(keys::CONSUMER_SESSION),
+                millis(keys::CONSUMER_HEARTBEAT),
+            ),
         }
     }
 }
@@ -113,7 +118,10 @@ impl Default for ShareConfig {
 impl MemberTiming {
     fn new(session: Option<Duration>, heartbeat: Option<Duration>) -> MemberTiming {
         let session = session.unwrap_or(limits::GROUP_CONSUMER_SESSION);
-        MemberTiming { session, heartbeat: heartbeat.unwrap_or(limits::GROUP_HEARTBEAT_INTERVAL.min(session / 3)) }
+        MemberTiming {
+            session,
+            heartbeat: heartbeat.unwrap_or(limits::GROUP_HEARTBEAT_INTERVAL.min(session / 3)),
+        }
     }
 }
 
@@ -150,7 +158,9 @@ pub(crate) fn check_timing(overrides: &Overrides) -> Result<(), String> {
     ] {
         let (session_ms, heartbeat_ms) = (millis(session), millis(heartbeat));
         if session_ms <= heartbeat_ms {
-            return Err(format!("{session} = {session_ms} must be greater than {heartbeat} = {heartbeat_ms}"));
+            return Err(format!(
+                "{session} = {session_ms} must be greater than {heartbeat} = {heartbeat_ms}"
+            ));
         }
     }
     Ok(())

@@ -21,7 +21,8 @@ impl OffsetReset {
         match text {
             "earliest" => Some(OffsetReset::Earliest),
             "latest" => Some(OffsetReset::Latest),
-            _ => parse_duration(&text.strip_prefix("by_duration:")?.to_ascii_uppercase()).map(OffsetReset::ByDuration),
+            _ => parse_duration(&text.strip_prefix("by_duration:")?.to_ascii_uppercase())
+                .map(OffsetReset::ByDuration),
         }
     }
 }
@@ -34,7 +35,8 @@ fn parse_duration(text: &str) -> Option<Duration> {
         return None;
     }
     let (mut date, mut time) = parts.split_once('T').unwrap_or((parts, ""));
-    let minutes = (take_count(&mut date, 'D')? * 24 + take_count(&mut time, 'H')?) * 60 + take_count(&mut time, 'M')?;
+    let minutes =
+        (take_count(&mut date, 'D')? * 24 + take_count(&mut time, 'H')?) * 60 + take_count(&mut time, 'M')?;
     let seconds = if time.is_empty() { "0" } else { time.strip_suffix('S')? };
     let (whole, fraction) = seconds.split_once(['.', ',']).unwrap_or((seconds, ""));
     if !date.is_empty() || fraction.len() > 9 || !fraction.bytes().all(|byte| byte.is_ascii_digit()) {

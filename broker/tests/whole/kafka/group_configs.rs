@@ -34,8 +34,11 @@ async fn settings_are_set_replaced_and_deleted() -> Result<()> {
     assert_eq!(list(&mut client).await?, ["mailers"]);
 
     let config = AlterableConfig::default().with_name(str_bytes(LIMIT)).with_value(Some(str_bytes("3")));
-    let resource = AlterConfigsResource::default().with_resource_type(32).with_resource_name(str_bytes("mailers"));
-    client.call(2, &AlterConfigsRequest::default().with_resources(vec![resource.with_configs(vec![config])])).await?;
+    let resource =
+        AlterConfigsResource::default().with_resource_type(32).with_resource_name(str_bytes("mailers"));
+    client
+        .call(2, &AlterConfigsRequest::default().with_resources(vec![resource.with_configs(vec![config])]))
+        .await?;
     assert_eq!(client.describe_settings(MAILERS, SOURCE_GROUP).await?, [format!("{LIMIT}=3")]);
     assert_eq!(alter(&mut client, 1, LIMIT, "").await?, 0);
     assert_eq!(list(&mut client).await?, [""; 0]);

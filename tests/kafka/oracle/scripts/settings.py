@@ -50,6 +50,7 @@ GROUP_SPELLINGS = {
     "share.record.lock.duration.ms": ["999", "15000", "60000", "3600000", "3600001"],
     "share.renew.acknowledge.enable": FLAGS,
     "streams.assignor.name": ["sticky"],
+    "streams.num.warmup.replicas": ["1"],
     "streams.rack.aware.assignment.tags": ["a , b", "a,a", "a,"],
 }
 SPELLINGS = {

@@ -81,7 +81,9 @@ impl Image {
             Record::AclRemoved(acl) => Arc::make_mut(&mut self.acls).remove_role(acl),
             Record::AclBindingAdded(binding) => Arc::make_mut(&mut self.acls).add_binding(binding),
             Record::AclBindingRemoved(binding) => Arc::make_mut(&mut self.acls).remove_binding(binding),
-            Record::GroupConfigChanged { group, overrides } => self.replace_group_config(group, overrides.clone()),
+            Record::GroupConfigChanged { group, overrides } => {
+                self.replace_group_config(group, overrides.clone())
+            }
             Record::QuotasChanged { entity, values } => {
                 Arc::make_mut(&mut self.quotas).replace(entity.clone(), values.clone());
             }

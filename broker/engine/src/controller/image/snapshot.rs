@@ -76,7 +76,10 @@ impl Image {
             acls: self.acls.roles().map(Acl::to_stored).collect(),
             acl_bindings: self.acls.bindings().map(Into::into).collect(),
             quotas: self.quotas.entries().map(|(entity, values)| quotas::to_stored(entity, values)).collect(),
-            group_configs: self.configured_groups().map(|(group, set)| stored::GroupConfig { group: group.to_owned(), overrides: set.clone() }).collect(),
+            group_configs: self
+                .configured_groups()
+                .map(|(group, set)| stored::GroupConfig { group: group.to_owned(), overrides: set.clone() })
+                .collect(),
             tokens: self.tokens.iter().map(token).collect(),
             authority: self.authority.as_deref().unwrap_or_default().to_vec(),
             archive: self.archive().map(ArchiveState::to_stored),

@@ -102,7 +102,10 @@ fn stored_settings_are_bounded() {
 
     let mut image = Image::default();
     for number in 0..limits::GROUP_CONFIGS_MAX {
-        let record = Record::GroupConfigChanged { group: number.to_string(), overrides: settings_map(&[(LIMIT, "2")]) };
+        let record = Record::GroupConfigChanged {
+            group: number.to_string(),
+            overrides: settings_map(&[(LIMIT, "2")]),
+        };
         image.apply(&record).expect("it conflicts with nothing");
     }
     let mut controller = Controller::with_image(image.into());
@@ -117,7 +120,10 @@ fn stored_settings_are_bounded() {
 fn a_restore_keeps_the_settings_that_the_new_cluster_has() {
     let mut cluster = Cluster::with_upgraded_brokers();
     cluster.request(change("a", &[(LIMIT, "3")], &[]));
-    let lost = ["a", "b"].map(|group| Record::GroupConfigChanged { group: group.to_owned(), overrides: settings_map(&[(LIMIT, "7")]) });
+    let lost = ["a", "b"].map(|group| Record::GroupConfigChanged {
+        group: group.to_owned(),
+        overrides: settings_map(&[(LIMIT, "7")]),
+    });
     cluster.request(Request::Restore(lost.into()));
     assert_eq!(["a", "b"].map(|group| cluster.image().group_config(group).share.delivery_limit), [3, 7]);
 }
@@ -125,10 +131,32 @@ fn a_restore_keeps_the_settings_that_the_new_cluster_has() {
 #[test]
 fn durations_are_read_as_java_reads_them() {
     let parse = |text: &str| OffsetReset::parse(&format!("by_duration:{text}"));
-    for (text, millis) in [("P2DT3H4M5.6S", 183_845_600), ("pt0,25s", 250), ("PT1.S", 1000), ("-PT-0.5S", 500), ("PT1H-1M", 3_540_000), ("P0D", 0)] {
+    for (text, millis) in [
+        ("P2DT3H4M5.6S", 183_845_600),
+        ("pt0,25s", 250),
+        ("PT1.S", 1000),
+        ("-PT-0.5S", 500),
+        ("PT1H-1M", 3_540_000),
+        ("P0D", 0),
+    ] {
         assert_eq!(parse(text), Some(OffsetReset::ByDuration(Duration::from_millis(millis))), "{text}");
     }
-    for text in ["", "P", "PT", "P1DT", "1h", "P1M", "P1W", "PT1M1H", "PT1.5H", "PT.5S", "-PT1S", "PT-0.5S", "PT1", "PT1.0123456789S"] {
+    for text in [
+        "",
+        "P",
+        "PT",
+        "P1DT",
+        "1h",
+        "P1M",
+        "P1W",
+        "PT1M1H",
+        "PT1.5H",
+        "PT.5S",
+        "-PT1S",
+        "PT-0.5S",
+        "PT1",
+        "PT1.0123456789S",
+    ] {
         assert_eq!(parse(text), None, "{text}");
     }
     let pieces = ["T", "D", "H", "M", "S", "-", ".", "7", "9223372036854775807", "\u{e9}"];

@@ -13,8 +13,8 @@ use quire_protocol::BrokerId;
 use quire_protocol::acl::Operation;
 use quire_protocol::topic_config::{kafka, values};
 
-use super::{brokers, groups};
 use super::entry::{self, BROKER, ConfigEntry, ConfigType, SOURCE_TOPIC, TOPIC};
+use super::{brokers, groups};
 use crate::handlers::broker_config::{self, AlterBrokerConfig};
 use crate::handlers::{group_config, topics};
 use crate::listeners::kafka::client::Client;
@@ -86,7 +86,7 @@ async fn alter_resource(
 ) -> Result<(), Failure> {
     match kind {
         TOPIC => alter_topic(client, name, changes, mode).await,
-entry::GROUP => alter_group(client, name, changes, mode).await,
+        entry::GROUP => alter_group(client, name, changes, mode).await,
         // Kafka's AlterConfigs does not know this type.
         entry::LOGGERS if mode.replaces => Err(entry::no_settings_error()),
         BROKER => {
@@ -129,7 +129,12 @@ async fn alter_broker(
     broker_config::alter(&client.caller, alter).await.map_err(Failure::of_cluster)
 }
 
-async fn alter_group(client: &Client, name: &str, changes: Vec<AlterableConfig>, mode: AlterOptions) -> Result<(), Failure> {
+async fn alter_group(
+    client: &Client,
+    name: &str,
+    changes: Vec<AlterableConfig>,
+    mode: AlterOptions,
+) -> Result<(), Failure> {
     // This check has the error code for groups. The handler's refusal then concerns the dead-letter topic.
     super::authorize(client, Operation::AlterConfigs, entry::GROUP, name)?;
     let entries = groups::group_entries(describe(client.caller.image().group_overrides(name)));

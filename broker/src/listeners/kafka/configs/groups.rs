@@ -4,9 +4,16 @@ use quire_engine::group_config::{DescribedSetting, keys};
 
 use super::entry::{ConfigEntry, ConfigType, NO_EFFECT, SOURCE_DEFAULT, SOURCE_GROUP};
 
-/// Converts a group's settings. Those that are internal in Kafka appear only if they are set.
+/// Kafka describes these settings only if they are set.
+const INTERNAL: [&str; 4] = [
+    "streams.acceptable.recovery.lag",
+    "streams.assignor.offload.enable",
+    "streams.num.warmup.replicas",
+    "streams.task.offset.interval.ms",
+];
+
 pub(super) fn group_entries(settings: Vec<DescribedSetting>) -> Vec<ConfigEntry> {
-    let shown = settings.into_iter().filter(|it| it.is_set || !it.key.name.ends_with(".assignor.offload.enable"));
+    let shown = settings.into_iter().filter(|it| it.is_set || !INTERNAL.contains(&it.key.name));
     let entries = shown.map(|DescribedSetting { key, value, is_set }| ConfigEntry {
         name: key.name,
         value,

@@ -42,7 +42,7 @@ pub(super) fn describe(client: &Client, request: DescribeConfigsRequest) -> Desc
                 let written = entries.into_iter().map(|entry| {
                     let is_read_only = match resource.resource_type {
                         BROKER => brokers::is_read_only(&resource.resource_name, entry.name),
-GROUP => false,
+                        GROUP => false,
                         _ => entry.is_read_only(),
                     };
                     encode_entry(entry, &request).with_read_only(is_read_only)
@@ -78,7 +78,9 @@ pub(super) fn list_resources(
         ConfigResource::default().with_resource_type(kind).with_resource_name(name.into())
     };
     let mut resources = Vec::new();
-if is_wanted(GROUP) { resources.extend(group_config::list(&client.caller).into_iter().map(|group| resource(GROUP, group))); }
+    if is_wanted(GROUP) {
+        resources.extend(group_config::list(&client.caller).into_iter().map(|group| resource(GROUP, group)));
+    }
     if is_wanted(BROKER) {
         let brokers = image.brokers().filter(|broker| broker.is_active());
         resources.extend(brokers.map(|broker| resource(BROKER, broker.id.to_string())));
@@ -113,7 +115,7 @@ fn resource_entries(
         TOPIC => {
             image.topic_named(name).map(|topic| topic_entries(topic)).ok_or_else(entry::unknown_topic_error)
         }
-GROUP => Ok(groups::group_entries(group_config::describe(&client.caller, name)?)),
+        GROUP => Ok(groups::group_entries(group_config::describe(&client.caller, name)?)),
         BROKER => brokers::broker_entries(client, &image, name),
         kind if entry::RESOURCES_WITHOUT_SETTINGS.contains(&kind) => Ok(Vec::new()),
         _ => Err(entry::no_settings_error()),

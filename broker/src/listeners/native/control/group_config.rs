@@ -4,7 +4,8 @@ use quire_engine::controller::ChangeGroupConfig;
 use quire_engine::group_config::keys;
 use quire_protocol::ErrorCode;
 use quire_protocol::rpc::control::{
-    AlterGroupConfigRequest, AlterGroupConfigResponse, DescribeGroupConfigResponse, GroupSetting, ListGroupConfigsResponse,
+    AlterGroupConfigRequest, AlterGroupConfigResponse, DescribeGroupConfigResponse, GroupSetting,
+    ListGroupConfigsResponse,
 };
 
 use crate::error::{RequestError, Result};
@@ -25,7 +26,10 @@ pub(super) fn describe(caller: &Caller, group: &str) -> Result<DescribeGroupConf
     Ok(DescribeGroupConfigResponse { settings: settings.collect() })
 }
 
-pub(super) async fn alter(caller: &Caller, request: AlterGroupConfigRequest) -> Result<AlterGroupConfigResponse> {
+pub(super) async fn alter(
+    caller: &Caller,
+    request: AlterGroupConfigRequest,
+) -> Result<AlterGroupConfigResponse> {
     let AlterGroupConfigRequest { group, set, unset } = request;
     // Kafka's protocol ignores the removal of a mistyped name. This one reports it.
     if let Some(why) = unset.iter().find_map(|name| keys::find(name).err()) {

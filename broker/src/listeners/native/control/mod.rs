@@ -93,8 +93,12 @@ pub(super) async fn respond(session: &Session, request: Request) -> Result<Respo
         Request::CheckAcl(request) => Response::CheckAcl(acl::check(caller, &request)?),
         Request::ListAcls(request) => Response::ListAcls(acl::list(session, request)?),
         Request::ListGroupConfigs(_) => Response::ListGroupConfigs(group_config::list(caller)),
-        Request::DescribeGroupConfig(request) => Response::DescribeGroupConfig(group_config::describe(caller, &request.group)?),
-        Request::AlterGroupConfig(request) => Response::AlterGroupConfig(group_config::alter(caller, request).await?),
+        Request::DescribeGroupConfig(request) => {
+            Response::DescribeGroupConfig(group_config::describe(caller, &request.group)?)
+        }
+        Request::AlterGroupConfig(request) => {
+            Response::AlterGroupConfig(group_config::alter(caller, request).await?)
+        }
         Request::ChangeQuota(request) => Response::ChangeQuota(quotas::change(caller, request).await?),
         Request::ListQuotas(request) => Response::ListQuotas(quotas::list(caller, request)?),
         Request::ResolveQuotas(request) => Response::ResolveQuotas(quotas::resolve(caller, request)?),
