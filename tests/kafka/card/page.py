@@ -3,6 +3,7 @@ import re
 from collections.abc import Callable, Collection
 
 from harness.installs import HERE
+from suites.judging import SUITES
 
 from .clients import CLIENTS, Client
 from .grading import ROWS
@@ -21,6 +22,12 @@ HEAD = """# Kafka's clients and programs
 ## Programs
 
 Each program runs against `quire dev` and a cluster of three. Those that log in or kill brokers run against the cluster only.
+"""
+SUITES_HEAD = """
+## The clients' own tests
+
+[DIFFERENCES.md](DIFFERENCES.md#the-clients-own-tests) gives the reason for each failure. Some of the Go tests use no broker.
+librdkafka's share tests for its mock broker and for telemetry are not run, nor are those of the Python and Java clients.
 """
 CLIENTS_HEAD = """
 ## Clients
@@ -50,6 +57,9 @@ def write(cells: Cells) -> None:
     for program in PROGRAMS:
         cells = cells | {("version", program.name): program.about, ("job", program.name): program.job}
     lines = [HEAD, *table(cells, ["version", "job", *SETUPS], [program.name for program in PROGRAMS])]
+    cells = cells | {("version", name): suite.about for name, suite in SUITES.items()}
+    counted = [name for name in SUITES if ("passed", name) in cells]
+    lines += [SUITES_HEAD, *table(cells, ["version", "passed", "failed", "skipped"], counted)]
     lines += [CLIENTS_HEAD, *table(cells, [client.name for client in CLIENTS], [str(row.__doc__) for row in ROWS]), ""]
     for client in CLIENTS:
         lines.append(f"- **{client.name}**: {client.about}." + "".join(f" It {why}." for why in client.lacks.values()))

@@ -8,6 +8,7 @@ from moving.mirrors import MirrorCluster
 from programs import builds, capturing, counting, describing, invoicing, mirroring, permitting, quotas, throttling
 from programs.exactly_once import connect, flink, streams
 from programs.schemas import envelope, serializers, team
+from sharing import commands, faults, workers
 from tools import operators, transactions
 
 from . import clients, logins
@@ -101,6 +102,64 @@ PROGRAMS = [
         judging.reader,
         standby.fail_over,
         MirrorCluster,
+    ),
+    Program(
+        "share-workers",
+        "twenty `KafkaShareConsumer` of Kafka 4.4.0",
+        "share one partition while they, leaders and coordinators are killed; no record is lost, and no accepted one returns",
+        workers.install,
+        faults.survive,
+        Cluster,
+    ),
+    Program(
+        "share-workers-small",
+        "twenty `KafkaShareConsumer` of Kafka 4.4.0",
+        "do the same with ten killed workers, and one killed broker that is both leader and coordinator",
+        workers.install,
+        faults.survive_briefly,
+        Cluster,
+    ),
+    Program(
+        "share-poison",
+        "`KafkaShareConsumer` of Kafka 4.4.0",
+        "crashes on a record until it has a dead letter, and accepts its neighbours; `quire replay --to-origin` sends it back",
+        workers.install,
+        faults.crash_and_replay,
+    ),
+    Program(
+        "share-console",
+        "kafka-console-share-consumer of Kafka 4.4.0",
+        "accepts, releases up to the delivery limit, and rejects",
+        commands.install,
+        commands.console,
+    ),
+    Program(
+        "share-groups",
+        "kafka-share-groups and kafka-groups of Kafka 4.4.0",
+        "list and describe a share group with its members and lag, reset and delete its offsets, and delete it",
+        commands.install,
+        commands.groups,
+    ),
+    Program(
+        "group-configs",
+        "kafka-configs of Kafka 4.4.0",
+        "sets, lists and removes settings of groups; a delivery limit and a consumer group's heartbeat take effect",
+        commands.install,
+        commands.configs,
+    ),
+    Program(
+        "share-verifiable",
+        "`VerifiableShareConsumer` of Kafka 4.4.0",
+        "accepts, releases, rejects and renews by `--ack-pattern`, with synchronous and asynchronous commits",
+        commands.install,
+        commands.verifiable,
+    ),
+    Program(
+        "share-confluent",
+        "`ShareConsumer` of confluent-kafka 2.16.1, a preview",
+        "accepts, releases and rejects records in five codecs, and skips an aborted transaction",
+        commands.install,
+        commands.confluent,
     ),
     Program(
         "mirror-maker",

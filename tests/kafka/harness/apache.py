@@ -42,7 +42,8 @@ group.consumer.assignor.offload.enable=false
 def apache_kafka(folder, jvm=LIGHT_JVM, more_properties=""):
     folder.mkdir()
     address, properties = reserve_address(), folder / "server.properties"
-    text = (PROPERTIES + QUICK_SHARE_GROUPS + more_properties).format(address=address, controller=reserve_address(), data=folder / "data")
+    template = PROPERTIES + QUICK_SHARE_GROUPS + more_properties
+    text = template.format(address=address, controller=reserve_address(), data=folder / "data")
     properties.write_text(text)
     run(*java("kafka.tools.StorageTool"), "format", "-t", CLUSTER_ID, "-c", properties)
     process = start([*java("kafka.Kafka", jvm=jvm), properties], folder / "broker.log")

@@ -1,4 +1,4 @@
-"""Compiles the tests that ship inside the Go modules which the drivers and programs pin."""
+"""Compiles the tests that ship inside the packages which the drivers and programs pin."""
 import json
 import os
 import shutil

@@ -14,6 +14,8 @@ from pathlib import Path
 from harness.processes import connect, reserve_address, run, start, wait_for
 from harness.quire import Cluster, Quire, binary
 
+from . import librdkafka
+
 TEST_SECONDS_MAX = 150
 
 
@@ -106,8 +108,15 @@ def main() -> None:
     run("ip", "link", "set", "lo", "up")
     folder = Path(job["folder"])
     quire = ClusterWithLogins(folder) if job["on_cluster"] else OneBroker(folder)
+
+    def run_one(test: str) -> dict[str, str]:
+        program = Path(job["tests"][test])
+        if job["client"] == "librdkafka-share":
+            return librdkafka.run_test(program, test, quire.address, folder)
+        return run_test(program, test, quire.variables(), folder)
+
     with quire, ThreadPoolExecutor(job["at_once"]) as pool:
-        results = pool.map(lambda test: run_test(Path(job["tests"][test]), test, quire.variables(), folder), job["tests"])
+        results = pool.map(run_one, job["tests"])
         outcomes = {name: outcome for result in results for name, outcome in result.items()}
     json.dump(outcomes, sys.stdout)
 

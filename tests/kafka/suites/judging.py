@@ -1,4 +1,4 @@
-"""Runs the tests of franz-go and kafka-go, and holds their failures against the second table of DIFFERENCES.md."""
+"""Runs the tests of franz-go, kafka-go and librdkafka, and holds their failures against the second table of DIFFERENCES.md."""
 import json
 import re
 import subprocess
@@ -13,7 +13,7 @@ from harness import processes
 from harness.installs import HERE, Skipped, need
 from harness.report import Report
 
-from . import builds
+from . import builds, librdkafka
 
 HEADING = "## The clients' own tests"
 # The namespace of process ids ends the tests and the brokers with the run.
@@ -27,10 +27,12 @@ Outcomes = dict[str, str]
 
 class Suite(NamedTuple):
     client: str
-    install: Callable[[], Path]
+    about: str
+    tests: Callable[[], dict[str, str]]  # installs them, and returns the program that holds each
     on_cluster: bool
 
-    def run(self, _: object, folder: Path, report: Report) -> None:
+    def run(self, folder: Path, report: Report) -> dict[str, int]:
+        """Returns the counts for the card."""
         need("unshare", "ip")
         if subprocess.run([*ISOLATE, "true"]).returncode:
             raise Skipped("this user may not create a network namespace")
@@ -53,24 +55,25 @@ class Suite(NamedTuple):
                 report.fail("DIFFERENCES.md", f"{self.client} has no failing test {pattern}")
         counts = Counter(leaves(outcomes).values())
         print(f"{self.client}: {counts['PASS']} passed, {counts['FAIL']} failed, {counts['SKIP']} skipped themselves", flush=True)
+        return {"passed": counts["PASS"], "failed": counts["FAIL"], "skipped": counts["SKIP"]}
 
     def listed(self) -> list[str]:
         table = (HERE / "DIFFERENCES.md").read_text("utf-8").split(HEADING)[1]
         rows = [line.split("|") for line in table.splitlines() if line.startswith(f"| {self.client} |")]
         return [pattern for row in rows for pattern in re.findall("`(.+?)`", row[2])]
 
-    def tests(self) -> dict[str, str]:
-        """Returns the program that holds each test."""
-        programs = sorted(path for path in self.install().rglob("tests") if path.is_file())
-        lists = {program: processes.run(*ISOLATE, "env", "-i", program, "-test.list=^Test") for program in programs}
-        found = [(test, str(program)) for program in programs for test in lists[program].split()]
-        assert found and len(dict(found)) == len(found), "the packages have no tests, or two with the same name"
-        return dict(found)
-
     def run_round(self, tests: dict[str, str], at_once: int, folder: Path) -> Outcomes:
-        job = {"tests": tests, "at_once": at_once, "folder": str(folder), "on_cluster": self.on_cluster}
+        job = {"client": self.client, "tests": tests, "at_once": at_once, "folder": str(folder), "on_cluster": self.on_cluster}
         command = [*ISOLATE, sys.executable, "-B", "-m", "suites.isolated"]
         return dict(json.loads(processes.run(*command, input=json.dumps(job), cwd=HERE, timeout=ROUND_SECONDS_MAX)))
+
+
+def go_tests(folder: Path, is_wanted: Callable[[str], bool] = bool) -> dict[str, str]:
+    programs = sorted(path for path in folder.rglob("tests") if path.is_file())
+    lists = {program: processes.run(*ISOLATE, "env", "-i", program, "-test.list=^Test") for program in programs}
+    found = [(test, str(program)) for program in programs for test in lists[program].split() if is_wanted(test)]
+    assert found and len(dict(found)) == len(found), "the packages have no tests, or two with the same name"
+    return dict(found)
 
 
 def top(name: str) -> str:
@@ -91,5 +94,14 @@ def named(outcome: str, outcomes: Outcomes) -> list[str]:
     return [name for name, one in leaves(outcomes).items() if one == outcome]
 
 
-FRANZ_GO = Suite("franz-go", builds.franz_go_tests, on_cluster=True)
-KAFKA_GO = Suite("kafka-go", builds.kafka_go_tests, on_cluster=False)
+def franz_go(*, shares: bool) -> Callable[[], dict[str, str]]:
+    return lambda: go_tests(builds.franz_go_tests(), lambda test: ("Share" in test) == shares)
+
+
+ALL = [
+    Suite("franz-go", "1.22.3, without the share tests", franz_go(shares=False), on_cluster=True),
+    Suite("franz-go-share", "1.22.3, the tests with `Share` in their names", franz_go(shares=True), on_cluster=True),
+    Suite("kafka-go", "0.4.51", lambda: go_tests(builds.kafka_go_tests()), on_cluster=False),
+    Suite("librdkafka-share", "2.16, the files of share tests that use a broker", librdkafka.tests, on_cluster=True),
+]
+SUITES = {f"{suite.client}-tests": suite for suite in ALL}
