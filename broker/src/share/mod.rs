@@ -23,6 +23,7 @@ use crate::clock::SystemClock;
 use crate::cluster::ClusterView;
 use crate::coordinator::Coordinators;
 use crate::error::{RequestError, Result};
+use crate::log_throttle::LogThrottle;
 use crate::metrics::ShareMetrics;
 use crate::shard::{PartitionHandle, Partitions};
 use crate::shutdown::Stopping;
@@ -53,6 +54,7 @@ pub(crate) struct Shares {
     clock: SystemClock,
     metrics: ShareMetrics,
     stopping: Stopping,
+    warnings: LogThrottle,
     store: StateStore,
     dead_letters: DeadLetters,
     letter_writers: Arc<Budget>,
@@ -78,6 +80,7 @@ impl Shares {
             letter_writers: Budget::new(rejected::WRITERS_MAX, rejected::WRITERS_PER_GROUP),
             memory: Budget::new(memory_bytes, memory_bytes / 2),
             accounts: Mutex::default(),
+            warnings: LogThrottle::default(),
             led: Mutex::default(),
             stopping: stopping.clone(),
             cluster,

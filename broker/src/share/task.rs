@@ -37,7 +37,12 @@ impl LedShare {
             never = self.write_dead_letters() => match never {},
             () = stopping.wait_for_stop() => RequestError::shutting_down(),
         };
-        tracing::debug!(group = ?self.account.group, partition = %self.log, %cause, "closed a share partition");
+        let (group, partition) = (&self.account.group, &self.log);
+        if cause.code == ErrorCode::LimitExceeded && self.shares.warnings.try_log().is_some() {
+            tracing::warn!(?group, %partition, %cause, "a share group cannot read a partition, because it is at a limit");
+        } else {
+            tracing::debug!(?group, %partition, %cause, "closed a share partition");
+        }
         self.close(cause);
     }
 
@@ -159,7 +164,7 @@ impl LedShare {
         }
     }
 
-    /// It sleeps for at most one lock duration, so a fetch never has to set a timer.
+    /// No lock is shorter than a tick, so a fetch never has to set a timer.
     async fn expire_until_unused(&self) {
         let mut checked_at = Instant::now();
         loop {
@@ -169,7 +174,7 @@ impl LedShare {
                 checked_at = Instant::now();
                 self.check_token();
             }
-            sleep(expires_in.unwrap_or(TICK).min(TICK).min(self.config().lock_duration)).await;
+            sleep(expires_in.unwrap_or(TICK).min(TICK)).await;
             let state = lock(&self.state);
             let is_done =
                 |machine: &SharePartition<_>| machine.is_stored() && machine.due_letters().next().is_none();

@@ -12,7 +12,7 @@ use quire_engine::share::{Acquired, BatchKind, LogBatch, RecordLimit};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{ErrorCode, Offset, TopicPartition, frame, limits};
 
-use super::session::{ShareError, ShareSession, authorize_topic};
+use super::session::{ShareError, ShareSession, authorize_topic, check_group};
 use crate::error::{RequestError, Result};
 use crate::handlers::authorized::{AuthorizedTopic, ToConsume};
 use crate::handlers::caller::Caller;
@@ -97,6 +97,10 @@ impl ShareSession {
     ) -> Fetched<'a> {
         self.remove_unused_partitions();
         let (mut access, mut stopping) = (caller.permission_changes(), caller.context.stopping.clone());
+        // A quota may have delayed the request since it was authorized.
+        if check_group(caller, self.group()).is_err() {
+            return Fetched::default();
+        }
         let (mut until, mut turn) = (pin!(until), Turn::Nowhere);
         loop {
             let fetched = self.fetch_available(caller, limits, turn).await;

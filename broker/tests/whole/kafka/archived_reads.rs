@@ -22,6 +22,7 @@ use uuid::Uuid;
 use super::committed_reads::{Writer, aborted};
 use super::groups::{commit_request, connect_to_coordinator};
 use super::records::{TOPIC, batch, fetch_request, only_partition, record_values};
+use super::share_worker::Worker;
 use super::{Client, topic_name};
 use crate::support::{RawClient, TestBroker, expect_failure};
 
@@ -263,5 +264,30 @@ async fn an_outage_is_retriable_and_a_lost_object_is_named() -> Result<()> {
         .iter()
         .filter(|data| record_values(data).is_ok_and(|it| it.len() == 1));
     assert_eq!(served.count(), 20);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_share_group_starts_by_duration_in_the_archive_and_copies_a_dead_letter_from_it() -> Result<()> {
+    let mut setup = Setup::start(TempDir::new()?).await?;
+    let now = std::time::UNIX_EPOCH.elapsed()?.as_millis() as i64;
+    setup.kafka.produce(batch(1, &["old"])).await?;
+    setup.kafka.produce(batch(now, &["recent"])).await?;
+    setup.roll(now).await?;
+    setup.archive(3).await?;
+    let mut client = connect_to_coordinator(&setup.broker).await?;
+    let letters =
+        client.create_topic("dlq.flights", &[("errors.deadletterqueue.group.enable", "true")]).await?;
+    client.configure_group("errors.deadletterqueue.topic.name", "dlq.flights").await?;
+    client.configure_group("errors.deadletterqueue.copy.record.enable", "true").await?;
+    client.configure_group("share.auto.offset.reset", "by_duration:PT1H").await?;
+    client.share_heartbeat(0).await?;
+    let mut worker = Worker::connect(&setup.broker, "a").await?;
+    for offset in 1..=3 {
+        assert_eq!(worker.acquire().await?, [(offset, offset, 1)]);
+    }
+    assert_eq!(worker.acknowledge(&[(1, 1, &[3])]).await?, 0, "it is rejected");
+    let fetched = client.call(13, &fetch_request(13, letters.topic_id, 0).with_max_wait_ms(30_000)).await?;
+    assert_eq!(record_values(&only_partition(fetched)?)?, ["recent"]);
     Ok(())
 }

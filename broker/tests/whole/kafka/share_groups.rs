@@ -4,21 +4,24 @@ use anyhow::Result;
 use kafka_protocol::messages::alter_share_group_offsets_request::{
     AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
 };
+use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup;
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::share_fetch_request::ForgottenTopic;
 use kafka_protocol::messages::{
-    AlterShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequest, FindCoordinatorRequest,
+    AlterShareGroupOffsetsRequest, CreatePartitionsRequest, DescribeShareGroupOffsetsRequest,
+    FindCoordinatorRequest,
 };
 use quire_protocol::acl::{Operation, ResourceType};
 use quire_protocol::quota::QuotaKind;
 use quire_test_support::{eventually, wait_until};
+use uuid::Uuid;
 
 use super::acls::{Setup, entry};
 use super::cluster::start_three_brokers;
 use super::committed_reads::Writer;
 use super::groups::{GROUP, connect_to_coordinator, group_id, start_with_coordinator};
-use super::records::{TOPIC, batch, fetch_request, only_partition, record_values};
+use super::records::{TOPIC, batch, fetch_request, only_partition, produce_request, record_values};
 use super::share_worker::{LONG_WAIT_MS, Worker, acquired, partition};
 use super::throttling::set_quota;
 use super::{Client, start_in, str_bytes, topic_name};
@@ -185,6 +188,50 @@ async fn a_record_that_ends_its_workers_becomes_a_dead_letter() -> Result<()> {
     wait_until("both are finished", async || Ok(start_offset(&mut client).await? == 3)).await?;
     let fetched = Client::connect(&broker).await?.call(13, &fetch_request(13, letters.topic_id, 0)).await?;
     assert_eq!(record_values(&only_partition(fetched)?)?, ["a", "c"]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_expired_lock_wakes_a_waiting_worker() -> Result<()> {
+    let (_broker, mut client, mut a, mut b) = start().await?;
+    client.configure_group("share.record.lock.duration.ms", "1000").await?;
+    assert_eq!(a.acquire().await?, [(0, 2, 1)]);
+    assert_eq!(b.acquire().await?, [(0, 2, 2)]);
+    assert_eq!(a.acknowledge(&[(0, 2, &[ACCEPT])]).await?, INVALID_RECORD_STATE);
+    Ok(())
+}
+
+#[tokio::test]
+async fn fetches_rotate_among_partitions_and_keep_their_limits() -> Result<()> {
+    let (_broker, mut client, mut a, _b) = start().await?;
+    let partitions =
+        CreatePartitionsTopic::default().with_name(topic_name(TOPIC)).with_count(2).with_assignments(None);
+    client
+        .call(3, &CreatePartitionsRequest::default().with_topics(vec![partitions]).with_timeout_ms(10_000))
+        .await?;
+    let mut produce = async |index| {
+        let mut request = produce_request(9, Uuid::nil(), -1, batch(1, &["d"]));
+        request.topic_data[0].partition_data[0].index = index;
+        wait_until("a leader", async || {
+            Ok(client.call(9, &request).await?.responses[0].partition_responses[0].error_code == 0)
+        })
+        .await
+    };
+    assert_eq!(a.acquire().await?, [(0, 2, 1)]);
+    let mut fetch = async |records, bytes| {
+        let mut request =
+            a.next_fetch(&[]).with_max_wait_ms(1000).with_max_records(records).with_max_bytes(bytes);
+        request.topics[0].partitions[0].partition_index = 1;
+        acquired(&a.client.call(1, &request).await?)
+    };
+    produce(1).await?;
+    wait_until("its load", async || Ok(fetch(1, 1).await.is_ok_and(|ranges| ranges == [(0, 0, 1)]))).await?;
+    for index in [0, 1].repeat(4) {
+        produce(index).await?;
+    }
+    assert_eq!(fetch(2, i32::MAX).await?, [(3, 4, 1)]);
+    assert_eq!(fetch(100, 1).await?, [(1, 1, 1)]);
+    assert_eq!(fetch(100, 3 * batch(1, &["d"]).len() as i32 + 1).await?, [(5, 6, 1), (2, 2, 1)]);
     Ok(())
 }
 
