@@ -163,6 +163,13 @@ pub async fn plan(client: &Client, request: &Request) -> Result<Plan, Failure> {
         reject_time_as_offset(to, |asked| plan.changes.iter().any(|planned| planned.to >= asked))?;
     }
     let in_flight = plan.changes.iter().filter_map(|change| share.as_ref()?.partitions.get(&change.id));
+    let rejected: u64 = in_flight.clone().map(|partition| partition.rejected).sum();
+    if rejected > 0 {
+        plan.notes.push(format!(
+            "the reset discards {} that the broker could not write yet",
+            counted(rejected, "dead letter")
+        ));
+    }
     let acknowledged: u64 = in_flight.map(|partition| partition.finished + partition.rejected).sum();
     if acknowledged > 0 {
         plan.notes.push(format!(
