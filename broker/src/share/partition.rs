@@ -230,6 +230,13 @@ impl State {
 }
 
 impl Attachment {
+    pub(crate) fn must_acknowledge_first(&self) -> bool {
+        lock(&self.share.state)
+            .machine
+            .as_ref()
+            .is_some_and(|machine| machine.must_acknowledge_first(&self.holder))
+    }
+
     /// Locks records of the batches that were read from `from`. Also returns whether they have failed so often that they need a
     /// response of their own. Such records are acquired only if `is_first`.
     pub(crate) fn acquire(

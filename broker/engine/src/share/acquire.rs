@@ -75,11 +75,13 @@ impl<M: Clone + PartialEq> SharePartition<M> {
 
     /// Whether the first available record has failed so often that its acquisition must be the only one in its response.
     pub fn is_next_throttled(&self) -> bool {
-        let next = self.runs.all().iter().find_map(|run| match run.phase {
-            Phase::Available { deliveries } => Some(deliveries),
-            _ => None,
-        });
-        next.is_some_and(|deliveries| self.is_throttled(deliveries))
+        self.is_throttled(self.next_deliveries())
+    }
+
+    /// Whether `member` gets no record until its locks end. A last delivery is its holder's only record of the partition,
+    /// because clients fetch ahead, and a crash fails every record that the member holds.
+    pub fn must_acknowledge_first(&self, member: &M) -> bool {
+        self.would_mix_last_delivery(member, self.next_deliveries())
     }
 
     /// Locks available records of `batches` for `member`, and returns them in ascending order.
@@ -95,7 +97,10 @@ impl<M: Clone + PartialEq> SharePartition<M> {
         batches: impl IntoIterator<Item = LogBatch>,
         limit: RecordLimit,
     ) -> Vec<Acquired> {
-        let (acquired, skipped) = self.choose(with_gaps(from, batches), limit);
+        let (mut acquired, skipped) = self.choose(with_gaps(from, batches), limit);
+        if acquired.first().is_some_and(|first| self.would_mix_last_delivery(member, first.deliveries - 1)) {
+            acquired.clear();
+        }
         let until = now + self.config.lock_duration;
         let locks = acquired.iter().map(|&Acquired { first, end, deliveries }| {
             (first..end, Phase::Acquired { deliveries, member: member.clone(), since: now, until })
@@ -169,6 +174,25 @@ impl<M: Clone + PartialEq> SharePartition<M> {
         batch.end.since(batch.first).checked_shr(halvings).unwrap_or(0).max(1)
     }
 
+    /// How often the first available record was delivered.
+    fn next_deliveries(&self) -> u16 {
+        let next = self.runs.all().iter().find_map(|run| match run.phase {
+            Phase::Available { deliveries } => Some(deliveries),
+            _ => None,
+        });
+        next.expect("the last run is available")
+    }
+
+    fn would_mix_last_delivery(&self, member: &M, next_deliveries: u16) -> bool {
+        self.runs.all().iter().any(|run| match &run.phase {
+            Phase::Acquired { deliveries, member: holder, .. } if holder == member => {
+                self.is_last_delivery(next_deliveries) || self.is_last_delivery(deliveries - 1)
+            }
+            _ => false,
+        })
+    }
+
+    /// Whether the delivery after so many is the last, and of one record.
     fn is_last_delivery(&self, deliveries: u16) -> bool {
         self.is_throttled(deliveries) && deliveries.saturating_add(1) >= self.config.delivery_limit
     }

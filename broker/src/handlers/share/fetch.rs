@@ -4,6 +4,7 @@ use std::future::pending;
 use std::mem::{swap, take};
 use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -22,6 +23,9 @@ use crate::share::{Attachment, NextRead};
 
 /// The most reads of a partition in one turn, so that a long aborted transaction does not keep a fetch beyond its time.
 const READS_PER_TURN: usize = 32;
+/// The longest wait of a member that must acknowledge before it gets more records. Its client sends no acknowledgement during a
+/// fetch, and would repeat a fetch that returned at once without a pause.
+const ACKNOWLEDGEMENT_PAUSE: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FetchLimits {
@@ -40,6 +44,8 @@ pub(crate) struct Fetched<'a> {
     pub(crate) bytes: usize,
     /// It must be held until the batches are sent.
     pub(crate) memory: Option<ColdRead<'a>>,
+    /// Whether a partition withheld records until the member acknowledges.
+    awaits_acknowledgement: bool,
 }
 
 pub(crate) struct FetchedPartition {
@@ -108,6 +114,10 @@ impl ShareSession {
                 || limits.records_max == 0
                 || fetched.partitions.iter().any(FetchedPartition::is_urgent)
             {
+                return fetched;
+            }
+            if fetched.awaits_acknowledgement {
+                let _ = tokio::time::timeout(ACKNOWLEDGEMENT_PAUSE, &mut until).await;
                 return fetched;
             }
             turn = tokio::select! {
@@ -189,6 +199,11 @@ impl ShareSession {
         let share = &attachment.share;
         let has_turn = turn == Turn::Everywhere || turn == Turn::At(part.id) || !share.has_waiting_fetches();
         if !has_turn || response.records.records == 0 || share.next_read(1).is_none() {
+            return Ok(());
+        }
+        if attachment.must_acknowledge_first() {
+            response.fetched.awaits_acknowledgement = true;
+            share.offer();
             return Ok(());
         }
         // A leader that was replaced would deliver records that members have accepted at its successor.

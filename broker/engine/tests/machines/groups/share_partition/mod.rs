@@ -223,6 +223,20 @@ fn record_that_crashes_its_workers_reaches_the_limit_alone() {
 }
 
 #[test]
+fn member_that_fetches_ahead_holds_a_last_delivery_alone() {
+    let mut queue = Queue::new(ShareConfig::default(), 10);
+    let state = ShareState { start: Offset(0), runs: vec![run(1..2, RecordState::Available, 4)] };
+    queue.partition = SharePartition::new(&state, ShareConfig::default());
+    let must_wait = |queue: &Queue| ['a', 'b'].map(|member| queue.partition.must_acknowledge_first(&member));
+    assert_eq!(queue.fetch('a', about(1)), [(0..1, 1)]);
+    assert_eq!((queue.fetch('a', about(1)), must_wait(&queue)), (vec![], [true, false]));
+    assert_eq!(queue.fetch('b', about(1)), [(1..2, 5)]);
+    assert_eq!((queue.fetch('b', about(1)), must_wait(&queue)), (vec![], [false, true]));
+    queue.acknowledge('b', &[(1..2, Accept)]);
+    assert_eq!(queue.fetch('b', about(1)), [(2..10, 1)]);
+}
+
+#[test]
 fn letter_is_due_from_the_commit_of_its_rejection_until_its_append() {
     let mut queue = Queue::new(with_letters(), 10);
     queue.fetch('a', about(1));

@@ -283,6 +283,7 @@ impl World {
         let limit = RecordLimit { records: 1 + self.random.below(8), is_exact: self.random.coin() };
         load.partition.on_log_start(Offset(self.log_start));
         let Some(read) = load.partition.next_read(limit.records) else { return Ok(()) };
+        let must_wait = load.partition.must_acknowledge_first(&worker);
         // A stale read begins before or after the first available record.
         let is_stale = self.random.below(5) == 0;
         let from = if is_stale {
@@ -296,7 +297,10 @@ impl World {
         let count: u64 = acquired.iter().map(|range| range.end.since(range.first)).sum();
         assert!(!limit.is_exact || count <= limit.records);
         let has_moved = count > 0 || load.partition.next_read(1).is_none_or(|next| next.start > from);
-        assert!(has_moved || is_stale || batches.is_empty(), "the leader would repeat this read forever");
+        assert!(
+            has_moved || must_wait || is_stale || batches.is_empty(),
+            "the leader would repeat this read forever"
+        );
         for range in acquired {
             let is_last = range.deliveries == self.config.delivery_limit;
             assert!(
