@@ -423,9 +423,9 @@ def share_session(user: User) -> None:
         with_names(user, "Responses")(answer)
 
     session = dict(GroupId=share_group(user), MemberId="a")
-    ids = [UNKNOWN_ID, *(id for _, id in existing(user))]
+    ids = [id for _, id in existing(user)]
     topics = [dict(TopicId=id, Partitions=[dict(PartitionIndex=0)]) for id in ids]
-    user.ask("ShareFetch", None, **session, MaxWaitMs=300, MinBytes=1, MaxRecords=1, BatchSize=1, Topics=topics[1:])
+    user.ask("ShareFetch", None, **session, MaxWaitMs=300, MinBytes=1, MaxRecords=1, BatchSize=1, Topics=topics)
     batches = [dict(FirstOffset=0, LastOffset=0, AcknowledgeTypes=[ACCEPT])]
     topics = [dict(TopicId=id, Partitions=[dict(PartitionIndex=0, AcknowledgementBatches=batches)]) for id in ids]
     limits = dict(MaxRecords=1, BatchSize=1) if user.api == "ShareFetch" else {}

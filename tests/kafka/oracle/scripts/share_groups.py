@@ -72,17 +72,26 @@ class ShareGroup(ConsumerGroup):
         batches = [dict(FirstOffset=first, LastOffset=last, AcknowledgeTypes=types) for first, last, *types in acknowledged]
         return [dict(TopicId=self.ids[topic or self.name], Partitions=[dict(PartitionIndex=index, AcknowledgementBatches=batches)])]
 
-    def in_session(self, api: str, step: str | None, member: str, **fields: Any) -> None:
+    def in_session(self, api: str, step: str | None, member: str, **fields: Any) -> Any:
         body: dict[str, Any] = dict(GroupId=self.name, MemberId=member, ShareSessionEpoch=self.epochs[member]) | fields
-        if not self.send(api, step, **body)["ErrorCode"]:
+        if not (answer := self.send(api, step, **body))["ErrorCode"]:
             self.epochs[member] = body["ShareSessionEpoch"] + 1
+        return answer
 
-    def fetch(self, step: str | None, member: str, *acknowledged: Acknowledged, **fields: Any) -> None:
+    def fetch(self, step: str | None, member: str, *acknowledged: Acknowledged, **fields: Any) -> Any:
         body = dict(MaxWaitMs=100, MinBytes=1, MaxRecords=3, BatchSize=500, Topics=self.partition(*acknowledged))
-        self.in_session(FETCH, step, member, **body | fields)
+        return self.in_session(FETCH, step, member, **body | fields)
 
     def acquire(self, step: str | None, member: str, *acknowledged: Acknowledged, **fields: Any) -> None:
-        self.fetch(step, member, *acknowledged, MaxWaitMs=10_000, **fields)
+        """Fetches until there are records or an error, because Kafka can answer with neither after it has loaded a partition."""
+
+        def attempt() -> Any:
+            nonlocal acknowledged
+            answer, acknowledged = self.fetch(None, member, *acknowledged, MaxWaitMs=2000, **fields), ()
+            partitions = [one for topic in answer["Responses"] for one in topic["Partitions"]]
+            return any(one["AcquiredRecords"] or one["ErrorCode"] for one in partitions) and answer
+
+        self.talk.record(FETCH, step, without_counters(wait_for("records", attempt)))
 
     def acknowledge(self, step: str | None, member: str, *acknowledged: Acknowledged, **fields: Any) -> None:
         self.in_session(ACKNOWLEDGE, step, member, **dict(Topics=self.partition(*acknowledged)) | fields)

@@ -1,7 +1,7 @@
 //! The share sessions of a listener, and their epochs.
 //!
 //! A session ends with the connection that opened it, which releases its records. As in Kafka, other connections can use it
-//! meanwhile, but here only those of the same user.
+//! meanwhile, but here only those of the same user. franz-go 1.21.0 acknowledges on a second connection.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
