@@ -47,7 +47,8 @@ class ShareGroup(ConsumerGroup):
     """Its topic's first partition has three batches of three records."""
 
     def __init__(self, talk: Dialogue, settings: dict[str, str] | None = None) -> None:
-        configs = [dict(Name=key, Value=value) for key, value in ({"share.auto.offset.reset": "earliest"} | (settings or {})).items()]
+        settings = {"share.auto.offset.reset": "earliest"} | (settings or {})
+        configs = [dict(Name=key, Value=value) for key, value in settings.items()]
         talk.ask("IncrementalAlterConfigs", None, Resources=[dict(ResourceType=GROUP, ResourceName=talk.name, Configs=configs)])
         super().__init__(talk)
         self.epochs: collections.Counter[str] = collections.Counter()
