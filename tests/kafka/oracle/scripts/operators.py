@@ -84,7 +84,8 @@ def config_resources(talk: Dialogue) -> None:
     for step, kinds in {"all": [], "topics": [TOPIC], "brokers": [BROKER], "others": [16, 32], "unknown type": [TOPIC, 99]}.items():
         answer = talk.ask("ListConfigResources", None, ResourceTypes=kinds)
         # The two brokers have accepted different topics and groups in other scripts.
-        own = [one for one in answer["ConfigResources"] if one.get("ResourceType") not in (TOPIC, 32) or one["ResourceName"] == talk.name]
+        resources = answer["ConfigResources"]
+        own = [one for one in resources if one.get("ResourceType") not in (TOPIC, 32) or one["ResourceName"] == talk.name]
         listed = {f"type {one.get('ResourceType')}": one["ResourceName"] for one in own}
         talk.record("ListConfigResources", step, {"ErrorCode": answer["ErrorCode"]} | listed)
 

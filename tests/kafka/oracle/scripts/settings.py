@@ -213,8 +213,9 @@ def group_settings(talk: Dialogue) -> None:
 
     read("group's defaults", talk.name)
     read("group without a name", "")
+    latest = dict(Name="share.auto.offset.reset", Value="latest")
     for api in ("AlterConfigs", "IncrementalAlterConfigs"):
-        talk.ask(api, "group without a name", Resources=resources("", Configs=[dict(Name="share.auto.offset.reset", Value="latest")]))
+        talk.ask(api, "group without a name", Resources=resources("", Configs=[latest]))
     cases = [(key, SET, value) for key, spellings in GROUP_SPELLINGS.items() for value in spellings]
     cases += [("colour", DELETE, ""), ("share.isolation.level", APPEND, "a"), ("streams.rack.aware.assignment.tags", APPEND, "a")]
     codes = []
