@@ -35,6 +35,7 @@ public class Workers {
     private static void work(String brokers, String name, int number, String onPoison) {
         var config = new HashMap<String, Object>(Map.of("bootstrap.servers", brokers, "group.id", name, "max.poll.records", 5));
         config.put("client.id", Thread.currentThread().getName());
+        config.put("metric.reporters", "");
         config.put("share.acknowledgement.mode", "explicit");
         config.put("share.acquire.mode", number % 4 < 2 ? "batch_optimized" : "record_limit");
         var consumer = new KafkaShareConsumer<>(config, new StringDeserializer(), new StringDeserializer());

@@ -11,7 +11,7 @@ from racing.brokers import call
 
 GROUP_RESOURCE = 32
 DELIVERY_LIMIT = 5
-FROM_THE_START = {"share.auto.offset.reset": "earliest", "share.heartbeat.interval.ms": 500}
+FROM_THE_START = {"share.auto.offset.reset": "earliest"}
 REJECTED, AT_THE_LIMIT = "Offset rejected by client.", "Offset delivery count exceeded the threshold."
 
 

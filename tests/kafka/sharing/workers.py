@@ -1,5 +1,6 @@
 """Processes of Workers.java, and the events that they report."""
 import contextlib
+import os
 from collections import defaultdict
 from collections.abc import Callable
 from typing import NamedTuple
@@ -11,8 +12,10 @@ from .queues import Queue, share_classes
 
 
 def install() -> list[object]:
+    """Java's consumer spins while a heartbeat is overdue (KAFKA-21031). On one core, twenty of them cannot starve the brokers."""
     installs.python()
-    return installs.java("Workers", more=[share_classes()])
+    installs.need("taskset")
+    return ["taskset", "--cpu-list", max(os.sched_getaffinity(0)), *installs.java("Workers", more=[share_classes()])]
 
 
 class Event(NamedTuple):
