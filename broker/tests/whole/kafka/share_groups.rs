@@ -158,6 +158,8 @@ async fn version_2_limits_records_exactly_and_renews_locks() -> Result<()> {
     let (_broker, _client, mut a, mut b) = start().await?;
     let request = a.next_fetch(&[]).with_max_records(2).with_max_wait_ms(LONG_WAIT_MS);
     assert_eq!(acquired(&a.fetch_with_flags(&request, EXACT).await?)?, [(0, 1, 1)]);
+    let request = a.next_fetch(&[]).with_max_bytes(0);
+    assert_eq!(acquired(&a.fetch_with_flags(&request, EXACT).await?)?, []);
     let request = a.next_fetch(&[(0, 1, &[ACCEPT, RENEW])]);
     assert_eq!(a.fetch_with_flags(&request, RENEWAL).await?.error_code, INVALID_REQUEST);
     assert_eq!(

@@ -183,6 +183,7 @@ def share_acknowledgements(talk: Dialogue) -> None:
     group.acquire("part of a batch", "a", MaxRecords=1)
     group.acquire("one byte", "b", MaxRecords=9, MaxBytes=1)
     group.fetch("no records wanted", "b", MaxRecords=0)
+    group.fetch("no bytes wanted", "b", MaxBytes=0)
     odd: dict[str, list[Acknowledged]] = {
         "another's record": [(3, 3, ACCEPT)],
         "partly another's": [(0, 3, ACCEPT)],

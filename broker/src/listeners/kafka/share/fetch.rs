@@ -111,7 +111,7 @@ async fn acquire<'a>(
         // A response holds at most a second's quota, so that throttle times stay short.
         let bytes_max = (options.max_bytes.max(0) as u64).min(throttle.limit().unwrap_or(u64::MAX)) as usize;
         let wanted = FetchLimits {
-            records_max: options.max_records.max(0) as usize,
+            records_max: if bytes_max == 0 { 0 } else { options.max_records.max(0) as usize },
             bytes_max: bytes_max.min(limits::KAFKA_FETCH_BYTES_MAX),
             is_exact: options.is_exact,
         };
@@ -128,6 +128,9 @@ async fn acquire<'a>(
         }
         if needs_delay {
             wait_until_due(client, open, due.min(Instant::now() + ERROR_DELAY)).await;
+        } else if bytes_max == 0 {
+            // Unlike Fetch, it gets no first batch beyond a limit of 0. Its client would spin without the wait.
+            wait_until_due(client, open, due).await;
         }
     }
     response.throttle_time_ms = fetch_throttle_time_ms(throttle.delay());
