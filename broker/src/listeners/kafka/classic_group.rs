@@ -176,6 +176,10 @@ pub(super) async fn leave(client: &Client, message: LeaveGroupRequest, version: 
     let outcomes = match send_classic_request(client, &message.group_id, ClassicRequest::Leave(request)).await
     {
         Ok(ClassicResponse::Left(outcomes)) => outcomes,
+        // A share group has no classic members.
+        Err(GroupError::Rejected(unknown @ CoordinatorError::UnknownMember { .. })) => {
+            vec![Err(unknown); message.members.len().max(1)]
+        }
         Ok(_) => return failed(errors::UNKNOWN_SERVER_ERROR),
         Err(rejected) => return failed(rejected.error_code()),
     };
