@@ -28,6 +28,7 @@ SUITES_HEAD = """
 
 [DIFFERENCES.md](DIFFERENCES.md#the-clients-own-tests) gives the reason for each failure. Some of the Go tests use no broker.
 librdkafka's share tests for its mock broker and for telemetry are not run, nor are those of the Python and Java clients.
+A row without counts has no complete run on record.
 """
 CLIENTS_HEAD = """
 ## Clients
@@ -58,8 +59,7 @@ def write(cells: Cells) -> None:
         cells = cells | {("version", program.name): program.about, ("job", program.name): program.job}
     lines = [HEAD, *table(cells, ["version", "job", *SETUPS], [program.name for program in PROGRAMS])]
     cells = cells | {("version", name): suite.about for name, suite in SUITES.items()}
-    counted = [name for name in SUITES if ("passed", name) in cells]
-    lines += [SUITES_HEAD, *table(cells, ["version", "passed", "failed", "skipped"], counted)]
+    lines += [SUITES_HEAD, *table(cells, ["version", "passed", "failed", "skipped"], list(SUITES))]
     lines += [CLIENTS_HEAD, *table(cells, [client.name for client in CLIENTS], [str(row.__doc__) for row in ROWS]), ""]
     for client in CLIENTS:
         lines.append(f"- **{client.name}**: {client.about}." + "".join(f" It {why}." for why in client.lacks.values()))

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from harness import processes
 from harness.installs import HERE, Skipped, need
+from harness.quire import binary
 from harness.report import Report
 
 from . import builds, librdkafka
@@ -64,7 +65,7 @@ class Suite(NamedTuple):
 
     def run_round(self, tests: dict[str, str], at_once: int, folder: Path) -> Outcomes:
         job = {"client": self.client, "tests": tests, "at_once": at_once, "folder": str(folder), "on_cluster": self.on_cluster}
-        command = [*ISOLATE, sys.executable, "-B", "-m", "suites.isolated"]
+        command = [*ISOLATE, "env", f"QUIRE={binary()}", sys.executable, "-B", "-m", "suites.isolated"]
         return dict(json.loads(processes.run(*command, input=json.dumps(job), cwd=HERE, timeout=ROUND_SECONDS_MAX)))
 
 
