@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from harness import installs
 from harness.processes import Process, kill, start, wait_for
+from programs.exactly_once.common import RECOVERY_SECONDS_MAX
 
 from .queues import Queue, share_classes
 
@@ -72,5 +73,5 @@ class Workers(contextlib.ExitStack):
         def has_ended() -> bool:
             return any(process.poll() is not None for process in self.running)
 
-        wait_for(what, lambda: has_ended() or condition())
+        wait_for(what, lambda: has_ended() or condition(), RECOVERY_SECONDS_MAX)
         assert not has_ended(), f"a worker has ended:\n{self.log.read_text()[-2000:]}"
