@@ -133,7 +133,8 @@ impl RestoreJob {
 
     /// Returns warnings about the groups that lack offsets.
     async fn restore_groups(&self, topics: &[&CatalogTopic]) -> Result<BTreeSet<String>> {
-        let topics = BTreeSet::from_iter(topics.iter().map(|topic| topic.id));
+        let topics =
+            BTreeMap::from_iter(topics.iter().map(|topic| (topic.id, topic.partitions.len() as u32)));
         let parts = self.catalog.cut.as_ref().map(|cut| offsets::split(cut, &topics)).unwrap_or_default();
         let mut sends = Vec::new();
         for (group, part) in &parts {

@@ -1,13 +1,13 @@
 //! Both ends of the request that gives a group's coordinator the offsets of the cut.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use prost::Message;
 use quire_engine::group::{Request, Response};
-use quire_protocol::cut::{Cut, GroupCut};
+use quire_protocol::cut::{Cut, CutOffset, GroupCut};
 use quire_protocol::rpc::peer::{RestoreOffsetsRequest, RestoreOffsetsResponse, request, response};
-use quire_protocol::{ErrorCode, TopicId, limits};
+use quire_protocol::{ErrorCode, PartitionIndex, TopicId, TopicPartition, limits};
 
 use crate::archive::Archive;
 use crate::coordinator::topic::ensure_offsets_topic;
@@ -33,12 +33,16 @@ pub(in crate::archive) fn serve(archive: &Arc<Archive>) {
     );
 }
 
-/// Returns the groups' offsets for these topics, in parts that fit one request.
-pub(super) fn split(cut: &Cut, topics: &BTreeSet<TopicId>) -> Vec<(Arc<str>, GroupCut)> {
+/// Returns the groups' offsets for these topics, in parts that fit one request. `topics` has their partition counts.
+pub(super) fn split(cut: &Cut, topics: &BTreeMap<TopicId, u32>) -> Vec<(Arc<str>, GroupCut)> {
     let mut parts = Vec::new();
     for (name, GroupCut { owner, is_share, offsets }) in &cut.groups {
-        let offsets =
-            Vec::from_iter(offsets.clone().into_iter().filter(|(id, _)| topics.contains(&id.topic)));
+        let mut offsets = offsets.clone();
+        offsets.retain(|id, _| topics.contains_key(&id.topic));
+        if *is_share {
+            fit_share_starts(&mut offsets, cut, topics);
+        }
+        let offsets = Vec::from_iter(offsets);
         for part in offsets.chunks(OFFSETS_PER_REQUEST) {
             parts.push((
                 name.clone(),
@@ -51,6 +55,29 @@ pub(super) fn split(cut: &Cut, topics: &BTreeSet<TopicId>) -> Vec<(Arc<str>, Gro
         }
     }
     parts
+}
+
+/// Keeps a share group from skipping the records that arrive between the restore and its first fetch.
+fn fit_share_starts(
+    starts: &mut BTreeMap<TopicPartition, CutOffset>,
+    cut: &Cut,
+    topics: &BTreeMap<TopicId, u32>,
+) {
+    for topic in BTreeSet::from_iter(starts.keys().map(|id| id.topic)) {
+        for partition in (0..topics[&topic]).map(PartitionIndex) {
+            let id = TopicPartition { topic, partition };
+            match cut.partitions.get(&id) {
+                // The group is ahead of the archive if the topic's uploads were stopped.
+                Some(restored) => {
+                    starts.entry(id).and_modify(|start| start.offset = start.offset.min(restored.end));
+                }
+                // The partition was added after the cut.
+                None => {
+                    starts.insert(id, CutOffset::default());
+                }
+            }
+        }
+    }
 }
 
 /// Waits until the offsets are committed. Returns how many exceed a limit.
@@ -83,4 +110,28 @@ async fn store(archive: &Archive, request: RestoreOffsetsRequest) -> Result<u32>
         }
     }
     Ok(count)
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_protocol::Offset;
+    use quire_protocol::cut::PartitionCut;
+
+    use super::*;
+
+    #[test]
+    fn a_share_group_starts_within_every_restored_partition() {
+        let topic = TopicId([1; 16]);
+        let id = |index| TopicPartition { topic, partition: PartitionIndex(index) };
+        let at = |offset| CutOffset { offset: Offset(offset), ..CutOffset::default() };
+        let restored = |is_share| {
+            let group = GroupCut { owner: None, is_share, offsets: [(id(0), at(3)), (id(1), at(9))].into() };
+            let ends = [0, 1].map(|index| (id(index), PartitionCut { end: Offset(5), open: Vec::new() }));
+            let cut = Cut { partitions: ends.into(), groups: [("g".into(), group)].into(), ..Cut::default() };
+            let (_, part) = split(&cut, &[(topic, 3)].into()).remove(0);
+            Vec::from_iter(part.offsets.into_values().map(|it| it.offset.0))
+        };
+        assert_eq!(restored(true), [3, 5, 0]);
+        assert_eq!(restored(false), [3, 9]);
+    }
 }
