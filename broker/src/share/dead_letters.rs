@@ -15,7 +15,8 @@ use quire_protocol::rpc::peer::{DeadLettersRequest, DeadLettersResponse, request
 use quire_protocol::topic_config::archive::is_on;
 use quire_protocol::{ErrorCode, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits};
 
-use crate::budget::Budget;
+use super::GroupAccount;
+use crate::budget::{Account, Budget};
 use crate::clock::{Clock, SystemClock};
 use crate::cluster::ClusterView;
 use crate::error::{RequestError, Result};
@@ -29,13 +30,14 @@ use crate::shard::Partitions;
 const BATCH_BYTES_MAX: usize = limits::PEER_MESSAGE_BYTES_MAX - 1024;
 /// The most batches that one broker builds at once. Each may need [`limits::LARGE_VALIDATION_BYTES`] to decompress its originals.
 const BUILDS_MAX: usize = 2;
+/// What one build reserves. A user may hold three of the four units, which is one build; of two units it could hold both.
+const BUILD_UNITS: usize = 2;
 
 /// Writes the dead letters of this broker's share partitions. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct DeadLetters {
     cluster: ClusterView,
     clock: SystemClock,
-    /// Each group counts as one user.
     builds: Arc<Budget>,
     warnings: Arc<LogThrottle>,
 }
@@ -62,8 +64,11 @@ impl DeadLetters {
                 Err(error) => failure(error.code, error.message),
             }
         });
-        let builds = Budget::new(BUILDS_MAX, 1);
-        DeadLetters { cluster: cluster.clone(), clock, builds, warnings: Arc::default() }
+        DeadLetters { cluster: cluster.clone(), clock, builds: build_budget(), warnings: Arc::default() }
+    }
+
+    pub(super) fn open_account(&self, user: &str) -> Account {
+        self.builds.open_account(user)
     }
 
     /// Fails if the group's topic takes no dead letters.
@@ -77,7 +82,7 @@ impl DeadLetters {
     /// After an error they may still be. `batches` has the records to copy, in ascending order.
     pub(crate) async fn write(
         &self,
-        group: &Arc<str>,
+        account: &GroupAccount,
         origin: TopicPartition,
         config: &ShareConfig,
         due: Vec<DueLetters>,
@@ -89,7 +94,8 @@ impl DeadLetters {
         let source = image
             .topic(origin.topic)
             .ok_or_else(|| RequestError::unavailable("the records' topic was deleted"))?;
-        let turn = self.builds.open_account(group).reserve_briefly().await;
+        let group = &account.group;
+        let turn = account.letter_builds.reserve(BUILD_UNITS).await;
         let letters = LetterBatch {
             group: group.clone(),
             topic: source.name.clone(),
@@ -126,6 +132,10 @@ impl DeadLetters {
             tracing::warn!(group, %error, "rejected records wait, because their dead letters cannot be written");
         }
     }
+}
+
+fn build_budget() -> Arc<Budget> {
+    Budget::new(BUILDS_MAX * BUILD_UNITS, BUILD_UNITS)
 }
 
 fn find_topic<'a>(image: &'a Image, config: &ShareConfig) -> Result<&'a Topic> {
@@ -233,6 +243,13 @@ mod tests {
         assert!(batch.len() <= 1024);
         let records = Records::open(&BatchHeader::check(&batch).expect("a batch"), &batch).expect("records");
         (records.map(|it| it.expect("a record")).collect(), end.0)
+    }
+
+    #[test]
+    fn one_users_groups_leave_a_build_for_another_user() {
+        let budget = build_budget();
+        let turns = ["a", "a", "b", "c"].map(|user| budget.open_account(user).try_reserve(BUILD_UNITS));
+        assert_eq!(turns.map(|turn| turn.is_some()), [true, false, true, false]);
     }
 
     #[test]

@@ -68,6 +68,7 @@ pub(crate) struct GroupAccount {
     pub(crate) group: Arc<str>,
     memory: Account,
     letter_writers: Account,
+    letter_builds: Account,
 }
 
 impl Shares {
@@ -107,6 +108,7 @@ impl Shares {
             group: key.0.clone(),
             memory: self.memory.open_account(user),
             letter_writers: self.letter_writers.open_account(user),
+            letter_builds: self.dead_letters.open_account(user),
         });
         accounts.insert(key, Arc::downgrade(&account));
         account

@@ -59,7 +59,7 @@ impl LedShare {
                 range.first < range.end
             });
         }
-        let end = letters.write(group, self.log.id(), &config, due.clone(), batches).await?;
+        let end = letters.write(&self.account, self.log.id(), &config, due.clone(), batches).await?;
         self.change(|machine, _| machine.on_letters_appended(&due, end));
         Ok(())
     }

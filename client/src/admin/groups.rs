@@ -14,6 +14,7 @@ use quire_protocol::{
 };
 use tokio::time::timeout;
 
+use super::acls::explain_unsupported;
 use super::each_broker::{PER_BROKER_TIMEOUT, with_broker_timeout};
 use super::share_groups::{ShareGroupReport, decode_share_report};
 use super::{Admin, TopicDescription, unexpected_response};
@@ -408,14 +409,17 @@ impl Admin {
     /// Sets the start offsets of an empty share group, and creates the group if it does not exist. All later records are delivered again.
     ///
     /// # Errors
-    /// As [`Admin::reset_group`], and if the group is a consumer group.
+    /// As [`Admin::reset_group`], and if the group is a consumer group or the broker is too old.
     pub async fn reset_share_group(
         &self,
         name: &str,
         offsets: &BTreeMap<TopicPartition, Offset>,
     ) -> Result<(), Error> {
+        // An older broker would ignore the type and create a consumer group. It refuses this request, which is as new as share groups.
+        let probe = control::ListGroupConfigsRequest {};
+        ask_about!(self, "share groups", "check for share groups", ListGroupConfigs, probe);
         self.send_reset(name, offsets, &BTreeSet::new(), true).await?;
-        // An older broker ignores the type.
+        // During an upgrade, the coordinator may be older than the broker that answered.
         let is_older = || {
             Error::broker(
                 ErrorCode::NotPossible,

@@ -24,6 +24,17 @@ fn settings_are_set_listed_and_unset() {
     assert!(error.contains("did you mean share.session.timeout.ms?"), "{error}");
     home.stdout(&words("group config mailers --unset share.session.timeout.ms"));
     assert_eq!(home.stdout(&words("group config")), "");
+
+    let warning = |topic: &str| {
+        let line = format!("group config mailers --set errors.deadletterqueue.topic.name={topic}");
+        home.output(&words(&line), 0).1
+    };
+    assert!(warning("flights").contains("starts with \"dlq.\""));
+    assert!(warning("dlq.a").contains("does not exist   next: quire topic create dlq.a"));
+    dev.create_topic("dlq.a", "1");
+    assert!(warning("dlq.a").contains("next: quire topic alter dlq.a"));
+    home.stdout(&words("topic alter dlq.a --config errors.deadletterqueue.group.enable=true"));
+    assert_eq!(warning("dlq.a") + &warning(""), "");
 }
 
 #[test]

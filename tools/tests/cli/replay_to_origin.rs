@@ -234,4 +234,9 @@ fn a_share_groups_letter_sends_its_original_or_its_copy_and_no_other_record() {
     assert_eq!(orders[3..6], ["1 3 a a 5 region=eu", "1 4 c c 5 region=eu", "1 5 b b 5 region=eu"]);
     assert_eq!(Vec::from_iter(orders[6..].iter().map(|line| &line[..7])), ["1 6 x x", "1 7 y y"]);
     assert!(!orders.concat().contains("__dlq"));
+
+    dev.home.stdout(&words("topic alter orders --config max.message.bytes=1536"));
+    produce_dead(&dev, &[share_letter(72, Some(&incompressible_text()), "large")]);
+    let (_, stderr) = dev.home.output(&words("replay dead --to-origin --error large"), 1);
+    assert!(stderr.contains("0 dead letters sent back, 1 failed"), "{stderr}");
 }

@@ -68,8 +68,24 @@ fn an_operator_finds_and_aborts_the_transaction_that_delays_readers() {
         home.expect_failure(&words("transaction abort --topic accounts --partition 9 --producer-id 1"), 1);
     assert!(beyond.contains("has no partition 9"), "{beyond}");
     assert!(run("transaction list --older-than 1ms").contains("bank-1"));
+    dev.create_topic("dead", "1");
+    let headers = json!({
+        "__dlq.errors.topic": "accounts",
+        "__dlq.errors.partition": "0",
+        "__dlq.errors.offset": "0",
+        "__dlq.errors.group": "billing",
+        "__dlq.errors.message": "rejected",
+    });
+    let letter = json!({ "value": "open", "headers": headers });
+    home.run_with_stdin(&words("produce dead --input ndjson"), letter.to_string());
+    let assert_letter_fails = || {
+        let (out, _) = home.output(&words("replay dead --to-origin"), 1);
+        assert!(out.contains("offset 0 is in an aborted transaction, or in or after an open one"), "{out}");
+    };
+    assert_letter_fails();
     run("transaction abort bank-1");
     block_until("readers continue", || run("consume accounts --no-follow") == "later\n");
+    assert_letter_fails();
     block_until("an ended transaction is not old", || run("transaction list --older-than 1ms").is_empty());
 
     run("topic alter accounts --config sync=interval");

@@ -12,44 +12,68 @@ const CONSUMER_MEMORY_BYTES: usize = 256 * 1024;
 /// A consumer reads across this many offsets to reach a record. For a longer gap, a new consumer starts at the record.
 const GAP_MAX: u64 = 1000;
 
+/// What an origin has at the offset that a letter names.
+pub(super) enum Original {
+    Committed(Box<ConsumedRecord>),
+    /// The record was aborted, or is not below the last stable offset.
+    Uncommitted,
+    Deleted,
+}
+
 /// Keeps a consumer open for each origin, because its letters mostly have ascending offsets.
 #[derive(Default)]
 pub(super) struct Originals {
-    /// Each consumer, with the offset of its last record.
-    consumers: BTreeMap<(String, PartitionIndex), (Consumer, Offset)>,
+    /// Each consumer, with the offset of its last record. The key says whether it reads only committed records.
+    consumers: BTreeMap<(String, PartitionIndex, bool), (Consumer, Offset)>,
     created_at: HashMap<String, Option<Timestamp>>,
 }
 
 impl Originals {
-    /// Returns the record that `letter` names, or `None` if the origin no longer has it. Cancel safe.
+    /// Looks up the record that `letter` names. Cancel safe.
     pub(super) async fn read(
         &mut self,
         client: &Client,
         letter: &ConsumedRecord,
         origin: &DeadLetter,
-    ) -> Result<Option<ConsumedRecord>, ConsumeError> {
+    ) -> Result<Original, ConsumeError> {
         if !self.created_at.contains_key(&origin.topic) {
             let created_at = client.admin().topic_created_at(&origin.topic).await?;
             self.created_at.insert(origin.topic.clone(), created_at);
         }
         // A topic that was deleted and created again has other records at the same offsets.
         if self.created_at[&origin.topic] > Some(letter.timestamp) {
-            return Ok(None);
+            return Ok(Original::Deleted);
         }
-        let found = match self.read_offset(client, origin).await {
-            Err(ConsumeError::OffsetOutOfRange { .. }) => None,
-            found => found?,
-        };
-        Ok(found
-            .filter(|found| !has_copy(letter) || (found.key == letter.key && found.value == letter.value)))
+        // Only the second read tells an uncommitted record from a deleted one.
+        for isolation in [IsolationLevel::ReadCommitted, IsolationLevel::ReadUncommitted] {
+            let found = match self.read_offset(client, origin, isolation).await {
+                Err(ConsumeError::OffsetOutOfRange { .. }) => None,
+                found => found?,
+            };
+            match found {
+                None => {}
+                Some(found)
+                    if has_copy(letter) && (found.key != letter.key || found.value != letter.value) =>
+                {
+                    break;
+                }
+                Some(found) if isolation == IsolationLevel::ReadCommitted => {
+                    return Ok(Original::Committed(Box::new(found)));
+                }
+                Some(_) => return Ok(Original::Uncommitted),
+            }
+        }
+        Ok(Original::Deleted)
     }
 
     async fn read_offset(
         &mut self,
         client: &Client,
         origin: &DeadLetter,
+        isolation: IsolationLevel,
     ) -> Result<Option<ConsumedRecord>, ConsumeError> {
-        let (id, offset) = ((origin.topic.clone(), origin.partition), origin.offset);
+        let id = (origin.topic.clone(), origin.partition, isolation == IsolationLevel::ReadCommitted);
+        let offset = origin.offset;
         // After an error or at its end, an old consumer proves nothing about the record.
         if let Some((mut consumer, last)) = self.consumers.remove(&id)
             && (1..=GAP_MAX).contains(&offset.0.saturating_sub(last.0))
@@ -66,9 +90,7 @@ impl Originals {
             .topic(&origin.topic)
             .partitions([origin.partition])
             .from(Position::Offset(offset));
-        // The group has received the record, whatever its isolation level.
-        let builder =
-            builder.isolation_level(IsolationLevel::ReadUncommitted).memory_bytes(CONSUMER_MEMORY_BYTES);
+        let builder = builder.isolation_level(isolation).memory_bytes(CONSUMER_MEMORY_BYTES);
         let mut consumer = Box::pin(builder.build()).await?;
         let record = advance_to(&mut consumer, offset).await?;
         self.consumers.insert(id, (consumer, offset));

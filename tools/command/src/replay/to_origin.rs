@@ -14,7 +14,7 @@ use quire_protocol::limits;
 use serde::Serialize;
 
 use super::next_offsets::{NextOffset, SourcePosition, SourceProgress};
-use super::originals::{Originals, has_copy};
+use super::originals::{Original, Originals, has_copy};
 use crate::failure::Failure;
 use crate::output::{self, counted, thousands};
 
@@ -31,10 +31,11 @@ pub struct OriginSender {
     /// Each origin topic's partition count, or why it cannot be used.
     topics: HashMap<Arc<str>, Result<u32, String>>,
     origins: BTreeMap<Origin, OriginSummary>,
-    outstanding: VecDeque<(Origin, SourcePosition, Delivery)>,
+    /// The records in flight, each with whether it counts in `copies`.
+    outstanding: VecDeque<(Origin, SourcePosition, Delivery, bool)>,
     progress: SourceProgress,
     originals: Originals,
-    /// The letters of share groups whose copy stands in for a deleted original.
+    /// The letters of share groups whose copy was acknowledged in place of a deleted original, or would be sent in a dry run.
     copies: u64,
     not_dead_letters: u64,
     first_not_dead_letter: Option<SourcePosition>,
@@ -120,31 +121,36 @@ impl OriginSender {
                 summary.count_failure(source, why);
                 self.progress.mark_unsent(source);
             }
-            (Ok(_), None) => {}
-            (Ok(original), Some(producers)) => {
-                self.enqueue_original(&producers, origin, source, original).await?
+            (Ok((_, is_copy)), None) => self.copies += u64::from(is_copy),
+            (Ok((original, is_copy)), Some(producers)) => {
+                self.enqueue_original(&producers, origin, source, original, is_copy).await?
             }
         }
         self.progress.mark_handled(source);
         Ok(())
     }
 
-    /// Returns the record as it was at its origin. The inner error says why it cannot be sent.
+    /// Returns the record as it was at its origin, and whether it is a share group's copy. The inner error says why it cannot be sent.
     async fn find_original(
         &mut self,
         record: &ConsumedRecord,
         letter: &DeadLetter,
-    ) -> Result<Result<Record, String>, Failure> {
+    ) -> Result<Result<(Record, bool), String>, Failure> {
         if letter.is_from_share_group {
             match Box::pin(self.originals.read(&self.client, record, letter)).await {
-                Ok(Some(ConsumedRecord { key, value, headers, timestamp, .. })) => {
-                    return Ok(Ok(with_timestamp(
-                        Record { key, value, headers, timestamp: None },
-                        timestamp,
+                Ok(Original::Committed(original)) => {
+                    let ConsumedRecord { key, value, headers, timestamp, .. } = *original;
+                    let original = Record { key, value, headers, timestamp: None };
+                    return Ok(Ok((with_timestamp(original, timestamp), false)));
+                }
+                Ok(Original::Uncommitted) => {
+                    return Ok(Err(format!(
+                        "the record at offset {} is in an aborted transaction, or in or after an open one",
+                        letter.offset
                     )));
                 }
-                Ok(None) if has_copy(record) => self.copies += 1,
-                Ok(None) => {
+                Ok(Original::Deleted) if has_copy(record) => {}
+                Ok(Original::Deleted) => {
                     return Ok(Err(format!(
                         "the record at offset {} was deleted, and its dead letter has no copy",
                         letter.offset
@@ -154,7 +160,8 @@ impl OriginSender {
                 Err(error) => return Ok(Err(format!("the original record cannot be read: {error}"))),
             }
         }
-        Ok(Ok(with_timestamp(DeadLetter::original_record(record), letter.timestamp)))
+        let copy = with_timestamp(DeadLetter::original_record(record), letter.timestamp);
+        Ok(Ok((copy, letter.is_from_share_group)))
     }
 
     /// Enqueues the record, compressed if it is too large otherwise.
@@ -164,6 +171,7 @@ impl OriginSender {
         origin: Origin,
         source: SourcePosition,
         original: Record,
+        is_copy: bool,
     ) -> Result<(), SendError> {
         let partition = PartitionIndex(origin.partition);
         let mut enqueued = producers.plain.enqueue_to(&origin.topic, partition, original.clone()).await;
@@ -174,7 +182,7 @@ impl OriginSender {
             enqueued = producers.compressing.enqueue_to(&origin.topic, partition, original).await;
         }
         match enqueued {
-            Ok(delivery) => self.outstanding.push_back((origin, source, delivery)),
+            Ok(delivery) => self.outstanding.push_back((origin, source, delivery, is_copy)),
             Err(error) => self.count_send_error(origin, source, error)?,
         }
         if must_compress {
@@ -206,13 +214,16 @@ impl OriginSender {
     /// # Errors
     /// If the record timed out.
     pub async fn next_ack(&mut self) -> Result<(), SendError> {
-        let Some((_, _, delivery)) = self.outstanding.front_mut() else {
+        let Some((_, _, delivery, _)) = self.outstanding.front_mut() else {
             return std::future::pending().await;
         };
         let outcome = delivery.await;
-        let (origin, source, _) = self.outstanding.pop_front().expect("it was awaited above");
+        let (origin, source, _, is_copy) = self.outstanding.pop_front().expect("it was awaited above");
         match outcome {
-            Ok(_) => self.origins.entry(origin).or_default().acknowledged += 1,
+            Ok(_) => {
+                self.origins.entry(origin).or_default().acknowledged += 1;
+                self.copies += u64::from(is_copy);
+            }
             Err(error) => self.count_send_error(origin, source, error)?,
         }
         Ok(())
@@ -248,7 +259,7 @@ impl OriginSender {
     /// Returns how far each source partition was sent back; nothing in a dry run. Records in flight count as not sent.
     /// `has_read_all` says that no position, filter or unreadable batch left a record out.
     pub fn next_offsets(&mut self, has_read_all: bool) -> Vec<NextOffset> {
-        for (_, source, _) in &self.outstanding {
+        for (_, source, ..) in &self.outstanding {
             self.progress.mark_in_doubt(*source);
         }
         if self.is_dry_run() { Vec::new() } else { self.progress.next_offsets(has_read_all) }
