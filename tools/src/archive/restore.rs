@@ -183,7 +183,7 @@ async fn preview(args: &RestoreArgs) -> Result<Exit, Failure> {
 
 fn describe_moment(cluster: &str, moment: Option<Timestamp>) -> String {
     let when = moment.map_or_else(|| "its last uploads".to_owned(), time::show);
-    format!("cluster {} as of {when}; later records are lost", one_line(cluster))
+    format!("cluster {} as of {when}; its later records are not restored", one_line(cluster))
 }
 
 fn format_problems(warnings: &[String], errors: &[String]) -> String {

@@ -18,7 +18,8 @@ use crate::question;
 Positions: beginning, end, an offset (18422), -100 (all but the last hundred records of each partition),
 a time (2013-06-13T08:00Z; UTC unless it says otherwise), a date (2013-06-13), an age (30d).
 
-Deleted records cannot be brought back. A trim stops at an open transaction.
+A trim cannot be undone, except by restoring an earlier moment from the archive.
+It stops at an open transaction.
 
 Examples:
   quire topic trim flights --before 2013-06-13 --dry-run

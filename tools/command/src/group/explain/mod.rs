@@ -217,7 +217,7 @@ fn check_lost_records(now: &Snapshot, findings: &mut Vec<Finding>) {
                 findings,
                 Severity::Stuck,
                 format!(
-                    "partition {partition} of {topic}: retention removed {} before the group had processed them",
+                    "partition {partition} of {topic}: retention or a trim removed {} before the group had processed them",
                     counted(log.lost, "record")
                 ),
                 format!(
@@ -307,6 +307,11 @@ fn check_empty_group(now: &Snapshot, findings: &mut Vec<Finding>) {
         _ if now.progress.is_empty() => (Severity::Stuck, "it has committed nothing".to_owned(), start()),
         0 if is_known => (Severity::Note, "it has processed all records".to_owned(), idle_advice(now)),
         0 => (Severity::Stuck, "it is not known whether records wait".to_owned(), start()),
+        lag if lag == share::failed_letters(now) => (
+            Severity::Note,
+            "only dead letters are waiting".to_owned(),
+            "repair the dead-letter topic".to_owned(),
+        ),
         lag => {
             let waiting = counted(lag, "waiting record");
             (Severity::Stuck, format!("no member processes its {waiting}"), start())

@@ -35,6 +35,12 @@ pub fn share_problem(in_flight: &ShareProgress) -> Option<&'static str> {
     }
 }
 
+/// Counts the rejected records whose dead letters cannot be written.
+pub(super) fn failed_letters(now: &Snapshot) -> u64 {
+    let partitions = now.progress.iter().filter_map(|progress| now.in_flight(progress));
+    partitions.filter(|it| it.dead_letter_error.is_some()).map(|it| it.rejected).sum()
+}
+
 fn is_held_at_limit(in_flight: &ShareProgress) -> bool {
     in_flight.is_at_lock_limit && in_flight.oldest.as_ref().is_some_and(|held| held.held_for >= LOCK_AGE_MIN)
 }

@@ -212,7 +212,7 @@ fn past_and_imminent_retention_loss_is_reported() {
     let problems = problems(&snapshot(vec![member("a", &[0, 1])], vec![gone, soon]));
     assert_eq!(
         problems[0],
-        "partition 0 of flights: retention removed 10 records before the group had processed them"
+        "partition 0 of flights: retention or a trim removed 10 records before the group had processed them"
     );
     assert!(
         problems[1].starts_with("partition 1 of flights: in 10 m 0 s retention removes records"),
