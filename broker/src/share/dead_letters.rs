@@ -30,7 +30,7 @@ use crate::shard::Partitions;
 const BATCH_BYTES_MAX: usize = limits::PEER_MESSAGE_BYTES_MAX - 1024;
 /// The most batches that one broker builds at once. Each may need [`limits::LARGE_VALIDATION_BYTES`] to decompress its originals.
 const BUILDS_MAX: usize = 2;
-/// What one build reserves. A user may hold three of the four units, which is one build; of two units it could hold both.
+/// The units of one build. A user may hold three of the four units, which is one build; of two units it could hold both.
 const BUILD_UNITS: usize = 2;
 
 /// Writes the dead letters of this broker's share partitions. Cheap to clone.

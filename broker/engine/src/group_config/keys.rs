@@ -49,7 +49,7 @@ pub struct Key {
     pub default: &'static str,
     /// Its type and range.
     pub values: Values,
-    /// What the setting does; `None` if it is only stored and shown.
+    /// The setting's effect; `None` if it is only stored and shown.
     pub effect: Option<&'static str>,
 }
 

@@ -16,11 +16,11 @@ pub struct LogBatch {
     pub first: Offset,
     /// The offset after the last.
     pub end: Offset,
-    /// What the batch holds.
+    /// The batch's contents.
     pub kind: BatchKind,
 }
 
-/// What a [`LogBatch`] holds.
+/// The contents of a [`LogBatch`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BatchKind {
     /// Records to deliver.

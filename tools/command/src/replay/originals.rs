@@ -12,7 +12,7 @@ const CONSUMER_MEMORY_BYTES: usize = 256 * 1024;
 /// A consumer reads across this many offsets to reach a record. For a longer gap, a new consumer starts at the record.
 const GAP_MAX: u64 = 1000;
 
-/// What an origin has at the offset that a letter names.
+/// The result of reading the offset that a letter names.
 pub(super) enum Original {
     Committed(Box<ConsumedRecord>),
     /// The record was aborted, or is not below the last stable offset.
