@@ -128,6 +128,26 @@ impl LossyDisk {
         Ok(fs::remove_file(&self.filler)?)
     }
 
+    /// Evicts the clean pages of all files from the page cache, as a lack of memory does.
+    ///
+    /// # Errors
+    /// If a folder cannot be listed.
+    #[cfg(target_os = "linux")]
+    pub fn evict_files(&self) -> Result<()> {
+        let mut folders = vec![self.point.clone()];
+        while let Some(folder) = folders.pop() {
+            for entry in fs::read_dir(folder)? {
+                let path = entry?.path();
+                match File::open(&path) {
+                    Ok(_) if path.is_dir() => folders.push(path),
+                    Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+                    file => rustix::fs::fadvise(file?, 0, None, rustix::fs::Advice::DontNeed)?,
+                }
+            }
+        }
+        Ok(())
+    }
+
     fn mount(&mut self) -> Result<()> {
         let mut mount = Command::new("mount");
         // Device errors must reach `fsync`, and not stop the machine.

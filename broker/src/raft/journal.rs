@@ -303,7 +303,7 @@ impl Journal {
                 source,
             });
             match room.and_then(|()| {
-                Log::reopen_after_failure(disk.clone(), &dir, METADATA_PARTITION, log_options())
+                Log::reopen_unsynced_from(disk.clone(), &dir, METADATA_PARTITION, log_options(), synced_end)
             }) {
                 Err(OpenError::Io { source, .. }) if shortage_of(&source).is_some() => {}
                 Err(error) => return Err(error.to_string()),

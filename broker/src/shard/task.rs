@@ -134,7 +134,13 @@ impl Task {
         match self {
             Task::Open { disk, dir, partition, is_held, options, readers } => {
                 let open = |()| match (&readers, is_held) {
-                    (Some(_), _) => Log::reopen_after_failure(disk.clone(), &dir, partition, options),
+                    (Some(failed), _) => Log::reopen_unsynced_from(
+                        disk.clone(),
+                        &dir,
+                        partition,
+                        options,
+                        failed.unsynced_from(),
+                    ),
                     (None, true) => Log::open_existing(disk.clone(), &dir, partition, options),
                     (None, false) => Log::open(disk.clone(), &dir, partition, options),
                 };

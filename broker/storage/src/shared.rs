@@ -33,6 +33,7 @@ pub(crate) struct SharedLog {
     log_start: AtomicU64,
     high_watermark: AtomicU64,
     end: AtomicU64,
+    unsynced_from: AtomicU64,
     size_bytes: AtomicU64,
     /// The leader epochs in the log, each with its first offset.
     epochs: ArcSwap<EpochCache>,
@@ -66,6 +67,7 @@ impl SharedLog {
             log_start: AtomicU64::new(bounds.log_start.0),
             high_watermark: AtomicU64::new(bounds.high_watermark.0),
             end: AtomicU64::new(bounds.end.0),
+            unsynced_from: AtomicU64::new(bounds.end.0),
             size_bytes: AtomicU64::new(size_bytes),
             epochs: ArcSwap::default(),
             written: AtomicU64::new(0),
@@ -99,6 +101,14 @@ impl SharedLog {
 
     pub(crate) fn end(&self) -> Offset {
         Offset(self.end.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn unsynced_from(&self) -> Offset {
+        Offset(self.unsynced_from.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn publish_unsynced_from(&self, offset: Offset) {
+        self.unsynced_from.store(offset.0, Ordering::Release);
     }
 
     pub(crate) fn size_bytes(&self) -> u64 {
@@ -226,6 +236,7 @@ impl SharedLog {
     pub(crate) fn replace_with(&self, other: &SharedLog) {
         self.key_index().iter().for_each(|index| index.retire());
         self.recency.clear_marks();
+        self.publish_unsynced_from(other.unsynced_from());
         self.written.store(other.bytes_written(), Ordering::Release);
         let transactions = other.transactions.is_used().then(|| other.transactions.lock().clone());
         self.transactions.replace(transactions, || {

@@ -119,6 +119,17 @@ fn power_loss_drops_unsynced_data() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow; needs root and loop devices"]
 async fn acked_records_survive_failed_write_back() -> Result<()> {
+    survive_failed_write_back(|_| Ok(())).await
+}
+
+/// Some kernels cannot read the pages of the failed write-back after their eviction.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow; needs root and loop devices"]
+async fn acked_records_survive_eviction_after_failed_write_back() -> Result<()> {
+    survive_failed_write_back(LossyDisk::evict_files).await
+}
+
+async fn survive_failed_write_back(after_failure: fn(&LossyDisk) -> Result<()>) -> Result<()> {
     let folder = tempfile::tempdir()?;
     let mut disk = LossyDisk::with_small_device(folder.path(), 256 * MIB, 160 * MIB)?;
     let mut broker = start_standalone(disk.path(), Vec::new()).await?;
@@ -141,6 +152,7 @@ async fn acked_records_survive_failed_write_back() -> Result<()> {
     }
     let (at, error) = refused.context("the device is full, and every record was acknowledged")?;
     ensure!(at >= 200, "refused before the device was full: {error}");
+    after_failure(&disk)?;
     disk.free_device()?;
     let (before, end) = (acknowledged.len(), Instant::now() + TIMEOUT);
     let mut counter = 10_000;

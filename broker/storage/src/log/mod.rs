@@ -187,7 +187,7 @@ impl Log {
         partition: TopicPartition,
         options: LogOptions,
     ) -> Result<(Log, RecoveryReport), OpenError> {
-        let recovered = recovery::recover(disk, dir, partition, &options, IfMissing::Create, false)?;
+        let recovered = recovery::recover(disk, dir, partition, &options, IfMissing::Create, None)?;
         Ok(Log::from_recovered(recovered, options))
     }
 
@@ -201,7 +201,7 @@ impl Log {
         partition: TopicPartition,
         options: LogOptions,
     ) -> Result<(Log, RecoveryReport), OpenError> {
-        let recovered = recovery::recover(disk, dir, partition, &options, IfMissing::Fail, false)?;
+        let recovered = recovery::recover(disk, dir, partition, &options, IfMissing::Fail, None)?;
         Ok(Log::from_recovered(recovered, options))
     }
 
@@ -217,7 +217,22 @@ impl Log {
         partition: TopicPartition,
         options: LogOptions,
     ) -> Result<(Log, RecoveryReport), OpenError> {
-        let recovered = recovery::recover(disk, dir, partition, &options, IfMissing::Fail, true)?;
+        Log::reopen_unsynced_from(disk, dir, partition, options, Offset::MAX)
+    }
+
+    /// Like [`Log::reopen_after_failure`], with the failed log's [`LogReader::unsynced_from`]. Records from that offset on are truncated
+    /// if the disk cannot read them.
+    ///
+    /// # Errors
+    /// As [`Log::open_existing`].
+    pub fn reopen_unsynced_from(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        partition: TopicPartition,
+        options: LogOptions,
+        offset: Offset,
+    ) -> Result<(Log, RecoveryReport), OpenError> {
+        let recovered = recovery::recover(disk, dir, partition, &options, IfMissing::Fail, Some(offset))?;
         Ok(Log::from_recovered(recovered, options))
     }
 

@@ -265,6 +265,7 @@ impl Log {
         self.active = None;
         self.tail = point;
         self.durable = point;
+        self.shared.publish_unsynced_from(point.next_offset);
         self.is_chain_known = is_chain_known;
         self.epochs = epochs;
         self.shared.publish_epochs(&self.epochs);

@@ -101,6 +101,11 @@ impl LogReader {
         self.shared.end()
     }
 
+    /// No record from this offset on was synced. Earlier ones may be unsynced too, if a failed log was opened read-only.
+    pub fn unsynced_from(&self) -> Offset {
+        self.shared.unsynced_from()
+    }
+
     /// The leader epochs in the log, each with its first offset.
     pub fn epochs(&self) -> Arc<EpochCache> {
         self.shared.epochs()

@@ -17,6 +17,7 @@ mod restored;
 mod rewrite_tail;
 pub(crate) mod scan;
 mod unclean;
+mod unreadable;
 
 use std::io;
 use std::ops::Range;
@@ -173,8 +174,8 @@ struct OpenContext<'a> {
     dir: PathBuf,
     partition: TopicPartition,
     options: &'a LogOptions,
-    /// A write or sync failed in this process.
-    has_failed: bool,
+    /// Set if a write or sync failed in this process. No record from this offset on was synced.
+    unsynced_from: Option<Offset>,
     names: Vec<String>,
 }
 
@@ -184,7 +185,7 @@ pub(crate) fn recover(
     partition: TopicPartition,
     options: &LogOptions,
     if_missing: IfMissing,
-    has_failed: bool,
+    unsynced_from: Option<Offset>,
 ) -> Result<(RecoveredLog, OtherFiles), OpenError> {
     let mut names = match disk.list(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -194,8 +195,12 @@ pub(crate) fn recover(
         .map_err(OpenError::io("restoring the manifest in", dir))?;
     aside::undo_interrupted_reset(&*disk, dir, &mut names)
         .map_err(OpenError::io("restoring segments in", dir))?;
-    let opening = OpenContext { disk, dir: dir.to_owned(), partition, options, has_failed, names };
+    let opening = OpenContext { disk, dir: dir.to_owned(), partition, options, unsynced_from, names };
     let mut recovered = opening.recover(if_missing)?;
+    if let Some(offset) = unsynced_from.filter(|_| recovered.failure.is_some()) {
+        // A read-only open has synced nothing, and the next open needs the offset too.
+        recovered.shared.publish_unsynced_from(offset);
+    }
     opening.load_first_append_times(&recovered);
     if recovered.manifest.is_transactional {
         load_transactions(&mut recovered).map_err(OpenError::io("replaying the transactions in", dir))?;

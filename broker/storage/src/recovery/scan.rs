@@ -15,7 +15,7 @@ use crate::frames::{self, FrameCursor, FrameSource, WalkError};
 use crate::index::SegmentIndex;
 use crate::manifest::{SealedBounds, SegmentEntry};
 
-const READ_CHUNK_BYTES: u64 = 1024 * 1024;
+pub(super) const READ_CHUNK_BYTES: u64 = 1024 * 1024;
 
 /// The smallest unit that a disk writes.
 const SECTOR_BYTES: u64 = 512;
@@ -31,7 +31,7 @@ pub(crate) struct ScannedSegment<'a> {
     pub(crate) entry: SegmentEntry,
     pub(crate) is_missing: bool,
     pub(crate) start: u64,
-    /// The end of the frames: the sealed length, or the end of the file.
+    /// The end of the frames: the sealed length, the end of the file, or the first page that a failed sync left unreadable.
     pub(crate) limit: u64,
     /// The position after the last good frame.
     pub(crate) position: u64,
@@ -361,7 +361,7 @@ impl ScannedSegment<'_> {
         let Ok(header) = header else { return Ok(None) };
         let end = position + header.frame_len() as u64;
         if end > self.limit {
-            return Ok(self.entry.sealed.is_none().then_some(SHORT_FILE_MESSAGE));
+            return Ok((self.entry.sealed.is_none() && end > bytes.0.len()?).then_some(SHORT_FILE_MESSAGE));
         }
         let frame = bytes.bytes(position..end)?;
         let first = (SECTOR_BYTES - position % SECTOR_BYTES) as usize;

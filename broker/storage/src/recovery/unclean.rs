@@ -7,13 +7,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quire_protocol::frame::{Chain, FrameHeader, FrameSeed};
 use quire_protocol::ids::{LeaderEpoch, Offset, Timestamp};
+use rustix::io::Errno;
 
 use super::derived::{self, IndexedRange};
 use super::rewrite_tail::TailRewrite;
 use super::scan::{self, Scan, ScanTotals, ScannedSegment, TruncationPoint};
 use super::{
     Corruption, DirectoryState, FileBytes, OpenContext, RecoveredLog, RecoveryReport, segment_file_name,
-    sync_directories,
+    sync_directories, unreadable,
 };
 use crate::checkpoint::{self, Checkpoint};
 use crate::disk::{Disk, OpenMode};
@@ -46,7 +47,7 @@ pub(super) fn open(opening: &OpenContext<'_>, mut manifest: Manifest) -> Result<
     let noted = opening.load_suspicion()?;
     let mut report = RecoveryReport { suspicion: noted, ..RecoveryReport::default() };
     report.suspicion.has_lost_writes |=
-        opening.has_failed || opening.has_file(&suspicion::fallback_marker_name());
+        opening.unsynced_from.is_some() || opening.has_file(&suspicion::fallback_marker_name());
     let loaded = load_checkpoint(opening, &mut report)?;
     report.suspicion.is_unclean |= !(opening.options.is_synced && loaded.is_none_or(|point| point.is_synced));
     let start = loaded.and_then(|point| locate_checkpoint(&manifest, point));
@@ -59,6 +60,8 @@ pub(super) fn open(opening: &OpenContext<'_>, mut manifest: Manifest) -> Result<
         // Stored before anything changes, because the next open may find no evidence left.
         report.suspicion.add_if_possible(disk, dir);
     }
+    let has_unreadable = opening.unsynced_from.is_some()
+        && unreadable::exclude_from_scan(&mut pieces).map_err(OpenError::io("scanning", dir))?;
     // Files are reused only if there is no sign of a lost write.
     let is_in_place = !report.suspicion.has_lost_writes || keeps_failed_files();
     let mut rewrite = (!is_in_place).then(|| TailRewrite::new(opening, &manifest, &start, &pieces));
@@ -71,7 +74,11 @@ pub(super) fn open(opening: &OpenContext<'_>, mut manifest: Manifest) -> Result<
         }
         Ok(())
     };
-    let scanned = scan::run(&mut scan, &mut pieces, &mut report.corruption, &mut copy);
+    let mut scanned = scan::run(&mut scan, &mut pieces, &mut report.corruption, &mut copy);
+    if has_unreadable && (report.corruption.is_some() || Some(scan.expected) < opening.unsynced_from) {
+        // The disk may return the synced records later, so the log must not end before them.
+        scanned = Err(Errno::IO.into());
+    }
     // No other replica can prove where this log ended.
     let may_lack_end = scan.is_end_damaged || matches!(&scanned, Ok(Some(cut)) if cut.is_loss_possible);
     report.suspicion.is_damaged |= report.corruption.is_some() && may_lack_end;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quire_protocol::ids::{Offset, Timestamp};
 use quire_storage::disk::{CrashOptions, Fault, SimDisk, Survival};
-use quire_storage::{AppendErrorKind, Log, LogOptions, ResourceShortage};
+use quire_storage::{AppendErrorKind, Log, LogOptions, OpenError, ResourceShortage};
 
 use crate::harness::{
     DIR, Harness, NO_SYNC, SYNC, files_with_suffix, new_batch, open, read_all, scaled_rounds, small_options,
@@ -21,17 +21,27 @@ fn large_segment_options() -> LogOptions {
 
 /// A log with committed records, followed by some whose sync hit a full disk.
 fn log_with_failed_sync(seed: u64) -> Harness {
+    log_and_synced_bytes(seed).0
+}
+
+fn log_and_synced_bytes(seed: u64) -> (Harness, u64) {
     let mut harness = Harness::new(SimDisk::new(seed), large_segment_options());
     for tag in 0..6 {
         harness.commit_batch(new_batch(2, 7_000, tag, Timestamp(5)));
     }
+    let synced_bytes = harness.log.size_bytes();
     harness
         .append(vec![new_batch(2, 7_000, 6, Timestamp(5)), new_batch(1, 9_000, 7, Timestamp(5))])
         .expect("room");
     harness.disk.set_full_when_synced(true);
     harness.run_all_jobs(SYNC);
     assert_eq!(harness.log.poisoning_shortage(), Some(ResourceShortage::Space));
-    harness
+    (harness, synced_bytes)
+}
+
+fn make_unreadable(harness: &Harness, position: u64) {
+    let path = files_with_suffix(&harness.disk, ".log").remove(0);
+    harness.disk.inject(Fault::ReadFails { path, range: position..position + 4096 });
 }
 
 /// Appends, loses power, and checks that the synced records survive.
@@ -74,6 +84,44 @@ fn frames_evicted_after_a_failed_sync_are_truncated_and_synced_ones_stay() {
         harness.disk.drop_caches();
         harness.open_failed();
         check_accepts_appends(&mut harness);
+    }
+}
+
+/// ext4 can return EIO for evicted pages whose write-back failed. That kept the log from opening until the next mount.
+#[test]
+fn unreadable_pages_after_the_synced_records_are_truncated() {
+    // At the first unsynced frame, in its header, in its batch, in the second frame, and in the space after that.
+    for (distance, kept) in [(0, 0), (9, 0), (5_000, 0), (20_000, 2), (24_000, 3)] {
+        for was_read_only in [false, true] {
+            let (mut harness, synced_bytes) = log_and_synced_bytes(distance);
+            if was_read_only {
+                let (mut log, _) = harness.try_open_failed().expect("it can be read");
+                assert!(log.is_poisoned());
+                log.adopt_readers(&harness.log.reader());
+            }
+            let synced_end = harness.durable_end;
+            make_unreadable(&harness, synced_bytes + distance);
+            harness.disk.set_full_when_synced(false);
+            let report = harness.open_failed();
+            assert_eq!(harness.end().since(synced_end), kept, "unreadable after {distance} bytes");
+            assert_eq!(report.torn_tail.and_then(|torn| torn.suspicion), None);
+            check_accepts_appends(&mut harness);
+        }
+    }
+}
+
+#[test]
+fn unreadable_synced_records_fail_the_open_and_are_kept() {
+    for distance in [1, 5_000, 50_000] {
+        let (mut harness, synced_bytes) = log_and_synced_bytes(distance);
+        let (end, files) = (harness.end(), files_with_suffix(&harness.disk, ".log"));
+        make_unreadable(&harness, synced_bytes - distance);
+        harness.disk.set_full_when_synced(false);
+        assert!(matches!(harness.try_open_failed(), Err(OpenError::Io { operation: "scanning", .. })));
+        assert_eq!(files_with_suffix(&harness.disk, ".log"), files);
+        harness.disk.heal();
+        harness.open_failed();
+        assert_eq!(harness.end(), end);
     }
 }
 

@@ -537,6 +537,7 @@ impl Log {
             self.maintenance.due.insert(DueJob::Checkpoint);
         }
         self.durable = point;
+        self.shared.publish_unsynced_from(point.next_offset);
         self.request_checkpoint_for_repair();
         self.flush.unsynced_bytes -= bytes;
         self.flush.average_bytes = match self.flush.average_bytes {

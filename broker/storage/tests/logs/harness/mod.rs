@@ -282,11 +282,14 @@ impl Harness {
 
     /// Reopens the log in the same process, after a failed sync.
     pub fn open_failed(&mut self) -> RecoveryReport {
-        let (disk, dir) = (Arc::new(self.disk.clone()), Path::new(DIR));
-        let opened = Log::reopen_after_failure(disk, dir, test_partition(), self.options.clone());
-        let (log, report) = opened.expect("nothing is damaged");
+        let (log, report) = self.try_open_failed().expect("nothing is damaged");
         self.check_reopened(log, &report);
         report
+    }
+
+    pub fn try_open_failed(&self) -> Result<(Log, RecoveryReport), OpenError> {
+        let (disk, offset) = (Arc::new(self.disk.clone()), self.log.reader().unsynced_from());
+        Log::reopen_unsynced_from(disk, Path::new(DIR), test_partition(), self.options.clone(), offset)
     }
 
     /// Checks a reopened log against the model, and updates the model to it.
