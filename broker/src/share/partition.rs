@@ -143,7 +143,15 @@ impl LedShare {
             IsolationLevel::ReadUncommitted => self.log.reader().high_watermark(),
             IsolationLevel::ReadCommitted => self.log.reader().last_stable_offset(),
         };
+        let end = end.min(self.epoch_end(self.leader_epoch));
         (offsets.start < end).then(|| NextRead { offsets: offsets.start..offsets.end.min(end), isolation })
+    }
+
+    /// Returns the first offset of a later leader epoch, or the largest offset if the log has none.
+    pub(super) fn epoch_end(&self, epoch: LeaderEpoch) -> Offset {
+        let epochs = self.log.reader().epochs();
+        let later = epochs.entries().partition_point(|entry| entry.epoch <= epoch);
+        epochs.entries().get(later).map_or(Offset::MAX, |entry| entry.start_offset)
     }
 
     pub(crate) fn has_waiting_fetches(&self) -> bool {
@@ -246,6 +254,9 @@ impl Attachment {
         limit: RecordLimit,
         is_first: bool,
     ) -> (Vec<Acquired>, bool) {
+        // This broker may lead again in a later epoch, whose load discards the states of that epoch's records.
+        let end = self.share.epoch_end(self.share.leader_epoch);
+        let batches = &batches[..batches.partition_point(|batch| batch.end <= end)];
         let acquired = self.share.change(|machine, now| match machine.is_next_throttled() {
             true if !is_first => (Vec::new(), true),
             is_alone => (machine.acquire(now, &self.holder, from, batches.iter().copied(), limit), is_alone),

@@ -192,22 +192,27 @@ fn decode_request(operation: ShareOperation) -> Result<ShareRequest> {
 }
 
 fn encode_response(result: Result<ShareResponse>) -> ShareOutcome {
-    let (kind, token) = match result {
-        Ok(ShareResponse::Loaded { state, token }) => (Kind::Loaded(state.encode().into()), token.0),
-        Ok(ShareResponse::NoState) => (Kind::NoState(true), 0),
-        Ok(ShareResponse::Fenced) => (Kind::Fenced(true), 0),
-        Ok(ShareResponse::Done) => (Kind::Done(true), 0),
+    let kind = match result {
+        Ok(ShareResponse::Loaded { state, written_in, token }) => {
+            let kind = Some(Kind::Loaded(state.encode().into()));
+            return ShareOutcome { kind, token: token.0, written_in: written_in.map(|epoch| epoch.0) };
+        }
+        Ok(ShareResponse::NoState) => Kind::NoState(true),
+        Ok(ShareResponse::Fenced) => Kind::Fenced(true),
+        Ok(ShareResponse::Done) => Kind::Done(true),
         Ok(_) => unreachable!("leaders only load, write and check"),
-        Err(error) => (Kind::Failure(Failure::new(error.code, error.message)), 0),
+        Err(error) => Kind::Failure(Failure::new(error.code, error.message)),
     };
-    ShareOutcome { kind: Some(kind), token }
+    ShareOutcome { kind: Some(kind), ..ShareOutcome::default() }
 }
 
 fn decode_response(outcome: ShareOutcome) -> Result<ShareResponse> {
     match outcome.kind.ok_or_else(malformed_error)? {
-        Kind::Loaded(state) => {
-            Ok(ShareResponse::Loaded { state: decode_state(&state)?, token: ShareToken(outcome.token) })
-        }
+        Kind::Loaded(state) => Ok(ShareResponse::Loaded {
+            state: decode_state(&state)?,
+            written_in: outcome.written_in.map(LeaderEpoch),
+            token: ShareToken(outcome.token),
+        }),
         Kind::NoState(_) => Ok(ShareResponse::NoState),
         Kind::Fenced(_) => Ok(ShareResponse::Fenced),
         Kind::Done(_) => Ok(ShareResponse::Done),

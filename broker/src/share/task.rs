@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quire_engine::group::{ShareRequest, ShareResponse, ShareToken};
 use quire_engine::share::{SharePartition, ShareState};
-use quire_protocol::ErrorCode;
+use quire_protocol::{ErrorCode, Offset};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::partition::{LedShare, TokenStatus};
@@ -82,10 +82,12 @@ impl LedShare {
         if response == ShareResponse::NoState {
             response = self.send(request(Some(initial.await?))).await?;
         }
-        let ShareResponse::Loaded { state, token } = response else { return Err(fenced_error()) };
+        let ShareResponse::Loaded { state, written_in, token } = response else { return Err(fenced_error()) };
         self.reserve_runs(&state, memory)?;
         let mut machine = SharePartition::new(&state, self.config());
-        machine.truncate(self.log.reader().end_offset());
+        // After an unclean election, later epochs may already have reused the offsets of lost records.
+        let reused_from = written_in.map_or(Offset::MAX, |epoch| self.epoch_end(epoch));
+        machine.truncate(reused_from.min(self.log.reader().end_offset()));
         // Only the leader's log end shows which records are lost.
         self.check_leading()?;
         lock(&self.state).machine = Some(machine);

@@ -14,7 +14,7 @@ use kafka_protocol::messages::{
 };
 use quire_protocol::acl::{Operation, ResourceType};
 use quire_protocol::quota::QuotaKind;
-use quire_test_support::{eventually, wait_until};
+use quire_test_support::{copy_all, eventually, wait_until};
 use uuid::Uuid;
 
 use super::acls::{Setup, entry};
@@ -94,6 +94,30 @@ async fn acknowledgements_outlast_a_restart_until_a_reset() -> Result<()> {
     client.share_heartbeat(-1).await?;
     assert_eq!(client.call(0, &reset).await?.error_code, 0);
     assert_eq!(Worker::connect(&broker, "b").await?.acquire().await?, [(2, 2, 1)]);
+    Ok(())
+}
+
+/// The log loses accepted records, as in an unclean election, and producers reuse their offsets before a worker returns.
+#[tokio::test]
+async fn records_at_the_offsets_of_lost_ones_are_delivered() -> Result<()> {
+    let (broker, mut client, mut a, _) = start().await?;
+    let log = broker.dir.path().join("topics").join(a.topic.simple().to_string());
+    let backup = tempfile::tempdir()?;
+    assert_eq!(a.acquire().await?, [(0, 2, 1)]);
+    copy_all(&log, backup.path())?;
+    client.produce(batch(1, &["lost", "lost"])).await?;
+    assert_eq!(a.acquire().await?, [(3, 4, 1)]);
+    assert_eq!(a.acknowledge(&[(0, 4, &[ACCEPT])]).await?, 0);
+
+    let TestBroker { broker, dir } = broker;
+    broker.shutdown().await;
+    std::fs::remove_dir_all(&log)?;
+    copy_all(backup.path(), &log)?;
+    let broker = start_in(dir).await?;
+    let (mut client, mut a) = (Client::connect(&broker).await?, Worker::connect(&broker, "a").await?);
+    wait_until("a leader", async || Ok(client.produce(batch(1, &["d", "e", "f"])).await?.error_code == 0))
+        .await?;
+    assert_eq!(eventually(async || a.acquire().await).await?, [(3, 5, 1)]);
     Ok(())
 }
 

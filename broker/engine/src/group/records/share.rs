@@ -20,6 +20,8 @@ pub struct ShareRecord {
     pub sequence: u64,
     /// When `state` was written.
     pub written_at: Timestamp,
+    /// The leader epoch of the log that `state` refers to; `None` for a start offset that no leader has chosen or changed.
+    pub written_in: Option<LeaderEpoch>,
     /// The start offset, and the states of later records.
     pub state: ShareState,
 }
@@ -28,7 +30,9 @@ pub(super) fn encode(share: &ShareRecord) -> Vec<u8> {
     let mut out = Writer(vec![VERSION]);
     out.put_u32(share.leader_epoch.0)
         .put_option(share.token, |out, token| out.put_bytes(&token.0.to_le_bytes()));
-    out.put_bytes(&share.sequence.to_le_bytes()).put_i64(share.written_at.0).put_blob(&share.state.encode());
+    out.put_bytes(&share.sequence.to_le_bytes()).put_i64(share.written_at.0);
+    out.put_option(share.written_in, |out, epoch| out.put_u32(epoch.0));
+    out.put_blob(&share.state.encode());
     out.0
 }
 
@@ -38,6 +42,7 @@ pub(super) fn decode(fields: &mut FieldReader<'_>) -> Result<ShareRecord, Decode
         token: fields.read_option(|fields| fields.read_array().map(u64::from_le_bytes))?.map(ShareToken),
         sequence: u64::from_le_bytes(fields.read_array()?),
         written_at: Timestamp(fields.read_i64()?),
+        written_in: fields.read_option(|fields| fields.read_u32())?.map(LeaderEpoch),
         state: ShareState::decode(&fields.read_blob(usize::MAX)?)
             .map_err(|_| DecodeError::Field("share state"))?,
     })

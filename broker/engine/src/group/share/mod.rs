@@ -157,15 +157,15 @@ impl GroupUpdate<'_> {
                 let Some(start) = initial else { return Ok(ShareResponse::NoState) };
                 check_start(start)?;
                 self.check_new_share()?;
-                ShareRecord::starting_at(start, self.now)
+                ShareRecord { written_in: Some(leader_epoch), ..ShareRecord::starting_at(start, self.now) }
             }
         };
-        let state = known.state.clone();
+        let (state, written_in) = (known.state.clone(), known.written_in);
         self.put_share(
             partition,
             Some(ShareRecord { leader_epoch, token: Some(token), sequence: 0, ..known }),
         );
-        Ok(ShareResponse::Loaded { state, token })
+        Ok(ShareResponse::Loaded { state, written_in, token })
     }
 
     fn write_share(
@@ -179,7 +179,13 @@ impl GroupUpdate<'_> {
         if sequence <= known.sequence {
             return Ok(if state == known.state { ShareResponse::Done } else { ShareResponse::Fenced });
         }
-        let record = ShareRecord { state, sequence, written_at: self.now, ..*known };
+        let record = ShareRecord {
+            state,
+            sequence,
+            written_at: self.now,
+            written_in: Some(known.leader_epoch),
+            ..*known
+        };
         self.check_share_growth(record.stored_bytes().saturating_sub(known.stored_bytes()))?;
         self.put_share(partition, Some(record));
         Ok(ShareResponse::Done)
@@ -246,7 +252,14 @@ impl GroupUpdate<'_> {
 impl ShareRecord {
     fn starting_at(start: Offset, now: Timestamp) -> ShareRecord {
         let state = ShareState::at(start);
-        ShareRecord { state, leader_epoch: LeaderEpoch(0), token: None, sequence: 0, written_at: now }
+        ShareRecord {
+            state,
+            leader_epoch: LeaderEpoch(0),
+            token: None,
+            sequence: 0,
+            written_at: now,
+            written_in: None,
+        }
     }
 
     /// Returns the bytes that this value counts against the quota.

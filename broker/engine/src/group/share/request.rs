@@ -76,6 +76,8 @@ pub enum ShareResponse {
     Loaded {
         /// The stored state.
         state: ShareState,
+        /// See [`ShareRecord::written_in`].
+        written_in: Option<LeaderEpoch>,
         /// The token for writes and checks.
         token: ShareToken,
     },

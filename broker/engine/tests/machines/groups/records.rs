@@ -169,15 +169,15 @@ fn any_record() -> impl Strategy<Value = Record> {
 
 /// The state is one byte, because a corrupted longer varint can decode and yet encode differently.
 fn any_share() -> impl Strategy<Value = ShareRecord> {
-    (any::<u32>(), any::<Option<u64>>(), any::<u64>(), any::<i64>(), 0..128u64).prop_map(
-        |(epoch, token, sequence, at, start)| ShareRecord {
+    (any::<u32>(), any::<Option<u64>>(), any::<u64>(), any::<i64>(), any::<Option<u32>>(), 0..128u64)
+        .prop_map(|(epoch, token, sequence, at, written_in, start)| ShareRecord {
             leader_epoch: LeaderEpoch(epoch),
             token: token.map(ShareToken),
             sequence,
             written_at: Timestamp(at),
+            written_in: written_in.map(LeaderEpoch),
             state: ShareState::at(Offset(start)),
-        },
-    )
+        })
 }
 
 fn any_pending_offset() -> impl Strategy<Value = PendingOffset> {
@@ -313,12 +313,13 @@ fn record_encoding_is_stable() {
         token: Some(ShareToken(3)),
         sequence: 4,
         written_at: Timestamp(5),
+        written_in: Some(LeaderEpoch(1)),
         state: ShareState::at(Offset(6)),
     };
     let (key, value) =
         hex(Record::Share { group: "g".into(), partition: partition("a", 7), value: Some(share) }.encode());
     assert_eq!(key, format!("010801006761{}07000000", "09".repeat(15)));
-    assert_eq!(value, format!("01020000000103{0}04{0}05{0}0100000006", "00".repeat(7)));
+    assert_eq!(value, format!("01020000000103{0}04{0}05{0}01010000000100000006", "00".repeat(7)));
     let current = CurrentAssignment {
         epoch: Generation(-2),
         previous: Generation(1),

@@ -53,7 +53,7 @@ fn try_load(rig: &mut Rig, epoch: u32, initial: Option<Offset>) -> Outcome {
 /// Loads a partition that starts at offset 5.
 fn load(rig: &mut Rig, epoch: u32) -> (ShareState, ShareToken) {
     match try_load(rig, epoch, Some(Offset(5))) {
-        Ok(ShareResponse::Loaded { state, token }) => (state, token),
+        Ok(ShareResponse::Loaded { state, token, .. }) => (state, token),
         other => panic!("{other:?}"),
     }
 }
@@ -159,6 +159,25 @@ fn only_the_latest_load_can_write() {
         (metrics.offsets, metrics.finished),
         (vec![(partition("a", 0), Offset(9))], [(partition("a", 0), 2)].into())
     );
+}
+
+/// A leader may stop after its load, before it has stored that the log lost records. The next one must still find that out.
+#[test]
+fn a_state_keeps_the_leader_epoch_of_its_last_write() {
+    let written_in = |rig: &mut Rig, epoch| match try_load(rig, epoch, None) {
+        Ok(ShareResponse::Loaded { written_in, .. }) => written_in.map(|epoch| epoch.0),
+        other => panic!("{other:?}"),
+    };
+    let mut rig = with_worker(GroupSettings::default());
+    load(&mut rig, 1);
+    assert_eq!([2, 3].map(|epoch| written_in(&mut rig, epoch)), [Some(1); 2]);
+    let (_, token) = load(&mut rig, 4);
+    assert_eq!(write(&mut rig, token, 1, state(6, 0)), Ok(ShareResponse::Done));
+    rig.become_leader();
+    assert_eq!(written_in(&mut rig, 5), Some(4));
+    leave(&mut rig);
+    assert_eq!(reset(&mut rig, GROUP, 9), Ok(ShareResponse::Done));
+    assert_eq!(written_in(&mut rig, 6), None);
 }
 
 #[test]

@@ -422,7 +422,7 @@ impl World {
         leader.awaited = None;
         match (response, &mut leader.load) {
             (Ok(Response::Share(ShareResponse::Done)), Some(load)) => load.partition.on_committed(),
-            (Ok(Response::Share(ShareResponse::Loaded { state, token })), load) => {
+            (Ok(Response::Share(ShareResponse::Loaded { state, token, .. })), load) => {
                 let partition = SharePartition::new(&state, self.config.clone());
                 *load = Some(Load {
                     id,
