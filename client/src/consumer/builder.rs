@@ -130,7 +130,7 @@ impl ConsumerBuilder {
         self
     }
 
-    /// How long a lost connection, or a partition without a leader, is retried before the partition, or building and
+    /// How long a lost connection, a missing leader or an unavailable archive is retried before the partition, or building and
     /// seeking, ends with an error. Default 60 s.
     #[must_use]
     pub fn retry_timeout(mut self, timeout: Duration) -> ConsumerBuilder {

@@ -36,6 +36,8 @@ const CREDIT_BYTES_WAITING_MAX: usize = 4096;
 /// If the log ends before the reader's position, either the leader is stale or committed records were lost.
 /// The reader assumes a stale leader for this long, while no other broker confirms the leader.
 const PAST_LOG_END_WAIT_MAX: Duration = Duration::from_secs(15);
+/// A broker ends a stream within this time if its bucket does not respond. Such a stream counts as a failed attempt.
+const BUCKET_WAIT_MAX: Duration = Duration::from_secs(60);
 /// The same limit once another broker confirms the leader: many times the metadata's propagation delay.
 const PAST_LOG_END_WAIT_MIN: Duration = Duration::from_secs(1);
 
@@ -151,16 +153,16 @@ impl Fetcher {
             if let Some(near) = self.near.as_mut().filter(|_| self.is_near) {
                 near.reset_backoff_if_stable(lasted);
             }
-            let lasted = lasted >= backoff.longest;
-            if lasted || progress.position() != before {
+            let is_refused =
+                matches!(&stop, StopReason::Lost(error) if error.code() == Some(ErrorCode::Unavailable));
+            let was_stalled = is_refused && !progress.is_caught_up && lasted < BUCKET_WAIT_MAX;
+            if (lasted >= backoff.longest && !was_stalled) || progress.position() != before {
                 (lost_since, beyond_since) = (None, None);
                 if !matches!(stop, StopReason::Diverged(_)) {
                     retry.succeeded();
                 }
             }
             // A stream's duration does not end an outage, because a broker waits long for a bucket that does not respond.
-            let is_refused =
-                matches!(&stop, StopReason::Lost(error) if error.code() == Some(ErrorCode::Unavailable));
             if !is_refused || progress.position() != before {
                 outage = Outage::default();
             }

@@ -23,6 +23,8 @@ mod merge;
 mod near;
 #[cfg(test)]
 mod old_broker_tests;
+#[cfg(test)]
+mod outage_tests;
 mod record;
 mod recover;
 #[cfg(test)]

@@ -23,6 +23,10 @@ use crate::profile::Profile;
 /// Each broker's response: a topic id, `Some(None)` for an unknown topic, or `None` for no response.
 type ScriptedResponses = Arc<Mutex<Vec<Option<Option<u8>>>>>;
 
+/// A consume stream from this offset is accepted and then fails, as it does when the archive does not respond.
+pub(crate) const UNAVAILABLE_OFFSET: Offset = Offset(99);
+const ARCHIVE_WAIT: std::time::Duration = std::time::Duration::from_millis(20);
+
 pub(crate) struct MockCluster {
     script: ScriptedResponses,
     brokers: Arc<Brokers>,
@@ -35,6 +39,10 @@ pub(crate) struct MockCluster {
 impl MockCluster {
     /// Starts one broker per script entry. Each claims to lead the topic.
     pub(crate) fn new(script: &[Option<Option<u8>>]) -> MockCluster {
+        MockCluster::with_config(script, ClientConfig::default())
+    }
+
+    pub(crate) fn with_config(script: &[Option<Option<u8>>], config: ClientConfig) -> MockCluster {
         let key = rcgen::KeyPair::generate().expect("a key");
         let params = rcgen::CertificateParams::new(["localhost".to_owned()]).expect("a name");
         let certificate = params.self_signed(&key).expect("self-signed").pem();
@@ -54,7 +62,6 @@ impl MockCluster {
             tokio::spawn(broker.run(endpoint));
         }
         let profile = Profile::new("localhost").authority_pem(&certificate);
-        let config = ClientConfig::default();
         let connector = Connector::new(&profile, &config).expect("a usable profile");
         let bootstrap = ports.iter().map(|port| Address { host: "127.0.0.1".into(), port: *port }).collect();
         let brokers = Arc::new(Brokers::new(bootstrap, connector, config));
@@ -79,6 +86,15 @@ impl MockCluster {
     fn take_queried_brokers(&self) -> Vec<u32> {
         std::mem::take(&mut *lock(&self.asked))
     }
+}
+
+fn failure(code: ErrorCode, message: &str) -> Answer {
+    Answer::Failure(Failure {
+        code,
+        log_start: Offset::ZERO,
+        high_watermark: Offset::ZERO,
+        message: message.into(),
+    })
 }
 
 fn server_endpoint(certificate: &str, key: &str) -> quinn::Endpoint {
@@ -120,6 +136,11 @@ impl MockBroker {
                         let answer = broker.consume(prefix[1], &mut receive).await;
                         let mut bytes = Vec::new();
                         answer.encode(&mut bytes);
+                        if matches!(answer, Answer::Opened(it) if it.next_offset == UNAVAILABLE_OFFSET) {
+                            send.write_all(&std::mem::take(&mut bytes)).await.expect("it is read");
+                            tokio::time::sleep(ARCHIVE_WAIT).await;
+                            failure(ErrorCode::Unavailable, "no archive").encode(&mut bytes);
+                        }
                         send.write_all(&bytes).await.expect("it is read");
                         unanswered.push((send, receive));
                         continue;
@@ -152,12 +173,7 @@ impl MockBroker {
                 ConsumeHeader::decode_isolated(&header).expect("a header")
             };
             self.consumes.send(header.start).expect("the test runs");
-            return Answer::Failure(Failure {
-                code: ErrorCode::UnsupportedVersion,
-                log_start: Offset::ZERO,
-                high_watermark: Offset::ZERO,
-                message: "no such version".into(),
-            });
+            return failure(ErrorCode::UnsupportedVersion, "no such version");
         }
         let mut header = [0; ConsumeHeader::LEN];
         receive.read_exact(&mut header).await.expect("a header");
