@@ -92,7 +92,9 @@ pub(super) async fn run(client: &Client, args: &StatusArgs) -> Result<Exit, Fail
             format_warnings(summary.problems, palette)
         ))?;
     } else {
-        output::note("the archive is not enabled   next: quire archive enable");
+        output::note(
+            "the archive is not enabled   next: quire archive enable   after the loss of a cluster: quire archive restore URL",
+        );
     }
     Ok(exit)
 }
