@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use quire_archive::DirectoryBucket;
 use quire_archive::catalog::{self, Catalog};
 use quire_broker::Broker;
 use quire_broker::config::Config;
-use quire_client::{Client, ErrorCode, NewTopic, PartitionIndex, Profile, Record};
+use quire_client::{Client, ErrorCode, NewTopic, Offset, PartitionIndex, Profile, Record};
 use quire_storage::disk::OsDisk;
 use quire_test_support::{EmbeddedCluster, copy_all, eventually};
 use tempfile::TempDir;
@@ -103,6 +103,33 @@ async fn every_cut_has_whole_transactions_and_their_offsets() -> Result<()> {
         anyhow::Ok(())
     };
     tokio::try_join!(copy, check).map(|_| ())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn a_trim_waits_for_a_stalled_cut_but_not_forever() -> Result<()> {
+    let (archive, dir) = (Archive(tempfile::tempdir()?), tempfile::tempdir()?);
+    let broker = Broker::builder().config(archive.config()).data_dir(dir.path()).shards(1).start().await?;
+    let client = connect(&broker).await?;
+    let admin = client.admin();
+    admin.enable_archive().await?;
+    admin.create_topic(archived("t", 1)).await?;
+    client.producer().build().send("t", Record::default()).await?;
+    let began = Instant::now();
+    admin.checkpoint_archive(TIMEOUT, |_| {}).await?;
+
+    let mut producer = client.producer().transactional("slow").start().await?;
+    let transaction = producer.transaction().await?;
+    transaction.send("t", Record::default()).await?;
+    until("the cut is stalled", async || {
+        let error = admin.checkpoint_archive(Duration::ZERO, |_| {}).await.expect_err("it waits");
+        Ok(error.to_string().contains("a transaction of producer"))
+    })
+    .await?;
+    let start = [(PartitionIndex(0), Offset(1))];
+    assert_eq!(admin.trim_topic("t", start).await?, start.into());
+    assert!(began.elapsed() >= Duration::from_secs(4), "the trim did not wait");
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -143,6 +143,8 @@ fn every_altered_byte_and_missing_object_is_named_with_its_offsets() {
         ready(verify_partition(bucket, PARTITION, &stored.1)),
         Verified { objects: 3, bytes: 9 * frame_len as u64, damage: Vec::new() }
     );
+    let entry = upload(bucket, "b", 6, &history("x")[3..6]);
+    let blocks = ready(load_footer(bucket, &entry)).blocks;
     for (name, whole) in [("b", "b 6..12"), ("page", "page 0..6"), ("manifest", "manifest 0..18")] {
         let original = bucket.objects()[name].clone();
         for position in 0..original.len() {
@@ -155,6 +157,11 @@ fn every_altered_byte_and_missing_object_is_named_with_its_offsets() {
                 _ => whole,
             };
             assert_eq!(damage(&stored), [expected], "byte {position}");
+            // `verify` also checks the frames, but a read relies on the blocks' hashes.
+            if name == "b" && position < 3 * frame_len {
+                let read = load_blocks(bucket, &entry, &blocks).now_or_never();
+                assert!(matches!(read, Some(Err(_))), "byte {position}");
+            }
         }
         for replacement in [
             None,
