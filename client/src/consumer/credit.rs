@@ -22,6 +22,10 @@ impl Credit {
         self.at_broker as u64
     }
 
+    pub(super) fn may_broker_send(&self) -> bool {
+        self.at_broker > 0
+    }
+
     pub(super) fn on_received(&mut self, bytes: usize) {
         self.held += bytes as i64;
         self.at_broker -= bytes as i64;

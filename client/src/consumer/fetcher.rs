@@ -36,10 +36,11 @@ const CREDIT_BYTES_WAITING_MAX: usize = 4096;
 /// If the log ends before the reader's position, either the leader is stale or committed records were lost.
 /// The reader assumes a stale leader for this long, while no other broker confirms the leader.
 const PAST_LOG_END_WAIT_MAX: Duration = Duration::from_secs(15);
-/// A broker ends a stream within this time if its bucket does not respond. Such a stream counts as a failed attempt.
-const BUCKET_WAIT_MAX: Duration = Duration::from_secs(60);
 /// The same limit once another broker confirms the leader: many times the metadata's propagation delay.
 const PAST_LOG_END_WAIT_MIN: Duration = Duration::from_secs(1);
+
+/// A broker ends a stream within this time if its bucket does not respond. Such a stream counts as a failed attempt.
+const BUCKET_WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Rewinds without backoff after a divergence. A few find the common offset, unless a broker is faulty.
 const REWINDS_WITHOUT_BACKOFF: u32 = 4;
@@ -155,7 +156,8 @@ impl Fetcher {
             }
             let is_refused =
                 matches!(&stop, StopReason::Lost(error) if error.code() == Some(ErrorCode::Unavailable));
-            let was_stalled = is_refused && !progress.is_caught_up && lasted < BUCKET_WAIT_MAX;
+            let expects_records = !progress.is_caught_up && progress.credit.may_broker_send();
+            let was_stalled = is_refused && expects_records && lasted < BUCKET_WAIT_MAX;
             if (lasted >= backoff.longest && !was_stalled) || progress.position() != before {
                 (lost_since, beyond_since) = (None, None);
                 if !matches!(stop, StopReason::Diverged(_)) {
