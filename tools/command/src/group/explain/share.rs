@@ -95,8 +95,9 @@ fn check_oldest_record(
 ) -> Option<Finding> {
     let in_flight = now.in_flight(progress)?;
     let held = in_flight.oldest.as_ref()?;
-    // If the members hold other records, they still have work.
-    let is_stopped = in_flight.acquired < Some(in_flight.finished);
+    // If the members hold other records and acknowledge some, they still have work.
+    let is_stopped =
+        in_flight.acquired < Some(in_flight.finished) || time_since_commit(progress, now) >= COMMIT_AGE_MAX;
     let weight = match (is_held_at_limit(in_flight), held.held_for >= COMMIT_AGE_MAX) {
         (true, true) if is_stopped => Severity::Stuck,
         (true, _) => Severity::Slow,
@@ -197,6 +198,15 @@ mod tests {
         );
         assert_eq!(held(2, true)[0].0, Severity::Slow);
         assert_eq!((held(0, true), held(2, false)), (Vec::new(), Vec::new()));
+    }
+
+    #[test]
+    fn a_member_that_holds_all_locks_stops_its_partition() {
+        let found = findings(|it| {
+            (it.acquired, it.is_at_lock_limit) = (Some(100), true);
+            it.oldest.get_or_insert_default().held_for = Duration::from_secs(60);
+        });
+        assert_eq!(found[0].0, Severity::Stuck);
     }
 
     #[test]
