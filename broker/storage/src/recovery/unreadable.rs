@@ -17,6 +17,7 @@ pub(super) fn exclude_from_scan(pieces: &mut [ScannedSegment<'_>]) -> io::Result
     for piece in pieces.iter_mut().filter(|piece| !piece.is_missing) {
         let file = piece.disk.open(&piece.path, OpenMode::Read)?;
         if let Some(position) = first_unreadable(&*file, piece.start..piece.limit)? {
+            tracing::warn!(segment = %piece.path.display(), position, "the disk cannot read a segment after a failed sync");
             (piece.limit, is_found) = (position, true);
         }
     }
