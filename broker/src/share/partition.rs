@@ -143,15 +143,13 @@ impl LedShare {
             IsolationLevel::ReadUncommitted => self.log.reader().high_watermark(),
             IsolationLevel::ReadCommitted => self.log.reader().last_stable_offset(),
         };
-        let end = end.min(self.epoch_end(self.leader_epoch));
+        let end = end.min(self.epoch_end());
         (offsets.start < end).then(|| NextRead { offsets: offsets.start..offsets.end.min(end), isolation })
     }
 
-    /// Returns the first offset of a later leader epoch, or the largest offset if the log has none.
-    pub(super) fn epoch_end(&self, epoch: LeaderEpoch) -> Offset {
-        let epochs = self.log.reader().epochs();
-        let later = epochs.entries().partition_point(|entry| entry.epoch <= epoch);
-        epochs.entries().get(later).map_or(Offset::MAX, |entry| entry.start_offset)
+    /// This broker may lead again in a later epoch. Its records are left to that epoch's load, which would discard their states.
+    fn epoch_end(&self) -> Offset {
+        self.log.reader().epochs().start_after(self.leader_epoch)
     }
 
     pub(crate) fn has_waiting_fetches(&self) -> bool {
@@ -254,8 +252,7 @@ impl Attachment {
         limit: RecordLimit,
         is_first: bool,
     ) -> (Vec<Acquired>, bool) {
-        // This broker may lead again in a later epoch, whose load discards the states of that epoch's records.
-        let end = self.share.epoch_end(self.share.leader_epoch);
+        let end = self.share.epoch_end();
         let batches = &batches[..batches.partition_point(|batch| batch.end <= end)];
         let acquired = self.share.change(|machine, now| match machine.is_next_throttled() {
             true if !is_first => (Vec::new(), true),

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use quire_engine::group::{ShareRequest, ShareResponse, ShareToken};
 use quire_engine::share::{SharePartition, ShareState};
-use quire_protocol::{ErrorCode, Offset};
+use quire_protocol::{ErrorCode, LeaderEpoch, Offset};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::partition::{LedShare, TokenStatus};
-use super::{InitialOffset, is_temporary, lock};
+use super::{InitialOffset, LEADERS_ACCOUNT, is_temporary, lock};
+use crate::archive::reader::ArchivedLog;
 use crate::budget::Reservation;
 use crate::error::{RequestError, Result};
 use crate::shard::not_leader_error;
@@ -85,14 +86,27 @@ impl LedShare {
         let ShareResponse::Loaded { state, written_in, token } = response else { return Err(fenced_error()) };
         self.reserve_runs(&state, memory)?;
         let mut machine = SharePartition::new(&state, self.config());
-        // After an unclean election, later epochs may already have reused the offsets of lost records.
-        let reused_from = written_in.map_or(Offset::MAX, |epoch| self.epoch_end(epoch));
-        machine.truncate(reused_from.min(self.log.reader().end_offset()));
+        if let Some(epoch) = written_in {
+            // After an unclean election, later epochs may already have reused the offsets of lost records.
+            machine.truncate(self.start_after(epoch).await?);
+        }
+        machine.truncate(self.log.reader().end_offset());
         // Only the leader's log end shows which records are lost.
         self.check_leading()?;
         lock(&self.state).machine = Some(machine);
         self.on_response();
         Ok(token)
+    }
+
+    /// Returns the first offset of a later leader epoch. It uses the bucket only if the local log has no earlier offset.
+    async fn start_after(&self, epoch: LeaderEpoch) -> Result<Offset> {
+        let (local, archive) = (self.log.reader().epochs().start_after(epoch), &self.shares.archive);
+        match ArchivedLog::new(archive, &archive.open_account(LEADERS_ACCOUNT), &self.log) {
+            Some(log) if local <= log.end && epoch < log.head.leader_epoch => {
+                Ok(log.manifest().await?.epochs.start_after(epoch).min(local))
+            }
+            _ => Ok(local),
+        }
     }
 
     /// Boxed, to keep the task of an idle partition small.

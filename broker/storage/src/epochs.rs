@@ -115,6 +115,12 @@ impl EpochCache {
         Some((found.epoch, end))
     }
 
+    /// Returns the first offset of an epoch after `epoch`, or the largest offset if there is none.
+    pub fn start_after(&self, epoch: LeaderEpoch) -> Offset {
+        let after = self.entries.partition_point(|entry| entry.epoch <= epoch);
+        self.entries.get(after).map_or(Offset::MAX, |entry| entry.start_offset)
+    }
+
     /// Where this log, which ends at `log_end`, diverges from what a reader has read up to `position`; `None` if it does not. `last`
     /// is the leader epoch of the last record that was read: epoch and offset identify a record.
     ///

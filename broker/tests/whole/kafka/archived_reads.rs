@@ -15,7 +15,7 @@ use quire_protocol::rpc::control::position::At;
 use quire_protocol::rpc::control::{ListOffsetsRequest, PartitionPosition, Position, request, response};
 use quire_protocol::stream::{Answer, Start};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
-use quire_test_support::{http_get, wait_until};
+use quire_test_support::{copy_all, eventually, http_get, wait_until};
 use tempfile::TempDir;
 use uuid::Uuid;
 
@@ -289,5 +289,32 @@ async fn a_share_group_starts_by_duration_in_the_archive_and_copies_a_dead_lette
     assert_eq!(worker.acknowledge(&[(1, 1, &[3])]).await?, 0, "it is rejected");
     let fetched = client.call(13, &fetch_request(13, letters.topic_id, 0).with_max_wait_ms(30_000)).await?;
     assert_eq!(record_values(&only_partition(fetched)?)?, ["recent"]);
+    Ok(())
+}
+
+/// The local log no longer shows where the leader epoch of the lost records ended.
+#[tokio::test]
+async fn a_share_group_gets_archived_records_at_the_offsets_of_lost_ones() -> Result<()> {
+    let mut setup = Setup::start(tempfile::tempdir()?).await?;
+    setup.kafka.configure_group("share.auto.offset.reset", "earliest").await?;
+    setup.kafka.produce(batch(1, &["kept"])).await?;
+    connect_to_coordinator(&setup.broker).await?.share_heartbeat(0).await?;
+    let mut worker = Worker::connect(&setup.broker, "a").await?;
+    let log = setup.broker.dir.path().join("data/topics").join(worker.topic.simple().to_string());
+    let backup = tempfile::tempdir()?;
+    assert_eq!(worker.acquire().await?, [(0, 0, 1)]);
+    copy_all(&log, backup.path())?;
+    setup.kafka.produce(batch(1, &["lost"])).await?;
+    assert_eq!(worker.acquire().await?, [(1, 1, 1)]);
+    assert_eq!(worker.acknowledge(&[(0, 1, &[1])]).await?, 0);
+
+    setup.broker.broker.shutdown().await;
+    std::fs::remove_dir_all(&log)?;
+    copy_all(backup.path(), &log)?;
+    let mut setup = Setup::start(setup.broker.dir).await?;
+    setup.roll(2).await?;
+    setup.archive(2).await?;
+    let mut worker = Worker::connect(&setup.broker, "a").await?;
+    assert_eq!(eventually(async || worker.acquire().await).await?[0].0, 1);
     Ok(())
 }
