@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use quire::drill::cluster::{ClusterSetup, FirstStart, Node, NodeSetup};
@@ -74,6 +75,12 @@ impl Drop for FailingSyncs {
         if let Some(tracer) = Pid::from_raw(self.tracer.id().cast_signed()) {
             let _ended = kill_process(tracer, Signal::TERM);
         }
+        // strace can deadlock if the process exits during the detach. The kernel detaches a killed tracer.
+        let deadline = Instant::now() + Duration::from_secs(2);
+        while matches!(self.tracer.try_wait(), Ok(None)) && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        drop(self.tracer.kill());
         drop(self.tracer.wait());
     }
 }
