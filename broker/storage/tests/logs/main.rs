@@ -14,6 +14,7 @@ mod log_start;
 mod maintenance;
 mod merging;
 mod os_disk;
+mod preallocation;
 mod repair;
 mod replica;
 mod retention;

@@ -34,8 +34,10 @@ use crate::{small_file, synced_end};
 const FIRST_ALLOCATION_BYTES: u64 = 64 * 1024;
 /// The largest preallocation step while the disk keeps up (bytes).
 const ALLOCATION_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// The largest preallocation step that is filled with zeros (bytes).
-const ZERO_FILL_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// The largest preallocation step of a log with small syncs (bytes).
+const SMALL_SYNC_ALLOCATION_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// The most zeros in one job while the jobs keep up (bytes). The log's next sync waits for them, because they are in its file.
+const ZERO_FILL_BYTES_MAX: u64 = 512 * 1024;
 /// Below this average sync size (bytes), preallocated space is filled with zeros: syncing rewritten blocks
 /// needs no journal commit. Throughput relative to bare synced writes, with and without zeros: 1.1 and 0.8
 /// for 64 KiB batches, equal for 256 KiB, 0.6 and 0.9 for 1 MiB, since all is written twice.
@@ -418,20 +420,28 @@ impl Log {
         }))
     }
 
-    /// Whether less than half of the last preallocation step is left.
+    /// Returns how much allocated space should stay ahead of appends (bytes).
+    fn allocation_margin(&self, active: &ActiveSegment) -> u64 {
+        self.allocation_step(active.writable / 2) / 2
+    }
+
     fn is_growth_due(&self) -> bool {
         let Some(active) = self.active.as_ref().filter(|active| active.file.is_some()) else {
             return false;
         };
-        let last_step = self.allocation_step(active.writable / 2);
         let left = active.writable.saturating_sub(active.segment.position());
-        !self.has_allocation_failed() && active.writable < active.segment.size_limit() && left < last_step / 2
+        !self.has_allocation_failed()
+            && active.writable < active.segment.size_limit()
+            && left < self.allocation_margin(active)
     }
 
-    /// Returns the job that extends the active segment by one step, and at least to `needed` (bytes).
+    /// Returns the job that extends the active segment by one step or one fill of zeros, and at least to `needed` (bytes).
     fn preallocate_work(&self, needed: u64) -> Option<MaintenanceWork> {
         let active = self.active.as_ref().filter(|active| active.writable < needed || needed == 0)?;
         let step = self.allocation_step(active.writable);
+        // Small jobs that fall behind would always be due, and so postpone checkpoints and retention.
+        let keeps_up = active.segment.position() + self.allocation_margin(active) / 2 <= active.writable;
+        let step = if self.has_small_syncs() && keeps_up { step.min(ZERO_FILL_BYTES_MAX) } else { step };
         let end = (active.writable + step).min(active.segment.size_limit()).max(needed);
         Some(MaintenanceWork::Grow(PreallocateWork {
             segment: active.segment.name(),
@@ -448,6 +458,8 @@ impl Log {
         // A log that filled a segment will fill the next; one that is sealed by age stays small.
         let filled = self.active.as_ref().map_or(0, |active| active.segment.position());
         let first = self.allocation_step(filled / 8).min(size_limit).max(bytes);
+        // Appends wait for a roll. But after a full disk, only zeros prove that the large reserve in `bytes` is writable.
+        let skips_zeros = first > ZERO_FILL_BYTES_MAX && bytes <= ZERO_FILL_BYTES_MAX;
         MaintenanceWork::Roll(RollWork {
             shared: Arc::clone(&self.shared),
             manifest: self.manifest.clone(),
@@ -455,7 +467,7 @@ impl Log {
             base_offset: self.tail.next_offset,
             needed: bytes,
             end: first,
-            is_zeroed: self.has_small_syncs() || self.maintenance.allocation.is_unreserved,
+            is_zeroed: self.has_small_syncs() && !skips_zeros || self.maintenance.allocation.is_unreserved,
             is_first: self.maintenance.directory == DirectoryState::Unwritten,
             repairs_holes: self.options.repairs_holes,
         })
@@ -745,8 +757,10 @@ impl Log {
     }
 
     fn has_small_syncs(&self) -> bool {
-        // Unsynced bytes count too: a log that is rarely synced gains nothing from zeros.
-        self.flush.average_bytes.max(self.flush.unsynced_bytes) < SMALL_SYNC_BYTES
+        // A log that is rarely synced gains nothing from zeros. In a log that syncs every write, a backlog only shows one slow sync.
+        let ignores_backlog = self.options.is_synced && self.flush.average_bytes > 0;
+        self.flush.average_bytes < SMALL_SYNC_BYTES
+            && (ignores_backlog || self.flush.unsynced_bytes < SMALL_SYNC_BYTES)
     }
 
     /// Returns the size of the next preallocation step (bytes).
@@ -755,7 +769,8 @@ impl Log {
         if !self.options.is_synced && self.flush.unsynced_bytes > ALLOCATION_BYTES_MAX {
             return self.flush.unsynced_bytes.min(limits::SEGMENT_BYTES_DEFAULT);
         }
-        let step_max = if self.has_small_syncs() { ZERO_FILL_BYTES_MAX } else { ALLOCATION_BYTES_MAX };
+        let step_max =
+            if self.has_small_syncs() { SMALL_SYNC_ALLOCATION_BYTES_MAX } else { ALLOCATION_BYTES_MAX };
         wanted.clamp(FIRST_ALLOCATION_BYTES, step_max)
     }
 }
