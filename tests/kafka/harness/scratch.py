@@ -11,11 +11,11 @@ from .installs import TARGET
 
 
 @contextlib.contextmanager
-def scratch() -> Iterator[Path]:
-    """The folder is under target, because the system's temporary folder may be in memory. A failed run keeps the logs."""
+def scratch(parent: Path = TARGET / "kafka") -> Iterator[Path]:
+    """The default is under target, because the system's temporary folder may be in memory. A failed run keeps the logs."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))  # unwinds, and so stops the child processes
-    (TARGET / "kafka").mkdir(parents=True, exist_ok=True)
-    folder = Path(tempfile.mkdtemp(prefix="run-", dir=TARGET / "kafka"))
+    parent.mkdir(parents=True, exist_ok=True)
+    folder = Path(tempfile.mkdtemp(prefix="run-", dir=parent))
     try:
         yield folder
     except BaseException:

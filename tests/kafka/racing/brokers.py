@@ -21,6 +21,8 @@ TOPICS = (f"race-{number}" for number in itertools.count(1))
 TOPIC_FOLDER_NAMES = {"race-"}
 # A Kafka follower pauses for replica.fetch.backoff.ms if it fetches a new partition before the leader has it.
 FOLLOWER_START_SECONDS = 1
+# Linux returns freed memory to a virtual machine's host after two seconds, and the machine's disk can stall meanwhile.
+FREE_PAGE_REPORTING_SECONDS = 3
 
 
 class Usage(NamedTuple):
@@ -39,7 +41,7 @@ class Brokers(NamedTuple):
 
     @contextlib.contextmanager
     def topic(self, row: Row) -> Iterator[str]:
-        """No round that counts pays for another's unwritten pages or files, or for cold memory."""
+        """No round that counts pays for another's unwritten pages, files or freed memory."""
         name = self.create_topic(row)
         ready_at = time.monotonic() + FOLLOWER_START_SECONDS * (row.replicas > 1)
         self.sync()
@@ -109,7 +111,14 @@ def call(address: str, api: str, version: int, **body: object) -> Any:
 
 @contextlib.contextmanager
 def warm_memory(size: int) -> Iterator[None]:
-    """Runs the helper with which `quire bench` warms up memory for its own brokers."""
+    """Runs the helper with which `quire bench` warms up memory for its own brokers.
+
+    With a size of 0, it instead waits until the host has the memory that the last measurement freed.
+    """
+    if not size:
+        time.sleep(FREE_PAGE_REPORTING_SECONDS)
+        yield
+        return
     command = [str(binary()), "bench", "hold", "--bytes", str(size)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as helper:
         assert helper.stdout and helper.stdout.readline(), f"cannot warm up {size:,} bytes of memory"

@@ -10,7 +10,7 @@ from harness.processes import reserve_address, run
 from harness.quire import Cluster, Standalone, binary
 
 from . import same_client
-from .brokers import Brokers
+from .brokers import Brokers, warm_memory
 from .rows import BATCH_BYTES, RECORD_BYTES, Figures, Row, Setup, per_gb
 
 
@@ -51,7 +51,9 @@ class QuireSide:
         if row.client != "own":
             return same_client.measure(self.brokers, row)
         if row.rate:
-            measured = self.bench(side, "end-to-end", row, "--rate", row.rate)
+            os.sync()
+            with warm_memory(row.memory_bytes()):
+                measured = self.bench(side, "end-to-end", row, "--rate", row.rate)
             (latency,) = (one for one in measured["latencies"] if one["kind"] == "end_to_end")
             cpu = per_gb(measured["broker"]["cpu_seconds"], row.records)
             return {"p50_ms": latency["p50_us"] / 1e3, "p99_ms": latency["p99_us"] / 1e3, "latency_cpu_seconds_per_gb": cpu}

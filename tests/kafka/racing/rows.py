@@ -42,7 +42,9 @@ class Row(NamedTuple):
         return list(dict.fromkeys(replaced.get(side, side) for side in chosen))
 
     def memory_bytes(self) -> int:
-        """The memory to warm up for the page cache."""
+        """The memory to warm up for the page cache. Loads of small requests get none, because they would leave it unused."""
+        if self.rate or self.waiting_seconds:
+            return 0
         return self.records * RECORD_BYTES * self.replicas + HEADROOM_BYTES
 
     def kafka_warm_up(self) -> "Row":

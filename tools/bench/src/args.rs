@@ -108,7 +108,8 @@ pub struct LoadArgs {
     /// Load before each measurement [default: 1s]
     #[arg(long, value_name = "TIME", value_parser = seconds_or_duration, help_heading = "Measurement")]
     warm_up: Option<Duration>,
-    /// Memory made ready for the page cache before each repetition [default: 4GiB, or a quarter of what is available]
+    /// Memory made ready for the page cache before each repetition [default: 4GiB, or a quarter of what is available;
+    /// none for a --rate that writes less than 128 MiB/s]
     #[arg(long, value_name = "SIZE", value_parser = size::parse_bytes, help_heading = "Measurement")]
     page_cache_warm_up: Option<u64>,
     /// Make no memory ready: on a virtual machine the first gigabytes may then be several times slower
@@ -365,7 +366,7 @@ impl LoadArgs {
             duration_seconds: duration.map(|duration| duration.as_secs_f64()),
             count: if consume_once { Some(prefill) } else { self.count },
             prefill,
-            page_cache_warm_up_bytes: if is_embedded { self.page_cache_warm_up_bytes() } else { 0 },
+            page_cache_warm_up_bytes: if is_embedded { self.page_cache_warm_up_bytes(cell) } else { 0 },
             warm_up_seconds: warm_up.as_secs_f64(),
             verify: self.verify,
             repeat: self.repeat,
@@ -386,10 +387,11 @@ impl LoadArgs {
         if scenario == Scenario::Produce { 0 } else { self.consumers.unwrap_or(1) }
     }
 
-    fn page_cache_warm_up_bytes(&self) -> u64 {
+    fn page_cache_warm_up_bytes(&self, cell: &MatrixCell<'_>) -> u64 {
+        let bytes_per_second = self.rate.map(|rate| rate * cell.size.mean() * f64::from(cell.replicas));
         match self.no_page_cache_warm_up {
             true => 0,
-            false => self.page_cache_warm_up.unwrap_or_else(warm_up::default_bytes),
+            false => self.page_cache_warm_up.unwrap_or_else(|| warm_up::default_bytes(bytes_per_second)),
         }
     }
 }

@@ -30,11 +30,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The default amount to pre-fault. It is capped at 1/`MEMORY_DIVISOR` of the available memory.
 const DEFAULT_BYTES: u64 = 4 * 1024 * 1024 * 1024;
 const MEMORY_DIVISOR: u64 = 4;
+/// A slower load does not use up the headroom in the two seconds before a virtual machine returns it to the host. That can stall
+/// the machine's disk for hundreds of milliseconds, which would be reported as the brokers' latency.
+const BYTES_PER_SECOND_MIN: u64 = HEADROOM_BYTES / 2;
 /// The line that the helper prints once it holds the memory.
 const READY_LINE: &str = "ready\n";
 
-/// Returns the default amount to pre-fault (bytes).
-pub fn default_bytes() -> u64 {
+/// Returns the default amount to pre-fault (bytes). `bytes_per_second` is the rate of all replicas' writes, if it is fixed.
+pub fn default_bytes(bytes_per_second: Option<f64>) -> u64 {
+    if bytes_per_second.is_some_and(|rate| rate < BYTES_PER_SECOND_MIN as f64) {
+        return 0;
+    }
     machine::memory_available().map_or(0, |available| DEFAULT_BYTES.min(available / MEMORY_DIVISOR))
 }
 
@@ -144,6 +150,13 @@ mod tests {
     #[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
     fn default_is_at_most_half_of_available_memory() {
         let available = machine::memory_available().expect("/proc is readable");
-        assert!(default_bytes() > 0 && default_bytes() <= available / 2);
+        for bytes_per_second in [None, Some(135e6)] {
+            assert!((1..=available / 2).contains(&default_bytes(bytes_per_second)));
+        }
+    }
+
+    #[test]
+    fn a_slow_load_gets_no_warm_up() {
+        assert_eq!(default_bytes(Some(134e6)), 0);
     }
 }
