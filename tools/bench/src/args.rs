@@ -109,7 +109,7 @@ pub struct LoadArgs {
     #[arg(long, value_name = "TIME", value_parser = seconds_or_duration, help_heading = "Measurement")]
     warm_up: Option<Duration>,
     /// Memory made ready for the page cache before each repetition [default: 4GiB, or a quarter of what is available;
-    /// none for a --rate that writes less than 128 MiB/s]
+    /// none for a --rate that writes less than 128 MiB/s to all replicas together]
     #[arg(long, value_name = "SIZE", value_parser = size::parse_bytes, help_heading = "Measurement")]
     page_cache_warm_up: Option<u64>,
     /// Make no memory ready: on a virtual machine the first gigabytes may then be several times slower
