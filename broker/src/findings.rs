@@ -6,8 +6,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// The log target of lines that end a warning or an error. `quire dev` shows them, although it hides other INFO lines.
-pub(crate) const RESOLVED_TARGET: &str = "quire_broker::findings";
+use quire_base::RESOLVED_TARGET;
 
 /// One condition to report to operators.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -5,8 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::hex::{hex, unhex};
-use crate::random::random;
+use quire_base::hex::{hex, unhex};
+use quire_base::random::random;
 use quire_protocol::BrokerId;
 use quire_storage::disk::Disk;
 use quire_storage::small_file::{self, Format, LoadError};

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use http_body_util::Full;
 use hyper::{Method, header};
+use quire_base::http::{Url, read_bearer_token};
+use quire_base::threads::blocking;
+use quire_base::tls::client_config;
 use serde_json::Value;
 
 use crate::cluster::join::administrator;
 use crate::config::HostPort;
-use crate::net::http::{Url, read_bearer_token};
 use crate::running::ClientCredentials;
-use crate::threads::blocking;
 use crate::tls::authority::{PublicKey, new_key};
-use crate::tls::https;
 
 /// A request fails after this time without progress.
 const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -51,8 +51,7 @@ impl ApiServer {
         let failed = |why: &dyn std::fmt::Display| format!("{method} {text}: {why}");
         let url = Url::parse(&text).ok_or_else(|| failed(&"it is not a URL"))?;
         let (authority, token) = (self.account_dir.join("ca.crt"), self.account_dir.join("token"));
-        let tls = blocking(move || https::client_config(Some(&authority.to_string_lossy()), "ca.crt", None))
-            .await?;
+        let tls = blocking(move || client_config(Some(&authority.to_string_lossy()), "ca.crt", None)).await?;
         let request = url
             .build_request(method.clone())
             .header(header::AUTHORIZATION, blocking(move || read_bearer_token(&token)).await?)

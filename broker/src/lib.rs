@@ -35,45 +35,33 @@ pub mod kubernetes;
 pub mod recovery;
 #[doc(hidden)]
 pub mod traces;
-#[doc(hidden)]
-pub mod whole_file;
 
 mod archive;
 mod audit;
-mod budget;
-mod clock;
 mod cluster;
 mod coordinator;
 mod descriptors;
 mod elections;
-mod error;
 mod findings;
 mod handlers;
-mod hex;
 mod identity;
-mod kafka_wire;
+mod kafka_probe;
 mod listeners;
-mod log_throttle;
-mod metadata_log;
 mod metrics;
 mod mirror;
 mod net;
 mod oauth;
-mod offload;
 mod peers;
 mod process;
 mod producer_ids;
 mod progress;
 mod raft;
-mod random;
 mod rebuild;
 mod replication;
 mod running;
-mod shard;
 mod share;
 mod shutdown;
 mod status;
-mod threads;
 mod tls;
 mod transactions;
 mod usage;
@@ -91,11 +79,11 @@ pub mod checks {
     pub use quire_engine::controller::{check_acl, check_acl_binding, check_topic_name, check_user_name};
 }
 
-/// The HTTP client, which the command line shares.
+/// The HTTP client, at its released path.
 #[doc(hidden)]
 pub mod http_client {
-    pub use crate::net::http::{HttpResponse, Url};
-    pub use crate::tls::https::client_config;
+    pub use quire_base::http::{HttpResponse, Url};
+    pub use quire_base::tls::client_config;
     pub use rustls::ClientConfig;
 }
 
@@ -110,15 +98,15 @@ pub mod mirror_source {
 #[doc(hidden)]
 pub mod simulation {
     pub use crate::archive::catalog::{CatalogHost, CatalogWriter};
-    pub use crate::archive::refill::fetch_refill;
-    pub use crate::clock::Now;
     pub use crate::coordinator::topic::offsets_topic_config;
-    pub use crate::error::RequestError;
     pub use crate::handlers::produce::admit;
-    pub use crate::metrics::ShardMetrics;
-    pub use crate::replication::feed::{ChainLookup, ColdRead, Feed, Next, Requests};
     pub use crate::replication::split;
-    pub use crate::shard::{
+    pub use quire_shard::ShardMetrics;
+    pub use quire_shard::clock::Now;
+    pub use quire_shard::error::RequestError;
+    pub use quire_shard::feed::{ChainLookup, ColdRead, Feed, Next, Requests};
+    pub use quire_shard::fetch_refill;
+    pub use quire_shard::{
         Assignment, Closed, CopyContent, CopyReply, CopyRequest, Downlink, Event, FetchedFrames, ForFollower,
         Holes, Limits, Outcome, Outgoing, PartitionHandle, PartitionRole, PartitionState, ProduceReply,
         ProduceRequest, RefillData, RefillRequest, RepairFrames, ScrubDone, ScrubOptions, ScrubStep, Shard,
@@ -146,15 +134,15 @@ pub use cluster::ClusterError;
 pub use cluster::join::client::JoinError;
 pub use config::Config;
 pub use identity::DataDirectoryError;
-pub use kafka_wire::probe::{KafkaProbe, KafkaView};
+pub use kafka_probe::{KafkaProbe, KafkaView};
 #[doc(hidden)]
 pub use net::sockets::Sockets;
-#[doc(hidden)]
-pub use net::tcp;
 #[doc(hidden)]
 pub use oauth::check_issuer;
 pub use peers::PeersOpenError;
 pub use progress::{StartPhase, StartProgress};
+#[doc(hidden)]
+pub use quire_base::{tcp, whole_file};
 #[doc(hidden)]
 pub use quire_transport::CongestionControl;
 pub use running::{ClientCredentials, StartError, TokenError};

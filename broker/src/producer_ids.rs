@@ -7,10 +7,9 @@ use std::sync::Arc;
 use quire_engine::controller::restore::PRODUCER_IDS_SKIPPED;
 use quire_engine::controller::{Request, Response};
 use quire_protocol::{BrokerId, ErrorCode, ProducerId};
+use quire_shard::error::RequestError;
+use quire_shard::metadata_log::Metadata;
 use tokio::sync::Mutex;
-
-use crate::error::RequestError;
-use crate::metadata_log::Metadata;
 
 pub(crate) struct ProducerIds {
     metadata: Arc<dyn Metadata>,
@@ -55,9 +54,9 @@ impl ProducerIds {
 #[cfg(test)]
 mod tests {
     use quire_engine::controller::Record;
+    use quire_shard::testing::SharedMetadata;
 
     use super::*;
-    use crate::replication::tests::SharedMetadata;
 
     #[tokio::test]
     async fn a_restore_ends_the_current_block() {

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quire_base::random::random;
 use quire_engine::controller::Image;
 use quire_engine::controller::recovery;
 use quire_protocol::{BrokerId, Timestamp};
@@ -12,7 +13,6 @@ use crate::identity::DataDirectoryError;
 use crate::identity::{BrokerIdentity, LockedDirectory, Membership};
 use crate::raft::Member;
 use crate::raft::offline::{self, OfflineNode};
-use crate::random::random;
 
 pub use quire_engine::controller::recovery::RecoveredTopic;
 

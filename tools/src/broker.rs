@@ -10,7 +10,6 @@ use clap::Args;
 use quire_broker::config::{FirstStart, HostPort, listen_address};
 use quire_broker::{Broker, ClientAddresses, Config, InvalidToken, JoinToken, StartProgress};
 use quire_client::Profile;
-use quire_command::embedded::{self, CLIENT_PROFILE};
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::path_parser;
 use quire_command::output;
@@ -19,6 +18,7 @@ use quire_protocol::limits;
 use sd_notify::NotifyState;
 
 use crate::cluster;
+use crate::embedded::{self, CLIENT_PROFILE};
 use crate::secret_file;
 
 /// The file in a data directory with the token for the second broker of a cluster.

@@ -8,15 +8,16 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use quire_broker::Broker;
 use quire_client::{Client, Position, Record, Timestamp};
 use quire_command::choice::ClusterChoice;
+use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, Align, Palette, Table, thousands, thousands_signed};
 use quire_command::sample::{self, PARTITIONS, TOPIC};
 use quire_command::signals::StopSignals;
 use quire_command::time;
-use quire_command::{connect, embedded};
 use serde::Serialize;
 
+use crate::embedded;
 use crate::flights::{self, CarrierTotals, Tally};
 use crate::progress::{self, Progress};
 

@@ -7,9 +7,10 @@ use std::time::Duration;
 use clap::Args;
 use quire_broker::config::listen_address;
 use quire_command::admin::get;
-use quire_command::embedded::connect_address;
 use quire_command::failure::{Exit, Failure, describe_io};
 use quire_command::output;
+
+use crate::embedded::connect_address;
 
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(3);
 const CHECK_ADDRESS_HINT: &str = "check that the broker runs, and that --admin names its admin address";

@@ -6,7 +6,9 @@
 
 pub mod archive;
 pub mod args;
+mod bench_broker;
 mod election;
+pub mod embedded;
 pub mod flights;
 pub mod help;
 pub mod input_kind;
@@ -51,9 +53,7 @@ mod retry;
 mod stdout_buffer;
 
 pub use quire_bench as bench;
-pub use quire_command::{
-    choice, embedded, failure, flags, output, position, random, schedule, signals, time,
-};
+pub use quire_command::{choice, failure, flags, output, position, random, schedule, signals, time};
 pub use quire_drill as drill;
 
 use args::{Cli, Command};
@@ -105,7 +105,9 @@ async fn dispatch(choice: &ClusterChoice, command: Command) -> Result<Exit, Fail
         Command::Replay(args) => replay::run(choice, &args).await,
         Command::Drill(args) => drill::run(choice, &args).await,
         Command::ManPages(args) => man_pages::run(&args, args::command()),
-        Command::Bench(command) => bench::run(choice, &command).await,
+        Command::Bench(command) => {
+            bench::run(choice, &command, |args| Box::pin(bench_broker::serve(args))).await
+        }
         Command::Completions(args) => completions::run(&args, args::command()),
         Command::Log(command) => log::run(&command),
     }

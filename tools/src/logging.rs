@@ -7,9 +7,20 @@ use tracing_subscriber::EnvFilter;
 
 use crate::args::{Cli, Command};
 
+/// The targets under which `RUST_LOG` also selects the broker's other crates. Released settings name them so.
+const TARGET_ALIASES: [(&str, &str); 4] = [
+    ("quire_broker::clock", "quire_shard::clock"),
+    ("quire_broker::replication::feed", "quire_shard::feed"),
+    ("quire_broker::shard", "quire_shard"),
+    ("quire_broker::threads", "quire_base::threads"),
+];
+
 /// Starts logging at the level that `RUST_LOG` or the command line selects.
 pub fn start(cli: &Cli) {
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default_level(cli)));
+    let chosen = std::env::var(EnvFilter::DEFAULT_ENV)
+        .ok()
+        .and_then(|text| EnvFilter::try_new(with_aliases(&text)).ok());
+    let filter = chosen.unwrap_or_else(|| EnvFilter::new(default_level(cli)));
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr)
@@ -32,5 +43,49 @@ fn default_level(cli: &Cli) -> &'static str {
         1 => "info,openraft=off",
         2 => "debug,quinn=info,h2=info,rustls=info,openraft=info",
         _ => "trace",
+    }
+}
+
+/// Repeats each directive that matches an alias for the alias's real target.
+fn with_aliases(directives: &str) -> String {
+    let mut split: Vec<_> = directives
+        .split(',')
+        .map(|text| text.split_at(text.find(['=', '[']).unwrap_or(text.len())))
+        .collect();
+    // The last directive for a target wins, so the more specific ones and the user's own come later.
+    split.sort_by_key(|(target, _)| target.len());
+    let mut added = String::new();
+    for (target, level) in split.into_iter().filter(|(target, _)| target.starts_with("quire_broker")) {
+        for (alias, real) in TARGET_ALIASES {
+            if let Some(module) = target.strip_prefix(alias).or(alias.starts_with(target).then_some("")) {
+                added += &format!("{real}{module}{level},");
+            }
+        }
+    }
+    added + directives
+}
+
+#[cfg(test)]
+mod tests {
+    use tracing::Level;
+
+    use super::*;
+
+    #[test]
+    fn targets_of_the_broker_select_its_shards() {
+        for (directives, expected) in [
+            ("quire_broker=debug", true),
+            ("quire_broker", true),
+            ("info,quire_broker::shard::leading=debug", true),
+            ("quire_broker::shard=debug,quire_broker=info", true),
+            ("quire_broker::shard=info,quire_broker=debug", false),
+            ("quire_shard=info,quire_broker=debug", false),
+            ("quire_broker::shard::following=debug", false),
+            ("quire_broker::raft=debug", false),
+        ] {
+            let subscriber = tracing_subscriber::fmt().with_env_filter(with_aliases(directives)).finish();
+            let is_enabled = || tracing::enabled!(target: "quire_shard::leading", Level::DEBUG);
+            assert_eq!(tracing::subscriber::with_default(subscriber, is_enabled), expected, "{directives}");
+        }
     }
 }

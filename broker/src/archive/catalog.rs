@@ -12,10 +12,10 @@ use quire_engine::controller::{Image, Record, Request};
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::cut::Cut;
 use quire_protocol::{Offset, PartitionIndex, Timestamp, TopicPartition, is_internal_topic, limits};
+use quire_shard::clock::Clock;
+use quire_shard::metadata_log::Metadata;
 
 use super::Archive;
-use crate::clock::Clock;
-use crate::metadata_log::Metadata;
 
 pub(super) const OUTDATED: &str = "this cluster runs on older copies of its data directories, and keeps the bucket's newer catalog; \
     stop it, and run 'quire archive restore' in a new cluster, or 'quire cluster recover' to go on with this one";

@@ -6,16 +6,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use quire_archive::{Bucket, BucketErrorKind, BucketFuture, names};
+use quire_base::random::random;
 use quire_engine::controller::Request;
 use quire_protocol::rpc::peer::{ArchiveProbeRequest, ArchiveProbeResponse, request, response};
 use quire_protocol::{BrokerId, ErrorCode};
+use quire_shard::error::{RequestError, Result};
+use quire_shard::metadata_log::Metadata;
 use tokio::time::timeout;
 
 use super::Archive;
-use crate::error::{RequestError, Result};
-use crate::metadata_log::Metadata;
 use crate::peers::{PeerError, failure, request_kind};
-use crate::random::random;
 
 /// The longest wait for one request, so that the client receives the cause and not its own timeout.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(8);

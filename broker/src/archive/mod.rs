@@ -4,7 +4,7 @@ pub(crate) mod catalog;
 mod cuts;
 mod enable;
 pub(crate) mod reader;
-pub(crate) mod refill;
+mod refill;
 pub(crate) mod restore;
 pub(crate) mod status;
 mod uploader;
@@ -14,13 +14,13 @@ use std::sync::Arc;
 
 use quire_archive::Bucket;
 use quire_protocol::ErrorCode;
+use quire_shard::Partitions;
+use quire_shard::clock::SystemClock;
+use quire_shard::error::{RequestError, Result};
 
-use crate::clock::SystemClock;
 use crate::cluster::ClusterView;
 use crate::config::Settings;
 use crate::coordinator::Coordinators;
-use crate::error::{RequestError, Result};
-use crate::shard::Partitions;
 use crate::shutdown::Stopping;
 use crate::transactions::Transactions;
 pub(crate) use cuts::CheckpointState;
@@ -88,8 +88,8 @@ pub(crate) fn start(options: ArchiveOptions<'_>, stopping: &Stopping) -> Arc<Arc
     });
     archive.serve_probes();
     restore::serve(&archive);
-    crate::threads::spawn_task("archive-refill", refill::run(archive.clone(), stopping.clone()));
-    crate::threads::spawn_task("archive-upload", uploader::run(archive.clone(), stopping.clone()));
+    quire_base::threads::spawn_task("archive-refill", refill::run(archive.clone(), stopping.clone()));
+    quire_base::threads::spawn_task("archive-upload", uploader::run(archive.clone(), stopping.clone()));
     status::start(&archive, stopping.clone());
     cuts::start(&archive, stopping);
     let (reader, mut stopping) = (archive.reader.clone(), stopping.clone());

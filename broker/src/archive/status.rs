@@ -11,14 +11,14 @@ use quire_protocol::rpc::peer::{
     ArchiveProgress, ArchiveStatusRequest, ArchiveStatusResponse, request, response,
 };
 use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, TopicId, TopicPartition, limits};
+use quire_shard::clock::Clock;
+use quire_shard::metadata_log::Metadata;
 use tokio::time::{sleep, timeout};
 
 use super::Archive;
 use super::catalog::OUTDATED;
 use super::watched::BucketState;
-use crate::clock::Clock;
 use crate::findings::{Finding, HealthCheck};
-use crate::metadata_log::Metadata;
 use crate::peers::{failure, request_kind};
 use crate::shutdown::Stopping;
 
@@ -63,7 +63,7 @@ pub(super) fn start(archive: &Arc<Archive>, mut stopping: Stopping) {
         },
     );
     let archive = archive.clone();
-    crate::threads::spawn_task("archive monitor", async move {
+    quire_base::threads::spawn_task("archive monitor", async move {
         tokio::select! {
             () = archive.monitor() => {}
             () = stopping.wait_for_stop() => {}

@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quire_archive::{ArchiveError, Bucket, BucketError, BucketErrorKind, BucketFuture, catalog, names};
+use quire_shard::metadata_log::Metadata;
 
 use super::catalog::{OUTDATED, is_ahead};
-use crate::metadata_log::Metadata;
 
 /// A bucket that is full or read-only still serves reads, so other operations do not end a failure for this long.
 const FAILURE_TIME: Duration = Duration::from_secs(120);

@@ -17,12 +17,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use metrics::{Counter, Gauge};
+use quire_base::log_throttle::LogThrottle;
 use quire_protocol::BrokerId;
+use quire_shard::clock::{Clock, SystemClock};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use crate::clock::{Clock, SystemClock};
-use crate::log_throttle::LogThrottle;
 use crate::metrics::Metrics;
 pub(crate) use event::{Event, Kind, Origin, Outcome, Protocol};
 use queue::Queue;

@@ -3,13 +3,13 @@
 use bytes::Bytes;
 use quire_protocol::rpc::peer::{AuditRequest, AuditResponse, request, response};
 use quire_protocol::{AUDIT_TOPIC, PartitionIndex, TopicPartition};
+use quire_shard::LatePartitions;
+use quire_shard::error::{RequestError, Result};
+use quire_shard::metadata_log::Metadata;
 
 use crate::cluster::ClusterView;
-use crate::error::{RequestError, Result};
-use crate::metadata_log::Metadata;
 use crate::peers::append::{append_as_leader, call_leader};
 use crate::peers::{failure, request_kind};
-use crate::shard::LatePartitions;
 
 /// Sends a batch to the topic's leader, which may be this broker. Returns once it is committed. After an error it may still be.
 pub(super) async fn send_to_leader(cluster: &ClusterView, batch: Bytes) -> Result<()> {

@@ -6,20 +6,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quire_base::log_throttle::LogThrottle;
+use quire_base::threads;
 use quire_engine::controller::{CreateTopic, Request};
 use quire_protocol::batch::{BatchBuilder, Compression, ProducerIdentity, Record};
 use quire_protocol::{AUDIT_TOPIC, ErrorCode, ProducerEpoch, Sequence, limits};
+use quire_shard::error::{RequestError, Result};
+use quire_shard::metadata_log::Metadata;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{AuditLog, QueuedRecord, peer};
 use crate::cluster::ClusterView;
-use crate::error::{RequestError, Result};
-use crate::log_throttle::LogThrottle;
-use crate::metadata_log::Metadata;
 use crate::producer_ids::ProducerIds;
 use crate::shutdown::StopBudget;
-use crate::threads;
 
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(10);
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(250);

@@ -9,8 +9,7 @@ use std::time::Duration;
 use quire_engine::controller::image::Broker;
 use quire_engine::controller::{Image, Level, Request};
 use quire_protocol::BrokerId;
-
-use crate::metadata_log::Metadata;
+use quire_shard::metadata_log::Metadata;
 
 /// An announcement is retried at this interval, because an older controller rejects it until it is upgraded.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);

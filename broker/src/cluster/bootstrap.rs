@@ -5,8 +5,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use prost::Message;
+use quire_base::random::random;
+use quire_base::threads::blocking;
 use quire_protocol::rpc::join::{Admission, Seed, Seeds};
 use quire_protocol::{BrokerId, limits};
+use quire_shard::clock::{Clock, SystemClock};
 use quire_storage::disk::Disk;
 use quire_storage::small_file::{self, Format, LoadError};
 
@@ -15,14 +18,11 @@ use super::converting::DirectoryConverter;
 use super::join::client::{JoinOptions, join_with_token};
 use super::join::members::{self, JoinDecision};
 use super::stored_epoch::StoredEpoch;
-use crate::clock::{Clock, SystemClock};
 use crate::config::{FirstStart, HostPort, Settings};
 use crate::identity::{BrokerIdentity, DataDirectory, DataDirectoryError, LockedDirectory, Membership};
 use crate::peers::port::PeerPort;
 use crate::raft::standalone::{self, ConversionError};
 use crate::raft::{self, FormatError, offline};
-use crate::random::random;
-use crate::threads::blocking;
 use crate::tls::certificates::CertificatesError;
 use crate::tls::issuers::TlsError;
 use crate::tls::member::{self, ExistingAuthority, IssuedCertificates};

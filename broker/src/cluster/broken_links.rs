@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use quire_engine::controller::image::BrokerState;
 use quire_protocol::{BrokerId, limits};
+use quire_shard::metadata_log::Metadata;
 
 use super::view::ClusterView;
 use crate::findings::{Finding, HealthCheck};
-use crate::metadata_log::Metadata;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Spans more time than one failure counts, so that a broker that has just restarted is not reported for its downtime.

@@ -53,10 +53,10 @@ mod tests {
     use std::path::Path;
 
     use flate2::read::GzDecoder;
+    use quire_shard::clock::SystemClock;
     use quire_storage::disk::{CrashOptions, Disk, Fault, OpenMode, SimDisk, Survival};
 
     use super::*;
-    use crate::clock::SystemClock;
     use crate::config::Settings;
     use crate::raft::offline;
 

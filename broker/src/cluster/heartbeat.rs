@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock, RwLock};
 use std::time::Duration;
 
+use quire_base::RESOLVED_TARGET;
 use quire_engine::Time;
 use quire_engine::controller::clocks::ClockStatus;
 use quire_engine::controller::{Feature, Level};
@@ -10,17 +11,16 @@ use quire_protocol::rpc::peer::{
     self, ClockState, HeartbeatRequest, HeartbeatResponse, KnownBroker, request, response,
 };
 use quire_protocol::{BrokerId, Timestamp};
+use quire_shard::clock::{Clock, ClockSkew, Now, SystemClock};
+use quire_shard::metadata_log::Metadata;
+use quire_shard::{DiskHealth, WriteBlocker};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::lease::{Grant, LeaseStatus, MetadataLease};
 use super::session::{HeartbeatSchedule, Outcome, SessionStatus};
-use crate::clock::{Clock, ClockSkew, Now, SystemClock};
-use crate::findings::RESOLVED_TARGET;
-use crate::metadata_log::Metadata;
 use crate::peers::{Peers, request_kind};
 use crate::raft::{Heartbeat, HeartbeatOutcome, RaftMetadata};
-use crate::shard::{DiskHealth, WriteBlocker};
 use crate::status::{PeerStatus, query_status_within};
 
 pub(super) struct Heartbeats {

@@ -13,10 +13,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quire_engine::controller::image::{Partition, Topic};
 use quire_protocol::BrokerId;
+use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep};
 
 use super::ClusterView;
-use crate::metadata_log::Metadata;
 use crate::status::{self, PeerStatus};
 
 /// The interval between rounds of status requests, and the timeout of a port probe.

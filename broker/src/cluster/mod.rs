@@ -26,28 +26,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use quire_base::random::random;
+use quire_base::threads::{DedicatedRuntime, blocking};
 use quire_engine::controller::{Refusal, RegisterBroker};
 use quire_protocol::{BrokerId, limits};
+use quire_shard::clock::SystemClock;
+use quire_shard::metadata_log::{Metadata, ProposeError};
+use quire_shard::{LatePartitions, Partitions};
 use quire_storage::disk::Disk;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
-use crate::clock::SystemClock;
 use crate::config::{HostPort, Settings};
 use crate::findings::Findings;
 use crate::identity::BrokerIdentity;
-use crate::metadata_log::{Metadata, ProposeError};
 use crate::peers::port::PeerPort;
 use crate::peers::{Peers, PeersOpenError, PeersOptions, updates};
 use crate::raft::{
     FormatError, Member as LogMember, RaftMetadata, RaftMetadataOptions, RaftOpenError, Timing, transport,
 };
-use crate::random::random;
-use crate::shard::{LatePartitions, Partitions};
 use crate::status::BrokerStatus;
-use crate::threads::{DedicatedRuntime, blocking};
 use crate::tls::certificates::CertificatesError;
 use crate::tls::live::Tls;
 use crate::tls::member::BrokerCredentials;

@@ -9,18 +9,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use quire_base::RESOLVED_TARGET;
+use quire_base::random::random;
+use quire_base::threads::blocking;
 use quire_engine::controller::{Refusal, RegisterBroker, Request, Response};
 use quire_protocol::{BrokerId, ErrorCode, TopicPartition};
+use quire_shard::metadata_log::{Metadata, ProposeError};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::heartbeat::HeartbeatHandle;
 use super::stored_epoch::StoredEpoch;
 use super::{ClusterError, WaitLogger};
-use crate::findings::RESOLVED_TARGET;
-use crate::metadata_log::{Metadata, ProposeError};
-use crate::random::random;
-use crate::threads::blocking;
 
 /// The pause before a request to the controller is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -175,11 +175,11 @@ mod tests {
     use futures_util::FutureExt;
     use quire_engine::controller::CreateTopic;
     use quire_protocol::PartitionIndex;
+    use quire_shard::testing::{SharedMetadata, test_broker};
     use quire_storage::disk::{Fault, SimDisk};
     use tokio::time::timeout;
 
     use super::*;
-    use crate::replication::tests::{SharedMetadata, test_broker};
 
     const TIMEOUT: Duration = Duration::from_secs(20);
 

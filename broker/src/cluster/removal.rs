@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use quire_protocol::rpc::peer::{HeartbeatRequest, request, response};
+use quire_shard::metadata_log::Metadata;
 
 use super::ClusterView;
-use crate::metadata_log::Metadata;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -11,11 +11,11 @@ use futures_util::stream::FuturesUnordered;
 use quire_engine::controller::Refusal;
 use quire_protocol::BrokerId;
 use quire_protocol::rpc::peer::{HeartbeatRequest, KnownBroker, StartingBroker, request, response};
+use quire_shard::metadata_log::ProposeError;
 use tokio::time::{Instant, sleep};
 
 use super::{ClusterError, WaitLogger};
 use crate::config::HostPort;
-use crate::metadata_log::ProposeError;
 use crate::peers::Peers;
 use crate::raft::{Member, RaftMetadata};
 

@@ -1,11 +1,11 @@
 //! Controlled shutdown: hands over leaderships and the controller role, then closes the metadata log.
 
 use quire_engine::controller::Request;
+use quire_shard::metadata_log::Metadata;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Cluster, await_task};
-use crate::metadata_log::Metadata;
 use crate::net::endpoint::HeldSocket;
 use crate::shutdown::StopBudget;
 

@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quire_protocol::BrokerId;
+use quire_shard::metadata_log::Metadata;
 use tokio::sync::watch;
 
 use super::heartbeat::HeartbeatHandle;
 use super::isolation::Isolation;
 use super::lease::LeaseStatus;
 use crate::findings::{Finding, Findings, HealthCheck, RoundedDuration};
-use crate::metadata_log::Metadata;
 use crate::peers::Peers;
 use crate::raft::RaftMetadata;
 use crate::raft::progress::{ProgressError, QuorumProgress};

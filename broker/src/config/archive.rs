@@ -5,6 +5,9 @@ use std::sync::Arc;
 
 pub use quire_archive::BucketUrl;
 use quire_archive::{Bucket, DirectoryBucket, InvalidBucketUrl, S3Credentials, S3Options};
+use quire_base::http::Url;
+use quire_base::tls::system_roots;
+use quire_base::whole_file;
 use quire_protocol::limits;
 use quire_storage::disk::OsDisk;
 use rustls::RootCertStore;
@@ -16,9 +19,6 @@ use super::external::parse_file_option;
 use super::load::{self, ConfigError};
 use super::paths::from_home;
 use super::raw::{MEMORY_BYTES_MAX, check_range, invalid_value};
-use crate::net::http::Url;
-use crate::tls::roots::system_roots;
-use crate::whole_file;
 
 pub(super) const CACHE_BYTES_DEFAULT: usize = 256 * 1024 * 1024;
 pub(super) const CACHE_BYTES_MIN: usize = 16 * 1024 * 1024;

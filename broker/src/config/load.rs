@@ -72,7 +72,7 @@ pub enum ConfigError {
 }
 
 pub(super) fn read_file(file: &Path) -> Result<String, ConfigError> {
-    crate::whole_file::read_text(file, limits::CONFIG_FILE_BYTES_MAX)
+    quire_base::whole_file::read_text(file, limits::CONFIG_FILE_BYTES_MAX)
         .map_err(|source| ConfigError::Read { file: file.to_owned(), source })
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use quire_engine::controller::logins::ScramMechanism;
+use quire_kafka::SaslMechanism;
 use quire_protocol::limits;
 use serde::{Deserialize, Serialize};
 
@@ -36,13 +37,6 @@ pub(crate) struct SourceLogin {
     pub(crate) mechanism: SaslMechanism,
     pub(crate) user: String,
     pub(crate) password_file: PathBuf,
-}
-
-/// A way to log in to another cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SaslMechanism {
-    Plain,
-    Scram(ScramMechanism),
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -79,16 +73,6 @@ impl SourceSettings {
     /// Returns the user at the source, if there is a login.
     pub fn user(&self) -> Option<&str> {
         self.login.as_ref().map(|login| login.user.as_str())
-    }
-}
-
-impl SaslMechanism {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            SaslMechanism::Plain => "PLAIN",
-            SaslMechanism::Scram(ScramMechanism::Sha256) => "SCRAM-SHA-256",
-            SaslMechanism::Scram(ScramMechanism::Sha512) => "SCRAM-SHA-512",
-        }
     }
 }
 

@@ -7,9 +7,6 @@
 //! To add an option, declare and check it in `raw.rs`, document it in `config/quire.toml`, and give it a field in [`Additions`]. The
 //! compiler then asks for its section in `settings.rs`. [`Config`] gets no new fields, because programs build it with struct literals.
 
-#[doc(hidden)]
-pub mod cgroup;
-
 mod additions;
 mod archive;
 mod budgets;
@@ -39,10 +36,11 @@ pub use archive::{ArchiveConfig, BucketUrl};
 pub(crate) use budgets::Budgets;
 pub use load::{ConfigError, cause_in_line};
 pub use members::{InvalidMembers, Members};
-pub(crate) use mirror::SaslMechanism;
 pub use mirror::SourceSettings;
 pub(crate) use oauth::{KeySource, OAuthConfig};
 pub use paths::{InvalidListen, from_home, listen_address};
+#[doc(hidden)]
+pub use quire_base::cgroup;
 pub use security::KafkaSecurity;
 pub(crate) use settings::{NetworkSettings, Settings};
 

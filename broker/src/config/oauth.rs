@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quire_base::http::Url;
 use serde::{Deserialize, Serialize};
 
 use super::external::parse_file_option;
 use super::load::ConfigError;
 use super::raw::{check_range, invalid_value};
-use crate::net::http::Url;
 
 const REFRESH_MS_MIN: u64 = 5000;
 const REFRESH_MS_MAX: u64 = 24 * 3_600_000;

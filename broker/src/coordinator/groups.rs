@@ -9,10 +9,10 @@ use quire_engine::group::coordinator::{GroupMachine, Notice};
 use quire_engine::group::request::{Commit, CopyOffsets, ResetOffsets, TransactionalCommit};
 use quire_engine::group::{EvictedGroup, GroupSettings, Request, ShareRequest};
 use quire_protocol::{OFFSETS_TOPIC, limits};
+use quire_shard::clock::SystemClock;
 
 use super::hosted::HostedCoordinator;
 use super::recent::{MemberTimeout, RecentEvents};
-use crate::clock::SystemClock;
 
 /// Bytes of a commit per extra queue slot, so that all slots together match the size of the append queue.
 const QUEUE_SLOT_BYTES: usize =

@@ -7,10 +7,15 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quire_base::threads::DedicatedRuntime;
 use quire_engine::controller::Image;
 use quire_engine::coordination::{Coordinator, Now, Rejection, Reply, StateMachine};
 use quire_engine::group::Topics;
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, TopicId, TopicPartition};
+use quire_shard::Partitions;
+use quire_shard::clock::SystemClock;
+use quire_shard::error::RequestError;
+use quire_shard::metadata_log::Metadata;
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -20,12 +25,7 @@ use super::queue::{Message, Queue};
 use super::run::Runner;
 use super::topic;
 use super::topic_cache::TopicCache;
-use crate::clock::SystemClock;
-use crate::error::RequestError;
-use crate::metadata_log::Metadata;
-use crate::shard::Partitions;
 use crate::shutdown::Stopping;
-use crate::threads::DedicatedRuntime;
 
 /// At least two, so that one coordinator's computation does not delay the others.
 const THREADS_MIN: usize = 2;

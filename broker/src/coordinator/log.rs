@@ -9,11 +9,10 @@ use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Header, Reco
 use quire_protocol::frame::{FrameHeader, HEADER_LEN};
 use quire_protocol::stream::Acks;
 use quire_protocol::{LeaderEpoch, Offset, Timestamp, limits};
+use quire_shard::error::RequestError;
+use quire_shard::{PartitionHandle, ProduceReply, ProduceRequest};
 use quire_storage::{ReadError, Residency};
 use tokio::sync::{Semaphore, mpsc};
-
-use crate::error::RequestError;
-use crate::shard::{PartitionHandle, ProduceReply, ProduceRequest};
 
 const READ_CHUNK_BYTES: usize = 1024 * 1024;
 

@@ -16,6 +16,7 @@ mod topic_cache;
 use std::sync::{Arc, Mutex};
 
 use futures_util::future::join_all;
+use quire_base::threads;
 use quire_engine::Time;
 use quire_engine::group::coordinator::GroupMachine;
 use quire_engine::group::description::GroupOffsets;
@@ -23,15 +24,13 @@ use quire_engine::group::{CoordinatorError, GroupSettings, Groups, Request, Resp
 use quire_protocol::batch::Marker;
 use quire_protocol::cut::GroupCut;
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, TopicPartition, limits};
+use quire_shard::Partitions;
+use quire_shard::clock::{Clock, SystemClock};
+use quire_shard::error::{RequestError, Result};
+use quire_shard::metadata_log::Metadata;
 use tokio::time::timeout;
 
-use crate::clock::{Clock, SystemClock};
-use crate::error::{RequestError, Result};
-use crate::metadata_log::Metadata;
-use crate::shard::Partitions;
 use crate::shutdown::Stopping;
-use crate::threads;
-
 use groups::GroupContext;
 pub(crate) use hosted::{CoordinatorLocation, HostedCoordinator, Runners};
 use recent::RecentEvents;
@@ -188,8 +187,9 @@ impl Coordinators {
 
 #[cfg(test)]
 mod tests {
+    use quire_shard::testing::{SharedMetadata, test_broker};
+
     use super::*;
-    use crate::replication::tests::{SharedMetadata, test_broker};
 
     /// The error must be retriable: `UnknownGroup` from a broker with stale metadata would stop the member.
     #[tokio::test]

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quire_base::budget::{Budget, Reservation};
 use quire_engine::coordination::{Coordinator, Rejection, Reply};
 use quire_protocol::limits;
 use tokio::sync::mpsc::error::TrySendError;
@@ -9,7 +10,6 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::hosted::HostedCoordinator;
-use crate::budget::{Budget, Reservation};
 
 pub(super) enum Message<M: HostedCoordinator> {
     Request {

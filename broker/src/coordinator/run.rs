@@ -11,6 +11,10 @@ use quire_engine::coordination::{
     AppendSerial, Command, Driver, Event, Input, KeyValue, LoadId, Now, Rejection, RequestId,
 };
 use quire_protocol::{LeaderEpoch, Offset, TopicPartition, limits};
+use quire_shard::clock::{Clock, SystemClock, sleep_or_forever};
+use quire_shard::error::RequestError;
+use quire_shard::metadata_log::Metadata;
+use quire_shard::{PartitionHandle, Partitions, ProduceReply, Watermarks};
 use tokio::sync::{mpsc, watch};
 
 use super::backlog::Backlog;
@@ -18,10 +22,6 @@ use super::hosted::HostedCoordinator;
 use super::log::{self, Appender, LogLoadError};
 use super::queue::{Message, Responder};
 use super::topic_cache::TopicCache;
-use crate::clock::{Clock, SystemClock, sleep_or_forever};
-use crate::error::RequestError;
-use crate::metadata_log::Metadata;
-use crate::shard::{PartitionHandle, Partitions, ProduceReply, Watermarks};
 
 const READ_AHEAD_CHUNKS: usize = 4;
 /// The pause before a failed open or read of the log is retried.

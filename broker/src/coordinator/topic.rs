@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::{CreateTopic, Request, Response};
 use quire_protocol::{ErrorCode, OFFSETS_TOPIC, PartitionIndex, TRANSACTIONS_TOPIC, limits};
-
-use crate::error::{RequestError, Result};
-use crate::metadata_log::{Metadata, ProposeError};
+use quire_shard::error::{RequestError, Result};
+use quire_shard::metadata_log::{Metadata, ProposeError};
 
 /// Each failover reads the whole log. If only the dirty ratio triggered compaction, an old log would keep
 /// more and more obsolete records.
@@ -56,7 +55,7 @@ async fn ensure_topic(metadata: &dyn Metadata, name: &str, partitions: u32) -> R
             tracing::info!(topic = name, replicas = topic.replicas, "created at its first use");
             Ok(topic)
         }
-        Ok(other) => Err(crate::error::unexpected_response(&other)),
+        Ok(other) => Err(quire_shard::error::unexpected_response(&other)),
         // Another request created it first. A controller on another broker reports that by the code alone.
         Err(ProposeError::Refused(refusal)) if refusal.code() == ErrorCode::TopicAlreadyExists => {
             let image = metadata.image();

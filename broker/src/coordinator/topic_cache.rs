@@ -4,8 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use quire_engine::controller::Image;
 use quire_engine::group::Topics;
-
-use crate::metadata_log::Metadata;
+use quire_shard::metadata_log::Metadata;
 
 #[derive(Default)]
 pub(super) struct TopicCache(Mutex<(Arc<Image>, Arc<Topics>)>);

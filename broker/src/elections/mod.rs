@@ -12,14 +12,14 @@ use quire_engine::controller::{Feature, Image, Request};
 use quire_protocol::contents::LogContents;
 use quire_protocol::rpc::peer::{SurveyRequest, SurveyResponse, request, response};
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, TopicId, TopicPartition, limits};
+use quire_shard::error::RequestError;
+use quire_shard::metadata_log::Metadata;
+use quire_shard::{LatePartitions, Partitions};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::{Cluster, ClusterView};
-use crate::error::RequestError;
-use crate::metadata_log::Metadata;
 use crate::peers::{Peers, failure, request_kind};
-use crate::shard::{LatePartitions, Partitions};
 
 /// A broker that has not read its log within this time responds that the survey is pending.
 const SURVEY_WAIT: Duration = Duration::from_secs(1);

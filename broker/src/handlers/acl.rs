@@ -8,12 +8,12 @@ use quire_engine::controller::acls::{Acl, AclChange, Acls};
 use quire_engine::controller::{Feature, Refusal, Request, check_acl_binding};
 use quire_protocol::acl::AclBinding;
 use quire_protocol::{ErrorCode, is_internal_topic, limits};
+use quire_shard::error::{RequestError, Result};
+use quire_shard::metadata_log::ProposeError;
 
 use super::access::{self, Operation, Requester, Resource};
 use super::caller::Caller;
 use super::{bulk, topics};
-use crate::error::{RequestError, Result};
-use crate::metadata_log::ProposeError;
 
 pub(crate) async fn add(caller: &Caller, acl: Acl) -> Result<()> {
     check_may_change(caller)?;

@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use quire_engine::controller::{Image, Request, check_topic_name};
 use quire_protocol::{ErrorCode, PartitionIndex, TopicPartition};
+use quire_shard::error::{RequestError, Result};
+use quire_shard::metadata_log::ProposeError;
 
 use super::access::{self, Operation, Resource};
 use super::audit::PendingChange;
@@ -12,8 +14,6 @@ use super::caller::Caller;
 use super::topics;
 use crate::archive::CheckpointState;
 use crate::archive::status::{BrokerReports, PARTITIONS_AT_ONCE};
-use crate::error::{RequestError, Result};
-use crate::metadata_log::ProposeError;
 
 /// Some of the partitions with `remote.storage.enable`.
 pub(crate) struct ArchivePage {

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use quire_protocol::Timestamp;
+use quire_shard::error::RequestError;
 
 use super::access::{self, Operation, Resource};
 use super::audit::PendingChange;
 use super::caller::Caller;
 use super::login::PROPAGATION_TIME;
 use crate::audit::Event;
-use crate::error::RequestError;
 use crate::tls::renewal::Step;
 
 /// The certificate authority and the state of its rotation.

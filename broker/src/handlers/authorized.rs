@@ -14,12 +14,12 @@ use quire_protocol::topic_config::TopicConfig;
 use quire_protocol::{
     LeaderEpoch, OFFSETS_TOPIC, Offset, PartitionIndex, TopicId, TopicPartition, is_internal_topic,
 };
+use quire_shard::PartitionHandle;
+use quire_shard::error::Result;
 
 use super::access::{self, Operation, Resource};
 use super::audit::record_refusal;
 use super::caller::Caller;
-use crate::error::Result;
-use crate::shard::PartitionHandle;
 
 pub(crate) trait AuthorizedOperation: Copy {
     const OPERATION: Operation;

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use quire_engine::controller::Feature;
 use quire_engine::controller::Request;
 use quire_engine::controller::throttles::ChangeThrottles;
+use quire_shard::error::Result;
 
 use super::access::{self, Operation, Resource};
 use super::caller::Caller;
 use super::{defaults, topics};
-use crate::error::Result;
 
 /// Changes to the settings of one broker, or of all.
 #[derive(Debug, Default)]

@@ -1,10 +1,10 @@
 //! Paces changes of many permissions or quotas, whose audit records would otherwise overflow their queue.
 
 use quire_engine::controller::{Request, Response};
+use quire_shard::metadata_log::ProposeError;
 
 use super::caller::Caller;
 use super::topics;
-use crate::metadata_log::ProposeError;
 
 /// A change of at most this many items does not wait, because it may be an urgent denial.
 const UNPACED_ITEMS_MAX: usize = 64;

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use quire_base::budget::Account;
 use quire_engine::controller::Image;
 use quire_engine::controller::acls::Requester;
 use quire_protocol::limits;
@@ -12,7 +13,6 @@ use super::consumer_group::MatchCache;
 use super::context::Context;
 use super::validation::Validator;
 use crate::audit::{Origin, Protocol};
-use crate::budget::Account;
 
 /// One client connection: its principal and its shares of the broker's resources.
 pub(crate) struct Caller {

@@ -3,18 +3,18 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use quire_base::threads::blocking;
 use quire_engine::controller::image::{BrokerState, KafkaAddress, Partition, Topic};
 use quire_engine::controller::{Reassign, Refusal, Request, Response, rebalance, removal};
 use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, TopicPartition, is_internal_topic, limits};
+use quire_shard::error::{RequestError, Result, unexpected_response};
+use quire_shard::metadata_log::ProposeError;
 
 use super::access::{self, Operation, Resource};
 use super::caller::Caller;
 use super::context::Context;
 use super::{audit, topics};
 use crate::cluster::announcing;
-use crate::error::{RequestError, Result, unexpected_response};
-use crate::metadata_log::ProposeError;
-use crate::threads::blocking;
 use crate::usage::collect_disk_usage;
 
 /// Fails unless the caller may administer the cluster. A request with many items is rejected as a whole with this.

@@ -19,14 +19,14 @@ use quire_engine::group::topics::TopicNames;
 use quire_engine::group::{CoordinatorError, Generation};
 use quire_engine::shared_map::SharedMap;
 use quire_protocol::{ErrorCode, TopicId, is_internal_topic, limits};
+use quire_shard::error::RequestError;
+use quire_shard::metadata_log::ProposeError;
 
 use super::access::{self, GroupAction, Operation, Requester, Resource};
 use super::audit;
 use super::caller::Caller;
 use super::groups::AuthorizedGroup;
 use super::topic_pattern::{PatternError, TopicPattern};
-use crate::error::RequestError;
-use crate::metadata_log::ProposeError;
 
 /// How many patterns a broker matches at once. One user may take three, so that it cannot block the others.
 pub(super) const PATTERN_MATCHERS: usize = 4;

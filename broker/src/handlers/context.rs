@@ -2,22 +2,22 @@
 
 use std::sync::Arc;
 
+use quire_base::budget::Budget;
 use quire_engine::controller::Image;
 use quire_protocol::limits;
+use quire_shard::Partitions;
+use quire_shard::clock::SystemClock;
+use quire_shard::metadata_log::{Metadata, ProposalThrottle};
 use tokio::sync::{Mutex, Semaphore, watch};
 
 use super::consumer_group::PATTERN_MATCHERS;
 use super::features::Features;
 use super::validation::ValidationPool;
 use crate::audit::Event;
-use crate::budget::Budget;
-use crate::clock::SystemClock;
 use crate::cluster::ClusterView;
 use crate::config::{Budgets, Settings};
 use crate::identity::BrokerIdentity;
-use crate::metadata_log::{Metadata, ProposalThrottle};
 use crate::metrics::Metrics;
-use crate::shard::Partitions;
 use crate::shutdown::{ActiveCount, Stopping};
 
 /// The state that belongs to no single feature. A feature keeps its own behind its handle in [`Features`].

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use quire_engine::controller::{Feature, Image, Request, TopicDefaults};
 use quire_protocol::ErrorCode;
 use quire_protocol::topic_config::TopicConfig;
+use quire_shard::error::RequestError;
 
 use super::access::{self, Operation, Resource};
 use super::audit;
 use super::caller::Caller;
-use crate::error::RequestError;
 
 /// Returns the partition count, replica count and settings that a new topic gets.
 pub(crate) fn topic_defaults(image: &Image) -> BTreeMap<String, String> {

@@ -6,12 +6,12 @@ use quire_engine::controller::acls::Authorization;
 use quire_engine::controller::image::{Image, Topic};
 use quire_engine::producer::ProducerDescription;
 use quire_protocol::{ErrorCode, Offset, TopicPartition, limits};
+use quire_shard::error::RequestError;
 
 use super::access::{self, Operation, Resource};
 use super::authorized::ReadablePartition;
 use super::caller::Caller;
 use super::context::Context;
-use crate::error::RequestError;
 
 /// Requests with more names than this get no suggestions for unknown ones.
 const SUGGESTED_NAMES_MAX: usize = 16;

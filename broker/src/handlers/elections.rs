@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quire_engine::controller::{Feature, Refusal, Request, Response};
 use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, TopicPartition};
+use quire_shard::error::{RequestError, unexpected_response};
 use tokio::time::{Instant, sleep};
 
 use super::access::{self, Operation, Resource};
@@ -11,7 +12,6 @@ use super::caller::Caller;
 use super::cluster::{check_administrator, find_topic};
 use super::{audit, topics};
 use crate::elections::{ReplicaSurvey, Survey, survey_replicas};
-use crate::error::{RequestError, unexpected_response};
 
 /// How long an election waits for the scans of the replicas' logs. It must wait, because older clients request no plan first,
 /// so the scans start only with their election.

@@ -4,11 +4,11 @@ use quire_engine::controller::acls::Authorization;
 use quire_engine::controller::{ChangeGroupConfig, Feature, Request};
 use quire_engine::group_config::{self, DescribedSetting, keys};
 use quire_protocol::group_name::{self, GroupNameError};
+use quire_shard::error::{RequestError, Result};
 
 use super::access::{self, Operation, Resource};
 use super::caller::Caller;
 use super::topics;
-use crate::error::{RequestError, Result};
 
 /// Returns every setting of a group, which need not exist.
 pub(crate) fn describe(caller: &Caller, group: &str) -> Result<Vec<DescribedSetting>> {

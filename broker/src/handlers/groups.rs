@@ -19,13 +19,14 @@ use quire_protocol::transaction::TransactionErrorKind;
 use quire_protocol::{ErrorCode, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPartition, group_name};
 
 pub(crate) use super::access::GroupAction;
+use quire_shard::error::{RequestError, Result};
+use quire_shard::metadata_log::ProposeError;
+
 use super::access::{self, Operation, Resource};
 use super::audit::{self, PendingChange};
 use super::caller::Caller;
 use super::share;
 use crate::coordinator::{CoordinatorLocation, MemberTimeout, OffsetRewind, topic};
-use crate::error::{RequestError, Result};
-use crate::metadata_log::ProposeError;
 
 /// A group that the caller may use for one action.
 pub(crate) struct AuthorizedGroup<'a> {

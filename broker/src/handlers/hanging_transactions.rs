@@ -4,15 +4,15 @@
 use quire_protocol::batch::{Marker, ProducerIdentity};
 use quire_protocol::transaction::{TransactionErrorKind, TransactionNumber, TransactionOutcome};
 use quire_protocol::{ErrorCode, TopicPartition, limits};
+use quire_shard::PartitionHandle;
+use quire_shard::clock::Clock;
+use quire_shard::error::{RequestError, Result};
 use tokio::time::timeout;
 
 use super::access::{self, Operation, Resource};
 use super::audit::PendingChange;
 use super::caller::Caller;
 use crate::audit::Event;
-use crate::clock::Clock;
-use crate::error::{RequestError, Result};
-use crate::shard::PartitionHandle;
 
 /// Fails unless the caller is an administrator.
 pub(crate) fn authorize(caller: &Caller) -> Result<()> {

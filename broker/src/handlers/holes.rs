@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use quire_engine::controller::Image;
 use quire_protocol::{BrokerId, TopicPartition};
+use quire_shard::Holes;
 
 use crate::findings::Finding;
-use crate::shard::Holes;
 
 /// The most partitions with a finding of their own, and the most ranges that each names.
 const NAMED_MAX: usize = 5;

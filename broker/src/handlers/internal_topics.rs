@@ -4,11 +4,11 @@ use quire_protocol::topic_config::inert::{THROTTLED_FOLLOWERS, THROTTLED_LEADERS
 use quire_protocol::topic_config::kafka::REQUESTED;
 use quire_protocol::topic_config::{TopicConfig, in_plain_numbers};
 use quire_protocol::{AUDIT_TOPIC, ErrorCode, TRANSACTIONS_TOPIC, is_internal_topic, limits};
+use quire_shard::error::{RequestError, Result};
 
 use super::audit;
 use super::caller::Caller;
 use crate::audit::{Event, Outcome};
-use crate::error::{RequestError, Result};
 
 /// Other values of these settings could lose committed offsets or the outcomes of transactions.
 const COORDINATOR_FIXED_SETTINGS: &[&str] = &[

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quire_protocol::{BrokerId, ErrorCode};
+use quire_shard::error::RequestError;
 
 use super::audit::{self, PendingChange};
 use super::caller::Caller;
@@ -10,7 +11,6 @@ use super::context::Context;
 use crate::audit::{Event, Origin};
 use crate::cluster;
 use crate::cluster::join::admit::JoinHandler;
-use crate::error::RequestError;
 use crate::tls::authority::{PublicKey, Subject};
 use crate::tls::certificates::ADMINISTRATOR;
 use crate::tls::live::SignedCert;

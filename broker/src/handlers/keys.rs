@@ -5,6 +5,8 @@ use std::num::NonZeroU32;
 use quire_protocol::batch::{Header, RecordView};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition, limits};
+use quire_shard::PartitionHandle;
+use quire_shard::error::RequestError;
 use quire_storage::{KeyLookupError, KeyRecords};
 
 use super::access::{self, Operation};
@@ -12,8 +14,6 @@ use super::authorized::ReadablePartition;
 use super::caller::Caller;
 use super::leadership;
 use super::reading::readable_end;
-use crate::error::RequestError;
-use crate::shard::PartitionHandle;
 
 /// An upper bound of the bytes that a response adds to a record, and to a header.
 const FRAMING_BYTES: usize = 48;

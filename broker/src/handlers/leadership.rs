@@ -5,11 +5,11 @@
 use std::time::Duration;
 
 use quire_protocol::TopicPartition;
+use quire_shard::error::{RequestError, Result};
+use quire_shard::{PartitionHandle, not_leader_error};
 use tokio::time::{Instant, sleep};
 
 use super::caller::Caller;
-use crate::error::{RequestError, Result};
-use crate::shard::{PartitionHandle, not_leader_error};
 
 /// How long a request waits for the lease. It exceeds the time in which a broker gives up on the controller, and is below the
 /// request timeout of clients, so that they get a response.

@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use quire_base::budget::Budget;
 use quire_engine::controller::logins::{
     IssuedCertificate, LoginRequest, ScramCredential, ScramMechanism, Series, UserChange,
 };
 use quire_engine::controller::{Image, Request};
 use quire_protocol::stream::PASSWORD_REVOKED;
 use quire_protocol::{Timestamp, limits};
+use quire_shard::error::Result;
 use rustls_pki_types::{CertificateDer, UnixTime};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
@@ -18,8 +20,6 @@ use super::audit::record_login;
 use super::context::Context;
 use super::passwords;
 use crate::audit::Origin;
-use crate::budget::Budget;
-use crate::error::Result;
 use crate::shutdown::Stopping;
 use crate::tls::authority::{self, LEAF_LIFETIME, PublicKey, Subject};
 use crate::tls::certificates::ADMINISTRATOR;

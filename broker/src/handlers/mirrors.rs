@@ -8,13 +8,13 @@ use quire_engine::controller::image::Topic;
 use quire_engine::controller::mirrors::{MirrorRequest, MirrorState};
 use quire_engine::controller::{Feature, Request, check_topic_name};
 use quire_protocol::{ErrorCode, PartitionIndex};
+use quire_shard::error::{RequestError, Result};
+use quire_shard::metadata_log::ProposeError;
 use tokio::time::Instant;
 
 use super::access::{self, Operation, Resource};
 use super::caller::Caller;
 use super::{audit, topics};
-use crate::error::{RequestError, Result};
-use crate::metadata_log::ProposeError;
 use crate::mirror::admin::TopicSelection;
 use crate::mirror::promote::PromotionPlan;
 use crate::mirror::start::{PlannedStart, StartRequest};

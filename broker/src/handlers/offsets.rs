@@ -6,6 +6,9 @@ use futures_util::future::join_all;
 use quire_protocol::frame::FrameHeader;
 use quire_protocol::transaction::{IsolationLevel, OpenTransaction};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
+use quire_shard::clock::{Clock, SystemClock};
+use quire_shard::error::{RequestError, Result};
+use quire_shard::{PartitionHandle, not_leader_error};
 use quire_storage::{ReadError, Residency};
 use tokio::time::{Instant, timeout};
 
@@ -14,9 +17,6 @@ use super::authorized::AuthorizedPartition;
 use super::caller::Caller;
 use super::leadership;
 use super::reading::{CountBack, VisibleLog, archived, readable_end};
-use crate::clock::{Clock, SystemClock};
-use crate::error::{RequestError, Result};
-use crate::shard::{PartitionHandle, not_leader_error};
 
 /// How long a response waits for the bucket to supply a detail that it may omit.
 pub(super) const OPTIONAL_LOOKUP_TIME_MAX: Duration = Duration::from_secs(1);

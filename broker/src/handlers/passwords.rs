@@ -4,13 +4,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quire_base::threads::blocking;
 use quire_engine::controller::Image;
 use quire_engine::controller::logins::{ScramCredential, ScramKeys, ScramMechanism};
+use quire_kafka::password::{self, ITERATIONS, SALT_LEN};
 
 use super::context::Context;
 use super::login::Login;
-use crate::threads::blocking;
-use crate::tls::password::{self, ITERATIONS, SALT_LEN};
 
 /// The maximum number of concurrent checks of passwords. Each takes milliseconds of CPU time.
 pub(super) const CHECKS_MAX: usize = 4;

@@ -19,13 +19,14 @@ use tokio::io::AsyncRead;
 use tokio::time::timeout;
 
 pub(crate) use super::access::StreamPermission;
+use quire_base::budget::{Upload, UploadError};
+use quire_shard::error::RequestError;
+use quire_shard::{PartitionHandle, Permit, ProduceRequest, Reply};
+
 use super::access::{self, Operation, Resource};
 use super::authorized::WritablePartition;
 use super::caller::Caller;
 use super::{keys, leadership, transactions};
-use crate::budget::{Upload, UploadError};
-use crate::error::RequestError;
-use crate::shard::{PartitionHandle, Permit, ProduceRequest, Reply};
 use crate::traces::AppendTrace;
 use crate::traces::otlp::{Attribute, KIND_SERVER, Span};
 

@@ -1,10 +1,10 @@
 //! Gives producer ids to clients.
 
 use quire_protocol::{ErrorCode, ProducerId};
+use quire_shard::error::RequestError;
 
 use super::access::{self, Operation, Resource};
 use super::caller::Caller;
-use crate::error::RequestError;
 
 /// Returns a new producer id. Needs no permission.
 pub(crate) async fn next_id(caller: &Caller) -> Result<ProducerId, RequestError> {

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use quire_engine::controller::quotas::Quotas;
 use quire_engine::controller::{Feature, Image, Request};
 use quire_protocol::quota::{self, QuotaChange};
+use quire_shard::error::Result;
 
 use super::access::{self, Operation, Resource};
 use super::caller::Caller;
 use super::{bulk, topics};
-use crate::error::Result;
 
 /// Makes all changes, or none.
 pub(crate) async fn change(caller: &Caller, changes: Vec<QuotaChange>) -> Result<()> {

@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quire_base::threads::blocking;
 use quire_engine::controller::Image;
 use quire_engine::controller::usage::DiskSpace;
 use quire_protocol::{BrokerId, Timestamp, limits};
+use quire_shard::clock::Clock;
 
 use super::context::Context;
 use super::holes::hole_findings;
-use crate::clock::Clock;
 use crate::findings::{Finding, HealthCheck, RoundedDuration};
 use crate::process;
-use crate::threads::blocking;
 
 /// The maximum number of users that one health warning names.
 const REPORTED_USERS_MAX: usize = 5;

@@ -2,6 +2,7 @@
 
 use quire_engine::controller::Request;
 use quire_protocol::ErrorCode;
+use quire_shard::error::{RequestError, Result};
 
 use super::access::{self, Operation, Resource};
 use super::audit::PendingChange;
@@ -10,7 +11,6 @@ use super::topics;
 use crate::archive::restore::{RestoreOptions, RestoreProgress};
 use crate::audit::Event;
 use crate::config::BucketUrl;
-use crate::error::{RequestError, Result};
 
 /// Starts the restore, or returns its progress. `url` is only compared, so no request points the broker at a new address.
 pub(crate) async fn restore(caller: &Caller, url: &str, options: RestoreOptions) -> Result<RestoreProgress> {

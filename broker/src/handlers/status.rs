@@ -8,14 +8,14 @@ use quire_engine::controller::image::Image;
 use quire_engine::controller::rolling;
 use quire_engine::controller::usage::DiskSpace;
 use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, TopicPartition};
+use quire_shard::error::{RequestError, Result};
+use quire_shard::metadata_log::Quorum;
 
 use super::access::{self, Operation, Resource};
 use super::caller::Caller;
 use super::context::Context;
 use super::resources;
-use crate::error::{RequestError, Result};
 use crate::findings::Finding;
-use crate::metadata_log::Quorum;
 use crate::raft::progress::{ProgressError, QuorumProgress};
 use crate::transactions::hanging;
 

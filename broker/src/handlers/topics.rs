@@ -8,6 +8,8 @@ use quire_engine::controller::image::Topic;
 use quire_engine::controller::{AlterTopic, Controller, CreateTopic, Image, Request, Response};
 use quire_engine::machine::ReplicatedMachine;
 use quire_protocol::{BrokerId, Timestamp, TopicId, limits};
+use quire_shard::error::{RequestError, unexpected_response};
+use quire_shard::metadata_log::ProposeError;
 use tokio::time::timeout;
 
 use super::access::{self, Operation, Resource};
@@ -15,8 +17,6 @@ use super::audit::PendingChange;
 use super::caller::Caller;
 use super::context::Context;
 use super::internal_topics::{self, TopicChange};
-use crate::error::{RequestError, unexpected_response};
-use crate::metadata_log::ProposeError;
 
 /// How long to wait for other brokers to open new partitions. A broker that has just died never does.
 const OPEN_WAIT_MAX: Duration = Duration::from_secs(5);

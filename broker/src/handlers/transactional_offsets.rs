@@ -9,12 +9,12 @@ use quire_engine::group::request::{Commit, CommitOutcome, TransactionalCommit};
 use quire_engine::group::{CoordinatorError, Request, Response};
 use quire_engine::transaction::request::{Enlistment, Participant, TransactionalProducer};
 use quire_protocol::TopicPartition;
+use quire_shard::error::{RequestError, Result};
 
 use super::access::Operation;
 use super::caller::Caller;
 use super::groups::{self, AuthorizedGroup, GroupAction};
 use super::{produce, transactions};
-use crate::error::{RequestError, Result};
 
 /// Why a commit failed as a whole.
 #[derive(Debug)]

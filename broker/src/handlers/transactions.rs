@@ -14,6 +14,7 @@ use quire_protocol::transaction::{TransactionErrorKind, TransactionNumber, Trans
 use quire_protocol::{
     BrokerId, ErrorCode, ProducerEpoch, TRANSACTIONS_TOPIC, TopicPartition, is_internal_topic, limits,
 };
+use quire_shard::error::{RequestError, Result};
 
 use super::access::{self, GroupAction, Operation, Resource};
 use super::audit::{self, PendingChange};
@@ -21,7 +22,6 @@ use super::caller::Caller;
 use super::producer_ids;
 use crate::audit::Event;
 use crate::coordinator::{CoordinatorLocation, topic};
-use crate::error::{RequestError, Result};
 use crate::transactions::unexpected_response;
 
 /// The estimated size of a listed id without its strings.

@@ -8,6 +8,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quire_engine::controller::{self, Feature};
 use quire_protocol::{ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition, limits};
+use quire_shard::PartitionHandle;
+use quire_shard::error::{RequestError, Result};
+use quire_shard::metadata_log::ProposeError;
 use tokio::time::{Instant, timeout};
 
 use super::access::{self, Operation, Resource};
@@ -16,10 +19,7 @@ use super::caller::Caller;
 use super::internal_topics::{self, TopicChange};
 use super::{leadership, mirrors, offsets};
 use crate::audit::Event;
-use crate::error::{RequestError, Result};
-use crate::metadata_log::ProposeError;
 use crate::replication::log_starts::wait_for_log_starts;
-use crate::shard::PartitionHandle;
 
 /// The longest wait for the leader's log, and again for the followers.
 const WAIT_TIME_MAX: Duration = Duration::from_secs(limits::MESSAGE_TIME_MAX.as_secs() / 2);

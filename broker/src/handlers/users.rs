@@ -3,22 +3,22 @@
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
+use quire_base::random::random;
+use quire_base::threads::blocking;
 use quire_engine::controller::logins::{
     IssuedCertificate, LoginRequest, Logins, ScramCredential, ScramMechanism, Series, UserChange,
 };
 use quire_engine::controller::{Feature, Request};
+use quire_kafka::password;
 use quire_protocol::{ErrorCode, limits};
+use quire_shard::error::{RequestError, Result};
 
 use super::access::{self, Operation, Resource};
 use super::acl;
 use super::audit::PendingChange;
 use super::caller::Caller;
-use crate::error::{RequestError, Result};
-use crate::random::random;
-use crate::threads::blocking;
 use crate::tls::authority::{PublicKey, Subject};
 use crate::tls::live::SignedCert;
-use crate::tls::password;
 
 /// A password that the client has salted for one mechanism.
 pub(crate) struct SaltedPassword<'a> {

@@ -9,12 +9,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use quire_base::budget::{Account, Budget, Reservation};
 use quire_protocol::batch::{self, Compression, RecordRules, ValidationError};
 use quire_protocol::{ErrorCode, limits};
+use quire_shard::error::RequestError;
 
 use super::produce::Batch;
-use crate::budget::{Account, Budget, Reservation};
-use crate::error::RequestError;
 
 /// Each batch counts as at least this many bytes of a turn, because a decoder takes time to set up.
 const BATCH_COST_BYTES_MIN: usize = 64 * 1024;
@@ -130,13 +130,6 @@ impl ValidationQueue {
     }
 }
 
-impl From<ValidationError> for RequestError {
-    fn from(error: ValidationError) -> RequestError {
-        let code = if error.is_too_large() { ErrorCode::RecordTooLarge } else { ErrorCode::InvalidBatch };
-        RequestError::new(code, error.to_string())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
@@ -153,7 +146,7 @@ mod tests {
         let record = Record { value: Some(vec![0; len].into()), ..Record::default() };
         (0..count).for_each(|_| builder.push(&record, Timestamp(1)).expect("it fits"));
         let bytes = builder.finish().expect("it compresses");
-        let permit = crate::shard::Permit::default();
+        let permit = quire_shard::Permit::default();
         let header = BatchHeader::check(&bytes).expect("just built");
         UnvalidatedBatch { batch: Batch { header, bytes: bytes[..].into(), permit }, needs_keys: false }
     }

@@ -9,9 +9,10 @@ use std::sync::Arc;
 
 use metrics::{Counter, Gauge, Histogram, Key, Level, Metadata, Recorder, Unit};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
+use quire_base::log_throttle::LogThrottle;
 use quire_protocol::TopicId;
+use quire_shard::ShardMetrics;
 
-use crate::log_throttle::LogThrottle;
 use keyed::KeyedCounters;
 pub(crate) use page::Page;
 
@@ -272,27 +273,6 @@ pub(crate) struct KafkaApiMetrics {
     pub(crate) sent_bytes: Counter,
 }
 
-/// The metrics of shards and their flushers.
-#[derive(Debug)]
-pub struct ShardMetrics {
-    pub(crate) appended_records: Counter,
-    pub(crate) appended_bytes: Counter,
-    pub(crate) duplicate_batches: Counter,
-    pub(crate) append_conflicts: Counter,
-    pub(crate) fetched_bytes: Counter,
-    pub(crate) committed_truncated: Counter,
-    pub(crate) lacking_leaders: Counter,
-    pub(crate) syncs: Counter,
-    pub(crate) sync_seconds: Histogram,
-    pub(crate) held_seconds: Histogram,
-    pub(crate) scrubbed_bytes: Counter,
-    pub(crate) scrub_damage: Counter,
-    pub(crate) repairs: Counter,
-    pub(crate) repaired_bytes: Counter,
-    pub(crate) chains_compared: Counter,
-    pub(crate) chains_different: Counter,
-}
-
 impl Metrics {
     pub(crate) fn new() -> Metrics {
         let times = [
@@ -421,30 +401,6 @@ impl Metrics {
     /// Folds histogram samples into their buckets. Must be called every few seconds, or the samples pile up.
     pub(crate) fn run_upkeep(&self) {
         self.handle.run_upkeep();
-    }
-}
-
-impl ShardMetrics {
-    /// Returns metrics that record nothing.
-    pub fn none() -> Arc<ShardMetrics> {
-        Arc::new(ShardMetrics {
-            appended_records: Counter::noop(),
-            appended_bytes: Counter::noop(),
-            duplicate_batches: Counter::noop(),
-            append_conflicts: Counter::noop(),
-            fetched_bytes: Counter::noop(),
-            committed_truncated: Counter::noop(),
-            lacking_leaders: Counter::noop(),
-            syncs: Counter::noop(),
-            sync_seconds: Histogram::noop(),
-            held_seconds: Histogram::noop(),
-            scrubbed_bytes: Counter::noop(),
-            scrub_damage: Counter::noop(),
-            repairs: Counter::noop(),
-            repaired_bytes: Counter::noop(),
-            chains_compared: Counter::noop(),
-            chains_different: Counter::noop(),
-        })
     }
 }
 

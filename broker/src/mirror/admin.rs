@@ -3,18 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use quire_base::threads::spawn_task;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::mirrors::MirrorState;
 use quire_protocol::{BrokerId, ErrorCode, TopicId};
+use quire_shard::error::{RequestError, Result};
 use tokio::sync::watch;
 
 use super::Mirrors;
 use super::groups::GroupCopier;
 use super::monitor::SourceSummary;
 use super::source::Source;
-use crate::error::{RequestError, Result};
 use crate::shutdown::Stopping;
-use crate::threads::spawn_task;
 
 /// Plans starts and promotions, and reports the status. The handlers propose the plans, so that they are audited.
 pub(crate) struct MirrorAdmin {

@@ -2,8 +2,6 @@
 
 pub(crate) mod admin;
 mod copier;
-#[cfg(test)]
-mod fixtures;
 pub(crate) mod groups;
 pub(crate) mod monitor;
 mod peer;
@@ -19,12 +17,12 @@ use std::sync::{Arc, Mutex};
 
 use quire_engine::mirror::CopyProgress;
 use quire_protocol::TopicPartition;
+use quire_shard::Partitions;
+use quire_shard::clock::SystemClock;
 
-use crate::clock::SystemClock;
 use crate::cluster::ClusterView;
 use crate::config::Settings;
 use crate::coordinator::Coordinators;
-use crate::shard::Partitions;
 use crate::shutdown::Stopping;
 use admin::MirrorAdmin;
 use groups::GroupCopier;
@@ -61,7 +59,7 @@ pub(crate) fn start(
         sources: sources.collect(),
         progress: Mutex::default(),
     });
-    crate::threads::spawn_task("mirror-copier", copier::run(mirrors.clone(), stopping.clone()));
+    quire_base::threads::spawn_task("mirror-copier", copier::run(mirrors.clone(), stopping.clone()));
     let groups = GroupCopier::start(mirrors.clone(), coordinators, stopping);
     MirrorAdmin::start(mirrors, groups, stopping.clone())
 }

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use quire_engine::controller::image::Topic;
 use quire_protocol::{BrokerId, TopicPartition};
+use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep};
 
 use super::admin::{MirrorAdmin, copying_by_source, missing_section};
 use super::status::partitions_of;
 use crate::findings::{Finding, HealthCheck, RoundedDuration};
-use crate::metadata_log::Metadata;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The lag, and the age of the group offsets, that is a finding.

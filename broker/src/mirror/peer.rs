@@ -15,9 +15,9 @@ use quire_protocol::rpc::peer::{
 use quire_protocol::{
     BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition, limits,
 };
+use quire_shard::metadata_log::Metadata;
 
 use super::admin::{MirrorAdmin, missing_section};
-use crate::metadata_log::Metadata;
 use crate::peers::{failure, request_kind};
 
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(2);

@@ -12,14 +12,14 @@ use quire_engine::controller::image::Topic;
 use quire_engine::controller::mirrors::{MirrorRequest, MirrorState};
 use quire_engine::mirror::promotion::{Obstacle, SourceLogBounds, TopicSurvey, check_promotion};
 use quire_protocol::{Offset, PartitionIndex, TopicId, limits};
+use quire_shard::error::Result;
+use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::admin::{MirrorAdmin, copying_by_source, not_possible, topic_names};
 use super::peer::first_sentences;
 use super::source::{OffsetSpec, ResponseError, Source, SourceError, SourceMetadata, explain};
 use super::status::partitions_of;
-use crate::error::Result;
-use crate::metadata_log::Metadata;
 
 /// How long the source's ends must stand still. A producer that pauses for longer is not noticed.
 const QUIET_TIME: Duration = Duration::from_secs(2);
@@ -251,9 +251,9 @@ fn missing_leader(image: &Image, id: TopicId) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use quire_engine::controller::Request;
+    use quire_shard::testing::SharedMetadata;
 
     use super::*;
-    use crate::replication::tests::SharedMetadata;
 
     #[test]
     fn large_promotion_is_split_into_requests_that_the_controller_accepts() {

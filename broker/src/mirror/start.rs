@@ -3,12 +3,12 @@
 use quire_engine::controller::CreateTopic;
 use quire_engine::controller::mirrors::{MirrorState, StartMirror};
 use quire_protocol::is_internal_topic;
+use quire_shard::error::{RequestError, Result};
+use quire_shard::metadata_log::Metadata;
 
 use super::admin::{MirrorAdmin, TopicSelection, not_possible};
 use super::settings::copy_settings;
 use super::source::{ResponseError, SourceMetadata, SourceTopic, explain};
-use crate::error::{RequestError, Result};
-use crate::metadata_log::Metadata;
 
 /// A client's request to start mirrors.
 pub(crate) struct StartRequest {

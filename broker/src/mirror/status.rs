@@ -149,8 +149,9 @@ fn group_offsets(reports: &BrokerReports, source: &str) -> GroupCopyStatus {
 
 #[cfg(test)]
 mod tests {
+    use quire_shard::testing::SharedMetadata;
+
     use super::*;
-    use crate::replication::tests::SharedMetadata;
 
     #[test]
     fn pages_list_each_partition_once() {

@@ -10,9 +10,9 @@ use quire_engine::controller::image::Topic;
 use quire_engine::controller::mirrors::MirrorRequest;
 use quire_engine::mirror::{SourceIdentity, find_mismatch};
 use quire_protocol::TopicId;
+use quire_shard::metadata_log::{Metadata, ProposeError};
 
 use super::admin::{MirrorAdmin, copying_by_source, topic_names};
-use crate::metadata_log::{Metadata, ProposeError};
 
 const INTERVAL: Duration = Duration::from_secs(3);
 

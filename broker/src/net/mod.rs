@@ -1,8 +1,6 @@
-//! Sockets, the QUIC endpoints on them, and a client for HTTP.
+//! Sockets, and the QUIC endpoints on them.
 
 pub(crate) mod endpoint;
-pub(crate) mod http;
 pub(crate) mod reset;
-pub mod tcp;
 
 pub(crate) use quire_transport::sockets;

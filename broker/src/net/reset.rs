@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use quinn::crypto::{CryptoError, HmacKey};
 use quinn::{ConnectionId, ConnectionIdGenerator};
-
-use crate::random::random;
+use quire_base::random::random;
 
 const CONNECTION_ID_LEN: usize = 8;
 

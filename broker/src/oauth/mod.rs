@@ -12,12 +12,12 @@ mod token;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quire_base::log_throttle::LogThrottle;
 use quire_protocol::Timestamp;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::config::{Config, KeySource, OAuthConfig, Settings};
-use crate::log_throttle::LogThrottle;
 use keys::KeySet;
 pub(crate) use token::{TokenError, VerifiedToken};
 

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use http_body_util::Full;
 use hyper::{Method, header};
+use quire_base::http::{Url, read_bearer_token};
+use quire_base::threads::blocking;
+use quire_base::tls::client_config;
+use quire_base::whole_file;
 use quire_protocol::limits;
 use rustls::ClientConfig;
 
 use super::keys::KeySet;
 use crate::config::{KeySource, OAuthConfig};
-use crate::net::http::{Url, read_bearer_token};
-use crate::threads::blocking;
-use crate::tls::https;
-use crate::whole_file;
 
 /// A download fails after this time without progress.
 const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -43,7 +43,7 @@ pub(super) async fn tls_config(url: &Url, config: &OAuthConfig) -> Result<Option
         return Ok(None);
     }
     let authorities = config.authorities.as_ref().map(|path| path.to_string_lossy().into_owned());
-    blocking(move || https::client_config(authorities.as_deref(), "oauth.authorities", None)).await.map(Some)
+    blocking(move || client_config(authorities.as_deref(), "oauth.authorities", None)).await.map(Some)
 }
 
 /// Reads the authorities and the bearer token for each load, so changed files need no restart.

@@ -8,13 +8,13 @@ use aws_lc_rs::rsa::KeySize;
 use aws_lc_rs::signature::{self, EcdsaKeyPair, Ed25519KeyPair, KeyPair, RsaKeyPair};
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD as BASE64, Engine};
 use futures_util::future::join_all;
+use quire_base::http::Url;
 use quire_engine::rng::{Random, SplitMix64};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::time::sleep;
 
 use super::*;
-use crate::net::http::Url;
 
 const NOW: Timestamp = Timestamp(1_000_000);
 

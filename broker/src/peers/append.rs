@@ -9,13 +9,13 @@ use quire_protocol::batch::BatchHeader;
 use quire_protocol::rpc::peer::response;
 use quire_protocol::stream::Acks;
 use quire_protocol::{BrokerId, TopicPartition};
+use quire_shard::error::{RequestError, Result};
+use quire_shard::metadata_log::Metadata;
+use quire_shard::{Partitions, Permit, ProduceRequest};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::PeerError;
-use crate::error::{RequestError, Result};
-use crate::metadata_log::Metadata;
-use crate::shard::{Partitions, Permit, ProduceRequest};
 
 const COMMIT_TIME_MAX: Duration = Duration::from_secs(5);
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(6);

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::select_ok;
 use quinn::{Connection, Endpoint, VarInt};
+use quire_base::random::random;
 use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::peer::{self, HelloRequest, HelloResponse, request, response};
 use quire_protocol::{BrokerId, limits};
@@ -15,7 +16,6 @@ use tokio::time::{Instant, timeout};
 use super::lane::Lane;
 use super::{PeerError, PeersInner, lookup, message};
 use crate::config::HostPort;
-use crate::random::random;
 use crate::tls::peers::{PeerIdentity, RevokedSerials, broker_name};
 
 /// A connection that is reestablished on demand.

@@ -33,6 +33,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quinn::{Endpoint, RecvStream, SendStream};
+use quire_base::log_throttle::LogThrottle;
 use quire_protocol::rpc::peer::{self, request, response};
 use quire_protocol::stream::StreamKind;
 use quire_protocol::{BrokerId, ErrorCode, limits};
@@ -40,7 +41,6 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::config::HostPort;
-use crate::log_throttle::LogThrottle;
 use crate::net::endpoint;
 use crate::net::endpoint::HeldSocket;
 use crate::net::endpoint::close_code;
@@ -204,7 +204,7 @@ impl Peers {
     pub(crate) fn serve(&self) {
         self.shared.routes().is_serving = true;
         let _on_control = self.shared.control.enter();
-        crate::threads::spawn_task("accept-peers", accept::accept_all(Arc::clone(&self.shared)));
+        quire_base::threads::spawn_task("accept-peers", accept::accept_all(Arc::clone(&self.shared)));
     }
 
     /// This broker's id.

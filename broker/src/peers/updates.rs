@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use quire_engine::controller::Image;
 use quire_protocol::BrokerId;
+use quire_shard::metadata_log::Metadata;
 
 use super::Peers;
 use crate::config::HostPort;
-use crate::metadata_log::Metadata;
 use crate::tls::peers::RevokedSerials;
 
 /// Keeps the connections to other brokers in line with the metadata, until the metadata is closed.

@@ -17,11 +17,11 @@ use quire_engine::controller::proposals::RaftTerm;
 use quire_engine::controller::{Image, Level, Record, Request};
 use quire_engine::machine::EventMachine;
 use quire_protocol::{BrokerId, Timestamp, limits};
+use quire_shard::clock::sleep_or_forever;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::{Attempt, Node, RaftMetadata};
-use crate::clock::sleep_or_forever;
 
 /// A broker's heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -9,11 +9,11 @@ use quire_engine::controller::proposals::{
 };
 use quire_engine::controller::{Conflict, Image, Request, Response};
 use quire_protocol::limits;
+use quire_shard::clock::Clock;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::active::RegistrationIndexes;
 use super::types::{LogId, StoredMembership};
-use crate::clock::Clock;
 
 /// The driver, shared between openraft's state machine and the callers that propose.
 pub(super) type SharedDriver = Arc<Mutex<Driver>>;

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{InitializeError, RaftError};
+use quire_shard::metadata_log::ProposeError;
 
 use super::{Node, RaftMetadata};
-use crate::metadata_log::ProposeError;
 
 impl RaftMetadata {
     /// Initializes the log with this node as its only voter. Does nothing if it is already initialized.

@@ -15,10 +15,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::storage::IOFlushed;
 use prost::Message;
+use quire_base::RESOLVED_TARGET;
+use quire_base::threads;
 use quire_protocol::batch::{self, BatchBuilder, BatchHeader, Compression, Records, TimestampType};
 use quire_protocol::frame::{self, FrameHeader};
 use quire_protocol::rpc::raft as wire;
 use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits};
+use quire_shard::clock::{Clock, Now};
 use quire_storage::{
     AppendContext, AppendErrorKind, CloseError, JobOptions, Log, LogOptions, NewBatch, OpenError,
     RecoveryReport, Residency, probe_disk_space, shortage_of,
@@ -29,9 +32,6 @@ use super::files::Files;
 use super::reserve::DiskReserve;
 use super::types::{Entry, LogId, Types, Vote};
 use super::wire as convert;
-use crate::clock::{Clock, Now};
-use crate::findings::RESOLVED_TARGET;
-use crate::threads;
 
 const METADATA_PARTITION: TopicPartition =
     TopicPartition { topic: TopicId::METADATA, partition: PartitionIndex(0) };

@@ -7,17 +7,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quire_base::threads::blocking;
 use quire_engine::Time;
 use quire_engine::controller::rebuild::{self, FencedSince, Plan, RebuildBlocker};
 use quire_engine::controller::usage::Usage;
 use quire_engine::controller::{Image, Request};
 use quire_protocol::{BrokerId, TopicPartition};
+use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::ClusterView;
 use crate::findings::{Finding, HealthCheck, RoundedDuration};
-use crate::metadata_log::Metadata;
-use crate::threads::blocking;
 use crate::usage::{self, ReplicaSizes};
 use stalls::StallTracker;
 

@@ -13,11 +13,11 @@ use quire_protocol::replicate::{FollowerMessage, LeaderMessage};
 use quire_protocol::stream::StreamError;
 use quire_protocol::stream::StreamKind;
 use quire_protocol::{TopicPartition, limits};
+use quire_shard::metadata_log::Metadata;
+use quire_shard::{Event, FetchedFrames, Router, Uplink};
 use tokio::io::AsyncReadExt;
 
-use crate::metadata_log::Metadata;
 use crate::peers::Peers;
-use crate::shard::{Event, FetchedFrames, Router, Uplink};
 
 #[derive(Debug, thiserror::Error)]
 enum StreamEnd {

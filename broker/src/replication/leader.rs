@@ -16,13 +16,11 @@ use quire_protocol::frame::Chain;
 use quire_protocol::replicate::{FollowerMessage, LeaderMessage};
 use quire_protocol::stream::StreamError;
 use quire_protocol::{BrokerId, Offset, limits};
+use quire_shard::feed::{Feed, Next, Requests, TooManyPartitions};
+use quire_shard::{Downlink, Partitions};
 use quire_storage::{ReadError, Slice};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
-
-use crate::shard::{Downlink, Partitions};
-
-use super::feed::{Feed, Next, Requests, TooManyPartitions};
 
 const WRITE_BUFFER_BYTES: usize = 1024 * 1024;
 

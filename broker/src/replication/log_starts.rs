@@ -5,11 +5,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quire_protocol::rpc::peer::{LogStartsRequest, LogStartsResponse, request, response};
 use quire_protocol::{BrokerId, ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition};
+use quire_shard::metadata_log::Metadata;
+use quire_shard::{LatePartitions, Partitions};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::metadata_log::Metadata;
 use crate::peers::{PeerError, Peers, request_kind};
-use crate::shard::{LatePartitions, Partitions};
 
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -3,26 +3,25 @@
 //! `follower` keeps one replicate stream for each shard and leader, and `leader` serves the other end.
 //! `proposals` sends ISR changes and suspect reports to the controller. `repair` fetches and serves the frames for holes.
 
-pub(crate) mod feed;
 mod follower;
 mod leader;
 pub(crate) mod log_starts;
 mod proposals;
 mod repair;
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use quire_protocol::{BrokerId, LeaderEpoch, TopicPartition};
+use quire_shard::metadata_log::Metadata;
+use quire_shard::{Outgoing, Partitions};
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
 
-use crate::metadata_log::Metadata;
 use crate::peers::{Peers, request_kind};
 use crate::replication::proposals::{propose_isr_change, report_suspect_leader};
-use crate::shard::{Outgoing, Partitions};
 
 pub use follower::split;
 

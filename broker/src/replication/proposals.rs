@@ -6,9 +6,8 @@ use std::time::Duration;
 use quire_engine::controller::{ChangeInSync, Image, Request, Response};
 use quire_engine::replication::IsrProposal;
 use quire_protocol::{BrokerId, LeaderEpoch, TopicPartition};
-
-use crate::metadata_log::{Metadata, ProposeError};
-use crate::shard::{Assignment, Event, Outcome, Router};
+use quire_shard::metadata_log::{Metadata, ProposeError};
+use quire_shard::{Assignment, Event, Outcome, Router};
 
 /// Minimum time between two reports that one replica may lack committed records.
 const SUSPECT_REPORT_INTERVAL: Duration = Duration::from_millis(500);

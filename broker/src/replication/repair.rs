@@ -8,11 +8,11 @@ use quire_protocol::rpc::peer::{RepairRequest, RepairResponse, RepairSource, req
 use quire_protocol::{
     BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition, limits,
 };
+use quire_shard::{Event, Partitions, RepairFrames, Router};
 use quire_storage::{CompactionBounds, SourceState};
 
 use super::split;
 use crate::peers::{Peers, failure};
-use crate::shard::{Event, Partitions, RepairFrames, Router};
 
 const PIECE_BYTES_MAX: usize = limits::PEER_MESSAGE_BYTES_MAX / 2;
 /// A source stops after the frame that takes it beyond the size of one read.

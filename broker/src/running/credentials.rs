@@ -5,17 +5,17 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
+use quire_base::threads::blocking;
 use quire_engine::controller::{Image, Request};
+use quire_shard::clock::SystemClock;
+use quire_shard::metadata_log::{Metadata, ProposeError};
 use quire_storage::disk::{Disk, OsDisk};
 
 use super::error::StartError;
-use crate::clock::SystemClock;
 use crate::cluster::{self, Cluster, ClusterError, WaitLogger};
 use crate::config::Settings;
 use crate::identity::{BrokerIdentity, DataDirectory};
-use crate::metadata_log::{Metadata, ProposeError};
 use crate::raft::offline;
-use crate::threads::blocking;
 use crate::tls::authority::{Authority, Subject};
 use crate::tls::certificates::{ADMINISTRATOR, CertificatesError, Identity};
 use crate::tls::external::External;

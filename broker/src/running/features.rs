@@ -3,6 +3,8 @@
 use std::sync::{Arc, OnceLock};
 
 use quire_engine::group::GroupSettings;
+use quire_shard::LatePartitions;
+use quire_shard::metadata_log::Metadata;
 
 use super::opening::OpenStorage;
 use crate::archive::reader::ArchiveReader;
@@ -13,10 +15,8 @@ use crate::config::Settings;
 use crate::coordinator::Coordinators;
 use crate::handlers::features::Features;
 use crate::handlers::{group_lag, login};
-use crate::metadata_log::Metadata;
 use crate::metrics::Metrics;
 use crate::producer_ids::ProducerIds;
-use crate::shard::LatePartitions;
 use crate::share::{ShareOptions, Shares};
 use crate::shutdown::Stopping;
 use crate::status::BrokerStatus;

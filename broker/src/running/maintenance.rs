@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quire_base::threads::blocking;
+
 use super::outages::Outages;
 use crate::handlers::context::Context;
 use crate::handlers::resources;
 use crate::process;
-use crate::threads::blocking;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 

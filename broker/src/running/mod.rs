@@ -10,6 +10,8 @@ mod listening;
 mod maintenance;
 mod opening;
 mod outages;
+#[cfg(test)]
+mod shard_tests;
 mod thread_delay;
 
 use std::fmt;
@@ -17,27 +19,28 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quire_base::threads;
 use quire_engine::controller::Image;
 use quire_protocol::{BrokerId, limits};
+use quire_shard::clock::{Clock, SystemClock};
+use quire_shard::metadata_log::{Metadata, ProposalThrottle};
 use quire_storage::disk::Disk;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::audit::Event;
-use crate::clock::{Clock, SystemClock};
 use crate::config::{Settings, local_connect_address};
 use crate::handlers::context::{Context, MemoryBudgets};
 use crate::handlers::features::Features;
 use crate::listeners::http::AdminServer;
 use crate::listeners::kafka::{self, KafkaServer};
 use crate::listeners::native::{NativeListener, NativeServer};
-use crate::metadata_log::{Metadata, ProposalThrottle};
 use crate::metrics::Metrics;
 use crate::progress::{StartPhase, StartProgress};
 use crate::shutdown::{ActiveCount, ShutdownReport, StopBudget, StopSignal, Stopping};
 use crate::tls::clients;
 use crate::tls::token::JoinToken;
-use crate::{cluster, descriptors, threads};
+use crate::{cluster, descriptors};
 use credentials::{open_data_directory, set_up_tls};
 use listening::{bind_admin, bind_kafka};
 use opening::{ClosedLogs, LogOpener, OpenStorage};

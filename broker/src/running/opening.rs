@@ -2,25 +2,25 @@
 
 use std::sync::Arc;
 
+use quire_base::random::random;
 use quire_engine::controller::image::KafkaAddress;
 use quire_engine::controller::{Level, RegisterBroker};
+use quire_shard::clock::SystemClock;
+use quire_shard::metadata_log::Metadata;
+use quire_shard::{LatePartitions, Outgoing, ScrubOptions, Shards, ShardsOptions};
 use quire_storage::disk::Disk;
 use tokio::sync::{mpsc, watch};
 
 use super::credentials::{move_ca_key_to_metadata, start_certificate_renewal};
 use super::error::StartError;
 use super::features::{self, EarlyFeatures};
-use crate::clock::SystemClock;
 use crate::cluster::{Cluster, ClusterOptions};
 use crate::config::{HostPort, Settings};
 use crate::identity::DataDirectory;
-use crate::metadata_log::Metadata;
 use crate::metrics::Metrics;
 use crate::net::endpoint::HeldSocket;
 use crate::progress::{StartPhase, StartProgress};
-use crate::random::random;
 use crate::replication;
-use crate::shard::{LatePartitions, Outgoing, ScrubOptions, Shards, ShardsOptions};
 use crate::shutdown::StopBudget;
 use crate::tls::live::Tls;
 use crate::tls::member::BrokerCredentials;

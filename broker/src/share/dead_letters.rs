@@ -5,6 +5,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quire_base::budget::{Account, Budget};
+use quire_base::log_throttle::LogThrottle;
 use quire_engine::controller::Image;
 use quire_engine::controller::image::Topic;
 use quire_engine::group_config::ShareConfig;
@@ -14,17 +16,15 @@ use quire_protocol::dead_letter::{HEADERS, TOPIC_PREFIX, TOPIC_SETTING};
 use quire_protocol::rpc::peer::{DeadLettersRequest, DeadLettersResponse, request, response};
 use quire_protocol::topic_config::archive::is_on;
 use quire_protocol::{ErrorCode, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits};
+use quire_shard::Partitions;
+use quire_shard::clock::{Clock, SystemClock};
+use quire_shard::error::{RequestError, Result};
+use quire_shard::metadata_log::Metadata;
 
 use super::GroupAccount;
-use crate::budget::{Account, Budget};
-use crate::clock::{Clock, SystemClock};
 use crate::cluster::ClusterView;
-use crate::error::{RequestError, Result};
-use crate::log_throttle::LogThrottle;
-use crate::metadata_log::Metadata;
 use crate::peers::append::{append_as_leader, call_leader};
 use crate::peers::{failure, request_kind};
-use crate::shard::Partitions;
 
 /// A batch must fit one request between brokers.
 const BATCH_BYTES_MAX: usize = limits::PEER_MESSAGE_BYTES_MAX - 1024;

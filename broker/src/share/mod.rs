@@ -11,23 +11,23 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use futures_util::future::BoxFuture;
+use quire_base::budget::{Account, Budget, Reservation};
+use quire_base::log_throttle::LogThrottle;
+use quire_base::threads::spawn_task;
 use quire_protocol::{ErrorCode, Offset, TopicPartition};
+use quire_shard::clock::SystemClock;
+use quire_shard::error::{RequestError, Result};
+use quire_shard::{PartitionHandle, Partitions};
 
 use self::dead_letters::DeadLetters;
 pub(crate) use self::partition::{Attachment, Holder, LedShare, NextRead};
 use self::store::StateStore;
 pub(crate) use self::store::is_temporary;
 use crate::archive::reader::ArchiveReader;
-use crate::budget::{Account, Budget, Reservation};
-use crate::clock::SystemClock;
 use crate::cluster::ClusterView;
 use crate::coordinator::Coordinators;
-use crate::error::{RequestError, Result};
-use crate::log_throttle::LogThrottle;
 use crate::metrics::ShareMetrics;
-use crate::shard::{PartitionHandle, Partitions};
 use crate::shutdown::Stopping;
-use crate::threads::spawn_task;
 
 /// The estimated memory of a share partition with few runs, and of its task (bytes).
 const PARTITION_BYTES: usize = 4096;

@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures_util::future::BoxFuture;
+use quire_base::budget::Reservation;
+use quire_base::threads::spawn_task;
 use quire_engine::Time;
 use quire_engine::group_config::ShareConfig;
 use quire_engine::share::{
@@ -14,16 +16,14 @@ use quire_engine::share::{
 };
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{LeaderEpoch, Offset};
+use quire_shard::PartitionHandle;
+use quire_shard::clock::Clock;
+use quire_shard::error::{RequestError, Result};
+use quire_shard::metadata_log::Metadata;
 use tokio::sync::{Notify, oneshot};
 
 use super::{GroupAccount, Shares, lock};
 use crate::archive::reader::ArchiveCursor;
-use crate::budget::Reservation;
-use crate::clock::Clock;
-use crate::error::{RequestError, Result};
-use crate::metadata_log::Metadata;
-use crate::shard::PartitionHandle;
-use crate::threads::spawn_task;
 
 /// A session's member id. It equals only its own clones, so that no other session can use its locks by naming the member.
 #[derive(Debug, Clone)]

@@ -5,15 +5,15 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quire_base::threads::blocking;
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{ErrorCode, Offset};
+use quire_shard::error::Result;
 use quire_storage::{Residency, Slice};
 use tokio::time::sleep;
 
 use super::{LEADERS_ACCOUNT, LedShare, lock};
 use crate::archive::reader::ArchivedLog;
-use crate::error::Result;
-use crate::threads::blocking;
 
 /// The share partitions that hold a read for their dead letters at once.
 pub(super) const WRITERS_MAX: usize = 16;

@@ -9,10 +9,10 @@ use quire_protocol::rpc::peer::{
     LogPosition, ShareStatus, ShareStatusRequest, ShareStatusResponse, request, response,
 };
 use quire_protocol::{BrokerId, PartitionIndex, TopicId, TopicPartition, limits};
+use quire_shard::clock::Clock;
+use quire_shard::metadata_log::Metadata;
 
 use super::{Shares, lock};
-use crate::clock::Clock;
-use crate::metadata_log::Metadata;
 use crate::peers::request_kind;
 
 const PARTITIONS_PER_REQUEST: usize = 512;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use prost::Message;
+use quire_base::threads::spawn_task;
 use quire_engine::group::{Request, Response, ShareRequest, ShareResponse, ShareToken};
 use quire_engine::share::ShareState;
 use quire_protocol::rpc::peer::share_outcome::Kind;
@@ -15,14 +16,13 @@ use quire_protocol::rpc::peer::{
 use quire_protocol::{
     BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition, limits,
 };
+use quire_shard::error::{RequestError, Result};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
 use super::{LEADERS_ACCOUNT, lock};
 use crate::coordinator::Coordinators;
-use crate::error::{RequestError, Result};
 use crate::peers::{Peers, failure, request_kind};
-use crate::threads::spawn_task;
 
 /// How long a request is repeated. It outlasts a coordinator's failover, and ends before the request timeout of clients.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(15);

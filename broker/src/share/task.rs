@@ -3,17 +3,17 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use quire_base::budget::Reservation;
 use quire_engine::group::{ShareRequest, ShareResponse, ShareToken};
 use quire_engine::share::{SharePartition, ShareState};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset};
+use quire_shard::error::{RequestError, Result};
+use quire_shard::not_leader_error;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::partition::{LedShare, TokenStatus};
 use super::{InitialOffset, LEADERS_ACCOUNT, is_temporary, lock};
 use crate::archive::reader::ArchivedLog;
-use crate::budget::Reservation;
-use crate::error::{RequestError, Result};
-use crate::shard::not_leader_error;
 
 /// How often a partition without traffic applies changed settings, and is unloaded if it has no session.
 const TICK: Duration = Duration::from_secs(1);

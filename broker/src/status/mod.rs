@@ -10,13 +10,13 @@ use futures_util::future::join_all;
 use quire_engine::controller::{Image, rolling};
 use quire_protocol::rpc::peer::{StatusRequest, StatusResponse, request, response};
 use quire_protocol::{BrokerId, ErrorCode};
+use quire_shard::LatePartitions;
+use quire_shard::metadata_log::Metadata;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::metadata_log::Metadata;
 use crate::peers::{PeerError, Peers, request_kind};
 use crate::raft::RaftMetadata;
-use crate::shard::LatePartitions;
 
 /// A broker that lags by more than this many entries is behind in the metadata log.
 const ENTRIES_BEHIND_MAX: u64 = 64;

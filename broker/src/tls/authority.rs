@@ -2,6 +2,8 @@
 
 use std::time::{Duration, SystemTime};
 
+use quire_base::hex::hex;
+use quire_base::random::random;
 use quire_engine::controller::logins::Series;
 use quire_protocol::{AUTHORITY_NAME, Timestamp};
 use rcgen::{
@@ -10,8 +12,6 @@ use rcgen::{
 };
 
 use super::parsed::{CertificateInfo, SERIAL_WITH_SERIES_LEN};
-use crate::hex::hex;
-use crate::random::random;
 
 pub(crate) const AUTHORITY_LIFETIME: Duration = Duration::from_secs(3650 * 24 * 3600);
 pub(crate) const LEAF_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);

@@ -6,13 +6,13 @@
 use std::io;
 use std::path::PathBuf;
 
+use quire_base::hex::hex;
+use quire_base::random::random;
 use quire_engine::controller::logins::Series;
 
 use super::authority::{self, Authority, Subject};
 use super::folder::{FileKind, Folder};
-use crate::hex::hex;
 use crate::net::reset::ResetKey;
-use crate::random::random;
 
 /// The principal of the administrator certificate that is created with the authority.
 pub(crate) const ADMINISTRATOR: &str = "admin";

@@ -3,9 +3,13 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use quire_base::threads::blocking;
 use quire_engine::controller::logins::{LoginRequest, Logins};
 use quire_engine::controller::{Feature, Request};
 use quire_protocol::{ErrorCode, Timestamp};
+use quire_shard::clock::SystemClock;
+use quire_shard::error::RequestError;
+use quire_shard::metadata_log::Metadata;
 
 use super::authority::{PublicKey, Subject};
 use super::clients::BrokerCertificate;
@@ -16,10 +20,6 @@ use super::peers::RevokedSerials;
 use super::renewal::Step;
 use super::signer::{Authorities, SignError, Signer};
 use super::trust::Trust;
-use crate::clock::SystemClock;
-use crate::error::RequestError;
-use crate::metadata_log::Metadata;
-use crate::threads::blocking;
 
 /// The TLS state that all of a broker's handshakes share. Each part can be replaced while the broker runs.
 #[derive(Debug, Clone)]

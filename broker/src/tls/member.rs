@@ -13,6 +13,9 @@
 
 use std::path::Path;
 
+use quire_base::hex::{hex, unhex};
+use quire_base::random::random;
+use quire_protocol::BrokerId;
 use rcgen::KeyPair;
 
 use super::authority::{self, PublicKey};
@@ -20,10 +23,7 @@ use super::certificates::{self, CertificatesError, Identity, admin_subject};
 use super::folder::{FileKind, Folder};
 use super::peers::broker_subject;
 use super::seal::SealKey;
-use crate::hex::{hex, unhex};
 use crate::net::reset::ResetKey;
-use crate::random::random;
-use quire_protocol::BrokerId;
 
 /// The certificates and keys of a cluster member.
 #[derive(Debug, Clone)]

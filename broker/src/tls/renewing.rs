@@ -9,9 +9,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quire_base::RESOLVED_TARGET;
+use quire_base::threads::blocking;
 use quire_engine::controller::Image;
 use quire_protocol::rpc::peer::RenewRequest;
 use quire_protocol::{BrokerId, limits};
+use quire_shard::clock::Clock;
 
 use super::authority::{self, PublicKey, Subject};
 use super::certificates::{ADMINISTRATOR, Identity};
@@ -20,9 +23,6 @@ use super::live::Certificates;
 use super::member::{self, BrokerCredentials};
 use super::peers::broker_subject;
 use super::renewal;
-use crate::clock::Clock;
-use crate::findings::RESOLVED_TARGET;
-use crate::threads::blocking;
 
 /// The interval between checks of the files and expiry dates.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);

@@ -5,20 +5,11 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use quire_base::tls::system_roots;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use x509_parser::extensions::ParsedExtension;
 use x509_parser::prelude::{FromDer, X509Certificate};
-
-/// Loads the roots in `SSL_CERT_FILE` or the system's bundle, or else those of the platform's store. Blocking.
-///
-/// Other files in the bundle's directory are not trusted, because servers keep their own certificates there.
-pub(crate) fn system_roots() -> Vec<CertificateDer<'static>> {
-    match openssl_probe::probe().cert_file {
-        Some(bundle) => rustls_native_certs::load_certs_from_paths(Some(&bundle), None).certs,
-        None => rustls_native_certs::load_native_certs().certs,
-    }
-}
 
 /// Certificates in any order. Unparsable ones are skipped.
 #[derive(Debug, Clone, Default)]

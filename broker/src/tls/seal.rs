@@ -7,13 +7,14 @@
 //! from a passphrase with PBKDF2 (kind 1), which is safe even if a disk is stolen. The bytes before the sealed key,
 //! and the cluster's id, are authenticated as associated data.
 
-use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
-use aws_lc_rs::pbkdf2;
 use std::fmt;
 use std::num::NonZeroU32;
 
+use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
+use aws_lc_rs::pbkdf2;
+use quire_base::random::random;
+
 use super::authority::Authority;
-use crate::random::random;
 
 const VERSION: u8 = 1;
 const SALT_LEN: usize = 16;

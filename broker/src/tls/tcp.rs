@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use quire_base::tls::provider;
 use rustls::{ClientConfig, ServerConfig};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::clients::{BrokerCertificate, CertificateResolver, build_verifier};
-use super::issuers::{self, Issuers, TlsError};
+use super::issuers::{Issuers, TlsError};
 use super::trust::Trust;
 
 /// Returns the server configuration. Each handshake uses the current certificate and trust.
@@ -47,12 +47,4 @@ pub(crate) fn client_config(
     let Some((certificate, key)) = identity else { return Ok(Arc::new(builder.with_no_client_auth())) };
     let chain = CertificateDer::pem_slice_iter(certificate.as_bytes()).collect::<Result<_, _>>()?;
     Ok(Arc::new(builder.with_client_auth_cert(chain, PrivateKeyDer::from_pem_slice(key.as_bytes())?)?))
-}
-
-pub(super) fn provider() -> Arc<CryptoProvider> {
-    let mut provider = Arc::unwrap_or_clone(issuers::provider());
-    provider
-        .cipher_suites
-        .extend(aws_lc_rs::DEFAULT_CIPHER_SUITES.iter().filter(|suite| suite.tls13().is_none()));
-    Arc::new(provider)
 }

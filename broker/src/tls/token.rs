@@ -5,11 +5,10 @@
 use std::fmt;
 use std::str::FromStr;
 
+use quire_base::hex::{hex, unhex};
+use quire_base::random::random;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
-
-use crate::hex::{hex, unhex};
-use crate::random::random;
 
 const PREFIX: &str = "quire-join-1-";
 const LEN: usize = 16;

@@ -9,8 +9,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use metrics::Counter;
+use quire_base::threads;
 use quire_protocol::batch::{BatchHeader, Header, Records};
 use quire_protocol::{Offset, limits};
+use quire_shard::ProduceReply;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::export::{ExportReporter, Exporter};
@@ -19,8 +21,6 @@ use super::parent::TraceParent;
 use crate::findings::Findings;
 use crate::identity::BrokerIdentity;
 use crate::metrics::Metrics;
-use crate::shard::ProduceReply;
-use crate::threads;
 
 /// The limits for copies that wait to be read: total bytes, and count.
 const COPIED_BYTES_MAX: usize = 2 * limits::BATCH_BYTES_MAX;

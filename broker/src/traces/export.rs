@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use metrics::Counter;
 use prost::Message;
+use quire_base::random::random;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -11,7 +12,6 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::otlp::{Attribute, Request, Response, Span};
 use super::settings::ExportSettings;
 use crate::findings::{Finding, Findings, HealthCheck};
-use crate::random::random;
 
 /// The first retry backoff; it doubles with each retry.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);

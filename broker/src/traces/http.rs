@@ -8,10 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Method, Request, header};
+use quire_base::http::{HttpResponse, Url};
 use quire_protocol::batch::Compression;
 use rustls::ClientConfig;
-
-use crate::net::http::{HttpResponse, Url};
 
 /// The limit for the body of a response.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024;

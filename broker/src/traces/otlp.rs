@@ -175,7 +175,7 @@ mod tests {
             status: Some(Status { message: "m".into(), code: STATUS_ERROR }),
         };
         assert_eq!(
-            crate::hex::hex(&Request::new(vec![Attribute::text("r", "")], vec![span]).encode_to_vec()),
+            quire_base::hex::hex(&Request::new(vec![Attribute::text("r", "")], vec![span]).encode_to_vec()),
             "0a6a0a090a070a017212020a00125d0a070a05717569726512520a100101010101010101010101010101010112\
              0802020202020202021a03613d62220803030303030303032a016e300239040000000000000041050000000000\
              00004a070a0169120218007a0512016d1802"

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use crate::hex::{hex, unhex};
-use crate::random::random;
+use quire_base::hex::{hex, unhex};
+use quire_base::random::random;
 
 /// Identifies a span to its children.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

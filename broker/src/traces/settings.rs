@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quire_base::hex::unhex;
+use quire_base::http::Url;
+use quire_base::tls::client_config;
+
 use super::http::Collector;
-use crate::hex::unhex;
-use crate::net::http::Url;
-use crate::tls::https;
 
 /// Largest count, and longest time (ms), that a variable may give.
 const NUMBER_MAX: u64 = 1_000_000;
@@ -74,11 +75,7 @@ impl OtelVariables<'_> {
         let tls = url
             .is_secure
             .then(|| {
-                https::client_config(
-                    authority.as_deref(),
-                    "OTEL_EXPORTER_OTLP_CERTIFICATE",
-                    certificate.zip(key),
-                )
+                client_config(authority.as_deref(), "OTEL_EXPORTER_OTLP_CERTIFICATE", certificate.zip(key))
             })
             .transpose()?;
         let is_gzip = self.one_of(&self.exporter_variable("COMPRESSION"), &["none", "gzip"])? == "gzip";

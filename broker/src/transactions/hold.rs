@@ -4,9 +4,9 @@ use futures_util::future::join_all;
 use quire_engine::archive::cut::CutId;
 use quire_engine::transaction::request::Request;
 use quire_protocol::{LeaderEpoch, TopicPartition};
+use quire_shard::error::Result;
 
 use super::Transactions;
-use crate::error::Result;
 
 impl Transactions {
     /// Returns once no commit of these coordinators has only some of its markers.

@@ -9,15 +9,15 @@ use futures_util::future::join_all;
 use quire_engine::transaction::request::{MarkerOutcome, MarkerStatus, Markers, Participant, Request};
 use quire_protocol::batch::Marker;
 use quire_protocol::{BrokerId, limits};
+use quire_shard::Partitions;
+use quire_shard::clock::{Clock, SystemClock};
+use quire_shard::error::Result;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::{Transactions, peer};
-use crate::clock::{Clock, SystemClock};
 use crate::coordinator::Coordinators;
-use crate::error::Result;
-use crate::shard::Partitions;
 use crate::shutdown::Stopping;
 
 /// Writes markers to the partitions and groups that this broker leads.

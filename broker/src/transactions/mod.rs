@@ -12,6 +12,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use quire_base::log_throttle::LogThrottle;
+use quire_base::threads;
 use quire_engine::coordination::{Now, Rejection};
 use quire_engine::transaction::record::EndCause;
 use quire_engine::transaction::request::{
@@ -21,18 +23,16 @@ use quire_engine::transaction::request::{
 use quire_engine::transaction::{Notice, TransactionError, TransactionMachine, TransactionSettings};
 use quire_protocol::transaction::{TransactionNumber, TransactionOutcome};
 use quire_protocol::{BrokerId, ErrorCode, TRANSACTIONS_TOPIC, TopicPartition, limits};
+use quire_shard::Partitions;
+use quire_shard::clock::SystemClock;
+use quire_shard::error::{RequestError, Result};
+use quire_shard::metadata_log::Metadata;
 use tokio::sync::{mpsc, watch};
 
-use crate::clock::SystemClock;
 use crate::cluster::ClusterView;
 use crate::coordinator::{CoordinatorLocation, Coordinators, HostedCoordinator, Runners, topic};
-use crate::error::{RequestError, Result};
-use crate::log_throttle::LogThrottle;
-use crate::metadata_log::Metadata;
 use crate::peers::{Peers, request_kind};
-use crate::shard::Partitions;
 use crate::shutdown::Stopping;
-use crate::threads;
 use hanging::PartitionTransaction;
 use markers::MarkerWriter;
 

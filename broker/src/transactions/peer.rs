@@ -14,9 +14,9 @@ use quire_protocol::transaction::{TransactionErrorKind, TransactionNumber, Trans
 use quire_protocol::{
     BrokerId, ErrorCode, PartitionIndex, ProducerEpoch, ProducerId, Sequence, TopicId, TopicPartition, limits,
 };
+use quire_shard::error::{RequestError, Result};
 
 use super::Transactions;
-use crate::error::{RequestError, Result};
 use crate::peers::{PeerError, Peers, failure};
 
 /// The timeout of a request with markers. The leader has time to commit them, and the request ends before they are repeated.

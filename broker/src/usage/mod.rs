@@ -5,15 +5,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quire_base::threads::blocking;
 use quire_engine::controller::Image;
 use quire_engine::controller::usage::{DiskSpace, Usage};
 use quire_protocol::rpc::peer::{ReplicaSize, UsageRequest, UsageResponse, request, response};
 use quire_protocol::{BrokerId, PartitionIndex, TopicId, TopicPartition, limits};
+use quire_shard::{LatePartitions, Partitions};
 
 use crate::peers::{Peers, request_kind};
 use crate::process;
-use crate::shard::{LatePartitions, Partitions};
-use crate::threads::blocking;
 
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(2);
 /// An upper bound on a log's size, so that sums of reported sizes cannot overflow.

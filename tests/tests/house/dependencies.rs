@@ -55,8 +55,32 @@ const CRATE_RULES: &[CrateRules] = &[
         may_not_touch: &["quinn", "axum", "memmap2", "rand", "getrandom"],
     },
     CrateRules {
+        folder: "broker/base",
+        may_use: &["quire-protocol", "quire-transport"],
+        may_not_touch: &["memmap2", "axum", "quinn"],
+    },
+    CrateRules {
+        folder: "broker/kafka",
+        may_use: &["quire-protocol", "quire-engine", "quire-base"],
+        may_not_touch: &["memmap2", "axum", "quinn"],
+    },
+    CrateRules {
+        folder: "broker/shard",
+        may_use: &["quire-protocol", "quire-engine", "quire-storage", "quire-archive", "quire-base"],
+        may_not_touch: &["memmap2", "axum", "quinn", "rustls", "openraft"],
+    },
+    CrateRules {
         folder: "broker",
-        may_use: &["quire-protocol", "quire-transport", "quire-engine", "quire-storage", "quire-archive"],
+        may_use: &[
+            "quire-base",
+            "quire-kafka",
+            "quire-shard",
+            "quire-protocol",
+            "quire-transport",
+            "quire-engine",
+            "quire-storage",
+            "quire-archive",
+        ],
         may_not_touch: &["memmap2"],
     },
     CrateRules {
@@ -72,12 +96,12 @@ const CRATE_RULES: &[CrateRules] = &[
     CrateRules { folder: "tools/schema", may_use: &[], may_not_touch: ASYNC_AND_NETWORK },
     CrateRules {
         folder: "tools/command",
-        may_use: &["quire-schema", "quire-protocol", "quire-storage", "quire-broker", "quire-client"],
+        may_use: &["quire-schema", "quire-protocol", "quire-storage", "quire-base", "quire-client"],
         may_not_touch: FORBIDDEN_IN_TOOLS,
     },
     CrateRules {
         folder: "tools/console",
-        may_use: &["quire-protocol", "quire-client", "quire-command"],
+        may_use: &["quire-protocol", "quire-base", "quire-client", "quire-command"],
         // It uses rustls to serve HTTPS.
         may_not_touch: &["memmap2", "quinn"],
     },
@@ -91,7 +115,7 @@ const CRATE_RULES: &[CrateRules] = &[
         may_use: &[
             "quire-protocol",
             "quire-storage",
-            "quire-broker",
+            "quire-base",
             "quire-client",
             "quire-command",
             "quire-console",
@@ -104,6 +128,7 @@ const CRATE_RULES: &[CrateRules] = &[
         may_use: &[
             "quire-protocol",
             "quire-storage",
+            "quire-base",
             "quire-broker",
             "quire-client",
             "quire-command",
@@ -114,6 +139,14 @@ const CRATE_RULES: &[CrateRules] = &[
         ],
         may_not_touch: FORBIDDEN_IN_TOOLS,
     },
+];
+
+/// Each of these crates, and the only published crates that may depend on it, directly or through others. An edit compiles them again.
+const DEPENDENTS: &[(&str, &[&str])] = &[
+    ("quire-broker", &["client/testing", "tools"]),
+    ("quire-engine", &["broker/kafka", "broker/shard", "broker", "client/testing", "tools"]),
+    ("quire-kafka", &["broker", "client/testing", "tools"]),
+    ("quire-shard", &["broker", "client/testing", "tools"]),
 ];
 
 fn read_manifest(folder: &str) -> Table {
@@ -139,6 +172,24 @@ fn crates_respect_layers_and_dependency_bans() {
             );
             assert!(!krate.may_not_touch.contains(&name.as_str()), "{} may not touch {name}", krate.folder);
         }
+    }
+}
+
+/// Whether the crate in `folder` depends on this one of the workspace, directly or through others.
+fn depends_on(folder: &str, wanted: &str, workspace: &Value) -> bool {
+    dependencies(&read_manifest(folder), "dependencies").iter().any(|name| {
+        let folder = workspace["dependencies"][name].get("path").and_then(Value::as_str);
+        name == wanted || folder.is_some_and(|folder| depends_on(folder, wanted, workspace))
+    })
+}
+
+#[test]
+fn indirect_dependencies_follow_the_arrows() {
+    let workspace = &read_manifest(".")["workspace"];
+    for (name, allowed) in DEPENDENTS {
+        let folders = CRATE_RULES.iter().map(|krate| krate.folder);
+        let dependents: Vec<_> = folders.filter(|folder| depends_on(folder, name, workspace)).collect();
+        assert_eq!(dependents, *allowed, "these depend on {name}: see the arrows in ARCHITECTURE.md");
     }
 }
 

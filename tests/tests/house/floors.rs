@@ -8,7 +8,7 @@ const BROKER_SOURCES: &str = "broker/src/";
 
 /// The layers, from top to bottom. A module imports only lower layers. Unlisted modules are the lowest.
 const MODULE_LAYERS: &[&[&str]] = &[
-    &["lib", "catalog", "kubernetes", "recovery"],
+    &["lib", "catalog", "kafka_probe", "kubernetes", "recovery"],
     &["running"],
     &["listeners"],
     &["handlers"],
@@ -18,9 +18,9 @@ const MODULE_LAYERS: &[&[&str]] = &[
     &["cluster"],
     &["coordinator", "oauth", "replication", "status", "traces", "usage"],
     &["raft"],
-    &["kafka_wire", "peers"],
+    &["peers"],
     &["config"],
-    &["shard", "tls"],
+    &["tls"],
     &["net"],
 ];
 

@@ -14,6 +14,9 @@ const CRATE_FOLDERS: &[&str] = &[
     "broker/engine/",
     "broker/storage/",
     "broker/archive/",
+    "broker/base/",
+    "broker/kafka/",
+    "broker/shard/",
     "broker/",
     "client/",
     "client/testing/",
@@ -159,10 +162,16 @@ fn file_access_goes_through_the_disk_trait() {
     assert_none("storage reaches files through trait Disk", violating_lines(&storage, is_file_access));
 
     // Process statistics are not stored data.
-    let own_files =
-        ["broker/src/config/", "broker/src/tls/", "broker/src/process.rs", "broker/src/whole_file.rs"];
-    let broker: Vec<_> = shipped_files("broker/src/")
+    let own_files = [
+        "broker/src/config/",
+        "broker/src/tls/",
+        "broker/src/process.rs",
+        "broker/base/src/cgroup.rs",
+        "broker/base/src/whole_file.rs",
+    ];
+    let broker: Vec<_> = ["broker/src/", "broker/base/src/", "broker/kafka/src/", "broker/shard/src/"]
         .into_iter()
+        .flat_map(shipped_files)
         .filter(|file| !own_files.iter().any(|allowed| file.path.starts_with(allowed)))
         .collect();
     assert_none("the broker reaches files through storage", violating_lines(&broker, is_file_access));

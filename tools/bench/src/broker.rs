@@ -12,15 +12,13 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use clap::Args;
-use quire_broker::{Broker, Config};
 use quire_client::{Profile, Transport};
-use quire_command::embedded;
-use quire_command::failure::{Exit, Failure, describe_io};
+use quire_command::failure::{Failure, describe_io};
 use quire_command::flags::path_parser;
-use quire_command::output;
+use quire_command::local;
 use quire_drill::cluster::{Cluster, ClusterError, ClusterSetup, Node};
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
+use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::time::timeout;
 
@@ -34,50 +32,32 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 pub struct ServeArgs {
     /// Where the temporary folder is made
     #[arg(long, value_name = "DIR", value_parser = path_parser())]
-    data: Option<PathBuf>,
+    pub data: Option<PathBuf>,
 }
 
 /// The line that the child prints once it is ready.
 #[derive(Debug, Serialize, Deserialize)]
-struct ReadyMessage {
-    address: String,
-    admin: String,
-    data: PathBuf,
-    authority: String,
-    certificate: String,
-    key: String,
+pub struct ReadyMessage {
+    /// The URL for native clients.
+    pub address: String,
+    /// The address of the admin server.
+    pub admin: String,
+    /// The data directory.
+    pub data: PathBuf,
+    /// The certificate authority, as PEM.
+    pub authority: String,
+    /// An administrator's certificate, as PEM.
+    pub certificate: String,
+    /// The certificate's key, as PEM.
+    pub key: String,
 }
 
-/// Runs in the child: serves until standard input closes, then removes its data.
+/// Creates a data directory that is removed on drop, by default in the system's temporary folder.
 ///
 /// # Errors
-/// If the broker cannot start.
-pub async fn serve(args: &ServeArgs) -> Result<Exit, Failure> {
-    let folder = temporary_folder(args.data.as_deref())?;
-    let mut config = Config::new(folder.path());
-    config.network.listen = ([127, 0, 0, 1], 0).into();
-    config.admin_listen = Some(([127, 0, 0, 1], 0).into());
-    // Free a repetition's files at once, so that they do not affect the next one.
-    config.deletion_grace = Duration::ZERO;
-    let broker = Broker::from_config(config).await.map_err(|error| embedded::start_failure(&error))?;
-    let credentials = broker.credentials();
-    output::print_json(&ReadyMessage {
-        address: format!("quire://{}", broker.address()),
-        admin: broker.admin_address().expect("the admin listener is configured").to_string(),
-        data: folder.path().to_owned(),
-        authority: credentials.authority_pem,
-        certificate: credentials.certificate_pem,
-        key: credentials.key_pem,
-    })?;
-    // A read error counts as the end of input.
-    let _ = tokio::io::stdin().read_to_end(&mut Vec::new()).await;
-    let report = broker.shutdown().await;
-    folder.close().map_err(|error| Failure::failed(format!("the data stays: {}", describe_io(&error))))?;
-    Ok(if report.clean { Exit::Done } else { Exit::Failed })
-}
-
-fn temporary_folder(within: Option<&Path>) -> Result<tempfile::TempDir, Failure> {
-    let Some(within) = within else { return embedded::temporary_folder() };
+/// If the parent folder is not writable.
+pub fn temporary_folder(within: Option<&Path>) -> Result<tempfile::TempDir, Failure> {
+    let Some(within) = within else { return local::temporary_folder() };
     let folder = tempfile::Builder::new().prefix("quire-bench-").tempdir_in(within);
     folder.map_err(|error| Failure::file(within, &error).hint("choose another with --data DIR"))
 }

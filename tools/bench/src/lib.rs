@@ -42,6 +42,7 @@ use std::io::{self, IsTerminal};
 use std::sync::Arc;
 
 use clap::Subcommand;
+use futures_util::future::LocalBoxFuture;
 use quire_client::{Profile, Transport};
 use quire_command::choice::ClusterChoice;
 use quire_command::connect;
@@ -105,18 +106,21 @@ pub enum BenchCommand {
     Hold(HoldArgs),
 }
 
-/// Runs a `quire bench` subcommand.
+/// Runs `quire bench serve`.
+pub type ServeFn = fn(&ServeArgs) -> LocalBoxFuture<'_, Result<Exit, Failure>>;
+
+/// Runs a `quire bench` subcommand. `serve` runs a broker in this process, because this crate does not depend on the broker.
 ///
 /// # Errors
 /// If the flags conflict, or the broker cannot be started, reached or read.
-pub async fn run(choice: &ClusterChoice, command: &BenchCommand) -> Result<Exit, Failure> {
+pub async fn run(choice: &ClusterChoice, command: &BenchCommand, serve: ServeFn) -> Result<Exit, Failure> {
     let (scenario, args) = match command {
         BenchCommand::Produce(args) => (Scenario::Produce, args),
         BenchCommand::Consume(args) => (Scenario::Consume, args),
         BenchCommand::EndToEnd(args) => (Scenario::EndToEnd, args),
         BenchCommand::Mixed(args) => (Scenario::Mixed, args),
         BenchCommand::Compare(args) => return compare::run(args),
-        BenchCommand::Serve(args) => return broker::serve(args).await,
+        BenchCommand::Serve(args) => return serve(args).await,
         BenchCommand::Hold(args) => return warm_up::hold_memory(args).await,
     };
     let profile = cluster_profile(choice, args)?;

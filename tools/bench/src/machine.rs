@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::thread::available_parallelism;
 
-use quire_broker::config::cgroup::Cgroup;
+use quire_base::cgroup::Cgroup;
 
 use super::report::Machine;
 

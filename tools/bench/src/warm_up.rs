@@ -14,7 +14,7 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Args;
-use quire_broker::config::cgroup::Cgroup;
+use quire_base::cgroup::Cgroup;
 use quire_command::failure::{Exit, Failure, describe_io};
 use quire_command::output;
 use quire_storage::PrefaultedMemory;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use http_body_util::{BodyExt, Limited};
 use hyper::{Request, Response, header};
 use hyper_util::rt::TokioIo;
-use quire_broker::tcp;
+use quire_base::tcp;
 use tokio::net::TcpStream;
 
 const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;

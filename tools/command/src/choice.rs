@@ -82,7 +82,7 @@ impl ClusterChoice {
     pub fn file(&self) -> Option<PathBuf> {
         let name = self.name().ok()?;
         let file = if is_profile_file(&name) {
-            quire_broker::config::from_home(name.into())
+            quire_base::home::from_home(name.into())
         } else {
             Profile::path(&name).ok()?
         };
@@ -163,7 +163,7 @@ pub fn is_profile_file(given: &str) -> bool {
 
 /// Returns a value for `--profile` that does not depend on the working directory.
 pub fn name_in_any_directory(given: &str) -> String {
-    match std::path::absolute(quire_broker::config::from_home(given.into())) {
+    match std::path::absolute(quire_base::home::from_home(given.into())) {
         Ok(path) if is_profile_file(given) => path.display().to_string(),
         _ => given.to_owned(),
     }

@@ -10,8 +10,8 @@ use quire_client::{
 use quire_protocol::ErrorCode;
 
 use crate::choice::{ClusterChoice, IN_USE_PREFIX};
-use crate::embedded::ADMIN_PORT;
 use crate::failure::{Exit, Failure};
+use crate::local::ADMIN_PORT;
 
 /// The data directory of a broker that runs as a service.
 const SERVICE_DATA_DIR: &str = "/var/lib/quire";

@@ -9,8 +9,6 @@ use std::fmt;
 use std::io;
 use std::process::ExitCode;
 
-use quire_broker::DataDirectoryError;
-use quire_broker::recovery::RecoveryError;
 use quire_storage::inspect::InspectError;
 
 /// The exit code of the process. The numbers are stable.
@@ -158,24 +156,6 @@ impl From<InspectError> for Failure {
                 path.display()
             ))
             .hint("give a broker's data directory, or the directory of one partition in it"),
-        }
-    }
-}
-
-impl From<RecoveryError> for Failure {
-    fn from(error: RecoveryError) -> Failure {
-        let failure = Failure::failed(error.to_string());
-        match error {
-            RecoveryError::DataDirectory(DataDirectoryError::InUse { path }) => Failure::failed(format!(
-                "nothing changed: a broker runs in {}",
-                path.display()
-            ))
-            .hint("if its cluster works, there is nothing to recover: quire cluster status")
-            .hint("if half of the voters or more are lost for good, stop this one, then repeat the command"),
-            RecoveryError::Metadata { .. } => {
-                failure.hint("its records can still be read: quire log export DIR TOPIC")
-            }
-            _ => failure,
         }
     }
 }

@@ -9,7 +9,7 @@ use quire_protocol::{PartitionIndex, limits};
 
 /// Parses a path, expanding a leading `~`.
 pub fn path_parser() -> impl TypedValueParser<Value = PathBuf> {
-    PathBufValueParser::new().map(quire_broker::config::from_home)
+    PathBufValueParser::new().map(quire_base::home::from_home)
 }
 
 /// Parses `key=value`.

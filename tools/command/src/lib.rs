@@ -11,10 +11,10 @@ pub mod audit;
 pub mod choice;
 pub mod cluster;
 pub mod connect;
-pub mod embedded;
 pub mod failure;
 pub mod flags;
 pub mod group;
+pub mod local;
 pub mod mirror;
 pub mod output;
 pub mod position;
@@ -30,5 +30,3 @@ pub mod signals;
 pub mod time;
 pub mod topic;
 pub mod transaction;
-
-pub use quire_broker::tcp::detect_dead_peer;

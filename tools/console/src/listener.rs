@@ -53,7 +53,7 @@ impl serve::Listener for Listener {
         };
         // Nagle's algorithm would hold back small events.
         drop(stream.set_nodelay(true));
-        quire_command::detect_dead_peer(&stream);
+        quire_base::tcp::detect_dead_peer(&stream);
         (stream, address)
     }
 

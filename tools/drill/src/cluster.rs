@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use quire_client::{Client, Error, Profile};
 use quire_command::admin::get;
-use quire_command::embedded::CLIENT_PROFILE;
+use quire_command::local::CLIENT_PROFILE;
 use quire_protocol::{BrokerId, limits};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;

@@ -472,7 +472,7 @@ enum WorkDir {
 impl WorkDir {
     fn of(wanted: Option<&Path>) -> Result<WorkDir, Failure> {
         let Some(wanted) = wanted else {
-            return quire_command::embedded::temporary_folder().map(WorkDir::Temporary);
+            return quire_command::local::temporary_folder().map(WorkDir::Temporary);
         };
         fs::create_dir_all(wanted).map_err(|error| Failure::file(wanted, &error))?;
         let mut files = fs::read_dir(wanted).map_err(|error| Failure::file(wanted, &error))?;

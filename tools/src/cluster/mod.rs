@@ -17,13 +17,14 @@ use quire_broker::ClientCredentials;
 use quire_client::{Client, Profile};
 use quire_command::choice::{ClusterChoice, with_stored_transport};
 use quire_command::connect;
-use quire_command::embedded::{self, CLIENT_PROFILE};
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::{JsonArg, path_parser};
 use quire_command::output;
 use quire_protocol::limits;
 use serde::Serialize;
 use tokio::time::timeout;
+
+use crate::embedded::{self, CLIENT_PROFILE};
 
 /// The default name of the profile that `quire cluster profile` writes.
 const DEFAULT_PROFILE_NAME: &str = "cluster";

@@ -7,9 +7,9 @@ use std::time::Duration;
 use clap::Args;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use quire_broker::recovery::{LostBroker, RecoveredTopic, Recovery};
+use quire_broker::DataDirectoryError;
+use quire_broker::recovery::{LostBroker, RecoveredTopic, Recovery, RecoveryError};
 use quire_client::{Client, Profile};
-use quire_command::embedded::CLIENT_PROFILE;
 use quire_command::failure::Failure;
 use quire_command::flags::{JsonArg, path_parser};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
@@ -19,6 +19,7 @@ use quire_storage::disk::OsDisk;
 use serde::Serialize;
 use tokio::time::timeout;
 
+use crate::embedded::CLIENT_PROFILE;
 use crate::question;
 
 /// How long to wait for a response from a supposedly lost broker.
@@ -48,7 +49,7 @@ pub struct RecoverArgs {
 
 /// Lists what will be lost, asks, and recovers the cluster.
 pub(super) async fn run(args: &RecoverArgs) -> Result<(), Failure> {
-    let recovery = Recovery::plan(Arc::new(OsDisk), &args.dir)?;
+    let recovery = Recovery::plan(Arc::new(OsDisk), &args.dir).map_err(recovery_failure)?;
     if let Some(broker) = find_live_broker(&args.dir, &recovery).await {
         return Err(Failure::failed(format!(
             "nothing changed: broker {} answers at {}:{}, so the cluster is not lost",
@@ -70,7 +71,7 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), Failure> {
             return Err(Failure::failed("nothing changed: not confirmed"));
         }
     }
-    recovery.carry_out()?;
+    recovery.carry_out().map_err(recovery_failure)?;
     match args.output.json {
         true => output::print_json(&report)?,
         false => output::print(&format!("broker {broker} is the cluster now\n"))?,
@@ -87,6 +88,23 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+fn recovery_failure(error: RecoveryError) -> Failure {
+    let failure = Failure::failed(error.to_string());
+    match error {
+        RecoveryError::DataDirectory(DataDirectoryError::InUse { path }) => {
+            Failure::failed(format!("nothing changed: a broker runs in {}", path.display()))
+                .hint("if its cluster works, there is nothing to recover: quire cluster status")
+                .hint(
+                    "if half of the voters or more are lost for good, stop this one, then repeat the command",
+                )
+        }
+        RecoveryError::Metadata { .. } => {
+            failure.hint("its records can still be read: quire log export DIR TOPIC")
+        }
+        _ => failure,
+    }
 }
 
 /// Returns a supposedly lost broker that still responds, if there is one.

@@ -11,11 +11,11 @@ use std::time::Duration;
 use quire_broker::config::HostPort;
 use quire_broker::{Broker, Builder};
 use quire_client::DEFAULT_PORT;
-use quire_command::embedded::{ADMIN_PORT, connect_address};
 use quire_command::failure::Failure;
 use quire_command::output;
 
 use super::DevArgs;
+use crate::embedded::{ADMIN_PORT, connect_address};
 
 pub(super) const KAFKA_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9092);
 const NETWORK_KAFKA_PORT: u16 = 19092;
@@ -173,7 +173,7 @@ fn is_free_tcp(address: SocketAddr) -> io::Result<()> {
 
 /// Reads an address from a file; `None` while the file is missing or empty.
 fn read_address(file: &Path) -> Result<Option<HostPort>, Failure> {
-    match quire_broker::whole_file::read_text(file, quire_protocol::limits::CONFIG_FILE_BYTES_MAX) {
+    match quire_base::whole_file::read_text(file, quire_protocol::limits::CONFIG_FILE_BYTES_MAX) {
         Ok(text) if text.trim().is_empty() => Ok(None),
         Ok(text) => {
             let address = text.trim().parse::<HostPort>();

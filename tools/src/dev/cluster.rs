@@ -12,7 +12,6 @@ use futures_util::future::join_all;
 use quire_broker::config::{FirstStart, HostPort};
 use quire_broker::{Broker, Builder, ClusterError, KafkaProbe, ShutdownReport, StartError};
 use quire_client::{BrokerState, Client, ClusterStatus, Profile};
-use quire_command::embedded::{self, connect_address};
 use quire_command::failure::Failure;
 use quire_command::output::{self, counted};
 use quire_command::signals::StopSignals;
@@ -25,6 +24,7 @@ use super::addresses::{Addresses, host_port};
 use super::environment::Environment;
 use super::local::{Brokers, Member};
 use super::{DevArgs, abbreviate_home};
+use crate::embedded::{self, connect_address};
 
 /// The most brokers in one process. They share its file descriptors.
 pub(super) const BROKERS_MAX: u8 = 9;

@@ -2,7 +2,7 @@
 
 use std::num::NonZero;
 
-use quire_broker::config::cgroup::Cgroup;
+use quire_base::cgroup::Cgroup;
 use quire_broker::{Broker, Builder, Config};
 use quire_command::failure::Failure;
 use quire_command::output;

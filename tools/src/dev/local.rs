@@ -9,7 +9,6 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quire_broker::{Broker, Builder, ShutdownReport};
 use quire_client::{BrokerId, ClusterStatus, Profile};
-use quire_command::embedded;
 use quire_command::failure::Failure;
 use quire_command::output::{self, list};
 use quire_console::LocalBrokers;
@@ -17,6 +16,7 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::time::timeout;
 
 use super::cluster;
+use crate::embedded;
 
 /// How long a broker may take to start again. It waits for the quorum, which may have voters in other processes.
 const START_TIME_MAX: Duration = Duration::from_secs(60);

@@ -16,7 +16,6 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use clap::builder::BoolishValueParser;
 use quire_broker::config::{HostPort, listen_address};
-use quire_command::embedded::{self, CLIENT_PROFILE};
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::{JsonArg, path_parser};
 use quire_command::output::{self, Palette};
@@ -27,6 +26,7 @@ use quire_console::Console;
 use quire_storage::disk::{Disk, OsDisk};
 use serde::Serialize;
 
+use crate::embedded::{self, CLIENT_PROFILE};
 use addresses::{Addresses, KAFKA_ADDRESS};
 use cluster::{BrokerJson, Cluster};
 use environment::Environment;

@@ -33,7 +33,7 @@ pub(super) fn profile_name(given: Option<&str>, ours: SocketAddr) -> Result<Stri
 
 /// Returns the profile file for the broker at `ours`. Fails if the file must not be replaced.
 pub(super) fn profile_file(given: &str, ours: SocketAddr) -> Result<PathBuf, Failure> {
-    let path = quire_broker::config::from_home(given.into());
+    let path = quire_base::home::from_home(given.into());
     let path = std::path::absolute(&path).map_err(|error| Failure::file(&path, &error))?;
     if path.metadata().ok().is_none_or(|about| about.is_file() && about.len() == 0) {
         return Ok(path);
@@ -115,8 +115,9 @@ fn classify_addresses(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use quire_command::failure::Exit;
+
+    use super::*;
 
     #[test]
     fn a_name_that_is_free_is_taken() {

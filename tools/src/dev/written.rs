@@ -6,10 +6,11 @@ use std::path::{Path, PathBuf};
 
 use quire_client::Profile;
 use quire_command::failure::Failure;
-use quire_command::{choice, embedded, output};
+use quire_command::{choice, output};
 
 use super::cluster::Cluster;
 use super::profile;
+use crate::embedded;
 
 /// The profile that `quire dev` wrote. For an ephemeral broker, dropping it undoes the changes.
 pub(super) struct WrittenProfile {

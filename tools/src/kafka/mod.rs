@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use futures_util::future::join_all;
+use quire_base::whole_file;
 use quire_broker::KafkaProbe;
 use quire_broker::config::{HostPort, KafkaSecurity};
-use quire_broker::whole_file;
 use quire_client::DEFAULT_PORT;
 use quire_command::choice::ClusterChoice;
 use quire_command::failure::{Exit, Failure};

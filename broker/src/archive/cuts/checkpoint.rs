@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use prost::Message;
 use quire_archive::catalog::Catalog;
+use quire_base::random::random;
 use quire_protocol::rpc::peer::{CheckpointRequest, CheckpointResponse, request, response};
 use quire_protocol::{BrokerId, ErrorCode, limits};
+use quire_shard::error::{RequestError, Result};
+use quire_shard::metadata_log::Metadata;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::archive::Archive;
-use crate::error::{RequestError, Result};
-use crate::metadata_log::Metadata;
 use crate::peers::{PeerError, failure};
-use crate::random::random;
 
 /// After this time, the response has a ticket.
 const WAIT_MAX: Duration = Duration::from_secs(1);

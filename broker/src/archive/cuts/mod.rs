@@ -8,20 +8,20 @@ mod steps;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use quire_base::threads;
 use quire_engine::archive::cut::{PendingCut, cut_interval, is_overtaken};
 use quire_engine::controller::Image;
 use quire_protocol::cut::PartitionCut;
 use quire_protocol::{TopicPartition, limits};
+use quire_shard::metadata_log::Metadata;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Archive;
 use super::catalog::{CatalogWriter, OUTDATED, check_ready};
 use crate::findings::{Finding, HealthCheck, RoundedDuration};
-use crate::metadata_log::Metadata;
 use crate::peers::request_kind;
 use crate::shutdown::Stopping;
-use crate::threads;
 pub(crate) use checkpoint::CheckpointState;
 use checkpoint::Checkpoints;
 

@@ -6,18 +6,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use prost::Message;
+use quire_base::random::random;
 use quire_engine::archive::cut::{CUT_TIME_MAX, CutId, CutPlan, CutStep, PendingCut};
 use quire_protocol::cut::{Cut, PartitionCut};
 use quire_protocol::rpc::peer::{CutLeadership, CutRequest, CutResponse, request, response};
 use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, TopicId, TopicPartition};
+use quire_shard::clock::Clock;
+use quire_shard::error::{RequestError, Result};
+use quire_shard::metadata_log::Metadata;
 use tokio::time::{timeout, timeout_at};
 
 use crate::archive::Archive;
-use crate::clock::Clock;
-use crate::error::{RequestError, Result};
-use crate::metadata_log::Metadata;
 use crate::peers::{PeerError, failure};
-use crate::random::random;
 
 /// Notes are sent in pieces of this size, because markers use the same connection.
 const PIECE_BYTES: usize = 256 * 1024;

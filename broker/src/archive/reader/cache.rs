@@ -4,10 +4,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use quire_shard::error::Result;
 use tokio::sync::SetOnce;
 use tokio::time::Instant;
-
-use crate::error::Result;
 
 /// How long a failure is remembered. Kafka's clients repeat a failed fetch at once, and each request to a bucket is billed.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(250);

@@ -12,14 +12,14 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quire_archive::BLOCK_BYTES;
 use quire_archive::read::BlockFrames;
+use quire_base::budget::{Reservation, StallDetector};
+use quire_base::threads::spawn_task;
 use quire_protocol::Offset;
+use quire_shard::error::Result;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::log::{ArchivedLog, BlockLocation, HeldBlock, ListedObject};
-use crate::budget::{Reservation, StallDetector};
-use crate::error::Result;
-use crate::threads::spawn_task;
 
 /// The most that one cursor holds (bytes). Its rate is at most this much for each round trip to the bucket.
 const WINDOW_BYTES_MAX: usize = 32 * 1024 * 1024;

@@ -9,17 +9,17 @@ use quire_archive::{
     ArchiveError, BLOCK_BYTES, Footer, Manifest, ObjectEntry, Page, PageEntry, check_block, check_footer,
     load_footer, load_manifest, load_page,
 };
+use quire_base::budget::{Account, Reservation};
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::frame::FrameSeed;
 use quire_protocol::transaction::AbortedTransaction;
 use quire_protocol::{Offset, Timestamp};
+use quire_shard::PartitionHandle;
+use quire_shard::error::{RequestError, Result};
 use tokio::sync::OnceCell;
 
 use super::cache::{Download, Key};
 use super::{ArchiveReader, LISTED_BYTES, cached_manifest};
-use crate::budget::{Account, Reservation};
-use crate::error::{RequestError, Result};
-use crate::shard::PartitionHandle;
 
 /// The offsets of a partition that are only in the archive, for one client.
 #[derive(Clone)]

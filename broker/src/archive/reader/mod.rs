@@ -22,7 +22,10 @@ use std::time::Duration;
 
 use quire_archive::read::BlockFrames;
 use quire_archive::{ArchiveError, Bucket, BucketError, BucketErrorKind, Footer, Manifest, Page};
+use quire_base::budget::{Account, Budget};
+use quire_base::threads::{DedicatedRuntime, spawn_task};
 use quire_protocol::archive::ObjectRef;
+use quire_shard::error::{RequestError, Result};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{Semaphore, SetOnce};
 use tokio::time::{Instant, timeout};
@@ -31,9 +34,6 @@ use self::cache::{Cache, Download, Key, RETRY_DELAY};
 pub(crate) use self::cursor::ArchiveCursor;
 pub(crate) use self::log::ArchivedLog;
 use self::pacer::Pacer;
-use crate::budget::{Account, Budget};
-use crate::error::{RequestError, Result};
-use crate::threads::{DedicatedRuntime, spawn_task};
 
 /// Concurrent downloads, broker-wide.
 const REQUESTS_MAX: usize = 128;

@@ -8,20 +8,20 @@ use futures_util::{StreamExt, stream};
 use quire_archive::catalog::{Catalog, CatalogTopic};
 use quire_archive::restore::{PartitionPlan, list_warnings};
 use quire_archive::{ArchiveError, names};
+use quire_base::random::random;
 use quire_engine::controller::archive::ArchiveChange;
 use quire_engine::controller::restore::unplaced_partitions;
 use quire_engine::controller::{ConfigNotes, Record, Request};
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::{PartitionIndex, TopicId, TopicPartition, limits};
+use quire_shard::clock::Clock;
+use quire_shard::error::{RequestError, Result};
+use quire_shard::metadata_log::Metadata;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::{JobState, RestoreReport, not_possible, offsets};
 use crate::archive::Archive;
-use crate::clock::Clock;
-use crate::error::{RequestError, Result};
-use crate::metadata_log::Metadata;
-use crate::random::random;
 
 /// Each partition may hold one object in memory.
 const PARTITIONS_AT_ONCE: usize = 8;

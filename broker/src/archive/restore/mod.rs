@@ -14,15 +14,15 @@ use std::time::Duration;
 use quire_archive::catalog::{Catalog, CatalogTopic};
 use quire_archive::restore::select_catalog;
 use quire_archive::{BucketErrorKind, names};
+use quire_base::threads;
 use quire_protocol::{ErrorCode, Timestamp, is_internal_topic, limits};
+use quire_shard::error::{RequestError, Result};
+use quire_shard::metadata_log::Metadata;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
 
 use super::Archive;
-use crate::error::{RequestError, Result};
-use crate::metadata_log::Metadata;
 use crate::shutdown::Stopping;
-use crate::threads;
 use job::RestoreJob;
 pub(super) use offsets::serve;
 

@@ -8,10 +8,10 @@ use quire_engine::group::{Request, Response};
 use quire_protocol::cut::{Cut, CutOffset, GroupCut};
 use quire_protocol::rpc::peer::{RestoreOffsetsRequest, RestoreOffsetsResponse, request, response};
 use quire_protocol::{ErrorCode, PartitionIndex, TopicId, TopicPartition, limits};
+use quire_shard::error::{RequestError, Result};
 
 use crate::archive::Archive;
 use crate::coordinator::topic::ensure_offsets_topic;
-use crate::error::{RequestError, Result};
 use crate::peers::{PeerError, failure, request_kind};
 
 /// With the longest metadata strings, a request fills about half of a coordinator's append.

@@ -9,20 +9,20 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use quire_base::budget::{Account, Budget};
+use quire_base::log_throttle::LogThrottle;
 use quire_engine::archive::{UploadCause, UploadProgress};
 use quire_engine::controller::Request;
 use quire_engine::controller::archive::HeadProposal;
 use quire_protocol::archive_job::{ArchiveJob, JobReport};
 use quire_protocol::{Offset, TopicPartition, limits};
+use quire_shard::clock::Clock;
+use quire_shard::metadata_log::Metadata;
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 
 use super::Archive;
-use crate::budget::{Account, Budget};
-use crate::clock::Clock;
-use crate::log_throttle::LogThrottle;
-use crate::metadata_log::Metadata;
 use crate::shutdown::Stopping;
 use partition::LedPartition;
 

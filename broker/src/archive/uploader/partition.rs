@@ -5,20 +5,20 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use quire_archive::jobs::{self, JobContext, JobError, JobOutput};
+use quire_base::budget::Account;
+use quire_base::offload::offload;
+use quire_base::random::random;
 use quire_engine::archive::{PartitionUpload, UploadCause, UploadClock, UploadView};
 use quire_engine::controller::Image;
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::archive_job::{ArchiveJob, JobReport, LocalLog, UploadLimits};
 use quire_protocol::{LeaderEpoch, Offset, TopicPartition};
+use quire_shard::clock::{Clock, Now};
+use quire_shard::{PartitionHandle, PartitionState};
 use tokio::task::AbortHandle;
 
 use super::Leadership;
 use crate::archive::Archive;
-use crate::budget::Account;
-use crate::clock::{Clock, Now};
-use crate::offload::offload;
-use crate::random::random;
-use crate::shard::{PartitionHandle, PartitionState};
 
 pub(super) struct LedPartition {
     pub(super) leadership: Leadership,

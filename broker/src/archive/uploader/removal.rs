@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use quire_archive::{Bucket, BucketError, jobs, names};
+use quire_base::log_throttle::LogThrottle;
 use quire_engine::controller::Request;
 use quire_protocol::TopicId;
+use quire_shard::metadata_log::Metadata;
 
 use crate::archive::Archive;
-use crate::log_throttle::LogThrottle;
-use crate::metadata_log::Metadata;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_DELAY: Duration = Duration::from_secs(15);

@@ -8,11 +8,11 @@ use futures_util::future::BoxFuture;
 use quire_engine::controller::{Request, Response};
 use quire_protocol::rpc::join::Seed;
 use quire_protocol::{BrokerId, ErrorCode, Timestamp};
+use quire_shard::clock::{Clock, SystemClock};
+use quire_shard::metadata_log::{Metadata, ProposeError};
 
 use super::admit::{JoinStore, RedeemError};
-use crate::clock::{Clock, SystemClock};
 use crate::config::HostPort;
-use crate::metadata_log::{Metadata, ProposeError};
 use crate::raft::RaftMetadata;
 use crate::tls::seal;
 use crate::tls::token::{Fingerprint, JoinToken};

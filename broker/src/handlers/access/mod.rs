@@ -13,17 +13,17 @@ use std::sync::Arc;
 
 use quire_engine::controller::Image;
 use quire_engine::controller::acls::{Authorization, Role};
-pub(super) use quire_engine::controller::acls::{Requester, Resource};
 use quire_engine::group::ShareRequest;
 use quire_engine::group::request::{Commit, Request};
-pub(super) use quire_protocol::acl::Operation;
 use quire_protocol::{ErrorCode, TopicPartition, is_internal_topic};
+use quire_shard::error::{RequestError, Result};
 use tokio::sync::watch;
 
 use super::audit::record_refusal;
 use super::caller::Caller;
-use crate::error::{RequestError, Result};
 pub(super) use advice::explain;
+pub(super) use quire_engine::controller::acls::{Requester, Resource};
+pub(super) use quire_protocol::acl::Operation;
 
 /// The purpose for which a caller uses a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,13 +8,13 @@ mod changes;
 use quire_engine::controller::{Request, Response};
 use quire_engine::group::request as group;
 use quire_protocol::ErrorCode;
+use quire_shard::error::RequestError;
+use quire_shard::metadata_log::ProposeError;
 
 use super::access::{Operation, Resource};
 use super::caller::Caller;
 use super::context::Context;
 use crate::audit::{Event, Kind, Origin, Outcome};
-use crate::error::RequestError;
-use crate::metadata_log::ProposeError;
 
 /// A change in progress. If it is dropped, as when its client disconnects, it is recorded with an unknown result.
 #[must_use]

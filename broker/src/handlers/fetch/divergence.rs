@@ -2,13 +2,13 @@
 
 use quire_protocol::stream::Diverging;
 use quire_protocol::{LeaderEpoch, Offset};
+use quire_shard::error::RequestError;
+use quire_shard::{PartitionHandle, not_leader_error};
 use quire_storage::epochs::Divergence;
 
-use crate::error::RequestError;
 use crate::handlers::caller::Caller;
 use crate::handlers::offsets;
 use crate::handlers::reading::archived;
-use crate::shard::{PartitionHandle, not_leader_error};
 
 /// Returns where the log diverges from the consumer's position. `last_epoch` is the last read record's leader
 /// epoch. Fails if only the leader can tell, or if the leader's high watermark is not confirmed yet.

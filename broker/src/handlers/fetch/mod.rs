@@ -6,6 +6,8 @@ use futures_util::future::{BoxFuture, OptionFuture};
 use quire_protocol::stream::{Diverging, Start};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition};
+use quire_shard::error::{RequestError, Result};
+use quire_shard::{PartitionHandle, Watermarks};
 use tokio::sync::watch;
 
 use super::access::{Operation, StreamPermission};
@@ -14,8 +16,6 @@ use super::caller::Caller;
 use super::context::Context;
 use super::offsets;
 use super::reading::{FrameReader, Read, ReadOutcome, readable_end};
-use crate::error::{RequestError, Result};
-use crate::shard::{PartitionHandle, Watermarks};
 use crate::shutdown::Stopping;
 
 /// A consumer's position in a partition.

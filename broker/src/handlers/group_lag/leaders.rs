@@ -5,20 +5,20 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use futures_util::future::join_all;
+use quire_base::budget::Account;
+use quire_base::threads::blocking;
 use quire_engine::controller::Image;
 use quire_protocol::rpc::peer::{Backlog, BacklogsRequest, BacklogsResponse, LogPosition, request, response};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{BrokerId, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits};
+use quire_shard::clock::{Clock, SystemClock};
+use quire_shard::{LatePartitions, PartitionHandle};
 use tokio::time::timeout;
 
 use crate::archive::reader::{ArchiveReader, ArchivedLog};
-use crate::budget::Account;
-use crate::clock::{Clock, SystemClock};
 use crate::handlers::offsets::OPTIONAL_LOOKUP_TIME_MAX;
 use crate::handlers::reading::{VisibleLog, archived};
 use crate::peers::{Peers, request_kind};
-use crate::shard::{LatePartitions, PartitionHandle};
-use crate::threads::blocking;
 
 /// Each position may cost a read from the disk, and the request shares the heartbeats' connection.
 const POSITIONS_PER_REQUEST: usize = 256;

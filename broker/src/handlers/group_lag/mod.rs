@@ -10,14 +10,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quire_base::threads::blocking;
 use quire_engine::group::description::GroupOffsets;
 use quire_protocol::{Offset, Timestamp, TopicId, TopicPartition};
+use quire_shard::clock::Clock;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
 
 use super::context::Context;
-use crate::clock::Clock;
-use crate::threads::blocking;
 use leaders::Backlogs;
 pub(crate) use leaders::serve;
 

@@ -4,18 +4,18 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use quire_archive::read::BlockFrames;
+use quire_base::threads::blocking;
 use quire_protocol::aborted::AbortedTransactions;
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{LeaderEpoch, Offset, Timestamp};
+use quire_shard::PartitionHandle;
+use quire_shard::error::Result;
 use quire_storage::epochs::EpochCache;
 
 use super::frames::{StoredFrame, split_frames};
 use super::visible::{CountBack, SKIPPED_BYTES_MAX, first_at_time, is_visible};
 use crate::archive::reader::ArchivedLog;
-use crate::error::Result;
 use crate::handlers::caller::Caller;
-use crate::shard::PartitionHandle;
-use crate::threads::blocking;
 
 /// A block counts at least this much against a lookup's limit, because each takes a round trip (bytes).
 const BLOCK_COST_MIN: usize = 256 * 1024;

@@ -33,9 +33,9 @@ mod tests {
     use quire_protocol::batch::bridges;
     use quire_protocol::frame::{Chain, Digest, HEADER_LEN, Placement};
     use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
+    use quire_shard::testing::test_batch;
 
     use super::*;
-    use crate::replication::tests::test_batch;
 
     #[test]
     fn consumers_get_a_gap_for_a_bridge_and_can_verify_the_next_frame() {

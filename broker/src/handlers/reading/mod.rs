@@ -24,11 +24,12 @@ use tokio::sync::{SemaphorePermit, watch};
 pub(crate) use self::ahead::ReadAheadState;
 pub(crate) use self::copied::without_copied_flags;
 pub(super) use self::visible::{CountBack, VisibleLog};
+use quire_base::budget::Reservation;
+use quire_shard::error::{RequestError, Result};
+use quire_shard::{PartitionHandle, PartitionState, Watermarks, not_leader_error};
+
 use super::authorized::{AuthorizedPartition, ReadablePartition};
 pub(crate) use crate::archive::reader::ArchiveCursor;
-use crate::budget::Reservation;
-use crate::error::{RequestError, Result};
-use crate::shard::{PartitionHandle, PartitionState, Watermarks, not_leader_error};
 
 pub(crate) enum ReadOutcome<'a> {
     Local(Read<'a>),

@@ -12,9 +12,9 @@ use futures_util::future::select_all;
 use quire_engine::share::{Acquired, BatchKind, LogBatch, RecordLimit};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{ErrorCode, Offset, TopicPartition, frame, limits};
+use quire_shard::error::{RequestError, Result};
 
 use super::session::{ShareError, ShareSession, authorize_topic, check_group};
-use crate::error::{RequestError, Result};
 use crate::handlers::authorized::{AuthorizedTopic, ToConsume};
 use crate::handlers::caller::Caller;
 use crate::handlers::reading::frames::split_frames;

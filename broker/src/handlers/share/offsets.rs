@@ -7,8 +7,8 @@ use quire_engine::group::description::GroupDescription;
 use quire_engine::group::records::ShareRecord;
 use quire_protocol::TopicPartition;
 use quire_protocol::rpc::peer::ShareStatus;
+use quire_shard::error::Result;
 
-use crate::error::Result;
 use crate::handlers::access::{self, GroupAction};
 use crate::handlers::caller::Caller;
 use crate::handlers::{audit, group_lag};

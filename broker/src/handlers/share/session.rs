@@ -6,15 +6,15 @@ use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quire_base::budget::Reservation;
 use quire_engine::group_config::OffsetReset;
 use quire_engine::share::{AcknowledgeError, Acknowledgement};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{Timestamp, TopicId, TopicPartition, group_name, limits};
+use quire_shard::clock::Clock;
+use quire_shard::error::{RequestError, Result};
 use tokio::sync::oneshot;
 
-use crate::budget::Reservation;
-use crate::clock::Clock;
-use crate::error::{RequestError, Result};
 use crate::handlers::access::{self, GroupAction};
 use crate::handlers::authorized::{AuthorizedTopic, ReadablePartition, ToConsume, TopicDenial, TopicRef};
 use crate::handlers::caller::Caller;

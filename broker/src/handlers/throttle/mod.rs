@@ -14,6 +14,7 @@ use quire_engine::controller::quotas::{Quota, Quotas};
 use quire_engine::token_bucket::Ticket;
 use quire_protocol::quota::{QuotaEntity, QuotaKind};
 use quire_protocol::{ErrorCode, limits};
+use quire_shard::error::{RequestError, Result};
 use tokio::sync::watch;
 
 use super::access::{self, Operation, Resource};
@@ -22,7 +23,6 @@ use super::caller::Caller;
 use super::context::Context;
 use super::quotas;
 use crate::audit::{Event, Kind, Outcome};
-use crate::error::{RequestError, Result};
 use connections::ConnectionCounts;
 pub(crate) use connections::ConnectionPermit;
 use meters::{Meter, Meters};

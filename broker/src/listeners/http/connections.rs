@@ -9,13 +9,13 @@ use std::task::{Context, Poll};
 use axum::serve::Listener;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use quire_base::tcp::detect_dead_peer;
 use quire_protocol::limits;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
 
 use crate::listeners::slots::Slots;
-use crate::net::tcp::detect_dead_peer;
 
 /// Accepts connections. The server has no logins, so a new connection may evict an old one.
 pub(super) struct LimitedListener {

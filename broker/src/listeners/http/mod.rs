@@ -13,6 +13,7 @@ use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
+use quire_base::threads::blocking;
 use quire_engine::controller::image::Partition;
 use quire_protocol::{TopicId, TopicPartition};
 use serde::Serialize;
@@ -25,7 +26,6 @@ use crate::handlers::describe;
 use crate::metrics::Page;
 use crate::progress::{StartPhase, StartProgress};
 use crate::shutdown::StopSignal;
-use crate::threads::blocking;
 
 /// The running server. It ends when this is dropped.
 pub(crate) struct AdminServer {

@@ -6,14 +6,16 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
+use quire_base::threads::blocking;
 use quire_engine::controller::Image;
 use quire_engine::controller::image::{Partition, Topic};
 use quire_engine::group::description::GroupOffsets;
 use quire_protocol::limits;
 use quire_protocol::quota::QuotaKind;
+use quire_shard::PartitionState;
+use quire_shard::clock::Clock;
 use quire_storage::LogReader;
 
-use crate::clock::Clock;
 use crate::handlers::context::Context;
 use crate::handlers::group_lag::{TopicLag, current_lags};
 use crate::handlers::resources::user_expiries;
@@ -22,8 +24,6 @@ use crate::listeners::kafka::outcomes::code_name;
 use crate::metrics::Page;
 use crate::mirror::monitor::SourceSummary;
 use crate::process;
-use crate::shard::PartitionState;
-use crate::threads::blocking;
 use crate::transactions::TransactionCounts;
 
 pub(super) async fn scrape(context: Arc<Context>) -> Page {

@@ -5,6 +5,9 @@ use std::pin::pin;
 use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::messages::InitProducerIdRequest;
 use kafka_protocol::protocol::{Decodable, Encodable};
+use quire_base::budget::Reservation;
+use quire_base::offload::offload;
+use quire_kafka::schema::{self, Schema};
 use quire_protocol::limits;
 use tokio::time::timeout;
 
@@ -18,10 +21,7 @@ use super::{
     replicas, sasl, schemas, share, topic_partitions, topics, transactions, txn_offset_commit, users,
     versions,
 };
-use crate::budget::Reservation;
 use crate::handlers::reading::ColdRead;
-use crate::kafka_wire::schema::{self, Schema};
-use crate::offload::offload;
 
 #[derive(Debug)]
 pub(super) struct Api {

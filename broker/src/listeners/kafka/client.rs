@@ -5,6 +5,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use quire_base::budget::{Account, Budget};
+use quire_base::log_throttle::LogThrottle;
 use quire_engine::controller::image::KafkaAddress;
 use quire_storage::disk::Disk;
 use tokio::sync::{Mutex, Notify};
@@ -17,11 +19,9 @@ use super::produce::rejected_batches::RejectedBatches;
 use super::share::session::{ConnectionSessions, ShareSessions};
 use super::transactions::late_ends::TransactionEnds;
 use crate::audit::Protocol;
-use crate::budget::{Account, Budget};
 use crate::config::KafkaListen;
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
-use crate::log_throttle::LogThrottle;
 use crate::metrics::KafkaApiMetrics;
 use crate::oauth::Issuer;
 

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use futures_util::FutureExt;
+use quire_base::budget::{Account, StallDetector};
 use quire_protocol::limits;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout};
@@ -27,7 +28,6 @@ use super::idle::IdlePolicy;
 use super::oauthbearer::TokenSession;
 use super::throttle::ConnectionQuotas;
 use super::{produce, sasl};
-use crate::budget::{Account, StallDetector};
 use crate::handlers::producer_ids::is_producer;
 use crate::listeners::slots::{BusyGuard, Slot};
 use crate::metrics::{KafkaApiMetrics, Metrics};

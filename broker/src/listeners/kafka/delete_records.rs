@@ -9,12 +9,12 @@ use kafka_protocol::messages::delete_records_response::{
 use kafka_protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse, TopicName};
 use quire_protocol::Offset;
 use quire_protocol::acl::Operation;
+use quire_shard::error::RequestError;
 
 use super::client::Client;
 use super::concurrently::concurrently;
 use super::errors::{self, RequestKind};
 use super::partitions;
-use crate::error::RequestError;
 use crate::handlers::internal_topics::{self, TopicChange};
 use crate::handlers::topics;
 use crate::handlers::trim::{self, TrimPoint, TrimRequest};

@@ -21,6 +21,7 @@ use quire_engine::group::description::{GroupDescription, GroupState, GroupSummar
 use quire_engine::group::records::{Generation, Phase, Protocol};
 use quire_engine::group::request::{DeleteOffsets, DeleteOutcome, Request, Response};
 use quire_protocol::ErrorCode;
+use quire_shard::error::RequestError;
 
 use super::classic_group::{GroupError, send_to_group};
 use super::client::Client;
@@ -29,7 +30,6 @@ use super::errors::{self, RequestKind};
 use super::metadata::str_bytes;
 use super::partitions::{self, topic_partition};
 use super::{consumer_group, consumer_protocol, operations};
-use crate::error::RequestError;
 use crate::handlers::groups;
 
 /// From this version of ListGroups on, groups have a type, and clients know the states of each type.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use quire_base::tcp::detect_dead_peer;
 use quire_protocol::limits;
 use quire_transport::AdaptiveTcpStream;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
@@ -22,7 +23,6 @@ use crate::handlers::audit::record_login;
 use crate::handlers::context::Context;
 use crate::handlers::login::{CERTIFICATE_MECHANISM, Login};
 use crate::listeners::slots::{EVICTED_REASON, Slot};
-use crate::net::tcp::detect_dead_peer;
 use crate::tls::peers::parse_broker_name;
 
 const TLS_HELLO_BYTE: u8 = 0x16;

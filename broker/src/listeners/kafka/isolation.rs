@@ -10,10 +10,10 @@ use kafka_protocol::messages::{
     BrokerId as NodeId, DescribeClusterRequest, DescribeClusterResponse, MetadataRequest, MetadataResponse,
 };
 use quire_protocol::{ErrorCode, TopicPartition};
+use quire_shard::error::RequestError;
 
 use super::client::Client;
 use super::{errors, metadata, partitions};
-use crate::error::RequestError;
 use crate::handlers::{groups, transactions};
 
 /// The delay between the first such response and the close. Requests sent meanwhile still get responses.

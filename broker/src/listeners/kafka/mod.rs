@@ -74,6 +74,9 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use quire_base::budget::Budget;
+use quire_base::log_throttle::LogThrottle;
+use quire_base::threads;
 use quire_engine::controller::image::KafkaAddress;
 use quire_protocol::limits;
 use quire_storage::disk::Disk;
@@ -81,14 +84,12 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinHandle;
 
 use super::slots::Slots;
-use crate::budget::Budget;
 use crate::config::{KafkaListen, KafkaSecurity, Settings};
+use crate::descriptors;
 use crate::handlers::cluster;
 use crate::handlers::context::Context;
-use crate::log_throttle::LogThrottle;
 use crate::oauth::Issuer;
 use crate::tls::tcp;
-use crate::{descriptors, threads};
 
 /// The accept backlog. It is large because all clients reconnect at once after a restart.
 const ACCEPT_BACKLOG: u32 = 4096;

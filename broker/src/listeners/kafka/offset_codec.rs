@@ -10,9 +10,8 @@ use kafka_protocol::messages::{
     OffsetCommitRequest, OffsetFetchRequest, TxnOffsetCommitRequest, TxnOffsetCommitResponse,
 };
 use kafka_protocol::protocol::{Decodable, StrBytes};
+use quire_kafka::schema::{put_varint, tags_len};
 use uuid::Uuid;
-
-use crate::kafka_wire::schema::{put_varint, tags_len};
 
 /// The first version of OffsetCommit and OffsetFetch with topic ids.
 pub(super) const TOPIC_ID_VERSION: i16 = 10;

@@ -7,11 +7,11 @@ use kafka_protocol::messages::list_offsets_response::{
 use kafka_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{Offset, Timestamp};
+use quire_shard::error::RequestError;
 
 use super::client::Client;
 use super::errors::{self, RequestKind};
 use super::partitions;
-use crate::error::RequestError;
 use crate::handlers::authorized::{AuthorizedPartition, AuthorizedTopic, ToDescribe};
 use crate::handlers::offsets::{FoundOffset, look_up_all};
 

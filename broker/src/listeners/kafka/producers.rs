@@ -11,11 +11,11 @@ use kafka_protocol::messages::{
 use quire_engine::controller::check_topic_name;
 use quire_engine::producer::ProducerDescription;
 use quire_protocol::limits;
+use quire_shard::error::RequestError;
 
 use super::client::Client;
 use super::errors::{self, Failure, RequestKind};
 use super::partitions;
-use crate::error::RequestError;
 use crate::handlers::authorized::{AuthorizedTopic, ToConsume};
 use crate::handlers::{describe, producer_ids};
 

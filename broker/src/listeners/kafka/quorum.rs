@@ -7,12 +7,12 @@ use kafka_protocol::messages::describe_quorum_response::{
 };
 use kafka_protocol::messages::{DescribeQuorumRequest, DescribeQuorumResponse, TopicName};
 use quire_protocol::ErrorCode;
+use quire_shard::clock::Clock;
 use uuid::Uuid;
 
 use super::client::Client;
 use super::errors;
 use super::metadata::{node_id, str_bytes};
-use crate::clock::Clock;
 use crate::handlers::status;
 use crate::raft::progress::{NodeProgress, QuorumProgress};
 

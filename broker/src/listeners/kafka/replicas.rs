@@ -13,6 +13,7 @@ use kafka_protocol::messages::{
     DescribeLogDirsRequest, DescribeLogDirsResponse, ListPartitionReassignmentsRequest,
     ListPartitionReassignmentsResponse, TopicName,
 };
+use quire_base::threads::blocking;
 use quire_engine::controller::image::{Image, Partition, Topic};
 use quire_protocol::TopicPartition;
 use quire_protocol::acl::Operation;
@@ -21,7 +22,6 @@ use super::client::Client;
 use super::errors;
 use super::metadata::{node_ids, str_bytes};
 use crate::handlers::{describe, status};
-use crate::threads::blocking;
 
 /// Describes the broker's single log directory.
 pub(super) async fn describe_log_dirs(

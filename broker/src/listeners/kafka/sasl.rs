@@ -11,6 +11,7 @@ use kafka_protocol::messages::{
     SaslHandshakeResponse,
 };
 use quire_engine::controller::logins::ScramMechanism;
+use quire_kafka::scram::generate_nonce;
 use quire_protocol::limits;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::{Instant, timeout};
@@ -27,7 +28,6 @@ use crate::handlers::audit::record_login;
 use crate::handlers::context::Context;
 use crate::handlers::login::{Login, scram_name};
 use crate::handlers::passwords::{self, FAILURE_DELAY, WRONG_CREDENTIALS};
-use crate::kafka_wire::scram::generate_nonce;
 use crate::oauth::{Issuer, TokenError};
 use crate::tls::authority;
 

@@ -12,10 +12,10 @@ use aws_lc_rs::digest;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use quire_engine::controller::logins::{ScramCredential, ScramMechanism};
+use quire_kafka::password;
+use quire_kafka::scram::{parse_attributes, sign, xor};
 
 use crate::handlers::passwords::WRONG_CREDENTIALS;
-use crate::kafka_wire::scram::{parse_attributes, sign, xor};
-use crate::tls::password;
 
 pub(super) const AUTHZID_MISMATCH: &str = "a user cannot act as another one";
 const MALFORMED_TEXT: &str = "the SCRAM message is malformed";

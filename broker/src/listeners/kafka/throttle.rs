@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use quire_base::budget::StallDetector;
 use quire_protocol::limits;
 use quire_protocol::quota::QuotaKind;
 use tokio::time::{Instant, sleep};
@@ -12,7 +13,6 @@ use tokio::time::{Instant, sleep};
 use super::api;
 use super::client::Client;
 use super::frames::{CloseReason, Request};
-use crate::budget::StallDetector;
 use crate::handlers::throttle::{self, ConnectionPermit, Throttle};
 
 /// A throttled fetch is held for at least this long, so that a client that ignores throttle times cannot spin.

@@ -20,6 +20,7 @@ use quire_engine::controller::image::Topic;
 use quire_protocol::acl::Operation;
 use quire_protocol::topic_config::kafka;
 use quire_protocol::{BrokerId, ErrorCode, limits};
+use quire_shard::error::RequestError;
 use tokio::time::timeout;
 use uuid::Uuid;
 
@@ -28,7 +29,6 @@ use super::concurrently::concurrently;
 use super::configs;
 use super::errors::{self, Failure, reject_duplicates};
 use super::metadata::{str_bytes, topic_id, topic_uuid};
-use crate::error::RequestError;
 use crate::handlers::{describe, topics};
 
 /// From this version on topics to delete may be named by their id.

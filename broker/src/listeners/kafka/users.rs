@@ -14,11 +14,11 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use quire_engine::controller::logins::{Password, ScramMechanism};
 use quire_protocol::ErrorCode;
+use quire_shard::error::RequestError;
 
 use super::client::Client;
 use super::concurrently::concurrently;
 use super::errors::{self, Failure};
-use crate::error::RequestError;
 use crate::handlers::caller::Caller;
 use crate::handlers::users::{self, SaltedPassword};
 

@@ -18,6 +18,7 @@ use quire_protocol::stream::{
     ProduceHeader, StreamError, StreamKind, TransactionHeader,
 };
 use quire_protocol::{ErrorCode, limits};
+use quire_shard::error::{RequestError, Result};
 use quire_transport::{Connection, RecvStream, SendStream};
 use rustls::AlertDescription;
 use tokio::time::{Instant, timeout};
@@ -25,7 +26,6 @@ use tokio::time::{Instant, timeout};
 use super::session::Session;
 use super::{consume, message, password, produce};
 use crate::audit::{Origin, Protocol};
-use crate::error::{RequestError, Result};
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
 use crate::handlers::login::{CERTIFICATE_MECHANISM, Login, REVOKED_MESSAGE};

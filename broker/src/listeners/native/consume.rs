@@ -7,17 +7,17 @@ use std::pin::pin;
 
 use bytes::Bytes;
 use quire_archive::read::remove_aborted_records;
+use quire_base::budget::Account;
 use quire_protocol::frame::FrameSeed;
 use quire_protocol::quota::QuotaKind;
 use quire_protocol::stream::{Answer, ConsumeHeader, Frames, Opened};
 use quire_protocol::transaction::{AbortedTransaction, IsolationLevel};
 use quire_protocol::{ErrorCode, Offset, limits};
+use quire_shard::error::RequestError;
 use quire_transport::{RecvStream, SendStream};
 
 use super::message::{StreamEnd, write_or_evict};
 use super::session::Session;
-use crate::budget::Account;
-use crate::error::RequestError;
 use crate::handlers::caller::Caller;
 use crate::handlers::fetch::{self, Reader};
 use crate::handlers::reading::{Read, without_copied_flags};

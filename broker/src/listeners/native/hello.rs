@@ -3,10 +3,10 @@
 use quire_protocol::ErrorCode;
 use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::control::{HelloRequest, HelloResponse};
+use quire_shard::error::RequestError;
 
 use super::session::Session;
 use crate::audit::Event;
-use crate::error::RequestError;
 use crate::handlers::audit;
 
 /// Negotiates the protocol version, and enables all other requests. Fails if there is no common version,

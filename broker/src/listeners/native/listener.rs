@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quire_base::threads;
 use quire_protocol::{ErrorCode, limits};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
@@ -16,7 +17,6 @@ use crate::handlers::context::Context;
 use crate::listeners::slots::Slots;
 use crate::net::endpoint::{self, HeldSocket, close_code};
 use crate::net::reset::ResetKey;
-use crate::threads;
 use crate::tls::clients::ServerConfigs;
 
 /// How many ports the system may pick before one is free for TCP too.

@@ -1,14 +1,14 @@
 //! Reads fixed-size messages within their deadline, and writes error responses.
 
 use bytes::Bytes;
+use quire_base::budget::{Account, StallDetector, UploadError};
 use quire_protocol::ErrorCode;
 use quire_protocol::limits;
 use quire_protocol::stream::{Answer, StreamError};
+use quire_shard::error::{RequestError, Result};
 use quire_transport::{RecvStream, SendStream};
 use tokio::time::timeout;
 
-use crate::budget::{Account, StallDetector, UploadError};
-use crate::error::{RequestError, Result};
 use crate::net::endpoint::close_code;
 
 /// Why a stream ends early.

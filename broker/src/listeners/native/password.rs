@@ -6,12 +6,12 @@ use quire_protocol::rpc::control::{LoginRequest, LoginResponse, Response, reques
 use quire_protocol::rpc::decode_request;
 use quire_protocol::stream::{PREFIX_LEN, StreamKind};
 use quire_protocol::{ErrorCode, limits};
+use quire_shard::error::RequestError;
 use quire_transport::{Connection, RecvStream, SendStream};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::rpc;
 use crate::audit::{Origin, Protocol};
-use crate::error::RequestError;
 use crate::handlers::audit::record_login;
 use crate::handlers::context::Context;
 use crate::handlers::login::{Login, PASSWORD_MECHANISM};

@@ -19,6 +19,8 @@ use std::time::Instant;
 use quire_protocol::batch::{BatchError, BatchHeader, ProducerIdentity};
 use quire_protocol::stream::{Acks, Answer, Opened, ProduceHeader};
 use quire_protocol::{ErrorCode, limits};
+use quire_shard::ProduceReply;
+use quire_shard::error::RequestError;
 use quire_transport::{RecvStream, SendStream};
 use tokio::io::AsyncReadExt;
 use tokio::sync::{Semaphore, mpsc};
@@ -26,13 +28,11 @@ use tokio::sync::{Semaphore, mpsc};
 use super::message::{self, StreamEnd};
 use super::session::Session;
 use super::throttle::{PendingNotice, ProduceThrottle};
-use crate::error::RequestError;
 use crate::handlers::context::Context;
 use crate::handlers::produce::{
     self, Appender, Batch, StreamMode, StreamPermission, check_batch, check_batch_len,
 };
 use crate::handlers::validation::{UnvalidatedBatch, Validator};
-use crate::shard::ProduceReply;
 use crate::traces::AppendTrace;
 
 const IN_FLIGHT_BATCHES_MAX: usize = limits::PRODUCE_WINDOW_BATCHES as usize;

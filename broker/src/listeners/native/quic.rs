@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use quinn::{Endpoint, Incoming, ServerConfig};
+use quire_base::budget::{Budget, Reservation};
 use quire_protocol::limits;
 use quire_transport::Connection;
 
 use super::connection;
-use crate::budget::{Budget, Reservation};
 use crate::handlers::context::Context;
 use crate::listeners::slots::Slots;
 use crate::net::endpoint;

@@ -8,9 +8,12 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use prost::Message;
+use quire_base::budget::{Reservation, Upload, UploadError};
+use quire_base::offload::offload;
 use quire_protocol::rpc::control::{Request, Response, request, response};
 use quire_protocol::rpc::decode_request;
 use quire_protocol::{ErrorCode, limits};
+use quire_shard::error::RequestError;
 use quire_transport::{RecvStream, SendStream};
 use tokio::sync::SemaphorePermit;
 use tokio::time::timeout;
@@ -18,10 +21,7 @@ use tokio::time::timeout;
 use super::message::{self, StreamEnd};
 use super::session::Session;
 use super::{control, hello};
-use crate::budget::{Reservation, Upload, UploadError};
-use crate::error::RequestError;
 use crate::net::endpoint::close_code;
-use crate::offload::offload;
 
 pub(super) async fn serve(session: &Arc<Session>, send: &mut SendStream, recv: &mut RecvStream) {
     // One connection must not fill the queues of the coordinators and the controller.

@@ -3,15 +3,15 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use quire_base::budget::Account;
 use quire_protocol::quota::QuotaKind;
 use quire_protocol::rpc::control::HelloRequest;
 use quire_protocol::{ErrorCode, limits};
+use quire_shard::error::RequestError;
 use quire_transport::Connection;
 use tokio::sync::{Mutex, Semaphore};
 
 use super::permits::StreamPermits;
-use crate::budget::Account;
-use crate::error::RequestError;
 use crate::handlers::caller::Caller;
 use crate::handlers::login::Login;
 use crate::handlers::throttle::{self, ConnectionPermit, Throttle};

@@ -3,17 +3,17 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use quire_base::budget::{Budget, Reservation};
+use quire_base::log_throttle::LogThrottle;
 use quire_protocol::limits;
 use quire_transport::tcp::{Endpoint, Settings};
 use rustls::ServerConfig;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::connection;
-use crate::budget::{Budget, Reservation};
 use crate::descriptors;
 use crate::handlers::context::Context;
 use crate::listeners::slots::Slots;
-use crate::log_throttle::LogThrottle;
 
 /// The state that the listener's connections share.
 #[derive(Clone)]

@@ -6,13 +6,13 @@ use std::time::Duration;
 use quire_engine::Time;
 use quire_engine::mirror::{CopyStep, SourceAnswer};
 use quire_protocol::{Timestamp, TopicPartition};
+use quire_shard::Permit;
+use quire_shard::clock::{Clock, Now};
 
 use super::partition::{LedPartition, RunningStep};
 use super::round::{LONG_FETCH_WAIT, Round, RoundResult, SourceBroker};
 use super::{Copier, Event, TICK};
-use crate::clock::{Clock, Now};
 use crate::mirror::source::{Connection, FetchLimits, SourceMetadata};
-use crate::shard::Permit;
 
 /// The records of one fetch, and of the fetches from all brokers of a source together (bytes).
 const FETCH_BYTES_MAX: usize = 8 << 20;

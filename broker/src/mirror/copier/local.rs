@@ -1,15 +1,14 @@
 //! Runs a copy's steps on the local log.
 
+use quire_base::threads::blocking;
 use quire_engine::controller::Request;
 use quire_engine::mirror::{CopyWrite, WriteContent};
 use quire_protocol::batch::BatchHeader;
 use quire_protocol::{LeaderEpoch, Offset, frame};
+use quire_shard::error::RequestError;
+use quire_shard::metadata_log::Metadata;
+use quire_shard::{CopyContent, CopyRequest, PartitionHandle, Permit};
 use quire_storage::{NewBatch, Residency};
-
-use crate::error::RequestError;
-use crate::metadata_log::Metadata;
-use crate::shard::{CopyContent, CopyRequest, PartitionHandle, Permit};
-use crate::threads::blocking;
 
 /// Returns the log end, and the header of the batch before it.
 pub(super) async fn read_log_end(

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use quire_base::budget::{Account, Budget};
 use quire_engine::Time;
 use quire_engine::controller::Request;
 use quire_engine::controller::mirrors::MirrorReport;
@@ -19,16 +20,15 @@ use quire_engine::mirror::{CopyStep, CopyWrite};
 use quire_engine::token_bucket::TokenBucket;
 use quire_protocol::batch::BatchHeader;
 use quire_protocol::{ErrorCode, Offset, TopicPartition, limits};
+use quire_shard::Permit;
+use quire_shard::clock::{Clock, Now};
+use quire_shard::error::RequestError;
+use quire_shard::metadata_log::Metadata;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::MissedTickBehavior;
 
 use super::Mirrors;
 use super::source::{Source, SourceError, SourceMetadata};
-use crate::budget::{Account, Budget};
-use crate::clock::{Clock, Now};
-use crate::error::RequestError;
-use crate::metadata_log::Metadata;
-use crate::shard::Permit;
 use crate::shutdown::Stopping;
 use links::{FinishedRound, Link, LinkId};
 use partition::{LedPartition, LocalPartition, RunningStep};

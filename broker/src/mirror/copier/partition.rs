@@ -9,11 +9,11 @@ use quire_engine::mirror::{
     CopyContext, CopyStep, PartitionCopy, SourceIdentity, find_mismatch, next_promotion_step,
 };
 use quire_protocol::{LeaderEpoch, Offset};
+use quire_shard::PartitionHandle;
+use quire_shard::clock::Now;
 
 use super::round::{LONG_FETCH_WAIT, SourceBroker, source_error};
-use crate::clock::Now;
 use crate::mirror::source::{ResponseError, SourceMetadata, SourcePartition};
-use crate::shard::PartitionHandle;
 
 pub(super) struct LedPartition {
     pub(super) local: LocalPartition,

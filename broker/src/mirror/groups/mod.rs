@@ -12,20 +12,20 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
+use quire_base::threads;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::mirrors::MirrorState;
 use quire_engine::group::request::{CopyOffsets, NotCopied};
 use quire_engine::group::{Groups, Request, Response};
 use quire_protocol::{ErrorCode, Offset, TopicId, TopicPartition};
+use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Mirrors;
 use super::admin::copying_by_source;
 use super::source::{OffsetSpec, Source};
 use crate::coordinator::Coordinators;
-use crate::metadata_log::Metadata;
 use crate::shutdown::Stopping;
-use crate::threads;
 use changes::{OffsetsByGroup, changed_offsets};
 use snapshot::{Purpose, Snapshot};
 

@@ -12,12 +12,12 @@ use quire_protocol::rpc::peer::{
     response,
 };
 use quire_protocol::{BrokerId, ErrorCode, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPartition, limits};
+use quire_shard::metadata_log::Metadata;
 use tokio::time::timeout;
 
 use super::snapshot::{Purpose, keeps_history};
 use super::{GroupCopier, shortened};
 use crate::coordinator::topic::ensure_offsets_topic;
-use crate::metadata_log::Metadata;
 use crate::mirror::admin::missing_section;
 use crate::peers::{failure, request_kind};
 

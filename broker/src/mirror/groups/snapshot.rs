@@ -9,12 +9,12 @@ use quire_engine::controller::mirrors::HaltKind;
 use quire_engine::group::request::SourceOffset;
 use quire_engine::mirror::{SourceIdentity, find_mismatch};
 use quire_protocol::{LeaderEpoch, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPartition, group_name};
+use quire_shard::metadata_log::Metadata;
 use tokio::time::Instant;
 
 use super::GroupCopier;
 use super::changes::OffsetsByGroup;
 use crate::coordinator::topic::{ensure_offsets_topic, partition_of};
-use crate::metadata_log::Metadata;
 use crate::mirror::source::{
     GroupOffset, ResponseError, Source, SourceError, SourceGroup, SourceMetadata, explain,
 };

@@ -5,6 +5,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kafka_protocol::messages::MetadataRequest;
+use quire_base::tls::client_config;
+use quire_base::whole_file;
+use quire_kafka::{Call, Client, Login, printable};
 use quire_protocol::limits;
 use rustls::ClientConfig;
 use tokio::task::spawn_blocking;
@@ -15,9 +18,6 @@ use super::session::FetchSession;
 use super::{Source, SourceError};
 use crate::config::HostPort;
 use crate::config::mirror::{SourceLogin, SourceTls};
-use crate::kafka_wire::{Call, Client, Login, printable};
-use crate::tls::https;
-use crate::whole_file;
 
 /// A connection to one broker of a source. After a failed or cancelled call, connect again.
 pub struct Connection {
@@ -31,8 +31,9 @@ impl Source {
     pub async fn connect(&self, address: &HostPort) -> Result<Connection, SourceError> {
         let (tls, login) = self.read_secrets().await?;
         let broker = self.broker(address);
-        let client =
-            Box::pin(Client::connect(address, tls, login)).await.map_err(|error| broker.failure(&error))?;
+        let client = Box::pin(Client::connect(&address.host, address.port, tls, login))
+            .await
+            .map_err(|error| broker.failure(&error))?;
         Ok(Connection { broker, client, session: FetchSession::default() })
     }
 
@@ -72,7 +73,7 @@ impl fmt::Debug for Connection {
 fn read_tls(tls: &SourceTls) -> Result<Arc<ClientConfig>, String> {
     let text = |path: &Path| path.display().to_string();
     let identity = tls.identity.as_ref().map(|(certificate, key)| (text(certificate), text(key)));
-    https::client_config(tls.ca_file.as_deref().map(text).as_deref(), "ca_file", identity)
+    client_config(tls.ca_file.as_deref().map(text).as_deref(), "ca_file", identity)
         .map_err(|why| format!("{why}; ca_file, certificate_file and key_file take unencrypted PEM files in UTF-8, not Java's key stores"))
 }
 

@@ -9,11 +9,11 @@ use kafka_protocol::messages::{
     DescribeUserScramCredentialsRequest,
 };
 use quire_engine::controller::logins::ScramMechanism;
+use quire_kafka::Call;
+use quire_kafka::SaslMechanism;
 use quire_protocol::limits;
 
 use super::{NO_VALID_RESULT, ResponseError, Source, SourceError, check_code, wire_name};
-use crate::config::SaslMechanism;
-use crate::kafka_wire::Call;
 
 const TOPIC_RESOURCE: i8 = 2;
 /// The value of each field of an ACL filter that matches everything.

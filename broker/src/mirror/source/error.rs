@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use quire_kafka::{ClientError, Stage, TlsProblem};
+
 use super::{ResponseError, Source, SourceSettings, check_code};
 use crate::config::HostPort;
-use crate::kafka_wire::{ClientError, Stage, TlsProblem};
 
 /// A failed request. It displays the source, the address and the cause.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -5,13 +5,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_protocol::messages::FetchRequest;
 use kafka_protocol::messages::fetch_response::PartitionData;
+use quire_kafka::ResponseLimits;
 use quire_protocol::Offset;
 
 use super::session::SessionOptions;
 use super::{
     Connection, NO_VALID_RESULT, ResponseError, SourceError, SourcePartition, check_code, parse_offset,
 };
-use crate::kafka_wire::ResponseLimits;
 
 /// The first version that names topics by id.
 const TOPIC_ID_VERSION: i16 = 13;

@@ -10,6 +10,7 @@ use kafka_protocol::messages::offset_fetch_request::{
 use kafka_protocol::messages::{
     GroupId, ListGroupsRequest, OffsetFetchRequest, OffsetFetchResponse, TopicName,
 };
+use quire_kafka::printable;
 use quire_protocol::{Offset, limits};
 
 use super::offsets::group_by_topic;
@@ -18,7 +19,6 @@ use super::{
     parse_offset, wire_name,
 };
 use crate::config::HostPort;
-use crate::kafka_wire::printable;
 
 const REQUIRE_STABLE_VERSION: i16 = 7;
 const SEVERAL_GROUPS_VERSION: i16 = 8;

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use kafka_protocol::messages::{MetadataRequest, MetadataResponse};
+use quire_kafka::{BrokerAddress, ClientError, broker_addresses, printable};
 use quire_protocol::TopicId;
 
 use super::{NO_VALID_RESULT, Source, SourceError, wire_name};
 use crate::config::HostPort;
-use crate::kafka_wire::{ClientError, broker_addresses, printable};
 
 /// The first version with authorized operations, and the last with those on the cluster.
 const OPERATIONS_VERSION: i16 = 8;
@@ -106,7 +106,11 @@ impl SourceMetadata {
         response: MetadataResponse,
         requested: Option<&[String]>,
     ) -> Result<SourceMetadata, ClientError> {
-        let brokers = BTreeMap::from_iter(broker_addresses(&response)?);
+        let brokers = BTreeMap::from_iter(
+            broker_addresses(&response)?
+                .into_iter()
+                .map(|BrokerAddress { id, host, port }| (id, HostPort { host, port })),
+        );
         // Such a broker also reports every topic as unknown.
         if brokers.is_empty() {
             return Err(ClientError::Invalid(

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use quire_kafka::{Call, ClientError};
 use tokio::time::timeout;
 
 use super::{Connection, ResponseError, Source, SourceError, SourceMetadata};
 use crate::config::HostPort;
-use crate::kafka_wire::{Call, ClientError};
 
 /// Idle connections to one address: one for metadata, and one for group offsets.
 const IDLE_CONNECTIONS_MAX: usize = 2;

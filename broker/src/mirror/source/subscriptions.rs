@@ -7,10 +7,10 @@ use kafka_protocol::messages::{
     ConsumerGroupDescribeRequest, DescribeGroupsRequest, GroupId, consumer_group_describe_response,
     describe_groups_response,
 };
+use quire_kafka::printable;
 
 use super::groups::{GROUPS_AT_ONCE, GroupResults};
 use super::{ResponseError, Source, SourceError, SourceGroup, check_code, wire_name};
-use crate::kafka_wire::printable;
 
 /// The members of a group.
 #[derive(Debug, Clone, PartialEq, Eq)]

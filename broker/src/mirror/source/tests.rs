@@ -11,16 +11,16 @@ use kafka_protocol::messages::offset_fetch_response::*;
 use kafka_protocol::messages::{ApiKey, FetchRequest, FetchResponse, OffsetFetchRequest};
 use kafka_protocol::protocol::Decodable;
 use quire_engine::rng::{Random, SplitMix64};
+use quire_kafka::Call;
+use quire_kafka::testing::all_calls;
+use quire_kafka::testing::generator::{corrupt_bytes, random_message};
+use quire_kafka::testing::mock::{MockRequest, serve};
 use quire_protocol::{TopicId, limits};
 use tokio::net::TcpListener;
 
 use super::session::{FetchSession, SessionOptions};
 use super::*;
 use crate::config::HostPort;
-use crate::kafka_wire::Call;
-use crate::kafka_wire::tests::all_calls;
-use crate::kafka_wire::tests::generator::{corrupt_bytes, random_message};
-use crate::kafka_wire::tests::mock::{MockRequest, serve};
 
 const LIMITS: FetchLimits = FetchLimits { wait: Duration::ZERO, bytes_max: 4096, partition_bytes_max: 1024 };
 const BY_NAME: SessionOptions =

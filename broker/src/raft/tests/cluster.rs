@@ -9,11 +9,11 @@ use quire_engine::controller::clocks::ClockStatus;
 use quire_engine::controller::image::BrokerState;
 use quire_engine::controller::{Image, RegisterBroker, Request};
 use quire_protocol::{BrokerId, ErrorCode};
+use quire_shard::metadata_log::{Metadata, ProposeError};
 use quire_storage::disk::Fault;
 
 use super::mesh::{Cluster, Host, Mesh, create_request, create_with_retries, registration, test_timing};
 use crate::coordinator::topic;
-use crate::metadata_log::{Metadata, ProposeError};
 use crate::raft::{Heartbeat, HeartbeatOutcome, Member, RaftMetadata, Timing};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

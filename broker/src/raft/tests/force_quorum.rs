@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use quire_engine::controller::recovery;
 use quire_protocol::BrokerId;
+use quire_shard::clock::SystemClock;
+use quire_shard::metadata_log::Metadata;
 use quire_storage::disk::{CrashOptions, Fault, SimDisk, Survival};
 use quire_storage::inspect;
 
 use super::mesh::{Cluster, Host, create_request, create_with_retries, register_request, test_timing};
 use super::{empty_disk, metadata_dir};
-use crate::clock::SystemClock;
-use crate::metadata_log::Metadata;
 use crate::raft::files::Files;
 use crate::raft::{LoadedState, RaftOpenError, force_quorum::ForceQuorumError, offline};
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use quire_engine::controller::Request;
 use quire_protocol::BrokerId;
+use quire_shard::metadata_log::{Metadata, ProposeError};
 
 use super::mesh::{Cluster, Host, create_with_retries, register_request, test_timing};
-use crate::metadata_log::{Metadata, ProposeError};
 use crate::raft::RaftMetadata;
 use crate::raft::members::Change;
 

@@ -9,10 +9,10 @@ use futures_util::future::BoxFuture;
 use quire_engine::controller::{CreateTopic, RegisterBroker, Request};
 use quire_engine::{Random, SplitMix64};
 use quire_protocol::{BrokerId, limits};
+use quire_shard::clock::SystemClock;
+use quire_shard::metadata_log::{Metadata, ProposeError};
 use quire_storage::disk::{CrashOptions, SimDisk, Survival};
 
-use crate::clock::SystemClock;
-use crate::metadata_log::{Metadata, ProposeError};
 use crate::raft::{
     Member, RaftMetadata, RaftMetadataOptions, RaftOpenError, Timing, Transport, TransportError,
     format_directory,

@@ -7,14 +7,14 @@ use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 use quire_engine::controller::{RegisterBroker, Request};
 use quire_protocol::BrokerId;
+use quire_shard::clock::SystemClock;
+use quire_shard::metadata_log::Metadata;
 use quire_storage::disk::{CrashOptions, Disk, Operation, SimDisk, Survival};
 use quire_storage::remove_log;
 use tokio::sync::mpsc;
 
 use super::mesh::{Host, Mesh, create_request, register_request, registration, test_timing};
 use super::{empty_disk, metadata_dir};
-use crate::clock::SystemClock;
-use crate::metadata_log::Metadata;
 use crate::raft::driver::Driver;
 use crate::raft::files::Files;
 use crate::raft::log_store::LogStore;

@@ -6,13 +6,13 @@ use std::path::Path;
 
 use quire_protocol::LeaderEpoch;
 use quire_protocol::batch::TimestampType;
+use quire_shard::PartitionState;
 use quire_storage::disk::Fault;
 use quire_storage::{
     AppendContext, AppendError, CompactionSettings, JobOptions, Log, LogOptions, NewBatch, ReadError,
 };
 
 use super::*;
-use crate::shard::PartitionState;
 
 const RECORD_COUNT: u64 = 30;
 

@@ -8,33 +8,28 @@ mod tombstones;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Mutex;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
-use quire_engine::SplitMix64;
-use quire_engine::controller::{Controller, CreateTopic, Image, RegisterBroker, Request, Response};
-use quire_engine::machine::ReplicatedMachine;
-use quire_engine::producer::UnknownProducerPolicy;
+use quire_engine::controller::{CreateTopic, RegisterBroker, Request};
 use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record};
 use quire_protocol::frame::{Chain, FrameHeader};
 use quire_protocol::stream::Acks;
 use quire_protocol::{ErrorCode, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits};
+use quire_shard::ShardMetrics;
+use quire_shard::clock::SystemClock;
+use quire_shard::testing::{SharedMetadata, produce_request, test_batch, test_broker};
+use quire_shard::{PartitionHandle, ProduceReply, ProduceRequest, ScrubOptions, Shards, ShardsOptions};
 use quire_storage::Residency;
 use quire_storage::disk::{CrashOptions, Disk, SimDisk};
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::*;
-use crate::clock::SystemClock;
 use crate::config::HostPort;
-use crate::metadata_log::{ProposeError, Quorum};
-use crate::metrics::ShardMetrics;
 use crate::net::reset::ResetKey;
 use crate::peers::{Peers, PeersOptions};
-use crate::shard::{PartitionHandle, ProduceReply, ProduceRequest, ScrubOptions, Shards, ShardsOptions};
 use crate::tls::authority::{Authority, new_key};
 use crate::tls::certificates::Identity;
 use crate::tls::clients::BrokerCertificate;
@@ -42,91 +37,6 @@ use crate::tls::peers::{RevokedSerials, broker_subject};
 use crate::tls::trust::Trust;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-
-/// An in-memory controller that never fails, with one image for all brokers.
-#[derive(Debug)]
-pub(crate) struct SharedMetadata {
-    decider: Mutex<(Controller, SplitMix64)>,
-    image: watch::Sender<Arc<Image>>,
-    proposed: Mutex<Vec<Request>>,
-}
-
-impl SharedMetadata {
-    pub(crate) fn new() -> Arc<SharedMetadata> {
-        let controller = Controller::new();
-        let image = watch::Sender::new(Arc::clone(controller.image()));
-        Arc::new(SharedMetadata {
-            decider: Mutex::new((controller, SplitMix64::new(7))),
-            image,
-            proposed: Mutex::default(),
-        })
-    }
-
-    /// Returns the brokers' requests, in order.
-    pub(crate) fn proposals(&self) -> Vec<Request> {
-        self.proposed.lock().expect("not poisoned").clone()
-    }
-
-    /// Registers and unfences a broker, and returns its epoch.
-    pub(crate) fn register(&self, broker: RegisterBroker) -> u64 {
-        let id = broker.broker;
-        let Ok(Response::BrokerRegistered { epoch }) = self.apply_request(Request::RegisterBroker(broker))
-        else {
-            panic!("it is registered");
-        };
-        self.apply_request(Request::UnfenceBroker { broker: id, epoch }).expect("it is unfenced");
-        epoch
-    }
-
-    pub(crate) fn create_topic(&self, request: CreateTopic) -> TopicId {
-        match self.apply_request(Request::CreateTopic(request)) {
-            Ok(Response::Topic(topic)) => topic.id,
-            other => panic!("{other:?}"),
-        }
-    }
-
-    pub(crate) fn apply_request(&self, request: Request) -> Result<Response, ProposeError> {
-        let mut decider = self.decider.lock().expect("not poisoned");
-        let (controller, random) = &mut *decider;
-        let decision = controller.decide(Timestamp(1_000), random, request)?;
-        for record in &decision.records {
-            controller.apply(record).expect("it was just decided");
-        }
-        self.image.send_replace(Arc::clone(controller.image()));
-        Ok(decision.response)
-    }
-}
-
-impl Metadata for SharedMetadata {
-    fn propose(&self, request: Request) -> BoxFuture<'static, Result<Response, ProposeError>> {
-        self.proposed.lock().expect("not poisoned").push(request.clone());
-        let result = self.apply_request(request);
-        Box::pin(async move { result })
-    }
-
-    fn image(&self) -> Arc<Image> {
-        self.image.borrow().clone()
-    }
-
-    fn quorum(&self) -> Quorum {
-        Quorum::default()
-    }
-
-    fn changes(&self) -> watch::Receiver<Arc<Image>> {
-        self.image.subscribe()
-    }
-}
-
-/// Returns a broker's registration. Each `incarnation` stands for one process.
-pub(crate) fn test_broker(id: u32, incarnation: u8) -> RegisterBroker {
-    RegisterBroker {
-        cluster_id: "c".to_owned(),
-        broker: BrokerId(id),
-        incarnation: [incarnation; 16],
-        directory: [id as u8 + 1; 16],
-        ..RegisterBroker::default()
-    }
-}
 
 struct Cluster {
     metadata: Arc<SharedMetadata>,
@@ -340,33 +250,6 @@ fn committed_chains(broker: &Broker, id: TopicPartition) -> Option<Vec<Chain>> {
         next = slice.next_offset;
     }
     Some(chains)
-}
-
-pub(crate) fn test_batch(text: &str) -> Vec<u8> {
-    let mut builder = BatchBuilder::new(Compression::None);
-    let record = Record { value: Some(text.to_owned().into()), ..Record::default() };
-    builder.push(&record, Timestamp(1)).expect("a small record fits");
-    Vec::from(builder.finish().expect("nothing to compress"))
-}
-
-pub(crate) fn produce_request(
-    handle: &PartitionHandle,
-    batch: &[u8],
-    acks: Acks,
-    permit: OwnedSemaphorePermit,
-    reply: mpsc::Sender<ProduceReply>,
-) -> ProduceRequest {
-    ProduceRequest {
-        header: BatchHeader::check(batch).expect("just built"),
-        permit: permit.into(),
-        batch: batch.into(),
-        leader_epoch: handle.leader_epoch(),
-        acks,
-        unknown_producer: UnknownProducerPolicy::Reject,
-        condition: None,
-        enlisted: None,
-        reply: reply.into(),
-    }
 }
 
 async fn send(handle: &PartitionHandle, text: &str, acks: Acks) -> mpsc::Receiver<ProduceReply> {

@@ -1,10 +1,10 @@
 //! A new replica starts empty, and removing a moved one's files leaves the topic's other partitions intact.
 
 use quire_engine::controller::Reassign;
+use quire_shard::PartitionState;
 use quire_storage::disk::Operation;
 
 use super::*;
-use crate::shard::PartitionState;
 
 impl Cluster {
     /// Creates and fills a topic of which each broker holds some partitions but not all.

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use quire_broker::whole_file;
+use quire_base::whole_file;
 use quire_command::failure::Failure;
 use quire_protocol::limits;
 use serde::Deserialize;

@@ -231,7 +231,7 @@ impl FromStr for SchemaChoice {
                     "write a file's name, registry, subject:NAME, id:N, int16, int32, int64, float, double or none",
                 )
             }
-            _ => Ok(SchemaChoice::File(quire_broker::config::from_home(text.into()))),
+            _ => Ok(SchemaChoice::File(quire_base::home::from_home(text.into()))),
         }
     }
 }

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use http_body_util::Full;
 use hyper::{Method, header};
-use quire_broker::http_client::{ClientConfig, Url};
+use quire_base::http::Url;
+use quire_base::tls::ClientConfig;
 use quire_schema::{Format, Reference, Schema, SchemaId, limits};
 use serde::Deserialize;
 use serde::de::IgnoredAny;

@@ -10,8 +10,9 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::Args;
-use quire_broker::http_client::{self, ClientConfig, Url};
-use quire_broker::whole_file;
+use quire_base::http::Url;
+use quire_base::tls::{ClientConfig, client_config};
+use quire_base::whole_file;
 use quire_protocol::limits;
 use serde::{Deserialize, Serialize};
 
@@ -150,7 +151,7 @@ impl RegistrySettings {
     fn from_env() -> RegistrySettings {
         let text =
             |suffix| std::env::var(format!("{VARIABLE}{suffix}")).ok().filter(|value| !value.is_empty());
-        let path = |suffix| text(suffix).map(|path| quire_broker::config::from_home(path.into()));
+        let path = |suffix| text(suffix).map(|path| quire_base::home::from_home(path.into()));
         RegistrySettings {
             url: text(""),
             user: text("_USER"),
@@ -167,7 +168,7 @@ impl RegistrySettings {
     fn resolve_paths(&mut self, folder: &Path) {
         let RegistrySettings { password_file, token_file, authority, certificate, key, .. } = self;
         for path in [password_file, token_file, authority, certificate, key].into_iter().flatten() {
-            *path = folder.join(quire_broker::config::from_home(path.clone()));
+            *path = folder.join(quire_base::home::from_home(path.clone()));
         }
     }
 
@@ -196,13 +197,8 @@ impl RegistrySettings {
             );
         }
         let identity = text(&self.certificate).zip(text(&self.key));
-        let config = || {
-            http_client::client_config(
-                text(&self.authority).as_deref(),
-                &format!("{VARIABLE}_AUTHORITY"),
-                identity,
-            )
-        };
+        let config =
+            || client_config(text(&self.authority).as_deref(), &format!("{VARIABLE}_AUTHORITY"), identity);
         urls.iter().any(|url| url.is_secure).then(config).transpose()
     }
 

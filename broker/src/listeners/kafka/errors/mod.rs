@@ -13,7 +13,8 @@ use quire_engine::group::CoordinatorError;
 use quire_protocol::ErrorCode;
 
 pub(super) use self::transactions::TransactionRequest;
-use crate::error::RequestError;
+use quire_shard::error::RequestError;
+
 use crate::handlers::authorized::TopicDenial;
 
 pub(super) const NONE: i16 = 0;

@@ -3,13 +3,13 @@
 
 use quire_protocol::ErrorCode;
 use quire_protocol::transaction::TransactionErrorKind;
+use quire_shard::error::RequestError;
 
 use super::{
     CLUSTER_AUTHORIZATION_FAILED, COORDINATOR_LOAD_IN_PROGRESS, INVALID_REQUEST, INVALID_TXN_STATE,
     NOT_ENOUGH_REPLICAS, RequestKind, TOPIC_AUTHORIZATION_FAILED, UNKNOWN_SERVER_ERROR,
     UNSTABLE_OFFSET_COMMIT, error_code,
 };
-use crate::error::RequestError;
 
 const INVALID_PRODUCER_EPOCH: i16 = 47;
 const INVALID_PRODUCER_ID_MAPPING: i16 = 49;

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use kafka_protocol::messages::FetchRequest;
 use kafka_protocol::messages::fetch_request::FetchTopic;
+use quire_base::budget::StallDetector;
 use quire_engine::controller::Image;
 use quire_engine::controller::acls::Resource;
 use quire_protocol::acl::Operation;
@@ -31,7 +32,6 @@ use super::client::Client;
 use super::errors;
 use super::partitions;
 use super::throttle::{fetch_throttle_time_ms, hold_fetch};
-use crate::budget::StallDetector;
 use crate::handlers::authorized::{AuthorizedTopic, ToConsume};
 use crate::handlers::describe;
 use framing::{FetchEncoder, TOPIC_ID_VERSION};

@@ -23,8 +23,8 @@ use quire_engine::group::description::{GroupDescription, MemberDescription};
 use quire_engine::group::records::{ClassicProtocol, CommittedOffset, GroupRecord, Phase, Protocol, Record};
 use quire_protocol::batch::{BatchHeader, RecordView, Records, replace_records};
 use quire_protocol::{ErrorCode, Timestamp, TopicPartition, limits};
+use quire_shard::error::{RequestError, Result};
 
-use crate::error::{RequestError, Result};
 use crate::handlers::groups;
 use crate::listeners::kafka::client::Client;
 

@@ -11,10 +11,10 @@ use quire_protocol::batch::{BatchHeader, narrow_bridge};
 use quire_protocol::frame::{self, FrameHeader};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{BrokerId, Offset, TopicPartition, limits};
+use quire_shard::error::RequestError;
 
 use super::offsets_view::OffsetsView;
 use super::state::FetchState;
-use crate::error::RequestError;
 use crate::handlers::authorized::{AuthorizedTopic, ReadablePartition, ToConsume};
 use crate::handlers::reading::{ArchiveCursor, ColdRead, FrameReader, ReadAheadState, ReadOutcome};
 use crate::listeners::kafka::addresses::NewLeader;

@@ -11,11 +11,11 @@ use std::sync::Arc;
 
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::{FetchRequest, TopicName};
+use quire_base::budget::{Account, Reservation};
 use quire_protocol::limits;
 use uuid::Uuid;
 
 use super::part::PartitionRead;
-use crate::budget::{Account, Reservation};
 use crate::listeners::kafka::errors;
 use crate::listeners::kafka::metadata::str_bytes;
 

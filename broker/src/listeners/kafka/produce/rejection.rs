@@ -3,9 +3,9 @@
 use quire_protocol::batch::{BatchError, Compression, CompressionError, RecordsError, ValidationError};
 use quire_protocol::transaction::TransactionErrorKind;
 use quire_protocol::{ErrorCode, Offset};
+use quire_shard::error::RequestError;
 
 use super::CheckedBatch;
-use crate::error::RequestError;
 use crate::handlers::produce::HeaderError;
 use crate::listeners::kafka::errors::{self, RequestKind, TransactionRequest};
 

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use bytes::{Buf, BytesMut};
 use kafka_protocol::messages::TopicName;
+use quire_kafka::schema;
 use uuid::Uuid;
 
-use crate::kafka_wire::schema;
 use crate::listeners::kafka::schemas;
 
 /// From this version on topics are named by their id.

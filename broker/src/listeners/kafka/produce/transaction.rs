@@ -7,14 +7,14 @@ use std::sync::Arc;
 use quire_engine::transaction::request::{Enlistment, TransactionalProducer};
 use quire_protocol::batch::ProducerIdentity;
 use quire_protocol::transaction::TransactionErrorKind;
+use quire_shard::ProduceReply;
+use quire_shard::error::RequestError;
 
 use super::PartitionWrite;
 use super::rejection::Rejection;
 use super::request::ProduceTarget;
-use crate::error::RequestError;
 use crate::handlers::produce::{self, Appender, Batch};
 use crate::listeners::kafka::client::Client;
-use crate::shard::ProduceReply;
 
 /// From this version on a request adds its partitions to the transaction.
 pub(super) const ADDS_PARTITIONS_VERSION: i16 = 12;

@@ -2,8 +2,7 @@
 
 use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::delete_acls_request::DeleteAclsFilter;
-
-use crate::kafka_wire::schema::{Field, Kind, Schema, int8, list, text};
+use quire_kafka::schema::{Field, Kind, Schema, int8, list, text};
 
 const FILTER: &[Field] = &[
     int8("resource_type_filter"),

@@ -5,8 +5,7 @@ use kafka_protocol::messages::{
     delete_topics_request::DeleteTopicState,
     metadata_request::MetadataRequestTopic,
 };
-
-use crate::kafka_wire::schema::{
+use quire_kafka::schema::{
     Field, Kind, Schema, bytes, int8, int16, int32, int32_list, list, text, text_list, uuid,
 };
 

@@ -4,8 +4,7 @@ use kafka_protocol::messages::{
     describe_producers_request as producers, describe_quorum_request as quorum,
     describe_topic_partitions_request as partitions,
 };
-
-use crate::kafka_wire::schema::{Field, Kind, Schema, int32, int32_list, list, structure, text};
+use quire_kafka::schema::{Field, Kind, Schema, int32, int32_list, list, structure, text};
 
 static QUORUM_PARTITION: &[Field] = &[int32("partition_index")];
 static QUORUM_TOPIC: &[Field] =

@@ -9,8 +9,7 @@ use kafka_protocol::messages::{
     sync_group_request::SyncGroupRequestAssignment,
     txn_offset_commit_request::{TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic},
 };
-
-use crate::kafka_wire::schema::{
+use quire_kafka::schema::{
     Field, Kind, Schema, bytes, int8, int16, int32, int32_list, int64, list, text, text_list, uuid,
 };
 

@@ -4,8 +4,7 @@ use kafka_protocol::messages::{
     alter_partition_reassignments_request::{ReassignablePartition, ReassignableTopic},
     elect_leaders_request::TopicPartitions,
 };
-
-use crate::kafka_wire::schema::{Field, Kind, Schema, int8, int32, int32_list, list, text};
+use quire_kafka::schema::{Field, Kind, Schema, int8, int32, int32_list, list, text};
 
 static ELECTED_TOPIC: &[Field] = &[text("topic"), int32_list("partitions")];
 /// The fields of Kafka's ElectLeaders request, versions 0-2.

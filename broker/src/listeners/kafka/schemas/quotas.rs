@@ -2,8 +2,7 @@
 
 use kafka_protocol::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
 use kafka_protocol::messages::describe_client_quotas_request::ComponentData;
-
-use crate::kafka_wire::schema::{Field, Kind, Schema, int8, int64, list, text};
+use quire_kafka::schema::{Field, Kind, Schema, int8, int64, list, text};
 
 static COMPONENT_DATA: &[Field] = &[text("entity_type"), int8("match_type"), text("match").nullable_from(0)];
 /// The fields of Kafka's DescribeClientQuotas request, versions 0-1.

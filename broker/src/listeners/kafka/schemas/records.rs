@@ -7,8 +7,7 @@ use kafka_protocol::messages::{
     offset_for_leader_epoch_request::{OffsetForLeaderPartition, OffsetForLeaderTopic},
     produce_request::{PartitionProduceData, TopicProduceData},
 };
-
-use crate::kafka_wire::schema::{
+use quire_kafka::schema::{
     Field, Kind, Schema, bytes, int8, int16, int32, int32_list, int64, list, structure, text, uuid,
 };
 

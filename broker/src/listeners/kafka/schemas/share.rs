@@ -11,8 +11,7 @@ use kafka_protocol::messages::{
     share_acknowledge_request::{AcknowledgePartition, AcknowledgeTopic, AcknowledgementBatch},
     share_fetch_request::ForgottenTopic,
 };
-
-use crate::kafka_wire::schema::{
+use quire_kafka::schema::{
     Field, Kind, Schema, bytes, int8, int32, int32_list, int64, list, text, text_list, uuid,
 };
 

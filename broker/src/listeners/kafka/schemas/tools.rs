@@ -10,8 +10,7 @@ use kafka_protocol::messages::{
     offset_delete_request::{OffsetDeleteRequestPartition, OffsetDeleteRequestTopic},
     write_txn_markers_request::{WritableTxnMarker, WritableTxnMarkerTopic},
 };
-
-use crate::kafka_wire::schema::{
+use quire_kafka::schema::{
     Field, Kind, Schema, int8, int16, int32, int32_list, int64, list, text, text_list,
 };
 

@@ -1,8 +1,7 @@
 //! Requests to a transaction coordinator. The fields are those of Kafka's own message definitions.
 
 use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
-
-use crate::kafka_wire::schema::{Field, Kind, Schema, int8, int16, int32_list, int64, list, text, text_list};
+use quire_kafka::schema::{Field, Kind, Schema, int8, int16, int32_list, int64, list, text, text_list};
 
 static ADDED_TOPIC: &[Field] = &[text("name"), int32_list("partitions")];
 /// The fields of Kafka's AddPartitionsToTxn request, versions 0-3. Only brokers send later versions.

@@ -4,8 +4,7 @@ use kafka_protocol::messages::alter_user_scram_credentials_request::{
     ScramCredentialDeletion, ScramCredentialUpsertion,
 };
 use kafka_protocol::messages::describe_user_scram_credentials_request::UserName;
-
-use crate::kafka_wire::schema::{Field, Kind, Schema, bytes, int8, int32, list, text};
+use quire_kafka::schema::{Field, Kind, Schema, bytes, int8, int32, list, text};
 
 static USER_NAME: &[Field] = &[text("name")];
 /// The fields of Kafka's DescribeUserScramCredentials request, version 0.

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use quire_base::budget::StallDetector;
 use quire_protocol::limits;
 use tokio::time::{Instant, sleep_until};
 
 use super::acknowledge::PendingAcknowledgements;
 use super::codec::{FetchOptions, SessionRequest, SessionResponse};
 use super::session::{CLOSING_EPOCH, OPENING_EPOCH, OpenSession, SessionKey, session_failure};
-use crate::budget::StallDetector;
 use crate::handlers::share::{FetchLimits, ShareError, ShareSession};
 use crate::listeners::kafka::client::Client;
 use crate::listeners::kafka::errors::{self, Failure};

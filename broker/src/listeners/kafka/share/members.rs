@@ -12,8 +12,8 @@ use quire_engine::group::Generation;
 use quire_engine::group::description::MemberDescription;
 use quire_engine::group::records::{MemberKind, Protocol};
 use quire_engine::group::request::{Heartbeat, HeartbeatResponse};
+use quire_shard::error::RequestError;
 
-use crate::error::RequestError;
 use crate::handlers::groups;
 use crate::listeners::kafka::client::Client;
 use crate::listeners::kafka::concurrently::concurrently;

@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quire_protocol::ErrorCode;
+use quire_shard::error::RequestError;
 
 use super::codec::SessionRequest;
-use crate::error::RequestError;
 use crate::handlers::caller::Caller;
 use crate::handlers::share::{self, ShareSession};
 use crate::listeners::kafka::client::FetchInterrupt;

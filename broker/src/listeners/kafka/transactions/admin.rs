@@ -17,8 +17,8 @@ use quire_engine::transaction::request::{
 };
 use quire_protocol::acl::Operation;
 use quire_protocol::{ProducerId, limits};
+use quire_shard::error::RequestError;
 
-use crate::error::RequestError;
 use crate::handlers::describe::is_permitted;
 use crate::handlers::{groups, topic_pattern, transactions};
 use crate::listeners::kafka::client::Client;

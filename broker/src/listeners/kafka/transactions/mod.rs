@@ -19,12 +19,12 @@ use quire_protocol::acl::Operation;
 use quire_protocol::batch::ProducerIdentity;
 use quire_protocol::transaction::TransactionOutcome;
 use quire_protocol::{ErrorCode, ProducerEpoch, ProducerId, TopicPartition};
+use quire_shard::error::{RequestError, Result};
 use uuid::Uuid;
 
 use super::client::Client;
 use super::errors::{self, TransactionRequest};
 use super::partitions;
-use crate::error::{RequestError, Result};
 use crate::handlers::authorized::ToProduce;
 use crate::handlers::describe::is_permitted;
 use crate::handlers::transactions;

@@ -8,9 +8,9 @@ use quire_protocol::rpc::control::{
     CheckAclRequest, CheckAclResponse, ListAclsRequest, ListAclsResponse,
 };
 use quire_protocol::{ErrorCode, limits};
+use quire_shard::error::{RequestError, Result};
 
 use super::page::{old_client_error, take_page};
-use crate::error::{RequestError, Result};
 use crate::handlers::acl;
 use crate::handlers::caller::Caller;
 use crate::listeners::native::session::Session;

@@ -2,8 +2,8 @@
 
 use quire_protocol::rpc::control as sent;
 use quire_protocol::{PartitionIndex, TopicPartition};
+use quire_shard::error::Result;
 
-use crate::error::Result;
 use crate::handlers::archive::{self, ArchivePage};
 use crate::handlers::caller::Caller;
 

@@ -12,10 +12,10 @@ use quire_protocol::rpc::control::{
     SuspectReplica,
 };
 use quire_protocol::{BrokerId, PartitionIndex};
+use quire_shard::clock::Clock;
+use quire_shard::error::Result;
 
 use super::values::{broker_ids, encode_partition};
-use crate::clock::Clock;
-use crate::error::Result;
 use crate::findings::Finding;
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;

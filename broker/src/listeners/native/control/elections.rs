@@ -7,9 +7,9 @@ use quire_protocol::rpc::control::{
     PlanElectionResponse,
 };
 use quire_protocol::{BrokerId, ErrorCode, Offset, PartitionIndex};
+use quire_shard::error::{RequestError, Result};
 
 use crate::elections::ReplicaSurvey;
-use crate::error::{RequestError, Result};
 use crate::handlers::caller::Caller;
 use crate::handlers::elections::{self, UncleanScope};
 

@@ -7,8 +7,8 @@ use quire_protocol::rpc::control::{
     AlterGroupConfigRequest, AlterGroupConfigResponse, DescribeGroupConfigResponse, GroupSetting,
     ListGroupConfigsResponse,
 };
+use quire_shard::error::{RequestError, Result};
 
-use crate::error::{RequestError, Result};
 use crate::handlers::caller::Caller;
 use crate::handlers::group_config;
 

@@ -20,10 +20,10 @@ use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{
     ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits,
 };
+use quire_shard::error::{RequestError, Result};
 
 use super::values::decode_topic_id;
 use crate::coordinator::{CoordinatorLocation, MemberTimeout, OffsetRewind};
-use crate::error::{RequestError, Result};
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
 use crate::handlers::{groups, share};
@@ -327,7 +327,7 @@ fn encode_description(
     group: &GroupDescription,
     (departures, rewinds): (Vec<MemberTimeout>, Vec<OffsetRewind>),
 ) -> control::DescribeGroupResponse {
-    let now = crate::clock::Clock::now(&crate::clock::SystemClock::new()).timestamp;
+    let now = quire_shard::clock::Clock::now(&quire_shard::clock::SystemClock::new()).timestamp;
     let empty_for = group.empty_since.map(|since| now.0.saturating_sub(since.0).max(0) as u64);
     let rebalancing_for = group.rebalancing_for.map(|time| time.as_millis() as u64);
     let positions = group.offsets.iter().filter(|(_, committed)| committed.position().is_some());

@@ -5,9 +5,9 @@ use std::num::NonZeroU32;
 use quire_protocol::batch::{Header, RecordView};
 use quire_protocol::rpc::control::{KeyRecord, ReadKeyRequest, ReadKeyResponse, RecordHeader};
 use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, TopicPartition};
+use quire_shard::error::RequestError;
 
 use super::values::decode_topic_id;
-use crate::error::RequestError;
 use crate::handlers::caller::Caller;
 use crate::handlers::keys::{self, KeyQuery};
 

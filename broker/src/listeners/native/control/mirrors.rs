@@ -5,8 +5,8 @@ use std::time::Duration;
 use quire_engine::controller::mirrors::{MirrorState, PartitionMirror};
 use quire_protocol::PartitionIndex;
 use quire_protocol::rpc::control as sent;
+use quire_shard::error::Result;
 
-use crate::error::Result;
 use crate::handlers::caller::Caller;
 use crate::handlers::mirrors::{self, StartedMirror};
 use crate::mirror::admin::TopicSelection;

@@ -22,9 +22,9 @@ use quire_protocol::limits;
 use quire_protocol::rpc::control::InitProducerResponse;
 use quire_protocol::rpc::control::request::Body as Request;
 use quire_protocol::rpc::control::response::Body as Response;
+use quire_shard::error::RequestError;
 
 use super::session::Session;
-use crate::error::RequestError;
 use crate::handlers::producer_ids;
 
 /// Handles every request after the hello.

@@ -7,9 +7,9 @@ use quire_protocol::rpc::control::{
 };
 use quire_protocol::transaction::{IsolationLevel, OpenTransaction};
 use quire_protocol::{Offset, PartitionIndex, Timestamp, limits};
+use quire_shard::error::{RequestError, Result};
 
 use super::values::decode_topic_id;
-use crate::error::{RequestError, Result};
 use crate::handlers::caller::Caller;
 use crate::handlers::offsets::{ListedOffset, OffsetFinder, OffsetSpec, look_up_all};
 use crate::handlers::trim::{self, TrimRequest};

@@ -1,8 +1,7 @@
 //! Pages of the lists of permissions, quotas and users.
 
 use quire_protocol::{ErrorCode, limits};
-
-use crate::error::{RequestError, Result};
+use quire_shard::error::{RequestError, Result};
 
 /// Returns a page, and the first item of the next one. A client with the limit 0 reads only one page, so it gets all items or an error.
 pub(super) fn take_page<T>(

@@ -5,9 +5,9 @@ use quire_protocol::rpc::control::{
     AppliedQuota, ChangeQuotaResponse, ListQuotasRequest, ListQuotasResponse, QuotaChange, QuotaEntry,
     ResolveQuotasRequest, ResolveQuotasResponse,
 };
+use quire_shard::error::Result;
 
 use super::page::take_page;
-use crate::error::Result;
 use crate::handlers::caller::Caller;
 use crate::handlers::quotas;
 

@@ -1,9 +1,9 @@
 //! Translates the request for a restore.
 
 use quire_protocol::rpc::control::{RestoreArchiveRequest, RestoreArchiveResponse};
+use quire_shard::error::Result;
 
 use crate::archive::restore::{RestoreOptions, RestoreProgress};
-use crate::error::Result;
 use crate::handlers::caller::Caller;
 use crate::handlers::restore;
 

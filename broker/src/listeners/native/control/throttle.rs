@@ -2,8 +2,8 @@
 
 use quire_protocol::limits;
 use quire_protocol::rpc::control::{QuotaMeter, QuotaUsageResponse};
+use quire_shard::error::Result;
 
-use crate::error::Result;
 use crate::handlers::caller::Caller;
 use crate::handlers::throttle::{self, Usage};
 

@@ -8,9 +8,9 @@ use quire_protocol::rpc::control::{
     TopicDefaultsRequest, TopicDefaultsResponse, TopicSummary,
 };
 use quire_protocol::topic_config::KEY_INDEX;
+use quire_shard::error::Result;
 
 use super::values::encode_partition;
-use crate::error::Result;
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
 use crate::handlers::describe::{self, TopicLookupError};

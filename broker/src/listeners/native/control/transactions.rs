@@ -13,11 +13,11 @@ use quire_protocol::batch::ProducerIdentity;
 use quire_protocol::rpc::control;
 use quire_protocol::transaction::TransactionOutcome;
 use quire_protocol::{PartitionIndex, ProducerEpoch, ProducerId, TopicPartition};
+use quire_shard::clock::Clock;
+use quire_shard::error::{RequestError, Result};
 
 use super::groups;
 use super::values::decode_topic_id;
-use crate::clock::Clock;
-use crate::error::{RequestError, Result};
 use crate::handlers::caller::Caller;
 use crate::handlers::{hanging_transactions, transactional_offsets, transactions};
 

@@ -5,9 +5,9 @@ use quire_protocol::rpc::control::{
     self, AuthorityRequest, AuthorityResponse, Certificate, CertifyUserRequest, ChangeUserRequest,
     ChangeUserResponse, ListUsersRequest, ListUsersResponse, RotationStep,
 };
+use quire_shard::error::{RequestError, Result};
 
 use super::page::take_page;
-use crate::error::{RequestError, Result};
 use crate::handlers::caller::Caller;
 use crate::handlers::{authority, users};
 use crate::tls::live::SignedCert;

@@ -3,15 +3,7 @@
 use quire_engine::controller::image;
 use quire_protocol::rpc::control;
 use quire_protocol::{BrokerId, TopicId};
-
-use crate::error::RequestError;
-
-impl From<RequestError> for control::Error {
-    fn from(error: RequestError) -> control::Error {
-        let transaction_error = error.transaction.map_or(0, |kind| kind as u32);
-        control::Error { transaction_error, ..control::Error::new(error.code, error.message) }
-    }
-}
+use quire_shard::error::RequestError;
 
 pub(super) fn decode_topic_id(bytes: &[u8]) -> Result<TopicId, RequestError> {
     TopicId::from_slice(bytes).ok_or_else(|| RequestError::invalid("a topic id has 16 bytes"))

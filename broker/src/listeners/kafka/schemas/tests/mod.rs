@@ -6,11 +6,11 @@ use bytes::{Bytes, BytesMut};
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::{Decodable, Encodable};
 use quire_engine::rng::{Random, SplitMix64};
+use quire_kafka::schema::{SchemaError, check};
+use quire_kafka::testing::generator::{corrupt_bytes, random_message};
 
 use super::super::api::{APIS, Api};
 use super::super::{offset_codec, offset_commit, produce, share};
-use crate::kafka_wire::schema::{SchemaError, check};
-use crate::kafka_wire::tests::generator::{corrupt_bytes, random_message};
 
 fn check_body(api: &Api, version: i16, body: &[u8]) -> Result<BytesMut, SchemaError> {
     check(api.schema, version, body.into())

@@ -1,0 +1,100 @@
+//! Receives a message of an announced length into memory reserved from a budget.
+//!
+//! Usually it gets all its memory at once, and is never copied. If other uploads already hold much, the
+//! announced length is not trusted: the buffer starts small, and grows whenever it is full.
+
+use std::time::Duration;
+
+use bytes::{BufMut, BytesMut};
+use quire_protocol::limits;
+use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::time::{Instant, timeout_at};
+
+use super::{Account, Reservation, StallDetector, Stalled};
+
+const FIRST_BUFFER_BYTES: usize = 4096;
+const GROWTH_FACTOR: usize = 4;
+
+/// A message that is being received, and its memory.
+#[derive(Debug)]
+pub struct Upload {
+    len: usize,
+    bytes: BytesMut,
+    memory: Reservation,
+    pace: StallDetector,
+    /// The deadline for the next bytes. Time spent waiting for memory extends it.
+    due: Instant,
+    waiting_since: Option<Instant>,
+    wait_max: Option<Duration>,
+}
+
+/// Why a message was not received.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum UploadError {
+    /// The stream ended or failed.
+    #[error("the client has left")]
+    Gone,
+    /// The client stopped sending.
+    #[error("the client sent no more of its request for {:?}", limits::MESSAGE_TIME_MAX)]
+    TooSlow,
+    /// The client held memory too long while others waited.
+    #[error(transparent)]
+    Stalled(#[from] Stalled),
+    /// The budget stayed exhausted.
+    #[error("no memory became free in time")]
+    NoMemory,
+}
+
+impl Upload {
+    /// Prepares to receive a message of `len` bytes; `wait_max` limits each wait for memory.
+    pub fn new(account: &Account, len: usize, wait_max: Option<Duration>) -> Upload {
+        Upload {
+            len,
+            bytes: BytesMut::new(),
+            memory: Reservation::empty(account, true),
+            pace: StallDetector::new(len),
+            due: Instant::now() + limits::MESSAGE_TIME_MAX,
+            waiting_since: None,
+            wait_max,
+        }
+    }
+
+    /// Reads the message. Cancel-safe. Fails if the client disconnects or is too slow, or memory stays full.
+    pub async fn receive(&mut self, from: &mut (impl AsyncRead + Unpin)) -> Result<(), UploadError> {
+        while self.bytes.len() < self.len {
+            if self.bytes.len() == self.memory.amount {
+                self.reserve_more().await?;
+            }
+            let room = self.memory.amount - self.bytes.len();
+            let (mut buffer, accounts) = ((&mut self.bytes).limit(room), [&self.memory.account]);
+            let read = timeout_at(self.due, self.pace.run_io(&accounts, from.read_buf(&mut buffer))).await;
+            match read.map_err(|_| UploadError::TooSlow)?? {
+                Ok(0) | Err(_) => return Err(UploadError::Gone),
+                Ok(count) => self.pace.record_progress(count),
+            }
+            self.due = Instant::now() + limits::MESSAGE_TIME_MAX;
+        }
+        Ok(())
+    }
+
+    /// Returns the message and its reservation.
+    pub fn finish(mut self) -> (BytesMut, Reservation) {
+        self.memory.end_upload();
+        (self.bytes, self.memory)
+    }
+
+    async fn reserve_more(&mut self) -> Result<(), UploadError> {
+        let (held, since) = (self.memory.amount, *self.waiting_since.get_or_insert_with(Instant::now));
+        let next = (held * GROWTH_FACTOR).max(FIRST_BUFFER_BYTES).min(self.len);
+        let grown = self.memory.reserve_more(self.len - held, Some(next - held));
+        match self.wait_max {
+            Some(time) => timeout_at(since + time, grown).await.map_err(|_| UploadError::NoMemory)?,
+            None => grown.await,
+        }
+        (self.due, self.waiting_since) = (self.due + since.elapsed(), None);
+        self.pace = StallDetector::new(self.memory.amount);
+        let received = std::mem::replace(&mut self.bytes, BytesMut::with_capacity(self.memory.amount));
+        self.bytes.put_slice(&received);
+        Ok(())
+    }
+}

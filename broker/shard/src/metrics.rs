@@ -1,0 +1,51 @@
+//! The counters of shards. The broker gives them their names.
+
+use std::sync::Arc;
+
+use metrics::{Counter, Histogram};
+
+/// The metrics of shards and their flushers.
+#[derive(Debug)]
+#[allow(missing_docs, reason = "the broker has a help text for each metric")]
+pub struct ShardMetrics {
+    pub appended_records: Counter,
+    pub appended_bytes: Counter,
+    pub duplicate_batches: Counter,
+    pub append_conflicts: Counter,
+    pub fetched_bytes: Counter,
+    pub committed_truncated: Counter,
+    pub lacking_leaders: Counter,
+    pub syncs: Counter,
+    pub sync_seconds: Histogram,
+    pub held_seconds: Histogram,
+    pub scrubbed_bytes: Counter,
+    pub scrub_damage: Counter,
+    pub repairs: Counter,
+    pub repaired_bytes: Counter,
+    pub chains_compared: Counter,
+    pub chains_different: Counter,
+}
+
+impl ShardMetrics {
+    /// Returns metrics that record nothing.
+    pub fn none() -> Arc<ShardMetrics> {
+        Arc::new(ShardMetrics {
+            appended_records: Counter::noop(),
+            appended_bytes: Counter::noop(),
+            duplicate_batches: Counter::noop(),
+            append_conflicts: Counter::noop(),
+            fetched_bytes: Counter::noop(),
+            committed_truncated: Counter::noop(),
+            lacking_leaders: Counter::noop(),
+            syncs: Counter::noop(),
+            sync_seconds: Histogram::noop(),
+            held_seconds: Histogram::noop(),
+            scrubbed_bytes: Counter::noop(),
+            scrub_damage: Counter::noop(),
+            repairs: Counter::noop(),
+            repaired_bytes: Counter::noop(),
+            chains_compared: Counter::noop(),
+            chains_different: Counter::noop(),
+        })
+    }
+}

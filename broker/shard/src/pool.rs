@@ -1,0 +1,199 @@
+//! Starts and stops the shards, their flushers, and the assigner.
+
+use std::io;
+use std::num::NonZero;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use quire_base::threads;
+use quire_protocol::{BrokerId, limits};
+use quire_storage::disk::Disk;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::assign::Assigner;
+use super::core::Limits;
+use super::doorbell::create_doorbell;
+use super::event::{Closed, Event, Outgoing};
+use super::flush::{FlusherQueue, Flushers};
+use super::health::DiskHealth;
+use super::partitions::Partitions;
+use super::router::{DirectSender, Router, ShardSender};
+use super::run::{self, Inbox, Outputs};
+use super::scrubbing::ScrubOptions;
+use super::{Shard, Store};
+use crate::ShardMetrics;
+use crate::clock::Clock;
+use crate::metadata_log::{Metadata, ProposalThrottle};
+
+/// Settings for a broker's shards.
+#[derive(Debug, Clone)]
+pub struct ShardsOptions {
+    /// This broker's id.
+    pub broker: BrokerId,
+    /// The file system.
+    pub disk: Arc<dyn Disk>,
+    /// The directory that holds the logs: `<data>/topics`.
+    pub dir: PathBuf,
+    /// The number of shards, at least 1. More than the number of cores gains nothing.
+    pub shards: usize,
+    /// The number of flushers, and of threads that open logs; `None`: the defaults.
+    pub disk_threads: Option<NonZero<usize>>,
+    /// The clock.
+    pub clock: Arc<dyn Clock>,
+    /// How often retention checks every partition.
+    pub retention_interval: Duration,
+    /// How long a deleted topic's files stay.
+    pub deletion_grace: Duration,
+    /// A follower that lags by more than this leaves the ISR.
+    pub replica_lag: Duration,
+    /// Maximum bytes that leaders have sent and that are not appended yet, over all shards.
+    pub fetch_bytes: usize,
+    /// Settings of the background check of logs for damage. The rate is for all shards together.
+    pub scrub: ScrubOptions,
+    /// The broker epoch, once the broker has registered. Until then it neither leads nor follows.
+    pub registration: watch::Receiver<Option<u64>>,
+    /// Receives the shards' outgoing requests, each with its shard's index.
+    pub outgoing: mpsc::UnboundedSender<(usize, Outgoing)>,
+    /// The shards' counters.
+    pub metrics: Arc<ShardMetrics>,
+}
+
+impl ShardsOptions {
+    /// The default for `retention_interval`.
+    pub const RETENTION_INTERVAL: Duration = Duration::from_secs(10);
+}
+
+/// The running shards.
+#[derive(Debug)]
+pub struct Shards {
+    partitions: Partitions,
+    shards: Vec<ShardThread>,
+    assigner: tokio::task::JoinHandle<()>,
+    flushers: Flushers,
+}
+
+#[derive(Debug)]
+struct ShardThread {
+    sender: ShardSender,
+    thread: JoinHandle<()>,
+}
+
+impl Shards {
+    /// Starts shards and flushers, and begins to follow the metadata. Partitions are opened from here on;
+    /// [`Partitions::wait_all_open`] waits for them. Must be called on a tokio runtime.
+    ///
+    /// # Errors
+    /// If the operating system gives no more threads.
+    ///
+    /// # Panics
+    /// If there is to be no shard.
+    pub fn start(options: ShardsOptions, metadata: Arc<dyn Metadata>) -> io::Result<Shards> {
+        assert!(options.shards > 0, "partitions need a shard");
+        let flusher_count = options.disk_threads.map_or(limits::FLUSHERS, NonZero::get);
+        let opener_count = options.disk_threads.map_or(limits::OPENERS, NonZero::get);
+        let health =
+            DiskHealth::new(options.shards, flusher_count, options.replica_lag, Arc::clone(&metadata));
+        let (queue, flushers) = Flushers::start(flusher_count, opener_count, &options.metrics, &health)?;
+        let start = |number| start_shard(number, &options, &queue, &health);
+        let shards = (0..options.shards).map(start).collect::<io::Result<Vec<_>>>()?;
+        let queues = shards.iter().map(|shard| shard.sender.requests.clone()).collect();
+        let router = Router(shards.iter().map(|shard| shard.sender.clone()).collect());
+        let store = Store { disk: options.disk, dir: options.dir };
+        let partitions =
+            Partitions::new(metadata.clone(), options.broker, queues, router, health, store.clone());
+        let assigner = Assigner {
+            broker: options.broker,
+            store,
+            senders: shards.iter().map(|shard| shard.sender.clone()).collect(),
+            partitions: partitions.clone(),
+            metadata,
+            clock: options.clock,
+            deletion_grace: options.deletion_grace,
+            retry_interval: options.retention_interval,
+            registration: options.registration,
+            reports: ProposalThrottle::new(Duration::MAX),
+        };
+        Ok(Shards {
+            partitions,
+            shards,
+            assigner: threads::spawn_task("assigner", assigner.follow_metadata()),
+            flushers,
+        })
+    }
+
+    /// Returns the partitions, for handlers to look up.
+    pub fn partitions(&self) -> Partitions {
+        self.partitions.clone()
+    }
+
+    /// Rejects new requests, replies to accepted ones, syncs and closes every log, and joins the threads.
+    pub async fn close(self) -> Closed {
+        self.assigner.abort();
+        self.partitions.mark_assigner_stopped();
+        let mut total = Closed::default();
+        let mut receivers = Vec::new();
+        for shard in &self.shards {
+            let (done, answer) = oneshot::channel();
+            shard.sender.direct.send(Event::Close { done });
+            receivers.push(answer);
+        }
+        for answer in receivers {
+            let closed = answer.await.expect("a shard replies before it stops");
+            total.partitions += closed.partitions;
+            total.clean += closed.clean;
+        }
+        let (shards, flushers) = (self.shards, self.flushers);
+        let join = move || {
+            for shard in shards {
+                if shard.thread.join().is_err() {
+                    tracing::error!("a shard thread panicked");
+                }
+            }
+            flushers.join();
+        };
+        if tokio::task::spawn_blocking(join).await.is_err() {
+            tracing::error!("waiting for the shards to end failed");
+        }
+        total
+    }
+}
+
+fn start_shard(
+    number: usize,
+    options: &ShardsOptions,
+    flushers: &FlusherQueue,
+    health: &Arc<DiskHealth>,
+) -> io::Result<ShardThread> {
+    let (requests, requests_in) = mpsc::channel(limits::SHARD_QUEUE_EVENTS);
+    let (direct, direct_in) = crossbeam_channel::unbounded();
+    let (doorbell, rings) = create_doorbell();
+    // Replication has a doorbell of its own, because polling for more only pays after clients' requests.
+    let (replication, replication_rings) = create_doorbell();
+    let inbox = Inbox { requests: requests_in, doorbell, direct: direct_in };
+    let store = Store { disk: options.disk.clone(), dir: options.dir.clone() };
+    let (now, metrics) = (options.clock.now(), options.metrics.clone());
+    let limits = Limits {
+        replica_lag: options.replica_lag,
+        fetch_bytes: options.fetch_bytes / options.shards,
+        ..Limits::default()
+    };
+    let mut shard = Shard::new(now, options.broker, store, options.retention_interval, limits, metrics);
+    let bytes_per_second = options.scrub.bytes_per_second.div_ceil(options.shards as u64);
+    shard.scrub(now, ScrubOptions { bytes_per_second, ..options.scrub });
+    let (outgoing, health) = (options.outgoing.clone(), health.clone());
+    let (clock, flushers, events) = (options.clock.clone(), flushers.clone(), direct.clone());
+    let thread = threads::spawn(format!("shard-{number}"), move || {
+        let back = DirectSender { events, shard: thread::current() };
+        let outputs =
+            Outputs { number, health: &health, back: &back, flushers: &flushers, outgoing: &outgoing };
+        run::run(shard, inbox, &outputs, &*clock);
+    })?;
+    let direct = DirectSender { events: direct, shard: thread.thread().clone() };
+    for rings in [rings, replication_rings] {
+        let parked = thread.thread().clone();
+        threads::spawn_task("doorbell", rings.wake_on_ring(move || parked.unpark()));
+    }
+    Ok(ShardThread { sender: ShardSender { requests, direct, doorbell: replication.waker }, thread })
+}

@@ -1,0 +1,94 @@
+//! Checks that slow kinds of jobs do not delay the others.
+
+use quire_storage::disk::Disk;
+use quire_storage::{JobOptions, NewBatch};
+
+use super::*;
+use crate::flush::Flushers;
+use crate::health::DiskHealth;
+use crate::key_lookup::KeyLookup;
+use crate::router::DirectSender;
+use crate::testing::SharedMetadata;
+
+/// The timeout for anything that a test waits for.
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+#[test]
+fn a_file_job_does_not_wait_behind_a_log_that_is_opened_or_a_key_lookup() {
+    let health = DiskHealth::new(1, 1, Duration::from_secs(5), SharedMetadata::new());
+    let (queue, flushers) = Flushers::start(1, 1, &ShardMetrics::none(), &health).expect("threads start");
+    let disk = SimDisk::new(1);
+    let dir = PathBuf::from("/data");
+    disk.create_dir_all(&dir).expect("the disk has room");
+    let back = |events| DirectSender { events, shard: std::thread::current() };
+    // Block the only opener thread: its result is never received.
+    let (untaken, receiver) = crossbeam_channel::bounded(0);
+    let open = Task::Open {
+        disk: Arc::new(disk.clone()),
+        dir: dir.join("0"),
+        partition: PARTITION,
+        is_held: false,
+        options: quire_storage::LogOptions::default(),
+        readers: None,
+    };
+    queue.submit(PARTITION, open, &back(untaken.clone()));
+
+    let options = quire_storage::LogOptions::default();
+    let (mut log, _) = Log::open(Arc::new(disk), &dir.join("1"), PARTITION, options).expect("a new log");
+    let (reader, below) = (log.reader(), Offset::ZERO);
+    let lookup = KeyLookup { number: 0, reader, below, keys: [].into(), batches: Vec::new() };
+    queue.submit(PARTITION, Task::LookUpKeys(Box::new(lookup)), &back(untaken));
+    let bytes = test_batch("needs a segment");
+    let header = BatchHeader::check(&bytes).expect("just built");
+    let batches = vec![NewBatch { header, bytes: bytes[..].into() }];
+    log.append(batches, CONTEXT).expect_err("there is no segment yet");
+    let job = log.next_job(JobOptions { sync: false }).expect("a job creates the segment");
+    let (events, done) = crossbeam_channel::unbounded();
+    queue.submit(PARTITION, Task::Job(job), &back(events));
+    let event = done.recv_timeout(Duration::from_secs(20)).expect("the job is done");
+    assert!(matches!(event, Event::Done(PARTITION, TaskDone::Job(_))), "{event:?}");
+    drop((receiver, queue));
+    flushers.join();
+}
+
+#[test]
+fn no_other_job_waits_behind_a_job_of_a_key_index() {
+    use quire_storage::{CompactionSettings, JobKind, LogOptions};
+
+    let health = DiskHealth::new(1, 1, Duration::from_secs(5), SharedMetadata::new());
+    let (queue, flushers) = Flushers::start(1, 1, &ShardMetrics::none(), &health).expect("threads start");
+    let job_of_new_log = |kind: JobKind| {
+        let options = LogOptions { segment_bytes: 4096, key_index_run_entries: 4, ..LogOptions::default() };
+        let disk = Arc::new(SimDisk::new(1));
+        let (mut log, _) = Log::open(disk, "/log".as_ref(), PARTITION, options.clone()).expect("a new log");
+        let bytes = test_batch("a record");
+        let header = BatchHeader::check(&bytes).expect("just built");
+        while log.size_bytes() < 20_000 {
+            log.run_jobs(JobOptions { sync: true });
+            log.set_high_watermark(log.durable_end());
+            // An append that lacks space is repeated after the next jobs.
+            drop(log.append(vec![NewBatch { header, bytes: bytes[..].into() }], CONTEXT));
+        }
+        log.set_options(LogOptions { has_key_index: true, ..options });
+        log.compact(Timestamp(1000), &CompactionSettings::default());
+        loop {
+            match log.next_job(JobOptions { sync: true }).expect("a job of this kind is due") {
+                job if job.kind() == kind => return Task::Job(job),
+                job => drop(log.complete(job.run())),
+            }
+        }
+    };
+    let back = |events| DirectSender { events, shard: std::thread::current() };
+    // These jobs block their threads: their results are never received.
+    let (untaken, receiver) = crossbeam_channel::bounded(0);
+    for kind in [JobKind::IndexKeys, JobKind::BuildKeyIndex] {
+        queue.submit(PARTITION, job_of_new_log(kind), &back(untaken.clone()));
+    }
+    for kind in [JobKind::Sync, JobKind::Compact] {
+        let (events, done) = crossbeam_channel::unbounded();
+        queue.submit(PARTITION, job_of_new_log(kind), &back(events));
+        assert!(done.recv_timeout(TIMEOUT).is_ok(), "{kind:?} waits");
+    }
+    drop((receiver, queue));
+    flushers.join();
+}
