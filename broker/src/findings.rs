@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quire_base::RESOLVED_TARGET;
+use quire_protocol::sync::lock;
 
 /// One condition to report to operators.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,7 +45,7 @@ pub(crate) struct RoundedDuration(pub(crate) Duration);
 impl Findings {
     /// Replaces the findings of one check.
     pub(crate) fn report(&self, check: HealthCheck, now: Vec<Finding>) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = lock(&self.0);
         let before = all.entry(check).or_default();
         for Finding { summary, .. } in findings_not_in(before, &now) {
             tracing::info!(target: RESOLVED_TARGET, "no longer reported: {summary}");
@@ -59,7 +60,7 @@ impl Findings {
     }
 
     pub(crate) fn all(&self) -> Vec<Finding> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).values().flatten().cloned().collect()
+        lock(&self.0).values().flatten().cloned().collect()
     }
 }
 

@@ -1,13 +1,14 @@
 //! Handshakes over QUIC and TCP: only TLS 1.3 and the profile's CA, no early data, and the broker's window and datagram sizes.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use futures_util::future::{BoxFuture, join, join_all};
 use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{ConnectionError, Endpoint, EndpointConfig, IdleTimeout, TransportConfig, VarInt};
+use quire_protocol::sync::lock;
 use quire_protocol::{limits, stream};
 use quire_transport::sockets::Sockets;
 use quire_transport::{Connection, tcp};
@@ -176,10 +177,6 @@ pub(crate) enum ConnectError {
     Unreachable(String),
     NothingListens,
     Handshake(ConnectionError),
-}
-
-fn lock<T>(endpoint: &Mutex<T>) -> MutexGuard<'_, T> {
-    endpoint.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn local_address_for(remote: SocketAddr) -> SocketAddr {

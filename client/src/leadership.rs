@@ -5,9 +5,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use quire_protocol::PartitionIndex;
+use quire_protocol::backoff::ExponentialBackoff;
 
 use crate::client::Client;
 use crate::metadata::TopicMetadata;
+
+const BACKOFF: ExponentialBackoff = ExponentialBackoff { first: CHECK_INTERVAL, longest: CHECK_INTERVAL_MAX };
 
 /// After this long without a response, other brokers are asked for the leader.
 const FIRST_CHECK_DELAY: Duration = Duration::from_millis(500);
@@ -88,15 +91,16 @@ fn delay_before_check(checks: u32) -> Duration {
     match checks {
         0 => FIRST_CHECK_DELAY,
         1..FAST_CHECKS_MAX => CHECK_INTERVAL,
-        _ => (CHECK_INTERVAL * 2u32.pow((checks - FAST_CHECKS_MAX + 1).min(8))).min(CHECK_INTERVAL_MAX),
+        _ => BACKOFF.nth(checks - FAST_CHECKS_MAX + 1),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use quire_protocol::BrokerId;
+
     use super::*;
     use crate::metadata::tests::led_by;
-    use quire_protocol::BrokerId;
 
     #[test]
     fn request_waits_until_all_leaders_have_moved() {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::future::BoxFuture;
 use futures_util::future::join_all;
 use quire_protocol::rpc::control::{self, request, response};
 use quire_protocol::transaction::IsolationLevel;
@@ -204,43 +205,45 @@ pub(crate) async fn list_with_warnings(
     slow_warning::with_warnings(&what, &last_error, listed).await
 }
 
-async fn list_with_retries(
+fn list_with_retries<'a>(
     waiting: RetryLimits,
-    client: &Client,
-    topic: &str,
-    positions: &[(PartitionIndex, Position)],
+    client: &'a Client,
+    topic: &'a str,
+    positions: &'a [(PartitionIndex, Position)],
     isolation: IsolationLevel,
-    last_error: &LastError,
-) -> Result<ListedOffsets, Error> {
-    let begun = Instant::now();
-    let mut retry = Retry::new(client.brokers().config().backoff, Jitter::from_entropy());
-    let mut listed: Option<ListedOffsets> = None;
-    loop {
-        let open = unresolved_indexes(listed.as_ref(), positions.len());
-        let asked: Vec<_> = open.iter().map(|index| positions[*index]).collect();
-        let failure = match list_by_topic_name(client, topic, &asked, isolation).await {
-            Ok(more) => {
-                let all = merge_results(listed.take(), more, &open, positions.len());
-                let Some(error) = retriable_error(&all.1) else { return Ok(all) };
-                let error = error.clone();
-                let has_any = all.1.iter().any(Result::is_ok);
-                if has_any && waiting.partial_after.is_some_and(|time| begun.elapsed() >= time) {
-                    return Ok(all);
+    last_error: &'a LastError,
+) -> BoxFuture<'a, Result<ListedOffsets, Error>> {
+    Box::pin(async move {
+        let begun = Instant::now();
+        let mut retry = Retry::new(client.brokers().config().backoff, Jitter::from_entropy());
+        let mut listed: Option<ListedOffsets> = None;
+        loop {
+            let open = unresolved_indexes(listed.as_ref(), positions.len());
+            let asked: Vec<_> = open.iter().map(|index| positions[*index]).collect();
+            let failure = match list_by_topic_name(client, topic, &asked, isolation).await {
+                Ok(more) => {
+                    let all = merge_results(listed.take(), more, &open, positions.len());
+                    let Some(error) = retriable_error(&all.1) else { return Ok(all) };
+                    let error = error.clone();
+                    let has_any = all.1.iter().any(Result::is_ok);
+                    if has_any && waiting.partial_after.is_some_and(|time| begun.elapsed() >= time) {
+                        return Ok(all);
+                    }
+                    listed = Some(all);
+                    error
                 }
-                listed = Some(all);
-                error
+                Err(error) if error.is_retriable() => error,
+                Err(error) => return Err(error),
+            };
+            last_error.set(&failure);
+            let due = retry.failed(Instant::now());
+            if due.duration_since(begun) > waiting.time_max {
+                return listed.ok_or(failure);
             }
-            Err(error) if error.is_retriable() => error,
-            Err(error) => return Err(error),
-        };
-        last_error.set(&failure);
-        let due = retry.failed(Instant::now());
-        if due.duration_since(begun) > waiting.time_max {
-            return listed.ok_or(failure);
+            tracing::debug!(topic, error = %failure, "looking for positions again");
+            sleep_until(due.into()).await;
         }
-        tracing::debug!(topic, error = %failure, "looking for positions again");
-        sleep_until(due.into()).await;
-    }
+    })
 }
 
 fn unresolved_indexes(listed: Option<&ListedOffsets>, count: usize) -> Vec<usize> {

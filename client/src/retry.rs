@@ -3,6 +3,7 @@
 use std::hash::{BuildHasher, Hasher};
 use std::time::{Duration, Instant};
 
+use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::rng::{Random, SplitMix64};
 
 /// Pauses between attempts.
@@ -25,8 +26,8 @@ impl Backoff {
     /// Returns the pause after `failures` in a row (from 1): doubled up to the longest, then scaled randomly
     /// by 0.5 to 1, so that clients do not retry in step.
     pub(crate) fn pause(&self, failures: u32, rng: &mut Jitter) -> Duration {
-        let doublings = failures.saturating_sub(1).min(31);
-        let full = self.first.saturating_mul(1 << doublings).min(self.longest);
+        let schedule = ExponentialBackoff { first: self.first, longest: self.longest };
+        let full = schedule.nth(failures.saturating_sub(1));
         full.mul_f64(0.5 + 0.5 * rng.fraction())
     }
 }
@@ -95,8 +96,9 @@ impl Retry {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     const BACKOFF: Backoff = Backoff { first: Duration::from_millis(50), longest: Duration::from_secs(2) };
 

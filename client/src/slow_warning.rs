@@ -4,7 +4,8 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use crate::connection::lock;
+use quire_protocol::sync::lock;
+
 use crate::error::Error;
 
 /// The delay before the first warning, and between warnings.

@@ -234,7 +234,7 @@ fn seeds_that_failed_once_are_clean() {
         // A throttled follower was treated as one that never catches up.
         0xf_45e9,
         // A broker stopped during a truncation and kept the removed batches' sequences. Retries were
-        // acknowledged as duplicates (`shard/tests/producers.rs`).
+        // acknowledged as duplicates (`shard/src/tests/producers.rs`).
         0xf_5071,
         // A process ended while its effects were executed, and the next process received the rest.
         0x1e_8a38,
@@ -246,13 +246,13 @@ fn seeds_that_failed_once_are_clean() {
         // A session expired just as a request about another broker failed. The simulator treated the fencing
         // as a retry.
         0x2700_0199,
-        // A log failed while its partition had no leader, and nothing reported it (`shard/tests/suspects.rs`).
+        // A log failed while its partition had no leader, and nothing reported it (`shard/src/tests/suspects.rs`).
         0x2810_0123,
         // A suspect log was opened again after a failed sync and came back shorter. The simulator treated that as a clean truncation.
         0x2810_0191,
         // A broker stopped on a full disk, and its damaged last frame was cut as a torn tail (`logs/faults.rs` of the storage).
         0x2810_1884,
-        // A broker whose clock was behind led before its first verdict arrived (`shard/tests/acknowledgements.rs`).
+        // A broker whose clock was behind led before its first verdict arrived (`shard/src/tests/acknowledgements.rs`).
         0x3200_0acc,
         0x3210_1971,
         // A registration arrived after the next process of its broker had served (`cluster/copies.rs` of the engine).
@@ -287,7 +287,7 @@ fn seeds_that_failed_once_are_clean() {
         0x2788,
         // A rolled-back leader had appended past the committed end when its last witness became suspect. No guarantee covers that.
         0x1_024b,
-        // Damage ended the replay of the producer state, and the replica went on with that state (`shard/tests/producers.rs`).
+        // Damage ended the replay of the producer state, and the replica went on with that state (`shard/src/tests/producers.rs`).
         0x740_070c,
         0x750_12f0,
         // A rolled-back leader had appended as many records as it lacked. The simulator treated it as caught up when it was deposed.

@@ -12,6 +12,7 @@ pub mod http;
 pub mod log_throttle;
 pub mod offload;
 pub mod random;
+pub mod tasks;
 pub mod tcp;
 pub mod threads;
 pub mod tls;

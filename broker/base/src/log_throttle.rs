@@ -1,7 +1,9 @@
 //! Limits a log line that clients or peers can trigger to one per minute.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
+
+use quire_protocol::sync::lock;
 
 const THROTTLE_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -16,7 +18,7 @@ impl LogThrottle {
     }
 
     fn try_log_at(&self, now: Instant) -> Option<u64> {
-        let (logged_at, left_out) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (logged_at, left_out) = &mut *lock(&self.0);
         if logged_at.is_some_and(|at| now < at + THROTTLE_INTERVAL) {
             *left_out += 1;
             return None;

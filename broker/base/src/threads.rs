@@ -9,6 +9,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::thread::{Builder, JoinHandle};
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use tokio::runtime::{self, Handle, Runtime};
 
 /// A runtime beside the one that serves connections. It does not wait for its tasks when dropped.
@@ -36,6 +37,10 @@ impl Drop for DedicatedRuntime {
 
 /// Starts a thread whose panic aborts the process. Fails if the operating system cannot create the thread.
 pub fn spawn(name: String, body: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
+    spawn_boxed(name, Box::new(body))
+}
+
+fn spawn_boxed(name: String, body: Box<dyn FnOnce() + Send>) -> io::Result<JoinHandle<()>> {
     let guarded = {
         let name = name.clone();
         move || {
@@ -53,7 +58,11 @@ pub fn spawn_task(
     name: &'static str,
     body: impl Future<Output = ()> + Send + 'static,
 ) -> tokio::task::JoinHandle<()> {
-    tokio::spawn(async move {
+    spawn_boxed_task(name, Box::pin(body))
+}
+
+fn spawn_boxed_task(name: &'static str, body: BoxFuture<'static, ()>) -> tokio::task::JoinHandle<()> {
+    crate::tasks::spawn(async move {
         if let Err(panic) = AssertUnwindSafe(body).catch_unwind().await {
             abort_on_panic(name, &*panic);
         }
@@ -69,13 +78,6 @@ fn abort_on_panic(name: &str, panic: &(dyn Any + Send)) -> ! {
 fn panic_message(panic: &(dyn Any + Send)) -> &str {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no message")
-}
-
-/// Runs blocking work on tokio's blocking pool.
-pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    tokio::task::spawn_blocking(work)
-        .await
-        .unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
 }
 
 #[cfg(test)]

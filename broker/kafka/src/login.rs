@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest};
+use quire_base::tasks::spawn_blocking;
 use quire_engine::controller::logins::ScramMechanism;
 
 use super::{Client, ClientError, ResponseLimits, printable, scram};
@@ -73,7 +74,7 @@ impl Login {
         let (first, password) =
             (scram::client_first(&self.user, &scram::generate_nonce()), self.password.clone());
         let challenge = exchange_token(client, first.clone()).await?.auth_bytes;
-        let proving = tokio::task::spawn_blocking(move || {
+        let proving = spawn_blocking(move || {
             scram::client_final(hash, &password, &first, &String::from_utf8_lossy(&challenge))
         });
         let (last, expected) =

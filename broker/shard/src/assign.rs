@@ -8,8 +8,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use quire_base::tasks::spawn_blocking;
 use quire_engine::controller::image::{DeletedTopic, Partition, Topic};
 use quire_engine::controller::{Image, Request};
 use quire_engine::replication::ArchiveAssignment;
@@ -94,7 +96,7 @@ impl Assigner {
         let mut changes = assigner.metadata.changes();
         let mut registration = assigner.registration.clone();
         let (mut before, mut work, mut due) = (AppliedImage::default(), StartedWork::default(), Vec::new());
-        work.tasks.spawn(assigner.clone().find_moved_dirs());
+        work.tasks.spawn(assigner.clone().find_moved_dirs().boxed());
         loop {
             let image = changes.borrow_and_update().clone();
             let now = before.next(assigner.broker, image, *registration.borrow_and_update());
@@ -104,7 +106,7 @@ impl Assigner {
             }
             let opened = assigner.open_and_configure(&now, &before.image, &due, &work.leaving).await;
             if !opened.is_empty() {
-                work.tasks.spawn(assigner.clone().report_missing(opened));
+                work.tasks.spawn(assigner.clone().report_missing(opened).boxed());
             }
             assigner.forget_removed(&before.image, &now.image);
             assigner.start_topic_removals(&before.image, &now.image, &mut work);
@@ -165,7 +167,7 @@ impl Assigner {
         let deleted =
             image.deletion_changes(before).filter(|it| it.before.is_none()).filter_map(|it| it.after);
         for topic in deleted.filter(|topic| topic.unconfirmed.contains(&self.broker)) {
-            work.tasks.spawn(self.clone().remove_topic_task(topic.clone()));
+            work.tasks.spawn(self.clone().remove_topic_task(topic.clone()).boxed());
         }
     }
 
@@ -185,11 +187,11 @@ impl Assigner {
         let has_logs = || is_assigned || (is_last && self.local_partitions(topic).next().is_some());
         if reported.get(&topic.id) != Some(&count) && !topic.has_all_logs(self.broker) && has_logs() {
             reported.insert(topic.id, count);
-            tasks.spawn(self.clone().record_logs_task(topic.clone()));
+            tasks.spawn(self.clone().record_logs_task(topic.clone()).boxed());
         }
         let has_moved = !is_assigned && (is_held || leaving.found.contains(&id));
         if has_moved && !leaving.removing.contains(&id) && leaving.waiting.insert(id) {
-            tasks.spawn(self.clone().wait_before_removal(id));
+            tasks.spawn(self.clone().wait_before_removal(id).boxed());
         }
     }
 
@@ -211,7 +213,8 @@ impl Assigner {
                 if may_remove_replica(self.broker, &now.image, now.registration, id) {
                     leaving.found.remove(&id);
                     leaving.removing.insert(id);
-                    work.tasks.spawn(self.clone().remove_moved_replica(id, leaving.failed.remove(&id)));
+                    work.tasks
+                        .spawn(self.clone().remove_moved_replica(id, leaving.failed.remove(&id)).boxed());
                 }
                 vec![id]
             }
@@ -361,7 +364,7 @@ impl Assigner {
         let (id, mut has_failed) = (topic.id, false);
         loop {
             let store = self.store.clone();
-            let Ok(removed) = tokio::task::spawn_blocking(move || remove_topic(&store, id)).await else {
+            let Ok(removed) = spawn_blocking(move || remove_topic(&store, id)).await else {
                 return;
             };
             let Err(error) = removed else { break };
@@ -382,7 +385,7 @@ impl Assigner {
     /// Finds the directories of partitions whose replicas are all on other brokers.
     async fn find_moved_dirs(self: Arc<Self>) -> TaskResult {
         let image = self.metadata.image();
-        let found = tokio::task::spawn_blocking(move || {
+        let found = spawn_blocking(move || {
             let mut found = Vec::new();
             for topic in image.topics() {
                 // If the directory is missing or unreadable, nothing is removed.
@@ -414,8 +417,7 @@ impl Assigner {
             return TaskResult::Left(id);
         }
         let store = self.store.clone();
-        let removed =
-            tokio::task::spawn_blocking(move || remove_log(&*store.disk, &store.partition_dir(id))).await;
+        let removed = spawn_blocking(move || remove_log(&*store.disk, &store.partition_dir(id))).await;
         match removed {
             Ok(Ok(())) => {
                 let partition = self.metadata.image().partition_name(id);

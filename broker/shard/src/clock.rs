@@ -2,12 +2,13 @@
 
 use std::fmt::{self, Debug};
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use quire_engine::Time;
 use quire_engine::controller::clocks::ClockStatus;
 use quire_engine::wall_clock::{TimestampFloor, WallClock};
+use quire_protocol::sync::lock;
 use quire_protocol::{Timestamp, limits};
 use tokio::sync::watch;
 
@@ -126,7 +127,7 @@ impl SystemClock {
     }
 
     fn lock_wall_clock(&self) -> MutexGuard<'_, WallClock> {
-        self.state.wall.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state.wall)
     }
 
     /// Publishes to all shards whether the wall clock is trusted, and returns it.

@@ -6,11 +6,12 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use quire_engine::Time;
 use quire_engine::replication::DamageRate;
+use quire_protocol::sync::lock;
 use quire_protocol::{TopicPartition, limits};
 use quire_storage::ResourceShortage;
 
@@ -116,12 +117,11 @@ impl DiskHealth {
         let waits = self.waiting.iter().map(|since| since.load(Ordering::Relaxed)).filter(|since| *since > 0);
         let longest =
             waits.min().map_or(Duration::ZERO, |since| now.saturating_sub(Duration::from_nanos(since)));
-        let mut slow = self.slow.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slow = lock(&self.slow);
         let is_slow = slow.look(Time::after_origin(now), longest, self.patience);
         let blockers =
             self.blockers.iter().filter_map(|it| WriteBlocker::from_number(it.load(Ordering::Relaxed)));
-        let is_damaging =
-            self.damage.lock().unwrap_or_else(PoisonError::into_inner).is_failing(Time::after_origin(now));
+        let is_damaging = lock(&self.damage).is_failing(Time::after_origin(now));
         blockers
             .chain(is_slow.then_some(WriteBlocker::Slow))
             .chain(is_damaging.then_some(WriteBlocker::Damaging))
@@ -130,7 +130,7 @@ impl DiskHealth {
 
     /// Records that a log has found new holes.
     pub(super) fn on_holes_found(&self) {
-        let mut damage = self.damage.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut damage = lock(&self.damage);
         damage.on_holes_found(Time::after_origin(self.origin.elapsed()));
     }
 

@@ -5,9 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use quire_protocol::replicate::{Follow, FollowerMessage, LeaderMessage, Progress};
+use quire_protocol::sync::lock;
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, TopicPartition, limits};
 use tokio::sync::Notify;
 
@@ -152,7 +153,7 @@ impl Downlink {
     }
 
     fn lock(&self) -> MutexGuard<'_, ForFollower> {
-        self.mailbox.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.mailbox)
     }
 }
 
@@ -231,7 +232,7 @@ impl Uplink {
     }
 
     fn lock(&self) -> MutexGuard<'_, ForLeader> {
-        self.mailbox.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.mailbox)
     }
 }
 

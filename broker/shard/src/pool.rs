@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use quire_base::tasks::spawn_blocking;
 use quire_base::threads;
 use quire_protocol::{BrokerId, limits};
 use quire_storage::disk::Disk;
@@ -153,7 +154,7 @@ impl Shards {
             }
             flushers.join();
         };
-        if tokio::task::spawn_blocking(join).await.is_err() {
+        if spawn_blocking(join).await.is_err() {
             tracing::error!("waiting for the shards to end failed");
         }
         total

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quire_base::RESOLVED_TARGET;
-use quire_base::threads::blocking;
+use quire_base::tasks::blocking;
 use quire_engine::Time;
 use quire_engine::replication::{
     HoleRepair, RemainingDamage, RepairAction, RoundEnd, SourceResponse, Substitution,

@@ -1,9 +1,10 @@
 //! Reply channels for produced batches: an ordered stream, or one slot per batch.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use quire_protocol::stream::Ack;
+use quire_protocol::sync::lock;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc};
 
@@ -79,7 +80,7 @@ pub struct OnceReply {
 
 impl OnceReply {
     fn store_reply(self, reply: ProduceReply) {
-        let mut given = self.replies.given.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut given = lock(&self.replies.given);
         // The vector is empty once the replies were taken.
         if let Some(place) = given.get_mut(self.index) {
             *place = Some(reply);
@@ -120,7 +121,7 @@ impl ReplyCollector {
 
     /// Takes the replies so far; `None` for a batch without one.
     pub fn take(self) -> Vec<Option<ProduceReply>> {
-        std::mem::take(&mut *self.0.given.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *lock(&self.0.given))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quire_base::threads::blocking;
+use quire_base::tasks::blocking;
 use quire_protocol::contents::LogContents;
 use quire_protocol::{ErrorCode, TopicPartition};
 use quire_storage::{ReadError, Residency};

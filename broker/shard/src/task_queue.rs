@@ -3,10 +3,11 @@
 //! An idle thread sleeps at once, because spinning takes the processor from the thread that would send the next task. The thread that
 //! became idle last gets that task, because its stack is still cached.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, Thread};
 
 use quire_protocol::TopicId;
+use quire_protocol::sync::lock;
 
 use super::fair_queue::FairQueue;
 
@@ -68,7 +69,7 @@ impl<T> Receiver<T> {
     }
 
     fn lock(&self) -> MutexGuard<'_, QueueState<T>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use quire_archive::{Bucket, BucketErrorKind, BucketFuture, names};
 use quire_base::random::random;
+use quire_base::tasks::join_all;
 use quire_engine::controller::Request;
 use quire_protocol::rpc::peer::{ArchiveProbeRequest, ArchiveProbeResponse, request, response};
 use quire_protocol::{BrokerId, ErrorCode};

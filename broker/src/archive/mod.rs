@@ -13,6 +13,7 @@ mod watched;
 use std::sync::Arc;
 
 use quire_archive::Bucket;
+use quire_base::tasks::spawn;
 use quire_protocol::ErrorCode;
 use quire_shard::Partitions;
 use quire_shard::clock::SystemClock;
@@ -93,7 +94,7 @@ pub(crate) fn start(options: ArchiveOptions<'_>, stopping: &Stopping) -> Arc<Arc
     status::start(&archive, stopping.clone());
     cuts::start(&archive, stopping);
     let (reader, mut stopping) = (archive.reader.clone(), stopping.clone());
-    tokio::spawn(async move {
+    spawn(async move {
         tokio::select! {
             () = stopping.wait_for_stop() => reader.stop(),
             () = reader.pacer.run() => {}

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use quire_base::tasks::join_all;
 use quire_engine::archive::{UploadCause, UploadProgress};
 use quire_engine::controller::Image;
 use quire_protocol::rpc::peer::{

@@ -8,11 +8,12 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quire_archive::{ArchiveError, Bucket, BucketError, BucketErrorKind, BucketFuture, catalog, names};
+use quire_protocol::sync::lock;
 use quire_shard::metadata_log::Metadata;
 
 use super::catalog::{OUTDATED, is_ahead};
@@ -60,7 +61,7 @@ impl WatchedBucket {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, BucketState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// Looks for the marker, unless it was seen.

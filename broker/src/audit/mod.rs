@@ -13,12 +13,13 @@ mod queue;
 mod tests;
 mod writer;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use metrics::{Counter, Gauge};
 use quire_base::log_throttle::LogThrottle;
 use quire_protocol::BrokerId;
+use quire_protocol::sync::lock;
 use quire_shard::clock::{Clock, SystemClock};
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -145,6 +146,6 @@ impl AuditLog {
     }
 
     fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.0.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0.queue)
     }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use quire_base::log_throttle::LogThrottle;
 use quire_base::threads;
 use quire_engine::controller::{CreateTopic, Request};
+use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::batch::{BatchBuilder, Compression, ProducerIdentity, Record};
 use quire_protocol::{AUDIT_TOPIC, ErrorCode, ProducerEpoch, Sequence, limits};
 use quire_shard::error::{RequestError, Result};
@@ -21,8 +22,8 @@ use crate::cluster::ClusterView;
 use crate::producer_ids::ProducerIds;
 use crate::shutdown::StopBudget;
 
-const RETRY_DELAY_MIN: Duration = Duration::from_millis(10);
-const RETRY_DELAY_MAX: Duration = Duration::from_millis(250);
+const BACKOFF: ExponentialBackoff =
+    ExponentialBackoff { first: Duration::from_millis(10), longest: Duration::from_millis(250) };
 /// Failed writes are logged only after this time, so that an ordinary failover causes no warning.
 const WARN_AFTER: Duration = Duration::from_secs(10);
 /// The last brokers of a stopping cluster cannot commit, so this delays their stop.
@@ -81,13 +82,13 @@ impl Drop for AuditWriter {
 impl Producer {
     async fn run(mut self, log: AuditLog) {
         while let Some(records) = log.next_batch().await {
-            let (started, mut delay) = (Instant::now(), RETRY_DELAY_MIN);
+            let (started, mut delay) = (Instant::now(), BACKOFF.first);
             while let Err(error) = self.write(&records).await {
                 if started.elapsed() > WARN_AFTER && self.warnings.try_log().is_some() {
                     tracing::warn!(%error, "audit records wait in memory, because the topic __quire_audit cannot be written");
                 }
                 sleep(delay).await;
-                delay = RETRY_DELAY_MAX.min(2 * delay);
+                delay = BACKOFF.after(delay);
             }
             log.confirm(records.len());
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use prost::Message;
 use quire_base::random::random;
-use quire_base::threads::blocking;
+use quire_base::tasks::blocking;
 use quire_protocol::rpc::join::{Admission, Seed, Seeds};
 use quire_protocol::{BrokerId, limits};
 use quire_shard::clock::{Clock, SystemClock};

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use quire_base::tasks::join_all;
 use quire_engine::controller::image::{Partition, Topic};
 use quire_protocol::BrokerId;
 use quire_shard::metadata_log::Metadata;

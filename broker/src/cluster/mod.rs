@@ -27,7 +27,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use quire_base::random::random;
-use quire_base::threads::{DedicatedRuntime, blocking};
+use quire_base::tasks::blocking;
+use quire_base::threads::DedicatedRuntime;
 use quire_engine::controller::{Refusal, RegisterBroker};
 use quire_protocol::{BrokerId, limits};
 use quire_shard::clock::SystemClock;
@@ -202,7 +203,7 @@ impl Cluster {
 
     /// Runs a task on the control runtime until [`Cluster::close`]. It shares one thread with the heartbeats, so it must do little work.
     pub(crate) fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.push(self.control.handle().spawn(task));
+        self.tasks.push(self.control.handle().spawn(task.boxed()));
     }
 
     pub(crate) fn is_only_broker(&self, broker: BrokerId) -> bool {
@@ -253,13 +254,13 @@ impl Cluster {
             if identity.broker == BrokerIdentity::FIRST_BROKER_ID {
                 let metadata = self.metadata.clone();
                 let founded = await_task(
-                    self.control.handle().spawn(async move { metadata.initialize_quorum().await }),
+                    self.control.handle().spawn(async move { metadata.initialize_quorum().await }.boxed()),
                 );
                 founded.await.map_err(ClusterError::Refused)?;
             }
             let metadata = self.metadata.clone();
             let leading = async move { metadata.lead_if_only_voter(limits::RAFT_ELECTION_TIME_MAX).await };
-            await_task(self.control.handle().spawn(leading)).await;
+            await_task(self.control.handle().spawn(leading.boxed())).await;
             return Ok(());
         }
         let members: Vec<_> = seeds
@@ -269,8 +270,10 @@ impl Cluster {
         let mut wait_log = WaitLogger::new("the cluster does not answer yet");
         loop {
             let (metadata, seeds) = (self.metadata.clone(), members.clone());
-            let asked =
-                self.control.handle().spawn(async move { metadata.join(&seeds, WAIT_WARN_INTERVAL).await });
+            let asked = self
+                .control
+                .handle()
+                .spawn(async move { metadata.join(&seeds, WAIT_WARN_INTERVAL).await }.boxed());
             match await_task(asked).await {
                 Ok(()) => break,
                 Err(ProposeError::Unavailable { what }) => wait_log.log_wait(&what),

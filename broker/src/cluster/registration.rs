@@ -11,8 +11,9 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use quire_base::RESOLVED_TARGET;
 use quire_base::random::random;
-use quire_base::threads::blocking;
+use quire_base::tasks::blocking;
 use quire_engine::controller::{Refusal, RegisterBroker, Request, Response};
+use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::{BrokerId, ErrorCode, TopicPartition};
 use quire_shard::metadata_log::{Metadata, ProposeError};
 use tokio::sync::watch;
@@ -24,10 +25,9 @@ use super::{ClusterError, WaitLogger};
 
 /// The pause before a request to the controller is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// The initial backoff after repeated loss of the registration, as when two processes share a broker id.
-const BACKOFF_MIN: Duration = Duration::from_millis(200);
-/// The longest pause between registration attempts; the backoff doubles up to this value.
-const BACKOFF_MAX: Duration = Duration::from_secs(30);
+/// The backoff after repeated loss of the registration, as when two processes share a broker id.
+const BACKOFF: ExponentialBackoff =
+    ExponentialBackoff { first: Duration::from_millis(200), longest: Duration::from_secs(30) };
 
 /// Returns how long a starting process waits for another one with its broker id to die. It exceeds the time
 /// that the controller needs to notice.
@@ -128,7 +128,7 @@ impl Registration {
         heartbeat: HeartbeatHandle,
         suspects: impl Fn() -> BoxFuture<'static, Vec<TopicPartition>> + Send,
     ) {
-        let (mut pause, mut lost_at) = (BACKOFF_MIN, None::<Instant>);
+        let (mut pause, mut lost_at) = (BACKOFF.first, None::<Instant>);
         loop {
             heartbeat.wait_for_stale_epoch(&self.epoch).await;
             if heartbeat.is_removed() {
@@ -139,11 +139,8 @@ impl Registration {
                  repeats, another process runs with a copy of its data directory"
             );
             if let Some(before) = lost_at.replace(Instant::now()) {
-                pause = if before.elapsed() > 2 * BACKOFF_MAX {
-                    BACKOFF_MIN
-                } else {
-                    (2 * pause).min(BACKOFF_MAX)
-                };
+                pause =
+                    if before.elapsed() > 2 * BACKOFF.longest { BACKOFF.first } else { BACKOFF.after(pause) };
                 sleep(pause).await;
             }
             let mut wait_log = WaitLogger::new("the broker is not registered again yet");

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use quire_base::tasks::join_all;
 use quire_base::threads::DedicatedRuntime;
 use quire_engine::controller::Image;
 use quire_engine::coordination::{Coordinator, Now, Rejection, Reply, StateMachine};

@@ -15,7 +15,7 @@ mod topic_cache;
 
 use std::sync::{Arc, Mutex};
 
-use futures_util::future::join_all;
+use quire_base::tasks::join_all;
 use quire_base::threads;
 use quire_engine::Time;
 use quire_engine::group::coordinator::GroupMachine;

@@ -5,6 +5,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quire_base::tasks::{spawn, spawn_blocking};
 use quire_engine::SplitMix64;
 use quire_engine::controller::{Feature, Image};
 use quire_engine::coordination::{
@@ -195,10 +196,10 @@ impl<M: HostedCoordinator> Runner<M> {
                     }
                     Command::Drain(load) => {
                         let replies = self.appending.take().map(|appending| appending.replies);
-                        tokio::spawn(drain_appends(handle.clone(), load, replies, self.new_load_channel()));
+                        spawn(drain_appends(handle.clone(), load, replies, self.new_load_channel()));
                     }
                     Command::Read(load, end) => {
-                        tokio::spawn(read_log(handle.clone(), load, end, self.new_load_channel()));
+                        spawn(read_log(handle.clone(), load, end, self.new_load_channel()));
                     }
                     Command::Respond(id, result) => {
                         if let Some(responder) = self.responses.remove(&id) {
@@ -298,7 +299,7 @@ async fn read_log<M: HostedCoordinator>(
         let (raw, mut taken) = mpsc::channel(1);
         let reading = {
             let handle = handle.clone();
-            tokio::task::spawn_blocking(move || log::read_all(&handle, end, &raw))
+            spawn_blocking(move || log::read_all(&handle, end, &raw))
         };
         let mut is_wanted = true;
         while let Some(records) = taken.recv().await {

@@ -1,16 +1,18 @@
 //! Runs unclean elections by log contents: surveys the replicas' logs, and drives the engine's [`election`].
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, Shared, join_all};
+use futures_util::future::{BoxFuture, Shared};
+use quire_base::tasks::{join_all, spawn};
 use quire_engine::controller::election::{self, UncleanElectionPlan};
 use quire_engine::controller::image::Partition;
 use quire_engine::controller::{Feature, Image, Request};
 use quire_protocol::contents::LogContents;
 use quire_protocol::rpc::peer::{SurveyRequest, SurveyResponse, request, response};
+use quire_protocol::sync::lock;
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, TopicId, TopicPartition, limits};
 use quire_shard::error::RequestError;
 use quire_shard::metadata_log::Metadata;
@@ -168,7 +170,7 @@ impl LocalSurveys {
         let is_current = |(id, epoch): &(TopicPartition, LeaderEpoch)| {
             image.partition(*id).is_some_and(|partition| partition.leader_epoch == *epoch)
         };
-        let mut surveys = self.surveys.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut surveys = lock(&self.surveys);
         let now = Instant::now();
         surveys
             .retain(|key, (survey, used_at)| is_current(key) && is_reusable(survey.peek(), now - *used_at));
@@ -180,7 +182,7 @@ impl LocalSurveys {
                 partitions.scan_intact_records(key.0, is_led).await
             };
             let survey = read.boxed().shared();
-            tokio::spawn(survey.clone());
+            spawn(survey.clone());
             (survey, now)
         };
         let (survey, used_at) = is_current(&key).then(|| surveys.entry(key).or_insert_with(start))?;

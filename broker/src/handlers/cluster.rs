@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quire_base::threads::blocking;
+use quire_base::tasks::blocking;
 use quire_engine::controller::image::{BrokerState, KafkaAddress, Partition, Topic};
 use quire_engine::controller::{Reassign, Refusal, Request, Response, rebalance, removal};
 use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, TopicPartition, is_internal_topic, limits};

@@ -5,8 +5,9 @@
 //! coordinator.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
+use quire_base::tasks::spawn_blocking;
 use quire_engine::controller::acls::Acls;
 use quire_engine::controller::{self, Feature, Image};
 use quire_engine::group::classic::request::JoinGroup;
@@ -18,6 +19,7 @@ use quire_engine::group::request::{
 use quire_engine::group::topics::TopicNames;
 use quire_engine::group::{CoordinatorError, Generation};
 use quire_engine::shared_map::SharedMap;
+use quire_protocol::sync::lock;
 use quire_protocol::{ErrorCode, TopicId, is_internal_topic, limits};
 use quire_shard::error::RequestError;
 use quire_shard::metadata_log::ProposeError;
@@ -63,7 +65,7 @@ impl MatchCache {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<(Weak<Acls>, MatchState)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 
@@ -194,7 +196,7 @@ async fn match_pattern(caller: &Caller, source: &Arc<str>) -> Result<PatternMatc
     let (image, principal, host) = (caller.image(), caller.principal.clone(), Some(caller.host));
     let mut state = caller.matches.get(&image, source).unwrap_or_default();
     state.matches.source = Arc::clone(source);
-    let matching = tokio::task::spawn_blocking(move || {
+    let matching = spawn_blocking(move || {
         let _permit = permit;
         let requester = Requester { principal: &principal, host };
         let may_consume =

@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU32;
 
+use quire_base::tasks::spawn_blocking;
 use quire_protocol::batch::{Header, RecordView};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition, limits};
@@ -104,7 +105,7 @@ impl ReadablePartition<'_> {
             };
             look_up_to_current_end(|| readable_end(&handle, IsolationLevel::ReadCommitted), look_up_below)
         };
-        match tokio::task::spawn_blocking(look_up).await {
+        match spawn_blocking(look_up).await {
             Ok(Ok(found)) => Ok(cut_page(found, limits::KEY_PAGE_BYTES_MAX)),
             Ok(Err(KeyLookupError::Read(error))) => Err(self.handle.read_failed(error).await),
             Ok(Err(KeyLookupError::Disabled)) => Err(index_starting_error()),

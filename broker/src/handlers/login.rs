@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quire_base::budget::Budget;
+use quire_base::tasks::spawn;
 use quire_engine::controller::logins::{
     IssuedCertificate, LoginRequest, ScramCredential, ScramMechanism, Series, UserChange,
 };
@@ -269,7 +270,7 @@ impl Login {
         let (updates, metadata) =
             (Arc::clone(&context.features.logins.user_updates), Arc::downgrade(&context.metadata));
         if updates.pending.lock().expect("the lock is not poisoned").insert(key.clone()) {
-            tokio::spawn(async move {
+            spawn(async move {
                 let _permit = updates.proposals.acquire().await;
                 let request = Request::Login(LoginRequest::User(key.0.clone(), change));
                 if let Some(proposed) = metadata.upgrade().map(|metadata| metadata.propose(request)) {
@@ -308,7 +309,7 @@ pub(crate) fn start(mut images: watch::Receiver<Arc<Image>>, mut stopping: Stopp
             });
         }
     };
-    tokio::spawn(async move {
+    spawn(async move {
         tokio::select! {
             () = follow => {}
             () = stopping.wait_for_stop() => {}

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use quire_base::tasks::join_all;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::mirrors::{MirrorRequest, MirrorState};
 use quire_engine::controller::{Feature, Request, check_topic_name};

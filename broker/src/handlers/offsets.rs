@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quire_base::tasks::spawn_blocking;
 use quire_protocol::frame::FrameHeader;
 use quire_protocol::transaction::{IsolationLevel, OpenTransaction};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
@@ -289,7 +290,7 @@ pub(super) async fn frame_header_at(
         let slice = reader.read(offset, 1, reader.high_watermark(), Residency::Any);
         slice.map(|slice| slice.frames.first().and_then(|frame| FrameHeader::parse(frame).ok()))
     };
-    match tokio::task::spawn_blocking(look).await {
+    match spawn_blocking(look).await {
         Ok(Ok(frame)) => Ok(frame),
         Ok(Err(error)) => Err(partition.read_failed(error).await),
         Err(_) => Err(RequestError::new(ErrorCode::Internal, "looking for a batch was interrupted")),
@@ -361,7 +362,7 @@ async fn look_up<T: Send + 'static>(
         let _permit = permit;
         find(&log)
     };
-    match tokio::task::spawn_blocking(look).await {
+    match spawn_blocking(look).await {
         Ok(Ok(found)) => Ok(found),
         Ok(Err(error)) => Err(partition.read_failed(error).await),
         Err(_) => Err(RequestError::new(ErrorCode::Internal, "looking for an offset was interrupted")),

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_base::threads::blocking;
+use quire_base::tasks::blocking;
 use quire_engine::controller::Image;
 use quire_engine::controller::logins::{ScramCredential, ScramKeys, ScramMechanism};
 use quire_kafka::password::{self, ITERATIONS, SALT_LEN};

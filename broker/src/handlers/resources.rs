@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quire_base::threads::blocking;
+use quire_base::tasks::blocking;
 use quire_engine::controller::Image;
 use quire_engine::controller::usage::DiskSpace;
 use quire_protocol::{BrokerId, Timestamp, limits};

@@ -13,6 +13,7 @@
 
 use std::fmt::Write;
 
+use quire_base::tasks::spawn_blocking;
 use quire_protocol::limits;
 use regex_automata::hybrid::dfa::{Cache, DFA};
 use regex_automata::nfa::thompson::{self, WhichCaptures};
@@ -64,7 +65,7 @@ pub(crate) async fn select_matching<T: Send + 'static>(
 ) -> Result<Vec<T>, PatternError> {
     let permit = caller.context.memory.pattern_matchers.open_account(&caller.principal).reserve(1).await;
     let source = source.to_owned();
-    let matching = tokio::task::spawn_blocking(move || {
+    let matching = spawn_blocking(move || {
         let (_permit, mut pattern, mut selected) = (permit, TopicPattern::compile(&source)?, Vec::new());
         for item in items {
             if pattern.matches(name(&item))? {

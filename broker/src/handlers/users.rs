@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use quire_base::random::random;
-use quire_base::threads::blocking;
+use quire_base::tasks::blocking;
 use quire_engine::controller::logins::{
     IssuedCertificate, LoginRequest, Logins, ScramCredential, ScramMechanism, Series, UserChange,
 };

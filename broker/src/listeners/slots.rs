@@ -12,9 +12,10 @@
 use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use quire_protocol::limits;
+use quire_protocol::sync::lock;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -178,10 +179,6 @@ fn count_by_key<K: Eq + Hash>(keys: impl Iterator<Item = K>) -> HashMap<K, usize
 /// parties never take turns evicting each other.
 fn heaviest_key_above<K: Copy>(counts: &HashMap<K, usize>, own: usize) -> Option<K> {
     counts.iter().filter(|(_, count)| **count > own + 1).max_by_key(|(_, count)| **count).map(|(key, _)| *key)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

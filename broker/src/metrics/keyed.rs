@@ -3,10 +3,11 @@
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 
 use metrics::Counter;
 use quire_protocol::limits;
+use quire_protocol::sync::{read_lock, write_lock};
 
 #[derive(Debug)]
 pub(crate) struct KeyedCounters<K>(RwLock<BTreeMap<K, Arc<AtomicU64>>>);
@@ -23,10 +24,10 @@ impl<K: Ord + Clone> KeyedCounters<K> {
         K: Borrow<Q>,
         Q: Ord + ToOwned<Owned = K> + ?Sized,
     {
-        if let Some(known) = self.0.read().unwrap_or_else(PoisonError::into_inner).get(key) {
+        if let Some(known) = read_lock(&self.0).get(key) {
             return Counter::from_arc(Arc::clone(known));
         }
-        let mut counters = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut counters = write_lock(&self.0);
         match counters.len() > limits::METRIC_SERIES_MAX {
             true => Counter::noop(),
             false => Counter::from_arc(Arc::clone(counters.entry(key.to_owned()).or_default())),
@@ -35,19 +36,19 @@ impl<K: Ord + Clone> KeyedCounters<K> {
 
     /// Removes the keys that no longer exist.
     pub(crate) fn retain(&self, exists: impl Fn(&K) -> bool) {
-        self.0.write().unwrap_or_else(PoisonError::into_inner).retain(|key, _| exists(key));
+        write_lock(&self.0).retain(|key, _| exists(key));
     }
 
     /// At the limit, removes the keys whose counter is not in use. They restart from 0 when they return.
     pub(crate) fn evict_unused(&self) {
-        let mut counters = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut counters = write_lock(&self.0);
         if counters.len() > limits::METRIC_SERIES_MAX {
             counters.retain(|_, counter| Arc::strong_count(counter) > 1);
         }
     }
 
     pub(crate) fn values(&self) -> Vec<(K, u64)> {
-        let counters = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let counters = read_lock(&self.0);
         counters.iter().map(|(key, count)| (key.clone(), count.load(Ordering::Relaxed))).collect()
     }
 }

@@ -1,10 +1,10 @@
 //! Collects the leaders' reports about their copies, and every broker's about its sources.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use quire_base::tasks::join_all;
 use quire_engine::controller::image::{Partition, Topic};
 use quire_engine::mirror::CopyProgress;
 use quire_engine::mirror::promotion::LocalCopy;
@@ -12,6 +12,7 @@ use quire_protocol::rpc::peer::{
     MirrorLeadership, MirrorProgress, MirrorSourceStatus, MirrorStatusRequest, MirrorStatusResponse, request,
     response,
 };
+use quire_protocol::sync::lock;
 use quire_protocol::{
     BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition, limits,
 };
@@ -82,7 +83,7 @@ impl MirrorAdmin {
 
     /// Returns the progress of a partition that this broker copies in this leader epoch.
     pub(super) fn own_progress(&self, id: TopicPartition, epoch: LeaderEpoch) -> Option<CopyProgress> {
-        let progress = self.mirrors.progress.lock().unwrap_or_else(PoisonError::into_inner);
+        let progress = lock(&self.mirrors.progress);
         progress.get(&id).filter(|it| it.leader_epoch == epoch).cloned()
     }
 

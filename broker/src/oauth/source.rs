@@ -6,7 +6,7 @@ use std::time::Duration;
 use http_body_util::Full;
 use hyper::{Method, header};
 use quire_base::http::{Url, read_bearer_token};
-use quire_base::threads::blocking;
+use quire_base::tasks::blocking;
 use quire_base::tls::client_config;
 use quire_base::whole_file;
 use quire_protocol::limits;

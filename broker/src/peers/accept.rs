@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use prost::Message;
 use quinn::{Connection, Incoming, RecvStream, SendStream, ServerConfig, VarInt};
+use quire_base::tasks::spawn;
 use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::peer::{self, Failure, HelloRequest, HelloResponse, request, response};
 use quire_protocol::stream::{PREFIX_LEN, StreamKind};
+use quire_protocol::sync::lock;
 use quire_protocol::{BrokerId, ErrorCode, limits};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -58,7 +60,7 @@ impl InboundConnections {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, (PeerIdentity, Connection)>> {
-        self.connections.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.connections)
     }
 }
 
@@ -145,7 +147,7 @@ async fn serve(shared: &Arc<PeersInner>, lane: Lane, connection: Connection) {
     let memory = Arc::new(Semaphore::new(limits::PEER_CONNECTION_BYTES));
     while let Ok((send, recv)) = connection.accept_bi().await {
         let (shared, memory) = (Arc::clone(shared), Arc::clone(&memory));
-        tokio::spawn(async move { serve_stream(&shared, from, lane, &memory, send, recv).await });
+        spawn(async move { serve_stream(&shared, from, lane, &memory, send, recv).await });
     }
     tracing::debug!(%address, broker = from.0, ?lane, "a broker disconnected");
 }

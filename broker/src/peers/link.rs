@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::select_ok;
 use quinn::{Connection, Endpoint, VarInt};
 use quire_base::random::random;
+use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::peer::{self, HelloRequest, HelloResponse, request, response};
 use quire_protocol::{BrokerId, limits};
@@ -17,6 +18,9 @@ use super::lane::Lane;
 use super::{PeerError, PeersInner, lookup, message};
 use crate::config::HostPort;
 use crate::tls::peers::{PeerIdentity, RevokedSerials, broker_name};
+
+const BACKOFF: ExponentialBackoff =
+    ExponentialBackoff { first: limits::PEER_RETRY_PAUSE_MIN, longest: limits::PEER_RETRY_PAUSE_MAX };
 
 /// A connection that is reestablished on demand.
 pub(super) struct Link {
@@ -224,10 +228,7 @@ impl Link {
 
 /// The backoff is exponential with up to 50 % jitter, so brokers that lost a peer do not reconnect together.
 fn backoff(failures: u32, jitter: u64) -> Duration {
-    let longest = limits::PEER_RETRY_PAUSE_MAX;
-    let whole =
-        limits::PEER_RETRY_PAUSE_MIN.checked_mul(1 << failures.min(16)).unwrap_or(longest).min(longest);
-    let half = whole / 2;
+    let half = BACKOFF.nth(failures) / 2;
     half + Duration::from_nanos(jitter % (half.as_nanos() as u64 + 1))
 }
 

@@ -29,13 +29,14 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use quinn::{Endpoint, RecvStream, SendStream};
 use quire_base::log_throttle::LogThrottle;
 use quire_protocol::rpc::peer::{self, request, response};
 use quire_protocol::stream::StreamKind;
+use quire_protocol::sync::lock;
 use quire_protocol::{BrokerId, ErrorCode, limits};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -412,17 +413,17 @@ impl Peers {
 
     /// Takes the handle with which to wait until the address is free. Returns it only once.
     pub(crate) fn take_socket(&self) -> Option<HeldSocket> {
-        self.shared.held.lock().unwrap_or_else(PoisonError::into_inner).take()
+        lock(&self.shared.held).take()
     }
 }
 
 impl PeersInner {
     fn links(&self) -> MutexGuard<'_, Links> {
-        self.links.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.links)
     }
 
     fn routes(&self) -> MutexGuard<'_, Routes> {
-        self.routes.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.routes)
     }
 
     fn link(&self, to: BrokerId, lane: Lane, index: usize) -> Result<Arc<Link>, PeerError> {

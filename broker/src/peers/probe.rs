@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use quire_base::tasks::join_all;
 use quire_protocol::BrokerId;
 use tokio::io::Interest;
 use tokio::net::UdpSocket;

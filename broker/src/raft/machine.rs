@@ -11,11 +11,11 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::LogIdOf;
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use prost::Message;
+use quire_base::tasks::spawn_blocking;
 use quire_engine::controller::Image;
 use quire_engine::controller::proposals::RaftTerm;
 use quire_protocol::limits;
 use quire_storage::shortage_of;
-use tokio::task::spawn_blocking;
 
 use super::driver::SharedDriver;
 use super::files::Files;

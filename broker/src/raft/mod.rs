@@ -50,6 +50,7 @@ use openraft::errors::{ClientWriteError, Fatal};
 use openraft::impls::ProgressResponder;
 use openraft::{Config, RaftMetrics, ServerState, SnapshotPolicy};
 use prost::Message;
+use quire_base::tasks::spawn_blocking;
 use quire_base::threads;
 use quire_engine::Time;
 use quire_engine::controller::clocks::Clocks;
@@ -296,7 +297,7 @@ impl RaftMetadata {
         let opened = {
             let (files, clock) = (files.clone(), clock.clone());
             let broker = member.broker;
-            tokio::task::spawn_blocking(move || LoadedState::read(files, clock, broker)).await
+            spawn_blocking(move || LoadedState::read(files, clock, broker)).await
         };
         let opened = opened.map_err(|error| RaftOpenError::Engine(error.to_string()))??;
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_base::threads::blocking;
+use quire_base::tasks::blocking;
 use quire_engine::Time;
 use quire_engine::controller::rebuild::{self, FencedSince, Plan, RebuildBlocker};
 use quire_engine::controller::usage::Usage;

@@ -4,20 +4,25 @@
 //! frame fully validated. It never waits for the shard, because credit bounds what the leader may send.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use quinn::{RecvStream, SendStream};
+use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::frame::{FrameError, FrameHeader, FrameSeed};
 use quire_protocol::replicate::{FollowerMessage, LeaderMessage};
 use quire_protocol::stream::StreamError;
 use quire_protocol::stream::StreamKind;
+use quire_protocol::sync::lock;
 use quire_protocol::{TopicPartition, limits};
 use quire_shard::metadata_log::Metadata;
 use quire_shard::{Event, FetchedFrames, Router, Uplink};
 use tokio::io::AsyncReadExt;
 
 use crate::peers::Peers;
+
+const BACKOFF: ExponentialBackoff =
+    ExponentialBackoff { first: limits::REDIAL_PAUSE_MIN, longest: limits::REDIAL_PAUSE_MAX };
 
 #[derive(Debug, thiserror::Error)]
 enum StreamEnd {
@@ -41,7 +46,7 @@ pub(super) async fn maintain_stream(
     metadata: Arc<dyn Metadata>,
 ) {
     let leader = uplink.leader();
-    let mut pause = limits::REDIAL_PAUSE_MIN;
+    let mut pause = BACKOFF.first;
     loop {
         while !uplink.is_wanted() {
             uplink.changed().await;
@@ -51,7 +56,7 @@ pub(super) async fn maintain_stream(
             Err(why) => {
                 tracing::debug!(%leader, shard, why = why.to_string(), "a leader cannot be reached");
                 tokio::time::sleep(pause).await;
-                pause = (2 * pause).min(limits::REDIAL_PAUSE_MAX);
+                pause = BACKOFF.after(pause);
                 continue;
             }
         };
@@ -70,11 +75,11 @@ pub(super) async fn maintain_stream(
                 tracing::error!(%leader, partition, %error, "a leader sent damaged frames; requesting them again");
             }
         }
-        if began.elapsed() > limits::REDIAL_PAUSE_MAX {
-            pause = limits::REDIAL_PAUSE_MIN;
+        if began.elapsed() > BACKOFF.longest {
+            pause = BACKOFF.first;
         }
         tokio::time::sleep(pause).await;
-        pause = (2 * pause).min(limits::REDIAL_PAUSE_MAX);
+        pause = BACKOFF.after(pause);
     }
 }
 
@@ -101,7 +106,7 @@ struct RequestedSlots(Mutex<HashMap<u32, (TopicPartition, FrameSeed)>>);
 
 impl RequestedSlots {
     fn track_request(&self, message: &FollowerMessage) {
-        let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = lock(&self.0);
         match message {
             FollowerMessage::Follow(follow) => {
                 slots.insert(follow.slot, (follow.partition, FrameSeed::new(follow.partition)));
@@ -115,11 +120,11 @@ impl RequestedSlots {
 
     /// Forgets a slot that was rejected or has diverged. The next request uses a new slot.
     fn forget(&self, slot: u32) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&slot);
+        lock(&self.0).remove(&slot);
     }
 
     fn find(&self, slot: u32) -> Option<(TopicPartition, FrameSeed)> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&slot).copied()
+        lock(&self.0).get(&slot).copied()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use quire_base::tasks::join_all;
 use quire_protocol::rpc::peer::{LogStartsRequest, LogStartsResponse, request, response};
 use quire_protocol::{BrokerId, ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition};
 use quire_shard::metadata_log::Metadata;

@@ -14,6 +14,8 @@ mod tests;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use futures_util::FutureExt;
+use quire_base::tasks::spawn;
 use quire_protocol::{BrokerId, LeaderEpoch, TopicPartition};
 use quire_shard::metadata_log::Metadata;
 use quire_shard::{Outgoing, Partitions};
@@ -42,7 +44,7 @@ pub(crate) fn start(
     peers.register_replicate_streams(move |from, send, recv| {
         leader::serve(partitions.clone(), from, send, recv)
     });
-    tokio::spawn(task.run(outgoing))
+    spawn(task.run(outgoing))
 }
 
 struct ReplicationTask {
@@ -102,7 +104,7 @@ impl ReplicationTask {
                     let key = (shard, uplink.leader());
                     let stream =
                         follower::maintain_stream(uplink, shard, router, self.peers.clone(), metadata);
-                    streams.insert(key, under_way.spawn(stream));
+                    streams.insert(key, under_way.spawn(stream.boxed()));
                 }
                 Outgoing::Disconnect(leader) => {
                     if let Some(stream) = streams.remove(&(shard, leader)) {
@@ -110,23 +112,21 @@ impl ReplicationTask {
                     }
                 }
                 Outgoing::FetchFrames { partition, source, offsets } => {
-                    under_way.spawn(repair::fetch_frames(
-                        self.peers.clone(),
-                        router,
-                        source,
-                        partition,
-                        offsets,
-                    ));
+                    under_way.spawn(
+                        repair::fetch_frames(self.peers.clone(), router, source, partition, offsets).boxed(),
+                    );
                 }
                 Outgoing::Refill(request) => self.partitions.request_refill(request),
                 Outgoing::Propose { partition, proposal } => {
-                    under_way.spawn(propose_isr_change(metadata, router, self.broker, partition, proposal));
+                    under_way.spawn(
+                        propose_isr_change(metadata, router, self.broker, partition, proposal).boxed(),
+                    );
                 }
                 Outgoing::ReportSuspect { partition, found_in } => {
                     self.report_suspect(&mut reports, partition, found_in)
                 }
                 Outgoing::ReportSuspectLeader { partition, leader, leader_epoch } => {
-                    under_way.spawn(report_suspect_leader(metadata, partition, leader, leader_epoch));
+                    under_way.spawn(report_suspect_leader(metadata, partition, leader, leader_epoch).boxed());
                 }
             }
         }
@@ -135,7 +135,9 @@ impl ReplicationTask {
     fn report_suspect(&self, reports: &mut SuspectReports, partition: TopicPartition, found_in: LeaderEpoch) {
         if reports.admit(partition, found_in) {
             let metadata = Arc::clone(&self.metadata);
-            reports.tasks.spawn(proposals::report_suspect(metadata, self.broker, partition, found_in));
+            reports
+                .tasks
+                .spawn(proposals::report_suspect(metadata, self.broker, partition, found_in).boxed());
         }
     }
 }

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use quire_base::threads::blocking;
+use quire_base::tasks::blocking;
 use quire_engine::controller::{Image, Request};
 use quire_shard::clock::SystemClock;
 use quire_shard::metadata_log::{Metadata, ProposeError};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_base::threads::blocking;
+use quire_base::tasks::blocking;
 
 use super::outages::Outages;
 use crate::handlers::context::Context;

@@ -19,6 +19,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quire_base::tasks::spawn;
 use quire_base::threads;
 use quire_engine::controller::Image;
 use quire_protocol::{BrokerId, limits};
@@ -146,8 +147,8 @@ impl Running {
         if let Some(admin) = &admin {
             admin.attach(Arc::clone(&context));
         }
-        tokio::spawn(maintenance::run(Arc::clone(&context)));
-        tokio::spawn(thread_delay::run(
+        spawn(maintenance::run(Arc::clone(&context)));
+        spawn(thread_delay::run(
             context.metrics.network_threads_held_seconds.clone(),
             context.stopping.clone(),
         ));

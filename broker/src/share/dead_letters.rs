@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quire_base::budget::{Account, Budget};
 use quire_base::log_throttle::LogThrottle;
+use quire_base::tasks::spawn_blocking;
 use quire_engine::controller::Image;
 use quire_engine::controller::image::Topic;
 use quire_engine::group_config::ShareConfig;
@@ -104,7 +105,7 @@ impl DeadLetters {
             now: self.clock.now().timestamp.max(source.created_at),
             bytes_max: topic.config.message_bytes_max.min(BATCH_BYTES_MAX),
         };
-        let built = tokio::task::spawn_blocking(move || {
+        let built = spawn_blocking(move || {
             let _turn = turn;
             letters.build(&due, &batches)
         });

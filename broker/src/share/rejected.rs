@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quire_base::threads::blocking;
+use quire_base::tasks::blocking;
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{ErrorCode, Offset};
 use quire_shard::error::Result;

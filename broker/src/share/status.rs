@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures_util::future::join_all;
+use quire_base::tasks::join_all;
 use quire_engine::share::OldestRecord;
 use quire_protocol::rpc::peer::{
     LogPosition, ShareStatus, ShareStatusRequest, ShareStatusResponse, request, response,

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use prost::Message;
+use quire_base::tasks::join_all;
 use quire_base::threads::spawn_task;
 use quire_engine::group::{Request, Response, ShareRequest, ShareResponse, ShareToken};
 use quire_engine::share::ShareState;

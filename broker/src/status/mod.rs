@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::join_all;
+use quire_base::tasks::join_all;
 use quire_engine::controller::{Image, rolling};
 use quire_protocol::rpc::peer::{StatusRequest, StatusResponse, request, response};
 use quire_protocol::{BrokerId, ErrorCode};

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_base::RESOLVED_TARGET;
-use quire_base::threads::blocking;
+use quire_base::tasks::blocking;
 use quire_engine::controller::Image;
 use quire_protocol::rpc::peer::RenewRequest;
 use quire_protocol::{BrokerId, limits};

@@ -1,10 +1,11 @@
 //! Signs certificates with the authorities whose keys the metadata stores encrypted.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use quire_engine::controller::Image;
 use quire_protocol::Timestamp;
+use quire_protocol::sync::lock;
 
 use super::authority::{Authority, PublicKey, Subject};
 use super::parsed::CertificateInfo;
@@ -103,7 +104,7 @@ impl Signer {
     }
 
     fn unseal(&self, sealed: &SealedAuthority) -> Result<Arc<Authority>, UnsealError> {
-        let mut last = self.unsealed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = lock(&self.unsealed);
         if let Some(authority) = last.as_ref().filter(|last| last.pem == sealed.pem) {
             return Ok(Arc::clone(authority));
         }

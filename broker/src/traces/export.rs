@@ -5,6 +5,8 @@ use std::time::Duration;
 use metrics::Counter;
 use prost::Message;
 use quire_base::random::random;
+use quire_base::tasks::spawn;
+use quire_protocol::backoff::ExponentialBackoff;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -13,8 +15,9 @@ use super::otlp::{Attribute, Request, Response, Span};
 use super::settings::ExportSettings;
 use crate::findings::{Finding, Findings, HealthCheck};
 
-/// The first retry backoff; it doubles with each retry.
-const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// Only the export's timeout bounds the pauses.
+const BACKOFF: ExponentialBackoff =
+    ExponentialBackoff { first: Duration::from_millis(250), longest: Duration::MAX };
 /// How much of a collector's error message is quoted.
 const MESSAGE_CHARS_MAX: usize = 200;
 
@@ -64,7 +67,7 @@ impl Exporter {
         }
         tracing::info!(collector = settings.collector.url.authority, "exporting traces");
         let (queue, spans) = mpsc::channel(settings.queue_spans);
-        Some(Exporter { queue, task: tokio::spawn(run(settings, spans, reports)) })
+        Some(Exporter { queue, task: spawn(run(settings, spans, reports)) })
     }
 
     /// Queues a span, unless the queue is full.
@@ -115,7 +118,7 @@ async fn export(settings: &ExportSettings, spans: Vec<Span>) -> Result<(), Dropp
     let count = spans.len() as u64;
     let resource = settings.resource.iter().map(|(key, value)| Attribute::text(key, value)).collect();
     let message = Request::new(resource, spans).encode_to_vec();
-    let (due, mut backoff) = (Instant::now() + settings.timeout, RETRY_PAUSE);
+    let (due, mut backoff) = (Instant::now() + settings.timeout, BACKOFF.first);
     loop {
         let (why, pause_min) = match timeout_at(due, settings.collector.post(&message)).await {
             Ok(Ok(response)) if response.status < 300 => {
@@ -135,7 +138,7 @@ async fn export(settings: &ExportSettings, spans: Vec<Span>) -> Result<(), Dropp
         let pause = pause_min.map(|least| least.max(jittered));
         sleep(pause.filter(|pause| *pause < due - Instant::now()).ok_or(DroppedSpans { spans: count, why })?)
             .await;
-        backoff *= 2;
+        backoff = BACKOFF.after(backoff);
     }
 }
 

@@ -1,6 +1,6 @@
 //! Holds back and releases the commits of this broker's coordinators, for a cut of the archive.
 
-use futures_util::future::join_all;
+use quire_base::tasks::join_all;
 use quire_engine::archive::cut::CutId;
 use quire_engine::transaction::request::Request;
 use quire_protocol::{LeaderEpoch, TopicPartition};

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures_util::future::join_all;
+use quire_base::tasks::join_all;
 use quire_engine::transaction::request::{MarkerOutcome, MarkerStatus, Markers, Participant, Request};
 use quire_protocol::batch::Marker;
 use quire_protocol::{BrokerId, limits};

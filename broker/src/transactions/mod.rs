@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use quire_base::log_throttle::LogThrottle;
+use quire_base::tasks::spawn;
 use quire_base::threads;
 use quire_engine::coordination::{Now, Rejection};
 use quire_engine::transaction::record::EndCause;
@@ -93,7 +94,7 @@ impl Transactions {
         cluster.peers.register(request_kind!(Markers), started.clone(), peer::write_markers);
         cluster.peers.register(request_kind!(Enlist), started.clone(), peer::enlist);
         cluster.peers.register(request_kind!(Participants), started.clone(), participants::respond);
-        tokio::spawn(started.clone().monitor_hanging(cluster.clone(), stopping));
+        spawn(started.clone().monitor_hanging(cluster.clone(), stopping));
         started
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use quire_base::tasks::join_all;
 use quire_engine::transaction::request::Participant;
 use quire_protocol::rpc::peer::{
     ParticipantsRequest, ParticipantsResponse, ProducerParticipant, request, response,

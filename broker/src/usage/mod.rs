@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-use quire_base::threads::blocking;
+use quire_base::tasks::{blocking, join_all};
 use quire_engine::controller::Image;
 use quire_engine::controller::usage::{DiskSpace, Usage};
 use quire_protocol::rpc::peer::{ReplicaSize, UsageRequest, UsageResponse, request, response};

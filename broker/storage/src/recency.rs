@@ -5,9 +5,10 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use quire_protocol::limits;
+use quire_protocol::sync::lock;
 
 /// Bytes written to all logs between two marks of one log.
 const MARK_STEP_BYTES: u64 = limits::RECENT_BYTES / 64;
@@ -64,7 +65,7 @@ impl WriteRecency {
     }
 
     fn lock_marks(&self) -> MutexGuard<'_, VecDeque<WriteMark>> {
-        self.marks.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.marks)
     }
 }
 

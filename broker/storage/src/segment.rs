@@ -6,12 +6,13 @@
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, RwLock};
 
 use arc_swap::ArcSwapOption;
 use quire_protocol::frame::FrameHeader;
 use quire_protocol::ids::{Offset, Timestamp};
 use quire_protocol::limits;
+use quire_protocol::sync::{lock, read_lock, write_lock};
 
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::index::{SegmentIndex, max_record_timestamp};
@@ -195,13 +196,13 @@ impl Segment {
     }
 
     pub(crate) fn time_search_progress(&self) -> Option<TimeSearchProgress> {
-        *self.searched.lock().unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.searched)
     }
 
     /// Keeps the result of a lookup that found nothing, if no batch has a max timestamp. Other segments have their index.
     pub(crate) fn record_time_search(&self, searched: TimeSearchProgress) {
         if self.max_timestamp() == Timestamp::NONE {
-            *self.searched.lock().unwrap_or_else(PoisonError::into_inner) = Some(searched);
+            *lock(&self.searched) = Some(searched);
         }
     }
 
@@ -284,7 +285,7 @@ impl Segment {
     pub(crate) fn push(&self, frame: &FrameHeader, batch: &[u8]) {
         let position = self.position.load(Ordering::Relaxed);
         {
-            let mut index = self.index.write().unwrap_or_else(PoisonError::into_inner);
+            let mut index = write_lock(&self.index);
             if let Some(index) = index.as_mut() {
                 index.add_frame(frame, batch, position, self.index_interval);
             }
@@ -301,19 +302,19 @@ impl Segment {
 
     /// Where to start looking for `offset`; `None` if the index is not loaded.
     pub(crate) fn find_offset(&self, offset: Offset) -> Option<u64> {
-        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+        let index = read_lock(&self.index);
         index.as_ref().map(|index| index.find_offset(offset).position)
     }
 
     /// The offset of a frame that begins at or shortly before `position`; `None` if the index is not loaded.
     pub(crate) fn offset_near(&self, position: u64) -> Option<Offset> {
-        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+        let index = read_lock(&self.index);
         index.as_ref().map(|index| index.find_position(position).offset)
     }
 
     /// Where to start looking for the first record at or after `timestamp`; `None` if the index is not loaded.
     pub(crate) fn find_timestamp(&self, timestamp: Timestamp) -> Option<u64> {
-        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+        let index = read_lock(&self.index);
         let find = |timestamp| index.as_ref().map(|index| index.find_timestamp(timestamp).position);
         // If all batches before that position have a negative max timestamp, some may have none: the search includes those.
         let found = find(timestamp);
@@ -321,7 +322,7 @@ impl Segment {
     }
 
     pub(crate) fn has_index(&self) -> bool {
-        self.index.read().unwrap_or_else(PoisonError::into_inner).is_some()
+        read_lock(&self.index).is_some()
     }
 
     /// Returns the index below `position`, if it is in memory and newer than its files.
@@ -329,13 +330,13 @@ impl Segment {
         if self.is_index_stored.load(Ordering::Relaxed) {
             return None;
         }
-        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+        let index = read_lock(&self.index);
         index.as_ref().map(|index| index.prefix_below(position))
     }
 
     /// Installs a loaded or rebuilt index, unless the segment has one already.
     pub(crate) fn set_index_if_absent(&self, index: SegmentIndex, is_stored: bool) {
-        let mut current = self.index.write().unwrap_or_else(PoisonError::into_inner);
+        let mut current = write_lock(&self.index);
         if current.is_none() {
             *current = Some(index);
             self.is_index_stored.store(is_stored, Ordering::Relaxed);
@@ -345,7 +346,7 @@ impl Segment {
     /// Installs the index that later appends extend, and takes the largest timestamp from it.
     pub(crate) fn set_active_index(&self, index: SegmentIndex) {
         let max_timestamp = index.max_timestamp().unwrap_or(Timestamp(i64::MIN));
-        *self.index.write().unwrap_or_else(PoisonError::into_inner) = Some(index);
+        *write_lock(&self.index) = Some(index);
         self.is_index_stored.store(false, Ordering::Relaxed);
         self.max_timestamp.store(max_timestamp.0, Ordering::Release);
     }
@@ -381,7 +382,7 @@ impl Segment {
         let had_file = self.file.swap(None).is_some();
         let had_map = self.map.swap(None).is_some();
         if self.is_index_stored.load(Ordering::Relaxed) {
-            *self.index.write().unwrap_or_else(PoisonError::into_inner) = None;
+            *write_lock(&self.index) = None;
         }
         had_file || had_map
     }

@@ -5,11 +5,12 @@ use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use quire_protocol::frame::FrameSeed;
 use quire_protocol::ids::Offset;
+use quire_protocol::sync::lock;
 
 use crate::disk::{Disk, DiskFile};
 use crate::epochs::EpochCache;
@@ -124,12 +125,12 @@ impl SharedLog {
     }
 
     pub(crate) fn compaction_bounds(&self) -> CompactionBounds {
-        let bounds = *self.compaction.lock().unwrap_or_else(PoisonError::into_inner);
+        let bounds = *lock(&self.compaction);
         CompactionBounds { compacted_to: bounds.compacted_to.min(self.end()), ..bounds }
     }
 
     pub(crate) fn publish_compaction_bounds(&self, bounds: CompactionBounds) {
-        *self.compaction.lock().unwrap_or_else(PoisonError::into_inner) = bounds;
+        *lock(&self.compaction) = bounds;
     }
 
     pub(crate) fn key_index(&self) -> Option<Arc<KeyIndex>> {
@@ -143,7 +144,7 @@ impl SharedLog {
     /// Locks the files of the key index for one step. Once a retired index has released the lock, it changes no file again. The
     /// log's owner never takes it.
     pub(crate) fn lock_key_index_files(&self) -> std::sync::MutexGuard<'_, ()> {
-        self.key_index_files.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.key_index_files)
     }
 
     pub(crate) fn publish_epochs(&self, epochs: &EpochCache) {
@@ -291,7 +292,7 @@ impl SharedLog {
     }
 
     fn lock_open_segments(&self) -> std::sync::MutexGuard<'_, VecDeque<Arc<Segment>>> {
-        self.opened.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.opened)
     }
 }
 

@@ -9,6 +9,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Condvar, Mutex, PoisonError};
 
+use quire_protocol::sync::lock;
+
 use crate::disk::{Disk, OpenMode};
 use crate::small_file::{self, Format, LoadError};
 
@@ -135,7 +137,7 @@ static LOCK_RELEASED: Condvar = Condvar::new();
 
 impl<'a> SuspicionLock<'a> {
     fn take(dir: &'a Path) -> SuspicionLock<'a> {
-        let taken = LOCKED_DIRS.lock().unwrap_or_else(PoisonError::into_inner);
+        let taken = lock(&LOCKED_DIRS);
         let taken = LOCK_RELEASED.wait_while(taken, |taken| taken.iter().any(|other| other == dir));
         taken.unwrap_or_else(PoisonError::into_inner).push(dir.to_owned());
         SuspicionLock(dir)
@@ -144,7 +146,7 @@ impl<'a> SuspicionLock<'a> {
 
 impl Drop for SuspicionLock<'_> {
     fn drop(&mut self) {
-        LOCKED_DIRS.lock().unwrap_or_else(PoisonError::into_inner).retain(|dir| dir != self.0);
+        lock(&LOCKED_DIRS).retain(|dir| dir != self.0);
         LOCK_RELEASED.notify_all();
     }
 }

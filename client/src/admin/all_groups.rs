@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, SystemTime};
 
+use futures_util::future::BoxFuture;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use quire_protocol::rpc::control::{self, position, request, response};
@@ -153,28 +154,33 @@ impl Admin {
     }
 
     /// Returns the responses in the order of `bodies`. Ends with the first request to which the broker does not respond.
-    async fn send_all(
+    fn send_all(
         &self,
         broker: BrokerId,
         what: &'static str,
         bodies: Vec<request::Body>,
-    ) -> Vec<Result<response::Body, Error>> {
-        let send = |body| async move {
-            let answer = async { self.client.metadata().broker(broker).await?.rpc(what, body).await };
-            let timed_out =
-                |_| Error::TimedOut { address: format!("broker {broker}"), what, after: PER_BROKER_TIMEOUT };
-            timeout(PER_BROKER_TIMEOUT, answer).await.map_err(timed_out)?
-        };
-        let (mut pending, mut answers) =
-            (stream::iter(bodies).map(send).buffered(REQUESTS_AT_ONCE), Vec::new());
-        while let Some(answer) = pending.next().await {
-            let is_silent = answer.as_ref().is_err_and(|error| error.code().is_none());
-            answers.push(answer);
-            if is_silent {
-                break;
+    ) -> BoxFuture<'_, Vec<Result<response::Body, Error>>> {
+        Box::pin(async move {
+            let send = |body| async move {
+                let answer = async { self.client.metadata().broker(broker).await?.rpc(what, body).await };
+                let timed_out = |_| Error::TimedOut {
+                    address: format!("broker {broker}"),
+                    what,
+                    after: PER_BROKER_TIMEOUT,
+                };
+                timeout(PER_BROKER_TIMEOUT, answer).await.map_err(timed_out)?
+            };
+            let (mut pending, mut answers) =
+                (stream::iter(bodies).map(send).buffered(REQUESTS_AT_ONCE), Vec::new());
+            while let Some(answer) = pending.next().await {
+                let is_silent = answer.as_ref().is_err_and(|error| error.code().is_none());
+                answers.push(answer);
+                if is_silent {
+                    break;
+                }
             }
-        }
-        answers
+            answers
+        })
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use quire_protocol::acl::{Operation, ResourceType};
 use quire_protocol::rpc::control::{self, position, request, response};
@@ -270,32 +271,35 @@ impl Admin {
     }
 
     /// Returns the groups of each coordinator that responds, and notes in `unknown` why some may be missing.
-    pub(super) async fn list_groups_by_coordinator(
-        &self,
-        unknown: &mut Vec<String>,
-    ) -> Result<BTreeMap<BrokerId, Vec<control::GroupSummary>>, Error> {
-        let mut groups = BTreeMap::new();
-        let coordinators = self.list_coordinators(OFFSETS_TOPIC, unknown).await?;
-        let mut asked: FuturesUnordered<_> = (coordinators.into_iter())
-            .map(|id| async move {
-                let answer = with_broker_timeout(self.client.metadata(), id, self.list_groups_at(id)).await;
-                (id, answer.unwrap_or_else(|after| Err(no_response_error(after))))
-            })
-            .collect();
-        while let Some((broker, answer)) = asked.next().await {
-            match answer {
-                Ok(answer) => {
-                    groups.insert(broker, answer.groups);
-                    if !answer.loading.is_empty() {
-                        let why = "some of its groups are still being read, or wait for replicas";
-                        unknown.push(format!("broker {broker}: {why}"));
+    pub(super) fn list_groups_by_coordinator<'a>(
+        &'a self,
+        unknown: &'a mut Vec<String>,
+    ) -> BoxFuture<'a, Result<BTreeMap<BrokerId, Vec<control::GroupSummary>>, Error>> {
+        Box::pin(async move {
+            let mut groups = BTreeMap::new();
+            let coordinators = self.list_coordinators(OFFSETS_TOPIC, unknown).await?;
+            let mut asked: FuturesUnordered<_> = (coordinators.into_iter())
+                .map(|id| async move {
+                    let answer =
+                        with_broker_timeout(self.client.metadata(), id, self.list_groups_at(id)).await;
+                    (id, answer.unwrap_or_else(|after| Err(no_response_error(after))))
+                })
+                .collect();
+            while let Some((broker, answer)) = asked.next().await {
+                match answer {
+                    Ok(answer) => {
+                        groups.insert(broker, answer.groups);
+                        if !answer.loading.is_empty() {
+                            let why = "some of its groups are still being read, or wait for replicas";
+                            unknown.push(format!("broker {broker}: {why}"));
+                        }
                     }
+                    Err(error) => unknown.push(format!("broker {broker}: {error}")),
                 }
-                Err(error) => unknown.push(format!("broker {broker}: {error}")),
             }
-        }
-        unknown.sort();
-        Ok(groups)
+            unknown.sort();
+            Ok(groups)
+        })
     }
 
     /// Returns the leaders of an internal topic, and notes leaderless partitions in `unknown`.
@@ -461,60 +465,64 @@ impl Admin {
         }
     }
 
-    async fn call_coordinator(
-        &self,
-        group: &str,
+    fn call_coordinator<'a>(
+        &'a self,
+        group: &'a str,
         what: &'static str,
         body: request::Body,
-    ) -> Result<response::Body, Error> {
-        let coordinator = Coordinator::new(self.client.clone(), group.to_owned());
-        coordinator.send_with_retries(COORDINATOR_RETRY_TIME, what, body).await
+    ) -> BoxFuture<'a, Result<response::Body, Error>> {
+        Box::pin(async move {
+            let coordinator = Coordinator::new(self.client.clone(), group.to_owned());
+            coordinator.send_with_retries(COORDINATOR_RETRY_TIME, what, body).await
+        })
     }
 
     /// Returns the lag of these partitions of one topic, given their committed offsets.
-    async fn topic_progress(
-        &self,
+    fn topic_progress<'a>(
+        &'a self,
         topic: TopicId,
-        name: &str,
-        asked: &[(TopicPartition, Option<Offset>)],
-    ) -> Vec<(TopicPartition, Result<ProgressLog, Error>)> {
-        let failed = |error: Error| asked.iter().map(|(id, _)| (*id, Err(error.clone()))).collect();
-        // Refreshes the leaders, because the caller is probably diagnosing a stall.
-        let known = async {
-            let known = self.client.metadata().topic(name).await?;
-            self.client.metadata().refresh(&known).await
-        };
-        let known = match known.await {
-            Ok(known) if known.id == topic => known,
-            Ok(_) => return failed(topic_deleted_error(name)),
-            Err(error) => return failed(error),
-        };
-        let retention = self.topic_retention(name).await;
-        let mut by_leader: BTreeMap<Option<BrokerId>, Vec<_>> = BTreeMap::new();
-        for (id, committed) in asked {
-            let leader = known.leadership(id.partition).and_then(|leadership| leadership.leader);
-            by_leader.entry(leader).or_default().push((*id, *committed));
-        }
-        let mut answers: FuturesUnordered<_> = by_leader
-            .into_values()
-            .map(|asked| (Arc::clone(&known), asked))
-            .map(|(known, asked)| async move {
-                let answer =
-                    timeout(PER_BROKER_TIMEOUT, self.fetch_progress(&known, &asked, retention)).await;
-                match answer.unwrap_or_else(|_| Err(no_log_error())) {
-                    Ok(logs) => logs,
-                    Err(error) => asked
-                        .iter()
-                        .map(|(id, _)| (*id, Err(error_for_partition(&error, id.partition))))
-                        .collect(),
-                }
-            })
-            .collect();
-        let mut logs = Vec::with_capacity(asked.len());
-        while let Some(answered) = answers.next().await {
-            logs.extend(answered);
-        }
-        logs
+        name: &'a str,
+        asked: &'a [(TopicPartition, Option<Offset>)],
+    ) -> BoxFuture<'a, Vec<(TopicPartition, Result<ProgressLog, Error>)>> {
+        Box::pin(async move {
+            let failed = |error: Error| asked.iter().map(|(id, _)| (*id, Err(error.clone()))).collect();
+            // Refreshes the leaders, because the caller is probably diagnosing a stall.
+            let known = async {
+                let known = self.client.metadata().topic(name).await?;
+                self.client.metadata().refresh(&known).await
+            };
+            let known = match known.await {
+                Ok(known) if known.id == topic => known,
+                Ok(_) => return failed(topic_deleted_error(name)),
+                Err(error) => return failed(error),
+            };
+            let retention = self.topic_retention(name).await;
+            let mut by_leader: BTreeMap<Option<BrokerId>, Vec<_>> = BTreeMap::new();
+            for (id, committed) in asked {
+                let leader = known.leadership(id.partition).and_then(|leadership| leadership.leader);
+                by_leader.entry(leader).or_default().push((*id, *committed));
+            }
+            let mut answers: FuturesUnordered<_> = by_leader
+                .into_values()
+                .map(|asked| (Arc::clone(&known), asked))
+                .map(|(known, asked)| async move {
+                    let answer =
+                        timeout(PER_BROKER_TIMEOUT, self.fetch_progress(&known, &asked, retention)).await;
+                    match answer.unwrap_or_else(|_| Err(no_log_error())) {
+                        Ok(logs) => logs,
+                        Err(error) => asked
+                            .iter()
+                            .map(|(id, _)| (*id, Err(error_for_partition(&error, id.partition))))
+                            .collect(),
+                    }
+                })
+                .collect();
+            let mut logs = Vec::with_capacity(asked.len());
+            while let Some(answered) = answers.next().await {
+                logs.extend(answered);
+            }
+            logs
+        })
     }
 
     async fn fetch_progress(

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::future::join_all;
 use quire_protocol::rpc::control::{self, request, response};
 use quire_protocol::{BrokerId, ErrorCode, Offset, PartitionIndex};
@@ -61,27 +62,29 @@ impl Admin {
         self.trim_all(name, before.into_iter().collect(), TrimMode::Plan).await
     }
 
-    async fn trim_all(
-        &self,
-        name: &str,
+    fn trim_all<'a>(
+        &'a self,
+        name: &'a str,
         before: BTreeMap<PartitionIndex, Offset>,
         mode: TrimMode,
-    ) -> Result<BTreeMap<PartitionIndex, Offset>, Error> {
-        let topic = self.client.metadata().topic(name).await?;
-        let mut trimmed = self.trim(&topic, &before, mode).await;
-        let moved: BTreeMap<_, _> = before
-            .iter()
-            .filter(|(partition, _)| trimmed.get(*partition).is_some_and(is_stale_leader_error))
-            .map(|(partition, offset)| (*partition, *offset))
-            .collect();
-        if !moved.is_empty() {
-            let refreshed = self.client.metadata().refresh(&topic).await?;
-            // Never trims a re-created topic of the same name.
-            if refreshed.id == topic.id {
-                trimmed.extend(self.trim(&refreshed, &moved, mode).await);
+    ) -> BoxFuture<'a, Result<BTreeMap<PartitionIndex, Offset>, Error>> {
+        Box::pin(async move {
+            let topic = self.client.metadata().topic(name).await?;
+            let mut trimmed = self.trim(&topic, &before, mode).await;
+            let moved: BTreeMap<_, _> = before
+                .iter()
+                .filter(|(partition, _)| trimmed.get(*partition).is_some_and(is_stale_leader_error))
+                .map(|(partition, offset)| (*partition, *offset))
+                .collect();
+            if !moved.is_empty() {
+                let refreshed = self.client.metadata().refresh(&topic).await?;
+                // Never trims a re-created topic of the same name.
+                if refreshed.id == topic.id {
+                    trimmed.extend(self.trim(&refreshed, &moved, mode).await);
+                }
             }
-        }
-        trimmed.into_iter().map(|(partition, answer)| Ok((partition, answer?))).collect()
+            trimmed.into_iter().map(|(partition, answer)| Ok((partition, answer?))).collect()
+        })
     }
 
     /// Returns once the logs of all in-sync replicas start at these offsets, or later.

@@ -10,7 +10,7 @@ pub(crate) mod throttle;
 
 use std::collections::HashMap;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures_util::future::{BoxFuture, select_ok};
@@ -19,6 +19,7 @@ use quinn::ConnectionError;
 use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::control::{self, HelloResponse, request, response};
 use quire_protocol::stream::{PASSWORD_REVOKED, StreamKind};
+use quire_protocol::sync::lock;
 use quire_protocol::{BrokerId, ErrorCode, limits};
 use quire_transport::{RecvStream, SendStream};
 use tokio::time::timeout;
@@ -54,12 +55,20 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// Sends a request and waits for the response. `what` names the request in errors.
-    pub(crate) async fn rpc(&self, what: &'static str, body: request::Body) -> Result<response::Body, Error> {
-        let after = self.config.request_timeout;
-        match timeout(after, send_request(&self.wire, &self.address, body)).await {
-            Ok(answer) => answer,
-            Err(_) => Err(Error::TimedOut { address: self.address.to_string(), what, after }),
-        }
+    ///
+    /// This future is boxed, like others that many requests share, because each crate that awaits an async function compiles it again.
+    pub(crate) fn rpc(
+        &self,
+        what: &'static str,
+        body: request::Body,
+    ) -> BoxFuture<'_, Result<response::Body, Error>> {
+        Box::pin(async move {
+            let after = self.config.request_timeout;
+            match timeout(after, send_request(&self.wire, &self.address, body)).await {
+                Ok(answer) => answer,
+                Err(_) => Err(Error::TimedOut { address: self.address.to_string(), what, after }),
+            }
+        })
     }
 
     /// Acquires a permit for a consume stream.
@@ -144,35 +153,37 @@ impl BrokerLink {
     ///
     /// # Errors
     /// If connecting fails. While the circuit is open, returns the error that opened it.
-    pub(crate) async fn connection(&self) -> Result<Arc<Connection>, Error> {
-        if let Some(connection) = self.open_connection() {
-            return Ok(connection);
-        }
-        let mut circuit = self.circuit.lock().await;
-        if let Some(connection) = self.open_connection() {
-            return Ok(connection);
-        }
-        if circuit.retry.pause_until(Instant::now()).is_some()
-            && let Some(failure) = &circuit.last_failure
-        {
-            return Err(failure.clone());
-        }
-        match self.establish().await {
-            Ok(connection) => {
-                circuit.retry.succeeded();
-                let connection = Arc::new(connection);
-                *lock(&self.current) = Some(Arc::clone(&connection));
-                // Release the lock first, because an application's callback may use this link.
-                drop(circuit);
-                renewal::start_renewal(&connection, &self.connector).await;
-                Ok(connection)
+    pub(crate) fn connection(&self) -> BoxFuture<'_, Result<Arc<Connection>, Error>> {
+        Box::pin(async move {
+            if let Some(connection) = self.open_connection() {
+                return Ok(connection);
             }
-            Err(error) => {
-                circuit.retry.failed(Instant::now());
-                circuit.last_failure = Some(error.clone());
-                Err(error)
+            let mut circuit = self.circuit.lock().await;
+            if let Some(connection) = self.open_connection() {
+                return Ok(connection);
             }
-        }
+            if circuit.retry.pause_until(Instant::now()).is_some()
+                && let Some(failure) = &circuit.last_failure
+            {
+                return Err(failure.clone());
+            }
+            match self.establish().await {
+                Ok(connection) => {
+                    circuit.retry.succeeded();
+                    let connection = Arc::new(connection);
+                    *lock(&self.current) = Some(Arc::clone(&connection));
+                    // Release the lock first, because an application's callback may use this link.
+                    drop(circuit);
+                    renewal::start_renewal(&connection, &self.connector).await;
+                    Ok(connection)
+                }
+                Err(error) => {
+                    circuit.retry.failed(Instant::now());
+                    circuit.last_failure = Some(error.clone());
+                    Err(error)
+                }
+            }
+        })
     }
 
     pub(crate) fn open_connection(&self) -> Option<Arc<Connection>> {
@@ -330,14 +341,17 @@ impl Brokers {
 
     /// Returns a connection for a request that must not be sent twice. An open connection may lead to a dead
     /// broker, so with several brokers this probes first.
-    pub(crate) async fn any_connection(&self) -> Result<Arc<Connection>, Error> {
-        let has_no_choice = self.bootstrap.len() == 1 && self.known_count() <= 1;
-        if has_no_choice && let Some(open) = self.candidates().iter().find_map(|link| link.open_connection())
-        {
-            return Ok(open);
-        }
-        let body = request::Body::DescribeCluster(control::DescribeClusterRequest {});
-        Ok(self.request_any("describe cluster", body).await?.1)
+    pub(crate) fn any_connection(&self) -> BoxFuture<'_, Result<Arc<Connection>, Error>> {
+        Box::pin(async move {
+            let has_no_choice = self.bootstrap.len() == 1 && self.known_count() <= 1;
+            if has_no_choice
+                && let Some(open) = self.candidates().iter().find_map(|link| link.open_connection())
+            {
+                return Ok(open);
+            }
+            let body = request::Body::DescribeCluster(control::DescribeClusterRequest {});
+            Ok(self.request_any("describe cluster", body).await?.1)
+        })
     }
 
     /// Sends an idempotent request to any broker, and to the next if that one is slow or unreachable. Returns
@@ -352,22 +366,24 @@ impl Brokers {
 
     /// Sends a request to the brokers that `target` allows, to the next when one fails or is slow, and returns the
     /// first response. Several brokers may receive the request, so it must be safe to repeat.
-    pub(crate) async fn request_among(
-        &self,
-        target: BrokerChoice<'_>,
+    pub(crate) fn request_among<'a>(
+        &'a self,
+        target: BrokerChoice<'a>,
         what: &'static str,
         body: request::Body,
-    ) -> Result<(response::Body, Arc<Connection>), Error> {
-        let body = &body;
-        let attempts = self.candidates_among(target).into_iter().map(|link| async move {
-            let connection = link.connection().await?;
-            let answer = connection.rpc(what, body.clone()).await?;
-            Ok((answer, connection, link))
-        });
-        let first = staggered::first_response(attempts.collect()).await;
-        let (answer, connection, link) = first.ok_or_else(no_other_broker_error)??;
-        *lock(&self.answered) = Some(link);
-        Ok((answer, connection))
+    ) -> BoxFuture<'a, Result<(response::Body, Arc<Connection>), Error>> {
+        Box::pin(async move {
+            let body = &body;
+            let attempts = self.candidates_among(target).into_iter().map(|link| async move {
+                let connection = link.connection().await?;
+                let answer = connection.rpc(what, body.clone()).await?;
+                Ok((answer, connection, link))
+            });
+            let first = staggered::first_response(attempts.collect()).await;
+            let (answer, connection, link) = first.ok_or_else(no_other_broker_error)??;
+            *lock(&self.answered) = Some(link);
+            Ok((answer, connection))
+        })
     }
 
     fn candidates_among(&self, target: BrokerChoice<'_>) -> Vec<Arc<BrokerLink>> {
@@ -439,18 +455,15 @@ impl Brokers {
         }
     }
 
-    pub(crate) async fn close(&self) {
-        self.connector.close().await;
+    pub(crate) fn close(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.connector.close().await;
+        })
     }
 }
 
 fn no_other_broker_error() -> Error {
     Error::Unreachable { address: "any other address".into(), why: "none is known".into() }
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Nothing in this crate leaves shared state half changed when it panics.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// One request and its response on a stream of their own.

@@ -3,9 +3,8 @@
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Instant;
 
+use quire_protocol::sync::lock;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-
-use super::lock;
 
 /// The end of the latest hold that a broker has reported. Timeouts count from there.
 #[derive(Debug, Default)]

@@ -3,14 +3,14 @@
 //! Requests go the other way: where to read, and how many consumed bytes can become credit.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, RwLock};
 use std::task::Waker;
 
 use quire_protocol::stream::Start;
+use quire_protocol::sync::lock;
+use quire_protocol::sync::{read_lock, write_lock};
 use quire_protocol::{BrokerId, Offset};
 use tokio::sync::Notify;
-
-use crate::connection::lock;
 
 use super::ConsumeError;
 use super::frames::Slice;
@@ -101,14 +101,14 @@ impl FetchBuffers {
             source: None,
             is_listed: false,
         };
-        let mut requests = self.requests.write().unwrap_or_else(PoisonError::into_inner);
+        let mut requests = write_lock(&self.requests);
         requests.push(Arc::new(RequestMailbox { request, changed: Notify::new() }));
         lock(&self.state).buffers.push(buffer);
         requests.len() - 1
     }
 
     fn mailbox(&self, slot: usize) -> Arc<RequestMailbox> {
-        Arc::clone(&self.requests.read().unwrap_or_else(PoisonError::into_inner)[slot])
+        Arc::clone(&read_lock(&self.requests)[slot])
     }
 
     // Methods that the fetchers call.
@@ -239,8 +239,9 @@ impl State {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use quire_protocol::frame::Chain;
+
+    use super::*;
 
     fn test_slice(bytes: usize) -> Slice {
         Slice {

@@ -4,18 +4,19 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quire_protocol::backoff::ExponentialBackoff;
 use tokio::time::{sleep_until, timeout};
 
+use super::near;
 use crate::error::Error;
 use crate::metadata::{Racks, TopicMetadata};
-
-use super::near;
 
 /// After this long without data, other brokers are asked for the leader: an isolated leader still claims to
 /// lead, and a frozen one sends nothing.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(1);
-/// The partition may just be idle, so the interval doubles up to this.
-const IDLE_CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
+/// The partition may just be idle, so the interval doubles.
+const IDLE_BACKOFF: ExponentialBackoff =
+    ExponentialBackoff { first: IDLE_TIME_MAX, longest: Duration::from_secs(10) };
 /// The timeout of one check of which broker leads the partition.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -127,7 +128,7 @@ impl CheckSchedule {
 
     fn on_check_finished(&mut self, now: Instant) {
         if self.policy == CheckPolicy::WhenIdle {
-            self.pause = (self.pause * 2).min(IDLE_CHECK_INTERVAL_MAX);
+            self.pause = IDLE_BACKOFF.after(self.pause);
         }
         self.due = Some(now + self.pause);
     }

@@ -4,6 +4,7 @@
 
 use std::time::{Duration, Instant};
 
+use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::{BrokerId, PartitionIndex};
 
 use crate::metadata::Racks;
@@ -11,8 +12,8 @@ use crate::metadata::Racks;
 /// How often the choice is checked. An isolated replica can stall its reader for this long.
 pub(super) const RESELECT_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) const FOLLOWER_OPEN_TIMEOUT: Duration = Duration::from_secs(2);
-const BACKOFF_MIN: Duration = Duration::from_secs(5);
-const BACKOFF_MAX: Duration = Duration::from_secs(60);
+const BACKOFF: ExponentialBackoff =
+    ExponentialBackoff { first: Duration::from_secs(5), longest: Duration::from_secs(60) };
 
 #[derive(Debug)]
 pub(super) struct ReplicaSelector {
@@ -31,7 +32,7 @@ pub(super) struct Replicas<'a> {
 
 impl ReplicaSelector {
     pub(super) fn new(rack: String) -> ReplicaSelector {
-        ReplicaSelector { rack, backoff: BACKOFF_MIN, backoff_until: None }
+        ReplicaSelector { rack, backoff: BACKOFF.first, backoff_until: None }
     }
 
     /// Returns the follower in the rack to fetch from; `None` means the leader.
@@ -51,13 +52,13 @@ impl ReplicaSelector {
     /// Backs off from the follower after a failure.
     pub(super) fn failed(&mut self, now: Instant) {
         self.backoff_until = Some(now + self.backoff);
-        self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
+        self.backoff = BACKOFF.after(self.backoff);
     }
 
     /// Resets the backoff if the follower served for long enough.
     pub(super) fn reset_backoff_if_stable(&mut self, time: Duration) {
-        if time >= BACKOFF_MIN {
-            self.backoff = BACKOFF_MIN;
+        if time >= BACKOFF.first {
+            self.backoff = BACKOFF.first;
         }
     }
 }
@@ -103,17 +104,17 @@ mod tests {
             choose(near, now + after, BROKER_1, &[BROKER_1, BROKER_2], 0)
         };
         near.failed(now);
-        assert_eq!(chosen(&near, BACKOFF_MIN - Duration::from_millis(1)), None);
-        assert_eq!(chosen(&near, BACKOFF_MIN), Some(BROKER_2));
+        assert_eq!(chosen(&near, BACKOFF.first - Duration::from_millis(1)), None);
+        assert_eq!(chosen(&near, BACKOFF.first), Some(BROKER_2));
         near.failed(now);
-        assert_eq!(chosen(&near, BACKOFF_MIN), None);
-        assert_eq!(chosen(&near, BACKOFF_MIN * 2), Some(BROKER_2));
+        assert_eq!(chosen(&near, BACKOFF.first), None);
+        assert_eq!(chosen(&near, BACKOFF.first * 2), Some(BROKER_2));
         for _ in 0..10 {
             near.failed(now);
         }
-        assert_eq!(chosen(&near, BACKOFF_MAX), Some(BROKER_2), "it is tried again some time");
-        near.reset_backoff_if_stable(BACKOFF_MIN);
+        assert_eq!(chosen(&near, BACKOFF.longest), Some(BROKER_2), "it is tried again some time");
+        near.reset_backoff_if_stable(BACKOFF.first);
         near.failed(now);
-        assert_eq!(chosen(&near, BACKOFF_MIN), Some(BROKER_2));
+        assert_eq!(chosen(&near, BACKOFF.first), Some(BROKER_2));
     }
 }

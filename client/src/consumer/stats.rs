@@ -5,8 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
 use quire_protocol::Offset;
-
-use crate::connection::lock;
+use quire_protocol::sync::lock;
 
 use super::buffer::FetchBuffers;
 

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
+use quire_protocol::sync::lock;
 use quire_protocol::{Offset, PartitionIndex, TopicPartition};
 
-use crate::consumer::{ConsumedRecord, ReadPosition};
-
 use super::commits::Offsets;
+use crate::consumer::{ConsumedRecord, ReadPosition};
 
 /// Acknowledges single records of a group, from any task or thread and in any order. Pass it to
 /// [`super::GroupConsumerBuilder::commit_acknowledged`]; clones share their state.
@@ -151,7 +151,7 @@ impl RecordAcks {
 
     fn lock(&self) -> MutexGuard<'_, AckWindows> {
         // No holder of the lock can panic and leave the state inconsistent.
-        self.windows.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.windows)
     }
 }
 

@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 
 use quire_protocol::acl::Operation;
 use quire_protocol::rpc::control::{self, request, response};
+use quire_protocol::sync::lock;
 use quire_protocol::transaction::TransactionErrorKind;
 use quire_protocol::{BrokerId, ErrorCode};
 use tokio::time::sleep_until;
 
 use crate::client::Client;
-use crate::connection::lock;
 use crate::error::{Error, UNKNOWN_REQUEST_TEXT};
 use crate::retry::{Jitter, Retry};
 use crate::slow_warning;

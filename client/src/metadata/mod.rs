@@ -1,10 +1,12 @@
 //! The metadata cache: topic ids, partitions and leaders, refreshed when they are old or prove stale.
 
 use std::collections::HashMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 use std::time::{Duration, Instant};
 
+use futures_util::future::BoxFuture;
 use quire_protocol::rpc::control::{self, request, response};
+use quire_protocol::sync::{read_lock, write_lock};
 use quire_protocol::topic_config::{MessageTimestampType, TopicConfig};
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, TopicId, TopicPartition, limits};
 use tokio::time::{sleep, timeout};
@@ -227,9 +229,12 @@ impl Metadata {
     ///
     /// # Errors
     /// If the cluster has no such broker, or it cannot be reached.
-    pub(crate) async fn broker(&self, id: BrokerId) -> Result<Arc<Connection>, Error> {
-        let unknown = || Error::broker(ErrorCode::UnknownBroker, format!("no broker {id} in this cluster"));
-        self.try_broker(id).await?.ok_or_else(unknown)
+    pub(crate) fn broker(&self, id: BrokerId) -> BoxFuture<'_, Result<Arc<Connection>, Error>> {
+        Box::pin(async move {
+            let unknown =
+                || Error::broker(ErrorCode::UnknownBroker, format!("no broker {id} in this cluster"));
+            self.try_broker(id).await?.ok_or_else(unknown)
+        })
     }
 
     /// Returns a connection to the broker; `None` if the cluster has no such broker.
@@ -271,22 +276,25 @@ impl Metadata {
     }
 
     /// Describes the cluster, and caches the brokers' addresses and racks.
-    pub(crate) async fn describe_cluster(&self) -> Result<control::DescribeClusterResponse, Error> {
-        let request = request::Body::DescribeCluster(control::DescribeClusterRequest {});
-        let (answer, connection) = self.brokers.request_any("describe cluster", request).await?;
-        match answer {
-            response::Body::DescribeCluster(cluster) => {
-                self.brokers.update_addresses(&cluster.brokers);
-                let is_there = |broker: &&control::Broker| broker.state() != control::BrokerState::Fenced;
-                let racks = cluster.brokers.iter().filter(is_there).filter(|broker| !broker.rack.is_empty());
-                let racks = racks.map(|broker| (BrokerId(broker.id), broker.rack.clone())).collect();
-                let mut known = self.racks.write().unwrap_or_else(PoisonError::into_inner);
-                *known = Some((Instant::now(), Arc::new(racks)));
-                drop(known);
-                Ok(cluster)
+    pub(crate) fn describe_cluster(&self) -> BoxFuture<'_, Result<control::DescribeClusterResponse, Error>> {
+        Box::pin(async move {
+            let request = request::Body::DescribeCluster(control::DescribeClusterRequest {});
+            let (answer, connection) = self.brokers.request_any("describe cluster", request).await?;
+            match answer {
+                response::Body::DescribeCluster(cluster) => {
+                    self.brokers.update_addresses(&cluster.brokers);
+                    let is_there = |broker: &&control::Broker| broker.state() != control::BrokerState::Fenced;
+                    let racks =
+                        cluster.brokers.iter().filter(is_there).filter(|broker| !broker.rack.is_empty());
+                    let racks = racks.map(|broker| (BrokerId(broker.id), broker.rack.clone())).collect();
+                    let mut known = write_lock(&self.racks);
+                    *known = Some((Instant::now(), Arc::new(racks)));
+                    drop(known);
+                    Ok(cluster)
+                }
+                _ => Err(connection.protocol_error("unexpected response to describe cluster")),
             }
-            _ => Err(connection.protocol_error("unexpected response to describe cluster")),
-        }
+        })
     }
 
     /// Returns the racks of unfenced brokers, refreshed if older than `age_max`.
@@ -295,7 +303,7 @@ impl Metadata {
     /// If a refresh is needed and no broker responds.
     pub(crate) async fn racks(&self, age_max: Duration) -> Result<Arc<Racks>, Error> {
         let known = || {
-            let known = self.racks.read().unwrap_or_else(PoisonError::into_inner);
+            let known = read_lock(&self.racks);
             known.as_ref().filter(|(at, _)| at.elapsed() < age_max).map(|(_, racks)| Arc::clone(racks))
         };
         if let Some(racks) = known() {
@@ -310,10 +318,15 @@ impl Metadata {
     }
 
     /// Describes the topic at any broker, without log state.
-    pub(crate) async fn describe(&self, name: &str) -> Result<(control::Topic, Arc<Connection>), Error> {
-        let request = describe_request(name, false);
-        let (answer, connection) = self.brokers.request_any("describe topics", request).await?;
-        Ok((parse_topic(&connection, answer)?, connection))
+    pub(crate) fn describe<'a>(
+        &'a self,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<(control::Topic, Arc<Connection>), Error>> {
+        Box::pin(async move {
+            let request = describe_request(name, false);
+            let (answer, connection) = self.brokers.request_any("describe topics", request).await?;
+            Ok((parse_topic(&connection, answer)?, connection))
+        })
     }
 
     /// Returns the topic with the state of the logs that this broker holds.
@@ -325,11 +338,11 @@ impl Metadata {
 
     /// Removes a topic from the cache.
     pub(crate) fn forget(&self, name: &str) {
-        self.topics.write().unwrap_or_else(PoisonError::into_inner).remove(name);
+        write_lock(&self.topics).remove(name);
     }
 
     fn cached_topic(&self, name: &str) -> Option<Arc<TopicMetadata>> {
-        self.topics.read().unwrap_or_else(PoisonError::into_inner).get(name).cloned()
+        read_lock(&self.topics).get(name).cloned()
     }
 
     async fn look_up_again(
@@ -346,32 +359,35 @@ impl Metadata {
     }
 
     /// Fetches a topic, and has a second broker confirm a deletion or re-creation. The caller holds `asking`.
-    async fn look_up(
-        &self,
-        name: &str,
-        known: Option<&TopicMetadata>,
-        last: &[BrokerId],
-    ) -> Result<Arc<TopicMetadata>, Error> {
-        let first = self.request_topic(BrokerChoice::OthersFirst(last), name).await?;
-        let cached = self.cached_topic(name);
-        let known_ids = known.map(|topic| topic.id).into_iter().chain(cached.map(|topic| topic.id));
-        if !first.contradicts(known_ids) {
-            return self.update_cache(name, first);
-        }
-        self.discover_brokers().await;
-        if self.brokers.known_count() == 1 {
-            // A standalone broker cannot be stale.
-            return self.update_cache(name, first);
-        }
-        let asked =
-            timeout(DELETION_CONFIRM_TIMEOUT, self.request_topic(BrokerChoice::Others(first.by), name)).await;
-        match asked {
-            Ok(Ok(second)) if second.confirms(&first) => self.update_cache(name, second),
-            Ok(Ok(second)) if known.is_some_and(|known| second.has_topic_id(known.id)) => {
-                second.topic.map(Arc::new)
+    fn look_up<'a>(
+        &'a self,
+        name: &'a str,
+        known: Option<&'a TopicMetadata>,
+        last: &'a [BrokerId],
+    ) -> BoxFuture<'a, Result<Arc<TopicMetadata>, Error>> {
+        Box::pin(async move {
+            let first = self.request_topic(BrokerChoice::OthersFirst(last), name).await?;
+            let cached = self.cached_topic(name);
+            let known_ids = known.map(|topic| topic.id).into_iter().chain(cached.map(|topic| topic.id));
+            if !first.contradicts(known_ids) {
+                return self.update_cache(name, first);
             }
-            _ => Err(first.unconfirmed_error(name)),
-        }
+            self.discover_brokers().await;
+            if self.brokers.known_count() == 1 {
+                // A standalone broker cannot be stale.
+                return self.update_cache(name, first);
+            }
+            let asked =
+                timeout(DELETION_CONFIRM_TIMEOUT, self.request_topic(BrokerChoice::Others(first.by), name))
+                    .await;
+            match asked {
+                Ok(Ok(second)) if second.confirms(&first) => self.update_cache(name, second),
+                Ok(Ok(second)) if known.is_some_and(|known| second.has_topic_id(known.id)) => {
+                    second.topic.map(Arc::new)
+                }
+                _ => Err(first.unconfirmed_error(name)),
+            }
+        })
     }
 
     async fn request_topic(&self, target: BrokerChoice<'_>, name: &str) -> Result<TopicReply, Error> {
@@ -391,7 +407,7 @@ impl Metadata {
             topic.keep_later_leaders(&known);
         }
         let topic = Arc::new(topic);
-        let mut topics = self.topics.write().unwrap_or_else(PoisonError::into_inner);
+        let mut topics = write_lock(&self.topics);
         topics.insert(Arc::clone(&topic.name), Arc::clone(&topic));
         Ok(topic)
     }

@@ -8,6 +8,7 @@ use prost::Message;
 use quire_protocol::Offset;
 use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::stream::{self, Answer, ConsumeHeader, Failure, Opened, Start, StreamKind};
+use quire_protocol::sync::lock;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::sync::mpsc;
@@ -16,7 +17,6 @@ use super::tests::described;
 use super::*;
 use crate::client::Client;
 use crate::config::{Address, ClientConfig};
-use crate::connection::lock;
 use crate::connector::Connector;
 use crate::profile::Profile;
 

@@ -27,10 +27,10 @@ pub use handler::{Attempt, HandlerError};
 
 use std::sync::{Arc, Mutex};
 
+use quire_protocol::sync::lock;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
-use crate::connection::lock;
 use crate::consumer::ConsumeError;
 use crate::error::Error;
 use crate::producer::SendError;

@@ -4,11 +4,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use quire_protocol::ErrorCode;
-
-use crate::client::Client;
-use crate::connection::lock;
+use quire_protocol::sync::lock;
 
 use super::{ProducerInner, SendError};
+use crate::client::Client;
 
 /// The shortest pause between checks for deleted topics, so that a client that caches no metadata does not send requests constantly.
 const SWEEP_INTERVAL_MIN: Duration = Duration::from_secs(1);

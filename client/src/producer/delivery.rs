@@ -7,14 +7,13 @@ use std::task::{Context, Poll, Waker};
 
 use quire_protocol::frame::Chain;
 use quire_protocol::stream::Ack;
+use quire_protocol::sync::lock;
 use quire_protocol::topic_config::MessageTimestampType;
 use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp};
 use tracing::Span;
 
-use crate::connection::lock;
-use crate::traces;
-
 use super::SendError;
+use crate::traces;
 
 /// Where a record was appended, and how safe it is.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -218,8 +217,9 @@ pub(super) fn placeholder_ack() -> Ack {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use futures_util::FutureExt;
+
+    use super::*;
 
     fn test_completion(timestamp_type: MessageTimestampType) -> Arc<BatchCompletion> {
         Arc::new(BatchCompletion::new("t".into(), PartitionIndex(3), timestamp_type))

@@ -9,14 +9,15 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
+use quire_protocol::backoff::ExponentialBackoff;
+
 use super::pipeline::PARTIAL_BATCH_IN_FLIGHT_MAX;
 
 /// Opening a stream for longer than this counts as a rejection, until the stream is open.
 const STREAM_OPEN_TIME_MAX: Duration = Duration::from_millis(100);
-/// The delay before probing a failing partition that has no pending records. It doubles after each failed
-/// probe, up to [`PROBE_DOUBLINGS_MAX`] times.
-const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-const PROBE_DOUBLINGS_MAX: u32 = 4;
+/// The delay before probing a failing partition that has no pending records. It doubles after each failed probe.
+const PROBE_BACKOFF: ExponentialBackoff =
+    ExponentialBackoff { first: Duration::from_secs(5), longest: Duration::from_secs(80) };
 /// This bit marks a partition that rejects records. The bits below are a number of batches.
 const REJECTING_BIT: u32 = 1 << 31;
 
@@ -125,8 +126,7 @@ impl HealthCheck {
         } else if seen.is_opening {
             self.probe_at = None;
         } else if self.probe_at.is_none_or(|at| at <= now) {
-            let doublings = self.probes.min(PROBE_DOUBLINGS_MAX);
-            self.probe_at = Some(now + PROBE_INTERVAL * (1 << doublings));
+            self.probe_at = Some(now + PROBE_BACKOFF.nth(self.probes));
             self.probes += 1;
         }
     }
@@ -197,13 +197,13 @@ mod tests {
         assert!(!health.update(now, failed), "an idle stream was lost: that keeps no record waiting");
         assert!(health.update(now, WorkerState { has_records: true, ..failed }));
         assert!(health.update(now, failed));
-        let due = now + PROBE_INTERVAL;
+        let due = now + PROBE_BACKOFF.first;
         assert_eq!(health.deadline(), Some(due));
         assert!(!health.must_probe(now) && health.must_probe(due));
         assert!(health.update(due, WorkerState { is_opening: true, ..failed }));
         assert!(!health.must_probe(due));
         assert!(health.update(due, failed), "refused again");
-        assert_eq!(health.deadline(), Some(due + 2 * PROBE_INTERVAL));
+        assert_eq!(health.deadline(), Some(due + 2 * PROBE_BACKOFF.first));
         assert!(!health.update(due, WorkerState { is_open: true, ..failed }));
         assert_eq!(health.deadline(), None);
     }

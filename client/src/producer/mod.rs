@@ -42,20 +42,19 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use quire_protocol::batch::{Compression, HEADER_LEN, Record};
 use quire_protocol::stream::Acks;
+use quire_protocol::sync::lock;
 use quire_protocol::{PartitionIndex, limits};
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 use tokio::task::AbortHandle;
 use tracing::Span;
 
 use crate::client::Client;
-use crate::connection::lock;
 use crate::connection::throttle::HeldUntil;
 use crate::error::Error;
 use crate::metadata::TopicMetadata;
 use crate::retry::{Jitter, Retry};
 use crate::slow_warning::{self, LastError};
 use crate::traces::{self, Injector};
-
 use accumulator::{Accumulator, BatchPolicy, OpenBatch};
 use conditional::ConditionalAppends;
 use ids::ProducerIds;

@@ -6,20 +6,19 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use quire_protocol::batch::{BatchBuilder, Compression, HEADER_LEN, Record};
+use quire_protocol::sync::lock;
 use quire_protocol::{ErrorCode, Offset, PartitionIndex, Timestamp, limits};
 use tokio::time::Instant;
 use tracing::Span;
 
 use super::conditional::{Condition, ConditionalBatch, SendIfError};
-use crate::connection::lock;
+use super::delivery::BatchCompletion;
+use super::partitioner::PartitionChoice;
+use super::{Producer, ProducerInner, RecordMetadata, SendError, accumulator};
 use crate::error::Error;
 use crate::leader_requests;
 use crate::metadata::TopicMetadata;
 use crate::traces;
-
-use super::delivery::BatchCompletion;
-use super::partitioner::PartitionChoice;
-use super::{Producer, ProducerInner, RecordMetadata, SendError, accumulator};
 
 type Outcome = Result<RecordMetadata, SendIfError>;
 

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::connection::lock;
+use quire_protocol::sync::lock;
 
 use super::Producer;
 use super::worker::PartitionQueue;

@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use quire_protocol::batch::ProducerIdentity;
 use quire_protocol::stream::Acks;
-
-use crate::client::Client;
-use crate::connection::lock;
+use quire_protocol::sync::lock;
 
 use super::{Producer, ProducerBuilder, SendError};
+use crate::client::Client;
 
 /// A transactional id, and the producer id and epoch of its current transaction.
 #[derive(Debug)]

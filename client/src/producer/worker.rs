@@ -11,19 +11,11 @@ use bytes::{Buf, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use quire_protocol::batch::{self, ProducerIdentity};
 use quire_protocol::stream::{Acks, Answer, ProduceHeader, Throttled, TransactionHeader};
+use quire_protocol::sync::lock;
 use quire_protocol::{ErrorCode, PartitionIndex};
 use quire_transport::SendStream;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
-
-use crate::answers::{self, Refused, ResponseStream};
-use crate::client::Client;
-use crate::connection::throttle::HeldUntil;
-use crate::connection::{Connection, lock};
-use crate::error::Error;
-use crate::leadership::{self, StreamActivity};
-use crate::metadata::TopicMetadata;
-use crate::streams::{PendingRelease, StreamPermit};
 
 use super::SendError;
 use super::accumulator::{Accumulator, SealedBatch};
@@ -36,6 +28,14 @@ use super::pipeline::{AcceptedStream, Action, Input, Pipeline, ReadyBatch};
 use super::sequences::ProducerClaim;
 use super::stats::ProducerCounters;
 use super::transactional::TransactionalIdentity;
+use crate::answers::{self, Refused, ResponseStream};
+use crate::client::Client;
+use crate::connection::Connection;
+use crate::connection::throttle::HeldUntil;
+use crate::error::Error;
+use crate::leadership::{self, StreamActivity};
+use crate::metadata::TopicMetadata;
+use crate::streams::{PendingRelease, StreamPermit};
 
 /// How long to wait for the broker to close its side of a finished stream.
 const STREAM_FINISH_TIMEOUT: Duration = Duration::from_secs(5);

@@ -7,13 +7,12 @@ use std::task::{Context, Poll, Waker, ready};
 use futures_core::Stream;
 use futures_util::future::{BoxFuture, FutureExt, Shared};
 use quire_protocol::Timestamp;
+use quire_protocol::sync::lock;
 use tokio::time::{Instant, Sleep, sleep_until};
-
-use crate::connection::lock;
-use crate::consumer::{ConsumeError, ConsumedRecord};
 
 use super::filter::Filter;
 use super::schedule::{Due, InvalidSpeed, Schedule, Speed};
+use crate::consumer::{ConsumeError, ConsumedRecord};
 
 /// Records skipped in one poll before the task yields.
 const SKIPS_PER_POLL_MAX: u32 = 512;
@@ -249,11 +248,11 @@ impl ReplayControl {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::time::Duration;
 
     use futures_util::{StreamExt, stream};
 
+    use super::*;
     use crate::fixtures;
 
     fn test_record(offset: u64, timestamp: i64) -> ConsumedRecord {

@@ -24,14 +24,13 @@ use std::time::Duration;
 use quire_protocol::PartitionIndex;
 use quire_protocol::batch::Record;
 use quire_protocol::stream::TransactionHeader;
+use quire_protocol::sync::lock;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-use crate::connection::lock;
 use crate::error::Error;
 use crate::group::GroupConsumer;
 use crate::producer::{Delivery, ProducerBuilder, ProducerStats, RecordMetadata, SendError};
-
 use session::{Session, is_fencing};
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);

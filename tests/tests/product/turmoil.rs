@@ -11,7 +11,7 @@ use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak, mpsc};
+use std::sync::{Arc, Mutex, Weak, mpsc};
 use std::task::{Context as TaskContext, Poll, Waker};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -21,6 +21,7 @@ use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use quire_broker::{Broker, Builder};
 use quire_client::{Client, ClientConfig, NewTopic, PartitionIndex, Record};
+use quire_protocol::sync::lock;
 use quire_storage::disk::{CrashOptions, SimDisk};
 use quire_test_support::EmbeddedCluster;
 use tempfile::TempDir;
@@ -36,10 +37,6 @@ const CLIENT_PORT: u16 = 9440;
 const PEER_PORT: u16 = 9441;
 const TICK: Duration = Duration::from_millis(1);
 const TIMEOUT: Duration = Duration::from_secs(40);
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// Returns an address from the range reserved for documentation, which is never routed.
 fn ip(host: u8) -> IpAddr {

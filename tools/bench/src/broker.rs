@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use clap::Args;
@@ -17,6 +17,7 @@ use quire_command::failure::{Failure, describe_io};
 use quire_command::flags::path_parser;
 use quire_command::local;
 use quire_drill::cluster::{Cluster, ClusterError, ClusterSetup, Node};
+use quire_protocol::sync::lock;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, ChildStdin, Command};
@@ -146,17 +147,12 @@ impl Target {
 
     /// Records the transport with which a producer or a consumer has connected.
     pub fn record_transport(&self, transport: Transport) {
-        self.transports.lock().unwrap_or_else(PoisonError::into_inner).insert(transport.name());
+        lock(&self.transports).insert(transport.name());
     }
 
     /// Returns the names of the recorded transports, sorted.
     pub fn transports_used(&self) -> Vec<String> {
-        self.transports
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .iter()
-            .map(ToString::to_string)
-            .collect()
+        lock(&self.transports).iter().map(ToString::to_string).collect()
     }
 
     /// Whether the brokers were started for the benchmark.

@@ -1,10 +1,11 @@
 //! Counters and latency histograms. Each load task has its own meter, and the sampler drains them all.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
+use quire_protocol::sync::lock;
 
 use super::report::{Bucket, Latency, LatencyKind, Throughput};
 
@@ -100,7 +101,7 @@ pub struct Meter(Mutex<Tally>);
 impl Meter {
     /// Locks the tally, so that several records can be counted under one lock.
     pub fn tally(&self) -> MutexGuard<'_, Tally> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     /// Returns the tally and resets it.
@@ -160,8 +161,9 @@ fn micros(ns: u64) -> f64 {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn tally(latencies: &[u64]) -> Tally {
         let mut tally = Tally::default();

@@ -1,11 +1,12 @@
 //! The progress line of a running benchmark. It is drawn only on a terminal.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use quire_command::output::thousands;
+use quire_protocol::sync::lock;
 
 use super::quantity::{self, LATENCY_UNITS};
 use super::timeline::Tick;
@@ -61,7 +62,7 @@ impl ProgressLine {
             if bar.is_hidden() {
                 return;
             }
-            let mut recent = recent.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut recent = lock(&recent);
             recent.push_back(*moment);
             if recent.len() > SPARKLINE_TICKS {
                 recent.pop_front();

@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use quire_base::tasks::spawn;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::failure::{Exit, Failure};
@@ -90,7 +91,7 @@ impl StopSignals {
 
     /// Like [`StopSignals::exit_on_next_ctrl_c`], but removes `folder` first.
     pub fn remove_and_exit_on_ctrl_c(mut self, folder: Option<PathBuf>) {
-        tokio::spawn(async move {
+        spawn(async move {
             self.forced_stop().await;
             if let Some(folder) = folder {
                 // Best effort: the folder is temporary.
@@ -102,7 +103,7 @@ impl StopSignals {
 
     /// Like [`StopSignals::exit_on_next_ctrl_c`], but allows `grace` for cleanup.
     pub fn exit_on_ctrl_c_after(mut self, grace: Duration) {
-        tokio::spawn(async move {
+        spawn(async move {
             self.forced_stop().await;
             tokio::time::sleep(grace).await;
             std::process::exit(Exit::Interrupted as i32);
@@ -136,7 +137,7 @@ fn is_hangup_ignored() -> bool {
 pub fn ignore_hangup() -> Result<(), Failure> {
     let mut hangup = signal(SignalKind::hangup())
         .map_err(|error| Failure::failed(format!("signals cannot be handled: {error}")))?;
-    tokio::spawn(async move {
+    spawn(async move {
         while hangup.recv().await.is_some() {
             tracing::info!("SIGHUP ignored: the configuration is read at start only");
         }

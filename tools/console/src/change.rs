@@ -7,6 +7,7 @@ use axum::extract::State;
 use axum::extract::rejection::StringRejection;
 use axum::routing::{MethodRouter, post};
 use maud::{Markup, Render, html};
+use quire_base::tasks::spawn;
 use quire_command::failure::Failure;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -123,7 +124,7 @@ async fn apply<C: Change>(
 ) -> Result<Fragment, PageError> {
     let change: C = params::parse(&params::parse::<Confirmed>(&read_form(body)?)?.form)?;
     // The task finishes the change even if the browser goes away.
-    let applied = tokio::spawn(async move {
+    let applied = spawn(async move {
         let outcome = change.apply(&context).await;
         context.monitor.invalidate();
         outcome

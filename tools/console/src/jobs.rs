@@ -1,14 +1,16 @@
 //! Confirmed changes that take long, such as a replay into a topic. Like a command in a terminal, a job continues without
 //! its tab, until it ends or the user stops it.
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use axum::extract::{Path, State};
 use axum::response::Response;
 use axum::routing::{get, post};
 use maud::{Markup, html};
+use quire_base::tasks::spawn;
 use quire_command::failure::Failure;
+use quire_protocol::sync::lock;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
@@ -71,9 +73,9 @@ impl Jobs {
         let job =
             Arc::new(Job { id, section, title, status: watch::Sender::default(), task: OnceLock::new() });
         jobs.push(job.clone());
-        let (task, address) = (tokio::spawn(work(job.clone())), Some(job.address()));
+        let (task, address) = (spawn(work(job.clone())), Some(job.address()));
         job.task.get_or_init(|| task.abort_handle());
-        tokio::spawn(async move {
+        spawn(async move {
             let result = task.await.unwrap_or_else(|error| Err(Failure::failed(error.to_string())));
             job.status.send_modify(|status| status.result = Some(result));
         });
@@ -104,7 +106,7 @@ impl Jobs {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Arc<Job>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 

@@ -1,7 +1,7 @@
 //! The HTTP server of one person's console, which applies [`Access`]. A shared console uses the same headers and refusals.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use axum::extract::{Request, State};
 use axum::http::{HeaderValue, StatusCode, Uri, header};
@@ -11,6 +11,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use quire_client::Client;
 use quire_command::failure::Failure;
+use quire_protocol::sync::lock;
 use tokio::sync::watch;
 
 use crate::access::{Access, Refusal, Secrets};
@@ -101,7 +102,7 @@ impl Console {
 
 impl Gate {
     fn access(&self) -> MutexGuard<'_, Access> {
-        self.access.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.access)
     }
 
     fn link(&self) -> String {

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quire_client::{Client, ConsumedRecord, GroupConsumer, Offset, PartitionIndex};
+use quire_protocol::sync::lock;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -54,10 +55,6 @@ impl fmt::Display for GroupReport {
         write!(f, "group: {delivered} records given, {redelivered} again, {joined} joins")?;
         problems.iter().try_for_each(|problem| write!(f, "; {problem}"))
     }
-}
-
-fn lock(seen: &Mutex<ObservedOffsets>) -> MutexGuard<'_, ObservedOffsets> {
-    seen.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl GroupLoad {

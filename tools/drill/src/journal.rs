@@ -3,10 +3,11 @@
 use std::fs::File;
 use std::io::{self, BufWriter};
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use quire_protocol::TopicPartition;
+use quire_protocol::sync::lock;
 
 use super::availability::Availability;
 use super::checks::transfers::{TransferChecker, TransferReport};
@@ -144,7 +145,7 @@ impl Journal {
     }
 
     fn lock(&self) -> MutexGuard<'_, JournalState> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.inner)
     }
 }
 

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::ops::Range;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::task::{Poll, Waker};
 
 use bytes::Bytes;
+use quire_protocol::sync::lock;
 
 use super::{Bucket, BucketError, BucketErrorKind, BucketFuture, clamp};
 
@@ -79,7 +80,7 @@ impl MemoryBucket {
     }
 
     fn lock(&self) -> MutexGuard<'_, Contents> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     async fn admit(&self, count: fn(&mut RequestCounts)) -> Result<(), BucketError> {

@@ -12,8 +12,9 @@ mod upload;
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
+use quire_protocol::sync::lock;
 use tokio::sync::{Semaphore, oneshot};
 
 pub use pace::{StallDetector, Stalled};
@@ -140,7 +141,7 @@ impl Budget {
     }
 
     fn lock_state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }
 

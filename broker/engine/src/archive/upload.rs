@@ -12,6 +12,7 @@ use quire_protocol::archive::{ArchiveHead, ObjectRef};
 use quire_protocol::archive_job::{
     ArchiveJob, JobReport, ManifestSummary, UploadCause, UploadLimits, UploadRange,
 };
+use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::{Offset, Timestamp};
 
 use super::view::UploadView;
@@ -353,11 +354,12 @@ impl PartitionUpload {
     }
 
     fn postpone(&mut self, step: Step, now: Time, cause: Option<UploadCause>) {
-        let delay = self.retries.get(&step).map_or(self.limits.retry_delay_min, |retry| retry.delay * 2);
         // A job that found nothing to do can stay due on an idle partition, where each attempt costs a request.
         // Each attempt at a replacement can leave a copy of the whole log in the bucket, and delays the uploads.
         let is_costly = step == Step::Replace || (cause.is_none() && step == Step::Expire);
-        let delay = delay.min(if is_costly { self.limits.grace } else { self.limits.retry_delay_max });
+        let longest = if is_costly { self.limits.grace } else { self.limits.retry_delay_max };
+        let backoff = ExponentialBackoff { first: self.limits.retry_delay_min, longest };
+        let delay = self.retries.get(&step).map_or(backoff.nth(0), |retry| backoff.after(retry.delay));
         self.retries.insert(step, Retry { at: now + delay, delay, cause });
     }
 }

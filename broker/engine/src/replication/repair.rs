@@ -7,11 +7,15 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
+use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::{BrokerId, Offset, limits};
 
 use super::Membership;
 use crate::Time;
 use crate::mutant::{self, Mutant};
+
+const BACKOFF: ExponentialBackoff =
+    ExponentialBackoff { first: limits::REPAIR_PAUSE_MIN, longest: limits::REPAIR_PAUSE_MAX };
 
 /// The search for the frames of one replica's holes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -184,8 +188,7 @@ impl HoleRepair {
                 // Uncommitted frames may exist on no other replica, and this one's followers would wait for them forever.
                 false => damage.is_uncommitted,
             };
-        let pause = limits::REPAIR_PAUSE_MIN.saturating_mul(1 << self.failed_rounds.min(16));
-        self.retry_at = Some(now + pause.min(limits::REPAIR_PAUSE_MAX));
+        self.retry_at = Some(now + BACKOFF.nth(self.failed_rounds));
         self.failed_rounds += 1;
         if needs_refetch { RoundEnd::Refetch } else { RoundEnd::Retry }
     }

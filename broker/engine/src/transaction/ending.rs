@@ -6,12 +6,16 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::batch::Marker;
 use quire_protocol::limits;
 
 use super::request::{MarkerOutcome, MarkerStatus, Participant, Request, Response};
 use crate::Time;
 use crate::coordination::RequestId;
+
+const BACKOFF: ExponentialBackoff =
+    ExponentialBackoff { first: limits::MARKER_RETRY_PAUSE_MIN, longest: limits::MARKER_RETRY_PAUSE_MAX };
 
 #[derive(Debug)]
 pub(super) struct Ending {
@@ -53,7 +57,7 @@ impl Ending {
             is_superseded: false,
             awaited: BTreeSet::new(),
             next_round: None,
-            pause: limits::MARKER_RETRY_PAUSE_MIN,
+            pause: BACKOFF.first,
             parked: VecDeque::new(),
         }
     }
@@ -108,7 +112,7 @@ impl Ending {
         }
         if was_waiting && self.awaited.is_empty() {
             self.next_round = Some(now + self.pause);
-            self.pause = (2 * self.pause).min(limits::MARKER_RETRY_PAUSE_MAX);
+            self.pause = BACKOFF.after(self.pause);
         }
     }
 }

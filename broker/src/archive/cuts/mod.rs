@@ -11,6 +11,7 @@ use std::time::Duration;
 use quire_base::threads;
 use quire_engine::archive::cut::{PendingCut, cut_interval, is_overtaken};
 use quire_engine::controller::Image;
+use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::cut::PartitionCut;
 use quire_protocol::{TopicPartition, limits};
 use quire_shard::metadata_log::Metadata;
@@ -28,9 +29,9 @@ use checkpoint::Checkpoints;
 /// Longest time before a change reaches the catalog.
 const CATALOG_INTERVAL: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause after a failure doubles between these, because each attempt at a cut may delay commits.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The pause after a failure doubles, because each attempt at a cut may delay commits.
+const BACKOFF: ExponentialBackoff =
+    ExponentialBackoff { first: Duration::from_millis(50), longest: Duration::from_secs(30) };
 /// A cut or catalog that is this late is reported to operators.
 const REPORT_AFTER: Duration = Duration::from_secs(120);
 /// This exceeds the longest timeout of a transaction, which would end the delay by itself.
@@ -110,7 +111,7 @@ async fn run(archive: &Archive) {
                 (state.cuts.retry, state.catalogs.retry) = (None, None);
             },
             // Each check visits all awaited partitions, so several changes share one.
-            _ = images.changed(), if state.pending.is_some() => sleep(PAUSE_MIN).await,
+            _ = images.changed(), if state.pending.is_some() => sleep(BACKOFF.first).await,
         }
     }
 }
@@ -213,7 +214,7 @@ impl Schedule {
 
     fn on_failure(&mut self, why: String) {
         tracing::debug!(why, "the archive's checkpoint is tried again");
-        let pause = self.retry.map_or(PAUSE_MIN, |(_, pause)| (2 * pause).min(PAUSE_MAX));
+        let pause = self.retry.map_or(BACKOFF.first, |(_, pause)| BACKOFF.after(pause));
         (self.last_done, self.retry) = (None, Some((Instant::now(), pause)));
         self.on_delay(why);
     }

@@ -4,9 +4,10 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::try_join_all;
 use prost::Message;
 use quire_base::random::random;
+use quire_base::tasks::join_all;
 use quire_engine::archive::cut::{CUT_TIME_MAX, CutId, CutPlan, CutStep, PendingCut};
 use quire_protocol::cut::{Cut, PartitionCut};
 use quire_protocol::rpc::peer::{CutLeadership, CutRequest, CutResponse, request, response};

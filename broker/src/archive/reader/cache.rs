@@ -1,9 +1,10 @@
 //! Keeps the results of downloads, and lets readers share a download that is in progress.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use quire_protocol::sync::lock;
 use quire_shard::error::Result;
 use tokio::sync::SetOnce;
 use tokio::time::Instant;
@@ -80,7 +81,7 @@ impl<T> Cache<T> {
     }
 
     fn lock(&self) -> MutexGuard<'_, Entries<T>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }
 

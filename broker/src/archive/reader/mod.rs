@@ -17,7 +17,7 @@ mod pacer;
 mod tests;
 
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use quire_archive::read::BlockFrames;
@@ -25,6 +25,7 @@ use quire_archive::{ArchiveError, Bucket, BucketError, BucketErrorKind, Footer, 
 use quire_base::budget::{Account, Budget};
 use quire_base::threads::{DedicatedRuntime, spawn_task};
 use quire_protocol::archive::ObjectRef;
+use quire_protocol::sync::lock;
 use quire_shard::error::{RequestError, Result};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{Semaphore, SetOnce};
@@ -209,11 +210,11 @@ impl ArchiveReader {
 
 impl LastTime {
     fn set(&self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        *lock(&self.0) = Some(Instant::now());
     }
 
     fn is_within(&self, period: Duration) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|at| at.elapsed() < period)
+        lock(&self.0).is_some_and(|at| at.elapsed() < period)
     }
 }
 

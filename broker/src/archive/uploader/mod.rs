@@ -6,15 +6,17 @@ mod partition;
 mod removal;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use quire_base::budget::{Account, Budget};
 use quire_base::log_throttle::LogThrottle;
 use quire_engine::archive::{UploadCause, UploadProgress};
 use quire_engine::controller::Request;
 use quire_engine::controller::archive::HeadProposal;
 use quire_protocol::archive_job::{ArchiveJob, JobReport};
+use quire_protocol::sync::lock;
 use quire_protocol::{Offset, TopicPartition, limits};
 use quire_shard::clock::Clock;
 use quire_shard::metadata_log::Metadata;
@@ -186,10 +188,15 @@ impl Uploader {
                     partition.upload.start(&view, &job);
                     let (leadership, running) =
                         (partition.leadership, partition.run(job, &self.archive, &image, &self.threads));
-                    partition.track(self.tasks.spawn(async move {
-                        let _permit = permit;
-                        Event::JobDone(leadership, job, running.await)
-                    }));
+                    partition.track(
+                        self.tasks.spawn(
+                            async move {
+                                let _permit = permit;
+                                Event::JobDone(leadership, job, running.await)
+                            }
+                            .boxed(),
+                        ),
+                    );
                 }
             }
             partition.is_queued = false;
@@ -213,9 +220,12 @@ impl Uploader {
         if !heads.is_empty() {
             let proposal = self.archive.cluster.metadata.propose(Request::CommitArchiveHeads(heads));
             self.awaits_controller = true;
-            self.tasks.spawn(async move {
-                Event::Proposed(senders, proposal.await.map(drop).map_err(|error| error.to_string()))
-            });
+            self.tasks.spawn(
+                async move {
+                    Event::Proposed(senders, proposal.await.map(drop).map_err(|error| error.to_string()))
+                }
+                .boxed(),
+            );
         }
     }
 
@@ -253,8 +263,4 @@ impl Uploader {
             }
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

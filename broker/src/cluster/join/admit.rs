@@ -2,16 +2,18 @@
 
 use std::fmt;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use prost::Message;
 use quinn::{Connection, RecvStream};
+use quire_base::tasks::spawn_blocking;
 use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::join::{
     Administrator, Admission, JoinRequest, JoinResponse, Refusal, Seed, join_response,
 };
+use quire_protocol::sync::lock;
 use quire_protocol::{BrokerId, ErrorCode, limits};
 use tokio::time::timeout;
 
@@ -201,7 +203,7 @@ impl JoinServer {
         proved: Option<&JoinSecret>,
     ) -> Result<(), Refusal> {
         let budget = if proved.is_some() { &self.members_budget } else { &self.budget };
-        if !budget.lock().unwrap_or_else(PoisonError::into_inner).try_acquire(Instant::now()) {
+        if !lock(budget).try_acquire(Instant::now()) {
             let message = "too many brokers ask to join; try again in a moment";
             return Err(join_refusal(ErrorCode::LimitExceeded, message));
         }
@@ -246,8 +248,7 @@ impl JoinServer {
             || join_refusal(ErrorCode::Unavailable, "the cluster is not founded yet; try again");
         let sealed = self.store.authority().ok_or_else(not_founded)?;
         let (seal_key, cluster_id) = (self.seal_key.clone(), self.cluster_id.clone());
-        let unsealed =
-            tokio::task::spawn_blocking(move || seal::unseal(&sealed, seal_key.as_ref(), &cluster_id));
+        let unsealed = spawn_blocking(move || seal::unseal(&sealed, seal_key.as_ref(), &cluster_id));
         let authority =
             unsealed.await.map_err(|error| join_refusal(ErrorCode::Internal, error.to_string()))?;
         let authority = authority.map_err(unable)?;

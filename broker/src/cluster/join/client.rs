@@ -1,7 +1,7 @@
 //! The joining broker's side. It sends its token's secret only to the cluster that the token was issued by.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use prost::Message;
@@ -11,6 +11,7 @@ use quire_base::random::random;
 use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::join::{Admission, JoinRequest, JoinResponse, join_response};
 use quire_protocol::stream::ALPN_JOIN;
+use quire_protocol::sync::lock;
 use quire_protocol::{BrokerId, ErrorCode, limits};
 use rustls::{CertificateError, Error, RootCertStore};
 use rustls_pki_types::CertificateDer;
@@ -226,7 +227,7 @@ struct PinnedVerifier {
 impl PinnedVerifier {
     /// Converts a failed handshake into a [`JoinError`].
     fn to_join_error(&self, at: String, error: &ConnectionError) -> JoinError {
-        let found = *self.found.lock().unwrap_or_else(PoisonError::into_inner);
+        let found = *lock(&self.found);
         if let Some((found, expected)) = found.zip(self.expected) {
             return JoinError::OtherCluster { at, found, expected };
         }
@@ -241,7 +242,7 @@ impl PinnedVerifier {
         let Some(expected) = self.expected else { return Ok(()) };
         let Some(authority) = chain.intermediates.iter().find(|der| Fingerprint::of(der) == expected) else {
             let found = chain.intermediates.last().map(Fingerprint::of);
-            *self.found.lock().unwrap_or_else(PoisonError::into_inner) = found;
+            *lock(&self.found) = found;
             return Err(Error::InvalidCertificate(CertificateError::UnknownIssuer));
         };
         let mut roots = RootCertStore::empty();

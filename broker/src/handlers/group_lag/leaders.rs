@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
-use futures_util::future::join_all;
 use quire_base::budget::Account;
-use quire_base::threads::blocking;
+use quire_base::tasks::{blocking, join_all};
 use quire_engine::controller::Image;
 use quire_protocol::rpc::peer::{Backlog, BacklogsRequest, BacklogsResponse, LogPosition, request, response};
 use quire_protocol::transaction::IsolationLevel;

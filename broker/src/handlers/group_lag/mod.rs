@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_base::threads::blocking;
+use quire_base::tasks::{blocking, spawn};
 use quire_engine::group::description::GroupOffsets;
 use quire_protocol::{Offset, Timestamp, TopicId, TopicPartition};
 use quire_shard::clock::Clock;
@@ -59,7 +59,7 @@ pub(crate) async fn current_lags(context: &Arc<Context>) -> Arc<[TopicLag]> {
         && due_at.is_none_or(|at| at <= started_at)
     {
         let (measurement, latest) = (measure(context), meter.latest.clone());
-        let task = tokio::spawn(async move {
+        let task = spawn(async move {
             let lags = measurement.await;
             let now = Instant::now();
             *due_at = Some(now + ((now - started_at) * PAUSE_FACTOR).min(PAUSE_MAX));

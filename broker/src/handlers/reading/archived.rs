@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use quire_archive::read::BlockFrames;
-use quire_base::threads::blocking;
+use quire_base::tasks::blocking;
 use quire_protocol::aborted::AbortedTransactions;
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{LeaderEpoch, Offset, Timestamp};

@@ -3,11 +3,12 @@
 //! An entry exists only while it has a connection, so the listeners' limits bound the entries.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use quire_engine::controller::quotas::Quotas;
 use quire_protocol::quota::QuotaKind;
+use quire_protocol::sync::lock;
 
 use super::{MeterKey, Usage};
 
@@ -77,7 +78,7 @@ impl ConnectionCounts {
     }
 
     fn lock(&self) -> MutexGuard<'_, Counts> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 

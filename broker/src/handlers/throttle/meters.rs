@@ -4,13 +4,14 @@
 //! one. Only users and quotas, which clients do not choose, add meters then.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use quire_engine::Time;
 use quire_engine::controller::quotas::Quotas;
 use quire_engine::token_bucket::{Ticket, TokenBucket};
 use quire_protocol::limits;
+use quire_protocol::sync::lock;
 use tokio::time::Instant;
 
 use super::{MeterKey, Usage};
@@ -92,7 +93,7 @@ impl Meters {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<MeterKey, Arc<Meter>>> {
-        self.by_key.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.by_key)
     }
 }
 
@@ -112,7 +113,7 @@ impl Meter {
     }
 
     fn lock(&self) -> MutexGuard<'_, MeterState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }
 

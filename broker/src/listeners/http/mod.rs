@@ -13,7 +13,7 @@ use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use quire_base::threads::blocking;
+use quire_base::tasks::{blocking, spawn};
 use quire_engine::controller::image::Partition;
 use quire_protocol::{TopicId, TopicPartition};
 use serde::Serialize;
@@ -68,7 +68,7 @@ impl AdminListener {
         let (end, mut ending) = StopSignal::new();
         let serving = axum::serve(connections::LimitedListener::new(self.0), router)
             .with_graceful_shutdown(async move { ending.wait_for_stop().await });
-        let served = tokio::spawn(async move {
+        let served = spawn(async move {
             if let Err(error) = serving.await {
                 tracing::error!(%error, "the admin server failed");
             }

@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use quire_base::threads::blocking;
+use quire_base::tasks::blocking;
 use quire_engine::controller::Image;
 use quire_engine::controller::image::{Partition, Topic};
 use quire_engine::group::description::GroupOffsets;

@@ -9,7 +9,7 @@
 //! | `frames.rs` | reads requests, within limits and memory budgets |
 //! | `throttle.rs` | holds back clients that exceed a quota |
 //! | `api.rs` | the table of supported APIs, and the dispatch |
-//! | `schemas/` | the fields of each request, for the check in `kafka_wire/schema.rs` |
+//! | `schemas/` | the fields of each request, for the check in `quire_kafka::schema` |
 //! | `errors/` | maps our errors to Kafka's codes |
 //! | `addresses.rs` | broker addresses for clients |
 //! | `partitions.rs` | gets authorized topics and partitions from the handlers |

@@ -13,7 +13,7 @@ use kafka_protocol::messages::{
     DescribeLogDirsRequest, DescribeLogDirsResponse, ListPartitionReassignmentsRequest,
     ListPartitionReassignmentsResponse, TopicName,
 };
-use quire_base::threads::blocking;
+use quire_base::tasks::blocking;
 use quire_engine::controller::image::{Image, Partition, Topic};
 use quire_protocol::TopicPartition;
 use quire_protocol::acl::Operation;

@@ -12,12 +12,13 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::task::Poll;
 use std::time::Instant;
 
 use quire_protocol::batch::{BatchError, BatchHeader, ProducerIdentity};
 use quire_protocol::stream::{Acks, Answer, Opened, ProduceHeader};
+use quire_protocol::sync::lock;
 use quire_protocol::{ErrorCode, limits};
 use quire_shard::ProduceReply;
 use quire_shard::error::RequestError;
@@ -132,13 +133,13 @@ impl InFlightBatches {
     }
 
     fn push_received(&self, trace: Option<Box<AppendTrace>>) {
-        self.since.lock().unwrap_or_else(PoisonError::into_inner).push_back((Instant::now(), trace));
+        lock(&self.since).push_back((Instant::now(), trace));
     }
 
     /// Completes the oldest batch, and returns when it was received.
     fn complete_oldest(&self, reply: &ProduceReply) -> Option<Instant> {
         self.window.add_permits(reply.is_ok().into());
-        let (since, trace) = self.since.lock().unwrap_or_else(PoisonError::into_inner).pop_front()?;
+        let (since, trace) = lock(&self.since).pop_front()?;
         if let Some(trace) = trace {
             trace.on_reply(reply);
         }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use quinn::{Endpoint, Incoming, ServerConfig};
 use quire_base::budget::{Budget, Reservation};
+use quire_base::tasks::spawn;
 use quire_protocol::limits;
 use quire_transport::Connection;
 
@@ -31,7 +32,7 @@ pub(super) async fn accept_all(
             Some(handshake) if !context.stopping.is_requested() => {
                 let (server, context, slots) =
                     (Arc::clone(&server), Arc::clone(&context), Arc::clone(&slots));
-                tokio::spawn(serve(incoming, server, context, slots, handshake));
+                spawn(serve(incoming, server, context, slots, handshake));
             }
             Some(_) => {
                 context.metrics.connections_refused.increment(1);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use quire_base::budget::{Budget, Reservation};
 use quire_base::log_throttle::LogThrottle;
+use quire_base::tasks::spawn;
 use quire_protocol::limits;
 use quire_transport::tcp::{Endpoint, Settings};
 use rustls::ServerConfig;
@@ -56,7 +57,7 @@ impl Acceptor {
             }
             let account = handshakes.open_account(&address.ip().to_string());
             match account.try_reserve(1).filter(|_| has_descriptor) {
-                Some(handshake) => _ = tokio::spawn(self.clone().serve(stream, address, handshake)),
+                Some(handshake) => _ = spawn(self.clone().serve(stream, address, handshake)),
                 // The client sees its socket closed, and tries QUIC.
                 None => self.context.metrics.connections_refused.increment(1),
             }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use quire_engine::Time;
 use quire_engine::mirror::{CopyStep, SourceAnswer};
 use quire_protocol::{Timestamp, TopicPartition};
@@ -148,23 +149,26 @@ impl Copier {
         let (connection, delay) = (link.connection.take(), link.next_round_at.since(now.time));
         (link.is_asking, link.next_round_at) = (true, now.time + delay + ROUND_INTERVAL_MIN);
         let (clock, memory) = (self.mirrors.clock.clone(), self.memory.clone());
-        self.tasks.spawn(async move {
-            if !delay.is_zero() {
-                tokio::time::sleep(delay).await;
-            }
-            let asked_at = clock.now().timestamp;
-            let asking = async {
-                let connection = match connection {
-                    Some(connection) => connection,
-                    None => link_id.broker.connect(&source).await?,
+        self.tasks.spawn(
+            async move {
+                if !delay.is_zero() {
+                    tokio::time::sleep(delay).await;
+                }
+                let asked_at = clock.now().timestamp;
+                let asking = async {
+                    let connection = match connection {
+                        Some(connection) => connection,
+                        None => link_id.broker.connect(&source).await?,
+                    };
+                    round.run(connection, limits).await.map_err(|error| error.to_string())
                 };
-                round.run(connection, limits).await.map_err(|error| error.to_string())
-            };
-            let result = asking.await;
-            // Reserved after the fetch, because an idle fetch would hold memory while it waits.
-            let permit = memory.reserve(result.as_ref().map_or(0, |result| result.bytes)).await.into();
-            Event::Round(Box::new(FinishedRound { link_id, step, asked_at, partitions, result, permit }))
-        });
+                let result = asking.await;
+                // Reserved after the fetch, because an idle fetch would hold memory while it waits.
+                let permit = memory.reserve(result.as_ref().map_or(0, |result| result.bytes)).await.into();
+                Event::Round(Box::new(FinishedRound { link_id, step, asked_at, partitions, result, permit }))
+            }
+            .boxed(),
+        );
     }
 
     fn fetch_limits(&self) -> FetchLimits {

@@ -1,6 +1,6 @@
 //! Runs a copy's steps on the local log.
 
-use quire_base::threads::blocking;
+use quire_base::tasks::blocking;
 use quire_engine::controller::Request;
 use quire_engine::mirror::{CopyWrite, WriteContent};
 use quire_protocol::batch::BatchHeader;

@@ -9,9 +9,10 @@ mod partition;
 mod round;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use quire_base::budget::{Account, Budget};
 use quire_engine::Time;
 use quire_engine::controller::Request;
@@ -19,6 +20,7 @@ use quire_engine::controller::mirrors::MirrorReport;
 use quire_engine::mirror::{CopyStep, CopyWrite};
 use quire_engine::token_bucket::TokenBucket;
 use quire_protocol::batch::BatchHeader;
+use quire_protocol::sync::lock;
 use quire_protocol::{ErrorCode, Offset, TopicPartition, limits};
 use quire_shard::Permit;
 use quire_shard::clock::{Clock, Now};
@@ -51,7 +53,7 @@ pub(super) async fn run(mirrors: Arc<Mirrors>, mut stopping: Stopping) {
         for mirror in image.mirrored_topics().filter_map(|topic| topic.mirror.as_ref()) {
             if names.insert(mirror.source.clone()) {
                 let account = memory.open_account(&mirror.source);
-                copiers.spawn(Copier::new(mirrors.clone(), mirror.source.clone(), account).run());
+                copiers.spawn(Copier::new(mirrors.clone(), mirror.source.clone(), account).run().boxed());
             }
         }
         tokio::select! {
@@ -136,7 +138,7 @@ impl Copier {
     /// Keeps one machine for each local leadership. Returns whether the source has a mirrored topic.
     fn follow_leaderships(&mut self, now: Now) -> bool {
         let (image, broker) = (self.mirrors.cluster.metadata.image(), self.mirrors.cluster.broker);
-        let mut progress = self.mirrors.progress.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut progress = lock(&self.mirrors.progress);
         self.partitions.retain(|id, LedPartition { local, .. }| {
             let is_led = local.handle.role().is_leading
                 && image.partition(*id).is_some_and(|partition| partition.leader_epoch == local.leader_epoch);
@@ -180,7 +182,7 @@ impl Copier {
 
     /// Returns whether newer metadata of the source may help a partition.
     fn publish_progress(&self, now: Now) -> bool {
-        let mut all = self.mirrors.progress.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = lock(&self.mirrors.progress);
         let mut has_trouble = false;
         for (id, partition) in &self.partitions {
             let context = partition.local.context(now);
@@ -204,7 +206,7 @@ impl Copier {
         let names = Vec::from_iter(names.into_iter().map(str::to_owned));
         if !names.is_empty() {
             self.awaits_metadata = true;
-            self.tasks.spawn(async move { Event::Metadata(source.metadata(Some(&names)).await) });
+            self.tasks.spawn(async move { Event::Metadata(source.metadata(Some(&names)).await) }.boxed());
         }
     }
 
@@ -231,10 +233,13 @@ impl Copier {
                 Some(CopyStep::ReadLogEnd) => {
                     let (handle, turns) = (handle.clone(), self.log_reads.clone());
                     partition.running = Some(step);
-                    self.tasks.spawn(async move {
-                        let _turn = turns.reserve_briefly().await;
-                        Event::LogEnd(id, step, local::read_log_end(handle).await)
-                    });
+                    self.tasks.spawn(
+                        async move {
+                            let _turn = turns.reserve_briefly().await;
+                            Event::LogEnd(id, step, local::read_log_end(handle).await)
+                        }
+                        .boxed(),
+                    );
                 }
                 Some(CopyStep::Write(write)) => writes.push((id, write)),
                 Some(CopyStep::Report(event)) if can_report => {
@@ -250,20 +255,24 @@ impl Copier {
                 let trim =
                     local::trim(handle.clone(), self.mirrors.cluster.metadata.clone(), *leader_epoch, to);
                 partition.is_trimming = true;
-                self.tasks.spawn(async move {
-                    // A trim that fails is due again.
-                    let _ = trim.await;
-                    Event::Trimmed(id)
-                });
+                self.tasks.spawn(
+                    async move {
+                        // A trim that fails is due again.
+                        let _ = trim.await;
+                        Event::Trimmed(id)
+                    }
+                    .boxed(),
+                );
             }
         }
         writes.into_iter().for_each(|(id, write)| self.start_write(id, write, Permit::default()));
         if !reports.is_empty() {
             let proposal = self.mirrors.cluster.metadata.propose(Request::ReportMirrors(reports));
             self.awaits_controller = true;
-            self.tasks.spawn(async move {
-                Event::Reported { step: report_step, is_stored: proposal.await.is_ok() }
-            });
+            self.tasks.spawn(
+                async move { Event::Reported { step: report_step, is_stored: proposal.await.is_ok() } }
+                    .boxed(),
+            );
         }
     }
 
@@ -272,7 +281,7 @@ impl Copier {
         let Some(LedPartition { local, running, .. }) = self.partitions.get_mut(&id) else { return };
         *running = Some(step);
         let writing = local::write(local.handle.clone(), local.leader_epoch, permit, write);
-        self.tasks.spawn(async move { Event::Written(id, step, writing.await) });
+        self.tasks.spawn(async move { Event::Written(id, step, writing.await) }.boxed());
     }
 
     fn apply(&mut self, now: Now, event: Event) {

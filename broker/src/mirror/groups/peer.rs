@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::try_join_all;
+use quire_base::tasks::join_all;
 use quire_engine::controller::Image;
 use quire_engine::controller::mirrors::MirrorState;
 use quire_protocol::rpc::peer::{

@@ -5,12 +5,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kafka_protocol::messages::MetadataRequest;
+use quire_base::tasks::spawn_blocking;
 use quire_base::tls::client_config;
 use quire_base::whole_file;
 use quire_kafka::{Call, Client, Login, printable};
 use quire_protocol::limits;
 use rustls::ClientConfig;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::error::SourceBroker;

@@ -1,6 +1,6 @@
 //! Typed requests to the cluster that a mirror copies from. None of them changes that cluster.
 //!
-//! Its responses are outside input. `kafka_wire` bounds their size and time; these files check their values. Texts in errors are safe
+//! Its responses are outside input. `quire_kafka` bounds their size and time; these files check their values. Texts in errors are safe
 //! to print. Names of groups, users and resources, and settings, are returned unchanged.
 //!
 //! | file | |

@@ -1,12 +1,13 @@
 //! Reuses connections to a source, and finds a broker for requests that any of them can serve.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use quire_kafka::{Call, ClientError};
+use quire_protocol::sync::lock;
 use tokio::time::timeout;
 
 use super::{Connection, ResponseError, Source, SourceError, SourceMetadata};
@@ -147,7 +148,7 @@ impl Source {
     }
 
     fn pool(&self) -> MutexGuard<'_, Pool> {
-        self.pool.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.pool)
     }
 }
 

@@ -23,15 +23,15 @@ mod steps;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use quire_protocol::ids::Offset;
+use quire_protocol::sync::lock;
 use siphasher::sip::SipHasher13;
 
 use crate::disk::Disk;
 use crate::error::ReadError;
 use crate::retention::ignore_not_found;
-
 use buffer::EntryBuffer;
 use merge::RunMerge;
 use run::{Run, RunName};
@@ -204,8 +204,4 @@ pub(crate) fn remove_files_beyond(disk: &dyn Disk, dir: &Path, end: Offset) -> i
         })?;
     }
     disk.sync_dir(dir)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -14,12 +14,13 @@ mod snapshot;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use quire_protocol::batch::{EndedTransaction, TransactionTracker};
 use quire_protocol::frame::FrameHeader;
 use quire_protocol::ids::Offset;
 use quire_protocol::limits;
+use quire_protocol::sync::lock;
 use quire_protocol::transaction::OpenTransaction;
 
 use crate::error::ReadError;
@@ -72,7 +73,7 @@ impl Default for SharedTransactions {
 
 impl SharedTransactions {
     pub(crate) fn lock(&self) -> MutexGuard<'_, Transactions> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     pub(crate) fn is_used(&self) -> bool {

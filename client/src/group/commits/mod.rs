@@ -3,13 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::{ErrorCode, TopicPartition};
 use tokio::sync::oneshot;
 
+use super::membership::{Incarnation, Membership};
 use crate::consumer::{PartitionToRead, ReadPosition};
 use crate::error::Error;
 
-use super::membership::{Incarnation, Membership};
+const BACKOFF: ExponentialBackoff =
+    ExponentialBackoff { first: Duration::from_millis(50), longest: Duration::from_millis(1600) };
 
 pub(crate) type Offsets = BTreeMap<TopicPartition, ReadPosition>;
 
@@ -199,7 +202,7 @@ impl CommitQueue {
         waiters: Vec<CommitWaiter>,
     ) -> Vec<CompletedWaiter> {
         self.failures = self.failures.saturating_add(1);
-        self.retry_at = Some(now + Duration::from_millis(50) * (1 << self.failures.min(5)));
+        self.retry_at = Some(now + BACKOFF.nth(self.failures));
         for (id, offset) in again {
             self.wanted.entry(id).or_insert(offset);
         }

@@ -5,10 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::rpc::control::{GroupHeartbeatRequest, GroupHeartbeatResponse, TopicPartitions};
 use quire_protocol::{ErrorCode, PartitionIndex, TopicId, TopicPartition, limits};
 
 use crate::error::Error;
+
+const BACKOFF: ExponentialBackoff =
+    ExponentialBackoff { first: Duration::from_millis(50), longest: Duration::from_millis(1600) };
 
 const LEAVE_EPOCH: i32 = -1;
 const STATIC_LEAVE_EPOCH: i32 = -2;
@@ -383,7 +387,7 @@ impl Membership {
                 }
                 let HeartbeatSchedule { interval, due, failures, .. } = &mut self.heartbeats;
                 *failures = failures.saturating_add(1);
-                *due = now + (Duration::from_millis(50) * (1 << (*failures).min(5))).min(*interval);
+                *due = now + BACKOFF.nth(*failures).min(*interval);
             }
             code => {
                 // A member that has lost its permission can still leave the group.

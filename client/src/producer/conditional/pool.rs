@@ -7,12 +7,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use quire_protocol::TopicPartition;
+use quire_protocol::sync::lock;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
-use crate::connection::lock;
-use crate::retry::{Backoff, Jitter};
-
 use super::machine::ConditionalProducer;
+use crate::retry::{Backoff, Jitter};
 
 /// Conditional appends that one producer has in flight to one partition. Further ones wait.
 const IN_FLIGHT_MAX: usize = 32;

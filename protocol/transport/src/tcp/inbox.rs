@@ -5,10 +5,11 @@
 
 use std::collections::VecDeque;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
+use quire_protocol::sync::lock;
 
 use super::FRAME_BYTES_MAX;
 use super::stream::ABANDONED;
@@ -141,8 +142,4 @@ impl InboxState {
 
 fn is_abandonment(error: &h2::Error) -> bool {
     error.is_reset() && error.reason() == Some(ABANDONED)
-}
-
-fn lock(state: &Mutex<InboxState>) -> MutexGuard<'_, InboxState> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,9 +1,11 @@
 //! Caches a registry's schemas and failures, so that the number of requests does not grow with the number of records.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use quire_base::tasks::spawn;
+use quire_protocol::sync::lock;
 use quire_schema::{Schema, SchemaId};
 
 use super::registry::{Registry, RegistryError, SchemaLookup};
@@ -55,7 +57,7 @@ impl SchemaCache {
             }
             state.start_retry(now)
         };
-        let task = tokio::spawn(Arc::clone(self).fetch(id, outage.is_some()));
+        let task = spawn(Arc::clone(self).fetch(id, outage.is_some()));
         let joined = match outage {
             Some(error) => tokio::time::timeout(RETRY_WAIT_MAX, task).await.map_err(|_| error)?,
             None => task.await,
@@ -77,7 +79,7 @@ impl SchemaCache {
     }
 
     fn state(&self) -> MutexGuard<'_, CacheState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }
 

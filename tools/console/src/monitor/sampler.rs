@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::stream::{self, Stream};
+use quire_base::tasks::spawn;
 use quire_client::{Admin, Timestamp};
 use quire_command::failure::{Exit, Failure};
 use quire_command::time;
@@ -73,7 +74,7 @@ impl<T: Send + Sync + 'static> Sampler<T> {
             watcher_added: Notify::new(),
             invalidated: Notify::new(),
         });
-        Sampler { task: tokio::spawn(run(shared.clone(), admin, source)).abort_handle(), shared }
+        Sampler { task: spawn(run(shared.clone(), admin, source)).abort_handle(), shared }
     }
 
     /// Returns the current reading. Starts a round if there is none, and waits for it briefly.

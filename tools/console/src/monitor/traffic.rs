@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use quire_base::tasks::spawn_blocking;
 use quire_client::mirror::{MirroredTopic, TopicSelection};
 use quire_client::{Admin, GroupReport, RecordAges, Timestamp, TopicDescription, TopicId};
 use quire_command::failure::Failure;
@@ -97,7 +98,7 @@ impl Source for TrafficSource {
         };
         // The diagnosis of thousands of groups would delay pages on the same thread.
         let mut history = std::mem::take(&mut self.history);
-        let task = tokio::task::spawn_blocking(move || (history.update(round, follows_previous), history));
+        let task = spawn_blocking(move || (history.update(round, follows_previous), history));
         let (traffic, history) = task.await.map_err(|error| Failure::failed(error.to_string()))?;
         self.history = history;
         Ok(Traffic { mirrors, ..traffic })

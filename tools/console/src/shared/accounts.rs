@@ -1,15 +1,16 @@
 //! The users who are signed in. Each has a client, a [`Context`] and a router, which only that user's sessions reach.
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use axum::Router;
-use futures_util::future::join_all;
+use quire_base::tasks::{join_all, spawn, spawn_blocking};
 use quire_client::{Client, ErrorCode, Profile};
 use quire_command::connect;
 use quire_command::failure::Failure;
 use quire_protocol::limits;
+use quire_protocol::sync::lock;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{sleep, timeout};
 
@@ -84,7 +85,7 @@ impl Accounts {
         let _permit =
             timeout(QUEUE_TIME_MAX, self.sign_ins.acquire()).await.map_err(|_| SignInError::Busy)?;
         let load = self.load_profile.clone();
-        let loaded = tokio::task::spawn_blocking(move || load()).await.map_err(|_| SignInError::Busy)?;
+        let loaded = spawn_blocking(move || load()).await.map_err(|_| SignInError::Busy)?;
         let profile = loaded.map_err(SignInError::Cluster)?.password(user, password);
         let source = Source::new(user, browser);
         lock(&self.attempts).begin(&source, Instant::now()).map_err(SignInError::Limited)?;
@@ -151,11 +152,11 @@ impl Accounts {
         let index = existing.unwrap_or(open.len());
         if existing.is_none() && open.len() < USERS_MAX {
             let context = Context::new(client, self.options.clone(), SignIn::Password);
-            tokio::spawn(watch_login(context.clone()));
+            spawn(watch_login(context.clone()));
             let (router, sessions) = (site::router(context.clone()), Sessions::new(self.times));
             open.push(Account { profile, context, router, sessions, job_seen_at: None });
         } else {
-            tokio::spawn(async move { client.close().await });
+            spawn(async move { client.close().await });
         }
         open.get_mut(index).ok_or(SignInError::Full)?.sessions.start(secret.clone(), now);
         Ok(secret)
@@ -187,8 +188,4 @@ async fn watch_login(context: Arc<Context>) {
         () = context.closed() => {}
     }
     context.client.close().await;
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

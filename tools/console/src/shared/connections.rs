@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use axum::extract::connect_info::Connected;
 use axum::serve::{self, IncomingStream};
+use quire_base::tasks::spawn_blocking;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -88,7 +89,7 @@ async fn shake_hands(mut stream: TcpStream, certificate: Arc<Certificate>) -> io
         tokio::io::copy(&mut stream, &mut tokio::io::sink()).await?;
         return Err(io::ErrorKind::InvalidData.into());
     }
-    let config = tokio::task::spawn_blocking(move || certificate.reload()).await?;
+    let config = spawn_blocking(move || certificate.reload()).await?;
     Ok(Connection::new(TlsAcceptor::from(config).accept(stream).await?))
 }
 

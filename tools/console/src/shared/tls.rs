@@ -3,9 +3,10 @@
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use quire_command::failure::{Failure, describe_io};
+use quire_protocol::sync::lock;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -43,7 +44,7 @@ impl Certificate {
 
     /// Returns the newest usable certificate, blocking on file I/O. During a renewal the two files may not match.
     pub fn reload(&self) -> Arc<ServerConfig> {
-        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut loaded = lock(&self.loaded);
         let texts = self.files.read();
         if texts != loaded.texts {
             loaded.texts = texts.clone();

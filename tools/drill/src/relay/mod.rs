@@ -16,10 +16,11 @@ pub use udp::UdpRelay;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 use quire_command::random::hash;
+use quire_protocol::sync::{read_lock, write_lock};
 use tokio::net::TcpListener;
 
 use tcp::TcpRelay;
@@ -208,14 +209,14 @@ impl LinkControl {
 
     /// Returns the current conditions for a sender.
     pub fn conditions_for(&self, sender: SocketAddr, direction: Direction) -> Conditions {
-        let rules = self.shared.read().unwrap_or_else(PoisonError::into_inner);
+        let rules = read_lock(&self.shared);
         let of_host = || rules.of_hosts.get(&(sender.ip(), direction));
         let found = rules.particular.get(&(sender, direction)).or_else(of_host);
         found.or_else(|| rules.general.get(&direction)).copied().unwrap_or_default()
     }
 
     fn change(&self, change: impl FnOnce(&mut LinkRules)) {
-        change(&mut self.shared.write().unwrap_or_else(PoisonError::into_inner));
+        change(&mut write_lock(&self.shared));
     }
 }
 

@@ -5,9 +5,10 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use quire_protocol::ErrorCode;
+use quire_protocol::sync::lock;
 use quire_shard::error::RequestError;
 
 use super::codec::SessionRequest;
@@ -120,7 +121,7 @@ impl ConnectionSessions {
     }
 
     fn lock_table(&self) -> MutexGuard<'_, SessionTable> {
-        self.sessions.table.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.sessions.table)
     }
 }
 

@@ -22,9 +22,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use quire_protocol::rng::{Random, SplitMix64};
+use quire_protocol::sync::lock;
 use rustix::io::Errno;
 
 use self::inode::{Inode, WriteOrder};
@@ -219,7 +220,7 @@ impl SimDisk {
     }
 
     fn lock_state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// Runs a directory operation. If the process stops during it, it takes effect fully or not at all.

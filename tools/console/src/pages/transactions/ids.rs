@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use axum::extract::State;
-use futures_util::future::join_all;
 use maud::{Markup, html};
+use quire_base::tasks::join_all;
 use quire_client::acl::{Operation, ResourceType};
 use quire_client::{PartitionIndex, TransactionDescription, TransactionFilter, TransactionState};
 use quire_command::failure::Failure;
