@@ -271,7 +271,8 @@ mod tests {
     /// Regression: a broker that was killed and restarted at once found its directory locked, and gave up.
     #[test]
     fn lock_is_retried_until_it_is_released() {
-        let (mut attempts, mut warnings) = (0, 0);
+        let mut attempts = 0;
+        let mut warnings = 0;
         let lock = || {
             attempts += 1;
             if attempts < 4 { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
@@ -283,7 +284,8 @@ mod tests {
 
     #[test]
     fn start_waits_for_the_previous_broker_to_exit() {
-        let (disk, dir) = (SimDisk::new(1), Path::new("/srv/quire"));
+        let disk = SimDisk::new(1);
+        let dir = Path::new("/srv/quire");
         let going = open(&disk, dir).expect("new");
         disk.take_trace();
         let starting = std::thread::spawn({

@@ -50,7 +50,8 @@ impl ApiServer {
         let text = format!("https://{}{path}", self.address);
         let failed = |why: &dyn std::fmt::Display| format!("{method} {text}: {why}");
         let url = Url::parse(&text).ok_or_else(|| failed(&"it is not a URL"))?;
-        let (authority, token) = (self.account_dir.join("ca.crt"), self.account_dir.join("token"));
+        let authority = self.account_dir.join("ca.crt");
+        let token = self.account_dir.join("token");
         let tls = blocking(move || client_config(Some(&authority.to_string_lossy()), "ca.crt", None)).await?;
         let request = url
             .build_request(method.clone())

@@ -25,7 +25,8 @@ impl ProducerIds {
 
     /// Returns an unused id. Fails if the block is exhausted and the controller allocates no other.
     pub(crate) async fn allocate(&self) -> Result<ProducerId, RequestError> {
-        let (metadata, broker) = (&self.metadata, self.broker);
+        let metadata = &self.metadata;
+        let broker = self.broker;
         let mut block = self.block.lock().await;
         // The first mirror and a restore make the cluster leave the ids that another cluster uses.
         if metadata.image().next_producer_id().saturating_sub(block.start) >= PRODUCER_IDS_SKIPPED {

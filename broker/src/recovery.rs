@@ -174,7 +174,9 @@ impl Recovery {
     /// # Errors
     /// If a file cannot be written.
     pub fn carry_out(self) -> Result<(), RecoveryError> {
-        let (disk, dir, broker) = (Arc::clone(&self.disk), &self.metadata_dir, self.identity.broker);
+        let disk = Arc::clone(&self.disk);
+        let dir = &self.metadata_dir;
+        let broker = self.identity.broker;
         let done = match self.plan {
             Plan::Begin { image, .. } => {
                 // 0 means no node.

@@ -105,7 +105,8 @@ mod tests {
     #[test]
     fn request_waits_until_all_leaders_have_moved() {
         let partitions = [PartitionIndex(0), PartitionIndex(1)];
-        let (one, two) = (Some(BrokerId(1)), Some(BrokerId(2)));
+        let one = Some(BrokerId(1));
+        let two = Some(BrokerId(2));
         let asked = led_by(7, &[one, one]);
         for (now, has_moved) in [
             (led_by(7, &[one, one]), false),

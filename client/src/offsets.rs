@@ -383,7 +383,8 @@ fn decode_offset(
     isolation: IsolationLevel,
 ) -> Result<FoundOffset, OffsetError> {
     let partition = PartitionIndex(answer.partition);
-    let (log_start, high_watermark) = (Offset(answer.log_start_offset), Offset(answer.high_watermark));
+    let log_start = Offset(answer.log_start_offset);
+    let high_watermark = Offset(answer.high_watermark);
     if let Some(error) = answer.error.filter(|error| error.code != 0) {
         return Err(match (error.error_code(), position) {
             (ErrorCode::OffsetOutOfRange, Position::Offset(offset)) => {
@@ -412,7 +413,9 @@ mod tests {
     use crate::metadata::tests::led_by;
 
     fn resolved_offset(partition: u32) -> OffsetResult {
-        let (offset, log_start, high_watermark) = (Offset(1), Offset(0), Offset(1));
+        let offset = Offset(1);
+        let log_start = Offset(0);
+        let high_watermark = Offset(1);
         let partition = PartitionIndex(partition);
         Ok(FoundOffset {
             partition,
@@ -441,7 +444,8 @@ mod tests {
     /// Otherwise a consumer would retry a dead leader until its timeout.
     #[test]
     fn unreachable_leader_triggers_a_refresh() {
-        let (address, why) = ("a:1".to_owned(), "nothing listens there".to_owned());
+        let address = "a:1".to_owned();
+        let why = "nothing listens there".to_owned();
         assert!(OffsetError::Other(Error::Unreachable { address, why }).is_metadata_stale());
         let full = Error::broker(ErrorCode::MemoryFull, "no");
         assert!(!OffsetError::Other(full).is_metadata_stale(), "it leads, and says so");

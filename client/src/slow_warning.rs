@@ -121,7 +121,8 @@ mod tests {
 
     #[test]
     fn a_lasting_outage_warns_once() {
-        let (mut outage, start) = (Outage::default(), Instant::now());
+        let mut outage = Outage::default();
+        let start = Instant::now();
         let warns = [0, 1, 21, 22].map(|seconds| outage.on_failure(start + Duration::from_secs(seconds)));
         assert_eq!(warns, [false, false, true, false]);
     }

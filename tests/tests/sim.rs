@@ -473,7 +473,8 @@ fn a_cluster_lives_for_ten_years() {
             let year = failovers.iter().filter(|(day, _)| (from..from + YEAR_DAYS).contains(day));
             year.clone().map(|(_, failover)| cost(failover)).sum::<u64>() / year.count() as u64
         };
-        let (first, last) = (mean(0), mean(days - YEAR_DAYS));
+        let first = mean(0);
+        let last = mean(days - YEAR_DAYS);
         println!("a failover costs {first} {what} in the first year, and {last} in the last");
         assert!(
             last <= first + first / 4 + allowance,

@@ -206,7 +206,8 @@ pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
     }
     let mut stop = StopSignals::listen()?;
     signals::ignore_hangup()?;
-    let (data, advertised) = (config.data_dir.clone(), config.network.advertise.clone());
+    let data = config.data_dir.clone();
+    let advertised = config.network.advertise.clone();
     let is_new = embedded::is_new_data_dir(&data);
     let progress = StartProgress::default();
     let starting = Broker::from_config_with_progress(config, progress.clone());
@@ -306,7 +307,8 @@ impl LocalProfile {
 
 /// Prints the broker's id and address. For a new cluster, saves a join token and prints the join command.
 async fn print_ready(args: &BrokerArgs, broker: &Broker, data: &Path, address: &str) -> Result<(), Failure> {
-    let (id, served) = (broker.id(), describe_listener(broker.address(), address));
+    let id = broker.id();
+    let served = describe_listener(broker.address(), address);
     if !args.init && args.members.len() < 2 && broker.client_addresses().now().len() < 2 {
         output::note(&format!("standalone broker {id} serves clients on {served}"));
         output::note(&format!("clients: quire cluster profile --data {}", data.display()));

@@ -144,7 +144,8 @@ async fn exchange(
         let (head, body) = timeout(wait_max, sent).await?.map_err(to_io_error)?.into_parts();
         let seconds =
             head.headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
-        let (status, retry_after) = (head.status.as_u16(), Duration::from_secs(seconds.unwrap_or(0)));
+        let status = head.status.as_u16();
+        let retry_after = Duration::from_secs(seconds.unwrap_or(0));
         // The status counts even if the body is truncated or too long.
         let body = match head.status.is_success() {
             true => read_body(Limited::new(body, body_bytes_max), wait_max).await?,

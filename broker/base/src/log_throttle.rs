@@ -34,7 +34,8 @@ mod tests {
 
     #[test]
     fn logs_once_a_minute_and_counts_suppressed_lines() {
-        let (throttle, start) = (LogThrottle::default(), Instant::now());
+        let throttle = LogThrottle::default();
+        let start = Instant::now();
         let admitted =
             [0, 1, 59, 60, 200].map(|second| throttle.try_log_at(start + Duration::from_secs(second)));
         assert_eq!(admitted, [Some(0), None, None, Some(2), Some(0)]);

@@ -27,7 +27,8 @@ pub async fn connect(name: impl ToSocketAddrs) -> io::Result<TcpStream> {
 
 /// Makes the kernel fail the connection after [`limits::TCP_SILENCE_MAX`] without an acknowledgement. For protocols without pings.
 pub fn detect_dead_peer(stream: &TcpStream) {
-    let (socket, half) = (SockRef::from(stream), limits::TCP_SILENCE_MAX / 2);
+    let socket = SockRef::from(stream);
+    let half = limits::TCP_SILENCE_MAX / 2;
     // Errors are ignored, because the connection also works without these options.
     let _ = socket.set_tcp_keepalive(
         &TcpKeepalive::new().with_time(half).with_interval(half / PROBES).with_retries(PROBES),
@@ -42,7 +43,8 @@ pub(super) async fn race_addresses<T, F: Future<Output = io::Result<T>>>(
     addresses: Vec<SocketAddr>,
     attempt: impl Fn(SocketAddr) -> F,
 ) -> io::Result<T> {
-    let (mut waiting, mut running) = (addresses.into_iter(), FuturesUnordered::new());
+    let mut waiting = addresses.into_iter();
+    let mut running = FuturesUnordered::new();
     let mut failure = io::Error::other("the name has no address");
     loop {
         running.extend(waiting.next().map(&attempt));
@@ -78,7 +80,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_dead_address_delays_the_next_briefly_and_a_slow_one_still_connects() {
-        let (dead, refused) = ((120_000, Some(Other)), (1, Some(ConnectionRefused)));
+        let dead = (120_000, Some(Other));
+        let refused = (1, Some(ConnectionRefused));
         assert_eq!(race(&[dead, refused, dead, (10, None)]).await, (Ok(3), 511));
         assert_eq!(race(&[(4000, None), dead, refused]).await, (Ok(0), 4000));
         assert_eq!(race(&[refused, (1, Some(InvalidData)), refused]).await, (Err(InvalidData), 3));

@@ -121,7 +121,8 @@ impl Client {
         requests: &[Q],
         version: i16,
     ) -> Result<Vec<Q::Response>, ClientError> {
-        let (mut responses, mut limits) = (Vec::new(), ResponseLimits::DEFAULT);
+        let mut responses = Vec::new();
+        let mut limits = ResponseLimits::DEFAULT;
         while responses.len() < requests.len() {
             self.wait_until_ready().await?;
             self.send(&requests[responses.len()..], version).await?;
@@ -168,7 +169,8 @@ impl Client {
     async fn send<Q: Call>(&mut self, requests: &[Q], version: i16) -> Result<(), ClientError> {
         let mut bytes = Vec::new();
         for request in requests {
-            let (start, id) = (bytes.len(), self.sent.wrapping_add(1));
+            let start = bytes.len();
+            let id = self.sent.wrapping_add(1);
             let header = RequestHeader::default()
                 .with_request_api_key(Q::KEY)
                 .with_request_api_version(version)
@@ -257,8 +259,8 @@ impl Client {
         let (length_at, batch_len) =
             cut.filter(|(_, len)| *len > limits::BATCH_BYTES_MAX).ok_or_else(too_long)?;
         let arrived = &body[length_at.end..];
-        let (kept, skipped) =
-            (&arrived[..arrived.len().min(OVERSIZED_BYTES_KEPT)], batch_len - arrived.len());
+        let kept = &arrived[..arrived.len().min(OVERSIZED_BYTES_KEPT)];
+        let skipped = batch_len - arrived.len();
         let rest = (len - first_len)
             .checked_sub(skipped)
             .filter(|rest| *rest <= limits.bytes_max)

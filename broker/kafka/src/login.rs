@@ -71,8 +71,8 @@ impl Login {
         client: &mut Client,
         hash: ScramMechanism,
     ) -> Result<SaslAuthenticateResponse, ClientError> {
-        let (first, password) =
-            (scram::client_first(&self.user, &scram::generate_nonce()), self.password.clone());
+        let first = scram::client_first(&self.user, &scram::generate_nonce());
+        let password = self.password.clone();
         let challenge = exchange_token(client, first.clone()).await?.auth_bytes;
         let proving = spawn_blocking(move || {
             scram::client_final(hash, &password, &first, &String::from_utf8_lossy(&challenge))

@@ -183,13 +183,15 @@ fn check_within(
 ) -> Result<BytesMut, SchemaError> {
     let mut walk = SchemaWalker::new(&body, version, version >= schema.flexible_from, allowance);
     walk.check_fields(schema.fields).map_err(|why| SchemaError { field: walk.field, why })?;
-    let (end, rewrites) = (walk.position(), walk.rewrites);
+    let end = walk.position();
+    let rewrites = walk.rewrites;
     body.truncate(end);
     if rewrites.is_empty() {
         return Ok(body);
     }
     let added: usize = rewrites.iter().map(|rewrite| rewrite.bytes.len()).sum();
-    let (mut rewritten, mut copied) = (BytesMut::with_capacity(end + added), 0);
+    let mut rewritten = BytesMut::with_capacity(end + added);
+    let mut copied = 0;
     for BodyPatch { range, bytes } in rewrites {
         rewritten.put_slice(&body[copied..range.start]);
         rewritten.put_slice(&bytes);
@@ -331,7 +333,8 @@ impl<'a> SchemaWalker<'a> {
         if len > i16::MAX as usize {
             return Err(Violation::Text);
         }
-        let (text, mut bytes) = (String::from_utf8_lossy(given), Vec::new());
+        let text = String::from_utf8_lossy(given);
+        let mut bytes = Vec::new();
         match self.is_flexible {
             true => put_varint(&mut bytes, text.len() as u32 + 1),
             false => bytes.put_i16(i16::try_from(text.len()).map_err(|_| Violation::Text)?),
@@ -342,7 +345,8 @@ impl<'a> SchemaWalker<'a> {
 
     fn tagged(&mut self, fields: &'static [Field]) -> Result<(), Violation> {
         for _ in 0..self.read_varint()? {
-            let (tag, len) = (self.read_varint()?, self.read_varint()? as usize);
+            let tag = self.read_varint()?;
+            let len = self.read_varint()? as usize;
             match fields.iter().find(|field| field.tag == Some(tag) && field.is_in_version(self.version)) {
                 Some(field) => self.check_field(field)?,
                 None => {

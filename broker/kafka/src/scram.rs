@@ -33,7 +33,8 @@ pub(super) fn client_final(
         .ok_or(malformed)?;
     let iterations: NonZeroU32 = iterations.parse().map_err(|_| malformed)?;
     // With fewer iterations, the broker could guess the password cheaply from the proof.
-    let (min, max) = (limits::SCRAM_ITERATIONS_MIN, limits::SCRAM_ITERATIONS_MAX);
+    let min = limits::SCRAM_ITERATIONS_MIN;
+    let max = limits::SCRAM_ITERATIONS_MAX;
     if !(min..=max).contains(&iterations.get()) {
         return Err(format!(
             "the broker asks for {iterations} SCRAM iterations; set the password again with {min} to {max}"

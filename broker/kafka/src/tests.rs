@@ -53,7 +53,8 @@ async fn responses_beyond_the_limits_are_refused() {
         (86, 99, "it has 100 bytes"),
     ] {
         let respond = move |_: &_| Some([&b"\0\0\0\0\0\0\0\x10\0\0"[..], &vec![0; len]].concat());
-        let (mut client, request) = (connect(None, respond).await.unwrap(), ListGroupsRequest::default());
+        let mut client = connect(None, respond).await.unwrap();
+        let request = ListGroupsRequest::default();
         let refused =
             client.call_with(&request, 2, ResponseLimits { bytes_max, ..ResponseLimits::DEFAULT }).await;
         assert!(refused.is_err_and(|error| error.to_string().contains(expected)), "{expected}");
@@ -63,7 +64,8 @@ async fn responses_beyond_the_limits_are_refused() {
 
 #[tokio::test(start_paused = true)]
 async fn other_protocols_and_silence_are_recognized() {
-    let (other, silent) = ("the answer is not in Kafka's protocol", "no answer in time");
+    let other = "the answer is not in Kafka's protocol";
+    let silent = "no answer in time";
     let other_correlation_id = b"\0\0\0\x0a\0\0\0\x02\0\0\0\0\0\0";
     for (sent, expected) in [
         (&b"HTTP/1.1 400"[..], other),
@@ -83,7 +85,8 @@ async fn throttling_delays_the_next_request_by_at_most_a_minute() {
     let respond = move |request: &MockRequest| {
         request.reply(ListGroupsResponse::default().with_throttle_time_ms(times.next()?))
     };
-    let (mut client, start) = (connect(None, respond).await.unwrap(), Instant::now());
+    let mut client = connect(None, respond).await.unwrap();
+    let start = Instant::now();
     for seconds in [0, 3, 3, 63] {
         client.call(ListGroupsRequest::default()).await.unwrap();
         assert_eq!(start.elapsed().as_secs(), seconds);

@@ -88,7 +88,8 @@ impl PartitionCore {
         else {
             return ArchiveCheck::Continues;
         };
-        let (reader, end) = (self.log.reader(), self.log.end_offset());
+        let reader = self.log.reader();
+        let end = self.log.end_offset();
         let chain = match end == head.end {
             true => self.log.known_chain(),
             false => reader.chain_at(head.end, Residency::Resident).ok().flatten().map(|(_, chain)| chain),
@@ -129,7 +130,8 @@ impl PartitionCore {
 }
 
 fn has_other_epoch(log: &LogReader, head: &ArchiveHead) -> bool {
-    let (epochs, end) = (log.epochs(), log.end_offset());
+    let epochs = log.epochs();
+    let end = log.end_offset();
     let has_last =
         log.log_start() < head.end && head.end <= end && epochs.epoch_at(Offset(head.end.0 - 1)).is_some();
     let own = epochs.end_offset_for(head.leader_epoch, end);

@@ -95,7 +95,9 @@ impl Assigner {
         let assigner = Arc::new(self);
         let mut changes = assigner.metadata.changes();
         let mut registration = assigner.registration.clone();
-        let (mut before, mut work, mut due) = (AppliedImage::default(), StartedWork::default(), Vec::new());
+        let mut before = AppliedImage::default();
+        let mut work = StartedWork::default();
+        let mut due = Vec::new();
         work.tasks.spawn(assigner.clone().find_moved_dirs().boxed());
         loop {
             let image = changes.borrow_and_update().clone();
@@ -133,7 +135,8 @@ impl Assigner {
         due: &[TopicPartition],
         leaving: &MovedReplicas,
     ) -> Vec<Arc<SharedPartition>> {
-        let (mut held, mut opened) = (PartitionMap::clone(&self.partitions.local_replicas()), Vec::new());
+        let mut held = PartitionMap::clone(&self.partitions.local_replicas());
+        let mut opened = Vec::new();
         for id in due.iter().copied() {
             consume_budget().await;
             let known =
@@ -180,7 +183,8 @@ impl Assigner {
             return;
         };
         let Some(partition) = topic.partition(id.partition) else { return };
-        let (is_held, count) = (self.partitions.local_replicas().contains_key(&id), topic.partitions.len());
+        let is_held = self.partitions.local_replicas().contains_key(&id);
+        let count = topic.partitions.len();
         let is_assigned = partition.replicas.contains(&self.broker);
         // A report covers all partitions, so it is also due if only other brokers hold the added ones.
         let is_last = id.partition.0 as usize + 1 == count;
@@ -361,7 +365,8 @@ impl Assigner {
         // A wrong wall clock could skip the grace period.
         let age = if now.is_trusted { Duration::from_millis(age_ms) } else { Duration::ZERO };
         tokio::time::sleep(self.deletion_grace.saturating_sub(age)).await;
-        let (id, mut has_failed) = (topic.id, false);
+        let id = topic.id;
+        let mut has_failed = false;
         loop {
             let store = self.store.clone();
             let Ok(removed) = spawn_blocking(move || remove_topic(&store, id)).await else {

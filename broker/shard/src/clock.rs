@@ -189,7 +189,8 @@ impl Clock for SystemClock {
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let elapsed = self.origin.elapsed();
         let wall_ms = i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX);
-        let (time, wall) = (Time::after_origin(elapsed), Timestamp(wall_ms));
+        let time = Time::after_origin(elapsed);
+        let wall = Timestamp(wall_ms);
         let ahead_ms = wall_ms.saturating_sub(elapsed_ms(time));
         let state = &*self.state;
         let is_as_before = elapsed_ms(time) < state.next_sample_ms.load(Ordering::Relaxed)

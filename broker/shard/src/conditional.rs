@@ -106,9 +106,11 @@ impl ConditionalQueue {
         }
         let take = |next: &mut ConditionalBatch| (next.batch.header, std::mem::take(&mut next.batch.bytes));
         let batches = self.waiting.range_mut(..count).map(take).collect();
-        let (number, log) = (core.start_key_lookup(), log_bounds(core));
+        let number = core.start_key_lookup();
+        let log = log_bounds(core);
         self.group = Group::LookingUp { number, log_end: log.end };
-        let (reader, below) = (core.log.reader(), log.checked_end());
+        let reader = core.log.reader();
+        let below = log.checked_end();
         tasks.push(Task::LookUpKeys(Box::new(KeyLookup { number, reader, below, keys, batches })));
         true
     }
@@ -116,7 +118,8 @@ impl ConditionalQueue {
     /// Returns how many waiting batches form a group: at least one. A compressed batch ends its group, so that the lookup need not
     /// decompress it.
     fn group_len(&self, bytes_max: usize) -> usize {
-        let (mut bytes, mut is_ended) = (0, false);
+        let mut bytes = 0;
+        let mut is_ended = false;
         let fits = |next: &&ConditionalBatch| {
             bytes += next.batch.bytes.len();
             let is_compressed = next.batch.header.compression != Compression::None;

@@ -172,7 +172,8 @@ impl Continuation {
         for batch in batches {
             let header = batch.header;
             if header.base_offset < self.end {
-                let (base, end) = (header.base_offset, self.end);
+                let base = header.base_offset;
+                let end = self.end;
                 return Err(invalid_copy(format!(
                     "the batch at offset {base} overlaps the one that ends at offset {end}"
                 )));
@@ -195,7 +196,8 @@ impl Continuation {
     }
 
     fn bridge_to(&mut self, to: Offset) -> Result<()> {
-        let (start, limit) = (self.start, limits::MIRROR_GAP_OFFSETS_MAX);
+        let start = self.start;
+        let limit = limits::MIRROR_GAP_OFFSETS_MAX;
         if to.0.saturating_sub(start.0) > limit || to > Offset::MAX {
             return Err(invalid_copy(format!(
                 "the source continues at offset {to}, more than {limit} offsets after {start}"

@@ -470,7 +470,8 @@ impl PartitionCore {
     /// wall clock may be wrong, because tombstones and the records they delete must stay for a minimum time.
     pub(super) fn compact(&mut self, now: Now) -> bool {
         if self.health.write_error().is_none() && now.is_trusted {
-            let (config, merging) = (&self.config, self.limits.merging);
+            let config = &self.config;
+            let merging = self.limits.merging;
             if config.cleanup.compacts() {
                 // Compaction fills its segments itself.
                 let end = self

@@ -107,7 +107,8 @@ mod tests {
         let mut all = Vec::new();
         for round in 1..=2 {
             for _ in 0..tasks {
-                let (waker, requests) = (bell.waker.clone(), Arc::clone(&requests));
+                let waker = bell.waker.clone();
+                let requests = Arc::clone(&requests);
                 tokio::spawn(async move {
                     requests.fetch_add(1, Ordering::Relaxed);
                     waker.wake();

@@ -296,7 +296,8 @@ impl Feed {
     /// Stops sending the partition numbered `slot` on this stream, and sends the follower `code`.
     pub fn refuse(&mut self, slot: u32, code: ErrorCode) {
         if let Some(cursor) = self.cursors.get(&slot) {
-            let (partition, follower) = (cursor.handle.id(), self.link.follower());
+            let partition = cursor.handle.id();
+            let follower = self.link.follower();
             tracing::debug!(%partition, %follower, %code, "no longer sent");
         }
         self.remove_slot(slot);
@@ -411,7 +412,8 @@ impl Feed {
         let cursor = self.cursors.get_mut(&slot)?;
         cursor.is_reading = true;
         self.cold_reads += 1;
-        let (reader, from) = (cursor.handle.reader().clone(), cursor.next);
+        let reader = cursor.handle.reader().clone();
+        let from = cursor.next;
         Some(Next::Read(ColdRead { slot, reader, from, bytes_max, below }))
     }
 

@@ -97,7 +97,8 @@ impl Flushers {
     ) -> io::Result<(FlusherQueue, Flushers)> {
         let mut started = Vec::with_capacity(flushers + openers + INDEXERS_MAX + KEY_FINDERS_MAX + 3);
         let jobs = start_threads("flusher", flushers, &mut started, |number| {
-            let (metrics, health) = (metrics.clone(), health.clone());
+            let metrics = metrics.clone();
+            let health = health.clone();
             let thread = health.flusher_thread_index(number);
             move |partition, task: Task| health.timed_io(thread, partition, || task.perform(&metrics))
         })?;
@@ -157,7 +158,8 @@ fn start_threads<P: Fn(TopicPartition, Task) -> TaskDone + Send + 'static>(
 ) -> io::Result<TaskSender> {
     let (submit, submitted) = task_queue::channel();
     for number in 0..count {
-        let (submitted, perform) = (Arc::clone(&submitted), perform(number));
+        let submitted = Arc::clone(&submitted);
+        let perform = perform(number);
         started.push(threads::spawn(format!("{name}-{number}"), move || run_flusher(&submitted, &perform))?);
     }
     Ok(submit)

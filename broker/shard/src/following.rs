@@ -143,7 +143,8 @@ impl FollowerRole {
 
     /// Applies a change of the metadata.
     pub(super) fn configure(&mut self, core: &mut PartitionCore, now: Now, assignment: &Assignment) {
-        let (sync, is_counted) = (core.config.sync, assignment.is_counted);
+        let sync = core.config.sync;
+        let is_counted = assignment.is_counted;
         self.is_counted = is_counted;
         self.is_in_sync = assignment.membership.in_sync.contains(&core.broker);
         self.throttle = assignment.throttle;
@@ -346,7 +347,8 @@ impl FollowerRole {
 
     /// Returns when the rate limit allows more credit, beyond the credit sent at the end of this round.
     fn throttled_until(&self) -> Option<Time> {
-        let (mut pace, mut owed) = (self.pace?, self.owed);
+        let mut pace = self.pace?;
+        let mut owed = self.owed;
         if owed > 0 && pace.affords(self.credit_step(pace, owed)) {
             owed -= pace.spend(owed);
         }
@@ -393,7 +395,8 @@ impl FollowerRole {
         match reset_at.filter(|at| *at == core.log.end_offset()) {
             Some(at) => self.handle_input(core, now, FollowerInput::ResetDone { at }),
             None => {
-                let (ends, last_epoch) = (core.end_offsets(), last_epoch(core));
+                let ends = core.end_offsets();
+                let last_epoch = last_epoch(core);
                 self.handle_input(core, now, FollowerInput::Truncated { ends, last_epoch });
             }
         }
@@ -436,7 +439,8 @@ impl FollowerRole {
             return;
         }
         let bytes_max = core.append_bytes_max();
-        let (mut bytes, mut count) = (0, 0);
+        let mut bytes = 0;
+        let mut count = 0;
         for frame in &self.queued {
             if count > 0 && bytes + frame.len() > bytes_max {
                 break;
@@ -455,7 +459,8 @@ impl FollowerRole {
                     core.metrics.fetched_bytes.increment(frame.frame_len() as u64);
                 }
                 core.on_progress();
-                let (end, last_epoch) = (core.log.end_offset(), core.log.leader_epoch());
+                let end = core.log.end_offset();
+                let last_epoch = core.log.leader_epoch();
                 self.handle_input(core, now, FollowerInput::Appended { end, last_epoch });
                 core.on_appended(now);
             }
@@ -535,7 +540,8 @@ impl FollowerRole {
     fn run_action(&mut self, core: &mut PartitionCore, action: FollowerAction) {
         match action {
             FollowerAction::Follow { leader_epoch, last_epoch, end } => {
-                let (leader, broker_epoch) = (self.leader, self.broker_epoch);
+                let leader = self.leader;
+                let broker_epoch = self.broker_epoch;
                 core.outbound.push(Outbound::Follow { leader, leader_epoch, broker_epoch, last_epoch, end });
             }
             FollowerAction::Truncate { to, is_committed } => self.truncate(core, to, is_committed),
@@ -561,7 +567,8 @@ impl FollowerRole {
         if assignment.absent_witnesses.is_empty() || std::mem::replace(&mut self.has_logged_wait, true) {
             return;
         }
-        let (topic, partition) = (core.shared.topic_name(), core.shared.id.partition);
+        let topic = core.shared.topic_name();
+        let partition = core.shared.id.partition;
         let brokers = Vec::from_iter(assignment.absent_witnesses.iter().map(|id| id.0));
         tracing::error!(
             topic, %partition, leader = %self.leader, ?brokers,
@@ -579,7 +586,8 @@ impl FollowerRole {
             return;
         }
         core.metrics.lacking_leaders.increment(1);
-        let (topic, partition) = (core.shared.topic_name(), core.shared.id.partition);
+        let topic = core.shared.topic_name();
+        let partition = core.shared.id.partition;
         tracing::error!(
             topic, %partition, leader = %self.leader, %from, high_watermark = %core.log.high_watermark(),
             "the leader lacks committed records, from this offset on: this replica keeps them and does not follow it. The \
@@ -589,7 +597,8 @@ impl FollowerRole {
     }
 
     fn truncate(&mut self, core: &mut PartitionCore, to: Offset, is_committed: bool) {
-        let (end, high_watermark) = (core.log.end_offset(), core.log.high_watermark());
+        let end = core.log.end_offset();
+        let high_watermark = core.log.high_watermark();
         self.queued.clear();
         if is_committed {
             core.metrics.committed_truncated.increment(high_watermark.since(to));

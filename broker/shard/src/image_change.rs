@@ -81,7 +81,9 @@ mod tests {
 
     #[test]
     fn change_concerns_only_its_partitions() {
-        let (metadata, broker, mut before) = (SharedMetadata::new(), BrokerId(0), AppliedImage::default());
+        let metadata = SharedMetadata::new();
+        let broker = BrokerId(0);
+        let mut before = AppliedImage::default();
         let registration = RegisterBroker {
             cluster_id: "c".into(),
             broker,

@@ -485,7 +485,9 @@ impl Shard {
                 if is_suspect {
                     shared.mark_suspect();
                 }
-                let (broker, limits, metrics) = (self.broker, self.limits, self.metrics.clone());
+                let broker = self.broker;
+                let limits = self.limits;
+                let metrics = self.metrics.clone();
                 let trust = match is_suspect {
                     false => Completeness::Trusted,
                     true if is_salvaged || !shared.is_replicated() => Completeness::Suspect,
@@ -506,7 +508,8 @@ impl Shard {
                 if is_missing {
                     shared.mark_missing();
                     if !shared.is_replicated() {
-                        let (topic, partition) = (shared.topic_name(), id.partition);
+                        let topic = shared.topic_name();
+                        let partition = id.partition;
                         what +=
                             &format!(". To accept the loss: quire topic elect {topic} --unclean {partition}");
                     }
@@ -548,7 +551,8 @@ impl Shard {
     /// it is elected uncleanly, a new log replaces it.
     fn on_open_failure(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
         let Some(Slot::Failed { shared, recovery }) = self.slots.get(&id) else { return };
-        let (shared, recovery) = (shared.clone(), *recovery);
+        let shared = shared.clone();
+        let recovery = *recovery;
         let assignment = shared.assignment();
         let salvages = recovery == OpenRecovery::Replace
             && assignment.leader == Some(self.broker)
@@ -567,9 +571,10 @@ impl Shard {
                     "replacing a log that cannot be opened: its segments are kept until the new log has passed them"
                 );
             }
-            let (disk, dir) = (self.store.disk.clone(), self.store.partition_dir(id));
-            let (options, readers) =
-                (core::log_options(&shared.config(), &assignment, &self.limits), shared.reader());
+            let disk = self.store.disk.clone();
+            let dir = self.store.partition_dir(id);
+            let options = core::log_options(&shared.config(), &assignment, &self.limits);
+            let readers = shared.reader();
             tasks.push((id, Task::Replace { disk, dir, partition: id, options, readers, salvages }));
             self.slots.insert(id, Slot::Opening { shared, end: None });
         }
@@ -801,7 +806,8 @@ fn report_recovery(partition: &handle::SharedPartition, report: &RecoveryReport)
         tracing::warn!(%partition, %why, "this replica may lack acknowledged records: it is suspect until it has caught up with a leader");
     }
     if !report.was_clean {
-        let (frames, bytes) = (report.frames_scanned, report.bytes_scanned);
+        let frames = report.frames_scanned;
+        let bytes = report.bytes_scanned;
         tracing::info!(%partition, frames, bytes, "the log was recovered");
     }
 }

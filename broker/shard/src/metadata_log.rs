@@ -166,8 +166,8 @@ mod tests {
     async fn throttle_allows_fewer_forwarded_than_local_proposals() {
         for (leader, expected) in [(0, 64), (1, 21)] {
             let quorum = Quorum { leader: Some((leader, BrokerId(1))), ..Quorum::default() };
-            let (metadata, throttle) =
-                (StalledMetadata(quorum, AtomicUsize::new(0)), ProposalThrottle::new(Duration::MAX));
+            let metadata = StalledMetadata(quorum, AtomicUsize::new(0));
+            let throttle = ProposalThrottle::new(Duration::MAX);
             let propose =
                 |_| Box::pin(throttle.propose(&metadata, Request::DeleteTopic { name: "t".into() }));
             let mut all: Vec<_> = (0..100).map(propose).collect();

@@ -99,7 +99,8 @@ impl Partition {
         metrics: Arc<ShardMetrics>,
     ) -> Partition {
         let OpenedPartition { mut log, producers, trust, shortage } = opened;
-        let (config, assignment) = (shared.config(), shared.assignment());
+        let config = shared.config();
+        let assignment = shared.assignment();
         // The settings may have changed while the log was being opened.
         log.set_options(log_options(&config, &assignment, &limits));
         // Recovery reads only the log's tail, so it misses damage that a reader found before the last stop.

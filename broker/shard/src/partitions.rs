@@ -272,7 +272,8 @@ impl Partitions {
         };
         match topic.partition(id.partition) {
             None => {
-                let (name, last) = (&topic.name, topic.partitions.len().saturating_sub(1));
+                let name = &topic.name;
+                let last = topic.partitions.len().saturating_sub(1);
                 let message = format!("topic \"{name}\" has partitions 0 to {last}, not {}", id.partition);
                 RequestError::new(ErrorCode::UnknownPartition, message)
             }

@@ -145,7 +145,8 @@ impl Shards {
             total.partitions += closed.partitions;
             total.clean += closed.clean;
         }
-        let (shards, flushers) = (self.shards, self.flushers);
+        let shards = self.shards;
+        let flushers = self.flushers;
         let join = move || {
             for shard in shards {
                 if shard.thread.join().is_err() {
@@ -174,7 +175,8 @@ fn start_shard(
     let (replication, replication_rings) = create_doorbell();
     let inbox = Inbox { requests: requests_in, doorbell, direct: direct_in };
     let store = Store { disk: options.disk.clone(), dir: options.dir.clone() };
-    let (now, metrics) = (options.clock.now(), options.metrics.clone());
+    let now = options.clock.now();
+    let metrics = options.metrics.clone();
     let limits = Limits {
         replica_lag: options.replica_lag,
         fetch_bytes: options.fetch_bytes / options.shards,
@@ -183,8 +185,11 @@ fn start_shard(
     let mut shard = Shard::new(now, options.broker, store, options.retention_interval, limits, metrics);
     let bytes_per_second = options.scrub.bytes_per_second.div_ceil(options.shards as u64);
     shard.scrub(now, ScrubOptions { bytes_per_second, ..options.scrub });
-    let (outgoing, health) = (options.outgoing.clone(), health.clone());
-    let (clock, flushers, events) = (options.clock.clone(), flushers.clone(), direct.clone());
+    let outgoing = options.outgoing.clone();
+    let health = health.clone();
+    let clock = options.clock.clone();
+    let flushers = flushers.clone();
+    let events = direct.clone();
     let thread = threads::spawn(format!("shard-{number}"), move || {
         let back = DirectSender { events, shard: thread::current() };
         let outputs =

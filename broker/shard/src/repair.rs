@@ -191,7 +191,8 @@ impl Repair {
         if self.machine.deadline().is_some() {
             return RepairProgress::Waiting;
         }
-        let (holes, high_watermark) = (core.log.holes(), core.log.high_watermark());
+        let holes = core.log.holes();
+        let high_watermark = core.log.high_watermark();
         let damage = RemainingDamage {
             is_committed: holes.iter().any(|hole| hole.end <= high_watermark),
             is_uncommitted: holes.iter().any(|hole| hole.end > high_watermark),
@@ -238,7 +239,8 @@ impl Shard {
     pub(super) fn reopen_repaired(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
         let shared = Arc::clone(self.take_open(id).shared());
         let options = log_options(&shared.config(), &shared.assignment(), &self.limits);
-        let (disk, dir) = (self.store.disk.clone(), self.store.partition_dir(id));
+        let disk = self.store.disk.clone();
+        let dir = self.store.partition_dir(id);
         tasks.push((id, Task::OpenRepaired { disk, dir, partition: id, options, readers: shared.reader() }));
         self.slots.insert(id, Slot::Opening { shared, end: None });
     }
@@ -257,7 +259,8 @@ impl Partitions {
         offsets: Range<Offset>,
     ) -> Result<RepairFrames, RequestError> {
         let shared = self.local_replicas().get(&id).cloned().ok_or_else(|| self.no_replica_error(id))?;
-        let (read, store) = (shared.clone(), self.store().clone());
+        let read = shared.clone();
+        let store = self.store().clone();
         let (frames, damage) = blocking(move || read.read_for_repair(&store, offsets)).await?;
         if let Some(error) = damage {
             shared.report_read_error(error).await;
@@ -287,7 +290,8 @@ impl SharedPartition {
         store: &Store,
         offsets: Range<Offset>,
     ) -> Result<(RepairFrames, Option<ReadError>), RequestError> {
-        let (state, reader) = (self.state(), self.reader());
+        let state = self.state();
+        let reader = self.reader();
         if let Some(error) =
             state.error().filter(|_| matches!(*state, PartitionState::Opening | PartitionState::Closed))
         {
@@ -303,7 +307,9 @@ impl SharedPartition {
             Some(Ok(_) | Err(ReadError::OutOfRange { .. })) | None => None,
             Some(Err(error)) => return Err(error.into()),
         };
-        let (disk, dir, from) = (&*store.disk, store.partition_dir(self.id), offsets.start);
+        let disk = &*store.disk;
+        let dir = store.partition_dir(self.id);
+        let from = offsets.start;
         let failed = |error: std::io::Error| RequestError::storage_failed(&error.to_string());
         sent.frames = read_kept_frames(disk, &dir, self.id, offsets, reader.is_some()).map_err(failed)?;
         if sent.frames.is_empty() {

@@ -72,7 +72,8 @@ enum LogContents {
 
 impl ResumingRole {
     pub(super) fn start(core: &mut PartitionCore, head: Arc<ArchiveHead>) -> ResumingRole {
-        let (start, end) = (core.log.start_offset(), core.log.end_offset());
+        let start = core.log.start_offset();
+        let end = core.log.end_offset();
         if start < end {
             tracing::warn!(
                 partition = %core.shared, %start, %end, archive_end = %head.end,
@@ -126,7 +127,8 @@ impl ResumingRole {
     }
 
     fn request(&mut self, core: &mut PartitionCore, check: ArchiveCheck) {
-        let (head, mut open) = (Arc::clone(&self.head), Vec::new());
+        let head = Arc::clone(&self.head);
+        let mut open = Vec::new();
         let from = if check == ArchiveCheck::EndTransactions {
             open = core.log.reader().open_transactions();
             open.retain(|open| open.first_offset < head.end);
@@ -144,7 +146,8 @@ impl ResumingRole {
 
     /// Appends as many received frames as fit in one write.
     fn append_frames(&mut self, core: &mut PartitionCore, now: Now) {
-        let (queued, start) = (&mut self.received.frames, self.head.start);
+        let queued = &mut self.received.frames;
+        let start = self.head.start;
         if self.contents == LogContents::Unusable {
             self.contents = LogContents::Downloaded;
             return core.log.restart_for_archive(start, None);

@@ -73,7 +73,8 @@ impl Outputs<'_> {
 
 /// Runs a shard on this thread until it has closed all its partitions.
 pub(super) fn run(mut shard: Shard, mut inbox: Inbox, outputs: &Outputs<'_>, clock: &dyn Clock) {
-    let (mut events, mut tasks) = (Vec::new(), Vec::new());
+    let mut events = Vec::new();
+    let mut tasks = Vec::new();
     let mut inline = InlineSyncs::default();
     let mut write_blocker = None;
     let submit = |shard: &Shard, tasks: &mut Vec<(TopicPartition, Task)>, inline: &mut InlineSyncs| {

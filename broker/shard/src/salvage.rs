@@ -70,7 +70,8 @@ impl Partitions {
         if is_led && shared.holes().offsets.is_empty() {
             return Err(RequestError::new(ErrorCode::NotPossible, "no damage has been found in its log"));
         }
-        let (read, store) = (shared.clone(), self.store().clone());
+        let read = shared.clone();
+        let store = self.store().clone();
         let (gaps, contents) =
             blocking(move || read.survey(&store).map(|it| (read.errors_at_gaps(&it), it))).await?;
         for error in gaps {
@@ -101,7 +102,8 @@ impl SharedPartition {
     /// # Errors
     /// `Unavailable` while the log is being opened, `NotPossible` if it takes records, and otherwise if it cannot be read.
     pub fn survey(&self, store: &Store) -> Result<LogContents, RequestError> {
-        let (state, reader) = (self.state(), self.reader());
+        let state = self.state();
+        let reader = self.reader();
         let is_marked = matches!(
             *state,
             PartitionState::Repairing { .. } | PartitionState::Corrupt { .. } | PartitionState::Lost { .. }

@@ -87,7 +87,8 @@ mod tests {
         let (sender, receiver) = channel();
         let (report, reports) = mpsc::channel();
         for number in 0..3 {
-            let (queue, report) = (Arc::clone(&receiver), report.clone());
+            let queue = Arc::clone(&receiver);
+            let report = report.clone();
             thread::spawn(move || {
                 // The first `park` then returns at once, as after a spurious wake-up.
                 thread::current().unpark();

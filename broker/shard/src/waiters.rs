@@ -170,7 +170,8 @@ mod tests {
         let mut waiters = Waiters::default();
         for offset in 0..count {
             let permit = account.try_reserve(1).expect("there is room").into();
-            let (base_offset, log_start) = (Offset(offset), Offset::ZERO);
+            let base_offset = Offset(offset);
+            let log_start = Offset::ZERO;
             let ack = Ack {
                 base_offset,
                 append_time: Timestamp(0),
@@ -191,7 +192,8 @@ mod tests {
             );
         }
         let mut at = |high_watermark, leader| {
-            let (high_watermark, leader) = (Offset(high_watermark), Offset(leader));
+            let high_watermark = Offset(high_watermark);
+            let leader = Offset(leader);
             waiters.send_due_replies(SafeOffsets { high_watermark, leader, log_start: Offset::ZERO }, |_| 1);
             (replies.len(), budget.used() as u64)
         };

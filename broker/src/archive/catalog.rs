@@ -130,7 +130,8 @@ impl CatalogWriter {
         if image.archived_topics().flat_map(|topic| topic.partition_ids()).any(is_behind) {
             return Err("the bucket lacks the last cut, so the catalog waits for a new one".to_owned());
         }
-        let (cuts, cut_time) = (risen_cuts(&image, &next), next.cut.as_ref().map(|cut| cut.time));
+        let cuts = risen_cuts(&image, &next);
+        let cut_time = next.cut.as_ref().map(|cut| cut.time);
         if let Some(stored) = &self.stored {
             (next.index, next.written_at) = (stored.index, stored.written_at);
         }

@@ -25,9 +25,11 @@ const SAMPLED_MANIFESTS: usize = 3;
 impl Archive {
     /// Can be repeated, which also replaces a marker that was removed.
     pub(crate) async fn enable(&self) -> Result<()> {
-        let (bucket, probe) = (self.unguarded_bucket()?, u64::from_le_bytes(random()));
+        let bucket = self.unguarded_bucket()?;
+        let probe = u64::from_le_bytes(random());
         self.check_same_bucket(bucket).await?;
-        let (name, marker) = (names::probe(&self.cluster_id, probe), names::marker(&self.cluster_id));
+        let name = names::probe(&self.cluster_id, probe);
+        let marker = names::marker(&self.cluster_id);
         let content = vec![Bytes::from(self.cluster_id.to_string())];
         self.attempt(bucket.put(&name, content.clone())).await?;
         let brokers = Vec::from_iter(self.cluster.metadata.image().brokers().map(|broker| broker.id));
@@ -86,7 +88,8 @@ impl Archive {
     }
 
     async fn probe(&self, probe: u64) -> Result<()> {
-        let (bucket, name) = (self.unguarded_bucket()?, names::probe(&self.cluster_id, probe));
+        let bucket = self.unguarded_bucket()?;
+        let name = names::probe(&self.cluster_id, probe);
         let why = "it lacks an object that another broker has just written; all brokers need the same bucket, or one shared directory";
         let content = self.find(bucket, &name).await?.ok_or_else(|| self.unusable(why))?;
         self.attempt(bucket.put(&name, vec![content])).await

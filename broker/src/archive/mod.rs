@@ -93,7 +93,8 @@ pub(crate) fn start(options: ArchiveOptions<'_>, stopping: &Stopping) -> Arc<Arc
     quire_base::threads::spawn_task("archive-upload", uploader::run(archive.clone(), stopping.clone()));
     status::start(&archive, stopping.clone());
     cuts::start(&archive, stopping);
-    let (reader, mut stopping) = (archive.reader.clone(), stopping.clone());
+    let reader = archive.reader.clone();
+    let mut stopping = stopping.clone();
     spawn(async move {
         tokio::select! {
             () = stopping.wait_for_stop() => reader.stop(),

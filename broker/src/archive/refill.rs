@@ -17,13 +17,16 @@ const RESPONSES_MAX: usize = 4;
 
 /// Serves the shards' requests until the broker stops.
 pub(super) async fn run(archive: Arc<Archive>, mut stopping: Stopping) {
-    let (router, memory) = (archive.partitions.router(), Arc::new(Semaphore::new(RESPONSES_MAX)));
-    let (mut downloads, mut last_errors) = (JoinSet::new(), BTreeMap::new());
+    let router = archive.partitions.router();
+    let memory = Arc::new(Semaphore::new(RESPONSES_MAX));
+    let mut downloads = JoinSet::new();
+    let mut last_errors = BTreeMap::new();
     loop {
         tokio::select! {
             () = stopping.wait_for_stop() => return,
             Some(request) = archive.partitions.next_refill() => {
-                let (bucket, memory) = (archive.bucket.clone(), memory.clone());
+                let bucket = archive.bucket.clone();
+                let memory = memory.clone();
                 downloads.spawn(async move { (download(bucket, memory, &request).await, request) });
             }
             Some(Ok((result, request))) = downloads.join_next() => {

@@ -216,7 +216,8 @@ impl BrokerReports {
 impl ArchiveSummary {
     /// A finding names neither a topic nor the bucket, because users who are not administrators can read it.
     fn finding(&self, broker: BrokerId) -> Option<Finding> {
-        let (is_late, lag) = (self.overdue >= LATE_AFTER, self.lag_records);
+        let is_late = self.overdue >= LATE_AFTER;
+        let lag = self.lag_records;
         let causes = String::from_iter(
             self.blocked.iter().map(|(cause, count)| format!("; {cause}: {count} of its partitions")),
         );

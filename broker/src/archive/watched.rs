@@ -180,7 +180,8 @@ mod tests {
 
     #[test]
     fn reads_do_not_hide_that_writes_fail() {
-        let (now, denied) = (Instant::now(), BucketError::new(BucketErrorKind::Denied, "read-only"));
+        let now = Instant::now();
+        let denied = BucketError::new(BucketErrorKind::Denied, "read-only");
         for (operation, at, failure) in
             [("get", now, Some("read-only")), ("put", now, None), ("get", now + FAILURE_TIME, None)]
         {

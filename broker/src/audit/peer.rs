@@ -13,7 +13,8 @@ use crate::peers::{failure, request_kind};
 
 /// Sends a batch to the topic's leader, which may be this broker. Returns once it is committed. After an error it may still be.
 pub(super) async fn send_to_leader(cluster: &ClusterView, batch: Bytes) -> Result<()> {
-    let (id, request) = (audit_partition(&cluster.metadata)?, request::Body::Audit(AuditRequest { batch }));
+    let id = audit_partition(&cluster.metadata)?;
+    let request = request::Body::Audit(AuditRequest { batch });
     call_leader(&cluster.metadata, id, |leader, time_max| cluster.peers.call(leader, request, time_max)).await
 }
 

@@ -82,7 +82,8 @@ impl Drop for AuditWriter {
 impl Producer {
     async fn run(mut self, log: AuditLog) {
         while let Some(records) = log.next_batch().await {
-            let (started, mut delay) = (Instant::now(), BACKOFF.first);
+            let started = Instant::now();
+            let mut delay = BACKOFF.first;
             while let Err(error) = self.write(&records).await {
                 if started.elapsed() > WARN_AFTER && self.warnings.try_log().is_some() {
                     tracing::warn!(%error, "audit records wait in memory, because the topic __quire_audit cannot be written");
@@ -180,7 +181,8 @@ mod tests {
             };
             2
         ];
-        let (cluster, ids) = (context.cluster.clone(), context.features.producer_ids.clone());
+        let cluster = context.cluster.clone();
+        let ids = context.features.producer_ids.clone();
         let mut producer = Producer { cluster, ids, next: None, warnings: LogThrottle::default() };
         producer.write(&records).await?;
         let before_lost_response = producer.next;

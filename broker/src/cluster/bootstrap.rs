@@ -57,7 +57,8 @@ pub(crate) async fn open_data_directory(
 ) -> Result<DataDirectory, BootstrapError> {
     let dir = settings.broker.data_dir.clone();
     let locked = {
-        let (disk, dir) = (Arc::clone(&disk), dir.clone());
+        let disk = Arc::clone(&disk);
+        let dir = dir.clone();
         blocking(move || LockedDirectory::open(&*disk, &dir)).await?
     };
     let peer_port = PeerPort { disk: Arc::clone(&disk), dir: dir.clone() };
@@ -179,7 +180,9 @@ async fn found_cluster(
     peer_port: Option<PeerPort>,
 ) -> Result<BrokerIdentity, BootstrapError> {
     let identity = BrokerIdentity::generate();
-    let (tls_dir, broker, dir) = (crate::tls::tls_dir(dir), identity.broker, dir.to_owned());
+    let tls_dir = crate::tls::tls_dir(dir);
+    let broker = identity.broker;
+    let dir = dir.to_owned();
     let certified =
         blocking(move || member::create_for_founder(&tls_dir, broker, &names, ExistingAuthority::Unused));
     let formatted = blocking(move || {

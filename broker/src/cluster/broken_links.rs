@@ -18,7 +18,8 @@ pub(super) async fn report_broken_links(view: ClusterView) {
     let mut streaks = FailureStreaks::default();
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let (image, mut failing) = (view.metadata.image(), view.peers.unreachable_brokers());
+        let image = view.metadata.image();
+        let mut failing = view.peers.unreachable_brokers();
         // Without a controller the metadata is stale, and another finding reports that.
         let is_current = !view.has_lost_controller();
         failing.retain(|other, _| {

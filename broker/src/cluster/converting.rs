@@ -35,7 +35,8 @@ impl DirectoryConverter {
         let address = peer_port.pick_free().map_err(failed)?;
         let member =
             raft::Member { broker: identity.broker, host: address.ip().to_string(), port: address.port() };
-        let (metadata, topics) = (dir.join("metadata"), dir.join("topics"));
+        let metadata = dir.join("metadata");
+        let topics = dir.join("topics");
         let old =
             standalone::convert(&peer_port.disk, &metadata, &topics, bootstrap::random_node_id(), member)?;
         let epoch = old.image.broker(identity.broker).map_or(0, |known| known.epoch);
@@ -112,7 +113,8 @@ mod tests {
             parents.iter().for_each(|parent| original.sync_dir(parent).expect("it syncs"));
             let before = BrokerIdentity::peek(&original, dir).expect("it has one");
             assert_eq!(before.membership, Membership::Alone);
-            let (mut operations, mut authority) = (0, None);
+            let mut operations = 0;
+            let mut authority = None;
             loop {
                 let disk = original.fork(operations);
                 disk.inject(Fault::StopsAfter { operations });

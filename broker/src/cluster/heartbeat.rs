@@ -150,7 +150,8 @@ pub(super) async fn run(heartbeats: Heartbeats, handle: HeartbeatHandle) {
         return;
     }
     let mut schedule = HeartbeatSchedule::new(now(), heartbeats.interval, heartbeats.session);
-    let (mut has_expired, mut write_blocker) = (false, None);
+    let mut has_expired = false;
+    let mut write_blocker = None;
     loop {
         let due = schedule.deadline().expect("none is under way here");
         tokio::select! {
@@ -246,7 +247,8 @@ impl Heartbeats {
         let Some(epoch) = *self.registration.borrow() else { return Outcome::Lost };
         let quorum = self.metadata.quorum();
         let Some((_, controller)) = quorum.leader else { return Outcome::NotController };
-        let (shown, lease_end) = (self.clock.now(), self.lease_end());
+        let shown = self.clock.now();
+        let lease_end = self.lease_end();
         let beat = HeartbeatRequest {
             broker_epoch: epoch,
             applied: quorum.applied,
@@ -280,7 +282,8 @@ impl Heartbeats {
             None => self.entries_of_older_controller(controller, response_timeout, handle).await,
         };
         if let Some(entries) = entries {
-            let (applied, grant) = (*self.metadata.applied().borrow(), Grant { until: lease_end, entries });
+            let applied = *self.metadata.applied().borrow();
+            let grant = Grant { until: lease_end, entries };
             let mut lease = handle.shared.lease.write().expect("the lock is not poisoned");
             lease.extend(Instant::now(), applied, grant);
         }
@@ -292,7 +295,8 @@ impl Heartbeats {
     /// A controller that is cut off accepts its own heartbeats for a while. Its successor counts the session from their last contact, and
     /// can fence it as soon as it is elected.
     fn lease_end(&self) -> Instant {
-        let (now, timing) = (Instant::now(), self.metadata.timing());
+        let now = Instant::now();
+        let timing = self.metadata.timing();
         let until_replaced = self.session.max(timing.election_max + timing.election_min);
         let silent_for = self.metadata.quorum_silent_for().unwrap_or_default();
         now + self.session.min(until_replaced.saturating_sub(silent_for))

@@ -207,7 +207,8 @@ impl Cluster {
     }
 
     pub(crate) fn is_only_broker(&self, broker: BrokerId) -> bool {
-        let (image, quorum) = (self.metadata.image(), self.metadata.quorum());
+        let image = self.metadata.image();
+        let quorum = self.metadata.quorum();
         // A founder that returns as a new node replays the entries from when its old node was the only voter.
         let is_only_voter = quorum.voters.into_iter().eq([(self.metadata.node_id(), broker)]);
         is_only_voter && image.brokers().all(|known| known.id == broker)
@@ -269,7 +270,8 @@ impl Cluster {
             .collect();
         let mut wait_log = WaitLogger::new("the cluster does not answer yet");
         loop {
-            let (metadata, seeds) = (self.metadata.clone(), members.clone());
+            let metadata = self.metadata.clone();
+            let seeds = members.clone();
             let asked = self
                 .control
                 .handle()
@@ -290,7 +292,8 @@ impl Cluster {
         partitions: &Partitions,
         session: Duration,
     ) -> Result<u64, ClusterError> {
-        let (id, duplicate_timeout) = (broker.broker, registration::duplicate_id_timeout(session));
+        let id = broker.broker;
+        let duplicate_timeout = registration::duplicate_id_timeout(session);
         self.heartbeat.set_disk_health(Arc::clone(partitions.health()));
         broker.is_alone = self.is_only_broker(id);
         let epoch = tokio::select! {
@@ -342,7 +345,8 @@ async fn open_peers(options: &ClusterOptions<'_>, control: &Handle) -> Result<Pe
     };
     let port = PeerPort { disk: Arc::clone(disk), dir: settings.broker.data_dir.clone() };
     let failed = |source| ClusterError::File { path: settings.broker.data_dir.clone(), source };
-    let (kept, chosen) = (port.clone(), settings.network.clone());
+    let kept = port.clone();
+    let chosen = settings.network.clone();
     let mut listen = blocking(move || kept.address(&chosen)).await.map_err(failed)?;
     let mut attempts_left = if listen == settings.network.peer_listen { 0 } else { PORT_ATTEMPTS_MAX };
     loop {
@@ -369,7 +373,8 @@ async fn open_metadata_log(
     let ClusterOptions { settings, disk, clock, identity, .. } = options;
     let advertised = peer_address(settings, peers.address());
     let open = || {
-        let (host, port) = (advertised.host.clone(), advertised.port);
+        let host = advertised.host.clone();
+        let port = advertised.port;
         let opening = RaftMetadata::open(RaftMetadataOptions {
             disk: Arc::clone(disk),
             dir: settings.broker.data_dir.join("metadata"),
@@ -385,15 +390,18 @@ async fn open_metadata_log(
         await_task(control.spawn(opening))
     };
     {
-        let (disk, dir) = (Arc::clone(disk), settings.broker.data_dir.clone());
+        let disk = Arc::clone(disk);
+        let dir = settings.broker.data_dir.clone();
         blocking(move || bootstrap::finish_node_replacement(disk, &dir)).await?;
     }
     let mut metadata = open().await?;
     // The node is not reachable yet, so it cannot vote before it knows whether it lost earlier votes.
     let check = {
-        let (peers, metadata, at) = (peers.clone(), metadata.clone(), advertised.clone());
-        let (broker, duplicate_timeout) =
-            (identity.broker, registration::duplicate_id_timeout(settings.cluster.session));
+        let peers = peers.clone();
+        let metadata = metadata.clone();
+        let at = advertised.clone();
+        let broker = identity.broker;
+        let duplicate_timeout = registration::duplicate_id_timeout(settings.cluster.session);
         let asking = async move {
             metadata.allow_candidacy(false);
             let check =
@@ -413,8 +421,9 @@ async fn open_metadata_log(
         let closing = metadata.clone();
         // The log is about to be deleted, so an error does not matter.
         drop(await_task(control.spawn(async move { closing.close().await })).await);
-        let (disk, dir, stored_epoch) =
-            (Arc::clone(disk), settings.broker.data_dir.clone(), stored_epoch.clone());
+        let disk = Arc::clone(disk);
+        let dir = settings.broker.data_dir.clone();
+        let stored_epoch = stored_epoch.clone();
         blocking(move || bootstrap::start_node_replacement(disk, &dir, seeds, &stored_epoch)).await?;
         metadata = open().await?;
     }

@@ -128,7 +128,8 @@ impl Registration {
         heartbeat: HeartbeatHandle,
         suspects: impl Fn() -> BoxFuture<'static, Vec<TopicPartition>> + Send,
     ) {
-        let (mut pause, mut lost_at) = (BACKOFF.first, None::<Instant>);
+        let mut pause = BACKOFF.first;
+        let mut lost_at = None::<Instant>;
         loop {
             heartbeat.wait_for_stale_epoch(&self.epoch).await;
             if heartbeat.is_removed() {
@@ -228,7 +229,8 @@ mod tests {
     /// Regression: a broker that ran out of file descriptors led and followed nothing until it was restarted.
     #[tokio::test]
     async fn a_broker_that_cannot_read_its_epoch_for_a_moment_registers_again() {
-        let (metadata, disk) = (SharedMetadata::new(), SimDisk::new(1));
+        let metadata = SharedMetadata::new();
+        let disk = SimDisk::new(1);
         let registration = test_registration(&metadata, &disk);
         let mine = test_broker(0, 2);
         let lost = registration.register(mine.clone(), TIMEOUT).await.expect("registered");
@@ -253,7 +255,8 @@ mod tests {
     /// Regression: a broker restored from a backup became leader, and followers dropped acknowledged records.
     #[tokio::test]
     async fn an_older_copy_of_a_directory_is_recognized_by_the_epoch_in_it() {
-        let (metadata, disk) = (SharedMetadata::new(), SimDisk::new(1));
+        let metadata = SharedMetadata::new();
+        let disk = SimDisk::new(1);
         let serve = async |disk: &SimDisk, incarnation| {
             let epoch = test_registration(&metadata, disk)
                 .register(test_broker(0, incarnation), TIMEOUT)
@@ -284,7 +287,8 @@ mod tests {
     /// Regression: a dead process's request came after its successor served; intact replicas became suspect.
     #[tokio::test]
     async fn late_registration_request_is_rejected() {
-        let (metadata, disk) = (SharedMetadata::new(), SimDisk::new(1));
+        let metadata = SharedMetadata::new();
+        let disk = SimDisk::new(1);
         for incarnation in [1, 2] {
             test_registration(&metadata, &disk)
                 .register(test_broker(0, incarnation), TIMEOUT)

@@ -52,7 +52,8 @@ impl Cluster {
 
     /// Returns once the session has been expired for two election timeouts.
     async fn wait_for_controller_loss(&self) {
-        let (election, has_session) = (self.metadata.timing().election_max, self.watch_session());
+        let election = self.metadata.timing().election_max;
+        let has_session = self.watch_session();
         let mut last_seen = Instant::now();
         while last_seen.elapsed() < 2 * election {
             sleep(election / 4).await;

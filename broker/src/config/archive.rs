@@ -104,7 +104,8 @@ impl ArchiveConfig {
                 "archive.region or AWS_REGION is {region:?}: expected a name such as eu-west-1"
             ));
         }
-        let (credentials, authorities) = (self.credentials(environment)?, self.authorities()?);
+        let credentials = self.credentials(environment)?;
+        let authorities = self.authorities()?;
         let options = S3Options {
             bucket: bucket.to_owned(),
             prefix: prefix.to_owned(),

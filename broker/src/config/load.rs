@@ -165,16 +165,18 @@ fn reject_unknown(tree: &DeTable<'_>, known: &Table, text: &str, origin: &str) -
     if let Some((key, _)) =
         given_sources(tree).into_iter().flatten().find(|(_, body)| !body.get_ref().is_table())
     {
-        let (place, option) = (format_location(origin, text, key.span().start), key.get_ref());
-        let (name, nearest) =
-            (format!("mirror.sources.{option}"), Some(format!("mirror.sources.NAME.{option}")));
+        let place = format_location(origin, text, key.span().start);
+        let option = key.get_ref();
+        let name = format!("mirror.sources.{option}");
+        let nearest = Some(format!("mirror.sources.NAME.{option}"));
         return Err(ConfigError::Unknown { place, name, nearest });
     }
     for (section, given, options) in given_sections(tree, known) {
         let unknown = given.iter().find(|(key, _)| !options.contains_key(key.get_ref().as_ref()));
         let Some((key, value)) = unknown else { continue };
         let option: &str = key.get_ref();
-        let (place, name) = (format_location(origin, text, key.span().start), format!("{section}.{option}"));
+        let place = format_location(origin, text, key.span().start);
+        let name = format!("{section}.{option}");
         let instead = match section.as_str() {
             "mirror" => Some("sources.NAME".to_owned()),
             _ if options.contains_key(&format!("{option}_file")) => Some(format!("{option}_file")),

@@ -79,10 +79,8 @@ impl SourceSettings {
 impl Mirror {
     pub(super) fn check(self) -> Result<BTreeMap<String, SourceSettings>, ConfigError> {
         let checked = self.sources.into_iter().map(|(name, source)| {
-            let (is_allowed, max) = (
-                |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_'),
-                limits::SOURCE_NAME_BYTES_MAX,
-            );
+            let is_allowed = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_');
+            let max = limits::SOURCE_NAME_BYTES_MAX;
             if !(1..=max).contains(&name.len()) || !name.bytes().all(is_allowed) {
                 let expected = format!("a name of up to {max} lower-case letters, digits, \"-\" and \"_\"");
                 return Err(invalid_value("mirror.sources", &name, expected));

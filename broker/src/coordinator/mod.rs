@@ -111,7 +111,8 @@ impl Coordinators {
                 timeout(limits::GROUP_LIST_TIME_MAX, messages.send(principal, request.clone())).await;
             result.ok().and_then(Result::ok).ok_or(id.partition)
         });
-        let (mut responses, mut unavailable) = (Vec::new(), Vec::new());
+        let mut responses = Vec::new();
+        let mut unavailable = Vec::new();
         for result in join_all(queries).await {
             match result {
                 Ok(response) => responses.push(response),

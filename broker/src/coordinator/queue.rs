@@ -56,7 +56,8 @@ impl<M: HostedCoordinator> Queue<M> {
             None => None,
         };
         let (sender, response) = oneshot::channel();
-        let (time_max, responder) = (M::timeout(&request), Responder { sender, _slots: slots });
+        let time_max = M::timeout(&request);
+        let responder = Responder { sender, _slots: slots };
         self.messages.try_send(Message::Request { request, responder }).map_err(|refused| match refused {
             TrySendError::Full(_) => Rejection::Busy,
             // The coordinator is restarting.

@@ -111,7 +111,8 @@ impl<M: HostedCoordinator> Runner<M> {
     /// Waits until the log is open and the wall clock has been checked, because offsets expire by their
     /// commit time. Rejects requests meanwhile.
     async fn wait_until_open(&mut self, partitions: &Partitions) -> Option<PartitionHandle> {
-        let (id, clock) = (self.id, self.clock.clone());
+        let id = self.id;
+        let clock = self.clock.clone();
         let opened = async {
             clock.wait_for_skew_check().await;
             partitions.wait_replica_open(id).await

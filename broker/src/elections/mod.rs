@@ -68,7 +68,8 @@ impl Survey {
 
     /// Returns the plan's request. The controller rejects it if the partition had a leader since the survey.
     pub(crate) fn election_request(&self) -> Option<Request> {
-        let (partition, leader_epoch) = (self.partition, self.leader_epoch);
+        let partition = self.partition;
+        let leader_epoch = self.leader_epoch;
         Some(Request::ElectReplica { partition, leader: self.plan.as_ref()?.leader, leader_epoch })
     }
 }
@@ -175,8 +176,8 @@ impl LocalSurveys {
         surveys
             .retain(|key, (survey, used_at)| is_current(key) && is_reusable(survey.peek(), now - *used_at));
         let start = || {
-            let (readers, is_led) =
-                (Arc::clone(&self.readers), image.partition(key.0).is_some_and(|it| is_led_replicated(it)));
+            let readers = Arc::clone(&self.readers);
+            let is_led = image.partition(key.0).is_some_and(|it| is_led_replicated(it));
             let read = async move {
                 let _turn = readers.acquire().await;
                 partitions.scan_intact_records(key.0, is_led).await
@@ -220,7 +221,8 @@ async fn run_unclean_elections(cluster: ClusterView) {
     let mut images = cluster.metadata.changes();
     let mut pending: HashMap<TopicPartition, ElectionWait> = HashMap::new();
     loop {
-        let (image, now) = (images.borrow_and_update().clone(), Instant::now());
+        let image = images.borrow_and_update().clone();
+        let now = Instant::now();
         let wait = |id| {
             let replicas = image.partition(id).into_iter().flat_map(|partition| &partition.replicas);
             let active = replicas.filter(|id| image.is_active(**id)).count();
@@ -272,7 +274,8 @@ mod tests {
     /// Regression: a dry-run survey decided an election days later, after the chosen replica lost more data.
     #[test]
     fn a_finished_survey_expires_and_a_running_one_does_not() {
-        let (read, failed) = (Ok(LogContents::default()), Err(RequestError::unavailable("opening")));
+        let read = Ok(LogContents::default());
+        let failed = Err(RequestError::unavailable("opening"));
         assert!(is_reusable(Some(&read), RESPONSE_TIME_MAX) && !is_reusable(Some(&read), SURVEY_IDLE_MAX));
         assert!(is_reusable(None, SURVEY_IDLE_MAX) && !is_reusable(Some(&failed), Duration::ZERO));
     }
@@ -280,7 +283,8 @@ mod tests {
     #[test]
     fn the_wait_starts_again_when_a_broker_returns() {
         let start = Instant::now();
-        let (first, later) = (ElectionWait::next(None, 2, start), start + OFFLINE_REPLICA_WAIT);
+        let first = ElectionWait::next(None, 2, start);
+        let later = start + OFFLINE_REPLICA_WAIT;
         let since = |active_replicas| ElectionWait::next(Some(&first), active_replicas, later).since;
         assert_eq!([since(1), since(2), since(3)], [start, start, later]);
     }

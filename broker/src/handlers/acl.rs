@@ -156,7 +156,8 @@ fn check_supported(caller: &Caller) -> Result<()> {
 
 /// Proposes a change in slices. Returns `false` if it only removes permissions that do not exist.
 async fn propose(caller: &Caller, change: AclChange) -> Result<bool> {
-    let (total, mut done) = (change.count(), 0);
+    let total = change.count();
+    let mut done = 0;
     for slice in change.into_slices(limits::ACCESS_ITEMS_AT_ONCE) {
         match propose_slice(caller, &slice).await {
             Ok(()) => done += slice.count(),

@@ -26,7 +26,8 @@ pub(crate) struct AuthorityStatus {
 
 pub(crate) fn describe(caller: &Caller) -> Result<AuthorityStatus, RequestError> {
     access::authorize(caller, Operation::Describe, Resource::Cluster)?;
-    let (image, certificates) = (caller.image(), &caller.context.features.certificates);
+    let image = caller.image();
+    let certificates = &caller.context.features.certificates;
     let authorities = certificates.authorities()?;
     let started_at =
         image.logins().rotation().filter(|rotation| !rotation.is_switched).map(|rotation| rotation.since);

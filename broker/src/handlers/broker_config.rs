@@ -47,7 +47,8 @@ pub(crate) async fn alter(caller: &Caller, alter: AlterBrokerConfig) -> Result<(
     // A cluster with an older broker has no throttle to remove, and its controller may not know the request.
     let may_remove = !throttles.unset.is_empty() && context.metadata.supports(Feature::Throttles);
     if may_remove || !throttles.set.is_empty() {
-        let (broker, set) = (throttles.broker.map(|id| id.0), throttles.set.clone());
+        let broker = throttles.broker.map(|id| id.0);
+        let set = throttles.set.clone();
         topics::propose(caller, Request::ChangeThrottles(throttles)).await?;
         tracing::info!(broker, ?set, by = caller.principal, "replication throttles changed");
     }

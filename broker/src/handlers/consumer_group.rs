@@ -133,7 +133,8 @@ pub(crate) async fn heartbeat(
         let is_share = heartbeat.kind == MemberKind::Share;
         enable_feature(caller, if is_share { Feature::ShareGroups } else { Feature::ConsumerGroups }).await?;
     }
-    let (is_matched, principal) = (heartbeat.pattern.is_some(), Arc::clone(&heartbeat.principal));
+    let is_matched = heartbeat.pattern.is_some();
+    let principal = Arc::clone(&heartbeat.principal);
     let Response::Heartbeat(mut response) = group.send_raw(Request::Heartbeat(heartbeat)).await? else {
         return Ok(None);
     };
@@ -193,7 +194,9 @@ async fn match_pattern(caller: &Caller, source: &Arc<str>) -> Result<PatternMatc
         return Ok(state.matches);
     }
     let permit = caller.context.memory.pattern_matchers.open_account(&caller.principal).reserve(1).await;
-    let (image, principal, host) = (caller.image(), caller.principal.clone(), Some(caller.host));
+    let image = caller.image();
+    let principal = caller.principal.clone();
+    let host = Some(caller.host);
     let mut state = caller.matches.get(&image, source).unwrap_or_default();
     state.matches.source = Arc::clone(source);
     let matching = spawn_blocking(move || {
@@ -218,7 +221,8 @@ mod tests {
 
     #[test]
     fn matches_are_cached_for_one_pattern_and_version_of_the_permissions() {
-        let (cache, image) = (MatchCache::default(), Image::default());
+        let cache = MatchCache::default();
+        let image = Image::default();
         cache.put(&image, &matches_of_a(["ab"]));
         assert_eq!(cache.get(&image.clone(), "a.*").map(|state| state.matches), Some(matches_of_a(["ab"])));
         assert!(cache.get(&image, "b.*").is_none());

@@ -90,7 +90,8 @@ impl Context {
 
 impl MemoryBudgets {
     pub(crate) fn new(settings: &Settings) -> MemoryBudgets {
-        let (produce, cold_read) = (settings.memory.produce_bytes, settings.memory.cold_read_bytes);
+        let produce = settings.memory.produce_bytes;
+        let cold_read = settings.memory.cold_read_bytes;
         // The largest batch must fit, or it could never be received.
         let produce_share = (produce / limits::PRODUCE_MEMORY_SHARES).max(limits::BATCH_BYTES_MAX);
         let budgets = settings.memory;

@@ -18,7 +18,8 @@ pub(super) fn hole_findings(
 ) -> Vec<Finding> {
     let mut delayed = replicas.iter().filter(|(_, holes)| holes.is_delayed);
     let named = delayed.by_ref().take(NAMED_MAX).filter_map(|(id, holes)| {
-        let (topic, partition) = (&image.topic(id.topic)?.name, id.partition);
+        let topic = &image.topic(id.topic)?.name;
+        let partition = id.partition;
         Some(Finding {
             summary: format!("{topic}-{partition} has damaged records on broker {broker}"),
             detail: format!("{}; {}", describe_offsets(holes), advise_on_holes(holes, topic, partition.0)),

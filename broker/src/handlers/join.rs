@@ -18,7 +18,8 @@ use crate::tls::signer::SignError;
 use crate::tls::token::JoinToken;
 
 pub(crate) async fn create_token(caller: &Caller, age: Duration) -> Result<JoinToken, RequestError> {
-    let (context, principal) = (&caller.context, &caller.principal);
+    let context = &caller.context;
+    let principal = &caller.principal;
     let change = PendingChange::begin(caller, || {
         Event::change("token.create").with_detail("valid_seconds", age.as_secs())
     });

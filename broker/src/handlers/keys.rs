@@ -44,7 +44,8 @@ pub(crate) struct KeyPage {
 pub(crate) async fn read_key(caller: &Caller, query: KeyQuery) -> Result<KeyPage, RequestError> {
     access::check_partition(caller, Operation::Read, query.partition)?;
     if query.key.len() > limits::LOOKUP_KEY_BYTES_MAX {
-        let (length, limit) = (query.key.len(), limits::LOOKUP_KEY_BYTES_MAX);
+        let length = query.key.len();
+        let limit = limits::LOOKUP_KEY_BYTES_MAX;
         return Err(RequestError::invalid(format!("a key of {length} bytes exceeds the limit of {limit}")));
     }
     let handle = caller.context.partitions.leader_replica(query.partition)?;
@@ -190,7 +191,8 @@ mod tests {
         let end = std::cell::Cell::new(Offset(5));
         let look_up_below = |below: Offset| {
             end.set(Offset(9));
-            let (offset, timestamp) = (Offset(8), Timestamp(0));
+            let offset = Offset(8);
+            let timestamp = Timestamp(0);
             let record = RecordView { offset, timestamp, key: None, value: None, headers: Vec::new() };
             Ok(KeyRecords { records: Vec::from_iter((offset < below).then_some(record)), next: None })
         };

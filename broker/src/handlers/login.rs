@@ -220,7 +220,8 @@ impl Login {
     pub(crate) async fn renew_certificate(&mut self, context: &Context) -> Result<Option<SignedCert>> {
         let Credential::Cluster(certificate) = &self.proof else { return Ok(None) };
         let Some(key) = PublicKey::from_bytes(&certificate.public_key) else { return Ok(None) };
-        let (image, now) = (context.metadata.image(), authority::now());
+        let image = context.metadata.image();
+        let now = authority::now();
         // Other brokers would reject a certificate until they have the new certificate authority.
         let is_spreading = image.logins().rotation().is_some_and(|rotation| {
             (0..PROPAGATION_TIME.as_millis() as i64).contains(&(now.0 - rotation.since.0))
@@ -267,8 +268,8 @@ impl Login {
     /// Proposes the change in the background: it only informs operators, and a login must not need a quorum.
     fn update_user(&self, context: &Context, change: UserChange) {
         let key = (self.principal.clone(), change == UserChange::Seen);
-        let (updates, metadata) =
-            (Arc::clone(&context.features.logins.user_updates), Arc::downgrade(&context.metadata));
+        let updates = Arc::clone(&context.features.logins.user_updates);
+        let metadata = Arc::downgrade(&context.metadata);
         if updates.pending.lock().expect("the lock is not poisoned").insert(key.clone()) {
             spawn(async move {
                 let _permit = updates.proposals.acquire().await;

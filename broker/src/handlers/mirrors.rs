@@ -45,9 +45,11 @@ pub(crate) async fn start(
     access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     check_names(&request.topics)?;
     topics::decide_on_copy(&caller.context, Request::enable_feature(Feature::Mirrors))?;
-    let (admin, began) = (&caller.context.features.mirrors, Instant::now());
+    let admin = &caller.context.features.mirrors;
+    let began = Instant::now();
     let metadata = admin.select_source_topics(&request).await?;
-    let (names, mut started) = (Vec::from_iter(metadata.topics.keys().cloned()), Vec::new());
+    let names = Vec::from_iter(metadata.topics.keys().cloned());
+    let mut started = Vec::new();
     for names in names.chunks(STARTS_AT_ONCE) {
         let plans = admin.plan_starts(&request, &metadata, names).await?;
         for result in
@@ -88,7 +90,8 @@ pub(crate) async fn promote(
     is_forced: bool,
 ) -> Result<PromotionPlan> {
     access::authorize(caller, Operation::Alter, Resource::Cluster)?;
-    let (admin, topics) = (&caller.context.features.mirrors, select(caller, selection, "")?);
+    let admin = &caller.context.features.mirrors;
+    let topics = select(caller, selection, "")?;
     if topics.is_empty() {
         return Err(RequestError::new(
             ErrorCode::NotPossible,
@@ -118,7 +121,8 @@ pub(crate) async fn promote(
 /// Fails while the topic is a mirror that has not been promoted.
 pub(super) fn check_writable(topic: &Topic) -> Result<()> {
     let Some(mirror) = topic.active_mirror() else { return Ok(()) };
-    let (name, source) = (&topic.name, &mirror.source);
+    let name = &topic.name;
+    let source = &mirror.source;
     Err(match mirror.state {
         MirrorState::Copying => RequestError::new(
             ErrorCode::NotPossible,
@@ -172,7 +176,8 @@ async fn start_topic(
 /// Returns the selected mirrors from the name `first` on, promoted ones included. Administrators see all, because they promote them.
 fn select(caller: &Caller, selection: &TopicSelection, first: &str) -> Result<Vec<Arc<Topic>>> {
     check_names(selection)?;
-    let (image, sees_all) = (caller.image(), is_administrator(caller));
+    let image = caller.image();
+    let sees_all = is_administrator(caller);
     let find = |name: &String| {
         if !sees_all {
             access::authorize(caller, Operation::Describe, Resource::Topic(name))?;

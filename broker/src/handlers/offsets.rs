@@ -126,8 +126,10 @@ impl<P> AuthorizedPartition<'_, P> {
         if let Some(log) = archived::open(self.caller, &self.handle) {
             latest = latest.max(Box::pin(archived::max_timestamp(&log)).await?);
         }
-        let (mut low, mut high) = (0, latest.map_or(-1, |latest| latest.0));
-        let (mut sought, mut best) = (high, None);
+        let mut low = 0;
+        let mut high = latest.map_or(-1, |latest| latest.0);
+        let mut sought = high;
+        let mut best = None;
         while low <= high {
             match self.offset_for_time(sought, isolation).await? {
                 Some(found) if found.timestamp.0 >= high => return Ok(Some(found)),
@@ -174,7 +176,8 @@ impl From<RequestError> for ListedOffset {
 
 /// Runs the lookups of one request, several at once, because each may take round trips to the bucket. Keeps their order.
 pub(crate) async fn look_up_all<T, F: Future>(requests: Vec<T>, look_up: impl Fn(T) -> F) -> Vec<F::Output> {
-    let (mut results, mut rest) = (Vec::with_capacity(requests.len()), requests.into_iter());
+    let mut results = Vec::with_capacity(requests.len());
+    let mut rest = requests.into_iter();
     while !rest.as_slice().is_empty() {
         let running = join_all(rest.by_ref().take(CONCURRENT_LOOKUPS).map(&look_up));
         results.extend(running.await);
@@ -201,7 +204,8 @@ async fn find_offset(
     if at != OffsetSpec::Beginning {
         check_end_current(caller, partition)?;
     }
-    let (log_start, end) = (partition.log_start(), readable_end(partition, isolation));
+    let log_start = partition.log_start();
+    let end = readable_end(partition, isolation);
     let offset = match at {
         OffsetSpec::Beginning => log_start,
         OffsetSpec::End => end,
@@ -250,7 +254,8 @@ pub(super) fn check_end_current(caller: &Caller, partition: &PartitionHandle) ->
 
 /// Checks that the offset is between log start and high watermark, inclusive. The error names the range.
 pub(super) fn check_in_range(partition: &PartitionHandle, offset: Offset) -> Result<Offset> {
-    let (log_start, end) = (partition.log_start(), partition.reader().high_watermark());
+    let log_start = partition.log_start();
+    let end = partition.reader().high_watermark();
     if offset < log_start || offset > end {
         return Err(RequestError::out_of_range(offset, log_start, end));
     }

@@ -137,7 +137,8 @@ impl<'a> Appender<'a> {
         acks: Acks,
         unknown_producer: UnknownProducerPolicy,
     ) -> Appender<'a> {
-        let (caller, metrics) = (partition.caller, &partition.caller.context.metrics);
+        let caller = partition.caller;
+        let metrics = &partition.caller.context.metrics;
         let topic_bytes = metrics.topic_produce_bytes.for_key(&partition.id().topic);
         let principal_bytes = metrics.principal_produce_bytes.for_key(caller.principal.as_str());
         Appender {
@@ -208,7 +209,8 @@ impl<'a> Appender<'a> {
     /// Continues the traces of a batch that is about to be appended; `None` while tracing is off.
     pub(crate) fn start_trace(&self, batch: &Batch) -> Option<Box<AppendTrace>> {
         let tracer = self.partition.caller.context.features.tracer.as_ref()?;
-        let (id, image) = (self.partition.id(), self.partition.caller.image());
+        let id = self.partition.id();
+        let image = self.partition.caller.image();
         let mut span = Span::begin(KIND_SERVER, "append", &image.topic(id.topic)?.name);
         span.attributes.push(Attribute::text("messaging.destination.partition.id", id.partition.to_string()));
         tracer.trace_batch(batch.header, &batch.bytes, span, self.acks != Acks::None)

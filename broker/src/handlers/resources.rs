@@ -25,7 +25,9 @@ pub(crate) async fn disk_space(context: &Context) -> Option<DiskSpace> {
 
 /// Updates this broker's findings. The controller also reports for the whole cluster.
 pub(crate) fn update_findings(context: &Context, disk: Option<DiskSpace>) {
-    let (broker, image, now) = (context.identity.broker, context.metadata.image(), context.clock.now().wall);
+    let broker = context.identity.broker;
+    let image = context.metadata.image();
+    let now = context.clock.now().wall;
     let expiry = context.features.certificates.expiry();
     let longest =
         context.partitions.open_handles().iter().map(|it| (it.reader().segment_count(), it.id())).max();

@@ -15,7 +15,8 @@ use crate::config::BucketUrl;
 /// Starts the restore, or returns its progress. `url` is only compared, so no request points the broker at a new address.
 pub(crate) async fn restore(caller: &Caller, url: &str, options: RestoreOptions) -> Result<RestoreProgress> {
     access::authorize(caller, Operation::Alter, Resource::Cluster)?;
-    let (archive, own) = (&caller.context.features.archive, caller.context.settings.archive.url.as_ref());
+    let archive = &caller.context.features.archive;
+    let own = caller.context.settings.archive.url.as_ref();
     if let Some(own) = own.filter(|own| url.parse::<BucketUrl>().as_ref() != Ok(*own)) {
         let message = format!("brokers restore only from their archive.url, which is {own}");
         return Err(RequestError::new(ErrorCode::NotPossible, message));

@@ -66,7 +66,9 @@ pub(crate) async fn select_matching<T: Send + 'static>(
     let permit = caller.context.memory.pattern_matchers.open_account(&caller.principal).reserve(1).await;
     let source = source.to_owned();
     let matching = spawn_blocking(move || {
-        let (_permit, mut pattern, mut selected) = (permit, TopicPattern::compile(&source)?, Vec::new());
+        let _permit = permit;
+        let mut pattern = TopicPattern::compile(&source)?;
+        let mut selected = Vec::new();
         for item in items {
             if pattern.matches(name(&item))? {
                 selected.push(item);
@@ -298,8 +300,8 @@ mod tests {
             Err(PatternError::TooComplex)
         );
         // Nearly every character of these names leads to a new state.
-        let (mut pattern, mut random) =
-            (TopicPattern::compile(".*1.{60}").expect("it is small"), SplitMix64::new(1));
+        let mut pattern = TopicPattern::compile(".*1.{60}").expect("it is small");
+        let mut random = SplitMix64::new(1);
         assert!((0..10_000).any(|_| pattern.matches(&format!("{:b}", random.next_u64())).is_err()));
     }
 

@@ -160,7 +160,8 @@ fn log_compression_note(topic: &Topic) {
 
 /// Proposes and records one of many changes that a request can have, leaving room for heartbeats and elections.
 pub(super) async fn propose(caller: &Caller, request: Request) -> Result<Response, ProposeError> {
-    let (context, change) = (&caller.context, PendingChange::of_metadata(caller, &request));
+    let context = &caller.context;
+    let change = PendingChange::of_metadata(caller, &request);
     change.finish(context.topic_changes.propose(&*context.metadata, request).await)
 }
 

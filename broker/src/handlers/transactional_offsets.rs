@@ -73,7 +73,8 @@ impl<'a> AuthorizedCommit<'a> {
         if !coordinators.is_group_coordinator(&commit.group) {
             return Err(CommitError::Group(CoordinatorError::NotCoordinator));
         }
-        let (producer, enlisted_after) = (self.sender.producer, coordinators.steady_time());
+        let producer = self.sender.producer;
+        let enlisted_after = coordinators.steady_time();
         let participants = vec![Participant::Group(Arc::clone(&commit.group))];
         let number = transactions::enlist(self.caller, self.sender, participants, enlistment)
             .await

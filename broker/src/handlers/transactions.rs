@@ -166,7 +166,8 @@ pub(crate) async fn describe(caller: &Caller, transactional_id: &str) -> Result<
     let Response::Transactions(mut found) = send(caller, transactional_id, request).await? else {
         return Err(unexpected_response());
     };
-    let (mut description, image) = (found.pop().ok_or_else(unexpected_response)?, caller.image());
+    let mut description = found.pop().ok_or_else(unexpected_response)?;
+    let image = caller.image();
     let may_describe = |participant: &Participant| match participant {
         Participant::Partition(id) => image
             .topic(id.topic)

@@ -107,8 +107,10 @@ async fn wait_for_followers(
     let trimmed = partitions()
         .zip(starts.iter())
         .filter_map(|(partition, start)| Some((partition, *start.as_ref().ok()?)));
-    let (trimmed, deadline) = (Vec::from_iter(trimmed), Instant::now() + time);
-    let (peers, metadata) = (&caller.context.cluster.peers, &*caller.context.metadata);
+    let trimmed = Vec::from_iter(trimmed);
+    let deadline = Instant::now() + time;
+    let peers = &caller.context.cluster.peers;
+    let metadata = &*caller.context.metadata;
     let late = wait_for_log_starts(peers, metadata, request.topic, &trimmed, deadline).await;
     for (_, start) in partitions().zip(starts).filter(|(partition, _)| late.contains(partition)) {
         let message = "the leader has deleted the records, but an in-sync follower has not yet";
@@ -174,7 +176,9 @@ async fn allow_start_inside_batch(caller: &Caller, validate_only: bool) -> Resul
 
 /// Returns the resulting log start.
 async fn delete_before(caller: &Caller, partition: &PartitionHandle, to: Offset) -> Result<Offset> {
-    let (image, id, role) = (caller.image(), partition.id(), partition.role());
+    let image = caller.image();
+    let id = partition.id();
+    let role = partition.role();
     if role.is_leading && image.topic(id.topic).is_some_and(|topic| image.is_archived(topic)) {
         let request = controller::Request::TrimArchive { partition: id, leader_epoch: role.leader_epoch, to };
         audit::propose(caller, request).await?;
@@ -188,7 +192,8 @@ async fn delete_before(caller: &Caller, partition: &PartitionHandle, to: Offset)
 /// Returns the base offset of `offset`'s batch, or the log start if that is later.
 async fn batch_start(caller: &Caller, partition: &PartitionHandle, offset: Offset) -> Result<Offset> {
     let reader = partition.reader();
-    let (log_start, high_watermark) = (reader.log_start(), reader.high_watermark());
+    let log_start = reader.log_start();
+    let high_watermark = reader.high_watermark();
     if offset <= log_start || offset >= high_watermark {
         return Ok(offset.max(log_start).min(high_watermark));
     }

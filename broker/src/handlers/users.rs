@@ -69,8 +69,9 @@ pub(crate) async fn is_password(caller: &Caller, name: &str, given: String) -> R
 pub(crate) async fn set_credential(caller: &Caller, name: &str, given: SaltedPassword<'_>) -> Result<()> {
     authorize_credential_change(caller)?;
     let SaltedPassword { mechanism, salt, iterations, salted } = given;
-    let (min, max, salt_max) =
-        (limits::SCRAM_ITERATIONS_MIN, limits::SCRAM_ITERATIONS_MAX, limits::SCRAM_SALT_BYTES_MAX);
+    let min = limits::SCRAM_ITERATIONS_MIN;
+    let max = limits::SCRAM_ITERATIONS_MAX;
+    let salt_max = limits::SCRAM_SALT_BYTES_MAX;
     let iterations = NonZeroU32::new(iterations)
         .filter(|count| (min..=max).contains(&count.get()))
         .ok_or_else(|| RequestError::invalid(format!("a credential has {min} to {max} iterations")))?;
@@ -135,7 +136,8 @@ async fn sign_certificate(
 
 async fn update_user(caller: &Caller, name: &str, change: UserChange, done: &str) -> Result<()> {
     access::authorize(caller, Operation::Alter, Resource::Cluster)?;
-    let (context, request) = (&caller.context, Request::Login(LoginRequest::User(name.to_owned(), change)));
+    let context = &caller.context;
+    let request = Request::Login(LoginRequest::User(name.to_owned(), change));
     let change = PendingChange::of_metadata(caller, &request);
     let proposed = async {
         context.features.certificates.check_logins_supported()?;

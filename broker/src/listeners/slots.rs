@@ -79,7 +79,8 @@ impl Slots {
             return None;
         }
         table.admitted += 1;
-        let (id, activity) = (table.admitted, Arc::<ConnectionActivity>::default());
+        let id = table.admitted;
+        let activity = Arc::<ConnectionActivity>::default();
         table
             .entries
             .insert(id, SlotEntry { user: None, address, opened: now, activity: Arc::clone(&activity) });
@@ -221,7 +222,8 @@ mod tests {
 
     #[test]
     fn unused_connections_are_evicted_before_idle_ones_and_busy_ones_never() {
-        let (slots, started_at) = (Slots::new(3, 2), Instant::now());
+        let slots = Slots::new(3, 2);
+        let started_at = Instant::now();
         let [busy, idle, unused] =
             [0; 3].map(|_| connect(&slots, "a", 1, started_at).expect("there is room"));
         let _work = busy.mark_busy();
@@ -238,7 +240,8 @@ mod tests {
 
     #[test]
     fn unauthenticated_connections_neither_evict_nor_block_users() {
-        let (slots, started_at) = (Slots::new(4, 2), Instant::now());
+        let slots = Slots::new(4, 2);
+        let started_at = Instant::now();
         let user = connect(&slots, "a", 1, started_at).expect("there is room");
         let strangers: Vec<_> = std::iter::from_fn(|| slots.admit(test_ip(2), started_at)).collect();
         assert_eq!(strangers.len(), 5);

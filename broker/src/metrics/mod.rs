@@ -444,7 +444,8 @@ mod tests {
 
     #[test]
     fn brokers_in_one_process_have_separate_metrics() {
-        let (first, second) = (Metrics::new(), Metrics::new());
+        let first = Metrics::new();
+        let second = Metrics::new();
         first.requests.increment(1);
         assert!(second.render().contains("quire_requests_total 0"));
     }

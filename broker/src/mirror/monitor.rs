@@ -37,7 +37,8 @@ pub(crate) struct SourceSummary {
 
 impl MirrorAdmin {
     pub(super) async fn monitor(&self) {
-        let (cluster, mut first_seen) = (&self.mirrors.cluster, BTreeMap::new());
+        let cluster = &self.mirrors.cluster;
+        let mut first_seen = BTreeMap::new();
         loop {
             sleep(INTERVAL).await;
             let sources = copying_by_source(cluster.metadata.image().mirrored_topics());
@@ -67,8 +68,8 @@ impl MirrorAdmin {
             partitions_of(topics).filter(|(_, it)| it.leader == Some(self.mirrors.cluster.broker))
         {
             let Some(mirror) = &topic.mirror else { continue };
-            let (id, stored) =
-                (TopicPartition { topic: topic.id, partition: led.index }, mirror.partition(led.index));
+            let id = TopicPartition { topic: topic.id, partition: led.index };
+            let stored = mirror.partition(led.index);
             summary.partitions += 1;
             summary.halted += usize::from(stored.halt.is_some());
             let Some(progress) = self.own_progress(id, led.leader_epoch) else { continue };
@@ -95,7 +96,8 @@ impl SourceSummary {
             return vec![finding("cannot run", missing_section(broker, source), true)];
         }
         let SourceSummary { partitions, halted, endangered, incomplete, lag_records, .. } = *self;
-        let (lag, age) = (RoundedDuration(self.lag), RoundedDuration(self.group_offsets_age));
+        let lag = RoundedDuration(self.lag);
+        let age = RoundedDuration(self.group_offsets_age);
         let all = [
             (halted > 0).then(|| {
                 finding(

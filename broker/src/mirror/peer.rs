@@ -93,7 +93,8 @@ impl MirrorAdmin {
         led: &[Leadership],
         topics: &[TopicId],
     ) -> Result<MirrorStatusResponse, String> {
-        let (cluster, mut whole) = (&self.mirrors.cluster, MirrorStatusResponse::default());
+        let cluster = &self.mirrors.cluster;
+        let mut whole = MirrorStatusResponse::default();
         for first in (0..led.len().max(topics.len()).max(1)).step_by(ITEMS_AT_ONCE) {
             let request = MirrorStatusRequest {
                 partitions: led.iter().skip(first).take(ITEMS_AT_ONCE).map(encode_leadership).collect(),

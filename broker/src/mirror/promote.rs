@@ -141,7 +141,8 @@ impl MirrorAdmin {
 impl PromotionPlan {
     /// Returns as few requests as the controller's limit allows.
     pub(crate) fn take_requests(&mut self, is_forced: bool) -> Vec<MirrorRequest> {
-        let (mut requests, mut room) = (Vec::<Vec<_>>::new(), 0);
+        let mut requests = Vec::<Vec<_>>::new();
+        let mut room = 0;
         for (topic, ends) in self.ready.drain(..) {
             match requests.last_mut().filter(|_| topic.partitions.len() <= room) {
                 Some(last) => last.push((topic.id, ends)),
@@ -208,7 +209,8 @@ async fn consuming_groups(
     listed.failures.pop().map_or(Ok(()), Err)?;
     listed.groups.retain(|group| !matches!(group.state.as_deref(), Some("Empty" | "Dead")));
     let subscriptions = source.subscriptions(&listed.groups).await;
-    let (mut subscribed, mut unknown) = (Vec::new(), Vec::new());
+    let mut subscribed = Vec::new();
+    let mut unknown = Vec::new();
     for (group, subscription) in listed.groups.into_iter().zip(subscriptions) {
         match subscription.map(|it| (it.members, it.topics)) {
             // The group also consumes a topic that the user may not describe.

@@ -72,7 +72,8 @@ impl MirrorAdmin {
                     is_copying.then(|| reports.copy(topic, it)),
                 )
             });
-            let (partitions, warning) = (partitions.collect(), reports.warnings.get(&*topic.name).cloned());
+            let partitions = partitions.collect();
+            let warning = reports.warnings.get(&*topic.name).cloned();
             page.topics.push(TopicStatus { name: topic.name.clone(), mirror, warning, partitions });
         }
         page
@@ -119,7 +120,8 @@ fn select_page<'a>(
     topics: &'a [Arc<Topic>],
     first: (&str, PartitionIndex),
 ) -> (Vec<(&'a Topic, &'a Partition)>, Option<PageStart>) {
-    let (mut page, mut items) = (Vec::new(), 0);
+    let mut page = Vec::new();
+    let mut items = 0;
     for (topic, partition) in partitions_of(topics).skip_while(|(topic, it)| (&*topic.name, it.index) < first)
     {
         if items >= ITEMS_AT_ONCE {
@@ -136,7 +138,9 @@ fn select_page<'a>(
 
 /// Joins the brokers' reports: the oldest age counts, and it is unknown if any broker's is.
 fn group_offsets(reports: &BrokerReports, source: &str) -> GroupCopyStatus {
-    let (mut ages, mut error, mut warnings) = (Vec::new(), None, BTreeSet::new());
+    let mut ages = Vec::new();
+    let mut error = None;
+    let mut warnings = BTreeSet::new();
     for broker in reports.sources.keys() {
         let report = reports.source(*broker, source);
         ages.push(report.as_ref().ok().and_then(|it| it.group_offsets_age_ms));
@@ -158,7 +162,8 @@ mod tests {
         let metadata = SharedMetadata::with_current_broker();
         let topics =
             [("a", 2047), ("b", 1), ("c", 1500)].map(|(name, count)| metadata.start_mirror(name, count));
-        let (mut pages, mut next) = (Vec::new(), Some(PageStart::default()));
+        let mut pages = Vec::new();
+        let mut next = Some(PageStart::default());
         while let Some((name, index)) = next {
             let (page, after) = select_page(&topics, (&name, index));
             pages.push(page);

@@ -50,7 +50,8 @@ impl MirrorAdmin {
             if !is_same || !can_continue || current.partitions.len() <= topic.partitions.len() {
                 continue;
             }
-            let (id, partitions) = (topic.id, current.partitions.len() as u32);
+            let id = topic.id;
+            let partitions = current.partitions.len() as u32;
             match self
                 .mirrors
                 .cluster

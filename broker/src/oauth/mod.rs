@@ -84,7 +84,8 @@ impl Issuer {
         token: &str,
         now: impl Fn() -> Timestamp,
     ) -> Result<VerifiedToken, TokenError> {
-        let (asked_at, mut loads) = (Instant::now(), self.loaded.subscribe());
+        let asked_at = Instant::now();
+        let mut loads = self.loaded.subscribe();
         loop {
             let (keys, is_fresh, has_failed) = {
                 let loaded = loads.borrow_and_update();

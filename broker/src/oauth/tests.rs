@@ -168,7 +168,8 @@ fn the_audience_comes_from_one_claim() {
 fn every_spelling_of_a_key_verifies() -> Result<(), aws_lc_rs::error::Unspecified> {
     let [by_rsa, by_ecdsa] =
         ["RS256", "ES256"].map(|alg| unsigned(&json!({"alg": alg, "kid": "1"}), &json!({})));
-    let (rsa, mut rsa_signature) = (RsaKeyPair::generate(KeySize::Rsa2048)?, [0; 256]);
+    let rsa = RsaKeyPair::generate(KeySize::Rsa2048)?;
+    let mut rsa_signature = [0; 256];
     rsa.sign(&signature::RSA_PKCS1_SHA256, &SystemRandom::new(), by_rsa.as_bytes(), &mut rsa_signature)?;
     let modulus = x509_parser::der_parser::parse_der(rsa.public_key().as_ref()).expect("DER").1[0]
         .as_slice()
@@ -231,14 +232,15 @@ fn an_unusable_key_is_named_with_its_cause() {
 
 #[tokio::test]
 async fn each_load_sends_the_current_bearer_token() -> std::io::Result<()> {
-    let (listener, file) =
-        (tokio::net::TcpListener::bind("127.0.0.1:0").await?, tempfile::NamedTempFile::new()?);
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+    let file = tempfile::NamedTempFile::new()?;
     let jwks = KeySource::Url(Url::parse(&format!("http://{}", listener.local_addr()?)).expect("a URL"));
     let config = OAuthConfig { jwks, jwks_token_file: Some(file.path().into()), ..config() };
     for token in ["first", "second"] {
         std::fs::write(&file, format!("{token}\n"))?;
         let issuer = async {
-            let (mut lines, mut status) = (BufReader::new(listener.accept().await?.0).lines(), 401);
+            let mut lines = BufReader::new(listener.accept().await?.0).lines();
+            let mut status = 401;
             while let Some(line) = lines.next_line().await?.filter(|line| !line.is_empty()) {
                 if line == format!("authorization: Bearer {token}") {
                     status = 200;
@@ -265,8 +267,8 @@ fn damaged_tokens_are_rejected_and_damaged_keys_cause_no_panic() {
     let mut random = SplitMix64::new(1);
     let mut damage = |text: &str| {
         let mut bytes = text.as_bytes().to_vec();
-        let (at, letter) =
-            (random.next_u64() as usize % bytes.len(), b"AZaz09-_.\"}"[random.next_u64() as usize % 11]);
+        let at = random.next_u64() as usize % bytes.len();
+        let letter = b"AZaz09-_.\"}"[random.next_u64() as usize % 11];
         match random.next_u64() % 3 {
             0 => bytes.truncate(at),
             1 => bytes.insert(at, letter),
@@ -274,8 +276,9 @@ fn damaged_tokens_are_rejected_and_damaged_keys_cause_no_panic() {
         }
         String::from_utf8(bytes).expect("ASCII")
     };
-    let (valid, listed, keys) =
-        (token(1, &json!({})), json!({"keys": [jwk(1)]}).to_string(), key_set(&[jwk(1)]));
+    let valid = token(1, &json!({}));
+    let listed = json!({"keys": [jwk(1)]}).to_string();
+    let keys = key_set(&[jwk(1)]);
     for _ in 0..2000 {
         let damaged = damage(&valid);
         assert!(keys.verify(&damaged, &config(), NOW).is_err(), "{damaged}");
@@ -285,7 +288,9 @@ fn damaged_tokens_are_rejected_and_damaged_keys_cause_no_panic() {
 
 #[tokio::test(start_paused = true)]
 async fn keys_follow_the_issuer_and_outlast_its_outage() {
-    let (issuer, published, loads) = (Issuer::new(config()), RefCell::new(Some(vec![jwk(1)])), Cell::new(0));
+    let issuer = Issuer::new(config());
+    let published = RefCell::new(Some(vec![jwk(1)]));
+    let loads = Cell::new(0);
     let load = || async {
         loads.set(loads.get() + 1);
         let keys = published.borrow().as_deref().map(key_set);

@@ -89,7 +89,8 @@ pub(super) async fn accept_all(shared: Arc<PeersInner>) {
             Lane::Control => &shared.control,
             Lane::Data => &shared.data,
         };
-        let (shared, server) = (Arc::clone(&shared), Arc::clone(&server));
+        let shared = Arc::clone(&shared);
+        let server = Arc::clone(&server);
         runtime.spawn(async move {
             let Some(connection) = handshake_with(&shared, incoming, &server, lane).await else { return };
             drop(handshake);
@@ -146,7 +147,8 @@ async fn serve(shared: &Arc<PeersInner>, lane: Lane, connection: Connection) {
     tracing::debug!(%address, broker = from.0, ?lane, "a broker connected");
     let memory = Arc::new(Semaphore::new(limits::PEER_CONNECTION_BYTES));
     while let Ok((send, recv)) = connection.accept_bi().await {
-        let (shared, memory) = (Arc::clone(shared), Arc::clone(&memory));
+        let shared = Arc::clone(shared);
+        let memory = Arc::clone(&memory);
         spawn(async move { serve_stream(&shared, from, lane, &memory, send, recv).await });
     }
     tracing::debug!(%address, broker = from.0, ?lane, "a broker disconnected");

@@ -100,7 +100,8 @@ impl Link {
 
     /// Spawns the attempt on the lane's runtime, so that it outlives the caller that triggered it.
     fn spawn_attempt(self: &Arc<Link>, shared: &Arc<PeersInner>, failures: u32) {
-        let (link, shared) = (Arc::clone(self), Arc::clone(shared));
+        let link = Arc::clone(self);
+        let shared = Arc::clone(shared);
         let runtime = match self.lane {
             Lane::Control => shared.control.clone(),
             Lane::Data => shared.data.clone(),

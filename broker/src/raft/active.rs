@@ -227,7 +227,9 @@ impl ActiveMachines {
             Event::Completed(ProposalSource::Broker(broker), false) => Input::Failed { broker },
             Event::Completed(..) | Event::TimePassed => Input::TimePassed,
         };
-        let (mut actions, mut elections, mut changes) = (Vec::new(), Vec::new(), Vec::new());
+        let mut actions = Vec::new();
+        let mut elections = Vec::new();
+        let mut changes = Vec::new();
         self.liveness.handle(now, of_brokers, &mut actions);
         if let Some(preferred) = &mut self.preferred {
             preferred.handle(now, of_leaders, &mut elections);
@@ -315,7 +317,8 @@ impl Node {
 
     /// Compares a broker's wall clock with those received in this term. A broker that sends none passes.
     fn compare_clock(&self, heartbeat: &Heartbeat, image: &Image) -> ClockStatus {
-        let (leadership, now) = (self.lock_driver().active_term(), self.now());
+        let leadership = self.lock_driver().active_term();
+        let now = self.now();
         let mut current = self.clocks.lock().expect("the lock is not poisoned");
         if current.as_ref().is_none_or(|(term, _)| Some(*term) != leadership) {
             let clocks = Clocks::new(now, self.settings.session, self.settings.clock_offset_max);

@@ -204,7 +204,8 @@ impl Journal {
     fn run(mut self, mut inbox: mpsc::Receiver<Command>) {
         self.log.run_jobs(JobOptions { sync: true });
         while let Some(first) = inbox.blocking_recv() {
-            let (mut records, mut waiting) = (Vec::new(), Vec::new());
+            let mut records = Vec::new();
+            let mut waiting = Vec::new();
             let mut next = Some(first);
             while let Some(command) = next {
                 match command {
@@ -264,7 +265,8 @@ impl Journal {
     /// acknowledged yet. Acknowledged records were synced earlier; if one is missing, the node leaves the
     /// quorum. Any other disk error needs an operator.
     fn write_durably(&mut self, records: &[wire::JournalRecord]) -> Result<Vec<usize>, String> {
-        let (synced_end, now) = (self.log.end_offset(), self.clock.now());
+        let synced_end = self.log.end_offset();
+        let now = self.clock.now();
         let mut lens = Vec::new();
         loop {
             let written = self.log.end_offset().since(synced_end) as usize;
@@ -289,7 +291,8 @@ impl Journal {
 
     /// Waits for disk space, and reopens the log.
     fn reopen_when_writable(&mut self, synced_end: Offset) -> Result<(), String> {
-        let (disk, dir) = (self.files.disk().clone(), self.files.journal_dir());
+        let disk = self.files.disk().clone();
+        let dir = self.files.journal_dir();
         tracing::warn!(
             "a sync of the metadata log found no space: this node keeps no metadata until there is room"
         );
@@ -336,7 +339,8 @@ impl Journal {
     /// Appends batches, and waits for space on a full disk. The quorum continues without this node, which has
     /// acknowledged nothing unwritten.
     fn append(&mut self, mut batches: Vec<NewBatch>, now: Now) -> Result<(), String> {
-        let (mut is_logged, mut attempts) = (false, 0);
+        let mut is_logged = false;
+        let mut attempts = 0;
         loop {
             let at = AppendContext {
                 leader_epoch: LeaderEpoch(0),
@@ -403,7 +407,8 @@ impl Journal {
 
     fn replay(&mut self) -> Result<ReplayedLog, String> {
         let mut contents = ReplayedLog::default();
-        let (reader, end) = (self.log.reader(), self.log.end_offset());
+        let reader = self.log.reader();
+        let end = self.log.end_offset();
         let mut next = self.log.start_offset();
         while next < end {
             let slice = reader

@@ -63,7 +63,9 @@ fn store_if_newer(files: &Files, newest: &NewestSnapshot, snapshot: Snapshot) ->
 /// Stores a snapshot, and waits for space on a full disk, because openraft would stop after an error.
 async fn store_snapshot(files: &Files, newest: &NewestSnapshot, snapshot: Snapshot) -> io::Result<()> {
     loop {
-        let (files, newest, snapshot) = (files.clone(), Arc::clone(newest), snapshot.clone());
+        let files = files.clone();
+        let newest = Arc::clone(newest);
+        let snapshot = snapshot.clone();
         let kept = spawn_blocking(move || store_if_newer(&files, &newest, snapshot)).await;
         match kept.map_err(|_| io::Error::other("the snapshot's thread is gone"))? {
             Err(error) if shortage_of(&error).is_some() => tokio::time::sleep(DISK_FULL_RETRY_INTERVAL).await,
@@ -116,7 +118,8 @@ impl RaftStateMachine<Types> for StateMachine {
         let (last, membership, position, image) =
             self.driver.lock().expect("the lock is not poisoned").snapshot_contents();
         let meta = SnapshotMeta { last_log_id: last, last_membership: membership };
-        let (files, newest) = (self.files.clone(), Arc::clone(&self.newest));
+        let files = self.files.clone();
+        let newest = Arc::clone(&self.newest);
         SnapshotBuilder { meta, position, image, files, newest }
     }
 
@@ -155,7 +158,9 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
     type SnapshotData = Bytes;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
-        let (meta, position, image) = (self.meta.clone(), self.position, Arc::clone(&self.image));
+        let meta = self.meta.clone();
+        let position = self.position;
+        let image = Arc::clone(&self.image);
         let encoding = spawn_blocking(move || {
             let captured = SnapshotContents { meta, position, image: image.encode_snapshot().into() };
             let bytes = Bytes::from(convert::from_snapshot_contents(&captured).encode_to_vec());

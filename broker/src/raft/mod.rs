@@ -295,7 +295,8 @@ impl RaftMetadata {
         let config = raft_config(timing)?;
         let files = Files::new(disk, dir);
         let opened = {
-            let (files, clock) = (files.clone(), clock.clone());
+            let files = files.clone();
+            let clock = clock.clone();
             let broker = member.broker;
             spawn_blocking(move || LoadedState::read(files, clock, broker)).await
         };
@@ -303,7 +304,8 @@ impl RaftMetadata {
 
         let (appends, decisions) = mpsc::channel(limits::METADATA_QUEUE_REQUESTS);
         let driver = Driver::new(seed, clock.clone(), appends);
-        let (image, applied) = (driver.image(), driver.applied());
+        let image = driver.image();
+        let applied = driver.applied();
         let driver = Arc::new(Mutex::new(driver));
         let machine = StateMachine::new(driver.clone(), files, opened.snapshot);
         let network = network::Network::new(transport.clone(), seed, timing.election_min);
@@ -676,7 +678,8 @@ async fn submit_decisions(node: Arc<Node>, mut decisions: mpsc::Receiver<proposa
             Some(input) = under_way.next(), if !under_way.is_empty() => handle_input(&node, input),
             decision = decisions.recv() => {
                 let Some(entry) = decision else { return };
-                let (leadership, serial) = (entry.leadership, entry.serial);
+                let leadership = entry.leadership;
+                let serial = entry.serial;
                 let (responder, taken) = ProgressResponder::complete_only();
                 let write = node.raft.write(Decision(Arc::new(entry)));
                 let write = write.with_leader(types::committed_leader(leadership.0)).responder(responder);

@@ -34,7 +34,8 @@ const REPORTED_COPIES_MAX: usize = 5;
 type Replica = (TopicPartition, BrokerId);
 
 pub(crate) async fn rebuild_lost_replicas(cluster: ClusterView, delay: Duration) {
-    let (origin, mut absences) = (Instant::now(), FencedSince::default());
+    let origin = Instant::now();
+    let mut absences = FencedSince::default();
     let mut stalls = StallTracker::new(delay.clamp(STALL_TIME_MIN, STALL_TIME_MAX));
     loop {
         let now = Time::after_origin(origin.elapsed());
@@ -82,13 +83,14 @@ async fn start_due_rebuilds(
     cluster.findings.report(HealthCheck::Rebuild, findings);
     let mut has_started = false;
     for reassign in plan.start {
-        let (id, replicas) = (reassign.partition, reassign.replicas.clone().unwrap_or_default());
+        let id = reassign.partition;
+        let replicas = reassign.replicas.clone().unwrap_or_default();
         // An operator may have reassigned the partition meanwhile.
         if cluster.metadata.image().partition(id) != image.partition(id) {
             continue;
         }
-        let (partition, replicas) =
-            (image.partition_name(id), Vec::from_iter(replicas.iter().map(|id| id.0)));
+        let partition = image.partition_name(id);
+        let replicas = Vec::from_iter(replicas.iter().map(|id| id.0));
         match cluster.metadata.propose(Request::Reassign(reassign)).await {
             Ok(_) => {
                 has_started = true;

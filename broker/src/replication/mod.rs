@@ -98,7 +98,8 @@ impl ReplicationTask {
                     continue;
                 }
             };
-            let (router, metadata) = (self.partitions.router().clone(), Arc::clone(&self.metadata));
+            let router = self.partitions.router().clone();
+            let metadata = Arc::clone(&self.metadata);
             match wanted {
                 Outgoing::Connect(uplink) => {
                     let key = (shard, uplink.leader());

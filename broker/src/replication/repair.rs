@@ -38,7 +38,8 @@ async fn fetch_pieces(
     partition: TopicPartition,
     offsets: &Range<Offset>,
 ) -> Result<RepairFrames, String> {
-    let (mut bytes, mut first_state) = (BytesMut::new(), None::<Option<SourceState>>);
+    let mut bytes = BytesMut::new();
+    let mut first_state = None::<Option<SourceState>>;
     loop {
         let request = RepairRequest {
             topic_id: partition.topic.0.to_vec().into(),

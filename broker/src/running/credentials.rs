@@ -83,8 +83,9 @@ pub(super) async fn open_data_directory(
 ) -> Result<(DataDirectory, BrokerCredentials), StartError> {
     let names = certificate_names(settings);
     let directory = cluster::open_data_directory(settings, Arc::clone(&disk), names.clone(), clock).await?;
-    let (dir, passphrase, broker) =
-        (settings.broker.data_dir.clone(), settings.tls.passphrase.clone(), directory.identity.broker);
+    let dir = settings.broker.data_dir.clone();
+    let passphrase = settings.tls.passphrase.clone();
+    let broker = directory.identity.broker;
     let member = blocking(move || {
         cluster::renew_authority(&*disk, &dir, broker, &names)?;
         warn_if_open_to_others(&dir);
@@ -114,7 +115,8 @@ fn certificate_names(settings: &Settings) -> Vec<String> {
 }
 
 pub(super) async fn set_up_tls(settings: &Settings, member: &BrokerCredentials) -> Result<Tls, StartError> {
-    let (tls, files) = (Tls::new(member)?, settings.tls.external.clone());
+    let tls = Tls::new(member)?;
+    let files = settings.tls.external.clone();
     let external =
         blocking(move || External::load(&files).inspect(External::warn_of_incomplete_chain)).await?;
     tls.trust.external.store(Arc::new(external));
@@ -132,7 +134,8 @@ pub(super) async fn move_ca_key_to_metadata(
         return Ok(());
     };
     let path = settings.broker.data_dir.join("tls").join("authority.pem");
-    let (pem, cluster_id) = (member.authority_pem.clone(), identity.cluster_id.clone());
+    let pem = member.authority_pem.clone();
+    let cluster_id = identity.cluster_id.clone();
     let sealing = move || -> Result<Arc<[u8]>, CertificatesError> {
         let authority = Authority::from_pem(pem, &key_pem)
             .map_err(|error| CertificatesError::Authority { path, what: error.0.to_owned() })?;

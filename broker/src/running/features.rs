@@ -77,7 +77,9 @@ pub(super) fn start(
     metrics: &Metrics,
     stopping: &Stopping,
 ) -> (Features, Writers) {
-    let (cluster, clock, partitions) = (&logs.cluster.view, &logs.clock, logs.shards.partitions());
+    let cluster = &logs.cluster.view;
+    let clock = &logs.clock;
+    let partitions = logs.shards.partitions();
     let metadata = Arc::new(cluster.metadata.clone());
     let start_tracer = || Tracer::start(&logs.directory.identity, metrics, cluster.findings.clone());
     let (tracer, exporter) = settings.broker.may_export_traces.then(start_tracer).flatten().unzip();

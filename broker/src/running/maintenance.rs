@@ -32,7 +32,8 @@ pub(super) async fn run(context: Arc<Context>) {
 
 /// Blocking: it visits every partition.
 fn maintain(context: &Context, outages: &mut Outages) {
-    let (metrics, image) = (&context.metrics, context.metadata.image());
+    let metrics = &context.metrics;
+    let image = context.metadata.image();
     metrics.run_upkeep();
     context.features.quotas.meters.evict_unused();
     metrics.principal_produce_bytes.evict_unused();

@@ -74,7 +74,8 @@ impl LogOpener<'_> {
 
     /// Opens the metadata log, starts the shards, and registers the broker with the controller.
     pub(super) async fn open(self) -> Result<(OpenStorage, EarlyFeatures), StartError> {
-        let (clock, member) = (self.clock.clone(), self.member);
+        let clock = self.clock.clone();
+        let member = self.member;
         let options = ClusterOptions {
             settings: self.settings,
             disk: Arc::clone(&self.disk),
@@ -92,7 +93,8 @@ impl LogOpener<'_> {
         let (outgoing, wanted) = mpsc::unbounded_channel();
         let shards =
             self.start_shards(clock.clone(), metadata.clone(), cluster.watch_broker_epoch(), outgoing)?;
-        let (broker, partitions) = (self.directory.identity.broker, shards.partitions());
+        let broker = self.directory.identity.broker;
+        let partitions = shards.partitions();
         late_partitions.get_or_init(|| partitions.clone());
         replication::start(cluster.peers.clone(), metadata, partitions.clone(), wanted);
         // The registration reports replicas that may lack records, so their logs are opened first. A

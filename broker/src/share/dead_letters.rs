@@ -164,7 +164,8 @@ impl LetterBatch {
                 .then(|| Records::open(&header, batch).ok())?
         });
         let mut originals = opened.flatten().flatten().peekable();
-        let (mut builder, mut end) = (BatchBuilder::new(Compression::None), Offset::ZERO);
+        let mut builder = BatchBuilder::new(Compression::None);
+        let mut end = Offset::ZERO;
         for (run, offset) in
             due.iter().flat_map(|run| (run.first.0..run.end.0).map(move |at| (run, Offset(at))))
         {

@@ -138,7 +138,8 @@ impl LedShare {
         }
         let machine = state.machine.as_mut()?;
         machine.on_log_start(self.log.log_start());
-        let (offsets, isolation) = (machine.next_read(records)?, machine.config().isolation);
+        let offsets = machine.next_read(records)?;
+        let isolation = machine.config().isolation;
         let end = match isolation {
             IsolationLevel::ReadUncommitted => self.log.reader().high_watermark(),
             IsolationLevel::ReadCommitted => self.log.reader().last_stable_offset(),
@@ -159,7 +160,8 @@ impl LedShare {
     /// Waits in the queue until records are available or it is closed. If this is dropped, the next fetch gets its turn.
     pub(crate) async fn wait_for_turn(&self) {
         self.waiting.fetch_add(1, Relaxed);
-        let (_waiting, turn) = (Waiting(&self.waiting), self.turns.notified());
+        let _waiting = Waiting(&self.waiting);
+        let turn = self.turns.notified();
         if self.closed_by().is_none() {
             turn.await;
         }
@@ -194,7 +196,8 @@ impl LedShare {
         apply: impl FnOnce(&mut SharePartition<Holder>, Time) -> T,
     ) -> Option<T> {
         let machine = state.machine.as_mut()?;
-        let (config, now) = (self.config(), self.shares.clock.now().time);
+        let config = self.config();
+        let now = self.shares.clock.now().time;
         if *machine.config() != config {
             machine.reconfigure(config);
         }

@@ -41,7 +41,8 @@ impl LedShare {
         let found =
             self.change(|machine, _| (Vec::from_iter(machine.due_letters()), machine.config().clone()));
         let Some((mut due, config)) = found.filter(|(due, _)| !due.is_empty()) else { return Ok(()) };
-        let (group, letters) = (&self.account.group, &self.shares.dead_letters);
+        let group = &self.account.group;
+        let letters = &self.shares.dead_letters;
         letters.check_topic(group, &config)?;
         let offsets = due[0].first.max(self.log.log_start())..due[due.len() - 1].end;
         let mut batches = Vec::new();
@@ -66,7 +67,8 @@ impl LedShare {
 
     /// Returns the first batches of `offsets`, and the offset after them, which is above the first.
     async fn read_originals(&self, offsets: Range<Offset>) -> Result<(Vec<Bytes>, Offset)> {
-        let (from, end) = (offsets.start, offsets.end);
+        let from = offsets.start;
+        let end = offsets.end;
         let copy = move |slice: Slice| {
             let wanted = slice.batches().take_while(|(frame, _)| frame.base_offset < end);
             let batches = Vec::from_iter(wanted.map(|(_, batch)| Bytes::copy_from_slice(batch)));

@@ -22,7 +22,8 @@ pub(super) fn serve(shares: &Arc<Shares>) {
         request_kind!(ShareStatus),
         Arc::downgrade(shares),
         |shares, _, request| async move {
-            let (shares, group) = (shares.upgrade(), Arc::from(request.group));
+            let shares = shares.upgrade();
+            let group = Arc::from(request.group);
             let asked = request.partitions.iter().take(PARTITIONS_PER_REQUEST);
             let found = asked.map(|position| shares.as_ref()?.own_status(&group, position));
             response::Body::ShareStatus(ShareStatusResponse {

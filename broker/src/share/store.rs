@@ -104,7 +104,9 @@ async fn send_batches(peers: Peers, coordinator: BrokerId, mut queued: mpsc::Rec
         let permit = in_flight.clone().acquire_owned().await;
         // One client request wakes the tasks of several partitions.
         tokio::task::yield_now().await;
-        let (mut bytes, mut operations, mut replies) = (first.encoded_len(), vec![first], vec![reply]);
+        let mut bytes = first.encoded_len();
+        let mut operations = vec![first];
+        let mut replies = vec![reply];
         while bytes < MESSAGE_BYTES
             && operations.len() < OPERATIONS_PER_REQUEST
             && let Ok((operation, reply)) = queued.try_recv()
@@ -113,7 +115,8 @@ async fn send_batches(peers: Peers, coordinator: BrokerId, mut queued: mpsc::Rec
             operations.push(operation);
             replies.push(reply);
         }
-        let (peers, body) = (peers.clone(), request::Body::ShareStates(ShareStatesRequest { operations }));
+        let peers = peers.clone();
+        let body = request::Body::ShareStates(ShareStatesRequest { operations });
         spawn_task("share states", async move {
             let result = peers.call_for_clients(coordinator, body, limits::PEER_MESSAGE_TIME_MAX).await;
             drop(permit);
@@ -176,7 +179,8 @@ fn decode_request(operation: ShareOperation) -> Result<ShareRequest> {
     let ShareOperation { group, topic_id, partition, leader_epoch, initial, token, sequence, state } =
         operation;
     let topic = TopicId::from_slice(&topic_id).ok_or_else(malformed_error)?;
-    let (group, partition) = (group.into(), TopicPartition { topic, partition: PartitionIndex(partition) });
+    let group = group.into();
+    let partition = TopicPartition { topic, partition: PartitionIndex(partition) };
     Ok(match (token.map(ShareToken), state) {
         (None, _) => ShareRequest::Load {
             group,

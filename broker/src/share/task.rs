@@ -38,7 +38,8 @@ impl LedShare {
             never = self.write_dead_letters() => match never {},
             () = stopping.wait_for_stop() => RequestError::shutting_down(),
         };
-        let (group, partition) = (&self.account.group, &self.log);
+        let group = &self.account.group;
+        let partition = &self.log;
         if cause.code == ErrorCode::LimitExceeded && self.shares.warnings.try_log().is_some() {
             tracing::warn!(?group, %partition, %cause, "a share group cannot read a partition, because it is at a limit");
         } else {
@@ -54,7 +55,8 @@ impl LedShare {
         if loaded.is_err() {
             sleep(LOAD_FAILURE_PAUSE).await;
         }
-        let (token, mut sequence) = (loaded?, 0);
+        let token = loaded?;
+        let mut sequence = 0;
         loop {
             let Some(request) = self.next_request(token, sequence + 1) else {
                 self.store_due.notified().await;
@@ -76,7 +78,9 @@ impl LedShare {
     }
 
     async fn load(&self, initial: InitialOffset, memory: &mut Vec<Reservation>) -> Result<ShareToken> {
-        let (group, partition, leader_epoch) = (&self.account.group, self.log.id(), self.leader_epoch);
+        let group = &self.account.group;
+        let partition = self.log.id();
+        let leader_epoch = self.leader_epoch;
         let request = |initial| ShareRequest::Load { group: group.clone(), partition, leader_epoch, initial };
         lock(&self.state).token = TokenStatus::Checking;
         let mut response = self.send(request(None)).await?;
@@ -100,7 +104,8 @@ impl LedShare {
 
     /// Returns the first offset of a later leader epoch. It uses the bucket only if the local log has no earlier offset.
     async fn start_after(&self, epoch: LeaderEpoch) -> Result<Offset> {
-        let (local, archive) = (self.log.reader().epochs().start_after(epoch), &self.shares.archive);
+        let local = self.log.reader().epochs().start_after(epoch);
+        let archive = &self.shares.archive;
         match ArchivedLog::new(archive, &archive.open_account(LEADERS_ACCOUNT), &self.log) {
             Some(log) if local <= log.end && epoch < log.head.leader_epoch => {
                 Ok(log.manifest().await?.epochs.start_after(epoch).min(local))
@@ -120,7 +125,8 @@ impl LedShare {
         if locked.token == TokenStatus::Unchecked {
             locked.token = TokenStatus::Checking;
         }
-        let (group, partition) = (self.account.group.clone(), self.log.id());
+        let group = self.account.group.clone();
+        let partition = self.log.id();
         match locked.machine.as_mut()?.take_write() {
             Some(state) => Some(ShareRequest::Write { group, partition, token, sequence, state }),
             None => (locked.token == TokenStatus::Checking).then_some(ShareRequest::Check {

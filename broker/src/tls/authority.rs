@@ -194,7 +194,8 @@ fn authority_params(name: &str) -> CertificateParams {
 /// Sets a validity that covers both the clock's time and the true time, because the clock may be wrong: a
 /// machine without a battery starts in 1970, and a clock that is ahead is later set back.
 fn set_validity(params: &mut CertificateParams, life: Duration) {
-    let (now, earliest) = (SystemTime::now(), SystemTime::UNIX_EPOCH + PLAUSIBLE_TIME_MIN);
+    let now = SystemTime::now();
+    let earliest = SystemTime::UNIX_EPOCH + PLAUSIBLE_TIME_MIN;
     params.not_before = (now.min(earliest) - BACKDATE_MARGIN).into();
     params.not_after = (now.max(earliest) + life).into();
 }

@@ -108,7 +108,8 @@ pub(super) fn ensure_leaf(
     file: &str,
     subject: &Subject,
 ) -> Result<(), CertificatesError> {
-    let (certificate, key) = (format!("{file}.pem"), format!("{file}.key"));
+    let certificate = format!("{file}.pem");
+    let key = format!("{file}.key");
     if let (Some(certificate_pem), Some(key_pem)) = (folder.read(&certificate)?, folder.read(&key)?) {
         match subject.reissue_reason(&certificate_pem, &key_pem, &authority.name) {
             None => return Ok(()),

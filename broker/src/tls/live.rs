@@ -90,7 +90,8 @@ impl Certificates {
         subject: Subject,
         key: PublicKey,
     ) -> Result<SignedCert, SignError> {
-        let (signer, authorities) = (Arc::clone(&self.signer), self.authorities()?);
+        let signer = Arc::clone(&self.signer);
+        let authorities = self.authorities()?;
         let authority_pem = self.client_roots_pem(&authorities.broker_issuers_pem);
         let certificate_pem = blocking(move || signer.sign(&authorities.of_clients, &subject, &key)).await?;
         let certificate =
@@ -99,7 +100,8 @@ impl Certificates {
     }
 
     pub(crate) async fn sign_broker(&self, subject: Subject, key: PublicKey) -> Result<String, SignError> {
-        let (signer, authorities) = (Arc::clone(&self.signer), self.authorities()?);
+        let signer = Arc::clone(&self.signer);
+        let authorities = self.authorities()?;
         blocking(move || signer.sign(&authorities.of_brokers, &subject, &key)).await
     }
 
@@ -122,7 +124,8 @@ impl Certificates {
     pub(crate) async fn rotate_authority(&self, step: Step) -> Result<(), RequestError> {
         let (request, done) = match step {
             Step::Begin => {
-                let (signer, current) = (Arc::clone(&self.signer), self.authorities()?.of_brokers);
+                let signer = Arc::clone(&self.signer);
+                let current = self.authorities()?.of_brokers;
                 let next = blocking(move || signer.create_next_authority(&current)).await?;
                 (
                     LoginRequest::BeginRotation(next),

@@ -129,7 +129,9 @@ pub(crate) fn open(dir: &Path, passphrase: Option<&str>) -> Result<BrokerCredent
             key_pem: read(&format!("{file}.key"))?,
         })
     };
-    let (authority_pem, broker, client) = (read("authority.pem")?, identity("broker")?, identity("client")?);
+    let authority_pem = read("authority.pem")?;
+    let broker = identity("broker")?;
+    let client = identity("client")?;
     let held = folder.read("seal.key")?.and_then(|digits| unhex(digits.trim())).map(SealKey::Held);
     let member = BrokerCredentials {
         authority_pem,
@@ -243,8 +245,8 @@ mod tests {
     #[test]
     fn joining_broker_reuses_its_keys_after_a_crash() {
         let dir = tempfile::tempdir().expect("a temporary folder");
-        let (first, again) =
-            (joining_keys(dir.path()).expect("made"), joining_keys(dir.path()).expect("read"));
+        let first = joining_keys(dir.path()).expect("made");
+        let again = joining_keys(dir.path()).expect("read");
         assert_eq!((first.broker, first.client), (again.broker, again.client));
         let error = open(dir.path(), None).expect_err("the cluster gave nothing yet");
         assert!(matches!(error, CertificatesError::Missing { .. }), "{error}");

@@ -51,8 +51,8 @@ pub(crate) struct CertificateRenewal<S> {
 impl<S: RemoteSigner> CertificateRenewal<S> {
     /// Renews this broker's certificates when they are due, until the metadata is closed.
     pub(crate) async fn run(mut self) {
-        let (mut images, mut jumps) =
-            (self.certificates.metadata.changes(), self.certificates.clock.watch_jumps());
+        let mut images = self.certificates.metadata.changes();
+        let mut jumps = self.certificates.clock.watch_jumps();
         let relevant = |image: &Image| {
             (
                 image.authority().cloned(),
@@ -137,8 +137,9 @@ impl<S: RemoteSigner> CertificateRenewal<S> {
 
     /// Storing certificates is a separate step, so that a broker with a full disk still follows a rotation.
     async fn store(&mut self) -> Result<(), Failure> {
-        let (dir, before, now) =
-            (self.dir.clone(), Arc::clone(&self.stored), self.certificates.member.load_full());
+        let dir = self.dir.clone();
+        let before = Arc::clone(&self.stored);
+        let now = self.certificates.member.load_full();
         if !Arc::ptr_eq(&before, &now) {
             self.stored = blocking(move || member::store_renewed(&dir, &before, &now).map(|()| now)).await?;
         }
@@ -147,7 +148,8 @@ impl<S: RemoteSigner> CertificateRenewal<S> {
 
     async fn reload_files(&self) -> Result<(), Failure> {
         if self.external != ExternalTls::default() {
-            let (files, before) = (self.external.clone(), self.certificates.tls.trust.external.load_full());
+            let files = self.external.clone();
+            let before = self.certificates.tls.trust.external.load_full();
             let warn_if_new = move |loaded: &External| {
                 if !loaded.has_same_chain(&before) {
                     loaded.warn_of_incomplete_chain();
@@ -160,7 +162,8 @@ impl<S: RemoteSigner> CertificateRenewal<S> {
     }
 
     fn check_expiry(&self) -> Result<(), Failure> {
-        let (expiry, now) = (self.certificates.expiry(), authority::now());
+        let expiry = self.certificates.expiry();
+        let now = authority::now();
         let soon = now.0 + limits::CERTIFICATE_WARNING_TIME.as_millis() as i64;
         if expiry.broker.is_some_and(|at| at.0 < soon) {
             return Err("tls.certificate expires within 30 days, or has expired: replace the file".into());
@@ -176,7 +179,8 @@ impl<S: RemoteSigner> CertificateRenewal<S> {
 
     /// Runs a due rotation step. Needs a trusted clock: a switch that comes years early locks clients out.
     async fn rotate_if_due(&self) {
-        let (metadata, now) = (&self.certificates.metadata, self.certificates.clock.now());
+        let metadata = &self.certificates.metadata;
+        let now = self.certificates.clock.now();
         if now.is_trusted
             && metadata.quorum().is_leader()
             && let Ok(authorities) = self.certificates.authorities()

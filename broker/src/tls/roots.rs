@@ -172,9 +172,11 @@ mod tests {
     fn a_store_supplies_the_root_also_of_a_cross_signed_chain() {
         let key = KeyPair::generate().expect("a key");
         let same_key = KeyPair::from_pem(&key.serialize_pem()).expect("just written");
-        let (root, retired, unrelated) =
-            (certify("root", key, None), new("retired", None), new("other", None));
-        let (crossed, middle) = (certify("root", same_key, Some(&retired)), new("middle", Some(&root)));
+        let root = certify("root", key, None);
+        let retired = new("retired", None);
+        let unrelated = new("other", None);
+        let crossed = certify("root", same_key, Some(&retired));
+        let middle = new("middle", Some(&root));
         let store = bundle(&[&unrelated, &root]);
         assert_eq!(bundle(&[&middle, &crossed]).roots_in(&store), root.pem());
         assert_eq!(bundle(&[&middle, &crossed, &root]).any_missing_root(), None);

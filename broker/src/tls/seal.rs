@@ -83,7 +83,8 @@ impl SealKey {
 
 /// Encrypts an authority for this cluster's metadata. Slow with a passphrase.
 pub(crate) fn seal(authority: &Authority, key: &SealKey, cluster_id: &str) -> Vec<u8> {
-    let (salt, nonce) = (random::<SALT_LEN>(), random::<NONCE_LEN>());
+    let salt = random::<SALT_LEN>();
+    let nonce = random::<NONCE_LEN>();
     let mut sealed = vec![VERSION, key.kind_byte()];
     sealed.extend_from_slice(&salt);
     sealed.extend_from_slice(&nonce);
@@ -158,7 +159,8 @@ mod tests {
     #[test]
     fn unseal_error_names_the_missing_kind_of_key() {
         let authority = Authority::create().expect("made");
-        let (held, phrase) = (SealKey::Held([1; KEY_LEN]), SealKey::Passphrase("p".to_owned()));
+        let held = SealKey::Held([1; KEY_LEN]);
+        let phrase = SealKey::Passphrase("p".to_owned());
         let error = |key: &SealKey, with: Option<&SealKey>| {
             unseal(&seal(&authority, key, "c1"), with, "c1").err().expect("it lacks the key")
         };

@@ -76,7 +76,8 @@ impl Tracer {
         metrics: &Metrics,
         findings: Findings,
     ) -> Option<(Tracer, Exporter)> {
-        let (exported, dropped) = (metrics.spans_exported.clone(), metrics.spans_dropped.clone());
+        let exported = metrics.spans_exported.clone();
+        let dropped = metrics.spans_dropped.clone();
         let who = format!("broker {}", identity.broker);
         let reports = ExportReporter { findings, who, exported, dropped: dropped.clone() };
         let instance = format!("{}-{}", identity.cluster_id, identity.broker);

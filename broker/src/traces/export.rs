@@ -48,7 +48,8 @@ impl Exporter {
     /// Starts an exporter for a command; `None` unless the `OTEL_` variables name a collector. An export
     /// takes at most `time_max`, and a failure is logged as a warning.
     pub fn of_command(time_max: Duration) -> Option<Exporter> {
-        let (findings, who) = (Findings::default(), "this command".to_owned());
+        let findings = Findings::default();
+        let who = "this command".to_owned();
         let reports = ExportReporter { findings, who, exported: Counter::noop(), dropped: Counter::noop() };
         Exporter::start(&[("service.name", "quire-cli")], time_max, reports)
     }
@@ -96,7 +97,8 @@ impl ExportReporter {
 
 async fn run(settings: ExportSettings, mut queue: mpsc::Receiver<Span>, reports: ExportReporter) {
     while let Some(first) = queue.recv().await {
-        let (mut spans, due) = (vec![first], Instant::now() + settings.delay);
+        let mut spans = vec![first];
+        let due = Instant::now() + settings.delay;
         while spans.len() < settings.request_spans
             && let Ok(Some(span)) = timeout_at(due, queue.recv()).await
         {
@@ -118,7 +120,8 @@ async fn export(settings: &ExportSettings, spans: Vec<Span>) -> Result<(), Dropp
     let count = spans.len() as u64;
     let resource = settings.resource.iter().map(|(key, value)| Attribute::text(key, value)).collect();
     let message = Request::new(resource, spans).encode_to_vec();
-    let (due, mut backoff) = (Instant::now() + settings.timeout, BACKOFF.first);
+    let due = Instant::now() + settings.timeout;
+    let mut backoff = BACKOFF.first;
     loop {
         let (why, pause_min) = match timeout_at(due, settings.collector.post(&message)).await {
             Ok(Ok(response)) if response.status < 300 => {

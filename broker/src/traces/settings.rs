@@ -121,7 +121,8 @@ impl OtelVariables<'_> {
     fn key_value_pairs(&self, name: &str) -> Result<BTreeMap<String, String>, String> {
         let pair = |text: &str| {
             let (key, value) = text.split_once('=')?;
-            let (key, value) = (key.trim(), percent_decoded(value.trim())?);
+            let key = key.trim();
+            let value = percent_decoded(value.trim())?;
             let is_key = !key.is_empty() && key.bytes().all(|byte| byte.is_ascii_graphic() && byte != b':');
             (is_key && !value.contains(char::is_control)).then(|| (key.to_owned(), value))
         };

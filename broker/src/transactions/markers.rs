@@ -80,7 +80,8 @@ impl Transactions {
         mut requested: mpsc::UnboundedReceiver<Markers>,
         mut stopping: Stopping,
     ) {
-        let (mut tasks, mut ready) = (JoinSet::new(), Vec::new());
+        let mut tasks = JoinSet::new();
+        let mut ready = Vec::new();
         loop {
             tokio::select! {
                 1.. = requested.recv_many(&mut ready, limits::MARKERS_PER_REQUEST_MAX) => {}

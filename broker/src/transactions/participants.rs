@@ -36,7 +36,8 @@ impl Transactions {
         let image = self.runners.metadata.image();
         let partitions = || image.topic_named(TRANSACTIONS_TOPIC).into_iter().flat_map(|it| &it.partitions);
         let brokers: BTreeSet<_> = partitions().filter_map(|partition| partition.leader).collect();
-        let (mut found, mut is_complete) = (BTreeSet::new(), true);
+        let mut found = BTreeSet::new();
+        let mut is_complete = true;
         for wanted in wanted.chunks(PRODUCERS_PER_REQUEST_MAX) {
             let ask = |broker| async move {
                 if broker == self.runners.broker {

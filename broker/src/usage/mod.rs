@@ -26,7 +26,8 @@ pub(crate) async fn collect_disk_usage(peers: &Peers, image: &Image) -> (Usage, 
         (broker, peers.call(broker, request::Body::Usage(UsageRequest {}), RESPONSE_TIME_MAX).await)
     };
     let brokers: Vec<_> = image.brokers().filter(|it| it.is_active()).map(|it| it.id).collect();
-    let (mut usage, mut sizes) = (Usage::default(), ReplicaSizes::new());
+    let mut usage = Usage::default();
+    let mut sizes = ReplicaSizes::new();
     for (broker, reply) in join_all(brokers.into_iter().map(ask)).await {
         let Ok(response::Body::Usage(reply)) = reply else { continue };
         usage.disks.insert(

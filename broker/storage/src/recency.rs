@@ -94,7 +94,8 @@ mod tests {
     fn logs_share_the_budget_of_recent_bytes() {
         const LOG_COUNT: u64 = 500;
         let logs: Vec<WriteRecency> = (0..LOG_COUNT).map(|_| WriteRecency::default()).collect();
-        let (mut written_to_all, mut written) = (0, 0);
+        let mut written_to_all = 0;
+        let mut written = 0;
         while written < 16 << 20 {
             for log in &logs {
                 log.add_mark(written_to_all, written);

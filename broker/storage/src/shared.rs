@@ -200,7 +200,8 @@ impl SharedLog {
         self.swap_count.fetch_add(1, Ordering::AcqRel);
         let mut segments = self.segments().to_vec();
         let size = |segments: &[Arc<Segment>]| segments.iter().map(|segment| segment.position()).sum::<u64>();
-        let (before, after) = (size(&segments[replaced.clone()]), size(&new));
+        let before = size(&segments[replaced.clone()]);
+        let after = size(&new);
         let old: Vec<_> = segments.splice(replaced, new).collect();
         self.segments.store(Arc::new(segments));
         self.size_bytes.fetch_add(after, Ordering::AcqRel);

@@ -196,7 +196,8 @@ mod tests {
     #[test]
     fn two_jobs_that_fail_together_note_both_reasons_and_no_damage() {
         for _ in 0..20 {
-            let (dir, start) = (tempfile::tempdir().expect("a temporary folder"), std::sync::Barrier::new(2));
+            let dir = tempfile::tempdir().expect("a temporary folder");
+            let start = std::sync::Barrier::new(2);
             let note = |why: Suspicion| {
                 start.wait();
                 why.add_if_possible(&OsDisk, dir.path());

@@ -68,7 +68,8 @@ impl Admin {
         ages: &mut RecordAges,
     ) -> Vec<Vec<GroupProgress>> {
         let topics: HashMap<_, _> = topics.iter().map(|topic| (topic.id, topic)).collect();
-        let (known_ages, mut lookups) = (std::mem::take(&mut ages.0), Lookups::new());
+        let known_ages = std::mem::take(&mut ages.0);
+        let mut lookups = Lookups::new();
         let mut wanted: BTreeMap<BrokerId, BTreeSet<RecordId>> = BTreeMap::new();
         let mut all = Vec::with_capacity(groups.len());
         for group in groups {
@@ -170,8 +171,8 @@ impl Admin {
                 };
                 timeout(PER_BROKER_TIMEOUT, answer).await.map_err(timed_out)?
             };
-            let (mut pending, mut answers) =
-                (stream::iter(bodies).map(send).buffered(REQUESTS_AT_ONCE), Vec::new());
+            let mut pending = stream::iter(bodies).map(send).buffered(REQUESTS_AT_ONCE);
+            let mut answers = Vec::new();
             while let Some(answer) = pending.next().await {
                 let is_silent = answer.as_ref().is_err_and(|error| error.code().is_none());
                 answers.push(answer);
@@ -207,7 +208,8 @@ fn locate(
     progress: &GroupProgress,
     topics: &HashMap<TopicId, &TopicDescription>,
 ) -> Result<(BrokerId, control::PartitionOffset), Error> {
-    let (name, partition) = (&progress.topic, progress.id.partition);
+    let name = &progress.topic;
+    let partition = progress.id.partition;
     let Some(log) =
         topics.get(&progress.id.topic).and_then(|topic| topic.partitions.get(partition.0 as usize))
     else {

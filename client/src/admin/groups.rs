@@ -591,7 +591,8 @@ pub(super) fn decode_progress_log(
     committed: Option<Offset>,
     retention: Option<Duration>,
 ) -> Result<ProgressLog, Error> {
-    let (log_start, end) = (Offset(answer.log_start_offset), Offset(answer.high_watermark));
+    let log_start = Offset(answer.log_start_offset);
+    let end = Offset(answer.high_watermark);
     if let Some(error) = answer.error.as_ref().filter(|error| error.code != 0)
         && error.error_code() != quire_protocol::ErrorCode::OffsetOutOfRange
     {
@@ -693,7 +694,8 @@ pub(super) fn decode_report(answer: control::DescribeGroupResponse) -> Result<Gr
 }
 
 fn decode_pending_offset(pending: control::PendingOffset) -> PendingOffset {
-    let (partition, producer_id) = (PartitionIndex(pending.partition), pending.producer_id);
+    let partition = PartitionIndex(pending.partition);
+    let producer_id = pending.producer_id;
     PendingOffset { topic: pending.topic, partition, producer_id }
 }
 

@@ -216,7 +216,8 @@ impl BrokerLink {
         let after = self.config.connect_timeout;
         let started = Instant::now();
         let connect = |transport| {
-            let (connected, address) = (self.connector.connect(transport, &self.address, remote), &address);
+            let connected = self.connector.connect(transport, &self.address, remote);
+            let address = &address;
             async move { connected.await.map_err(|error| connect_error(address, error)) }
         };
         let login = self.connector.profile().login().cloned();
@@ -248,7 +249,8 @@ impl BrokerLink {
         }
         tracing::debug!(%address, broker = greeting.broker_id, principal = greeting.principal, "connected");
         wire.fit_send_window();
-        let (config, streams) = (Arc::clone(&self.config), StreamPool::new(&self.config));
+        let config = Arc::clone(&self.config);
+        let streams = StreamPool::new(&self.config);
         let (lacks_epoch_check, lacks_isolation) = Default::default();
         let (held_until, in_flight) = Default::default();
         Ok(Connection {
@@ -291,7 +293,8 @@ impl Brokers {
     /// If there is no address: the caller has read at least one.
     pub(crate) fn new(bootstrap: Vec<Address>, connector: Connector, config: ClientConfig) -> Brokers {
         assert!(!bootstrap.is_empty(), "a profile names a broker");
-        let (connector, config) = (Arc::new(connector), Arc::new(config));
+        let connector = Arc::new(connector);
+        let config = Arc::new(config);
         let link = |address: &Address| {
             Arc::new(BrokerLink::new(address.clone(), Arc::clone(&connector), Arc::clone(&config)))
         };

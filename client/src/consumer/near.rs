@@ -86,7 +86,8 @@ mod tests {
 
     #[test]
     fn only_in_sync_followers_in_the_rack_are_chosen() {
-        let (near, now) = (ReplicaSelector::new("b".into()), Instant::now());
+        let near = ReplicaSelector::new("b".into());
+        let now = Instant::now();
         assert_eq!(choose(&near, now, BROKER_1, &[BROKER_1, BROKER_2], 0), Some(BROKER_2));
         assert_eq!(choose(&near, now, BROKER_1, &[BROKER_1], 0), None, "none is in sync there");
         let all = [BROKER_1, BROKER_2, BROKER_3];
@@ -99,7 +100,8 @@ mod tests {
 
     #[test]
     fn failed_follower_backs_off_exponentially() {
-        let (mut near, now) = (ReplicaSelector::new("b".into()), Instant::now());
+        let mut near = ReplicaSelector::new("b".into());
+        let now = Instant::now();
         let chosen = |near: &ReplicaSelector, after: Duration| {
             choose(near, now + after, BROKER_1, &[BROKER_1, BROKER_2], 0)
         };

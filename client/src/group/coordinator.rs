@@ -112,7 +112,8 @@ impl Coordinator {
         what: &'static str,
         body: request::Body,
     ) -> Result<response::Body, Error> {
-        let (started, mut has_warned) = (Instant::now(), false);
+        let started = Instant::now();
+        let mut has_warned = false;
         let mut retry = Retry::new(self.client.brokers().config().backoff, Jitter::from_entropy());
         loop {
             let error = match self.send(what, body.clone()).await {

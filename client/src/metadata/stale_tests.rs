@@ -49,7 +49,8 @@ impl MockCluster {
         let endpoints: Vec<_> =
             script.iter().map(|_| server_endpoint(&certificate, &key.serialize_pem())).collect();
         let ports: Vec<_> = endpoints.iter().map(|e| e.local_addr().expect("bound").port()).collect();
-        let (script, asked) = (Arc::new(Mutex::new(script.to_vec())), Arc::default());
+        let script = Arc::new(Mutex::new(script.to_vec()));
+        let asked = Arc::default();
         let (consumes, consumed) = mpsc::unbounded_channel();
         for (endpoint, id) in endpoints.into_iter().zip(1..) {
             let broker = MockBroker {

@@ -122,7 +122,8 @@ impl BatchCompletion {
     fn complete(&self, outcome: BatchOutcome) {
         let mut state = lock(&self.state);
         if let State::Pending { wakers, spans } = &mut *state {
-            let (wakers, spans) = (std::mem::take(wakers), std::mem::take(spans));
+            let wakers = std::mem::take(wakers);
+            let spans = std::mem::take(spans);
             *state = State::Done(outcome.clone());
             drop(state);
             spans.into_iter().for_each(|(index, span)| self.record_in_span(&span, index, &outcome));

@@ -459,7 +459,9 @@ impl ProducerInner {
         if known.is_refreshing.swap(true, Ordering::AcqRel) {
             return;
         }
-        let (producer, client, known) = (Arc::downgrade(self), self.client.clone(), Arc::clone(known));
+        let producer = Arc::downgrade(self);
+        let client = self.client.clone();
+        let known = Arc::clone(known);
         let timeout = self.options.delivery_timeout;
         tokio::spawn(async move {
             let looked_up = look_up_topic(&client, &known.metadata.name, timeout).await;
@@ -537,7 +539,8 @@ impl ProducerInner {
             completed_records: AtomicU64::new(0),
             last_transaction: Mutex::default(),
         });
-        let (acks, delivery_timeout) = (self.options.acks, self.options.delivery_timeout);
+        let acks = self.options.acks;
+        let delivery_timeout = self.options.delivery_timeout;
         let retry = Retry::new(self.client.brokers().config().backoff, Jitter::from_entropy());
         let is_idempotent = self.options.is_idempotent;
         let policy = DeliveryPolicy { acks, timeout: delivery_timeout, is_idempotent };

@@ -111,7 +111,8 @@ impl ProducerInner {
             return Err(SendError::Closed);
         }
         if !(1..=limits::BATCH_RECORDS_MAX).contains(&records.len()) {
-            let (count, max) = (records.len(), limits::BATCH_RECORDS_MAX);
+            let count = records.len();
+            let max = limits::BATCH_RECORDS_MAX;
             let message = format!("a conditional append takes 1 to {max} records, not {count}");
             return Err(Error::InvalidRequest(message).into());
         }
@@ -149,7 +150,8 @@ impl ProducerInner {
 
 impl ConditionalSend {
     async fn deliver(&self) -> Outcome {
-        let (started, now) = (Instant::now(), crate::clock::now());
+        let started = Instant::now();
+        let now = crate::clock::now();
         let bytes = self.encode(now)?;
         let mut topic = self.look_up().await?;
         loop {
@@ -231,8 +233,9 @@ impl ConditionalSend {
         }
         self.wait_for_enqueued(partition).await;
         let completion = BatchCompletion::new(Arc::clone(&topic.name), partition, topic.timestamp_type);
-        let (condition, records, timeout) =
-            (&self.condition, self.records.len() as u32, options.delivery_timeout);
+        let condition = &self.condition;
+        let records = self.records.len() as u32;
+        let timeout = options.delivery_timeout;
         let batch = ConditionalBatch {
             client,
             topic,

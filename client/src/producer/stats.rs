@@ -36,7 +36,8 @@ impl Producer {
     /// Returns the counters. A record is counted before its send returns. This takes one lock per partition, so call it at most a
     /// few times a second.
     pub fn stats(&self) -> ProducerStats {
-        let (delivered, topics) = (&self.shared.delivered, self.shared.topics.load());
+        let delivered = &self.shared.delivered;
+        let topics = self.shared.topics.load();
         let queues = topics.iter().flat_map(|topic| &topic.queues);
         ProducerStats {
             sent: delivered.counters.sent.load(Ordering::Relaxed),

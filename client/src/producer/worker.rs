@@ -213,7 +213,8 @@ impl Worker {
     /// Publishes the partition's load for the sticky partitioner.
     fn publish_load(&mut self) {
         let pipeline = &self.pipeline;
-        let (has_failed, is_opening) = (pipeline.last_failure().is_some(), pipeline.is_opening());
+        let has_failed = pipeline.last_failure().is_some();
+        let is_opening = pipeline.is_opening();
         let refuses = if has_failed || is_opening {
             let has_records = !pipeline.is_empty() || !lock(&self.queue.accumulator).is_empty();
             let seen = WorkerState { is_opening, is_open: pipeline.is_open(), has_failed, has_records };
@@ -288,7 +289,8 @@ impl Worker {
         io.progress.is_waiting.store(is_waiting, Ordering::Relaxed);
         let Some(stream) = &io.stream else { return io.watch = None };
         if is_waiting && io.watch.is_none() {
-            let (client, known) = (self.client.clone(), Arc::clone(&stream.known));
+            let client = self.client.clone();
+            let known = Arc::clone(&stream.known);
             let watch =
                 leadership::watch_leader_change(client, known, self.partition, Arc::clone(&io.progress));
             io.watch = Some(Box::pin(watch));
@@ -330,7 +332,8 @@ impl Worker {
             match builder.finish_numbered(self.pipeline.next_sequence()) {
                 Ok(bytes) => {
                     let bytes = if self.transactional.is_some() { into_transactional(bytes) } else { bytes };
-                    let (numbered, times_sent) = (None, 0);
+                    let numbered = None;
+                    let times_sent = 0;
                     let batch =
                         ReadyBatch { bytes, completer, memory, created_at, records, numbered, times_sent };
                     self.handle(Input::Batch(batch), io);
@@ -453,7 +456,8 @@ impl Worker {
 
     /// Counts the batch and frees its memory, then wakes the senders of its records.
     fn complete_batch(&self, completer: Completer, memory: usize, records: u32, outcome: BatchOutcome) {
-        let (delivered, records) = (&self.delivered, u64::from(records));
+        let delivered = &self.delivered;
+        let records = u64::from(records);
         match &outcome {
             Ok(_) => delivered.counters.add_sent(records),
             Err(error) => {
@@ -478,8 +482,10 @@ impl Worker {
     }
 
     fn open(&self, metadata_state: MetadataState) -> OpenStreamFuture {
-        let (client, topic) = (self.client.clone(), Arc::clone(&self.topic));
-        let (partition, ids) = (self.partition, Arc::clone(&self.ids));
+        let client = self.client.clone();
+        let topic = Arc::clone(&self.topic);
+        let partition = self.partition;
+        let ids = Arc::clone(&self.ids);
         let transactional = self.transactional.clone();
         let wanted =
             StreamRequest { partition, acks: self.acks, claim: self.pipeline.claim(), transactional };

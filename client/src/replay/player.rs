@@ -294,7 +294,8 @@ mod tests {
             }
             errors.sort_unstable();
             assert_eq!(errors.len(), 60_000);
-            let (p99, max) = (errors[59_400], errors[59_999]);
+            let p99 = errors[59_400];
+            let max = errors[59_999];
             println!("{speed:?}: p99 {p99:?}, max {max:?}");
             assert!(p99 < Duration::from_millis(20) && max < Duration::from_millis(20), "{p99:?}, {max:?}");
         }

@@ -121,7 +121,8 @@ impl TransactionalProducerBuilder {
     /// # Errors
     /// If the id or the timeout is invalid, the user may not use the id, a broker has no transactions, or the coordinator does not respond.
     pub async fn start(self) -> Result<TransactionalProducer, Error> {
-        let (length, limit) = (self.id.len(), TransactionHeader::ID_BYTES_MAX);
+        let length = self.id.len();
+        let limit = TransactionHeader::ID_BYTES_MAX;
         if !(1..=limit).contains(&length) {
             return Err(Error::InvalidRequest(format!(
                 "a transactional id has 1 to {limit} bytes, not {length}"
@@ -385,7 +386,8 @@ impl Transaction<'_> {
         if let Some(failure) = self.first_failure() {
             return Err(failure);
         }
-        let (producer, call) = (&self.owner.session.producer, self.start_call());
+        let producer = &self.owner.session.producer;
+        let call = self.start_call();
         let enqueued = match partition {
             Some(partition) => producer.enqueue_to(topic, partition, record).await,
             None => producer.enqueue(topic, record).await,

@@ -333,8 +333,10 @@ struct BackgroundProducer {
 impl BackgroundProducer {
     fn start(client: &Client) -> BackgroundProducer {
         let producer = client.producer().idempotent(true).build();
-        let (acknowledged, stop) = (Arc::<AtomicU64>::default(), Arc::<AtomicBool>::default());
-        let (count, stopped) = (Arc::clone(&acknowledged), Arc::clone(&stop));
+        let acknowledged = Arc::<AtomicU64>::default();
+        let stop = Arc::<AtomicBool>::default();
+        let count = Arc::clone(&acknowledged);
+        let stopped = Arc::clone(&stop);
         let task = tokio::spawn(async move {
             let mut acked = Vec::new();
             let mut waiting = VecDeque::new();

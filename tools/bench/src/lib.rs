@@ -188,7 +188,8 @@ struct Session<'a> {
 
 impl<'a> Session<'a> {
     fn new(args: &'a LoadArgs, profile: Option<Profile>, transport: Option<Transport>) -> Session<'a> {
-        let (reports, missing) = (Vec::new(), Vec::new());
+        let reports = Vec::new();
+        let missing = Vec::new();
         Session { args, profile, transport, target: None, topic: None, reports, missing }
     }
 

@@ -149,7 +149,8 @@ fn buckets(latencies: &Histogram<u64>) -> Vec<Bucket> {
     for value in latencies.iter_recorded() {
         *counts.entry(bar_of(value.value_iterated_to())).or_insert(0) += value.count_at_value();
     }
-    let (first, last) = (counts.keys().next().copied(), counts.keys().next_back().copied());
+    let first = counts.keys().next().copied();
+    let last = counts.keys().next_back().copied();
     let bars = first.zip(last).into_iter().flat_map(|(first, last)| first..=last);
     bars.map(|bar| Bucket { upper_us: upper_us(bar), count: counts.get(&bar).copied().unwrap_or(0) })
         .collect()

@@ -57,7 +57,9 @@ impl ProgressLine {
 
     /// Returns the callback through which the sampler updates the line.
     pub fn tick_callback(&self) -> impl FnMut(&Tick) + Send + 'static {
-        let (bar, goal, recent) = (self.bar.clone(), self.goal, Arc::clone(&self.recent));
+        let bar = self.bar.clone();
+        let goal = self.goal;
+        let recent = Arc::clone(&self.recent);
         move |moment| {
             if bar.is_hidden() {
                 return;

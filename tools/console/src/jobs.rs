@@ -73,7 +73,8 @@ impl Jobs {
         let job =
             Arc::new(Job { id, section, title, status: watch::Sender::default(), task: OnceLock::new() });
         jobs.push(job.clone());
-        let (task, address) = (spawn(work(job.clone())), Some(job.address()));
+        let task = spawn(work(job.clone()));
+        let address = Some(job.address());
         job.task.get_or_init(|| task.abort_handle());
         spawn(async move {
             let result = task.await.unwrap_or_else(|error| Err(Failure::failed(error.to_string())));

@@ -111,7 +111,9 @@ impl Gate {
 
     /// Returns the response to a request that does not reach the router.
     fn intercept(&self, request: &Request) -> Option<Response> {
-        let (method, headers, uri) = (request.method(), request.headers(), request.uri());
+        let method = request.method();
+        let headers = request.headers();
+        let uri = request.uri();
         if let Err(refusal) = self.access().check_source(method, headers) {
             return Some(refuse(&refusal, request));
         }

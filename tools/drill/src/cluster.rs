@@ -148,7 +148,8 @@ impl Node {
         let reserve = |host| ReservedPort::on(host).map_err(failed("no free port"));
         let ports = [reserve(Ipv4Addr::LOCALHOST)?, reserve(peer_host)?, reserve(Ipv4Addr::LOCALHOST)?];
         let [listen, peer_listen, admin] = ports.each_ref().map(ReservedPort::address);
-        let (mut relay, mut peer_relay) = (None, None);
+        let mut relay = None;
+        let mut peer_relay = None;
         if let Some(seed) = setup.relay {
             relay = Some(Relay::start(listen, seed).await.map_err(failed("no relay"))?);
         }
@@ -399,7 +400,9 @@ impl Node {
     }
 
     fn config(&self) -> String {
-        let (data, listen, admin) = (self.data(), self.listen, self.admin);
+        let data = self.data();
+        let listen = self.listen;
+        let admin = self.admin;
         let mut network = format!("listen = \"{listen}\"\n");
         if let Some(relay) = &self.relay {
             network.push_str(&format!("advertise = \"{}\"\n", relay.address()));
@@ -523,7 +526,8 @@ impl Cluster {
     /// Starts another broker, which joins through the member `through`, and waits until it is ready.
     pub async fn add_broker(&mut self, through: BrokerId) -> Result<(), ClusterError> {
         let member = self.node(through).ok_or(ClusterError::NotRunning(through))?;
-        let (at, profile) = (member.address(), member.profile()?);
+        let at = member.address();
+        let profile = member.profile()?;
         let client = Client::connect_with(profile).await?;
         let token = client.admin().create_join_token(limits::TOKEN_AGE_DEFAULT).await;
         client.close().await;

@@ -58,7 +58,8 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), Failure> {
         .hint("start this broker: together they may be able to elect a controller")
         .hint("to remove that broker too, stop it first; later it can join with a new data directory"));
     }
-    let (broker, report) = (recovery.broker(), Report::new(&recovery));
+    let broker = recovery.broker();
+    let report = Report::new(&recovery);
     if !args.output.json {
         output::print(&format_losses(&recovery, Palette::stdout()))?;
     }
@@ -130,7 +131,8 @@ async fn find_live_broker<'a>(dir: &Path, recovery: &'a Recovery) -> Option<&'a 
 
 /// Describes what the recovery will lose.
 fn format_losses(recovery: &Recovery, palette: Palette) -> String {
-    let (cluster, broker) = (palette.bold(recovery.cluster_id()), recovery.broker());
+    let cluster = palette.bold(recovery.cluster_id());
+    let broker = recovery.broker();
     if recovery.was_begun() {
         return format!(
             "cluster {cluster}   an interrupted recovery with broker {broker} will be finished\n"
@@ -171,7 +173,8 @@ fn topic_table(topics: &[RecoveredTopic], palette: Palette) -> String {
         ("LOST", Align::Right),
     ]);
     for topic in topics {
-        let (behind, lost) = (topic.behind.len() as u64, topic.lost.len() as u64);
+        let behind = topic.behind.len() as u64;
+        let lost = topic.lost.len() as u64;
         table.row(vec![
             topic.name.to_string(),
             thousands(topic.partitions.into()),

@@ -79,7 +79,8 @@ impl Addresses {
         for _ in 0..count {
             let listen = reserve_next_port(self.listen, &mut taken, is_free_native)?;
             let mut next_tcp = |first| reserve_next_port(first, &mut taken, is_free_tcp);
-            let (admin, kafka) = (next_tcp(self.admin)?, self.kafka.map(&mut next_tcp).transpose()?);
+            let admin = next_tcp(self.admin)?;
+            let kafka = self.kafka.map(&mut next_tcp).transpose()?;
             all.push(Addresses {
                 listen,
                 admin,
@@ -258,8 +259,10 @@ mod tests {
     fn further_brokers_advertise_the_following_ports() {
         let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
         let next = |first, advertised: &str, own| {
-            let (kafka, advertised) = (Some(at(first)), advertised.parse().ok());
-            let (listen, admin) = (at(0), at(0));
+            let kafka = Some(at(first));
+            let advertised = advertised.parse().ok();
+            let listen = at(0);
+            let admin = at(0);
             let first =
                 Addresses { listen, admin, kafka, is_kafka_optional: false, advertised, network_kafka: None };
             first.advertised_for(Some(at(own))).ok().flatten().map(|address| address.to_string())

@@ -152,7 +152,8 @@ impl Cluster {
             output::note(&format!("broker {id}   {address}{admin}{kafka}"));
         }
         if self.added > 0 {
-            let (added, replicas) = (counted(self.added as u64, "broker"), self.members.len().min(3));
+            let added = counted(self.added as u64, "broker");
+            let replicas = self.members.len().min(3);
             output::note(&format!(
                 "{added} joined permanently; existing topics get more replicas with: quire topic alter TOPIC --replicas {replicas}"
             ));
@@ -262,7 +263,8 @@ impl Cluster {
 
 /// Stops the `running` ones of this process's `members` at once. The report counts the connections and replicas of all of them.
 pub(super) async fn shutdown(running: Vec<Broker>, members: usize) -> ShutdownReport {
-    let (began, brokers) = (Instant::now(), running.into_iter());
+    let began = Instant::now();
+    let brokers = running.into_iter();
     let reports = match members {
         // Brokers in other processes may have joined, so hand leadership over.
         1 => join_all(brokers.map(Broker::shutdown)).await,
@@ -285,7 +287,8 @@ pub(super) fn advertised_kafka(broker: &Broker, addresses: &Addresses) -> Option
 fn brokers_to_add(wanted: Option<u8>, held: usize, data: &Path) -> Result<usize, Failure> {
     let wanted = wanted.map_or(held, usize::from);
     wanted.checked_sub(held).ok_or_else(|| {
-        let (data, wanted) = (abbreviate_home(data), counted(wanted as u64, "broker"));
+        let data = abbreviate_home(data);
+        let wanted = counted(wanted as u64, "broker");
         Failure::usage(format!("{data} holds a cluster of {held} brokers, which cannot run as {wanted}"))
             .hint(format!("to start that cluster, leave out --brokers or use --brokers {held}"))
             .hint(format!("for {wanted} without its data, add --data DIR or --ephemeral, or delete {data}"))
@@ -300,7 +303,8 @@ async fn start_together(brokers: Vec<(Builder, PathBuf)>) -> Result<Vec<(Broker,
     for (builder, dir) in brokers {
         starting.spawn(async move { (builder.start().await, dir) });
     }
-    let (is_cluster, mut members) = (starting.len() > 1, Vec::new());
+    let is_cluster = starting.len() > 1;
+    let mut members = Vec::new();
     while let Some(ended) = starting.join_next().await {
         match ended.map_err(|error| Failure::failed(format!("the broker did not start: {error}")))? {
             (Ok(broker), dir) => members.push((broker, dir)),

@@ -49,7 +49,8 @@ impl Environment {
             variables.push(("QUIRE_TLS_NAMES".to_owned(), "localhost".to_owned()));
         }
         for (name, value) in std::env::vars_os().filter(|(_, value)| !value.is_empty()) {
-            let (name, value) = (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned());
+            let name = name.to_string_lossy().into_owned();
+            let value = value.to_string_lossy().into_owned();
             match IGNORED_VARIABLES.iter().find(|(ignored, _)| *ignored == name) {
                 None => variables.push((name, value)),
                 Some(_) if is_overridden(args, &name) => {}

@@ -156,7 +156,8 @@ fn check_stop(broker: BrokerId, local: &[(BrokerId, bool)], status: &ClusterStat
     }
     let (up, down): (Vec<_>, Vec<_>) =
         status.voters.iter().copied().filter(|id| *id != broker).partition(is_up);
-    let (left, voters) = (up.len(), status.voters.len());
+    let left = up.len();
+    let voters = status.voters.len();
     if 2 * left > voters {
         return Ok(());
     }

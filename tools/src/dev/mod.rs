@@ -245,7 +245,8 @@ fn print_ready(
         (false, true) => " (new)",
         (false, false) => "",
     };
-    let (how_to_use, path) = (profile.usage_hint(), abbreviate_home(&profile.path));
+    let how_to_use = profile.usage_hint();
+    let path = abbreviate_home(&profile.path);
     output::note(&format!("data {}{kept}   profile {path} ({how_to_use})", abbreviate_home(data)));
     let named = if profile.is_in_use() { String::new() } else { format!(" --profile {}", profile.name) };
     output::note(&format!("next: quire topic create flights --partitions 8{named}     Ctrl-C stops"));

@@ -139,8 +139,8 @@ async fn bootstrap_servers(choice: &ClusterChoice, args: &ConfigArgs) -> Result<
 }
 
 async fn check(choice: &ClusterChoice, args: &CheckArgs) -> Result<Exit, Failure> {
-    let (mut probe, first) =
-        (args.target.build_probe(choice, || args.password.read_existing())?, &args.target.listener);
+    let mut probe = args.target.build_probe(choice, || args.password.read_existing())?;
+    let first = &args.target.listener;
     // The brokers' certificate chains determine below whether a root is missing.
     probe.add_system_roots();
     let view = probe.look(first).await.map_err(|why| {
@@ -150,7 +150,8 @@ async fn check(choice: &ClusterChoice, args: &CheckArgs) -> Result<Exit, Failure
         })
     })?;
     let looks = join_all(view.brokers.iter().map(|(_, at)| probe.look(at))).await;
-    let (mut exit, mut lacks_root) = (Exit::Done, false);
+    let mut exit = Exit::Done;
+    let mut lacks_root = false;
     for ((id, at), look) in view.brokers.iter().zip(looks) {
         let problem = match look {
             Ok(other) if other.cluster != view.cluster => {

@@ -267,7 +267,8 @@ impl State {
         let mut full = HashSet::new();
         let mut at = 0;
         while let Some(Waiter { account, want, .. }) = self.queue.get(at) {
-            let (amount, of_user) = (self.next_grant(&account.0, *want), account.0.user.held.load(Relaxed));
+            let amount = self.next_grant(&account.0, *want);
+            let of_user = account.0.user.held.load(Relaxed);
             // An upload that has started does not wait behind its connection's waiter, which may need its memory.
             let is_behind = want.held == 0 && full.contains(&Arc::as_ptr(&account.0));
             if is_behind || blocked_at.is_some_and(|held| held <= of_user) {

@@ -88,7 +88,8 @@ async fn an_upload_that_has_started_overtakes_the_waiters_of_its_connection() {
 #[test]
 fn another_user_overtakes_the_waiters_of_a_full_one() {
     let budget = test_budget();
-    let (_held, account) = (exhaust_budget(&budget, "a", KIB), budget.open_account("a"));
+    let _held = exhaust_budget(&budget, "a", KIB);
+    let account = budget.open_account("a");
     let _queued = pending_reservation(&account, KIB);
     assert!(budget.open_account("b").try_reserve(KIB).is_some());
 }
@@ -96,7 +97,8 @@ fn another_user_overtakes_the_waiters_of_a_full_one() {
 #[test]
 fn cancelled_waiter_releases_its_grant() {
     let budget = test_budget();
-    let (held, account) = (exhaust_budget(&budget, "a", KIB), budget.open_account("a"));
+    let held = exhaust_budget(&budget, "a", KIB);
+    let account = budget.open_account("a");
     let queued = pending_reservation(&account, KIB);
     drop(held);
     assert_eq!(budget.used(), KIB);
@@ -154,11 +156,13 @@ async fn half_received_uploads_never_wait_for_each_other_forever() {
 
 /// Runs an upload at `rate` bytes per second, and returns its outcome and its duration in seconds.
 async fn upload_at_rate(rate: usize, is_contended: bool) -> (Result<(), UploadError>, u64) {
-    let (budget, started) = (test_budget(), Instant::now());
+    let budget = test_budget();
+    let started = Instant::now();
     let (mut client, mut socket) = duplex(BUDGET_BYTES);
     let mut upload = Upload::new(&budget.open_account("a"), BUDGET_BYTES / 8, None);
     assert!(upload.receive(&mut socket).now_or_never().is_none());
-    let (_held, other) = (exhaust_budget(&budget, "a", KIB), budget.open_account("a"));
+    let _held = exhaust_budget(&budget, "a", KIB);
+    let other = budget.open_account("a");
     let _queued = is_contended.then(|| pending_reservation(&other, KIB));
     tokio::spawn(async move {
         while client.write_all(&vec![0; rate]).await.is_ok() {
@@ -180,7 +184,8 @@ async fn a_slow_upload_loses_its_memory_only_while_others_wait() {
 #[test]
 fn backlog_on_a_small_budget_does_not_delay_other_clients() {
     let lookups = Budget::new(limits::TIME_LOOKUPS_MAX, 1);
-    let (busy, other) = (lookups.open_account("a"), lookups.open_account("a"));
+    let busy = lookups.open_account("a");
+    let other = lookups.open_account("a");
     let _running = busy.try_reserve(1).expect("it is free");
     let _backlog: Vec<_> = (0..100).map(|_| pending_reservation(&busy, 1)).collect();
     assert!(other.try_reserve(1).is_some());

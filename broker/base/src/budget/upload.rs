@@ -66,7 +66,8 @@ impl Upload {
                 self.reserve_more().await?;
             }
             let room = self.memory.amount - self.bytes.len();
-            let (mut buffer, accounts) = ((&mut self.bytes).limit(room), [&self.memory.account]);
+            let mut buffer = (&mut self.bytes).limit(room);
+            let accounts = [&self.memory.account];
             let read = timeout_at(self.due, self.pace.run_io(&accounts, from.read_buf(&mut buffer))).await;
             match read.map_err(|_| UploadError::TooSlow)?? {
                 Ok(0) | Err(_) => return Err(UploadError::Gone),
@@ -84,7 +85,8 @@ impl Upload {
     }
 
     async fn reserve_more(&mut self) -> Result<(), UploadError> {
-        let (held, since) = (self.memory.amount, *self.waiting_since.get_or_insert_with(Instant::now));
+        let held = self.memory.amount;
+        let since = *self.waiting_since.get_or_insert_with(Instant::now);
         let next = (held * GROWTH_FACTOR).max(FIRST_BUFFER_BYTES).min(self.len);
         let grown = self.memory.reserve_more(self.len - held, Some(next - held));
         match self.wait_max {

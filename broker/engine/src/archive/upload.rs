@@ -324,7 +324,9 @@ impl PartitionUpload {
     }
 
     fn due_replacement(&self, view: &UploadView<'_>, summary: &ManifestSummary) -> Option<ArchiveJob> {
-        let (head, stored_cut, log) = (view.head?, view.stored_cut?, &view.log);
+        let head = view.head?;
+        let stored_cut = view.stored_cut?;
+        let log = &view.log;
         let is_possible = view.is_copying
             && log.compacted_to <= stored_cut
             && log.start <= head.start
@@ -379,7 +381,9 @@ impl Step {
 
 /// The size counts each offset once: in the archive, or else in the log.
 fn due_expiry(view: &UploadView<'_>, summary: &ManifestSummary) -> Option<ArchiveJob> {
-    let (head, oldest, keep_bytes) = (view.head?, summary.oldest?, view.retention_bytes);
+    let head = view.head?;
+    let oldest = summary.oldest?;
+    let keep_bytes = view.retention_bytes;
     let age_ms =
         view.retention.filter(|_| view.now.is_trusted).and_then(|age| i64::try_from(age.as_millis()).ok());
     let before = age_ms.map(|age_ms| Timestamp(view.now.timestamp.0.saturating_sub(age_ms)));

@@ -37,7 +37,8 @@ pub async fn serve(
         socket.read_exact(&mut body).await.ok()?;
         let mut body = Bytes::from(body);
         let header = decode_request_header_from_buffer(&mut body).ok()?;
-        let (key, version) = (ApiKey::try_from(header.request_api_key).ok()?, header.request_api_version);
+        let key = ApiKey::try_from(header.request_api_key).ok()?;
+        let version = header.request_api_version;
         let request = MockRequest { key, version, body };
         let response =
             if key == ApiKey::ApiVersions { request.reply(versions(is_old)) } else { respond(&request) }?;

@@ -84,7 +84,8 @@ fn streams_share_one_write_and_one_sync_per_round() {
 #[test]
 fn batches_that_wait_for_space_are_appended_in_the_order_they_came() {
     let mut rig = Rig::new(TopicConfig::default());
-    let (mut one, mut other) = (Stream::new(Acks::All), Stream::new(Acks::All));
+    let mut one = Stream::new(Acks::All);
+    let mut other = Stream::new(Acks::All);
     rig.produce(&one, "needs a first segment");
     assert_eq!(rig.job_kinds(), [JobKind::Roll]);
     rig.produce(&other, "second");
@@ -97,7 +98,8 @@ fn batches_that_wait_for_space_are_appended_in_the_order_they_came() {
 #[test]
 fn acks_leader_waits_for_the_leaders_disk_and_acks_none_for_nothing() {
     let mut rig = Rig::with_first_record(TopicConfig::default());
-    let (mut leader, mut none) = (Stream::new(Acks::Leader), Stream::new(Acks::None));
+    let mut leader = Stream::new(Acks::Leader);
+    let mut none = Stream::new(Acks::None);
     rig.produce(&leader, "for the leader");
     let waiting = rig.memory_in_use();
     rig.produce(&none, "unacknowledged");
@@ -220,7 +222,8 @@ fn surviving_end_if_any(rig: &Rig, streams: &mut [Stream], last: &mut [Option<u6
 #[test]
 fn appends_wait_until_the_wall_clock_is_verified() {
     let mut rig = Rig::with_first_record(TopicConfig::default());
-    let (mut stream, end) = (Stream::new(Acks::All), rig.handle().reader().end_offset());
+    let mut stream = Stream::new(Acks::All);
+    let end = rig.handle().reader().end_offset();
     rig.now.awaits_verdict = true;
     rig.produce(&stream, "first");
     rig.produce_and_run(&stream, "second");

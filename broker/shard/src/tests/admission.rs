@@ -138,11 +138,13 @@ fn a_batch_that_the_coordinator_did_not_confirm_holds_back_the_later_ones() {
 /// before it.
 #[test]
 fn a_batch_that_a_change_of_leader_rejected_holds_back_the_later_ones() {
-    let (reelected, deposed) = (single_replica(LeaderEpoch(2)), Arc::new(two_replicas(None, 2, true)));
+    let reelected = single_replica(LeaderEpoch(2));
+    let deposed = Arc::new(two_replicas(None, 2, true));
     for (assignment, is_queued) in [(&reelected, true), (&deposed, true), (&deposed, false)] {
         let configure =
             |assignment| Event::Configure { partition: PARTITION, assignment, config: Arc::default() };
-        let (mut rig, mut stream) = (Rig::new(TopicConfig::default()), Stream::new(Acks::All));
+        let mut rig = Rig::new(TopicConfig::default());
+        let mut stream = Stream::new(Acks::All);
         let first =
             ProduceRequest { reply: stream.reply.clone().into(), ..rig.transactional_batch(0, Some(1)) };
         let mut events = [Event::Produce(PARTITION, first), configure(Arc::clone(assignment))];
@@ -267,7 +269,8 @@ fn a_snapshot_does_not_reopen_a_transaction_whose_marker_is_deleted() {
     let mut rig = Rig::with_open_transaction();
     assert_eq!(rig.close().clean, 1);
     let snapshot = test_store(&rig.disk).partition_dir(PARTITION).join("producers");
-    let (disk, kept) = (rig.disk.fork(3), PathBuf::from("/data/producers"));
+    let disk = rig.disk.fork(3);
+    let kept = PathBuf::from("/data/producers");
     disk.rename(&snapshot, &kept).expect("it was stored");
 
     let mut rig = Rig::on_disk(disk, config.clone());
@@ -291,11 +294,13 @@ fn a_marker_wakes_the_readers_of_a_follower_which_remembers_it_as_leader() {
     let mut rig = Rig::unopened(SimDisk::new(2), TopicConfig::default(), LeaderEpoch(1));
     rig.shared.configure(Arc::new(two_replicas(Some(OTHER), 1, true)), Arc::default());
     rig.open();
-    let (slot, log_start) = (connect(&mut rig), Offset::ZERO);
+    let slot = connect(&mut rig);
+    let log_start = Offset::ZERO;
     let accepted = LeaderMessage::Accepted { slot, from: log_start, high_watermark: log_start, log_start };
     from_leader(&mut rig, accepted, Vec::new());
     for (offset, last_stable_offset) in [(0, 0), (1, 2)] {
-        let (changes, high_watermark) = (rig.handle().changes(), Offset(offset + 1));
+        let changes = rig.handle().changes();
+        let high_watermark = Offset(offset + 1);
         let read = leader.handle().reader().read(Offset(offset), 1024, high_watermark, Residency::Any);
         let frames: Vec<Bytes> = read.expect("it is committed").frames.into_iter().collect();
         let length = frames[0].len() as u32;

@@ -85,7 +85,8 @@ impl Rig {
 
     /// Stores each frame below `end` as an object, and returns the head.
     fn upload(&self, bucket: &MemoryBucket, end: u64) -> ArchiveHead {
-        let (mut manifest, mut head) = (Manifest::default(), ArchiveHead::default());
+        let mut manifest = Manifest::default();
+        let mut head = ArchiveHead::default();
         while head.end.0 < end {
             let (slice, aborted) = self
                 .handle()
@@ -193,7 +194,8 @@ fn recovered_leader_takes_no_records_until_it_has_adopted_a_head() {
 
 #[test]
 fn refill_keeps_only_a_proven_prefix() {
-    let (source, bucket) = (Rig::with_records(CleanupPolicy::Compact, 1, 20, 1), MemoryBucket::default());
+    let source = Rig::with_records(CleanupPolicy::Compact, 1, 20, 1);
+    let bucket = MemoryBucket::default();
     let head = source.upload(&bucket, 20);
     for (count, len, asked) in [(0, 1, &[0, 16][..]), (5, 1, &[5]), (5, 2, &[5, 0, 16]), (20, 2, &[0, 16])] {
         let mut rig = Rig::with_records(CleanupPolicy::Compact, 1, count, len);
@@ -210,8 +212,8 @@ fn refill_keeps_only_a_proven_prefix() {
 
 #[test]
 fn refill_does_not_join_a_log_with_compacted_frames() {
-    let (mut source, bucket) =
-        (Rig::with_records(CleanupPolicy::Compact, 1, 6, LARGE), MemoryBucket::default());
+    let mut source = Rig::with_records(CleanupPolicy::Compact, 1, 6, LARGE);
+    let bucket = MemoryBucket::default();
     source.run_retention();
     let mut rig = Rig::with_records(CleanupPolicy::Compact, 1, 3, LARGE);
     rig.lead_archived(2, whole(&source.upload(&bucket, 6)));
@@ -223,7 +225,8 @@ fn refill_does_not_join_a_log_with_compacted_frames() {
 #[test]
 fn interrupted_refill_is_repeated_and_ends_the_open_transaction() {
     for outcome in [TransactionOutcome::Commit, TransactionOutcome::Abort] {
-        let (mut source, bucket) = (Rig::new(config(CleanupPolicy::Delete)), MemoryBucket::default());
+        let mut source = Rig::new(config(CleanupPolicy::Delete));
+        let bucket = MemoryBucket::default();
         source.append(2, 1, |_| {});
         source.begin_transaction(0, 1);
         let marker = Marker { producer: PRODUCER, number: TransactionNumber(1), outcome };
@@ -234,7 +237,8 @@ fn interrupted_refill_is_repeated_and_ends_the_open_transaction() {
             rig.disk.inject(Fault::StopsAfter { operations });
             rig.lead_archived(3, whole(&head));
             rig.serve_refills(&bucket);
-            let (is_last, disk) = (!rig.disk.is_stopped(), rig.disk.fork(operations));
+            let is_last = !rig.disk.is_stopped();
+            let disk = rig.disk.fork(operations);
             disk.crash(&CrashOptions::default());
             disk.heal();
             let mut rig = Rig::unopened(disk, config(CleanupPolicy::Delete), LeaderEpoch(4));
@@ -267,7 +271,8 @@ fn interrupted_refill_is_repeated_and_ends_the_open_transaction() {
 #[test]
 fn restored_batches_are_not_taken_for_those_of_a_new_producer() {
     let number = |request: &mut ProduceRequest| batch::number(&mut request.batch, PRODUCER, Sequence(0));
-    let (mut source, bucket) = (Rig::new(TopicConfig::default()), MemoryBucket::default());
+    let mut source = Rig::new(TopicConfig::default());
+    let bucket = MemoryBucket::default();
     source.append(1, 1, number);
     for (leader_epoch, offset) in [(2, 0), (1 + EPOCHS_SKIPPED, 1)] {
         let mut rig = Rig::new(TopicConfig::default());
@@ -282,7 +287,8 @@ fn local_deletion_stops_at_the_head_and_at_batches_that_may_be_retried() {
     let mut rig = Rig::with_records(CleanupPolicy::Delete, 1, 4, LARGE);
     rig.append(1, LARGE, |request| batch::number(&mut request.batch, PRODUCER, Sequence(0)));
     (0..3).for_each(|_| _ = rig.append(1, LARGE, |_| {}));
-    let (first, second) = (rig.head_at(2), rig.head_at(6));
+    let first = rig.head_at(2);
+    let second = rig.head_at(6);
     let expiring = TopicConfig { retention_bytes: Some(1), ..config(CleanupPolicy::Delete) };
     rig.apply(configure(expiring));
     for (archive, bounds) in [
@@ -310,7 +316,8 @@ fn local_deletion_stops_at_the_head_and_at_batches_that_may_be_retried() {
 #[test]
 fn follower_deletes_only_below_the_head_that_it_has_applied() {
     let mut rig = Rig::with_records(CleanupPolicy::Delete, 1, 6, LARGE);
-    let (first, second) = (rig.head_at(2), rig.head_at(5));
+    let first = rig.head_at(2);
+    let second = rig.head_at(5);
     rig.assign_archive(two_replicas(Some(OTHER), 2, true), tiered(&first));
     let Some(Outgoing::Connect(uplink)) = rig.shard.take_outgoing().pop() else { panic!("it follows") };
     rig.apply(Event::LinkUp { leader: OTHER });

@@ -53,7 +53,9 @@ impl Follower {
         assert_eq!(follow.credit, 0, "the initial credit is rate limited too");
         let slot = follow.slot;
         let mut follower = Follower { rig, uplink, slot };
-        let (from, high_watermark, log_start) = (Offset::ZERO, Offset::ZERO, Offset::ZERO);
+        let from = Offset::ZERO;
+        let high_watermark = Offset::ZERO;
+        let log_start = Offset::ZERO;
         follower
             .on_leader_message(LeaderMessage::Accepted { slot, from, high_watermark, log_start }, Vec::new());
         follower
@@ -66,8 +68,10 @@ impl Follower {
     /// Delivers frames from the leader, and returns their size.
     fn fetch(&mut self, frames: &[Bytes]) -> u64 {
         let bytes: usize = frames.iter().map(Bytes::len).sum();
-        let (high_watermark, log_start) = (Offset::ZERO, Offset::ZERO);
-        let (slot, length) = (self.slot, bytes as u32);
+        let high_watermark = Offset::ZERO;
+        let log_start = Offset::ZERO;
+        let slot = self.slot;
+        let length = bytes as u32;
         self.on_leader_message(
             LeaderMessage::Frames { slot, length, high_watermark, log_start },
             frames.to_vec(),
@@ -96,8 +100,9 @@ fn catch_up_obeys_the_rate_limit() {
     let frames = leader_frames(8);
     let mut follower = Follower::start(throttled_config());
     let began = follower.rig.now.time;
-    let (sent, mut granted, mut rounds) =
-        (CREDIT_BYTES + follower.fetch(&frames), follower.take_granted_credit(), 0);
+    let sent = CREDIT_BYTES + follower.fetch(&frames);
+    let mut granted = follower.take_granted_credit();
+    let mut rounds = 0;
     assert_eq!(granted, 0, "nothing is earned yet");
     while granted < sent {
         let due = follower.rig.shard.deadline().expect("it waits to go on");
@@ -157,7 +162,8 @@ fn a_replica_that_missed_a_trim_reports_once_it_has_stored_the_log_start() {
         let Follower { mut rig, uplink, .. } = follower;
         let has_reported = || uplink.take().iter().any(|it| matches!(it, FollowerMessage::Progress(_)));
         rig.apply(Event::LinkUp { leader: OTHER });
-        let (slot, end) = (last_follow(&uplink).expect("it asks").slot, Offset(2));
+        let slot = last_follow(&uplink).expect("it asks").slot;
+        let end = Offset(2);
         let message = LeaderMessage::Accepted { slot, from: end, high_watermark: end, log_start: Offset(1) };
         rig.apply(Event::FromLeader { leader: OTHER, message, frames: FetchedFrames(Vec::new()) });
         assert_eq!(has_reported(), is_in_sync, "commits wait only for a replica that is in sync");

@@ -17,7 +17,8 @@ impl Rig {
     fn keyed_produce_to(&self, id: TopicPartition, stream: &Stream, key: &str, len: usize) -> Event {
         let Event::Produce(_, mut request) = self.produce_event(stream, "v") else { unreachable!() };
         let mut builder = BatchBuilder::new(Compression::None);
-        let (key, value) = (Some(key.to_owned().into()), Some(vec![b'x'; len].into()));
+        let key = Some(key.to_owned().into());
+        let value = Some(vec![b'x'; len].into());
         builder.push(&Record { key, value, ..Record::default() }, Timestamp(1)).expect("a small record fits");
         request.batch = builder.finish().expect("nothing to compress")[..].into();
         request.header = BatchHeader::check(&request.batch).expect("just built");
@@ -243,7 +244,8 @@ fn a_log_that_is_kept_forever_is_merged_long_before_one_under_retention() {
         let merging = &mut rig.shard.limits.merging;
         (merging.segments_min, merging.growth, merging.precision) = (3, 2, 0);
         let reader = PartitionHandle::of(rig.fill_other_partition(config)).reader().clone();
-        let (segments, bytes) = (reader.segment_count(), reader.size_bytes());
+        let segments = reader.segment_count();
+        let bytes = reader.size_bytes();
         rig.next_round();
         rig.run_all();
         assert!(segments > 3);

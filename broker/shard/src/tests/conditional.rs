@@ -98,7 +98,8 @@ impl Rig {
     fn attempt_event(&self, stream: &Stream, attempt: Attempt) -> Event {
         let mut builder = BatchBuilder::new(attempt.compression);
         for key in attempt.keys {
-            let (key, value) = (Some(key.into()), Some(vec![0; attempt.value_len].into()));
+            let key = Some(key.into());
+            let value = Some(vec![0; attempt.value_len].into());
             builder.push(&Record { key, value, ..Record::default() }, Timestamp(1)).expect("it fits");
         }
         let producer = |id| ProducerIdentity { id: ProducerId(id), epoch: ProducerEpoch(0) };
@@ -288,7 +289,8 @@ fn new_leader_epoch_on_the_same_broker_acknowledges_the_winner_and_rejects_the_r
 #[test]
 fn retry_is_acknowledged_as_a_duplicate_in_any_position() {
     let mut rig = Rig::with_key(indexed());
-    let (by_key, by_end) = (if_key(1, "k", Some(0)), if_end(2, 2));
+    let by_key = if_key(1, "k", Some(0));
+    let by_end = if_end(2, 2);
     let twice = [by_key.clone(), by_key.retried_since(1), by_end.retried_since(1), by_end.clone()];
     assert_eq!(rig.decide(twice), [Acked(1), Acked(1), Acked(2), Acked(2)]);
     assert_eq!(rig.decide([ordinary("k")]), [Acked(3)]);
@@ -322,7 +324,8 @@ fn conflict_of_a_retry_waits_until_the_in_sync_replicas_follow() {
 fn retry_whose_attempt_may_have_been_deleted_has_an_unknown_outcome() {
     let mut rig = Rig::new(short_retention());
     rig.fill_and_expire();
-    let (unknown, end) = (Failed(ErrorCode::UnknownProducerId), rig.log_end());
+    let unknown = Failed(ErrorCode::UnknownProducerId);
+    let end = rig.log_end();
     let retries = [if_key(1, "k", None).retried_since(0), if_end(2, 0).retried_since(0)];
     assert_eq!(rig.decide(retries), [unknown, unknown], "neither a second append nor a conflict");
     assert_eq!(rig.decide([if_key(3, "k", None).retried_since(end)]), [Acked(end)]);

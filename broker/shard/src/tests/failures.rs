@@ -68,7 +68,8 @@ fn full_disk_and_its_end_are_logged_once() {
 
 #[test]
 fn stream_appends_nothing_after_an_error() {
-    let (mut rig, mut stream) = (small_disk_rig(), Stream::new(Acks::All));
+    let mut rig = small_disk_rig();
+    let mut stream = Stream::new(Acks::All);
     fill_disk(&mut rig, &mut stream);
     rig.disk.set_capacity(None);
     let end = rig.handle().reader().end_offset();
@@ -117,7 +118,8 @@ fn error_is_sent_after_earlier_acks() {
 #[test]
 fn failed_sync_stops_writes_and_acks() {
     let mut rig = Rig::with_first_record(TopicConfig::default());
-    let (mut stream, mut other) = (Stream::new(Acks::All), Stream::new(Acks::Leader));
+    let mut stream = Stream::new(Acks::All);
+    let mut other = Stream::new(Acks::Leader);
     rig.produce(&stream, "one");
     rig.produce(&other, "two");
     rig.disk.inject(Fault::SyncFails { nth: 1 });
@@ -490,7 +492,8 @@ fn a_log_that_can_add_no_segment_names_that_limit() {
     manifest[NEXT_SERIAL_POSITION].fill(0xff);
     small_file::replace(&rig.disk, &dir, "manifest", MANIFEST, &manifest).expect("there is room");
 
-    let (mut rig, mut stream) = (Rig::on_disk(rig.disk.clone(), config), Stream::new(Acks::All));
+    let mut rig = Rig::on_disk(rig.disk.clone(), config);
+    let mut stream = Stream::new(Acks::All);
     for _ in 0..3 {
         rig.produce_and_run(&stream, &"x".repeat(60_000));
     }

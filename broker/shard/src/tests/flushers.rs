@@ -35,7 +35,8 @@ fn a_file_job_does_not_wait_behind_a_log_that_is_opened_or_a_key_lookup() {
 
     let options = quire_storage::LogOptions::default();
     let (mut log, _) = Log::open(Arc::new(disk), &dir.join("1"), PARTITION, options).expect("a new log");
-    let (reader, below) = (log.reader(), Offset::ZERO);
+    let reader = log.reader();
+    let below = Offset::ZERO;
     let lookup = KeyLookup { number: 0, reader, below, keys: [].into(), batches: Vec::new() };
     queue.submit(PARTITION, Task::LookUpKeys(Box::new(lookup)), &back(untaken));
     let bytes = test_batch("needs a segment");

@@ -48,7 +48,8 @@ fn syncs_that_can_share_the_device_or_take_long_go_to_flushers() {
 
 #[test]
 fn flushers_do_the_syncs_briefly_after_an_outlier_and_for_long_on_a_slow_disk() {
-    let (mut inline, mut now) = (InlineSyncs::default(), Time::default());
+    let mut inline = InlineSyncs::default();
+    let mut now = Time::default();
     for (took_ms, pause_ms) in [(3, 30), (3, 1_000), (3, 1_000), (2, 0), (50, 500), (1, 0), (30_000, 1_000)] {
         let after = |ms| now + Duration::from_millis(ms);
         inline.record_duration(now, after(took_ms));

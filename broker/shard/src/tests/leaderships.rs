@@ -62,7 +62,8 @@ impl Rig {
 #[test]
 fn reelected_leader_acks_batches_of_the_previous_epoch() {
     let mut rig = Rig::leader_of_three();
-    let (mut stream, mut other) = (Stream::new(Acks::All), Stream::new(Acks::All));
+    let mut stream = Stream::new(Acks::All);
+    let mut other = Stream::new(Acks::All);
     let late = rig.produce_event(&stream, "third");
     rig.produce(&stream, "first");
     rig.produce_and_run(&other, "second");
@@ -134,7 +135,8 @@ fn follower_without_credit_is_accepted_but_gets_no_frames() {
     let mut rig = Rig::leader_of_three();
     rig.produce_and_run(&Stream::new(Acks::All), "first");
     let link = Arc::new(Downlink::new(OTHER));
-    let (mut requests, mut feed) = (Requests::new(Arc::clone(&link)), Feed::new(link));
+    let mut requests = Requests::new(Arc::clone(&link));
+    let mut feed = Feed::new(link);
     let mut exchange = |rig: &mut Rig, message| {
         let events = requests.take(message, 1, |_| 0).expect("it follows one partition");
         events.into_iter().for_each(|(_, event)| rig.apply(event));

@@ -210,7 +210,8 @@ fn settings_that_change_while_the_log_is_opened_count() {
 fn a_sync_that_ends_while_a_segment_is_rolled_does_not_roll_another() {
     let config = TopicConfig { segment_bytes: 64 * 1024, ..TopicConfig::default() };
     let mut rig = Rig::with_first_record(config);
-    let (mut stream, large) = (Stream::new(Acks::All), "x".repeat(40_000));
+    let mut stream = Stream::new(Acks::All);
+    let large = "x".repeat(40_000);
     rig.produce_and_run(&stream, &large);
     assert_eq!(stream.take_offsets(), [Ok(1)]);
     for number in 1..=5 {
@@ -287,7 +288,8 @@ fn failed_partition_has_no_deadline() {
 fn retention_check_of_many_logs_takes_several_rounds() {
     let mut rig = Rig::new(TopicConfig::default());
     for partition in (1..=RETENTION_ROUND_LOGS as u32).map(PartitionIndex) {
-        let (id, assignment) = (TopicPartition { partition, ..PARTITION }, single_replica(LeaderEpoch(1)));
+        let id = TopicPartition { partition, ..PARTITION };
+        let assignment = single_replica(LeaderEpoch(1));
         let shared = SharedPartition::new(id, false, mpsc::channel(1).0, assignment, Arc::default());
         rig.shard.slots.insert(id, Slot::Failed { shared: Arc::new(shared), recovery: OpenRecovery::Retry });
     }

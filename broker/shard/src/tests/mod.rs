@@ -280,7 +280,8 @@ impl Rig {
     fn read_offsets(&self) -> Vec<u64> {
         let handle = self.handle();
         let reader = handle.reader();
-        let (mut next, end) = (reader.log_start(), reader.high_watermark());
+        let mut next = reader.log_start();
+        let end = reader.high_watermark();
         let mut offsets = Vec::new();
         while next < end {
             let slice = reader.read(next, 1024, end, Residency::Any).expect("what is committed can be read");

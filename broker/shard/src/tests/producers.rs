@@ -43,7 +43,8 @@ impl Rig {
 #[test]
 fn duplicate_gets_the_original_ack() {
     let mut rig = Rig::with_first_record(TopicConfig::default());
-    let (mut first, mut again) = (Stream::new(Acks::All), Stream::new(Acks::All));
+    let mut first = Stream::new(Acks::All);
+    let mut again = Stream::new(Acks::All);
     rig.apply_and_run(rig.sequenced_produce(&first, 0, 0));
     let original = first.take_replies();
     rig.advance(Duration::from_secs(1));
@@ -57,7 +58,8 @@ fn duplicate_gets_the_original_ack() {
 #[test]
 fn duplicate_of_an_uncommitted_batch_waits_for_the_commit() {
     let mut rig = Rig::with_first_record(TopicConfig::default());
-    let (mut lost, mut again) = (Stream::new(Acks::All), Stream::new(Acks::All));
+    let mut lost = Stream::new(Acks::All);
+    let mut again = Stream::new(Acks::All);
     rig.apply(rig.sequenced_produce(&lost, 0, 0));
     rig.apply(rig.sequenced_produce(&again, 0, 0));
     assert_eq!((lost.take_offsets(), again.take_offsets()), (vec![], vec![]));
@@ -70,7 +72,8 @@ fn duplicate_of_an_uncommitted_batch_waits_for_the_commit() {
 #[test]
 fn a_window_that_comes_twice_in_one_round_is_appended_once_and_in_order() {
     let mut rig = Rig::with_first_record(TopicConfig::default());
-    let (mut lost, mut again) = (Stream::new(Acks::All), Stream::new(Acks::All));
+    let mut lost = Stream::new(Acks::All);
+    let mut again = Stream::new(Acks::All);
     let mut events: Vec<_> = (0..40).map(|sequence| rig.sequenced_produce(&lost, 0, sequence)).collect();
     events.extend((0..64).map(|sequence| rig.sequenced_produce(&again, 0, sequence)));
     rig.run_round(events);
@@ -83,7 +86,8 @@ fn a_window_that_comes_twice_in_one_round_is_appended_once_and_in_order() {
 #[test]
 fn sequence_gap_ends_the_stream() {
     let mut rig = Rig::with_first_record(TopicConfig::default());
-    let (mut stream, mut other) = (Stream::new(Acks::All), Stream::new(Acks::All));
+    let mut stream = Stream::new(Acks::All);
+    let mut other = Stream::new(Acks::All);
     let events = [0, 2, 1]
         .map(|sequence| rig.sequenced_produce(&stream, 0, sequence))
         .into_iter()
@@ -235,7 +239,8 @@ fn clean_stop_stores_a_producer_snapshot() {
 fn damage_that_ends_the_replay_blocks_writes() {
     let config = TopicConfig { segment_bytes: 64 * 1024, ..TopicConfig::default() };
     let mut rig = Rig::new(config.clone());
-    let (lost, text) = (Stream::new(Acks::All), "x".repeat(20_000));
+    let lost = Stream::new(Acks::All);
+    let text = "x".repeat(20_000);
     for sequence in 0..9 {
         rig.apply_and_run(rig.sequenced_produce_of(&lost, 0, sequence, &text));
     }
@@ -258,7 +263,8 @@ fn damage_that_ends_the_replay_blocks_writes() {
 fn a_read_error_that_ends_the_replay_blocks_writes_until_a_restart() {
     let config = TopicConfig { segment_bytes: 64 * 1024, ..TopicConfig::default() };
     let mut rig = Rig::new(config.clone());
-    let (lost, text) = (Stream::new(Acks::All), "x".repeat(20_000));
+    let lost = Stream::new(Acks::All);
+    let text = "x".repeat(20_000);
     for sequence in 0..9 {
         rig.apply_and_run(rig.sequenced_produce_of(&lost, 0, sequence, &text));
     }
@@ -365,7 +371,9 @@ fn batch_truncated_during_shutdown_is_not_a_duplicate() {
         while !rig.job_kinds().contains(&JobKind::Cut) {
             match last_follow(&uplink) {
                 Some(Follow { slot, end, .. }) => {
-                    let (from, high_watermark, log_start) = (end, end, Offset::ZERO);
+                    let from = end;
+                    let high_watermark = end;
+                    let log_start = Offset::ZERO;
                     let message = LeaderMessage::Accepted { slot, from, high_watermark, log_start };
                     rig.apply(Event::FromLeader { leader: OTHER, message, frames: FetchedFrames::default() });
                 }

@@ -97,7 +97,8 @@ fn read_error_is_damage_only_if_replicated() {
             let mut assignment = Assignment::clone(&single_replica(LeaderEpoch(1)));
             let other = quire_engine::replication::Replica { broker_epoch: 1, is_eligible: true };
             assignment.membership.replicas.insert(BrokerId(1), other);
-            let (assignment, config) = (Arc::new(assignment), rig.handle().config());
+            let assignment = Arc::new(assignment);
+            let config = rig.handle().config();
             rig.apply(Event::Configure { partition: PARTITION, assignment, config });
         }
         // Let the pause after the previous step pass.

@@ -66,7 +66,9 @@ impl Rig {
         loop {
             let Some(Follow { slot, end, .. }) = last_follow(uplink) else { return requests };
             requests += 1;
-            let (from, high_watermark, log_start) = (end, end, Offset::ZERO);
+            let from = end;
+            let high_watermark = end;
+            let log_start = Offset::ZERO;
             let message = LeaderMessage::Accepted { slot, from, high_watermark, log_start };
             self.apply(Event::FromLeader { leader: OTHER, message, frames: FetchedFrames::default() });
             self.run_all();

@@ -77,7 +77,8 @@ struct Schedule {
 pub(super) fn start(archive: &Arc<Archive>, stopping: &Stopping) {
     archive.cluster.peers.register(request_kind!(Cut), archive.clone(), steps::respond);
     archive.cluster.peers.register(request_kind!(Checkpoint), archive.clone(), checkpoint::respond);
-    let (archive, mut stopping) = (archive.clone(), stopping.clone());
+    let archive = archive.clone();
+    let mut stopping = stopping.clone();
     threads::spawn_task("cuts", async move {
         tokio::select! {
             () = run(&archive) => {}
@@ -88,7 +89,8 @@ pub(super) fn start(archive: &Arc<Archive>, stopping: &Stopping) {
 
 async fn run(archive: &Archive) {
     let metadata = &archive.cluster.metadata;
-    let (mut images, mut requests) = (metadata.changes(), archive.cuts.checkpoints.requested.subscribe());
+    let mut images = metadata.changes();
+    let mut requests = archive.cuts.checkpoints.requested.subscribe();
     if images.wait_for(|image| image.archive().is_some()).await.is_err() {
         return;
     }

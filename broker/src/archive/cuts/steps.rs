@@ -50,7 +50,8 @@ impl Archive {
 pub(super) async fn take_cut(archive: &Archive, term: u64) -> Result<PendingCut, String> {
     let metadata = &archive.cluster.metadata;
     let plan = CutPlan::new(&metadata.image()).map_err(|error| error.to_string())?;
-    let (id, time) = (CutId(u64::from_le_bytes(random())), archive.clock.now().timestamp);
+    let id = CutId(u64::from_le_bytes(random()));
+    let time = archive.clock.now().timestamp;
     let noted = async {
         send_step(archive, id, &plan, CutStep::Hold).await?;
         send_step(archive, id, &plan, CutStep::NoteOffsets).await?;
@@ -84,7 +85,8 @@ async fn send_step(archive: &Archive, id: CutId, plan: &CutPlan, step: CutStep) 
 async fn collect(archive: &Archive, id: CutId, broker: BrokerId) -> Result<Cut, String> {
     let mut bytes = Vec::new();
     loop {
-        let (step, position) = (CutStep::Collect as u32, bytes.len() as u64);
+        let step = CutStep::Collect as u32;
+        let position = bytes.len() as u64;
         let piece =
             call(archive, broker, CutRequest { cut_id: id.0, step, partitions: Vec::new(), position })
                 .await?;

@@ -53,7 +53,8 @@ struct Queue {
 impl ArchiveCursor {
     /// Returns the block for `from`, or `None` while it is being downloaded. `from` must be one of the log's offsets.
     pub(crate) fn block_at(&mut self, log: &ArchivedLog, from: Offset) -> Result<Option<Arc<BlockFrames>>> {
-        let (mut found, mut window_bytes) = (None, 0);
+        let mut found = None;
+        let mut window_bytes = 0;
         if let Some(queue) = &self.0 {
             queue.send_if_modified(|queue| {
                 let before = queue.from;
@@ -181,7 +182,8 @@ impl Prefetcher {
 
     /// Returns once the consumer has left a downloaded block unfinished for too long. That is sooner while others wait for memory.
     async fn wait_until_idle(&self) {
-        let (mut queue, accounts) = (self.queue.subscribe(), [&self.log.account]);
+        let mut queue = self.queue.subscribe();
+        let accounts = [&self.log.account];
         loop {
             let from = queue.borrow().from;
             wait_for_first(&mut queue).await;
@@ -248,7 +250,8 @@ impl Prefetcher {
 
     /// Waits until a request fits the window, and returns the memory for each of its blocks.
     async fn reserve_request(&self, blocks: &[BlockLocation]) -> Vec<Reservation> {
-        let (account, budget) = (&self.log.account, &self.log.reader.budget);
+        let account = &self.log.account;
+        let budget = &self.log.reader.budget;
         let mut queue = self.queue.subscribe();
         loop {
             let held: usize = queue.borrow_and_update().blocks.iter().map(|block| block.bytes).sum();

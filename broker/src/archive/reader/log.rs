@@ -81,8 +81,9 @@ impl ArchivedLog {
 
     pub(crate) async fn manifest(&self) -> Result<Arc<Manifest>> {
         let Some(stored) = self.head.manifest.clone() else { return Ok(Arc::default()) };
-        let (reader, key, offsets) =
-            (self.reader.clone(), (stored.name.clone(), 0), self.head.start..self.head.end);
+        let reader = self.reader.clone();
+        let key = (stored.name.clone(), 0);
+        let offsets = self.head.start..self.head.end;
         let load = async move {
             reader.request(load_manifest(reader.bucket()?, &stored, offsets)).await.map(cached_manifest)
         };
@@ -138,7 +139,8 @@ impl ArchivedLog {
         }
         // A follower's metadata may be behind its log, and `cluster recover` can set a head back.
         if objects.is_empty() && self.head.end < self.end {
-            let (first, last) = (self.head.end, self.end.0 - 1);
+            let first = self.head.end;
+            let last = self.end.0 - 1;
             return Err(RequestError::unavailable(&format!(
                 "this broker's metadata does not list the archived offsets {first} to {last} yet"
             )));
@@ -157,7 +159,8 @@ impl ArchivedLog {
         from: Offset,
         time: Option<Timestamp>,
     ) -> Result<Vec<BlockLocation>> {
-        let (footer, is_match) = (self.footer(object).wait().await?, self.matcher(from, time));
+        let footer = self.footer(object).wait().await?;
+        let is_match = self.matcher(from, time);
         let matching = footer
             .blocks
             .iter()
@@ -173,8 +176,10 @@ impl ArchivedLog {
     }
 
     pub(super) fn footer(&self, object: &Arc<ListedObject>) -> Arc<Download<Footer>> {
-        let (key, bytes) = ((object.entry.name.clone(), 0), object.entry.footer_len as usize);
-        let (reader, object) = (self.reader.clone(), object.clone());
+        let key = (object.entry.name.clone(), 0);
+        let bytes = object.entry.footer_len as usize;
+        let reader = self.reader.clone();
+        let object = object.clone();
         let load =
             async move { Ok((reader.request(load_footer(reader.bucket()?, &object.entry)).await?, bytes)) };
         self.reader.start_download(&self.reader.footers, key, bytes, load)
@@ -201,9 +206,11 @@ impl ArchivedLog {
         memory: Reservation,
         request: Option<Arc<SharedRequest>>,
     ) -> HeldBlock {
-        let (key, bytes) = (location.key(), location.reserved_bytes());
+        let key = location.key();
+        let bytes = location.reserved_bytes();
         let memory = Arc::new(memory);
-        let (log, reserved) = (self.clone(), memory.clone());
+        let log = self.clone();
+        let reserved = memory.clone();
         let load = async move {
             let _reserved = reserved;
             let frames = log.load_block(location, request).await?;
@@ -218,7 +225,8 @@ impl ArchivedLog {
     }
 
     fn page(&self, entry: PageEntry) -> Arc<Download<Page>> {
-        let (reader, key) = (self.reader.clone(), (entry.page.name.clone(), 0));
+        let reader = self.reader.clone();
+        let key = (entry.page.name.clone(), 0);
         self.reader.start_download(&self.reader.pages, key, 0, async move {
             let page = reader.request(load_page(reader.bucket()?, &entry)).await?;
             let bytes = LISTED_BYTES * page.objects.len();
@@ -232,7 +240,8 @@ impl ArchivedLog {
         request: Option<Arc<SharedRequest>>,
     ) -> Result<BlockFrames> {
         let BlockLocation { object, index, range, footer } = location;
-        let (entry, report) = (&object.entry, |error| self.reader.report(error));
+        let entry = &object.entry;
+        let report = |error| self.reader.report(error);
         let (mut bytes, footer) = match footer {
             Some(footer) => match request {
                 Some(request) => (self.load_part(entry, &request, range).await?, footer),

@@ -154,7 +154,8 @@ impl ArchiveReader {
     ) -> Arc<Download<T>> {
         let (download, is_new) = cache.find_or_add(&key, expected_bytes);
         if is_new {
-            let (cache, download) = (cache.clone(), download.clone());
+            let cache = cache.clone();
+            let download = download.clone();
             let _entered = self.runtime().map(Handle::enter);
             spawn_task("archive download", async move { cache.finish(&key, download, load.await) });
         }

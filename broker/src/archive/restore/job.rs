@@ -76,7 +76,8 @@ impl RestoreJob {
 
     /// Restores the permissions, quotas, defaults and groups' settings, and skips the lost cluster's producer ids.
     async fn restore_settings(&self) -> Result<()> {
-        let (broker, next) = (self.archive.cluster.broker, self.catalog.next_producer_id);
+        let broker = self.archive.cluster.broker;
+        let next = self.catalog.next_producer_id;
         let mut records = vec![Record::ProducerIdsAllocated { broker, next }];
         for bytes in &self.catalog.records {
             records.push(
@@ -99,7 +100,8 @@ impl RestoreJob {
 
     /// Returns each topic's heads, or a damaged object that it needs.
     async fn store_partitions(&self, topics: &[&CatalogTopic]) -> Result<BTreeMap<TopicId, Result<Heads>>> {
-        let (mut ids, mut stores) = (Vec::new(), Vec::new());
+        let mut ids = Vec::new();
+        let mut stores = Vec::new();
         for &topic in topics {
             for partition in (0..topic.partitions.len() as u32).map(PartitionIndex) {
                 ids.push(TopicPartition { topic: topic.id, partition });
@@ -120,7 +122,8 @@ impl RestoreJob {
         topic: &CatalogTopic,
         index: PartitionIndex,
     ) -> Result<Result<ArchiveHead>> {
-        let (bucket, now) = (&**self.archive.bucket()?, self.archive.clock.now().timestamp);
+        let bucket = &**self.archive.bucket()?;
+        let now = self.archive.clock.now().timestamp;
         let stored = async {
             let plan = PartitionPlan::load(bucket, &self.catalog, topic, index).await?;
             plan.store(bucket, &self.archive.cluster_id, now, u64::from_le_bytes(random())).await
@@ -181,7 +184,8 @@ impl RestoreJob {
     }
 
     fn count_restored(&self) -> RestoreReport {
-        let (catalog, image) = (&self.catalog, self.archive.cluster.metadata.image());
+        let catalog = &self.catalog;
+        let image = self.archive.cluster.metadata.image();
         let mut report =
             RestoreReport { cluster_id: catalog.cluster_id.to_string(), ..RestoreReport::default() };
         for topic in catalog.topics.iter().filter_map(|topic| image.topic(topic.id)) {
@@ -216,7 +220,8 @@ impl RestoreJob {
         at_once: usize,
         steps: Vec<impl Future<Output = Result<T>>>,
     ) -> Result<Vec<T>> {
-        let (count, mut results) = (steps.len(), Vec::new());
+        let count = steps.len();
+        let mut results = Vec::new();
         let mut steps = stream::iter(steps).buffered(at_once);
         loop {
             self.state

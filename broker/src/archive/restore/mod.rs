@@ -131,7 +131,8 @@ impl Archive {
 
     /// Returns the catalog if it can be restored here. It changes nothing.
     async fn check_restore(&self, options: &RestoreOptions) -> Result<Catalog> {
-        let (bucket, image) = (&**self.bucket()?, self.cluster.metadata.image());
+        let bucket = &**self.bucket()?;
+        let image = self.cluster.metadata.image();
         let origin = if image.archive().is_some() { self.load_origin().await? } else { None };
         if let Some(topic) = image.topics().find(|topic| origin.is_none() && !is_internal_topic(&topic.name))
         {

@@ -135,7 +135,8 @@ impl Uploader {
     fn on_tick(&mut self) {
         let flushes = std::mem::take(&mut *lock(&self.archive.uploads.flushes));
         self.follow_leaderships();
-        let (image, now) = (self.archive.cluster.metadata.image(), self.archive.clock.now());
+        let image = self.archive.cluster.metadata.image();
+        let now = self.archive.clock.now();
         let mut progress = BTreeMap::new();
         for (id, partition) in &mut self.partitions {
             partition.upload.flush(flushes.get(id).copied().unwrap_or_default());
@@ -151,7 +152,8 @@ impl Uploader {
 
     /// Keeps one machine for each local leadership. Dropping one cancels its jobs.
     fn follow_leaderships(&mut self) {
-        let (image, broker) = (self.archive.cluster.metadata.image(), self.archive.cluster.broker);
+        let image = self.archive.cluster.metadata.image();
+        let broker = self.archive.cluster.broker;
         self.partitions.retain(|_, partition| partition.is_led(&image));
         self.queue.retain(|id| self.partitions.contains_key(id));
         for topic in image.archived_topics() {
@@ -173,7 +175,8 @@ impl Uploader {
 
     /// A large job at the front makes the others wait, because they would otherwise never leave it enough memory.
     fn start_jobs(&mut self) {
-        let (image, now) = (self.archive.cluster.metadata.image(), self.archive.clock.now());
+        let image = self.archive.cluster.metadata.image();
+        let now = self.archive.clock.now();
         while let Some(partition) = self.queue.front().and_then(|id| self.partitions.get_mut(id)) {
             if let Some((view, log)) = partition.observe(&image, now)
                 && let Some(job) = partition.upload.next_job(&view)
@@ -186,8 +189,8 @@ impl Uploader {
                 };
                 if let Ok(permit) = pool.clone().try_acquire_many_owned(amount) {
                     partition.upload.start(&view, &job);
-                    let (leadership, running) =
-                        (partition.leadership, partition.run(job, &self.archive, &image, &self.threads));
+                    let leadership = partition.leadership;
+                    let running = partition.run(job, &self.archive, &image, &self.threads);
                     partition.track(
                         self.tasks.spawn(
                             async move {
@@ -208,9 +211,11 @@ impl Uploader {
         if self.awaits_controller {
             return;
         }
-        let (image, now) = (self.archive.cluster.metadata.image(), self.archive.clock.now().time);
+        let image = self.archive.cluster.metadata.image();
+        let now = self.archive.clock.now().time;
         let due = self.partitions.iter_mut().filter_map(|(&partition, led)| {
-            let (head, is_adopted) = (led.upload.take_proposal(now)?, image.must_adopt(partition));
+            let head = led.upload.take_proposal(now)?;
+            let is_adopted = image.must_adopt(partition);
             Some((
                 led.leadership,
                 HeadProposal { partition, leader_epoch: led.leader_epoch, head, is_adopted },

@@ -48,7 +48,8 @@ impl LedPartition {
 
     /// Updates the machine, and returns the view for its decisions.
     pub(super) fn observe<'a>(&mut self, image: &'a Image, now: Now) -> Option<(UploadView<'a>, LocalLog)> {
-        let (id, handle) = (self.handle.id(), &self.handle);
+        let id = self.handle.id();
+        let handle = &self.handle;
         let head = image.archive_head(id);
         // The shard may not have this head yet.
         let is_continuing = handle.is_continuing_archive()
@@ -75,8 +76,10 @@ impl LedPartition {
         image: &Image,
         threads: &Account,
     ) -> impl Future<Output = Result<Box<JobReport>, UploadCause>> + Send + use<> {
-        let (archive, threads, handle, leader_epoch) =
-            (archive.clone(), threads.clone(), self.handle.clone(), self.leader_epoch);
+        let archive = archive.clone();
+        let threads = threads.clone();
+        let handle = self.handle.clone();
+        let leader_epoch = self.leader_epoch;
         let head = image.archive_head(handle.id()).cloned().unwrap_or_default();
         async move {
             let context = JobContext {

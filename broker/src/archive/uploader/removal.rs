@@ -40,7 +40,8 @@ fn due_topics(archive: &Archive) -> Vec<TopicId> {
 /// Reports the removal only after a later round has found no object, because a leader's last put can arrive late.
 async fn remove(archive: &Archive, bucket: &dyn Bucket, topic: TopicId) -> Result<(), BucketError> {
     let Archive { cluster, cluster_id, .. } = archive;
-    let (prefix, mut is_empty) = (names::topic_prefix(cluster_id, topic), true);
+    let prefix = names::topic_prefix(cluster_id, topic);
+    let mut is_empty = true;
     for folder in bucket.list_folders(&prefix).await? {
         let objects = bucket.list(&format!("{prefix}{folder}/")).await?;
         // If another controller has finished the removal, the topic may be archived again, and the list may have new objects.

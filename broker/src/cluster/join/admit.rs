@@ -247,7 +247,8 @@ impl JoinServer {
         let not_founded =
             || join_refusal(ErrorCode::Unavailable, "the cluster is not founded yet; try again");
         let sealed = self.store.authority().ok_or_else(not_founded)?;
-        let (seal_key, cluster_id) = (self.seal_key.clone(), self.cluster_id.clone());
+        let seal_key = self.seal_key.clone();
+        let cluster_id = self.cluster_id.clone();
         let unsealed = spawn_blocking(move || seal::unseal(&sealed, seal_key.as_ref(), &cluster_id));
         let authority =
             unsealed.await.map_err(|error| join_refusal(ErrorCode::Internal, error.to_string()))?;
@@ -355,7 +356,8 @@ mod tests {
     fn loopback_seeds_are_unreachable_from_another_machine() {
         let seed = |host: &str| Seed { broker_id: 1, host: host.to_owned(), port: 9441 };
         let from = |address: &str| address.parse::<IpAddr>().expect("an address");
-        let (here, there) = ([seed("127.0.0.1")], [seed("127.0.0.1"), seed("log.example")]);
+        let here = [seed("127.0.0.1")];
+        let there = [seed("127.0.0.1"), seed("log.example")];
         assert!(can_reach_seeds(&here, from("127.0.0.1")));
         assert!(can_reach_seeds(&here, from("::ffff:127.0.0.1")));
         assert!(!can_reach_seeds(&here, from("10.0.0.2")) && can_reach_seeds(&there, from("10.0.0.2")));

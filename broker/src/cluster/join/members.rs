@@ -94,7 +94,8 @@ impl WaitingServer {
         sockets: &Sockets,
         members: Members,
     ) -> Result<WaitingServer, BootstrapError> {
-        let (runtime, config) = (start_control_runtime().map_err(ClusterError::Threads)?, server_config()?);
+        let runtime = start_control_runtime().map_err(ClusterError::Threads)?;
+        let config = server_config()?;
         let handle = runtime.handle().clone();
         let _on_runtime = handle.enter();
         let (endpoint, socket) = endpoint::open(address, config.clone(), ResetKey(random()), sockets)
@@ -241,7 +242,8 @@ fn error_response(member: &HostPort, error: JoinError) -> MemberResponse {
 /// Creates a throwaway certificate, which TLS needs. Members authenticate each other by the shared secret.
 fn server_config() -> Result<ServerConfig, BootstrapError> {
     let certify = || -> Result<_, CertificatesError> {
-        let (authority, key) = (Authority::create()?, new_key()?);
+        let authority = Authority::create()?;
+        let key = new_key()?;
         let certificate_pem = authority.sign(&broker_subject(BrokerId(1), &[]), &key)?;
         Ok((authority.pem, Identity { certificate_pem, key_pem: key.serialize_pem() }))
     };
@@ -310,7 +312,8 @@ mod tests {
 
     #[test]
     fn lists_with_different_first_entries_found_no_cluster() {
-        let (b, c) = (host_port("b:1"), host_port("c:1"));
+        let b = host_port("b:1");
+        let c = host_port("c:1");
         let replies = [(&b, empty_response("b:1", "b:1")), (&c, empty_response("a:1", "c:1"))];
         let why = found_or_join(&test_members(true, 's'), &replies).expect_err("b would found another");
         assert!(why.starts_with("the list of b:1 starts with b:1"), "{why}");
@@ -318,7 +321,8 @@ mod tests {
 
     #[test]
     fn only_the_first_member_founds_and_only_if_every_other_is_empty() {
-        let (b, c) = (host_port("b:1"), host_port("c:1"));
+        let b = host_port("b:1");
+        let c = host_port("c:1");
         let empty = |address| empty_response("a:1", address);
         let both = [(&b, empty("b:1")), (&c, empty("c:1"))];
         assert_eq!(found_or_join(&test_members(true, 's'), &both), Ok(JoinDecision::Found));
@@ -350,7 +354,8 @@ mod tests {
 
     /// Sends a join request with the secret `s` to a loopback server, which `serve` runs.
     async fn query_test_server(serve: impl AsyncFnOnce(&Endpoint, &ServerConfig)) -> MemberResponse {
-        let (server, sockets) = (server_config().expect("made"), Sockets::default());
+        let server = server_config().expect("made");
+        let sockets = Sockets::default();
         let address = "127.0.0.1:0".parse().expect("an address");
         let (listening, _) =
             endpoint::open(address, server.clone(), ResetKey(random()), &sockets).expect("a port");

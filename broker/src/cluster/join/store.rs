@@ -50,7 +50,8 @@ impl JoinStore for MetadataJoinStore {
         hash: [u8; 32],
         redeemer: [u8; 32],
     ) -> BoxFuture<'static, Result<BrokerId, RedeemError>> {
-        let (metadata, now) = (self.metadata.clone(), self.clock.now().timestamp);
+        let metadata = self.metadata.clone();
+        let now = self.clock.now().timestamp;
         async move {
             match metadata.propose(Request::RedeemToken { hash, redeemer }).await {
                 Ok(Response::TokenRedeemed { broker }) => Ok(broker),
@@ -72,7 +73,8 @@ impl JoinStore for MetadataJoinStore {
         address: HostPort,
     ) -> BoxFuture<'static, Result<BrokerId, RedeemError>> {
         let expires_at = Timestamp(self.clock.now().timestamp.0.saturating_add(ENROLLMENT_TOKEN_TTL_MS));
-        let (metadata, redeemed) = (self.metadata.clone(), self.redeem_token(hash, redeemer));
+        let metadata = self.metadata.clone();
+        let redeemed = self.redeem_token(hash, redeemer);
         async move {
             let issued = metadata.propose(Request::IssueToken { hash, expires_at }).await;
             issued.map_err(|error| RedeemError::Unavailable(error.to_string()))?;

@@ -140,7 +140,8 @@ pub(super) fn authorize_in(
 
 /// Like [`authorize`], but also needs a permission where every client has the operation by default.
 pub(super) fn require_grant(caller: &Caller, operation: Operation, resource: Resource) -> Result<()> {
-    let (image, requester) = (caller.image(), caller.requester());
+    let image = caller.image();
+    let requester = caller.requester();
     if matches!(image.acls().authorize(requester, operation, resource), Authorization::Public) {
         let advice = explain(&image, requester, operation, resource, Authorization::NotGranted);
         record_refusal(caller, operation, resource);
@@ -160,7 +161,9 @@ pub(super) fn is_allowed(
 
 /// Fails unless the caller may use the group for this purpose.
 pub(super) fn check_group(caller: &Caller, action: GroupAction, group: &str) -> Result<()> {
-    let (image, requester, resource) = (caller.image(), caller.requester(), Resource::Group(group));
+    let image = caller.image();
+    let requester = caller.requester();
+    let resource = Resource::Group(group);
     let found = image.acls().authorize(requester, action.operation(), resource);
     if found.is_allowed() {
         return Ok(());

@@ -18,7 +18,8 @@ pub(super) async fn find(
     offset: Offset,
     last_epoch: Option<LeaderEpoch>,
 ) -> Result<Option<Diverging>, RequestError> {
-    let (role, reader) = (partition.role(), partition.reader());
+    let role = partition.role();
+    let reader = partition.reader();
     let high_watermark = reader.high_watermark();
     let divergence = match last_epoch {
         Some(last) => {
@@ -44,7 +45,8 @@ pub(super) async fn find(
         // A follower may simply be behind its leader.
         Some(_) if !role.is_leading => Err(not_leader_error(role.leader)),
         Some(Divergence { epoch, epoch_start, end }) => {
-            let (leader_epoch, log_start) = (role.leader_epoch, partition.log_start());
+            let leader_epoch = role.leader_epoch;
+            let log_start = partition.log_start();
             Ok(Some(Diverging { leader_epoch, epoch, epoch_start, end, log_start, high_watermark }))
         }
         None => Ok(None),

@@ -76,7 +76,8 @@ pub(crate) fn serve(
         let archive = archive.get().map(|reader| (reader, reader.open_account("")));
         let positions = request.positions.into_iter().take(POSITIONS_PER_REQUEST);
         let positions = join_all(positions.map(|position| locate(&partitions, archive.as_ref(), position)));
-        let (positions, now) = (positions.await, clock.now().timestamp);
+        let positions = positions.await;
+        let now = clock.now().timestamp;
         let read = move || {
             let positions = positions.into_iter().take_while(|_| Instant::now() < deadline);
             positions.map(|position| read_backlog(position?, now)).map(Option::unwrap_or_default).collect()
@@ -122,7 +123,8 @@ async fn locate(
 fn read_backlog(position: LedPosition, now: Timestamp) -> Option<Backlog> {
     let reader = position.partition.reader();
     let from = position.offset.max(reader.log_start());
-    let (stable, end) = (reader.last_stable_offset(), reader.high_watermark());
+    let stable = reader.last_stable_offset();
+    let end = reader.high_watermark();
     let first =
         |isolation, from, end| VisibleLog { reader: reader.clone(), isolation, end }.first_append(from).ok();
     let oldest = match first(IsolationLevel::ReadCommitted, from, stable)? {

@@ -54,11 +54,13 @@ pub(crate) struct TopicLag {
 
 /// Returns the lags, the most urgent first, because a scrape may omit the last.
 pub(crate) async fn current_lags(context: &Arc<Context>) -> Arc<[TopicLag]> {
-    let (meter, started_at) = (&context.features.lag, Instant::now());
+    let meter = &context.features.lag;
+    let started_at = Instant::now();
     if let Ok(mut due_at) = Arc::clone(&meter.due_at).try_lock_owned()
         && due_at.is_none_or(|at| at <= started_at)
     {
-        let (measurement, latest) = (measure(context), meter.latest.clone());
+        let measurement = measure(context);
+        let latest = meter.latest.clone();
         let task = spawn(async move {
             let lags = measurement.await;
             let now = Instant::now();
@@ -84,8 +86,10 @@ pub(super) async fn fetch_high_watermarks(
 }
 
 fn measure(context: &Context) -> impl Future<Output = Arc<[TopicLag]>> + use<> {
-    let (coordinators, peers) = (context.features.coordinators.clone(), context.cluster.peers.clone());
-    let (image, now) = (context.metadata.image(), context.clock.now().timestamp);
+    let coordinators = context.features.coordinators.clone();
+    let peers = context.cluster.peers.clone();
+    let image = context.metadata.image();
+    let now = context.clock.now().timestamp;
     async move {
         let groups = coordinators.committed_offsets(usize::MAX).await;
         let (positions, groups) = blocking(move || {

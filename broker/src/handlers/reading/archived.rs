@@ -34,7 +34,8 @@ pub(crate) async fn offset_at_time(
     isolation: IsolationLevel,
 ) -> Result<Option<(Offset, Timestamp)>> {
     while let Some((block, held)) = log.find_block(from, Some(time)).await? {
-        let (next, end) = (block.offsets().end, log.end);
+        let next = block.offsets().end;
+        let end = log.end;
         let permit = caller.time_lookups.reserve_briefly().await;
         let search = move || {
             let _resources = (permit, held);
@@ -126,6 +127,7 @@ fn visible_frames(
     isolation: IsolationLevel,
 ) -> Vec<StoredFrame> {
     // The block has emptied the aborted batches.
-    let (slice, aborted) = (block.read(offsets, usize::MAX, isolation), AbortedTransactions::default());
+    let slice = block.read(offsets, usize::MAX, isolation);
+    let aborted = AbortedTransactions::default();
     split_frames(&slice).filter(|frame| is_visible(frame, &aborted)).collect()
 }

@@ -41,7 +41,9 @@ mod tests {
     fn consumers_get_a_gap_for_a_bridge_and_can_verify_the_next_frame() {
         let seed = FrameSeed::new(TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(0) });
         let bridge = bridges(Offset::ZERO..Offset(2_000_000)).next().expect("the range is not empty");
-        let (mut stored, mut chain, mut next_offset) = (Vec::new(), Chain::START, Offset::ZERO);
+        let mut stored = Vec::new();
+        let mut chain = Chain::START;
+        let mut next_offset = Offset::ZERO;
         for mut batch in [bridge.to_vec(), test_batch("v").to_vec()] {
             let at = Placement {
                 base_offset: next_offset,

@@ -122,7 +122,8 @@ impl<'a> FrameReader<'a> {
     }
 
     async fn read_archived(&mut self, offsets: Range<Offset>, bytes_max: usize) -> Result<ReadOutcome<'a>> {
-        let (caller, next) = (self.partition.caller, offsets.start);
+        let caller = self.partition.caller;
+        let next = offsets.start;
         let Some(log) = archived::open(caller, &self.partition.handle)
             .filter(|log| (log.head.start..log.end).contains(&next))
         else {
@@ -173,7 +174,8 @@ impl<'a> FrameReader<'a> {
         bytes_max: usize,
         needed: usize,
     ) -> Result<Read<'a>> {
-        let (reader, next) = (self.partition.handle.reader().clone(), offsets.start);
+        let reader = self.partition.handle.reader().clone();
+        let next = offsets.start;
         let permit =
             self.partition.caller.cold_reads.acquire().await.map_err(|_| RequestError::shutting_down())?;
         let memory = ColdRead {
@@ -267,7 +269,8 @@ fn read_log(
     bytes_max: usize,
     residency: Residency,
 ) -> Result<(Slice, AbortedTransactions), ReadError> {
-    let (from, below) = (offsets.start, offsets.end);
+    let from = offsets.start;
+    let below = offsets.end;
     let (slice, aborted) = match isolation {
         IsolationLevel::ReadUncommitted => (reader.read(from, bytes_max, below, residency)?, Vec::new()),
         IsolationLevel::ReadCommitted => reader.read_committed(from, bytes_max, below, residency)?,

@@ -102,12 +102,14 @@ impl ShareSession {
         until: impl Future<Output = ()>,
     ) -> Fetched<'a> {
         self.remove_unused_partitions();
-        let (mut access, mut stopping) = (caller.permission_changes(), caller.context.stopping.clone());
+        let mut access = caller.permission_changes();
+        let mut stopping = caller.context.stopping.clone();
         // A quota may have delayed the request since it was authorized.
         if check_group(caller, self.group()).is_err() {
             return Fetched::default();
         }
-        let (mut until, mut turn) = (pin!(until), Turn::Nowhere);
+        let mut until = pin!(until);
+        let mut turn = Turn::Nowhere;
         loop {
             let fetched = self.fetch_available(caller, limits, turn).await;
             if turn == Turn::Everywhere
@@ -256,7 +258,8 @@ impl<'a> PartitionFetch<'a, '_> {
     }
 
     fn read_at_once(&mut self) -> Result<Step> {
-        let (share, records) = (&self.attachment.share, self.response.records.records);
+        let share = &self.attachment.share;
+        let records = self.response.records.records;
         if records == 0 {
             return Ok(Step::Stop);
         }
@@ -266,7 +269,8 @@ impl<'a> PartitionFetch<'a, '_> {
         // A read verifies each of its bytes, so it takes only as many as the records are expected to have.
         let expected =
             share.bytes_per_offset.load(Relaxed).saturating_mul(offsets.end.since(offsets.start) as usize);
-        let (from, bytes_max) = (offsets.start, expected.min(self.response.bytes_left));
+        let from = offsets.start;
+        let bytes_max = expected.min(self.response.bytes_left);
         (self.reader.isolation, self.reader.is_holding_memory) = (isolation, true);
         swap(&mut self.reader.cursor, &mut *cursor);
         let outcome = self.reader.read(from, bytes_max).now_or_never();
@@ -332,7 +336,8 @@ impl<'a> PartitionFetch<'a, '_> {
 
 /// Returns the offsets and the bytes of each batch. One more entry has the offsets that compaction removed after them.
 fn list_batches(from: Offset, read: &Read<'_>) -> (Vec<LogBatch>, Vec<Bytes>) {
-    let (mut listed, mut batches) = (Vec::new(), Vec::new());
+    let mut listed = Vec::new();
+    let mut batches = Vec::new();
     for frame in split_frames(&read.slice) {
         let kind = match &frame.batch_header {
             header if header.is_control || header.record_count == 0 => BatchKind::Empty,

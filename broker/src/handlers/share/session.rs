@@ -205,7 +205,8 @@ fn initial_offset(log: &ReadablePartition<'_>, group: &str) -> InitialOffset {
         OffsetReset::Earliest => Box::pin(ready(Ok(log.log_start()))),
         OffsetReset::Latest => Box::pin(ready(Ok(log.readable_end(isolation)))),
         OffsetReset::ByDuration(age) => {
-            let (caller, handle) = (log.caller.for_background_work(), log.handle.clone());
+            let caller = log.caller.for_background_work();
+            let handle = log.handle.clone();
             let age_ms = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
             let time = Timestamp(caller.context.clock.now().timestamp.0.saturating_sub(age_ms).max(0));
             Box::pin(async move { Ok(find_by_timestamp(&caller, &handle, time, isolation).await?.offset) })

@@ -130,7 +130,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn ids_beyond_the_limit_share_a_meter_until_others_are_evicted() {
-        let (meters, max) = (Meters::default(), limits::QUOTA_METERS_MAX);
+        let meters = Meters::default();
+        let max = limits::QUOTA_METERS_MAX;
         let mut all: Vec<_> = (0..max + 100).map(|id| meters.find_or_create(key("a", id), 10)).collect();
         assert_eq!(meters.lock().len(), max + 1);
         assert!(Arc::ptr_eq(&all[max], &all[max + 99]));

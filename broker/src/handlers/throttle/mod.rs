@@ -191,7 +191,8 @@ impl Throttle {
 
 /// Counts a connection until the permit is dropped. Fails if it exceeds its quota, unless the caller may change quotas.
 pub(crate) fn admit_connection(caller: &Caller, client_id: &str) -> Result<ConnectionPermit> {
-    let (context, image) = (&caller.context, caller.image());
+    let context = &caller.context;
+    let image = caller.image();
     let is_exempt = || {
         [Operation::Alter, Operation::AlterConfigs]
             .into_iter()

@@ -366,7 +366,8 @@ fn write_hanging_transactions(page: &mut Page, context: &Context, image: &Image)
     let mut family = page.add_family("quire_transaction_hanging", help);
     for hanging in context.features.transactions.hanging.borrow().iter() {
         let Some(topic) = image.topic(hanging.partition.topic) else { continue };
-        let (partition, producer) = (hanging.partition.partition.to_string(), hanging.producer.to_string());
+        let partition = hanging.partition.partition.to_string();
+        let producer = hanging.producer.to_string();
         let group = hanging.group().unwrap_or_default();
         family.add(
             &[

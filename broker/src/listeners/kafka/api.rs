@@ -280,7 +280,8 @@ impl EncodedResponse<'_> {
 }
 
 pub(super) fn validated_body(request: &mut Request) -> Result<BytesMut, CloseReason> {
-    let (name, version) = (request.api.name, request.version);
+    let name = request.api.name;
+    let version = request.version;
     schema::check(request.api.schema, version, std::mem::take(&mut request.body)).map_err(|error| {
         CloseReason::rejected(format!("malformed {name} request, version {version}: {error}"))
     })
@@ -288,7 +289,8 @@ pub(super) fn validated_body(request: &mut Request) -> Result<BytesMut, CloseRea
 
 /// Checks a request against its schema, then decodes it.
 pub(super) fn decode<Q: Decodable>(request: &mut Request) -> Result<Q, CloseReason> {
-    let (name, version) = (request.api.name, request.version);
+    let name = request.api.name;
+    let version = request.version;
     Q::decode(&mut validated_body(request)?.freeze(), version).map_err(|error| {
         CloseReason::rejected(format!("malformed {name} request, version {version}: {error}"))
     })
@@ -296,7 +298,8 @@ pub(super) fn decode<Q: Decodable>(request: &mut Request) -> Result<Q, CloseReas
 
 /// Like [`decode`], for a version that `kafka-protocol` lacks.
 fn decode_with<Q>(request: &mut Request, decoder: impl FnOnce(Bytes) -> Option<Q>) -> Result<Q, CloseReason> {
-    let (name, version) = (request.api.name, request.version);
+    let name = request.api.name;
+    let version = request.version;
     decoder(validated_body(request)?.freeze())
         .ok_or_else(|| CloseReason::rejected(format!("malformed {name} request, version {version}")))
 }

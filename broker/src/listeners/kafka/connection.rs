@@ -107,8 +107,11 @@ async fn serve_requests(
             idle_policy = idle_policy.after_request(request.api.key, request.version);
             let throttle_time = quotas.start_request(client, &request)?;
             let is_produce = request.api.key == api::PRODUCE;
-            let (metrics, at) = (&client.listener.metrics[&request.api.key], Instant::now());
-            let (len, api, totals) = (request.body.len(), request.api.name, &client.caller.context.metrics);
+            let metrics = &client.listener.metrics[&request.api.key];
+            let at = Instant::now();
+            let len = request.body.len();
+            let api = request.api.name;
+            let totals = &client.caller.context.metrics;
             metrics.received_bytes.increment(len as u64);
             let work =
                 (![api::API_VERSIONS, api::METADATA].contains(&request.api.key)).then(|| slot.mark_busy());

@@ -199,7 +199,9 @@ fn start_request(
     start: &[u8; REQUEST_PREFIX_LEN],
 ) -> Result<PartialRequest, CloseReason> {
     let mut fields = &start[..];
-    let (length, key, version) = (fields.get_i32(), fields.get_i16(), fields.get_i16());
+    let length = fields.get_i32();
+    let key = fields.get_i16();
+    let version = fields.get_i16();
     reject_tls_or_http(start)?;
     let Some(api) = api::find_api(key) else {
         return Err(CloseReason::rejected(format!(

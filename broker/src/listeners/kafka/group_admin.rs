@@ -43,7 +43,8 @@ pub(super) async fn list(client: &Client, request: &ListGroupsRequest, version: 
     let (groups, loading) = groups::list(&client.caller).await;
     let lowered =
         |filter: &[StrBytes]| filter.iter().map(|word| word.to_ascii_lowercase()).collect::<BTreeSet<_>>();
-    let (states, types) = (lowered(&request.states_filter), lowered(&request.types_filter));
+    let states = lowered(&request.states_filter);
+    let types = lowered(&request.types_filter);
     let passes = |filter: &BTreeSet<String>, word: &str| {
         filter.is_empty() || filter.contains(&word.to_ascii_lowercase())
     };

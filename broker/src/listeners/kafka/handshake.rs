@@ -141,8 +141,8 @@ async fn authenticate(
     let mut host = socket.local_addr()?.ip().to_canonical().to_string();
     let peer = socket.peer_addr()?.ip();
     let client = Origin::unknown(peer, Protocol::Kafka);
-    let (security, mut login) =
-        (listener.listen.security, Login::without_credentials(&listener.listen.principal));
+    let security = listener.listen.security;
+    let mut login = Login::without_credentials(&listener.listen.principal);
     let socket = AdaptiveTcpStream::new(socket);
     let mut stream: Box<dyn Stream> = match &listener.tls {
         None => Box::new(BufReader::with_capacity(READ_BUFFER_BYTES, socket)),

@@ -29,7 +29,8 @@ const LATEST_TIERED: i64 = -5;
 /// Returns one result per partition. The replica id is ignored: replicas use QUIC, and Kafka accepts any.
 pub(super) async fn list(client: &Client, request: ListOffsetsRequest, version: i16) -> ListOffsetsResponse {
     let isolation = partitions::isolation_level(request.isolation_level);
-    let (mut lookups, mut topics) = (Vec::new(), Vec::new());
+    let mut lookups = Vec::new();
+    let mut topics = Vec::new();
     for ListOffsetsTopic { name, partitions, .. } in request.topics {
         let found = partitions::authorize_describe(client, &name);
         topics.push((name, partitions.len()));

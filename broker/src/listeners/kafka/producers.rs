@@ -42,7 +42,8 @@ pub(super) async fn describe(
     for topic in request.topics {
         wanted.entry(topic.name).or_default().extend(topic.partition_indexes);
     }
-    let (mut topics, mut room) = (Vec::new(), Some(limits::KAFKA_DESCRIBED_PRODUCERS_MAX));
+    let mut topics = Vec::new();
+    let mut room = Some(limits::KAFKA_DESCRIBED_PRODUCERS_MAX);
     for (name, indexes) in wanted {
         let topic = match check_topic_name(&name) {
             Ok(_) => partitions::authorize_consume(client, &name),

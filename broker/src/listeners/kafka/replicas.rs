@@ -32,7 +32,8 @@ pub(super) async fn describe_log_dirs(
     let Ok(is_shown) = describe::cluster_topic_filter(&client.caller, &image, Operation::Describe) else {
         return DescribeLogDirsResponse::default().with_error_code(errors::CLUSTER_AUTHORIZATION_FAILED);
     };
-    let (disk, dir) = (Arc::clone(&client.listener.disk), status::data_dir(&client.caller));
+    let disk = Arc::clone(&client.listener.disk);
+    let dir = status::data_dir(&client.caller);
     let shown = dir.as_ref().and_then(|dir| std::path::absolute(dir).ok()).unwrap_or_else(|| "data".into());
     let space =
         blocking(move || dir.map(|dir| [disk.total_bytes(&dir).ok(), disk.free_bytes(&dir).ok()])).await;

@@ -364,7 +364,8 @@ fn expect_api_key(request: &Request, key: i16) -> Result<RequestHeader, CloseRea
 /// Responds to a SASL request on a listener without SASL or after a login without a token, and to a request that interrupts a login.
 pub(super) fn illegal_state_response(request: &mut Request) -> Result<EncodedResponse<'static>, CloseReason> {
     api::validated_body(request)?;
-    let (head, error) = (RequestHeader::of(request), errors::ILLEGAL_SASL_STATE);
+    let head = RequestHeader::of(request);
+    let error = errors::ILLEGAL_SASL_STATE;
     match head.api.key {
         api::API_VERSIONS => head.encode(&ApiVersionsResponse::default().with_error_code(error)),
         api::SASL_HANDSHAKE => head.encode(&SaslHandshakeResponse::default().with_error_code(error)),

@@ -70,8 +70,10 @@ pub(super) async fn hold_fetch(client: &Client, throttle: &mut Throttle, max_wai
     if throttle.delay().is_zero() {
         return true;
     }
-    let (started, max_wait) = (Instant::now(), Duration::from_millis((*max_wait_ms).max(0) as u64));
-    let (pace, memory) = (StallDetector::new(0), [&client.requests]);
+    let started = Instant::now();
+    let max_wait = Duration::from_millis((*max_wait_ms).max(0) as u64);
+    let pace = StallDetector::new(0);
+    let memory = [&client.requests];
     let mut stopping = client.caller.context.stopping.clone();
     let may_read = tokio::select! {
         biased;

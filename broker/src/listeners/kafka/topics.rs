@@ -42,7 +42,8 @@ type Assignment = Option<Vec<Vec<BrokerId>>>;
 
 /// Returns one result for each topic, once all its partitions can be used.
 pub(super) async fn create(client: &Client, request: CreateTopicsRequest) -> CreateTopicsResponse {
-    let (timeout_ms, validate_only) = (request.timeout_ms, request.validate_only);
+    let timeout_ms = request.timeout_ms;
+    let validate_only = request.validate_only;
     let topics = reject_duplicates(request.topics, |topic| topic.name.clone());
     let results = concurrently(topics, |(name, topic)| async move {
         let written = topic.as_ref().map(|topic| topic.configs.clone()).unwrap_or_default();
@@ -169,7 +170,8 @@ pub(super) async fn create_partitions(
     client: &Client,
     request: CreatePartitionsRequest,
 ) -> CreatePartitionsResponse {
-    let (timeout_ms, validate_only) = (request.timeout_ms, request.validate_only);
+    let timeout_ms = request.timeout_ms;
+    let validate_only = request.validate_only;
     let topics = reject_duplicates(request.topics, |topic| topic.name.clone());
     let results = concurrently(topics, |(name, topic)| async move {
         let growing = async { add_topic_partitions(client, topic?, validate_only).await };

@@ -132,7 +132,8 @@ impl<'a> ConsumeStream<'a> {
                 if self.is_old_client {
                     remove_aborted_records(&mut slice, &std::mem::take(&mut aborted), self.seed);
                 }
-                let (length, frames) = (slice.bytes, without_copied_flags(slice, self.seed));
+                let length = slice.bytes;
+                let frames = without_copied_flags(slice, self.seed);
                 self.credit.spend(length);
                 self.send_frames(aborted.sorted(), frames, length, memory.is_some()).await?;
                 // A consumer that always finds frames never waits, and must still yield to other tasks.

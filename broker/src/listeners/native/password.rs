@@ -37,8 +37,8 @@ pub(super) async fn log_in(
         let Err(why) = outcome else {
             return respond(&mut send, response::Body::Login(LoginResponse {})).await;
         };
-        let (client, name) =
-            (Origin::unknown(peer, Protocol::Native), passwords::existing_name(&context.image(), &user));
+        let client = Origin::unknown(peer, Protocol::Native);
+        let name = passwords::existing_name(&context.image(), &user);
         record_login(context, &client, name.as_deref(), PASSWORD_MECHANISM, Err(why));
         sleep(passwords::FAILURE_DELAY).await;
         let error = match *context.is_alive.borrow() {
@@ -57,7 +57,8 @@ pub(super) async fn log_in(
 }
 
 async fn read_login(recv: &mut RecvStream) -> Option<LoginRequest> {
-    let (mut prefix, mut length) = ([0; PREFIX_LEN], [0; 4]);
+    let mut prefix = [0; PREFIX_LEN];
+    let mut length = [0; 4];
     recv.read_exact(&mut prefix).await.ok()?;
     recv.read_exact(&mut length).await.ok()?;
     let length = u32::from_le_bytes(length) as usize;

@@ -48,7 +48,8 @@ pub(super) async fn serve(
     send: &mut SendStream,
     recv: &mut RecvStream,
 ) -> Result<(), RequestError> {
-    let (caller, metrics) = (&session.caller, &session.caller.context.metrics);
+    let caller = &session.caller;
+    let metrics = &session.caller.context.metrics;
     let count = |error: &RequestError| {
         metrics.produce_refused.increment(1);
         metrics.produce_errors.for_key(&error.code.name()).increment(1);
@@ -82,7 +83,8 @@ async fn serve_batches(
     send: &mut SendStream,
     recv: &mut RecvStream,
 ) -> Result<(), StreamEnd> {
-    let (caller, notice) = (&session.caller, PendingNotice::new(session));
+    let caller = &session.caller;
+    let notice = PendingNotice::new(session);
     // Without acknowledgements a client may stop reading, and a failed write would end the stream before its last batches.
     let is_notified = !appender.is_conditional() && header.acks != Acks::None;
     let throttle = ProduceThrottle::new(session, is_notified.then_some(&notice));

@@ -30,8 +30,9 @@ pub(super) async fn accept_all(
         }
         match handshakes.open_account(&incoming.remote_address().ip().to_string()).try_reserve(1) {
             Some(handshake) if !context.stopping.is_requested() => {
-                let (server, context, slots) =
-                    (Arc::clone(&server), Arc::clone(&context), Arc::clone(&slots));
+                let server = Arc::clone(&server);
+                let context = Arc::clone(&context);
+                let slots = Arc::clone(&slots);
                 spawn(serve(incoming, server, context, slots, handshake));
             }
             Some(_) => {
@@ -55,7 +56,8 @@ async fn serve(
     handshake: Reservation,
 ) {
     let address = incoming.remote_address();
-    let (mut transport, budgets) = (endpoint::transport_config(address), context.memory.budgets);
+    let mut transport = endpoint::transport_config(address);
+    let budgets = context.memory.budgets;
     transport
         .receive_window(budgets.connection_window_bytes.into())
         .stream_receive_window(budgets.stream_window_bytes.into());

@@ -29,7 +29,8 @@ impl Acceptor {
     /// Accepts connections until the future is dropped or the broker stops.
     pub(super) async fn accept_all(self, listener: TcpListener) {
         let handshakes = Budget::new(limits::HANDSHAKES_MAX, 1);
-        let (sockets_max, warnings) = (descriptors::native_sockets_max(), LogThrottle::default());
+        let sockets_max = descriptors::native_sockets_max();
+        let warnings = LogThrottle::default();
         let mut stopping = self.context.stopping.clone();
         loop {
             let accepted = tokio::select! {

@@ -120,7 +120,8 @@ impl Copier {
     }
 
     fn start_round(&mut self, now: Now, link_id: LinkId) {
-        let (step, mut limits) = (RunningStep::Query(self.next_number()), self.fetch_limits());
+        let step = RunningStep::Query(self.next_number());
+        let mut limits = self.fetch_limits();
         let (Some(link), Some(source)) = (self.links.get_mut(&link_id), self.source.clone()) else { return };
         if link.is_asking || (!link.writes.is_empty() && now.time < link.writes_due) {
             return;
@@ -129,7 +130,8 @@ impl Copier {
         if link_id.is_for_stalled {
             limits.wait = LONG_FETCH_WAIT;
         }
-        let (mut round, mut asked) = (Round::default(), <[Vec<_>; 3]>::default());
+        let mut round = Round::default();
+        let mut asked = <[Vec<_>; 3]>::default();
         for id in &link.members {
             let Some(partition) = self.partitions.get_mut(id) else { continue };
             if let (Some(CopyStep::Ask(query)), Some((_, at_source))) =
@@ -146,9 +148,11 @@ impl Copier {
         if partitions.is_empty() {
             return;
         }
-        let (connection, delay) = (link.connection.take(), link.next_round_at.since(now.time));
+        let connection = link.connection.take();
+        let delay = link.next_round_at.since(now.time);
         (link.is_asking, link.next_round_at) = (true, now.time + delay + ROUND_INTERVAL_MIN);
-        let (clock, memory) = (self.mirrors.clock.clone(), self.memory.clone());
+        let clock = self.mirrors.clock.clone();
+        let memory = self.memory.clone();
         self.tasks.spawn(
             async move {
                 if !delay.is_zero() {

@@ -46,8 +46,10 @@ const LOG_READS_MAX: usize = 4;
 
 /// Runs a loop for each source that has mirrored topics. A forced promotion needs one even if the source is not configured.
 pub(super) async fn run(mirrors: Arc<Mirrors>, mut stopping: Stopping) {
-    let (memory, mut images) = (Budget::new(MEMORY_BYTES, MEMORY_BYTES), mirrors.cluster.metadata.changes());
-    let (mut copiers, mut names) = (JoinSet::new(), BTreeSet::new());
+    let memory = Budget::new(MEMORY_BYTES, MEMORY_BYTES);
+    let mut images = mirrors.cluster.metadata.changes();
+    let mut copiers = JoinSet::new();
+    let mut names = BTreeSet::new();
     loop {
         let image = images.borrow_and_update().clone();
         for mirror in image.mirrored_topics().filter_map(|topic| topic.mirror.as_ref()) {
@@ -137,7 +139,8 @@ impl Copier {
 
     /// Keeps one machine for each local leadership. Returns whether the source has a mirrored topic.
     fn follow_leaderships(&mut self, now: Now) -> bool {
-        let (image, broker) = (self.mirrors.cluster.metadata.image(), self.mirrors.cluster.broker);
+        let image = self.mirrors.cluster.metadata.image();
+        let broker = self.mirrors.cluster.broker;
         let mut progress = lock(&self.mirrors.progress);
         self.partitions.retain(|id, LedPartition { local, .. }| {
             let is_led = local.handle.role().is_leading
@@ -155,8 +158,8 @@ impl Copier {
         {
             has_topics = true;
             for partition in topic.partitions.iter().filter(|partition| partition.leader == Some(broker)) {
-                let (id, leader_epoch) =
-                    (TopicPartition { topic: topic.id, partition: partition.index }, partition.leader_epoch);
+                let id = TopicPartition { topic: topic.id, partition: partition.index };
+                let leader_epoch = partition.leader_epoch;
                 if !self.partitions.contains_key(&id)
                     && let Ok(handle) = self.mirrors.partitions.leader_replica(id)
                     && handle.leader_epoch() == leader_epoch
@@ -221,9 +224,10 @@ impl Copier {
 
     /// Starts the steps that need no source.
     fn start_local_steps(&mut self, now: Now) {
-        let (step, report_step) =
-            (RunningStep::Local(self.next_number()), RunningStep::Local(self.next_number()));
-        let (mut reports, mut writes) = (Vec::new(), Vec::new());
+        let step = RunningStep::Local(self.next_number());
+        let report_step = RunningStep::Local(self.next_number());
+        let mut reports = Vec::new();
+        let mut writes = Vec::new();
         for (&id, partition) in &mut self.partitions {
             let (context, LocalPartition { handle, leader_epoch, .. }) =
                 (partition.local.context(now), &partition.local);
@@ -231,7 +235,8 @@ impl Copier {
             let report = |event| MirrorReport { partition: id, leader_epoch: *leader_epoch, event };
             match partition.next_step(now) {
                 Some(CopyStep::ReadLogEnd) => {
-                    let (handle, turns) = (handle.clone(), self.log_reads.clone());
+                    let handle = handle.clone();
+                    let turns = self.log_reads.clone();
                     partition.running = Some(step);
                     self.tasks.spawn(
                         async move {

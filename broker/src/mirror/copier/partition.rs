@@ -76,7 +76,8 @@ impl LedPartition {
     }
 
     pub(super) fn next_step(&self, now: Now) -> Option<CopyStep> {
-        let (context, reader) = (self.local.context(now), self.local.handle.reader());
+        let context = self.local.context(now);
+        let reader = self.local.handle.reader();
         match self.running {
             Some(_) => None,
             None if self.local.is_copying() => self.copy.next_step(&context),
@@ -113,7 +114,8 @@ impl LedPartition {
     }
 
     pub(super) fn on_source_metadata(&mut self, now: Now, metadata: &SourceMetadata) {
-        let (context, index) = (self.local.context(now), self.local.handle.id().partition.0);
+        let context = self.local.context(now);
+        let index = self.local.handle.id().partition.0;
         // The partition may be newer than the request.
         let Some(topic) = metadata.topics.get(context.topic) else { return };
         let error = ResponseError::try_from_code(topic.error);

@@ -80,7 +80,9 @@ impl GroupCopier {
         });
         peer::serve(&copier);
         for source in copier.mirrors.sources.values() {
-            let (copier, source, mut stopping) = (copier.clone(), source.clone(), stopping.clone());
+            let copier = copier.clone();
+            let source = source.clone();
+            let mut stopping = stopping.clone();
             threads::spawn_task("mirror-groups", async move {
                 tokio::select! {
                     () = copier.run(&source) => {}
@@ -205,7 +207,8 @@ impl GroupCopier {
         let used: BTreeSet<_> = snapshot.groups.values().flat_map(BTreeMap::keys).copied().collect();
         let ends = self.copy_ends(used.iter().copied().collect()).await;
         if let Some(id) = used.iter().find(|id| !ends.contains_key(id)) {
-            let (topic, index) = (&snapshot.topics[&id.topic].name, id.partition);
+            let topic = &snapshot.topics[&id.topic].name;
+            let index = id.partition;
             snapshot.error.get_or_insert(format!(
                 "partition {index} of \"{topic}\" has no leader that follows the source"
             ));

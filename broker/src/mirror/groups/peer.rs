@@ -85,7 +85,8 @@ impl GroupCopier {
     }
 
     async fn sync(&self, request: CopyGroupsRequest) -> Result<Vec<String>, String> {
-        let (broker, name) = (self.mirrors.cluster.broker, &request.source);
+        let broker = self.mirrors.cluster.broker;
+        let name = &request.source;
         let source = self.mirrors.sources.get(name).ok_or_else(|| missing_section(broker, name))?;
         let ids: BTreeSet<_> = request.topic_ids.iter().filter_map(|id| TopicId::from_slice(id)).collect();
         let topics =

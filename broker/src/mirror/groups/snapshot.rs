@@ -60,7 +60,8 @@ impl GroupCopier {
         let local = &self.mirrors.cluster.metadata;
         let coordinator_count =
             ensure_offsets_topic(local).await.map_err(|error| error.message)?.partitions.len();
-        let (read_at, led) = (Instant::now(), self.led_partitions(&local.image()));
+        let read_at = Instant::now();
+        let led = self.led_partitions(&local.image());
         // The source may deny this topic and log that, so only a promotion asks for it.
         let offsets_topic = (purpose == Purpose::Promote).then_some(OFFSETS_TOPIC);
         let names: Vec<_> =

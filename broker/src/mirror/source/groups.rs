@@ -72,7 +72,8 @@ impl Source {
     pub async fn groups(&self, metadata: &SourceMetadata) -> SourceGroups {
         let build = |_: &mut i16| ListGroupsRequest::default();
         let calls: Vec<_> = metadata.brokers.values().map(|at| self.call(at, &build)).collect();
-        let (responses, mut all) = (join_all(calls).await, SourceGroups::default());
+        let responses = join_all(calls).await;
+        let mut all = SourceGroups::default();
         let word = |text: &str| Some(printable(text)).filter(|text| !text.is_empty());
         for (at, response) in metadata.brokers.values().zip(responses) {
             let listed = response.and_then(|response| {
@@ -126,7 +127,8 @@ impl Source {
         });
         let ask = &ask;
         let calls = by_coordinator.into_values().map(|positions: Vec<usize>| async move {
-            let (mut results, mut response) = (Vec::new(), Ok(GroupResults::new()));
+            let mut results = Vec::new();
+            let mut response = Ok(GroupResults::new());
             for chunk in positions.chunks(at_once) {
                 if !matches!(response, Err(SourceError { is_unreachable: true, .. })) {
                     let asked = chunk.iter().map(|position| groups[*position].clone()).collect();

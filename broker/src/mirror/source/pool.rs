@@ -76,7 +76,8 @@ impl Source {
         &self,
         attempt: impl Fn(HostPort) -> F,
     ) -> Result<T, SourceError> {
-        let (mut waiting, mut running) = (self.candidates().into_iter(), FuturesUnordered::new());
+        let mut waiting = self.candidates().into_iter();
+        let mut running = FuturesUnordered::new();
         let mut failures = BTreeMap::new();
         loop {
             if let Some(address) = waiting.next() {
@@ -116,8 +117,8 @@ impl Source {
     /// The first address changes with each call, because a broker that is cut off from its cluster keeps serving old metadata.
     fn candidates(&self) -> Vec<HostPort> {
         let pool = &mut *self.pool();
-        let (mut advertised, mut bootstrap) =
-            (Vec::from_iter(&pool.advertised), Vec::from_iter(&self.settings.bootstrap));
+        let mut advertised = Vec::from_iter(&pool.advertised);
+        let mut bootstrap = Vec::from_iter(&self.settings.bootstrap);
         for addresses in [&mut advertised, &mut bootstrap] {
             let first = pool.turn % addresses.len().max(1);
             addresses.rotate_left(first);

@@ -31,8 +31,10 @@ impl Source {
         &self,
         groups: Vec<SourceGroup>,
     ) -> Result<GroupResults<Subscription>, SourceError> {
-        let (mut results, at) = (GroupResults::new(), &groups[0].coordinator);
-        let (mut classic, mut consumer) = (Vec::<GroupId>::new(), Vec::<GroupId>::new());
+        let mut results = GroupResults::new();
+        let at = &groups[0].coordinator;
+        let mut classic = Vec::<GroupId>::new();
+        let mut consumer = Vec::<GroupId>::new();
         for group in &groups {
             match group.kind.as_deref() {
                 None | Some("classic") => classic.push(wire_name(&group.name)),

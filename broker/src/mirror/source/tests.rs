@@ -33,7 +33,8 @@ async fn start(
 ) -> (Source, HostPort, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let at: HostPort = listener.local_addr().unwrap().to_string().parse().unwrap();
-    let (respond, connections) = (Arc::new(Mutex::new(respond)), Arc::new(AtomicUsize::new(0)));
+    let respond = Arc::new(Mutex::new(respond));
+    let connections = Arc::new(AtomicUsize::new(0));
     let count = Arc::clone(&connections);
     tokio::spawn(async move {
         while let Ok((socket, _)) = listener.accept().await {
@@ -96,7 +97,8 @@ fn exchange(
 
 #[test]
 fn session_lists_only_changes() {
-    let (session, idle) = (&mut FetchSession::default(), || fetch_response(7, &[]));
+    let session = &mut FetchSession::default();
+    let idle = || fetch_response(7, &[]);
     let mut now = wanted(&[(0, 0), (1, 0)]);
     assert_eq!(exchange(session, &now, fetch_response(0, &[]).with_throttle_time_ms(1)), "0/0 [0, 1] []");
     assert_eq!(exchange(session, &now, fetch_response(7, &[(0, 0), (1, 0)])), "0/0 [0, 1] []");
@@ -114,7 +116,8 @@ fn session_lists_only_changes() {
 
 #[test]
 fn served_partitions_move_to_the_end_without_a_session() {
-    let (session, all) = (&mut FetchSession::default(), wanted(&[(0, 0), (1, 0), (2, 0)]));
+    let session = &mut FetchSession::default();
+    let all = wanted(&[(0, 0), (1, 0), (2, 0)]);
     assert_eq!(exchange(session, &all, fetch_response(0, &[(0, 1), (1, 0), (2, 1)])), "0/0 [0, 1, 2] []");
     assert_eq!(exchange(session, &all, fetch_response(0, &[(1, 1), (0, 0), (2, 0)])), "0/0 [1, 0, 2] []");
     assert_eq!(exchange(session, &all, fetch_response(0, &[])), "0/0 [0, 2, 1] []");
@@ -156,7 +159,8 @@ async fn missing_repeated_and_negative_results_fail_only_their_partition() {
         }
     };
     let (source, at, _) = start(false, respond).await;
-    let (mut connection, all) = (source.connect(&at).await.unwrap(), [0, 1, 2, 3].map(partition));
+    let mut connection = source.connect(&at).await.unwrap();
+    let all = [0, 1, 2, 3].map(partition);
     let expected = [Err(NO_VALID_RESULT), Err(NO_VALID_RESULT), Err(NO_VALID_RESULT), Ok(Offset(9))];
     assert_eq!(connection.list_offsets(&all, OffsetSpec::Latest).await.unwrap(), expected);
     let fetched = connection.fetch(&all.map(|it| (it, Offset(0))), LIMITS).await.unwrap().partitions;
@@ -233,7 +237,9 @@ async fn old_broker_gives_each_group_its_own_result_over_a_reused_connection() {
 
 #[test]
 fn random_fetch_responses_give_ordered_offsets_for_requested_partitions() {
-    let (mut random, mut session, mut valid) = (SplitMix64::new(1), FetchSession::default(), 0);
+    let mut random = SplitMix64::new(1);
+    let mut session = FetchSession::default();
+    let mut valid = 0;
     for round in 0..10_000 {
         let all = wanted(&[(0, 0), (1, 0), (2, 0)][round % 3..]);
         let request = session.next_request(&all, BY_NAME);
@@ -297,7 +303,8 @@ async fn random_responses_cause_no_panic_and_no_control_characters() {
 
 async fn send_every_request(at: HostPort) -> Vec<Option<SourceError>> {
     let source = Source::new("old", SourceSettings::plaintext(vec![at.clone()]));
-    let (topics, all) = (["topic".to_owned()], wanted(&[(0, 0), (1, 0)]));
+    let topics = ["topic".to_owned()];
+    let all = wanted(&[(0, 0), (1, 0)]);
     let groups = [group("topic", &at), SourceGroup { kind: Some("consumer".into()), ..group("", &at) }];
     let topic = SourceTopic {
         partitions: vec![SourceLeader { leader: Some(0), leader_epoch: 0 }],

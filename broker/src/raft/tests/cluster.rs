@@ -398,7 +398,8 @@ async fn a_broker_that_lost_its_disk_comes_back_as_another_node() {
 /// A starting broker looks for the others at the node addresses in the metadata log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_have_the_address_that_their_broker_registered_with() {
-    let (host, mesh) = (Host::new(1), Mesh::new(1));
+    let host = Host::new(1);
+    let mesh = Mesh::new(1);
     let node = host.open(&mesh, test_timing()).await.expect("a formatted directory");
     node.initialize_quorum().await.expect("it is new");
     let moved = RegisterBroker { peer_host: "moved".into(), peer_port: 9551, ..registration(1) };

@@ -82,7 +82,8 @@ async fn forcing_a_quorum_survives_an_interruption_at_any_point() {
         let files = Files::new(Arc::new(disk.clone()), metadata_dir());
         LoadedState::read(files, Arc::new(SystemClock::new()), SURVIVOR)
     };
-    let (mut unfinished, mut operations) = (0, 0);
+    let mut unfinished = 0;
+    let mut operations = 0;
     loop {
         let disk = host.disk.fork(operations);
         disk.inject(Fault::StopsAfter { operations });

@@ -83,7 +83,9 @@ impl Transport for MeshTransport {
         request: Bytes,
         time: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
-        let (mesh, from, to) = (self.mesh.clone(), self.broker, to.broker.0);
+        let mesh = self.mesh.clone();
+        let from = self.broker;
+        let to = to.broker.0;
         Box::pin(async move {
             let time_out = async || {
                 tokio::time::sleep(time).await;

@@ -50,7 +50,8 @@ fn open(disk: &SimDisk) -> Result<LoadedState, RaftOpenError> {
 
 /// Returns a killed node that founded a cluster and created a few topics.
 async fn killed_founder() -> Host {
-    let (host, mesh) = (Host::new(1), Mesh::new(1));
+    let host = Host::new(1);
+    let mesh = Mesh::new(1);
     let node = host.open(&mesh, test_timing()).await.expect("a formatted directory");
     node.initialize_quorum().await.expect("it is new");
     node.propose(register_request(1)).await.expect("it decides alone");
@@ -154,7 +155,8 @@ fn gap_between_snapshot_and_log_is_detected() {
 /// A standalone broker must start on a full disk, to serve reads and let retention or an operator free space.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_only_node_decides_while_its_disk_is_full() {
-    let (host, mesh) = (Host::new(1), Mesh::new(1));
+    let host = Host::new(1);
+    let mesh = Mesh::new(1);
     let node = host.open(&mesh, test_timing()).await.expect("a formatted directory");
     node.initialize_quorum().await.expect("it is new");
     node.propose(register_request(1)).await.expect("it decides alone");

@@ -73,7 +73,8 @@ pub(super) fn dir_of(id: TopicPartition) -> PathBuf {
 /// Reads all committed records like a consumer, and reports any damage to the shard.
 pub(super) async fn read_all(handle: &PartitionHandle) -> Result<(), ErrorCode> {
     let reader = handle.reader();
-    let (mut next, end) = (reader.log_start(), reader.high_watermark());
+    let mut next = reader.log_start();
+    let end = reader.high_watermark();
     while next < end {
         match reader.read(next, 4096, end, Residency::Any) {
             Ok(slice) => next = slice.next_offset,
@@ -139,7 +140,8 @@ async fn unreadable_log_is_replaced_after_leaving_the_isr() {
     let broker = cluster.leader(id).expect("there is a leader");
     for is_damaged in [true, false] {
         cluster.crash(broker).await;
-        let (disk, manifest) = (&cluster.disks[&broker], dir_of(id).join("manifest"));
+        let disk = &cluster.disks[&broker];
+        let manifest = dir_of(id).join("manifest");
         match is_damaged {
             true => disk.flip_bit(&manifest, 20, 3),
             false => quire_storage::remove_log(disk, &dir_of(id)).expect("it goes"),

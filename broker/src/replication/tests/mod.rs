@@ -233,7 +233,8 @@ impl Cluster {
 fn committed_chains(broker: &Broker, id: TopicPartition) -> Option<Vec<Chain>> {
     let handle = broker.shards.partitions().find_replica(id).ok()?;
     let reader = handle.reader();
-    let (mut next, end) = (reader.log_start(), reader.high_watermark());
+    let mut next = reader.log_start();
+    let end = reader.high_watermark();
     if end != reader.end_offset() {
         return None;
     }

@@ -59,7 +59,9 @@ async fn a_replica_moves_to_a_broker_that_has_others_of_the_topic_and_back() {
     let topic = cluster.create_spread_topic().await;
     let id = partition(topic, 0);
     let before = cluster.replicas(id);
-    let (stays, goes, comes) = (before[0], before[1], non_replica(&before));
+    let stays = before[0];
+    let goes = before[1];
+    let comes = non_replica(&before);
     for (from, to) in [(goes, comes), (comes, goes)] {
         let others = cluster.partition_dirs(from, topic).len();
         cluster.reassign(id, &[stays, to]);
@@ -87,8 +89,8 @@ async fn the_removal_of_a_moved_replica_is_tried_again() {
     let topic = cluster.create_spread_topic().await;
     let before = cluster.replicas(partition(topic, 0));
     // A directory in a log cannot be removed as a file.
-    let (disk, in_the_way) =
-        (&cluster.disks[&before[1]], PathBuf::from(format!("/data/topics/{topic}/0/in-the-way")));
+    let disk = &cluster.disks[&before[1]];
+    let in_the_way = PathBuf::from(format!("/data/topics/{topic}/0/in-the-way"));
     disk.create_dir_all(&in_the_way).expect("there is room");
     disk.take_trace();
     cluster.reassign(partition(topic, 0), &[before[0], non_replica(&before)]);
@@ -114,7 +116,9 @@ async fn replica_reassigned_back_in_its_grace_period_keeps_its_log() {
     let topic = cluster.create_spread_topic().await;
     let id = partition(topic, 0);
     let before = cluster.replicas(id);
-    let (stays, goes, comes) = (before[0], before[1], non_replica(&before));
+    let stays = before[0];
+    let goes = before[1];
+    let comes = non_replica(&before);
     cluster.reassign(id, &[stays, comes]);
     cluster.wait_for_replicas(id, &[stays, comes]).await;
     let handle = cluster.brokers[&goes].shards.partitions().find_replica(id).expect("it is there still");

@@ -347,7 +347,8 @@ impl Membership {
                 }
                 _ => Default::default(),
             };
-        let (epoch, revision) = (response.member_epoch, response.revision);
+        let epoch = response.member_epoch;
+        let revision = response.revision;
         let expires_at =
             sent_at + nonzero(response.session_timeout_ms).unwrap_or(self.settings.session_timeout);
         let mut session = Session {

@@ -74,7 +74,8 @@ impl Activity {
     }
 
     fn record_read(&self) {
-        let (mut times, now) = (self.times(), Instant::now());
+        let mut times = self.times();
+        let now = Instant::now();
         times.last = now;
         times.only_reading_since.get_or_insert(now);
     }

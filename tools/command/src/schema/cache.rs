@@ -51,7 +51,8 @@ impl SchemaCache {
     /// Cancel safe: the fetch is a task of its own, so its result is cached even if the caller gives up.
     pub(super) async fn schema(self: &Arc<Self>, id: SchemaId) -> Fetched {
         let outage = {
-            let (mut state, now) = (self.state(), Instant::now());
+            let mut state = self.state();
+            let now = Instant::now();
             if let Some(fetched) = state.find(id, now) {
                 return fetched;
             }
@@ -155,7 +156,8 @@ mod tests {
 
     #[test]
     fn an_outage_covers_all_uncached_ids_until_one_retry_ends_it() {
-        let (mut state, start) = (CacheState::default(), Instant::now());
+        let mut state = CacheState::default();
+        let start = Instant::now();
         let later = start + RETRY_INTERVAL;
         state.insert(SchemaId::Id(1), schema(1, start));
         state.insert(SchemaId::Id(2), failure(RegistryError::Outage, start));
@@ -170,7 +172,8 @@ mod tests {
 
     #[test]
     fn a_full_cache_drops_failures_and_then_the_least_recently_used_schema() {
-        let (mut state, start) = (CacheState::default(), Instant::now());
+        let mut state = CacheState::default();
+        let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         state.insert(SchemaId::Id(1), schema(TEXT_BYTES_MAX / 2, at(0)));
         state.insert(SchemaId::Id(2), schema(TEXT_BYTES_MAX / 2, at(1)));

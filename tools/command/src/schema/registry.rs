@@ -108,8 +108,10 @@ impl Registry {
     pub(super) async fn fetch(&self, lookup: &SchemaLookup) -> Result<RegisteredSchema, RegistryError> {
         let invalid = |why: String| RegistryError::NoSchema(format!("{lookup} cannot be used: {why}"));
         let root = self.request(lookup).await?;
-        let (mut pending, mut text_bytes) = (root.references.unwrap_or_default(), root.schema.len());
-        let (mut seen, mut references) = (HashSet::new(), Vec::new());
+        let mut pending = root.references.unwrap_or_default();
+        let mut text_bytes = root.schema.len();
+        let mut seen = HashSet::new();
+        let mut references = Vec::new();
         // Breadth first, so that a direct reference precedes another version of the same name.
         while !pending.is_empty() {
             for reference in std::mem::take(&mut pending) {
@@ -117,7 +119,8 @@ impl Registry {
                     continue;
                 }
                 if seen.len() > limits::REFERENCES_MAX || text_bytes > limits::SCHEMA_BYTES_MAX {
-                    let (count, size) = (limits::REFERENCES_MAX, limits::SCHEMA_BYTES_MAX >> 20);
+                    let count = limits::REFERENCES_MAX;
+                    let size = limits::SCHEMA_BYTES_MAX >> 20;
                     return Err(invalid(format!(
                         "it has more than {count} references, or more than {size} MiB with them"
                     )));

@@ -114,7 +114,8 @@ impl Default for Charts {
 impl History {
     fn update(&mut self, round: Round, follows_previous: bool) -> Traffic {
         let step = self.timeline.advance(round.at, follows_previous);
-        let (mut before, mut topics) = (std::mem::take(&mut self.topics), Vec::new());
+        let mut before = std::mem::take(&mut self.topics);
+        let mut topics = Vec::new();
         for topic in &round.topics {
             let (name, mut history) =
                 before.remove(&topic.id).unwrap_or_else(|| (topic.name.clone(), TopicHistory::default()));
@@ -123,8 +124,10 @@ impl History {
         }
         let compacted: BTreeSet<_> =
             round.topics.iter().filter(|it| is_compacted(it)).map(|it| &it.name).collect();
-        let (mut before, mut groups) = (std::mem::take(&mut self.groups), Vec::new());
-        let (measured_groups, unmeasured_groups) = (round.measured.len(), round.unmeasured.len());
+        let mut before = std::mem::take(&mut self.groups);
+        let mut groups = Vec::new();
+        let measured_groups = round.measured.len();
+        let unmeasured_groups = round.unmeasured.len();
         for snapshot in round.measured.into_iter().chain(round.unmeasured) {
             let mut history = before.remove(&snapshot.group.summary.name).unwrap_or_default();
             let mut row = history.update(&self.timeline, step, snapshot, groups.len() < measured_groups);

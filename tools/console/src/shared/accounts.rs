@@ -153,7 +153,8 @@ impl Accounts {
         if existing.is_none() && open.len() < USERS_MAX {
             let context = Context::new(client, self.options.clone(), SignIn::Password);
             spawn(watch_login(context.clone()));
-            let (router, sessions) = (site::router(context.clone()), Sessions::new(self.times));
+            let router = site::router(context.clone());
+            let sessions = Sessions::new(self.times);
             open.push(Account { profile, context, router, sessions, job_seen_at: None });
         } else {
             spawn(async move { client.close().await });

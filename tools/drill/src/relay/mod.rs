@@ -291,7 +291,8 @@ mod tests {
 
     #[test]
     fn sender_conditions_override_general_ones() {
-        let (one, other) = (SocketAddr::from(([127, 0, 0, 1], 1)), SocketAddr::from(([127, 0, 0, 1], 2)));
+        let one = SocketAddr::from(([127, 0, 0, 1], 1));
+        let other = SocketAddr::from(([127, 0, 0, 1], 2));
         let link = LinkControl::default();
         link.set(Direction::ToTarget, FAULTY_LINK);
         link.set_for_sender(one, Direction::ToTarget, Conditions::CUT);

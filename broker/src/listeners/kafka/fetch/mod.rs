@@ -97,7 +97,8 @@ pub(super) async fn respond<'a>(
     long_poll(&mut fetch, &mut parts, &request, access).await;
     client.caller.context.metrics.consume_bytes.increment(fetch.bytes as u64);
     throttle.charge(fetch.bytes);
-    let (cold_read, throttle_time) = (fetch.cold_read, fetch_throttle_time_ms(throttle.delay()));
+    let cold_read = fetch.cold_read;
+    let throttle_time = fetch_throttle_time_ms(throttle.delay());
     state.throttle = Some(throttle);
     parts.iter_mut().flatten().for_each(|part| part.store_cursor(&mut state));
     let session_id = session.finish(kind, &mut request.topics, &mut parts);
@@ -138,7 +139,8 @@ async fn long_poll<'a>(
     for part in parts.iter_mut().flatten() {
         part.refresh_and_read(fetch).await;
     }
-    let (pace, memory) = (StallDetector::new(0), [&fetch.client.requests, &fetch.client.caller.cold_read]);
+    let pace = StallDetector::new(0);
+    let memory = [&fetch.client.requests, &fetch.client.caller.cold_read];
     while !fetch.is_full && !is_ready(parts, bytes_min, fetch.cold_read.is_some()) && Instant::now() < due {
         let changed = tokio::select! {
             changed = fetch.state.wait_for_changes() => changed,

@@ -52,7 +52,8 @@ impl<'a> OffsetsView<'a> {
     /// Fails if the batch is malformed, or the coordinator is needed and not available yet.
     pub(super) async fn convert(&mut self, batch: &Bytes, ends_log: bool) -> Result<Bytes> {
         let header = BatchHeader::parse(batch).map_err(malformed)?;
-        let (image, mut converted) = (self.client.caller.image(), Vec::<RecordView>::new());
+        let image = self.client.caller.image();
+        let mut converted = Vec::<RecordView>::new();
         let stored: Vec<_> = Records::open(&header, batch).and_then(Iterator::collect).map_err(malformed)?;
         // A short group record expands to all members, and a batch can hold many such records.
         let mut room = limits::KAFKA_FETCH_BYTES_MAX;

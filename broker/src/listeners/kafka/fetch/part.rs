@@ -405,12 +405,14 @@ mod tests {
     #[test]
     fn a_response_ends_before_a_listed_marker_that_is_gone() {
         let of = |first, marker| -> AbortedTransactions {
-            let (first_offset, marker_offset) = (Offset(first), Offset(marker));
+            let first_offset = Offset(first);
+            let marker_offset = Offset(marker);
             [AbortedTransaction { producer: ProducerId(7), first_offset, marker_offset }]
                 .into_iter()
                 .collect()
         };
-        let (mut listed, none) = (AbortedTransactions::default(), AbortedTransactions::default());
+        let mut listed = AbortedTransactions::default();
+        let none = AbortedTransactions::default();
         assert!(add_aborted(&mut listed, &of(0, 9), Offset(0)..Offset(3)));
         assert!(add_aborted(&mut listed, &none, Offset(3)..Offset(9)));
         assert!(!add_aborted(&mut listed, &none, Offset(9)..Offset(12)));

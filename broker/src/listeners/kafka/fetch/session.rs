@@ -135,7 +135,8 @@ impl SessionSlot {
         let Some(session) = self.session.as_mut().filter(|_| kind != FetchKind::Sessionless) else {
             return NO_SESSION;
         };
-        let (mut known, mut served) = (std::mem::take(&mut session.partitions).into_iter(), Vec::new());
+        let mut known = std::mem::take(&mut session.partitions).into_iter();
+        let mut served = Vec::new();
         session.partitions.reserve_exact(known.len());
         for parts in parts.iter_mut() {
             parts.retain(|part| {

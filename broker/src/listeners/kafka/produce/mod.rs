@@ -159,7 +159,8 @@ async fn validate_batches<'a>(
     let results = client.caller.validator.validate(batches).await;
     let results = results.map_err(|error| CloseReason::rejected(error.message))?;
     let sent = topics.iter_mut().flat_map(|(_, sent)| sent).filter(|sent| sent.rejection.is_none());
-    let (mut passed, mut record_errors_left) = (Vec::with_capacity(results.len()), limits::RECORD_ERRORS_MAX);
+    let mut passed = Vec::with_capacity(results.len());
+    let mut record_errors_left = limits::RECORD_ERRORS_MAX;
     for ((sent, appender), result) in sent.zip(appenders).zip(results) {
         match result {
             Ok(batch) => passed.push((appender, batch)),
@@ -334,7 +335,9 @@ fn build_response(
     replies: Vec<Option<ProduceReply>>,
     rejected: &mut RejectedBatches,
 ) -> ProduceResponse {
-    let (mut replies, mut endpoints, now) = (replies.into_iter(), BTreeMap::new(), Instant::now());
+    let mut replies = replies.into_iter();
+    let mut endpoints = BTreeMap::new();
+    let now = Instant::now();
     let mut of_partition = |topic: &ProduceTarget, sent: PartitionWrite| {
         let reply = if sent.rejection.is_none() { replies.next().flatten() } else { None };
         let id = sent.id.ok().filter(|_| version >= LEADER_HINT_VERSION);

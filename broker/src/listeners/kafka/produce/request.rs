@@ -34,7 +34,8 @@ pub(in crate::listeners::kafka) fn parse(body: BytesMut, version: i16) -> Option
     let mut fields = FieldReader { rest: body, is_flexible: version >= schemas::PRODUCE.flexible_from };
     let id = fields.read_bytes(size_of::<i16>())?;
     let transactional_id = if id.is_empty() { None } else { Some(str::from_utf8(&id).ok()?.into()) };
-    let (acks, timeout_ms) = (fields.rest.try_get_i16().ok()?, fields.rest.try_get_i32().ok()?);
+    let acks = fields.rest.try_get_i16().ok()?;
+    let timeout_ms = fields.rest.try_get_i32().ok()?;
     let mut topics = Vec::new();
     for _ in 0..fields.read_length(size_of::<i32>())? {
         let mut target = ProduceTarget::default();

@@ -139,7 +139,8 @@ async fn acquire<'a>(
 
 /// Returns early if another request waits for the connection, the session, or the memory that this request holds.
 async fn wait_until_due(client: &Client, open: &OpenSession, due: Instant) {
-    let (pace, memory) = (StallDetector::new(0), [&client.requests]);
+    let pace = StallDetector::new(0);
+    let memory = [&client.requests];
     tokio::select! {
         () = sleep_until(due) => {}
         () = client.fetch_interrupt.wait_until_set() => {}

@@ -46,7 +46,8 @@ pub(in crate::listeners::kafka) async fn describe(
 ) -> DescribeTransactionsResponse {
     let mut seen = BTreeSet::new();
     request.transactional_ids.retain(|id| seen.insert(id.clone()));
-    let (mut results, mut participants) = (Vec::new(), 0);
+    let mut results = Vec::new();
+    let mut participants = 0;
     for id in request.transactional_ids {
         let described = match participants < limits::KAFKA_DESCRIBED_PARTICIPANTS_MAX {
             true => describe_id(client, &id)

@@ -81,7 +81,8 @@ pub(super) async fn add_partitions(
     }
     let resource = Resource::TransactionalId(&sender.transactional_id);
     let may_use_id = is_permitted(&client.caller, &client.caller.image(), Operation::Write, resource);
-    let (mut participants, mut rejected) = (Vec::new(), BTreeMap::new());
+    let mut participants = Vec::new();
+    let mut rejected = BTreeMap::new();
     // The refusal of the transactional id comes first, and applies to every partition.
     for (name, indexes) in wanted.iter().filter(|_| may_use_id) {
         for (index, partition) in writable_partitions(client, name, indexes) {
@@ -143,7 +144,8 @@ async fn end_in_same_epoch(
     sender: TransactionalProducer,
     outcome: TransactionOutcome,
 ) -> Result<()> {
-    let (producer, ends) = (sender.producer, &client.listener.transaction_ends);
+    let producer = sender.producer;
+    let ends = &client.listener.transaction_ends;
     if ends.is_superseded(producer, client.connected_at) {
         // A client that still uses this connection repeats the request on a new one.
         client.close_soon.notify_one();

@@ -26,7 +26,8 @@ pub(super) async fn change(caller: &Caller, request: ChangeAclRequest) -> Result
 
 /// Refuses an older client that would omit entries, or show an entry for one host as one for all.
 pub(super) fn list(session: &Session, request: ListAclsRequest) -> Result<ListAclsResponse> {
-    let (acls, principal) = (acl::list(&session.caller)?, request.principal.as_deref());
+    let acls = acl::list(&session.caller)?;
+    let principal = request.principal.as_deref();
     let (first_role, first_binding) = match request.from.and_then(|cursor| cursor.at) {
         None => (None, None),
         Some(At::Acl(role)) => (Some(decode_acl(Some(role))?), None),

@@ -29,7 +29,8 @@ use crate::handlers::producer_ids;
 
 /// Handles every request after the hello.
 pub(super) async fn respond(session: &Session, request: Request) -> Result<Response, RequestError> {
-    let (caller, context) = (&session.caller, &session.caller.context);
+    let caller = &session.caller;
+    let context = &session.caller.context;
     Ok(match request {
         Request::Hello(_) => return Err(RequestError::invalid("hello was already sent")),
         Request::Login(_) => return Err(RequestError::invalid("a connection cannot change its user")),

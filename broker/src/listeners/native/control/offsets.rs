@@ -19,7 +19,8 @@ pub(super) async fn list(caller: &Caller, request: ListOffsetsRequest) -> Result
     let finder = OffsetFinder::open(caller, decode_topic_id(&request.topic_id)?)?;
     let isolation =
         if request.read_committed { IsolationLevel::ReadCommitted } else { IsolationLevel::ReadUncommitted };
-    let (finder, with_ages) = (&finder, request.with_ages);
+    let finder = &finder;
+    let with_ages = request.with_ages;
     let partitions = look_up_all(request.partitions, |wanted| async move {
         let index = PartitionIndex(wanted.partition);
         let at = wanted.position.and_then(|position| position.at).map(decode_position);

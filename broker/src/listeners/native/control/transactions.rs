@@ -203,7 +203,8 @@ fn encode_participants(
     image: &Image,
     participants: &[Participant],
 ) -> (Vec<control::TopicPartitions>, Vec<String>) {
-    let (mut partitions, mut group_names) = (Partitions::new(), Vec::new());
+    let mut partitions = Partitions::new();
+    let mut group_names = Vec::new();
     for participant in participants {
         match participant {
             Participant::Partition(partition) => _ = partitions.insert(*partition),

@@ -250,7 +250,9 @@ impl SimDisk {
         *state.open.entry(inode).or_default() += 1;
         let is_writable = mode != OpenMode::Read;
         let failures_reported = AtomicU64::new(state.inode(inode).failures_reported_at_open());
-        let (disk, path, process) = (self.clone(), path.to_owned(), state.process);
+        let disk = self.clone();
+        let path = path.to_owned();
+        let process = state.process;
         Arc::new(SimFile { disk, inode, path, is_writable, failures_reported, process })
     }
 }

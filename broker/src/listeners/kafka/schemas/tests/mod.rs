@@ -138,7 +138,8 @@ fn request_that_matches_its_schema_is_decoded_completely() {
 
 #[test]
 fn produce_parser_agrees_with_the_decoder() {
-    let (api, mut random) = (&APIS[0], SplitMix64::new(3));
+    let api = &APIS[0];
+    let mut random = SplitMix64::new(3);
     for version in (api.since..=api.until).cycle().take(5000) {
         let mut bytes = random_request(api, version, &mut random);
         if random.next_u64().is_multiple_of(2) {
@@ -146,10 +147,8 @@ fn produce_parser_agrees_with_the_decoder() {
         }
         let Ok(bytes) = check_body(api, version, &bytes) else { continue };
         let ours = produce::request::parse(bytes.clone(), version);
-        let (ours, theirs) = (
-            ours.expect("it matches the schema"),
-            ProduceRequest::decode(&mut Bytes::from(bytes), version).expect("it matches the schema"),
-        );
+        let ours = ours.expect("it matches the schema");
+        let theirs = ProduceRequest::decode(&mut Bytes::from(bytes), version).expect("it matches the schema");
         assert_eq!(
             (ours.acks, ours.timeout_ms, ours.topics.len()),
             (theirs.acks, theirs.timeout_ms, theirs.topic_data.len())
@@ -221,7 +220,8 @@ fn damaged_requests_take_no_memory() {
     let limit = crate::ALLOCATOR.allocated() + (512 << 20);
     crate::ALLOCATOR.set_limit(limit).expect("less is allocated");
     let mut random = SplitMix64::new(2);
-    let (mut passed, mut rejected) = (0, 0);
+    let mut passed = 0;
+    let mut rejected = 0;
     for api in APIS {
         for version in api.since..=api.until {
             for _ in 0..1000 {
