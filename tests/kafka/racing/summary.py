@@ -1,7 +1,7 @@
-"""The figures that the manual shows, in the order of its table and chart, and that table."""
+"""The figures that the manual shows, in the order of its tables and chart, and those tables."""
 from typing import NamedTuple
 
-from .results import Results, format_markdown, format_number, format_ratio, measured_sides
+from .results import SIDE_NAMES, Results, format_markdown, format_number, format_ratio, measured_sides
 from .rows import LATENCY_RATE, RECORD_BYTES, all_rows
 
 ROWS = {row.name: row for row in all_rows(1, 1)}
@@ -50,14 +50,36 @@ def medians(results: Results, row: str, figure: str) -> dict[str, float]:
 
 
 def format_summary(results: Results) -> str:
+    return f"{format_speed(results)}\n\n{format_usage(results)}"
+
+
+def format_speed(results: Results) -> str:
     sides = measured_sides(results)
-    table = [["brokers", "client", "load", *(COLUMNS[side] for side in sides), "ratio", "µs a record", "MiB"]]
+    table = [["brokers", "client", "load", *(COLUMNS[side] for side in sides), "ratio"]]
     for line in lines(results):
-        row, values, unit = ROWS[line.row], medians(results, line.row, line.figure), " ms" if line.is_time() else "/s"
-        cpu = [value * RECORD_BYTES / 1e3 for value in medians(results, row.name, f"{line.usage}_cpu_seconds_per_gb").values()]
-        cpu += medians(results, row.name, f"{line.usage}_cpu_us_per_record").values()
-        memory = medians(results, row.name, f"{line.usage}_memory_mib").values()
-        cells = [format_number(values[side]) + unit if side in values else "" for side in sides]
-        usage = ["; ".join(map(format_number, numbers)) for numbers in (cpu, memory)]
-        table.append([CLUSTERS[row.replicas], row.client, line.label, *cells, format_ratio(list(values.values())), *usage])
+        row = ROWS[line.row]
+        values = medians(results, line.row, line.figure)
+        cells = format_cells(values, sides, " ms" if line.is_time() else "/s")
+        table.append([CLUSTERS[row.replicas], row.client, line.label, *cells, format_ratio(list(values.values()))])
     return format_markdown(table)
+
+
+def format_usage(results: Results) -> str:
+    """The brokers' processor time and memory."""
+    sides = measured_sides(results)
+    columns = [f"{SIDE_NAMES[side]}, {figure}" for figure in ("time a record", "memory") for side in sides]
+    table = [["brokers", "client", "load", *columns]]
+    for line in lines(results):
+        row = ROWS[line.row]
+        per_gb = medians(results, row.name, f"{line.usage}_cpu_seconds_per_gb")
+        cpu = {side: seconds * RECORD_BYTES / 1e3 for side, seconds in per_gb.items()}
+        cpu |= medians(results, row.name, f"{line.usage}_cpu_us_per_record")
+        memory = medians(results, row.name, f"{line.usage}_memory_mib")
+        if cpu or memory:
+            cells = format_cells(cpu, sides, " µs") + format_cells(memory, sides, " MiB")
+            table.append([CLUSTERS[row.replicas], row.client, line.label.removesuffix(", median"), *cells])
+    return format_markdown(table)
+
+
+def format_cells(values: dict[str, float], sides: list[str], unit: str) -> list[str]:
+    return [format_number(values[side]) + unit if side in values else "" for side in sides]
