@@ -12,7 +12,7 @@ use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use quire_test_support::reserve_address;
@@ -173,19 +173,23 @@ impl PageSandbox {
         if words[1] == "broker" {
             let mut message = [0; 256];
             // A slow start reports its progress first.
-            let began = std::time::Instant::now();
+            let began = Instant::now();
             while !message.starts_with(b"READY=1") {
                 ensure!(began.elapsed() < READY_TIME_MAX, "the last notification was {message:?}");
                 notified.recv(&mut message).with_context(|| server.failure_message(&stderr_lines))?;
             }
         } else {
-            // A nearly full disk or a busy processor is the machine's fault, not the page's.
-            let mut lines = std::iter::from_fn(|| stderr_lines.recv_timeout(READY_TIME_MAX).ok());
-            let of_machine = ["WARN the disk of broker", "WARN round trips from broker"];
-            let ready = lines
-                .find(|line| !of_machine.iter().any(|warning| line.contains(warning)))
-                .unwrap_or_default();
-            ensure!(ready.starts_with("ready in "), "{}\n{ready}", server.failure_message(&stderr_lines));
+            // On a busy machine, any number of log lines can come first.
+            let deadline = Instant::now() + READY_TIME_MAX;
+            let mut printed = String::new();
+            loop {
+                let time_left = deadline.saturating_duration_since(Instant::now());
+                match stderr_lines.recv_timeout(time_left) {
+                    Ok(line) if line.starts_with("ready in ") => break,
+                    Ok(line) => printed.extend([line.as_str(), "\n"]),
+                    Err(_) => bail!("{} does not start:\n{printed}", server.place),
+                }
+            }
         }
         Ok(server)
     }
@@ -267,6 +271,16 @@ fn every_command_of_the_tour_works() -> Result<()> {
 #[test]
 fn every_command_for_operators_works() -> Result<()> {
     run_page_commands("docs/deploying.md")
+}
+
+#[test]
+fn every_command_of_the_concepts_page_works() -> Result<()> {
+    run_page_commands("docs/concepts.md")
+}
+
+#[test]
+fn every_command_of_the_operating_page_works() -> Result<()> {
+    run_page_commands("docs/operating.md")
 }
 
 #[test]
