@@ -4,7 +4,7 @@ import re
 from collections.abc import Callable
 from typing import NamedTuple
 
-from harness.apache import apache_kafka
+from harness.apache import standalone_kafka
 from harness.installs import HERE
 from harness.processes import reserve_address
 from harness.quire import Dev, Standalone
@@ -43,10 +43,8 @@ WITH_ACLS = """
 authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
 super.users=User:ANONYMOUS
 """
-# Gives Kafka a second listener, with SASL.
+# The mechanisms of Kafka's second listener.
 WITH_LOGINS = """
-listeners=PLAINTEXT://{{address}},CONTROLLER://{{controller}},SASL_PLAINTEXT://{sasl}
-listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT
 sasl.enabled.mechanisms=SCRAM-SHA-256,OAUTHBEARER
 listener.name.sasl_plaintext.oauthbearer.sasl.jaas.config=org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule \
     required;
@@ -149,14 +147,16 @@ def explains(row, difference):
 
 
 def run(_, folder, report):
-    sasl = reserve_address()
     with (
-        apache_kafka(folder / "apache", more_properties=WITH_ACLS + WITH_LOGINS.format(sasl=sasl)) as kafka,
+        standalone_kafka(folder / "apache", security="SASL_PLAINTEXT", properties=WITH_ACLS + WITH_LOGINS) as kafka,
         Dev(folder / "oracle") as quire,
         QuireWithLogins(folder / "oracle-logins") as second,
     ):
         served = {api: all - UNLISTED.get(api, set()) for api, all in offered(quire.address).items()}
-        sides = Addresses(kafka.address, kafka.address, sasl), Addresses(quire.address, second.address, second.login_address)
+        sides = (
+            Addresses(kafka.address, kafka.address, kafka.secured[1]),
+            Addresses(quire.address, second.address, second.login_address),
+        )
         found = compare(sides, served, report)
     known = known_differences()
     for one, versions in found.items():

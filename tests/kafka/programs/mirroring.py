@@ -4,7 +4,7 @@ from typing import Any
 
 from card.clients import CLIENTS
 from card.driver import Driver, Session
-from harness.apache import apache_kafka
+from harness.apache import standalone_kafka
 from harness.quire import Quire
 from harness.records import Record, by_partition, numbered
 
@@ -50,7 +50,7 @@ def mirror(quire: Quire, command: list[object]) -> None:
     (client,) = (one for one in CLIENTS if one.name == "confluent-kafka")
     with contextlib.ExitStack() as stack:
         driver = stack.enter_context(Driver(client.command(), quire.folder / "client.log"))
-        kafka = stack.enter_context(apache_kafka(quire.folder / "kafka")).address
+        kafka = stack.enter_context(standalone_kafka(quire.folder / "kafka")).address
         addresses = {"kafka": kafka, "quire": quire.address}
         pairs: dict[str, tuple[Session, Session]] = {}
         for topic, (origin, settings) in TOPICS.items():

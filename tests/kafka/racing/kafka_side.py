@@ -5,13 +5,12 @@ import os
 import random
 import re
 import subprocess
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from harness import installs
-from harness.apache import CLUSTER_ID, DELETE_SOON, KAFKA_JVM, QUICK_SHARE_GROUPS
+from harness.apache import DELETE_SOON, KAFKA_JVM, QUICK_SHARE_GROUPS, START_SECONDS_MAX, ApacheKafka, majority
 from harness.installs import installed, java
-from harness.processes import Process, kill, processor_seconds, reserve_address, run, start, wait_for
+from harness.processes import Process, kill, processor_seconds, run, start, wait_for
 
 from . import same_client
 from .brokers import Brokers, call
@@ -29,25 +28,6 @@ ssl.truststore.location={store}
 ssl.truststore.password={password}
 ssl.enabled.protocols=TLSv1.3
 ssl.cipher.suites=TLS_AES_128_GCM_SHA256
-"""
-BROKER = """
-process.roles=broker,controller
-node.id={number}
-controller.quorum.voters={voters}
-controller.listener.names=CONTROLLER
-listeners=SSL://{address},PLAINTEXT://{plain},CONTROLLER://{controller}
-listener.security.protocol.map=SSL:SSL,PLAINTEXT:PLAINTEXT,CONTROLLER:{protocol}
-inter.broker.listener.name={protocol}
-log.dirs={data}
-min.insync.replicas={majority}
-offsets.topic.replication.factor={brokers}
-offsets.topic.num.partitions=1
-transaction.state.log.replication.factor={brokers}
-transaction.state.log.min.isr={majority}
-transaction.state.log.num.partitions=1
-share.coordinator.state.topic.replication.factor={brokers}
-share.coordinator.state.topic.min.isr={majority}
-group.initial.rebalance.delay.ms=0
 """
 CLIENT = """
 bootstrap.servers={addresses}
@@ -77,9 +57,10 @@ class KafkaSide:
     def __init__(self, folder: Path, setup: Setup, stack: contextlib.ExitStack) -> None:
         folder.mkdir()
         self.folder, self.stack = folder, stack
-        self.addresses, plain = ([reserve_address() for _ in range(setup.brokers)] for _ in range(2))
         tls = self.create_certificate()
-        self.brokers = Brokers(folder, plain, self.start_brokers(setup, plain, tls), {})
+        kafka = self.start_brokers(setup, tls)
+        self.addresses = [kafka.secured[number] for number in kafka.voters]
+        self.brokers = Brokers(folder, kafka.address.split(","), list(kafka.processes.values()), {})
         self.config, self.payloads = folder / "client.properties", folder / "payloads"
         self.config.write_text(CLIENT.format(addresses=",".join(self.addresses), batch_bytes=BATCH_BYTES) + tls)
         # Without a file of payloads, Apache's tool draws a random number for every byte that it sends.
@@ -152,26 +133,20 @@ class KafkaSide:
         run("keytool", "-genkeypair", "-keyalg", "EC", *subject, "-keystore", store, "-storepass", STORE_PASSWORD)
         return TLS.format(store=store, password=STORE_PASSWORD)
 
-    def start_brokers(self, setup: Setup, plain: list[str], tls: str) -> list[Process]:
-        controllers = [reserve_address() for _ in self.addresses]
-        voters = ",".join(f"{number}@{controller}" for number, controller in enumerate(controllers, 1))
-        shared = {"voters": voters, "brokers": len(controllers), "majority": len(controllers) // 2 + 1}
-        shared["protocol"] = "SSL" if setup.kafka_replicates_with_tls else "PLAINTEXT"
-        more = tls + DELETE_SOON + QUICK_SHARE_GROUPS + SYNCED * setup.kafka_syncs_every_log
-        files = []
-        for number, (address, controller) in enumerate(zip(self.addresses, controllers), 1):
-            own = {"number": number, "address": address, "controller": controller, "data": self.folder / f"data{number}"}
-            files.append(self.folder / f"broker{number}.properties")
-            files[-1].write_text(BROKER.format(**shared, **own, plain=plain[number - 1]) + more)
-        with ThreadPoolExecutor() as pool:
-            list(pool.map(lambda file: run(*java("kafka.tools.StorageTool"), "format", "-t", CLUSTER_ID, "-c", file), files))
-        brokers = []
-        for file in files:
-            brokers.append(start([*java("kafka.Kafka", jvm=JVM), file], file.with_suffix(".log")))
-            self.stack.callback(kill, brokers[-1])
-        for address in plain:
-            wait_for("Apache Kafka", lambda: len(call(address, "Metadata", 7, Topics=[])["Brokers"]) == len(plain), seconds=300)
-        return brokers
+    def start_brokers(self, setup: Setup, tls: str) -> ApacheKafka:
+        properties = f"min.insync.replicas={majority(setup.brokers)}\n" + tls + DELETE_SOON + QUICK_SHARE_GROUPS
+        if setup.kafka_syncs_every_log:
+            properties += SYNCED
+        peer_security = "SSL" if setup.kafka_replicates_with_tls else "PLAINTEXT"
+        kafka = ApacheKafka(self.folder, setup.brokers, jvm=JVM, security="SSL", peer_security=peer_security, properties=properties)
+        self.stack.enter_context(kafka)
+        kafka.launch()
+
+        def lists_all_brokers(number: int) -> bool:
+            return len(call(kafka.plain[number], "Metadata", 7, Topics=[])["Brokers"]) == setup.brokers
+
+        wait_for("Apache Kafka", lambda: all(map(lists_all_brokers, kafka.voters)), START_SECONDS_MAX)
+        return kafka
 
 
 def compiler_seconds(jvm: Process) -> float:
