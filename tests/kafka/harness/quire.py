@@ -1,4 +1,4 @@
-"""Quire under test: `quire dev` or a cluster of three, and the `quire` command as the native client."""
+"""The launcher of Quire: `quire dev`, a standalone broker or a cluster of three. The `quire` command is the native client."""
 import functools
 import json
 import os
@@ -60,6 +60,23 @@ class Quire:
         for log in self.folder.glob("broker*.log"):
             assert "panicked" not in log.read_text(), f"a broker panicked: {log}"
 
+    def start_process(self, number: int, *words: object, variables: dict[str, str] = {}, **options: Any) -> Process:
+        """Runs `quire` with these words as broker `number`. Clients do not get the `variables`."""
+        log = self.folder / f"broker-{number}.log"
+        self.processes[number] = start([binary(), *words], log, env=self.env | variables, cwd=self.folder, **options)
+        return self.processes[number]
+
+    def start_broker(self, number: int, *options: object, variables: dict[str, str] = {}) -> Process:
+        return self.start_process(number, "broker", "--stop-on-eof", *options, variables=variables)
+
+    def import_profile(self, data: str) -> None:
+        """Waits for the broker with this data directory, and points the `quire` command at it."""
+        wait_for(f"the broker in {data}", (self.folder / data / "client-profile.toml").exists)
+        wait_for(f"the profile in {data}", lambda: self("cluster", "profile", "--data", self.folder / data) is not None)
+
+    def grant(self) -> None:
+        self("acl", "add", "anonymous", "administer")
+
     def __call__(self, *words: object, **options: Any) -> str:
         return run(binary(), *words, env=self.env, **options)
 
@@ -95,10 +112,10 @@ class Dev(Quire):
 
     def start(self) -> None:
         ports = [word for option in ("--listen", "--admin", "--kafka") for word in (option, "127.0.0.1:0")]
-        command = [binary(), "dev", "--data", self.folder / "data", "--json", "--no-console", *ports]
-        self.processes[1] = start(command, self.folder / "broker.log", env=self.env, stdout=subprocess.PIPE)
-        assert self.processes[1].stdout
-        ready = self.processes[1].stdout.readline()
+        options = ("--data", self.folder / "data", "--json", "--no-console", *ports)
+        process = self.start_process(1, "dev", *options, stdout=subprocess.PIPE)
+        assert process.stdout
+        ready = process.stdout.readline()
         assert ready, "quire dev did not start"
         self.address = json.loads(ready)["kafka"]
 
@@ -113,12 +130,12 @@ class Standalone(Quire):
         return self.address
 
     def start(self) -> None:
-        self.address, data = reserve_address(), self.folder / "data"
-        env = self.env | {"QUIRE_KAFKA_LISTEN": self.listeners(), "QUIRE_BROKER_DELETION_GRACE_MS": "0"}
-        command = [binary(), "broker", "--data", data, "--listen", "127.0.0.1:0", "--no-admin", "--stop-on-eof", *self.options]
-        self.process = self.processes[1] = start(command, self.folder / "broker.log", env=env)
-        wait_for("the broker", lambda: self("cluster", "profile", "--data", data) is not None)
-        self("acl", "add", "anonymous", "administer")
+        self.address = reserve_address()
+        variables = {"QUIRE_KAFKA_LISTEN": self.listeners(), "QUIRE_BROKER_DELETION_GRACE_MS": "0"}
+        options = ("--data", self.folder / "data", "--listen", "127.0.0.1:0", "--no-admin", *self.options)
+        self.process = self.start_broker(1, *options, variables=variables)
+        self.import_profile("data")
+        self.grant()
 
 
 class Cluster(Quire):
@@ -149,8 +166,7 @@ class Cluster(Quire):
                 self.launch(number, "--init")
             else:
                 self.launch(number, "--join", native[1], "--token", self("cluster", "token").strip())
-            wait_for(f"broker {number}", (self.folder / f"data-{number}/client-profile.toml").exists)
-            self("cluster", "profile", "--data", self.folder / f"data-{number}")
+            self.import_profile(f"data-{number}")
         self.address, self.relayed_address = ",".join(self.direct), ",".join(self.relayed)
         self.grant()
         self.wait_until_whole()
@@ -162,12 +178,8 @@ class Cluster(Quire):
         self.relayed.append(self.relay.add(listen["relayed"]))
         return {"listen": listen, "advertise": {"relayed": self.relayed[-1]}}
 
-    def grant(self) -> None:
-        self("acl", "add", "anonymous", "administer")
-
     def launch(self, number: int, *options: str) -> None:
-        command = [binary(), "broker", "--config", f"{number}.toml", "--stop-on-eof", *options]
-        self.processes[number] = start(command, self.folder / f"broker-{number}.log", env=self.env, cwd=self.folder)
+        self.start_broker(number, "--config", f"{number}.toml", *options)
 
     def kill(self, number: int) -> None:
         kill(self.processes.pop(number))

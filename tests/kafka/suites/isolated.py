@@ -11,8 +11,8 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from harness.processes import connect, reserve_address, run, start, wait_for
-from harness.quire import Cluster, Quire, binary
+from harness.processes import connect, reserve_address, run, wait_for
+from harness.quire import Cluster, Quire
 
 from . import librdkafka
 
@@ -74,10 +74,9 @@ class OneBroker(Quire):
 
     def start(self) -> None:
         (self.folder / "1.toml").write_text(self.CONFIG)
-        command = [binary(), "broker", "--config", "1.toml", "--stop-on-eof"]
-        self.processes[1] = start(command, self.folder / "broker.log", env=self.env, cwd=self.folder)
-        wait_for("the broker", lambda: self("cluster", "profile", "--data", self.folder / "data") is not None)
-        self("acl", "add", "anonymous", "administer")
+        self.start_broker(1, "--config", "1.toml")
+        self.import_profile("data")
+        self.grant()
         for user, password in self.USERS.items():
             create_user(self, user, password)
         self.create("test-writer-0", 3)
