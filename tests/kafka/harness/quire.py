@@ -10,8 +10,8 @@ from typing import Any, Self
 
 from .installs import TARGET
 from .processes import SECONDS_MAX, Process, kill, reserve_address, run, start, wait_for
+from .produce_faults import ProduceRelay
 from .records import Record, by_partition
-from .relay import Relay
 
 
 @functools.cache
@@ -155,7 +155,7 @@ class Cluster(Quire):
     relayed: list[str]
 
     def start(self) -> None:
-        self.relay, self.direct, self.relayed, native = Relay(), [], [], {}
+        self.relay, self.direct, self.relayed, native = ProduceRelay(), [], [], {}
         for number in self.BROKERS:
             native[number] = reserve_address()
             config = self.CONFIG.format(number=number, native=native[number], peer=reserve_address())

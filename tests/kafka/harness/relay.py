@@ -1,107 +1,104 @@
-"""A relay between clients and brokers that loses or withholds answers to Produce requests."""
-import collections
+"""The relay of TCP connections on loopback. It delays bytes and can be cut. Subclasses act on single requests of a protocol."""
 import contextlib
-import random
+import queue
 import socket
 import struct
 import threading
+import time
+from collections.abc import Callable
 
 from .processes import connect
 
-PRODUCE = 0
-
-
-class Faults:
-    """The faults for one client, and their counts."""
-
-    def __init__(self):
-        self.loss, self.lost = 0, 0  # a lost answer closes its connection
-        self.is_withholding, self.withheld = False, 0  # a withheld answer leaves it open and silent
-        self.silent, self.random = [], random.Random(1)
-
-    def withhold(self):
-        self.is_withholding, self.withheld = True, 0
-
-    def release(self):
-        """Closes the silent connections, so that the client retries."""
-        self.is_withholding = False
-        while self.silent:
-            cut(self.silent.pop())
+# Moves bytes from the first socket to the second. The connection ends when it returns.
+Forwarder = Callable[[socket.socket, socket.socket], None]
 
 
 class Relay:
-    def __init__(self):
-        self.faults = collections.defaultdict(Faults)  # by client id
+    def __init__(self, delay_seconds: float = 0) -> None:
+        self.delay_seconds = delay_seconds
+        self.is_up = True
+        self.clients: set[socket.socket] = set()
+        self.lock = threading.Lock()
 
-    def add(self, broker):
-        """Returns a new address that leads to `broker`."""
-        listener = socket.create_server(("127.0.0.1", 0))
-        spawn(self.accept, listener, broker)
+    def add(self, server: str) -> str:
+        """Returns a new address that leads to `server`."""
+        listener = socket.create_server(("127.0.0.1", 0), backlog=1024)
+        spawn(self.accept, listener, server)
         return "%s:%d" % listener.getsockname()
 
-    def accept(self, listener, broker):
+    def cut(self) -> None:
+        """Closes all connections, and each new one until `restore`."""
+        with self.lock:
+            self.is_up = False
+            for client in self.clients:
+                shut_down(client)
+
+    def restore(self) -> None:
+        self.is_up = True
+
+    def forwarders(self) -> tuple[Forwarder, Forwarder]:
+        """The forwarders of a new connection's requests and answers. By default, both directions have the delay."""
+        return self.forward_delayed, self.forward_delayed
+
+    def accept(self, listener: socket.socket, server: str) -> None:
         while True:
-            spawn(self.serve, listener.accept()[0], broker)
+            spawn(self.serve, listener.accept()[0], server)
 
-    def serve(self, client, address):
-        with client, contextlib.suppress(OSError), connect_or_reset(address, client) as broker:
-            broker.settimeout(None)
+    def serve(self, client: socket.socket, address: str) -> None:
+        with client, contextlib.suppress(OSError), connect_or_reset(address, client) as server:
+            server.settimeout(None)
             client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            produces = {}
-            spawn(self.pass_requests, client, broker, produces)
-            try:
-                self.pass_answers(client, broker, produces)
-            finally:
-                cut(client)
-
-    def pass_requests(self, client, broker, produces):
-        with contextlib.suppress(OSError):
-            for frame in frames(client):
-                key, _, correlation, length = struct.unpack_from(">hh4sh", frame, 4)
-                if key == PRODUCE:
-                    produces[correlation] = self.faults[frame[14 : 14 + length].decode()]
-                broker.sendall(frame)
-        cut(broker)
-
-    def pass_answers(self, client, broker, produces):
-        is_silent = False
-        for frame in frames(broker):
-            faults = produces.pop(frame[4:8], None)
-            if faults and faults.is_withholding:
-                is_silent = True
-                faults.silent.append(client)
-                faults.withheld += 1
-                if not faults.is_withholding:  # released meanwhile
+            with self.lock:
+                if not self.is_up:
                     return
-            elif faults and faults.loss and faults.random.random() < faults.loss:
-                faults.lost += 1
-                return
-            elif not is_silent:
-                client.sendall(frame)
+                self.clients.add(client)
+            requests, answers = self.forwarders()
+            thread = spawn(forward_until_closed, requests, client, server)
+            forward_until_closed(answers, server, client)
+            # The thread must end before the sockets close, because a new connection may reuse their descriptors.
+            shut_down(server)
+            thread.join()
+            with self.lock:
+                self.clients.remove(client)
+
+    def forward_delayed(self, sender: socket.socket, receiver: socket.socket) -> None:
+        in_flight: queue.SimpleQueue[tuple[float, bytes] | None] = queue.SimpleQueue()
+
+        def receive() -> None:
+            with contextlib.suppress(OSError):
+                while data := sender.recv(1 << 18):
+                    in_flight.put((time.monotonic() + self.delay_seconds, data))
+            in_flight.put(None)
+
+        spawn(receive)
+        for due, data in iter(in_flight.get, None):
+            time.sleep(max(0, due - time.monotonic()))
+            receiver.sendall(data)
 
 
-def connect_or_reset(broker: str, client: socket.socket) -> socket.socket:
-    """If the broker is down, closing `client` resets it. franz-go treats an orderly close as a wrong TLS setting, and gives up."""
+def forward_until_closed(forwarder: Forwarder, sender: socket.socket, receiver: socket.socket) -> None:
     try:
-        return connect(broker)
+        with contextlib.suppress(OSError):
+            forwarder(sender, receiver)
+    finally:
+        shut_down(receiver)
+
+
+def connect_or_reset(server: str, client: socket.socket) -> socket.socket:
+    """If the server is down, closing `client` resets it. franz-go treats an orderly close as a wrong TLS setting, and gives up."""
+    try:
+        return connect(server)
     except OSError:
         client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         raise
 
 
-def frames(connection):
-    with connection.makefile("rb") as stream:
-        while len(head := stream.read(4)) == 4:
-            length = int.from_bytes(head, "big")
-            if len(body := stream.read(length)) < length:
-                return
-            yield head + body
-
-
-def cut(connection):
+def shut_down(connection: socket.socket) -> None:
     with contextlib.suppress(OSError):
         connection.shutdown(socket.SHUT_RDWR)
 
 
-def spawn(function, *arguments):
-    threading.Thread(target=function, args=arguments, daemon=True).start()
+def spawn(function: Callable[..., None], *arguments: object) -> threading.Thread:
+    thread = threading.Thread(target=function, args=arguments, daemon=True)
+    thread.start()
+    return thread

@@ -1,4 +1,4 @@
-"""MinIO on loopback, behind a proxy that delays each request."""
+"""MinIO on loopback, behind a relay that delays each request."""
 import contextlib
 import hashlib
 import hmac
@@ -6,63 +6,43 @@ import http.client
 import os
 import re
 import socket
-import threading
+import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
 from urllib.parse import quote
 
 from .installs import need
-from .processes import SECONDS_MAX, connect, kill, reserve_address, start, wait_for
+from .processes import SECONDS_MAX, kill, reserve_address, start, wait_for
+from .relay import Forwarder, Relay
 
 KEY_ID, SECRET, BUCKET, REGION = "quire-test", "not-a-secret", "archive", "us-east-1"
 CHUNK_BYTES = 1 << 20
 
 
-class DelayingProxy:
-    """Forwards HTTP/1.1 requests that state their length. Bodies stay in the kernel, so that Python does not limit the rate."""
+class HttpRelay(Relay):
+    """Delays HTTP/1.1 requests that state their length. Bodies stay in the kernel, so that Python does not limit the rate."""
 
-    def __init__(self, target: str, seconds: float) -> None:
-        self.target, self.seconds, self.uploaded_bytes = target, seconds, 0
-        self.listener = socket.create_server(("127.0.0.1", 0), backlog=1024)
-        self.address = "%s:%d" % self.listener.getsockname()
-        threading.Thread(target=self.accept, daemon=True).start()
+    uploaded_bytes = 0
 
-    def accept(self) -> None:
-        while True:
-            threading.Thread(target=self.forward_requests, args=(self.listener.accept()[0],), daemon=True).start()
+    def forwarders(self) -> tuple[Forwarder, Forwarder]:
+        return self.forward_requests, splice
 
-    def forward_requests(self, client: socket.socket) -> None:
-        with contextlib.suppress(OSError), client, connect(self.target) as server:
-            client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            server.settimeout(None)
-            responses = threading.Thread(target=self.forward_responses, args=(server, client), daemon=True)
-            responses.start()
-            with contextlib.suppress(OSError):
+    def forward_requests(self, client: socket.socket, server: socket.socket) -> None:
+        received = b""
+        while more := client.recv(4096):
+            received += more
+            head, is_complete, body = received.partition(b"\r\n\r\n")
+            if is_complete:
+                length = int(found[1]) if (found := re.search(rb"(?i)\ncontent-length: *(\d+)", head)) else 0
+                time.sleep(self.delay_seconds)
+                server.sendall(received)
+                splice(client, server, length - len(body))
+                self.uploaded_bytes += length
                 received = b""
-                while more := client.recv(4096):
-                    received += more
-                    head, is_complete, body = received.partition(b"\r\n\r\n")
-                    if is_complete:
-                        length = int(found[1]) if (found := re.search(rb"(?i)\ncontent-length: *(\d+)", head)) else 0
-                        time.sleep(self.seconds)
-                        server.sendall(received)
-                        splice(client, server, length - len(body))
-                        self.uploaded_bytes += length
-                        received = b""
-            with contextlib.suppress(OSError):
-                server.shutdown(socket.SHUT_RDWR)
-            responses.join()
-
-    def forward_responses(self, server: socket.socket, client: socket.socket) -> None:
-        with contextlib.suppress(OSError):
-            try:
-                splice(server, client, 1 << 62)
-            finally:
-                client.shutdown(socket.SHUT_RDWR)
 
 
-def splice(source: socket.socket, target: socket.socket, count: int) -> None:
+def splice(source: socket.socket, target: socket.socket, count: int = sys.maxsize) -> None:
     """Moves `count` bytes, or fewer if the source closes."""
     out, into = os.pipe()
     try:
@@ -76,7 +56,7 @@ def splice(source: socket.socket, target: socket.socket, count: int) -> None:
 
 
 class S3:
-    """Runs until `stack` closes. All requests go through the proxy."""
+    """Runs until `stack` closes. All requests go through the relay."""
 
     def __init__(self, folder: Path, delay_seconds: float, stack: contextlib.ExitStack) -> None:
         need("minio")
@@ -87,14 +67,15 @@ class S3:
         self.secret_file.write_text(SECRET)
         self.process = start(["minio", "server", "--quiet", "--address", address, folder / "data"], folder / "minio.log", env=env)
         stack.callback(kill, self.process)
-        self.proxy = DelayingProxy(address, delay_seconds)
+        self.relay = HttpRelay(delay_seconds)
+        self.address = self.relay.add(address)
         wait_for("MinIO", lambda: self.keys("") == [])
 
     def variables(self, prefix: str) -> dict[str, str]:
         """The environment of a broker with its archive below `prefix`."""
         return {
             "QUIRE_ARCHIVE_URL": f"s3://{BUCKET}/{prefix}",
-            "QUIRE_ARCHIVE_ENDPOINT": f"http://{self.proxy.address}",
+            "QUIRE_ARCHIVE_ENDPOINT": f"http://{self.address}",
             "QUIRE_ARCHIVE_REGION": REGION,
             "QUIRE_ARCHIVE_ACCESS_KEY_ID": KEY_ID,
             "QUIRE_ARCHIVE_SECRET_ACCESS_KEY_FILE": str(self.secret_file),
@@ -117,14 +98,14 @@ class S3:
     def get(self, key: str, query: str = "") -> Iterator[http.client.HTTPResponse]:
         """Signs with AWS's Signature Version 4. The query must be sorted and encoded."""
         path, now = f"/{BUCKET}/{key}", time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
-        headers = {"host": self.proxy.address, "x-amz-content-sha256": "UNSIGNED-PAYLOAD", "x-amz-date": now}
+        headers = {"host": self.address, "x-amz-content-sha256": "UNSIGNED-PAYLOAD", "x-amz-date": now}
         scope, names = f"{now[:8]}/{REGION}/s3/aws4_request", ";".join(headers)
         request = "\n".join(["GET", path, query, *map(":".join, headers.items()), "", names, "UNSIGNED-PAYLOAD"])
         signature = f"AWS4{SECRET}".encode()
         for part in (*scope.split("/"), f"AWS4-HMAC-SHA256\n{now}\n{scope}\n{hashlib.sha256(request.encode()).hexdigest()}"):
             signature = hmac.digest(signature, part.encode(), "sha256")
         headers["authorization"] = f"AWS4-HMAC-SHA256 Credential={KEY_ID}/{scope},SignedHeaders={names},Signature={signature.hex()}"
-        with contextlib.closing(http.client.HTTPConnection(self.proxy.address, timeout=SECONDS_MAX)) as connection:
+        with contextlib.closing(http.client.HTTPConnection(self.address, timeout=SECONDS_MAX)) as connection:
             connection.request("GET", f"{path}?{query}", headers=headers)
             response = connection.getresponse()
             assert response.status == 200, f"{path}: {response.read()!r}"

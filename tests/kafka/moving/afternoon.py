@@ -5,13 +5,13 @@ from concurrent.futures import ThreadPoolExecutor
 from harness.processes import assert_equal, reserve_address, wait_for
 from harness.quire import Quire
 from harness.records import numbered
+from harness.relay import Relay
 from oracle.connection import Connection
 from programs import builds, capturing
 
 from . import history, judging
 from .applications import Capture, Counter
 from .history import GROUPS, TOPICS, Traffic, noise, varied
-from .link import Link
 from .mirrors import CATCH_UP_SECONDS_MAX, MirrorCluster, as_mirror, prepare
 from .side import Side, wait_until_equal
 from .sources import USER, Kafka, OlderKafka, older_kafka
@@ -39,7 +39,7 @@ def move_briefly(quire: Quire, _: list[object]) -> None:
 
 def move_from_older(quire: Quire, _: list[object]) -> None:
     """Kafka 2.1 has no topic ids, and can store messages in the formats from before 0.11."""
-    cluster, link = as_mirror(quire), Link()
+    cluster, link = as_mirror(quire), Relay()
     with OlderKafka(quire.folder / "kafka", link=link) as kafka:
         source = move_from_one_broker(kafka, cluster)
         formats = {"magic-0": "0.9.0", "magic-1": "0.10.2"}

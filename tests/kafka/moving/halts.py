@@ -8,10 +8,10 @@ from card.logins import config_command
 from harness.processes import assert_equal, reserve_address, run, wait_for
 from harness.quire import Quire, binary
 from harness.records import Record
+from harness.relay import Relay
 
 from .history import COMPACTING, noise, varied
 from .judging import wait_for_copy
-from .link import Link
 from .mirrors import MirrorCluster, as_mirror, sections
 from .side import Side, wait_until_equal
 from .sources import LEAST_PERMISSIONS, PASSWORD, READ_OFFSETS, READ_SETTINGS, READ_TOPICS, USER, Kafka, create_certificates
@@ -20,7 +20,7 @@ OTHER_CLUSTER_ID = "YW5vdGhlci1jbHVzdGVyIQ"
 
 
 def halt(quire: Quire, _: list[object]) -> None:
-    cluster, link = as_mirror(quire), Link()
+    cluster, link = as_mirror(quire), Relay()
     with Kafka(quire.folder / "kafka", link=link) as kafka:
         kafka.launch()
         cluster.add_sources(kafka=kafka.section(), itself={"bootstrap": cluster.direct, "tls": False})
@@ -40,7 +40,7 @@ def halt(quire: Quire, _: list[object]) -> None:
 
 
 class Faults:
-    def __init__(self, kafka: Kafka, link: Link, cluster: MirrorCluster) -> None:
+    def __init__(self, kafka: Kafka, link: Relay, cluster: MirrorCluster) -> None:
         self.kafka, self.link, self.cluster = kafka, link, cluster
         self.source: Side = kafka.ready()
 

@@ -7,8 +7,8 @@ from typing import Any
 
 from harness.processes import SECONDS_MAX, assert_equal, reserve_address, wait_for
 from harness.quire import Cluster, Quire, binary
+from harness.relay import Relay
 
-from .link import Link
 from .side import Settings, Side
 from .sources import LEAST_PERMISSIONS, MECHANISM, PASSWORD, USER, Kafka
 
@@ -28,7 +28,7 @@ class MirrorCluster(Cluster):
     """Each broker also has a listener with TLS and SCRAM, which clients reach through `link`."""
 
     def start(self) -> None:
-        self.link = Link()
+        self.link = Relay()
         self.remote: list[str] = []
         super().start()
         self.side = Side(self.address, self.replicas, self.folder)

@@ -9,8 +9,8 @@ from harness import installs
 from harness.apache import START_SECONDS_MAX, ApacheKafka, majority
 from harness.installs import installed, java
 from harness.processes import connect, run, start, wait_for
+from harness.relay import Relay
 
-from .link import Link
 from .side import Settings, Side
 
 USER, PASSWORD, MECHANISM = "mirror", "only-for-this-test", "SCRAM-SHA-512"
@@ -61,7 +61,7 @@ class Kafka(ApacheKafka):
 
     format_options = ("--add-scram", f"{MECHANISM}=[name={USER},password={PASSWORD}]")
 
-    def __init__(self, folder: Path, replicas: int = 1, link: Link | None = None) -> None:
+    def __init__(self, folder: Path, replicas: int = 1, link: Relay | None = None) -> None:
         properties = SOURCE.format(folder=folder, password=PASSWORD, replicas=replicas, majority=majority(replicas))
         super().__init__(folder, replicas, security="SASL_SSL", properties=properties)
         self.advertised = {number: link.add(address) if link else address for number, address in self.secured.items()}

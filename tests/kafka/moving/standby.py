@@ -19,7 +19,7 @@ def fail_over(quire: Quire, _: list[object]) -> None:
     first, billing = as_mirror(quire), {"billing": GROUPS["billing"]}
     with MirrorCluster(quire.folder.with_name(f"{quire.folder.name}-second")) as second:
         for cluster in (first, second):
-            cluster.link.delay = DELAY_SECONDS
+            cluster.link.delay_seconds = DELAY_SECONDS
             cluster.add_user(USER)
             cluster.side.add_acls(USER, *LEAST_PERMISSIONS)
         first.add_sources(second=second.section())
