@@ -10,6 +10,7 @@ from harness.processes import reserve_address, run
 from harness.quire import Cluster, Standalone, binary
 
 from . import same_client
+from .bench import latency_ms
 from .brokers import Brokers, warm_memory
 from .rows import BATCH_BYTES, RECORD_BYTES, Figures, Row, Setup, per_gb
 
@@ -54,9 +55,11 @@ class QuireSide:
             os.sync()
             with warm_memory(row.memory_bytes()):
                 measured = self.bench(side, "end-to-end", row, "--rate", row.rate)
-            (latency,) = (one for one in measured["latencies"] if one["kind"] == "end_to_end")
-            cpu = per_gb(measured["broker"]["cpu_seconds"], row.records)
-            return {"p50_ms": latency["p50_us"] / 1e3, "p99_ms": latency["p99_us"] / 1e3, "latency_cpu_seconds_per_gb": cpu}
+            return {
+                "p50_ms": latency_ms(measured, "end_to_end", 50),
+                "p99_ms": latency_ms(measured, "end_to_end", 99),
+                "latency_cpu_seconds_per_gb": per_gb(measured["broker"]["cpu_seconds"], row.records),
+            }
         figures = {}
         for scenario in ("produce", "consume") if row.consumes else ("produce",):
             measured = self.bench(side, scenario, row)

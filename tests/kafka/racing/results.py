@@ -3,14 +3,11 @@ import json
 import os
 import platform
 import re
-import statistics
 import sys
 from pathlib import Path
 from typing import Any, TypedDict
 
 from harness.processes import run
-
-from .rows import Figures
 
 SIDE_NAMES = {
     "quire": "Quire", "quire-tcp": "Quire, TCP", "quire-quic": "Quire, QUIC", "kafka": "Kafka", "kafka-synced": "Kafka, synced",
@@ -22,6 +19,10 @@ class Figure(TypedDict):
     rounds: list[float]
 
 
+# By row, figure and side.
+Table = dict[str, dict[str, dict[str, Figure]]]
+
+
 class Results(TypedDict):
     started_at: str
     versions: dict[str, str]
@@ -29,8 +30,7 @@ class Results(TypedDict):
     settings: dict[str, Any]
     # By side of Quire.
     transports: dict[str, list[str]]
-    # By row, figure and side.
-    figures: dict[str, dict[str, dict[str, Figure]]]
+    figures: Table
 
 
 def read_results(file: Path) -> Results:
@@ -56,13 +56,6 @@ def measured_sides(results: Results) -> list[str]:
     return [side for side in dict.fromkeys([*results["settings"]["sides"], *SIDE_NAMES]) if side in found]
 
 
-def add_round(results: Results, row: str, side: str, figures: Figures) -> None:
-    for name, value in figures.items():
-        sides = results["figures"].setdefault(row, {}).setdefault(name, {})
-        rounds = [*sides[side]["rounds"], value] if side in sides else [value]
-        sides[side] = {"median": statistics.median(rounds), "rounds": rounds}
-
-
 def describe_machine(folder: Path) -> dict[str, Any]:
     model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
     return {
@@ -81,15 +74,17 @@ def format_number(number: float) -> str:
     return f"{rounded:,.{0 if rounded >= 100 else 1 if rounded >= 10 else 2}f}"
 
 
-def format_table(results: Results) -> str:
-    sides = measured_sides(results)
-    table = [["median (range)", *(SIDE_NAMES[side] for side in sides), *["ratio"] * (len(sides) > 1)]]
-    for row, figures in results["figures"].items():
+def format_table(table: Table, headings: dict[str, str]) -> str:
+    """The table gets a column for each side in `headings`."""
+    has_ratio = len(headings) > 1
+    lines = [["median (range)", *headings.values(), *["ratio"] * has_ratio]]
+    for row, figures in table.items():
         for name, by_side in figures.items():
-            cells = [format_figure(by_side[side]) if side in by_side else "" for side in sides]
-            ratio = format_ratio([by_side[side]["median"] for side in sides if side in by_side])
-            table.append([f"{row}, {name}", *cells, *[ratio] * (len(sides) > 1)])
-    return format_markdown(table)
+            cells = [format_figure(by_side[side]) if side in by_side else "" for side in headings]
+            if has_ratio:
+                cells.append(format_ratio([by_side[side]["median"] for side in headings if side in by_side]))
+            lines.append([f"{row}, {name}", *cells])
+    return format_markdown(lines)
 
 
 def format_ratio(values: list[float]) -> str:
@@ -102,4 +97,6 @@ def format_markdown(table: list[list[str]]) -> str:
 
 
 def format_figure(figure: Figure) -> str:
+    if len(figure["rounds"]) == 1:
+        return format_number(figure["median"])
     return f"{format_number(figure['median'])} ({format_number(min(figure['rounds']))} to {format_number(max(figure['rounds']))})"

@@ -1,35 +1,29 @@
-#!/usr/bin/env python3
-"""Measures a standalone Quire with its archive in MinIO, behind a relay that delays each request.
-
-Use a release binary and a quiet machine; only figures of the same run can be compared. See README.md.
-"""
+"""Measures a standalone Quire with its archive in MinIO, behind a relay that delays each request."""
 import argparse
 import contextlib
 import itertools
 import os
 import random
 import shutil
-import sys
 import threading
 import time
-from collections import defaultdict
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-sys.dont_write_bytecode = True
-
-from harness import installs
-from harness.figures import Figures, print_table
 from harness.processes import assert_equal, memory_mib, processor_seconds, run
 from harness.quire import Standalone, binary
 from harness.s3 import S3
 from harness.scratch import scratch
+from racing.bench import bench, latency_ms
+from racing.options import add_option, at_least
+from racing.rounds import Rounds, log
+from racing.rows import RECORD_BYTES, Figures
 
-RECORD_BYTES, PARTITIONS, READERS, DOWNLOADS, CACHE_MIB, LIVE_RATE = 1024, 6, 50, 8, 256, 2000
+PARTITIONS, READERS, DOWNLOADS, CACHE_MIB, LIVE_RATE = 6, 50, 8, 256, 2000
 ARCHIVED = ("--config", "remote.storage.enable=true")
-# The two sides of a table.
+# The two sides of a row.
 Pair = dict[str, Figures]
 
 
@@ -39,24 +33,26 @@ class LostCluster(NamedTuple):
     history_keys: list[str]
 
 
-def timed(action: Callable[[], object]) -> float:
-    start = time.monotonic()
-    action()
-    return time.monotonic() - start
+def main(parser: argparse.ArgumentParser, arguments: list[str]) -> None:
+    add_options(parser)
+    options = parser.parse_args(arguments)
+    log(f"measuring {binary()}")
+    parts = {"writes": Benchmark.writes, "reads": Benchmark.reads}
+    for name in [options.only] if options.only else parts:
+        rounds = Rounds()
+        with scratch() as folder, contextlib.ExitStack() as stack:
+            s3 = S3(folder / "s3", options.delay_ms / 1e3, stack)
+            parts[name](Benchmark(folder, s3, options), rounds)
+        rounds.print_tables()
 
 
-def bench(quire: Standalone, scenario: str, *options: object) -> Any:
-    os.sync()
-    return quire.json("bench", scenario, "--cluster", "--repeat", 1, "--record-size", RECORD_BYTES, *options)[0]["runs"][0]
-
-
-def p99_ms(measured: Any, kind: str) -> float:
-    return float(next(one["p99_us"] for one in measured["latencies"] if one["kind"] == kind) / 1e3)
-
-
-def count_records(quire: Standalone, topic: str, *options: object, niceness: int = 0) -> int:
-    command = (binary(), "consume", topic, "--no-follow", "--format", "%px", *options)
-    return run("nice", "-n", niceness, *command, env=quire.env).count("x")
+def add_options(parser: argparse.ArgumentParser) -> None:
+    add_option(parser, "--mib", at_least(1), 600, "the size of each topic that is read")
+    add_option(parser, "--rounds", at_least(1), 3, "rounds that count")
+    add_option(parser, "--seconds", at_least(1), 5, "the length of a measurement of latency")
+    add_option(parser, "--rate", at_least(1), 50_000, "records/s of the steady producer")
+    add_option(parser, "--delay-ms", float, 30, "the delay of each request to the bucket")
+    parser.add_argument("--only", choices=("writes", "reads"))
 
 
 class Benchmark:
@@ -87,10 +83,11 @@ class Benchmark:
             ):
                 processes = {"the broker": quire.process, "MinIO": self.s3.process}
                 uploaded, before = self.s3.relay.uploaded_bytes, list(map(processor_seconds, processes.values()))
+                os.sync()
                 measured = bench(quire, "produce", "--warm-up", 0, *load, *topic)
                 size = measured["produced"]["bytes"]
                 figures[f"{label}: records/s"] = measured["produced"]["records_per_second"]
-                figures[f"{label}: acknowledgement, p99 ms"] = p99_ms(measured, "acknowledgement")
+                figures[f"{label}: acknowledgement, p99 ms"] = latency_ms(measured, "acknowledgement", 99)
                 figures[f"{label}: uploaded meanwhile, %"] = 100 * (self.s3.relay.uploaded_bytes - uploaded) / size
                 for (name, process), then in zip(processes.items(), before):
                     figures[f"{label}: processor of {name}, s/GB"] = (processor_seconds(process) - then) / size * 1e9
@@ -119,7 +116,7 @@ class Benchmark:
         (report,) = quire.json("archive", "restore", quire.env["QUIRE_ARCHIVE_URL"], "--cluster", lost.id)
         quire("produce", "wide", "new", "--partition", 0)
         assert_equal(count_records(quire, "wide", "--partition", 0, "--count", 1), 1)
-        return {"restore, a write and a read, ms": 1e3 * (time.monotonic() - start), "archived, MiB": report["bytes"] / (1 << 20)}
+        return {"with a write and a read, ms": 1e3 * (time.monotonic() - start), "archived, MiB": report["bytes"] / (1 << 20)}
 
     def first_record(self, quire: Standalone, lost: LostCluster) -> Pair:
         """The same command's time for a local record is subtracted, because it includes a process's start and a handshake."""
@@ -139,6 +136,7 @@ class Benchmark:
         idle_mib = memory_mib(quire.process)
 
         def live(readers: int) -> Figures:
+            os.sync()
             done, peak, start = threading.Event(), idle_mib, time.monotonic()
 
             def read(partition: int) -> int:
@@ -152,7 +150,7 @@ class Benchmark:
                 while not done.wait(0.02):
                     peak = max(peak, memory_mib(quire.process))
             return {
-                f"live consumer at {LIVE_RATE:,} records/s, p99 ms": p99_ms(measured.result(), "end_to_end"),
+                f"live consumer at {LIVE_RATE:,} records/s, p99 ms": latency_ms(measured.result(), "end_to_end", 99),
                 f"growth of the broker's memory with a cache of {CACHE_MIB} MiB, MiB": peak - idle_mib,
                 "cold reads, MB/s": sum(counts) * RECORD_BYTES / 1e6 / (time.monotonic() - start),
             }
@@ -169,49 +167,30 @@ class Benchmark:
         replay = timed(lambda: assert_equal(count_records(quire, "history"), PARTITIONS * self.records(PARTITIONS)))
         return {"replay": {"MB/s": megabytes / replay}, f"{DOWNLOADS} parallel downloads": {"MB/s": megabytes / download}}
 
-    def writes(self) -> Iterator[Pair]:
+    def writes(self, rounds: Rounds) -> None:
         sides = {"archived": ARCHIVED, "no archive": ()}
-        for number in range(self.options.rounds):
-            figures = {name: self.produce(*sides[name]) for name in sorted(sides, reverse=number % 2 == 1)}
-            yield dict(sorted(figures.items()))
+        for _ in range(self.options.rounds):
+            rounds.take("produce", sides, lambda side: self.produce(*sides[side]))
 
-    def reads(self) -> Iterator[Pair]:
-        """A restored broker has no local records and an empty cache."""
+    def reads(self, rounds: Rounds) -> None:
+        """A restored broker has no local records and an empty cache. The order is fixed, because each read fills that cache."""
         small, large = self.fill(1), self.fill(10)
         for _ in range(self.options.rounds):
             with self.broker(small.prefix) as quire:
                 baseline = self.restore(quire, small)
             with self.broker(large.prefix) as quire:
-                yield {"ten times the size": self.restore(quire, large), "a small archive": baseline}
-                yield self.first_record(quire, large)
-                yield self.cold_readers(quire)
-                yield self.replay(quire, large)
+                rounds.add("restore", {"ten times the size": self.restore(quire, large), "a small archive": baseline})
+                rounds.add("first record", self.first_record(quire, large))
+                rounds.add("cold readers", self.cold_readers(quire))
+                rounds.add("replay", self.replay(quire, large))
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--mib", type=int, default=600, help="of each topic that is read [default: %(default)s]")
-    parser.add_argument("--rounds", type=int, default=3, help="[default: %(default)s]")
-    parser.add_argument("--seconds", type=int, default=5, help="of each measurement of latency [default: %(default)s]")
-    parser.add_argument("--rate", type=int, default=50_000, help="records/s of the steady producer [default: %(default)s]")
-    parser.add_argument("--delay-ms", type=float, default=30, help="added to each request to the bucket [default: %(default)s]")
-    parser.add_argument("--only", choices=("writes", "reads"))
-    options = parser.parse_args()
-    print(f"measuring {binary()}", file=sys.stderr)
-    for part in [options.only] if options.only else ["writes", "reads"]:
-        tables: dict[tuple[str, ...], list[Pair]] = defaultdict(list)
-        with scratch() as folder, contextlib.ExitStack() as stack:
-            benchmark = Benchmark(folder, S3(folder / "s3", options.delay_ms / 1e3, stack), options)
-            for pair in benchmark.writes() if part == "writes" else benchmark.reads():
-                tables[tuple(pair)].append(pair)
-                print(f"round {len(tables[tuple(pair)])}: {' beside '.join(pair)}", file=sys.stderr)
-        for sides, rounds in tables.items():
-            print_table({side: [pair[side] for pair in rounds] for side in sides})
-            print(flush=True)
+def timed(action: Callable[[], object]) -> float:
+    start = time.monotonic()
+    action()
+    return time.monotonic() - start
 
 
-if __name__ == "__main__":
-    try:
-        main()
-    except installs.Skipped as why:
-        sys.exit(str(why))
+def count_records(quire: Standalone, topic: str, *options: object, niceness: int = 0) -> int:
+    command = (binary(), "consume", topic, "--no-follow", "--format", "%px", *options)
+    return run("nice", "-n", niceness, *command, env=quire.env).count("x")

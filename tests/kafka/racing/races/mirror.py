@@ -1,24 +1,15 @@
-#!/usr/bin/env python3
-"""Measures `quire mirror` beside MirrorMaker 2. Each copies the same topics from one Kafka broker to a standalone Quire of its own.
-
-Use a release binary and a quiet machine; only figures of the same run can be compared. See README.md.
-"""
+"""Measures `quire mirror` beside MirrorMaker 2. Each copies the same topics from one Kafka broker to its own standalone Quire."""
 import argparse
 import contextlib
 import os
 import random
 import statistics
-import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-sys.dont_write_bytecode = True
-
-from harness import installs
 from harness.apache import KAFKA_JVM, standalone_kafka
-from harness.figures import Figures, print_table, shown
 from harness.processes import SECONDS_MAX, Process, assert_equal, memory_mib, processor_seconds, wait_for
 from harness.quire import Standalone, binary
 from harness.records import Record
@@ -27,14 +18,50 @@ from moving.mirrors import sections
 from moving.side import Side, Stored, library, wait_until_equal
 from moving.way_back import CONNECTOR
 from programs import builds
+from racing.options import add_option, at_least
+from racing.rounds import Rounds, log, log_figures
+from racing.rows import BATCH_BYTES, RECORD_BYTES, Figures
 from tools.connect import worker_process
 
-RECORD_BYTES, PARTITIONS, BATCH_BYTES, RATE = 1024, 6, 256 << 10, 10_000
+PARTITIONS, RATE = 6, 10_000
 VALUE = random.Random(1).randbytes(RECORD_BYTES)
 # The broker closes a log's files some time after its last write, which is a cost of the copy and not of idling.
 SETTLE_SECONDS = 30
 # MirrorMaker's default batches of 16 KiB would slow it down.
 TUNING = {"tasks.max": "2", "producer.override.batch.size": str(BATCH_BYTES)}
+
+
+def main(parser: argparse.ArgumentParser, arguments: list[str]) -> None:
+    add_options(parser)
+    options = parser.parse_args(arguments)
+    log(f"measuring {binary()}")
+    rounds = Rounds()
+    with scratch() as folder, contextlib.ExitStack() as stack:
+        kafka = stack.enter_context(standalone_kafka(folder / "kafka", jvm=KAFKA_JVM))
+        source = Side(kafka.address, 1, folder)
+        copiers = {"quire mirror": Mirror(folder / "mirror", source, stack)}
+        if not options.quire_only:
+            copiers["MirrorMaker 2"] = MirrorMaker(folder / "mirror-maker", source, stack)
+        fill(source, "history", PARTITIONS, options.records)
+        for number in range(options.warm_up):
+            for side, copier in copiers.items():
+                log_figures(f"first copy, warm-up {number + 1}, {side}", first_copy(copier, options.records))
+        for _ in range(options.rounds):
+            rounds.take("first copy", copiers, lambda side: first_copy(copiers[side], options.records))
+        fill(source, "live", PARTITIONS, PARTITIONS)
+        rounds.take(f"{RATE:,} records/s", copiers, lambda side: lag(copiers[side], options.seconds))
+        fill(source, "idle", options.idle_partitions, options.idle_partitions)
+        rounds.take(f"{options.idle_partitions:,} idle partitions", copiers, lambda side: idle(copiers[side], options.seconds))
+        rounds.print_tables()
+
+
+def add_options(parser: argparse.ArgumentParser) -> None:
+    add_option(parser, "--records", at_least(1), 1_000_000, "records in a first copy")
+    add_option(parser, "--rounds", at_least(1), 3, "first copies that count")
+    add_option(parser, "--warm-up", at_least(0), 4, "first copies before them")
+    add_option(parser, "--seconds", at_least(1), 15, "the length of the steady and of the idle measurement")
+    add_option(parser, "--idle-partitions", at_least(1), 1000, "partitions in the idle measurement")
+    parser.add_argument("--quire-only", action="store_true", help="leave MirrorMaker out, as for profiling")
 
 
 class Mirror:
@@ -105,7 +132,7 @@ def first_copy(copier: Mirror, records: int) -> Figures:
     seconds, processor, gigabytes = time.monotonic() - start, used(), measured * RECORD_BYTES / 1e9
     copier.remove("history")
     return {
-        "first copy, records/s": measured / seconds,
+        "records/s": measured / seconds,
         "processor of the copier, s/GB": processor[0] / gigabytes,
         "processor of the copier and the target, s/GB": sum(processor) / gigabytes,
         "memory of the copier, MiB": peak,
@@ -144,21 +171,21 @@ def lag(copier: Mirror, seconds: int) -> Figures:
     copier.remove("live")
     lags = sorted(lags[2 * RATE :])
     return {
-        f"lag at {RATE:,} records/s, median ms": statistics.median(lags),
+        "lag, median ms": statistics.median(lags),
         "lag, p99 ms": lags[len(lags) * 99 // 100],
         "lag, highest ms": lags[-1],
-        "processor of the copier at that rate, % of a core": 100 * load,
+        "processor of the copier, % of a core": 100 * load,
     }
 
 
 def idle(copier: Mirror, seconds: int) -> Figures:
-    partitions = len(start_following(copier, "idle"))
+    start_following(copier, "idle")
     time.sleep(SETTLE_SECONDS)
     used = copier.meter()
     time.sleep(seconds)
     figures = {
-        f"processor of the copier with {partitions:,} idle partitions, % of a core": 100 * used()[0] / seconds,
-        "memory of the copier with them, MiB": memory_mib(copier.processes[0]),
+        "processor of the copier, % of a core": 100 * used()[0] / seconds,
+        "memory of the copier, MiB": memory_mib(copier.processes[0]),
     }
     copier.remove("idle")
     return figures
@@ -169,40 +196,3 @@ def fill(source: Side, topic: str, partitions: int, records: int) -> None:
     producer = source.producer({"batch.size": BATCH_BYTES})
     for start in range(0, records, 30_000):
         producer.send(topic, (Record(None, VALUE, partition=n % partitions) for n in range(start, min(start + 30_000, records))))
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--records", type=int, default=1_000_000, help="of a first copy [default: %(default)s]")
-    parser.add_argument("--rounds", type=int, default=3, help="first copies that count [default: %(default)s]")
-    parser.add_argument("--warm-up", type=int, default=4, help="first copies before them [default: %(default)s]")
-    parser.add_argument("--seconds", type=int, default=15, help="of the steady and the idle measurement [default: %(default)s]")
-    parser.add_argument("--idle-partitions", type=int, default=1000, help="[default: %(default)s]")
-    parser.add_argument("--quire-only", action="store_true", help="leave MirrorMaker out, as for profiling")
-    options = parser.parse_args()
-    print(f"measuring {binary()}", file=sys.stderr)
-    with scratch() as folder, contextlib.ExitStack() as stack:
-        source = Side(stack.enter_context(standalone_kafka(folder / "kafka", jvm=KAFKA_JVM)).address, 1, folder)
-        copiers = {"quire mirror": Mirror(folder / "mirror", source, stack)}
-        if not options.quire_only:
-            copiers["MirrorMaker 2"] = MirrorMaker(folder / "mirror-maker", source, stack)
-        fill(source, "history", PARTITIONS, options.records)
-        rounds: dict[str, list[Figures]] = {name: [] for name in copiers}
-        for number in range(options.warm_up + options.rounds):
-            for name in sorted(copiers, reverse=number % 2 == 1):
-                rounds[name].append(figures := first_copy(copiers[name], options.records))
-                kind = "warm-up" if number < options.warm_up else "round"
-                print(f"{kind} {number + 1}, {name}: {'  '.join(map(shown, figures.values()))}", file=sys.stderr)
-        print_table({name: side[options.warm_up :] for name, side in rounds.items()})
-        fill(source, "live", PARTITIONS, PARTITIONS)
-        lags = {name: lag(copier, options.seconds) for name, copier in copiers.items()}
-        fill(source, "idle", options.idle_partitions, options.idle_partitions)
-        print()
-        print_table({name: [lags[name] | idle(copier, options.seconds)] for name, copier in copiers.items()})
-
-
-if __name__ == "__main__":
-    try:
-        main()
-    except installs.Skipped as why:
-        sys.exit(str(why))

@@ -1,10 +1,13 @@
 """A long link for TCP and UDP, with delay, random loss and a bottleneck. It needs a network namespace of its own, but not netem.
 
 A server that listens on NEAR is reached over the link at FAR, and sees such clients at CLIENTS.
+The link carries IP packets. The harness's relay cannot replace it, because that relay ends each TCP connection, and so hides
+the delay from the sender's congestion control.
 """
 import contextlib
 import fcntl
 import json
+import math
 import multiprocessing
 import os
 import random
@@ -15,7 +18,7 @@ from collections import deque
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from .processes import run
+from harness.processes import run
 
 # FAR and CLIENTS have the same 16-bit words, so exchanging them keeps every checksum valid.
 NEAR, FAR, CLIENTS = "198.18.0.1", "198.18.198.19", "198.19.198.18"
@@ -30,23 +33,29 @@ class Link(NamedTuple):
     mb_per_second: float = float("inf")
     queue_ms: float = 0
 
+    def name(self) -> str:
+        name = f"{self.round_trip_ms:g} ms, {self.loss_percent:g} % loss"
+        if math.isfinite(self.mb_per_second):
+            name += f", {self.mb_per_second:g} MB/s, a queue of {self.queue_ms:g} ms"
+        return name
+
 
 @contextlib.contextmanager
 def connected(link: Link) -> Iterator[None]:
     with open("/dev/net/tun", "r+b", buffering=0) as device:
         fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH22x", b"far", IFF_TUN | IFF_NO_PI))
-        run("ip", "address", "add", f"{NEAR}/15", "dev", "far")
+        run("ip", "address", "replace", f"{NEAR}/32", "dev", "lo")
         run("ip", "link", "set", "far", "up", "txqueuelen", 20_000)
         # Most Linux systems default to CUBIC. A namespace inherits the host's choice.
         for address in (FAR, CLIENTS):
-            run("ip", "route", "add", address, "dev", "far", "congctl", "cubic")
-        relay = multiprocessing.get_context("fork").Process(target=reflect, args=(device.fileno(), link), daemon=True)
-        relay.start()
+            run("ip", "route", "add", address, "dev", "far", "src", NEAR, "congctl", "cubic")
+        reflector = multiprocessing.get_context("fork").Process(target=reflect, args=(device.fileno(), link), daemon=True)
+        reflector.start()
         try:
             yield
         finally:
-            relay.kill()
-            relay.join()
+            reflector.kill()
+            reflector.join()
 
 
 def lost_share() -> float:
