@@ -18,7 +18,7 @@ from .records import Record, by_partition
 def binary() -> str | Path:
     if "QUIRE" in os.environ:
         return os.path.abspath(os.environ["QUIRE"])
-    built = [path for kind in ("release", "debug") if (path := TARGET / kind / "quire").exists()]
+    built = [path for kind in ("dist", "release", "debug") if (path := TARGET / kind / "quire").exists()]
     return max(built, key=os.path.getmtime) if built else sys.exit("run `cargo build`, or set QUIRE to the binary")
 
 
