@@ -108,7 +108,8 @@ class Quire:
 
 
 class Dev(Quire):
-    name, replicas = "dev", 1
+    name = "dev"
+    replicas = 1
 
     def start(self) -> None:
         ports = [word for option in ("--listen", "--admin", "--kafka") for word in (option, "127.0.0.1:0")]
@@ -123,7 +124,8 @@ class Dev(Quire):
 class Standalone(Quire):
     """For measurements: a broker with default settings, except that it frees the space of a deleted topic at once."""
 
-    name, replicas = "standalone", 1
+    name = "standalone"
+    replicas = 1
     options: tuple[object, ...] = ()
 
     def listeners(self) -> str:
@@ -141,7 +143,8 @@ class Standalone(Quire):
 class Cluster(Quire):
     """Each broker has a second listener, which advertises a port of `relay`. Clients reach those at `relayed_address`."""
 
-    name, replicas = "cluster", 3
+    name = "cluster"
+    replicas = 3
     BROKERS = (1, 2, 3)
     CONFIG = """
         broker = {{ data_dir = "data-{number}", shards = 1 }}
@@ -155,7 +158,10 @@ class Cluster(Quire):
     relayed: list[str]
 
     def start(self) -> None:
-        self.relay, self.direct, self.relayed, native = ProduceRelay(), [], [], {}
+        self.relay = ProduceRelay()
+        self.direct = []
+        self.relayed = []
+        native = {}
         for number in self.BROKERS:
             native[number] = reserve_address()
             config = self.CONFIG.format(number=number, native=native[number], peer=reserve_address())
@@ -167,7 +173,8 @@ class Cluster(Quire):
             else:
                 self.launch(number, "--join", native[1], "--token", self("cluster", "token").strip())
             self.import_profile(f"data-{number}")
-        self.address, self.relayed_address = ",".join(self.direct), ",".join(self.relayed)
+        self.address = ",".join(self.direct)
+        self.relayed_address = ",".join(self.relayed)
         self.grant()
         self.wait_until_whole()
 

@@ -16,7 +16,10 @@ from .installs import need
 from .processes import SECONDS_MAX, kill, reserve_address, start, wait_for
 from .relay import Forwarder, Relay
 
-KEY_ID, SECRET, BUCKET, REGION = "quire-test", "not-a-secret", "archive", "us-east-1"
+KEY_ID = "quire-test"
+SECRET = "not-a-secret"
+BUCKET = "archive"
+REGION = "us-east-1"
 CHUNK_BYTES = 1 << 20
 
 
@@ -63,7 +66,8 @@ class S3:
         (folder / "data" / BUCKET).mkdir(parents=True)
         options = {"ROOT_USER": KEY_ID, "ROOT_PASSWORD": SECRET, "UPDATE": "off", "BROWSER": "off", "CI_CD": "on"}
         env = {"PATH": os.environ["PATH"], "HOME": str(folder)} | {f"MINIO_{name}": value for name, value in options.items()}
-        address, self.secret_file = reserve_address(), folder / "secret"
+        address = reserve_address()
+        self.secret_file = folder / "secret"
         self.secret_file.write_text(SECRET)
         self.process = start(["minio", "server", "--quiet", "--address", address, folder / "data"], folder / "minio.log", env=env)
         stack.callback(kill, self.process)
@@ -97,9 +101,11 @@ class S3:
     @contextlib.contextmanager
     def get(self, key: str, query: str = "") -> Iterator[http.client.HTTPResponse]:
         """Signs with AWS's Signature Version 4. The query must be sorted and encoded."""
-        path, now = f"/{BUCKET}/{key}", time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
+        path = f"/{BUCKET}/{key}"
+        now = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
         headers = {"host": self.address, "x-amz-content-sha256": "UNSIGNED-PAYLOAD", "x-amz-date": now}
-        scope, names = f"{now[:8]}/{REGION}/s3/aws4_request", ";".join(headers)
+        scope = f"{now[:8]}/{REGION}/s3/aws4_request"
+        names = ";".join(headers)
         request = "\n".join(["GET", path, query, *map(":".join, headers.items()), "", names, "UNSIGNED-PAYLOAD"])
         signature = f"AWS4{SECRET}".encode()
         for part in (*scope.split("/"), f"AWS4-HMAC-SHA256\n{now}\n{scope}\n{hashlib.sha256(request.encode()).hexdigest()}"):

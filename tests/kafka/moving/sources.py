@@ -13,7 +13,9 @@ from harness.relay import Relay
 
 from .side import Settings, Side
 
-USER, PASSWORD, MECHANISM = "mirror", "only-for-this-test", "SCRAM-SHA-512"
+USER = "mirror"
+PASSWORD = "only-for-this-test"
+MECHANISM = "SCRAM-SHA-512"
 READ_TOPICS = "allow read topic literal *"
 READ_SETTINGS = "allow describe_configs topic literal *"
 READ_OFFSETS = "allow describe group literal *"
@@ -103,7 +105,8 @@ class OlderKafka(Kafka):
         return WITH_ZOOKEEPER.format(number=number, listeners=listeners, zookeeper=self.voters[1])
 
     def format(self, properties: Path) -> None:
-        address, file = self.voters[1], self.folder / "zookeeper.properties"
+        address = self.voters[1]
+        file = self.folder / "zookeeper.properties"
         host, port = address.split(":")
         file.write_text(f"dataDir={self.folder}/data-0\nclientPortAddress={host}\nclientPort={port}\nadmin.enableServer=false\n")
         server = java("org.apache.zookeeper.server.ZooKeeperServerMain", jars=self.jars)

@@ -56,12 +56,14 @@ class KafkaSide:
 
     def __init__(self, folder: Path, setup: Setup, stack: contextlib.ExitStack) -> None:
         folder.mkdir()
-        self.folder, self.stack = folder, stack
+        self.folder = folder
+        self.stack = stack
         tls = self.create_certificate()
         kafka = self.start_brokers(setup, tls)
         self.addresses = [kafka.secured[number] for number in kafka.voters]
         self.brokers = Brokers(folder, kafka.address.split(","), list(kafka.processes.values()), {})
-        self.config, self.payloads = folder / "client.properties", folder / "payloads"
+        self.config = folder / "client.properties"
+        self.payloads = folder / "payloads"
         self.config.write_text(CLIENT.format(addresses=",".join(self.addresses), batch_bytes=BATCH_BYTES) + tls)
         # Without a file of payloads, Apache's tool draws a random number for every byte that it sends.
         source = random.Random(1)
@@ -73,10 +75,13 @@ class KafkaSide:
     def measure(self, side: str, row: Row, is_warm_up: bool = False) -> Figures:
         """The figure `compiling_percent` is the compilers' share of the JVMs' processor time, which falls as they warm up."""
         settings = {"flush.messages": "1"} if side == "kafka-synced" else {}
-        brokers, jvms = self.brokers._replace(topic_settings=settings, is_warm_up=is_warm_up), [*self.brokers.processes, self.load]
-        compiling, total = sum(map(compiler_seconds, jvms)), sum(map(processor_seconds, jvms))
+        brokers = self.brokers._replace(topic_settings=settings, is_warm_up=is_warm_up)
+        jvms = [*self.brokers.processes, self.load]
+        compiling = sum(map(compiler_seconds, jvms))
+        total = sum(map(processor_seconds, jvms))
         figures = self.measure_java(brokers, row) if row.client == "own" else same_client.measure(brokers, row)
-        compiling, total = sum(map(compiler_seconds, jvms)) - compiling, sum(map(processor_seconds, jvms)) - total
+        compiling = sum(map(compiler_seconds, jvms)) - compiling
+        total = sum(map(processor_seconds, jvms)) - total
         return figures | {"compiling_percent": 100 * compiling / total if total else 0}
 
     def measure_java(self, brokers: Brokers, row: Row) -> Figures:

@@ -21,8 +21,12 @@ from typing import NamedTuple
 from harness.processes import run
 
 # FAR and CLIENTS have the same 16-bit words, so exchanging them keeps every checksum valid.
-NEAR, FAR, CLIENTS = "198.18.0.1", "198.18.198.19", "198.19.198.18"
-TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x1, 0x1000
+NEAR = "198.18.0.1"
+FAR = "198.18.198.19"
+CLIENTS = "198.19.198.18"
+TUNSETIFF = 0x400454CA
+IFF_TUN = 0x1
+IFF_NO_PI = 0x1000
 
 
 class Link(NamedTuple):
@@ -69,15 +73,18 @@ def reflect(device: int, link: Link) -> None:
     reflected = {near + far: clients + near, near + clients: far + near}
     in_flight: dict[bytes, deque[tuple[float, bytes]]] = {direction: deque() for direction in reflected}
     busy_until = dict.fromkeys(reflected, 0.0)
-    delay, loss = link.round_trip_ms / 2e3, link.loss_percent / 100
-    rate, queue = link.mb_per_second * 1e6, link.queue_ms / 1e3
+    delay = link.round_trip_ms / 2e3
+    loss = link.loss_percent / 100
+    rate = link.mb_per_second * 1e6
+    queue = link.queue_ms / 1e3
     os.set_blocking(device, False)
     with contextlib.suppress(PermissionError):
         os.nice(-15)
     while True:
         try:
             for _ in range(64):
-                packet, now = os.read(device, 2048), time.monotonic()
+                packet = os.read(device, 2048)
+                now = time.monotonic()
                 direction = packet[12:20]
                 if direction in reflected and busy_until[direction] <= now + queue and random.random() >= loss:
                     sent = busy_until[direction] = max(busy_until[direction], now) + len(packet) / rate

@@ -34,7 +34,9 @@ class QuireSide:
     """Its brokers start when a row needs them, and end with `stack`."""
 
     def __init__(self, folder: Path, setup: Setup, stack: contextlib.ExitStack) -> None:
-        self.folder, self.setup, self.stack = folder, setup, stack
+        self.folder = folder
+        self.setup = setup
+        self.stack = stack
         self.transports_used: dict[str, list[str]] = {}
 
     @functools.cached_property

@@ -21,7 +21,11 @@ from racing.options import add_option, at_least
 from racing.rounds import Rounds, log
 from racing.rows import RECORD_BYTES, Figures
 
-PARTITIONS, READERS, DOWNLOADS, CACHE_MIB, LIVE_RATE = 6, 50, 8, 256, 2000
+PARTITIONS = 6
+READERS = 50
+DOWNLOADS = 8
+CACHE_MIB = 256
+LIVE_RATE = 2000
 ARCHIVED = ("--config", "remote.storage.enable=true")
 # The two sides of a row.
 Pair = dict[str, Figures]
@@ -57,7 +61,10 @@ def add_options(parser: argparse.ArgumentParser) -> None:
 
 class Benchmark:
     def __init__(self, folder: Path, s3: S3, options: argparse.Namespace) -> None:
-        self.folder, self.s3, self.options, self.numbers = folder, s3, options, itertools.count()
+        self.folder = folder
+        self.s3 = s3
+        self.options = options
+        self.numbers = itertools.count()
 
     @contextlib.contextmanager
     def broker(self, prefix: str) -> Iterator[Standalone]:
@@ -82,7 +89,8 @@ class Benchmark:
                 ("full speed", ("--count", (mib << 20) // RECORD_BYTES, "--page-cache-warm-up", f"{2 * mib}MiB")),
             ):
                 processes = {"the broker": quire.process, "MinIO": self.s3.process}
-                uploaded, before = self.s3.relay.uploaded_bytes, list(map(processor_seconds, processes.values()))
+                uploaded = self.s3.relay.uploaded_bytes
+                before = list(map(processor_seconds, processes.values()))
                 os.sync()
                 measured = bench(quire, "produce", "--warm-up", 0, *load, *topic)
                 size = measured["produced"]["bytes"]
@@ -98,7 +106,9 @@ class Benchmark:
         return int(max(1, (self.options.mib << 20) // RECORD_BYTES // partitions // 10) * scale)
 
     def fill(self, scale: int) -> LostCluster:
-        prefix, lines, line = f"scale-{scale}", self.folder / "lines", random.Random(1).randbytes(RECORD_BYTES // 2).hex() + "\n"
+        prefix = f"scale-{scale}"
+        lines = self.folder / "lines"
+        line = random.Random(1).randbytes(RECORD_BYTES // 2).hex() + "\n"
         with self.broker(prefix) as quire:
             quire("archive", "enable", "--yes")
             for topic, partitions in (("history", PARTITIONS), ("wide", READERS)):
@@ -137,7 +147,9 @@ class Benchmark:
 
         def live(readers: int) -> Figures:
             os.sync()
-            done, peak, start = threading.Event(), idle_mib, time.monotonic()
+            done = threading.Event()
+            peak = idle_mib
+            start = time.monotonic()
 
             def read(partition: int) -> int:
                 rounds = iter(done.is_set, True)
@@ -174,7 +186,8 @@ class Benchmark:
 
     def reads(self, rounds: Rounds) -> None:
         """A restored broker has no local records and an empty cache. The order is fixed, because each read fills that cache."""
-        small, large = self.fill(1), self.fill(10)
+        small = self.fill(1)
+        large = self.fill(10)
         for _ in range(self.options.rounds):
             with self.broker(small.prefix) as quire:
                 baseline = self.restore(quire, small)

@@ -26,7 +26,8 @@ from racing.rows import BATCH_BYTES, RECORD_BYTES, Figures, Row, all_rows
 
 # Kafka is warm when its compilers take less of its JVMs' processor time than this.
 WARM_COMPILING_PERCENT = 5
-WARM_UP_ROUNDS_MIN, WARM_UP_ROUNDS_MAX = 3, 8
+WARM_UP_ROUNDS_MIN = 3
+WARM_UP_ROUNDS_MAX = 8
 
 
 def main(parser: argparse.ArgumentParser, arguments: list[str]) -> None:
@@ -93,7 +94,8 @@ def install(options: argparse.Namespace, rows: list[Row]) -> None:
 
 def race(options: argparse.Namespace, rows: list[Row], folder: Path) -> None:
     """A failure ends only the rows that share its brokers."""
-    results, unfinished = empty_results(options, folder), [row.name for row in rows]
+    results = empty_results(options, folder)
+    unfinished = [row.name for row in rows]
     if options.add:
         results = earlier_results(options.out, results)
     log(f"measuring {binary()}")

@@ -64,7 +64,8 @@ def measure(link: Link, load: str, control: str, options: argparse.Namespace) ->
 class FarQuire(Quire):
     """Brokers reach each other over the link. Only the measured clients use it."""
 
-    name, replicas = "far", 1
+    name = "far"
+    replicas = 1
 
     def start(self) -> None:
         self.ports = {number: reserve_port() for number in (1, 2)}

@@ -23,7 +23,8 @@ from racing.rounds import Rounds, log, log_figures
 from racing.rows import BATCH_BYTES, RECORD_BYTES, Figures
 from tools.connect import worker_process
 
-PARTITIONS, RATE = 6, 10_000
+PARTITIONS = 6
+RATE = 10_000
 VALUE = random.Random(1).randbytes(RECORD_BYTES)
 # The broker closes a log's files some time after its last write, which is a cost of the copy and not of idling.
 SETTLE_SECONDS = 30
@@ -68,7 +69,8 @@ class Mirror:
     """`processes` are all that a copy needs besides the source. The first one is the copier."""
 
     def __init__(self, folder: Path, source: Side, stack: contextlib.ExitStack) -> None:
-        self.source, self.quire = source, Standalone(folder)
+        self.source = source
+        self.quire = Standalone(folder)
         (folder / "quire.toml").write_text(sections({"kafka": {"bootstrap": [source.address], "tls": False}}))
         self.quire.options = ("--config", folder / "quire.toml")
         stack.enter_context(self.quire)
@@ -115,7 +117,8 @@ def first_copy(copier: Mirror, records: int) -> Figures:
     """The time runs from the first copied records, so a connector's start does not count."""
     os.sync()
     copier.start("history")
-    deadline, peak = time.monotonic() + 3 * SECONDS_MAX, 0.0
+    deadline = time.monotonic() + 3 * SECONDS_MAX
+    peak = 0.0
 
     def copied_at_least(wanted: int) -> int:
         nonlocal peak
@@ -127,9 +130,12 @@ def first_copy(copier: Mirror, records: int) -> Figures:
 
     measured = records - copied_at_least(1)
     assert measured > records / 2, "the copy is too short to be measured; raise --records"
-    start, used = time.monotonic(), copier.meter()
+    start = time.monotonic()
+    used = copier.meter()
     assert_equal(copied_at_least(records), records)
-    seconds, processor, gigabytes = time.monotonic() - start, used(), measured * RECORD_BYTES / 1e9
+    seconds = time.monotonic() - start
+    processor = used()
+    gigabytes = measured * RECORD_BYTES / 1e9
     copier.remove("history")
     return {
         "records/s": measured / seconds,
@@ -148,10 +154,12 @@ def start_following(copier: Mirror, topic: str) -> list[int]:
 
 def lag(copier: Mirror, seconds: int) -> Figures:
     """From when a record was due at the source until a consumer of the copy has it. The first two seconds do not count."""
-    ends, count = start_following(copier, "live"), RATE * (seconds + 2)
+    ends = start_following(copier, "live")
+    count = RATE * (seconds + 2)
 
     def produce() -> None:
-        producer, start = copier.source.producer({"linger.ms": 5}).client, time.time()
+        producer = copier.source.producer({"linger.ms": 5}).client
+        start = time.time()
         for number in range(count):
             if number % 50 == 0:
                 due = start + number / RATE
@@ -163,7 +171,9 @@ def lag(copier: Mirror, seconds: int) -> Figures:
     lags: list[float] = []
     with copier.side.consumer() as consumer, ThreadPoolExecutor(1) as pool:
         consumer.assign([library().TopicPartition("live", *place) for place in enumerate(ends)])
-        start, used, produced = time.monotonic(), copier.meter(), pool.submit(produce)
+        start = time.monotonic()
+        used = copier.meter()
+        produced = pool.submit(produce)
         while len(lags) < count:
             assert time.monotonic() < start + seconds + SECONDS_MAX, f"only {len(lags)} records arrived: {produced.exception()}"
             lags += [time.time() * 1000 - Stored.of(message).timestamp[1] for message in consumer.consume(500, 0.005)]

@@ -98,7 +98,9 @@ class Backlog:
     """A filled topic. Each measurement reads it from the start, with a new group."""
 
     def __init__(self, brokers: Brokers, row: Row, load: Load) -> None:
-        self.processes, self.load, self.address = brokers.processes, load, ",".join(brokers.addresses)
+        self.processes = brokers.processes
+        self.load = load
+        self.address = ",".join(brokers.addresses)
         topic = brokers.create_topic(row)
         self.settings = {"bootstrap.servers": self.address, "topic": topic, "records": row.records}
         # Every batch is full, so both sides store the same ones.
