@@ -12,7 +12,7 @@ use quire_broker::config::{FirstStart, HostPort};
 use quire_broker::{Broker, JoinToken, Sockets, StartError};
 use quire_protocol::rpc::control::{DescribeClusterRequest, request, response};
 use quire_storage::disk::{Disk, OsDisk};
-use quire_test_support::{EmbeddedCluster, reserve_address, wait_until};
+use quire_test_support::{EmbeddedCluster, wait_until};
 
 use crate::support::{DiskHooks, HookedDisk, RawClient};
 
@@ -67,21 +67,15 @@ async fn three_brokers_form_one_cluster() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_recovers_after_a_full_stop() -> Result<()> {
-    let reserve = || reserve_address().expect("a port");
-    let EmbeddedCluster { dirs, brokers } =
-        EmbeddedCluster::start(3, |_, builder| builder.listen(reserve()).peer_listen(reserve())).await?;
-    let cluster = brokers[0].cluster_id().to_owned();
-    let mut places = Vec::new();
-    for broker in brokers {
-        let (address, peer_address) =
-            (broker.address(), broker.peer_address().context("it is in a cluster")?);
-        places.push((address, peer_address));
-        broker.shutdown().await;
+    let mut nodes = EmbeddedCluster::start_nodes(3, |_, builder| builder).await?;
+    let cluster = nodes[0].broker()?.cluster_id().to_owned();
+    for node in &mut nodes {
+        node.stop().await?;
     }
     let start = |at: usize| {
-        let (listen, peer_listen) = places[at];
-        let builder = Broker::builder().data_dir(dirs[at].path()).shards(1);
-        builder.listen(listen).peer_listen(peer_listen).start()
+        let node = &nodes[at];
+        let builder = Broker::builder().data_dir(node.dir.path()).shards(1);
+        builder.listen(node.address).peer_listen(node.peer_address).start()
     };
     // No broker is ready until a majority has started.
     let (first, second, third) = tokio::try_join!(start(0), start(1), start(2))?;

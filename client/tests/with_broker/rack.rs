@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use quire_broker::Broker;
 use quire_client::{BrokerId, Client, Consumer, NewTopic, Position};
-use quire_test_support::EmbeddedCluster;
-use tempfile::TempDir;
+use quire_test_support::{EmbeddedCluster, EmbeddedNode};
 use tokio::time::timeout;
 
 use crate::committed_reads::{begin, start_producer};
@@ -15,19 +13,17 @@ use crate::support::{
 
 /// Brokers 1, 2 and 3 in racks a, b and c.
 struct RackCluster {
-    brokers: Vec<Option<Broker>>,
+    nodes: Vec<EmbeddedNode>,
     client: Client,
-    _dirs: Vec<TempDir>,
 }
 
 impl RackCluster {
     async fn start() -> RackCluster {
-        let started = EmbeddedCluster::start(3, |at, builder| builder.rack(["a", "b", "c"][at])).await;
-        let EmbeddedCluster { dirs, brokers } = started.expect("they start");
-        let brokers: Vec<_> = brokers.into_iter().map(Some).collect();
-        let client = connect(brokers[0].as_ref().expect("it runs")).await;
+        let started = EmbeddedCluster::start_nodes(3, |at, builder| builder.rack(["a", "b", "c"][at])).await;
+        let nodes = started.expect("they start");
+        let client = connect(nodes[0].broker().expect("it runs")).await;
         wait_until_any_broker_may_stop(&client).await;
-        RackCluster { brokers, client, _dirs: dirs }
+        RackCluster { nodes, client }
     }
 
     /// Creates `t` on all three brokers. Returns its leader, another broker, and that broker's rack.
@@ -81,8 +77,7 @@ async fn records_come_from_the_near_replica_and_from_the_leader_once_that_is_gon
 
     racks.produce(100..200).await;
     assert_eq!(read_values(&mut consumer, 50).await, number_strings(100..150));
-    let gone = racks.brokers[near.0 as usize - 1].take().expect("it runs");
-    gone.shutdown().await;
+    racks.nodes[near.0 as usize - 1].stop().await.expect("it runs");
     assert_eq!(read_values(&mut consumer, 50).await, number_strings(150..200));
     racks.produce(200..300).await;
     assert_eq!(read_values(&mut consumer, 100).await, number_strings(200..300));

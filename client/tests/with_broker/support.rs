@@ -12,7 +12,7 @@ use quire_client::{
     Backoff, Client, ClientConfig, ConsumedRecord, Consumer, NewTopic, PartitionIndex, Profile, Record,
     Timestamp, TopicDescription,
 };
-use quire_test_support::{EmbeddedCluster, reserve_address, start_when_free, wait_until};
+use quire_test_support::{EmbeddedCluster, EmbeddedNode, reserve_address, start_when_free, wait_until};
 use tempfile::TempDir;
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
@@ -45,39 +45,29 @@ impl KillableBroker {
 
 /// A cluster of the brokers 1, 2 and 3, at the indexes 0, 1 and 2.
 pub struct ThreeBrokers {
-    brokers: Vec<Option<Broker>>,
-    addresses: Vec<SocketAddr>,
-    /// Each broker's peer address. A broker without a quorum cannot announce another one.
-    peers: Vec<SocketAddr>,
     credentials: Profile,
     /// The restarted brokers.
     started: JoinSet<()>,
-    dirs: Vec<TempDir>,
+    nodes: Vec<EmbeddedNode>,
 }
 
 impl ThreeBrokers {
     pub async fn start() -> ThreeBrokers {
-        let reserve = || reserve_address().expect("a port");
-        let started =
-            EmbeddedCluster::start(3, |_, builder| builder.listen(reserve()).peer_listen(reserve())).await;
-        let EmbeddedCluster { dirs, brokers } = started.expect("they start");
-        let brokers: Vec<_> = brokers.into_iter().map(Some).collect();
-        let addresses = brokers.iter().flatten().map(Broker::address).collect();
-        let peers = brokers.iter().flatten().filter_map(Broker::peer_address).collect();
-        let credentials = admin_profile(brokers[0].as_ref().expect("it runs"));
-        let trio = ThreeBrokers { brokers, addresses, peers, credentials, started: JoinSet::new(), dirs };
+        let nodes = EmbeddedCluster::start_nodes(3, |_, builder| builder).await.expect("they start");
+        let credentials = admin_profile(nodes[0].broker().expect("it runs"));
+        let trio = ThreeBrokers { credentials, started: JoinSet::new(), nodes };
         wait_until_any_broker_may_stop(&trio.client(&[0]).await).await;
         trio
     }
 
     /// A profile that names these brokers, in this order.
     pub fn profile_of(&self, places: &[usize]) -> Profile {
-        let addresses: Vec<_> = places.iter().map(|place| self.addresses[*place].to_string()).collect();
+        let addresses: Vec<_> = places.iter().map(|place| self.address(*place).to_string()).collect();
         self.credentials.clone().at(addresses.join(","))
     }
 
     pub fn address(&self, place: usize) -> SocketAddr {
-        self.addresses[place]
+        self.nodes[place].address
     }
 
     pub async fn client(&self, places: &[usize]) -> Client {
@@ -88,13 +78,15 @@ impl ThreeBrokers {
 
     /// Kills these brokers without a clean shutdown.
     pub fn kill(&mut self, places: &[usize]) {
-        places.iter().for_each(|place| drop(self.brokers[*place].take()));
+        places.iter().for_each(|place| self.nodes[*place].kill());
     }
 
     /// Restarts a broker without waiting for it, because it may need the others.
     pub fn restart(&mut self, place: usize) {
-        let (dir, address) = (self.dirs[place].path().to_owned(), self.addresses[place]);
-        let peer = self.peers[place];
+        let node = &self.nodes[place];
+        let dir = node.dir.path().to_owned();
+        let address = node.address;
+        let peer = node.peer_address;
         self.started.spawn(async move {
             let _broker = start_at(|| Broker::builder().peer_listen(peer), &dir, address).await;
             std::future::pending::<()>().await;

@@ -1,15 +1,17 @@
 //! Starts embedded clusters for every crate's tests. The drill's `cluster` module starts broker processes.
 
 use std::io::ErrorKind;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use quire_broker::config::{FirstStart, HostPort};
-use quire_broker::{Broker, Builder, StartError};
+use quire_broker::{Broker, Builder, Config, StartError};
 use tempfile::TempDir;
 
 use crate::poll::TIMEOUT;
+use crate::reserve_address;
 
 /// Running brokers in this process. The broker at index 0 has id 1, and created the cluster.
 pub struct EmbeddedCluster {
@@ -26,6 +28,18 @@ impl EmbeddedCluster {
             adjust(index, Broker::builder().data_dir(dir).shards(1).first_start(first_start)).start()
         })
         .await
+    }
+
+    /// Like [`EmbeddedCluster::start`], on reserved ports, so that a stopped broker can return to its addresses.
+    pub async fn start_nodes(
+        count: usize,
+        adjust: impl Fn(usize, Builder) -> Builder,
+    ) -> Result<Vec<EmbeddedNode>> {
+        let reserve = || reserve_address().expect("a port");
+        let starting = EmbeddedCluster::start(count, |index, builder| {
+            adjust(index, builder.listen(reserve()).peer_listen(reserve()))
+        });
+        starting.await?.into_nodes()
     }
 
     /// For settings that only a `Config` has. `start` gets each broker's index, directory and `FirstStart`.
@@ -48,6 +62,56 @@ impl EmbeddedCluster {
             cluster.dirs.push(dir);
         }
         Ok(cluster)
+    }
+
+    /// Splits the cluster into brokers that a test can stop one by one.
+    pub fn into_nodes(self) -> Result<Vec<EmbeddedNode>> {
+        let mut nodes = Vec::new();
+        for (broker, dir) in self.brokers.into_iter().zip(self.dirs) {
+            let address = broker.address();
+            let peer_address = broker.peer_address().context("the broker is not in a cluster")?;
+            nodes.push(EmbeddedNode { broker: Some(broker), address, peer_address, dir });
+        }
+        Ok(nodes)
+    }
+}
+
+/// One broker of an [`EmbeddedCluster`]. It keeps its directory and its addresses while it is stopped.
+pub struct EmbeddedNode {
+    // This field is first, so that the broker stops before its directory is removed.
+    broker: Option<Broker>,
+    /// The address for clients.
+    pub address: SocketAddr,
+    /// The address for other brokers. A restart keeps it, because a broker without a quorum cannot announce another one.
+    pub peer_address: SocketAddr,
+    /// The data directory.
+    pub dir: TempDir,
+}
+
+impl EmbeddedNode {
+    /// Returns the broker, or an error if it is stopped.
+    pub fn broker(&self) -> Result<&Broker> {
+        self.broker.as_ref().context("the broker is stopped")
+    }
+
+    /// Shuts the broker down cleanly.
+    pub async fn stop(&mut self) -> Result<()> {
+        self.broker.take().context("the broker is stopped")?.shutdown().await;
+        Ok(())
+    }
+
+    /// Stops the broker without a clean shutdown.
+    pub fn kill(&mut self) {
+        self.broker = None;
+    }
+
+    /// Starts the stopped broker at its old addresses. `configure` gets its directory and `FirstStart`.
+    pub async fn restart(&mut self, configure: impl FnOnce(&Path, FirstStart) -> Config) -> Result<()> {
+        let mut config = configure(self.dir.path(), FirstStart::Alone);
+        config.network.listen = self.address;
+        config.cluster.peer_listen = self.peer_address;
+        self.broker = Some(Broker::from_config(config).await?);
+        Ok(())
     }
 }
 

@@ -7,7 +7,7 @@ mod http;
 mod poll;
 pub mod s3;
 
-pub use embedded::{EmbeddedCluster, start_when_free};
+pub use embedded::{EmbeddedCluster, EmbeddedNode, start_when_free};
 pub use files::copy_all;
 pub use http::http_get;
 pub use poll::{Attempt, Retry, block_until, eventually, wait_until, wait_within};

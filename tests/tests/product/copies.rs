@@ -2,66 +2,44 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use anyhow::{Context, Result, ensure};
-use quire::drill::cluster::{Cluster, ClusterError, FirstStart, Node};
+use quire::drill::cluster::{ClusterError, FirstStart, Node};
 use quire_client::{BrokerId, Client, NewTopic};
 use quire_test_support::{copy_all, wait_until};
 use quire_tests::chaos::lock_cluster;
-use quire_tests::load::{ProducerControl, SendLog, TOPIC};
+use quire_tests::load::TOPIC;
 use quire_tests::process::node_setup;
-use tokio::task::JoinHandle;
 
-use crate::support::{start_three, verify_produced, wait_in_sync};
+use crate::support::{LoadedCluster, start_three, wait_in_sync};
 
 const PARTITIONS: u32 = 4;
 const BROKERS: [BrokerId; 3] = [BrokerId(1), BrokerId(2), BrokerId(3)];
 /// Records acknowledged before the snapshot, and before the stop.
 const ACKS_PER_STEP: (u64, u64) = (1_000, 5_000);
 
-/// Three brokers under a load of numbered, fully replicated records.
-struct LoadedCluster {
-    cluster: Cluster,
-    client: Client,
-    load: Arc<ProducerControl>,
-    producers: Vec<JoinHandle<Result<SendLog>>>,
+/// Starts three brokers under a load of fully replicated records.
+async fn start_loaded(folder: &Path) -> Result<LoadedCluster> {
+    let (cluster, client) = start_three(folder).await?;
+    let topic = NewTopic::new(TOPIC).partitions(PARTITIONS).config("segment.bytes", "1048576");
+    client.admin().create_topic(topic).await?;
+    Ok(LoadedCluster::start_load(cluster, client, PARTITIONS))
 }
 
-impl LoadedCluster {
-    async fn start(folder: &Path) -> Result<LoadedCluster> {
-        let (cluster, client) = start_three(folder).await?;
-        let topic = NewTopic::new(TOPIC).partitions(PARTITIONS).config("segment.bytes", "1048576");
-        client.admin().create_topic(topic).await?;
-        let (load, producers) = ProducerControl::start(&client, PARTITIONS);
-        Ok(LoadedCluster { cluster, client, load, producers })
-    }
+/// Snapshots a broker's data directory while the broker is paused.
+fn copy_data_dir(loaded: &mut LoadedCluster, broker: BrokerId, to: &Path) -> Result<()> {
+    let node = loaded.cluster.node(broker).context("it exists")?;
+    node.pause()?;
+    let copied = copy_all(&node.data(), to);
+    node.resume()?;
+    Ok(copied?)
+}
 
-    /// Snapshots a broker's data directory while the broker is paused.
-    fn copy_data_dir(&mut self, broker: BrokerId, to: &Path) -> Result<()> {
-        let node = self.cluster.node(broker).context("it exists")?;
-        node.pause()?;
-        let copied = copy_all(&node.data(), to);
-        node.resume()?;
-        Ok(copied?)
-    }
-
-    async fn wait_for_voters(&self) -> Result<()> {
-        wait_until("all brokers vote", async || {
-            Ok(self.client.admin().cluster_status().await?.voters.len() == BROKERS.len())
-        })
-        .await
-    }
-
-    /// Stops the load and verifies every acknowledged record.
-    async fn stop_and_verify(mut self) -> Result<u64> {
-        self.load.stop.store(true, Ordering::Relaxed);
-        let all = verify_produced(&self.client, self.producers).await?;
-        self.client.close().await;
-        self.cluster.terminate().await?;
-        Ok(all)
-    }
+async fn wait_for_voters(client: &Client) -> Result<()> {
+    wait_until("all brokers vote", async || {
+        Ok(client.admin().cluster_status().await?.voters.len() == BROKERS.len())
+    })
+    .await
 }
 
 /// All brokers are killed and one is restored from a snapshot. If it became leader, the others would truncate
@@ -71,11 +49,11 @@ impl LoadedCluster {
 async fn restoring_old_snapshot_loses_no_acked_record() -> Result<()> {
     let _alone = lock_cluster().await;
     let folder = tempfile::tempdir()?;
-    let mut loaded = LoadedCluster::start(folder.path()).await?;
+    let mut loaded = start_loaded(folder.path()).await?;
     for (round, restored) in BROKERS.into_iter().enumerate() {
         let copy = folder.path().join(format!("copy-{round}"));
         loaded.load.wait_for(ACKS_PER_STEP.0).await?;
-        loaded.copy_data_dir(restored, &copy)?;
+        copy_data_dir(&mut loaded, restored, &copy)?;
         if round == 1 {
             let node = loaded.cluster.node(restored).context("it exists")?;
             node.kill()?;
@@ -105,9 +83,10 @@ async fn restoring_old_snapshot_loses_no_acked_record() -> Result<()> {
 async fn restored_broker_catches_up_with_running_cluster() -> Result<()> {
     let _alone = lock_cluster().await;
     let folder = tempfile::tempdir()?;
-    let mut loaded = LoadedCluster::start(folder.path()).await?;
-    let (restored, copy) = (BROKERS[2], folder.path().join("copy"));
-    loaded.copy_data_dir(restored, &copy)?;
+    let mut loaded = start_loaded(folder.path()).await?;
+    let restored = BROKERS[2];
+    let copy = folder.path().join("copy");
+    copy_data_dir(&mut loaded, restored, &copy)?;
     for later in ["later-1", "later-2"] {
         loaded.client.admin().create_topic(NewTopic::new(later).partitions(2)).await?;
     }
@@ -122,7 +101,7 @@ async fn restored_broker_catches_up_with_running_cluster() -> Result<()> {
     for topic in [TOPIC, "later-1", "later-2"] {
         wait_in_sync(&loaded.client, topic).await?;
     }
-    loaded.wait_for_voters().await?;
+    wait_for_voters(&loaded.client).await?;
     loaded.load.wait_for(1).await?;
     let all = loaded.stop_and_verify().await?;
     println!("{all} records acknowledged, all of them there");
@@ -135,12 +114,12 @@ async fn restored_broker_catches_up_with_running_cluster() -> Result<()> {
 async fn copy_of_running_broker_is_rejected() -> Result<()> {
     let _alone = lock_cluster().await;
     let folder = tempfile::tempdir()?;
-    let mut loaded = LoadedCluster::start(folder.path()).await?;
+    let mut loaded = start_loaded(folder.path()).await?;
     let original = BROKERS[1];
     loaded.load.wait_for(ACKS_PER_STEP.0).await?;
     // `Node` expects its data in `broker-<id>`.
     let elsewhere = folder.path().join("elsewhere");
-    loaded.copy_data_dir(original, &elsewhere.join("broker-2"))?;
+    copy_data_dir(&mut loaded, original, &elsewhere.join("broker-2"))?;
     let epoch = broker_epoch(&loaded.client, original).await?;
     let mut copy = Node::new(node_setup(&elsewhere, original.0, FirstStart::Bootstrap)?).await?;
     copy.start()?;

@@ -13,8 +13,7 @@ use quire_broker::config::FirstStart;
 use quire_broker::{Broker, Config};
 use quire_client::{Client, NewTopic, PartitionIndex, Position, Record};
 use quire_engine::{Random, SplitMix64};
-use quire_test_support::{EmbeddedCluster, Retry, http_get, reserve_address, wait_until};
-use tempfile::TempDir;
+use quire_test_support::{EmbeddedCluster, EmbeddedNode, Retry, http_get, reserve_address, wait_until};
 use tokio::time::sleep;
 
 use crate::support::{TIMEOUT, until};
@@ -28,69 +27,37 @@ const STOPPED_ROUNDS: usize = 2;
 const REPAIRS: &str = "quire_log_repairs_total";
 const FETCHED: &str = "quire_replica_fetched_bytes_total";
 
-struct Node {
-    dir: TempDir,
-    config: Config,
-    broker: Option<Broker>,
+fn broker_config(dir: &Path, first_start: FirstStart) -> Config {
+    let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+    let mut config = Config::new(dir);
+    config.network.listen = reserve_address().expect("a port");
+    config.admin_listen = Some(loopback);
+    config.cluster.peer_listen = reserve_address().expect("a port");
+    config.cluster.replica_lag = Duration::from_secs(2);
+    config.shards = 1;
+    config.scrub.bytes_per_second = 1 << 30;
+    config.scrub.interval = Duration::from_millis(200);
+    config.first_start = first_start;
+    config
 }
 
-impl Node {
-    fn config(dir: &Path, first_start: FirstStart) -> Config {
-        let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let mut config = Config::new(dir);
-        config.network.listen = reserve_address().expect("a port");
-        config.admin_listen = Some(loopback);
-        config.cluster.peer_listen = reserve_address().expect("a port");
-        config.cluster.replica_lag = Duration::from_secs(2);
-        config.shards = 1;
-        config.scrub.bytes_per_second = 1 << 30;
-        config.scrub.interval = Duration::from_millis(200);
-        config.first_start = first_start;
-        config
-    }
-
-    /// Records the addresses of a running broker for restarts.
-    fn from_running((broker, dir): (Broker, TempDir)) -> Result<Node> {
-        let mut config = Node::config(dir.path(), FirstStart::Alone);
-        config.network.listen = broker.address();
-        config.cluster.peer_listen = broker.peer_address().context("it is in a cluster")?;
-        Ok(Node { dir, config, broker: Some(broker) })
-    }
-
-    async fn restart(&mut self) -> Result<()> {
-        self.broker = Some(Broker::from_config(self.config.clone()).await?);
-        Ok(())
-    }
-
-    async fn stop(&mut self) -> Result<()> {
-        self.broker.take().context("it runs")?.shutdown().await;
-        Ok(())
-    }
-
-    fn broker(&self) -> Result<&Broker> {
-        self.broker.as_ref().context("it runs")
-    }
-
-    async fn metric(&self, name: &str) -> Result<f64> {
-        let text = http_get(self.broker()?.admin_address().context("it has one")?, "/metrics", 200).await?;
-        let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-        Ok(line.with_context(|| format!("no metric {name}"))?.trim().parse()?)
-    }
+async fn metric(node: &EmbeddedNode, name: &str) -> Result<f64> {
+    let text = http_get(node.broker()?.admin_address().context("it has one")?, "/metrics", 200).await?;
+    let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    Ok(line.with_context(|| format!("no metric {name}"))?.trim().parse()?)
 }
 
 struct TestCluster {
-    nodes: Vec<Node>,
+    nodes: Vec<EmbeddedNode>,
     client: Client,
 }
 
 impl TestCluster {
     async fn start() -> Result<TestCluster> {
-        let EmbeddedCluster { dirs, brokers } =
-            EmbeddedCluster::start_by(3, |_, dir, first| Broker::from_config(Node::config(dir, first)))
-                .await?;
-        let nodes = brokers.into_iter().zip(dirs).map(Node::from_running).collect::<Result<Vec<_>>>()?;
-        let addresses: Vec<_> =
-            nodes.iter().map(|node| Ok(node.broker()?.address().to_string())).collect::<Result<_>>()?;
+        let starting =
+            EmbeddedCluster::start_by(3, |_, dir, first| Broker::from_config(broker_config(dir, first)));
+        let nodes = starting.await?.into_nodes()?;
+        let addresses: Vec<_> = nodes.iter().map(|node| node.address.to_string()).collect();
         let profile =
             quire::embedded::profile(nodes[0].broker()?).at(format!("quire://{}", addresses.join(",")));
         Ok(TestCluster { nodes, client: Client::connect_with(profile).await? })
@@ -113,7 +80,7 @@ impl TestCluster {
 
     async fn wait_healthy(&self, node: usize) -> Result<()> {
         until(&format!("the replicas of broker {node} are in sync"), async || {
-            let impaired = self.nodes[node].metric("quire_partitions_impaired").await?;
+            let impaired = metric(&self.nodes[node], "quire_partitions_impaired").await?;
             Ok(impaired == 0.0 && self.is_in_sync().await?)
         })
         .await
@@ -141,8 +108,8 @@ impl TestCluster {
         until(&format!("broker {node} repairs its damaged segments"), async || {
             let node = &self.nodes[node];
             let left =
-                node.metric("quire_partitions_impaired").await? + node.metric("quire_log_holes").await?;
-            Ok(node.metric(REPAIRS).await? >= repairs && left == 0.0 && self.is_in_sync().await?)
+                metric(node, "quire_partitions_impaired").await? + metric(node, "quire_log_holes").await?;
+            Ok(metric(node, REPAIRS).await? >= repairs && left == 0.0 && self.is_in_sync().await?)
         })
         .await
     }
@@ -262,29 +229,29 @@ fn flip_bits(dir: &Path, random: &mut SplitMix64) -> Result<usize> {
 #[ignore = "slow"]
 async fn flipped_bits_are_repaired_and_never_served() -> Result<()> {
     let mut three = TestCluster::start_with_records().await?;
-    let (stop, reads) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let stop = Arc::new(AtomicBool::new(false));
+    let reads = Arc::new(AtomicU64::new(0));
     let reading = tokio::spawn(read_loop(three.client.clone(), Arc::clone(&stop), Arc::clone(&reads)));
     let mut random = SplitMix64::new(9);
     let mut records = RECORDS;
     for round in 0..RUNNING_ROUNDS + STOPPED_ROUNDS {
         let node = round % 3;
-        let (mut repairs, mut fetched) = (0.0, 0.0);
+        let mut repairs = 0.0;
+        let mut fetched = 0.0;
         if round < RUNNING_ROUNDS {
-            (repairs, fetched) =
-                (three.nodes[node].metric(REPAIRS).await?, three.nodes[node].metric(FETCHED).await?);
+            repairs = metric(&three.nodes[node], REPAIRS).await?;
+            fetched = metric(&three.nodes[node], FETCHED).await?;
         } else {
             three.nodes[node].stop().await?;
         }
         let segments = flip_bits(three.nodes[node].dir.path(), &mut random)?;
         ensure!(segments > 4, "many segments");
         if round >= RUNNING_ROUNDS {
-            three.nodes[node].restart().await?;
+            three.nodes[node].restart(broker_config).await?;
         }
         three.wait_repaired(node, repairs + segments as f64).await?;
-        let (refetched, log_bytes) = (
-            three.nodes[node].metric(FETCHED).await? - fetched,
-            three.nodes[node].metric("quire_log_bytes").await?,
-        );
+        let refetched = metric(&three.nodes[node], FETCHED).await? - fetched;
+        let log_bytes = metric(&three.nodes[node], "quire_log_bytes").await?;
         ensure!(refetched < log_bytes / 10.0, "{refetched} of {log_bytes} bytes were fetched again");
         // After the repair, produce and consume work again.
         three.produce_and_verify(&mut records).await?;
@@ -341,7 +308,7 @@ async fn damaged_auxiliary_files_lose_no_record() -> Result<()> {
                     found.push(*name);
                 }
             }
-            node.restart().await?;
+            node.restart(broker_config).await?;
             three.wait_healthy(round).await?;
             three.produce_and_verify(&mut records).await?;
         }

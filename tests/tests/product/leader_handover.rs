@@ -8,13 +8,12 @@ use anyhow::{Context, Result, ensure};
 use quire::drill::cluster::{Cluster, ClusterSetup};
 use quire_client::{BrokerId, Client, ClusterReport, NewTopic, PartitionDescription, PartitionIndex};
 use quire_test_support::eventually;
-use quire_tests::load::{ProducerControl, SendLog, TOPIC};
+use quire_tests::load::TOPIC;
 use quire_tests::power_loss::SmallDisk;
 use quire_tests::process::{FailingSyncs, quire_binary, require_strace};
-use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::support::{describe_partitions, until, verify_produced};
+use crate::support::{LoadedCluster, describe_partitions, until};
 
 const MIB: u64 = 1024 * 1024;
 const PARTITIONS: u32 = 2;
@@ -26,94 +25,81 @@ const RECOVERY_RECORDS_MAX: u64 = 100_000;
 /// The initial leader.
 const LEADER: BrokerId = BrokerId(2);
 
-/// Three brokers under load, with [`LEADER`] leading every partition.
-struct LoadedCluster {
-    cluster: Cluster,
-    client: Client,
-    load: Arc<ProducerControl>,
-    producers: Vec<JoinHandle<Result<SendLog>>>,
-}
-
 fn unwritable_reason(report: &ClusterReport) -> Option<&str> {
     report.unwritable.iter().find(|broker| broker.broker == LEADER).map(|broker| broker.why.as_str())
 }
 
-impl LoadedCluster {
-    async fn new(folder: &Path, prepare: impl FnOnce(&mut ClusterSetup)) -> Result<LoadedCluster> {
-        let mut setup = ClusterSetup::new(&quire_binary()?, folder, 3);
-        prepare(&mut setup);
-        let cluster = Cluster::start(setup).await?;
-        let client = Client::connect_with(cluster.profile()?).await?;
-        let topic =
-            NewTopic::new(TOPIC).partitions(PARTITIONS).replicas(3).config("min.insync.replicas", "2");
-        client.admin().create_topic(topic).await?;
-        let replicas = [LEADER, BrokerId(1), BrokerId(3)];
-        for partition in 0..PARTITIONS {
-            client.admin().reassign(TOPIC, PartitionIndex(partition), Some(&replicas)).await?;
-        }
-        client.admin().elect_preferred_leaders(Some(TOPIC)).await?;
-        let leads = |found: &[PartitionDescription]| found.iter().all(|found| found.leader == Some(LEADER));
-        until("it does not lead", async || Ok(leads(&describe_partitions(&client).await?))).await?;
-        let (load, producers) = ProducerControl::start(&client, PARTITIONS);
-        let scenario = LoadedCluster { cluster, client, load, producers };
-        scenario.wait_for_acks("everything is well").await?;
-        Ok(scenario)
+/// Starts three brokers under load, with [`LEADER`] leading every partition.
+async fn start_loaded(folder: &Path, prepare: impl FnOnce(&mut ClusterSetup)) -> Result<LoadedCluster> {
+    let mut setup = ClusterSetup::new(&quire_binary()?, folder, 3);
+    prepare(&mut setup);
+    let cluster = Cluster::start(setup).await?;
+    let client = Client::connect_with(cluster.profile()?).await?;
+    let topic = NewTopic::new(TOPIC).partitions(PARTITIONS).replicas(3).config("min.insync.replicas", "2");
+    client.admin().create_topic(topic).await?;
+    let replicas = [LEADER, BrokerId(1), BrokerId(3)];
+    for partition in 0..PARTITIONS {
+        client.admin().reassign(TOPIC, PartitionIndex(partition), Some(&replicas)).await?;
     }
+    client.admin().elect_preferred_leaders(Some(TOPIC)).await?;
+    let leads = |found: &[PartitionDescription]| found.iter().all(|found| found.leader == Some(LEADER));
+    until("it does not lead", async || Ok(leads(&describe_partitions(&client).await?))).await?;
+    let scenario = LoadedCluster::start_load(cluster, client, PARTITIONS);
+    wait_for_acks(&scenario, "everything is well").await?;
+    Ok(scenario)
+}
 
-    /// Waits for another `ACKNOWLEDGED_MIN / 2` acknowledgements.
-    async fn wait_for_acks(&self, when: &str) -> Result<()> {
-        self.load.wait_for(ACKNOWLEDGED_MIN / 2).await.with_context(|| when.to_owned())
-    }
+/// Waits for another `ACKNOWLEDGED_MIN / 2` acknowledgements.
+async fn wait_for_acks(scenario: &LoadedCluster, when: &str) -> Result<()> {
+    scenario.load.wait_for(ACKNOWLEDGED_MIN / 2).await.with_context(|| when.to_owned())
+}
 
-    /// Waits until other brokers lead and acknowledge. Returns the reported reason.
-    async fn wait_for_handover(&mut self) -> Result<String> {
-        let began = Instant::now();
-        let client = self.client.clone();
-        let why = eventually(async || {
-            let report = client.admin().cluster_report().await?;
-            unwritable_reason(&report).map(str::to_owned).context("it does not report that it cannot write")
-        })
+/// Waits until other brokers lead and acknowledge. Returns the reported reason.
+async fn wait_for_handover(scenario: &LoadedCluster) -> Result<String> {
+    let began = Instant::now();
+    let client = scenario.client.clone();
+    let why = eventually(async || {
+        let report = client.admin().cluster_report().await?;
+        unwritable_reason(&report).map(str::to_owned).context("it does not report that it cannot write")
+    })
+    .await?;
+    let reported_after = began.elapsed();
+    let is_elsewhere = |it: &PartitionDescription| it.leader.is_some_and(|leader| leader != LEADER);
+    until("it still leads", async || Ok(describe_partitions(&client).await?.iter().all(is_elsewhere)))
         .await?;
-        let reported_after = began.elapsed();
-        let is_elsewhere = |it: &PartitionDescription| it.leader.is_some_and(|leader| leader != LEADER);
-        until("it still leads", async || Ok(describe_partitions(&client).await?.iter().all(is_elsewhere)))
-            .await?;
-        let led_after = began.elapsed();
-        self.wait_for_acks("others lead").await?;
-        println!(
-            "{why}: reported after {reported_after:?}, led by others after {led_after:?}, and \
+    let led_after = began.elapsed();
+    wait_for_acks(scenario, "others lead").await?;
+    println!(
+        "{why}: reported after {reported_after:?}, led by others after {led_after:?}, and \
              {ACKNOWLEDGED_MIN}/2 records acknowledged after {:?}",
-            began.elapsed()
-        );
-        Ok(why)
-    }
+        began.elapsed()
+    );
+    Ok(why)
+}
 
-    async fn recover_and_verify(mut self) -> Result<()> {
-        let client = self.client.clone();
-        let (load, mut acknowledged) = (Arc::clone(&self.load), self.load.acknowledged.subscribe());
-        let enough = *acknowledged.borrow() + RECOVERY_RECORDS_MAX;
-        tokio::spawn(async move {
-            if acknowledged.wait_for(|count| *count >= enough).await.is_ok() {
-                load.stop.store(true, Ordering::Relaxed);
-            }
-        });
-        let recovered = until("it is not in sync again", async || {
-            let report = client.admin().cluster_report().await?;
-            let is_whole =
-                describe_partitions(&client).await?.iter().all(|found| found.in_sync_replicas.len() == 3);
-            Ok(unwritable_reason(&report).is_none() && is_whole)
-        })
-        .await;
-        let log = self.cluster.node(LEADER).context("it is one of the three")?.log_tail();
-        recovered.with_context(|| format!("the log of broker {LEADER} ends with:\n{log}"))?;
-        self.load.stop.store(true, Ordering::Relaxed);
-        let all = verify_produced(&client, self.producers).await?;
-        ensure!(all >= ACKNOWLEDGED_MIN, "only {all} records were acknowledged");
-        println!("{all} records acknowledged, none lost");
-        client.close().await;
-        self.cluster.terminate().await?;
-        Ok(())
-    }
+async fn recover_and_verify(mut scenario: LoadedCluster) -> Result<()> {
+    let client = scenario.client.clone();
+    let load = Arc::clone(&scenario.load);
+    let mut acknowledged = load.acknowledged.subscribe();
+    let enough = *acknowledged.borrow() + RECOVERY_RECORDS_MAX;
+    tokio::spawn(async move {
+        if acknowledged.wait_for(|count| *count >= enough).await.is_ok() {
+            load.stop.store(true, Ordering::Relaxed);
+        }
+    });
+    let recovered = until("it is not in sync again", async || {
+        let report = client.admin().cluster_report().await?;
+        let is_whole =
+            describe_partitions(&client).await?.iter().all(|found| found.in_sync_replicas.len() == 3);
+        Ok(unwritable_reason(&report).is_none() && is_whole)
+    })
+    .await;
+    let log = scenario.cluster.node(LEADER).context("it is one of the three")?.log_tail();
+    recovered.with_context(|| format!("the log of broker {LEADER} ends with:\n{log}"))?;
+    let all = scenario.stop_and_verify().await?;
+    ensure!(all >= ACKNOWLEDGED_MIN, "only {all} records were acknowledged");
+    println!("{all} records acknowledged, none lost");
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -122,13 +108,12 @@ async fn a_leader_with_a_full_disk_hands_over() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let disk = SmallDisk::new(folder.path(), 128 * MIB)?;
     let data = disk.path().join("broker");
-    let mut scenario =
-        LoadedCluster::new(folder.path(), |setup| drop(setup.data.insert(LEADER, data.clone()))).await?;
+    let scenario = start_loaded(folder.path(), |setup| drop(setup.data.insert(LEADER, data.clone()))).await?;
     let filler = disk.fill()?;
-    let why = scenario.wait_for_handover().await?;
+    let why = wait_for_handover(&scenario).await?;
     ensure!(why == format!("the disk is full: {}", data.display()), "{why}");
     drop(filler);
-    scenario.recover_and_verify().await
+    recover_and_verify(scenario).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -136,13 +121,13 @@ async fn a_leader_with_a_full_disk_hands_over() -> Result<()> {
 async fn a_leader_with_a_hung_disk_hands_over() -> Result<()> {
     require_strace()?;
     let folder = tempfile::tempdir()?;
-    let mut scenario = LoadedCluster::new(folder.path(), |_| {}).await?;
+    let mut scenario = start_loaded(folder.path(), |_| {}).await?;
     let process = scenario.cluster.node(LEADER).and_then(|node| node.pid()).context("it runs")?;
     let hanging = FailingSyncs::delay_each(process, 30)?;
-    let why = scenario.wait_for_handover().await?;
+    let why = wait_for_handover(&scenario).await?;
     ensure!(why.starts_with("the disk does not answer in time: "), "{why}");
     drop(hanging);
-    scenario.recover_and_verify().await
+    recover_and_verify(scenario).await
 }
 
 /// Regression: this was reported as a full disk, and the replicas stayed suspect until a restart.
@@ -153,13 +138,13 @@ async fn a_leader_without_file_descriptors_hands_over_and_recovers() -> Result<(
     use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 
     let folder = tempfile::tempdir()?;
-    let mut scenario = LoadedCluster::new(folder.path(), |_| {}).await?;
+    let mut scenario = start_loaded(folder.path(), |_| {}).await?;
     let process = scenario.cluster.node(LEADER).and_then(|node| node.pid()).context("it runs")?;
     let process = Pid::from_raw(i32::try_from(process)?).context("no process has the number 0")?;
     let limit_files = |limit| prlimit(Some(process), Resource::Nofile, limit);
     let usual = limit_files(Rlimit { current: Some(0), maximum: getrlimit(Resource::Nofile).maximum })?;
-    let why = scenario.wait_for_handover().await?;
+    let why = wait_for_handover(&scenario).await?;
     ensure!(why.starts_with("the process is out of file descriptors or memory: "), "{why}");
     limit_files(usual)?;
-    scenario.recover_and_verify().await
+    recover_and_verify(scenario).await
 }

@@ -1,17 +1,44 @@
 //! Set-up and verification that several tests share.
 
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use quire::drill::cluster::{Cluster, ClusterSetup};
 use quire_client::{Client, PartitionDescription};
 use quire_test_support::{Attempt, eventually};
-use quire_tests::load::{self, SendLog, TOPIC};
+use quire_tests::load::{self, ProducerControl, SendLog, TOPIC};
 use quire_tests::process::quire_binary;
 use tokio::task::JoinHandle;
 
 pub const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Broker processes under a load of numbered records.
+pub struct LoadedCluster {
+    pub cluster: Cluster,
+    pub client: Client,
+    pub load: Arc<ProducerControl>,
+    producers: Vec<JoinHandle<Result<SendLog>>>,
+}
+
+impl LoadedCluster {
+    /// Starts a producer for each partition of [`TOPIC`], which must exist.
+    pub fn start_load(cluster: Cluster, client: Client, partitions: u32) -> LoadedCluster {
+        let (load, producers) = ProducerControl::start(&client, partitions);
+        LoadedCluster { cluster, client, load, producers }
+    }
+
+    /// Stops the load, verifies every acknowledged record and stops the brokers. Returns the number of those records.
+    pub async fn stop_and_verify(mut self) -> Result<u64> {
+        self.load.stop.store(true, Ordering::Relaxed);
+        let all = verify_produced(&self.client, self.producers).await?;
+        self.client.close().await;
+        self.cluster.terminate().await?;
+        Ok(all)
+    }
+}
 
 pub async fn start_three(folder: &Path) -> Result<(Cluster, Client)> {
     let cluster = Cluster::start(ClusterSetup::new(&quire_binary()?, folder, 3)).await?;
