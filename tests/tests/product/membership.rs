@@ -9,7 +9,7 @@ use futures_util::future::try_join_all;
 use quire::drill::cluster::{ClusterError, FirstStart, Node};
 use quire::drill::relay::Conditions;
 use quire_client::{BrokerId, Client, PartitionIndex, Record};
-use quire_test_support::{eventually, http_get};
+use quire_test_support::{eventually, http_get, without_machine_noise};
 use quire_tests::chaos::lock_cluster;
 use quire_tests::process::{FailingSyncs, require_strace};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -100,6 +100,7 @@ async fn shrink_to_one(operator: &mut Operator) -> Result<()> {
         operator.ensure_logged_once(broker, "ERROR this broker was removed").await?;
         let log = fs::read_to_string(operator.node(broker).log())?;
         let (_, after) = log.split_once("ERROR this broker was removed").context("not logged")?;
+        let after = without_machine_noise(after);
         ensure!(!after.contains("ERROR") && !after.contains("WARN"), "{log}");
         operator.node(broker).terminate().await?;
     }

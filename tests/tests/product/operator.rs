@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use quire::drill::cluster::{Cluster, ClusterSetup, FirstStart, Node};
 use quire_client::BrokerId;
-use quire_test_support::eventually;
+use quire_test_support::{eventually, without_machine_noise};
 use quire_tests::process::{node_setup, quire_binary};
 use serde_json::Value;
 use tokio::process::Command;
@@ -63,7 +63,8 @@ impl Operator {
         command.args(line.split(' ').skip(variables.len())).current_dir(home).kill_on_drop(true);
         command.env_clear().envs(variables).env("HOME", home);
         let output = timeout(TIMEOUT, command.output()).await.with_context(|| line.to_owned())??;
-        Ok((output.status.code(), String::from_utf8([output.stdout, output.stderr].concat())?))
+        let stderr = without_machine_noise(&String::from_utf8(output.stderr)?);
+        Ok((output.status.code(), String::from_utf8(output.stdout)? + stderr.as_str()))
     }
 
     pub async fn run(&self, line: &str) -> Result<String> {

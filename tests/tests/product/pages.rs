@@ -179,17 +179,16 @@ impl PageSandbox {
                 notified.recv(&mut message).with_context(|| server.failure_message(&stderr_lines))?;
             }
         } else {
-            // On a busy machine, any number of log lines can come first.
-            let deadline = Instant::now() + READY_TIME_MAX;
-            let mut printed = String::new();
-            loop {
-                let time_left = deadline.saturating_duration_since(Instant::now());
-                match stderr_lines.recv_timeout(time_left) {
-                    Ok(line) if line.starts_with("ready in ") => break,
-                    Ok(line) => printed.extend([line.as_str(), "\n"]),
-                    Err(_) => bail!("{} does not start:\n{printed}", server.place),
-                }
-            }
+            // A nearly full disk or a busy processor is the machine's fault, not the page's.
+            let mut lines = std::iter::from_fn(|| stderr_lines.recv_timeout(READY_TIME_MAX).ok());
+            // The brokers of a cluster can also time out on each other, so any of their log lines may come first.
+            let is_cluster = words.contains(&"--brokers");
+            let is_tolerated = |line: &str| {
+                let is_logged = matches!(line.split_whitespace().nth(1), Some("INFO" | "WARN" | "ERROR"));
+                quire_test_support::is_machine_noise(line) || (is_cluster && is_logged)
+            };
+            let ready = lines.find(|line| !is_tolerated(line)).unwrap_or_default();
+            ensure!(ready.starts_with("ready in "), "{}\n{ready}", server.failure_message(&stderr_lines));
         }
         Ok(server)
     }

@@ -2,7 +2,7 @@
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 
-use crate::support::{Home, path, text};
+use crate::support::{Home, error_text, path, text};
 
 fn certificate_params(name: &str, is_ca: IsCa) -> (CertificateParams, KeyPair) {
     let mut params = CertificateParams::new([name.to_owned()]).expect("a host name");
@@ -60,7 +60,9 @@ fn a_missing_root_is_named_or_taken_from_a_file_or_the_system() {
         home.file("with-key.pem", root_pem.clone() + &company_ca_chain().1.replace("CERTIFICATE", "OTHER"));
     for (flags, system) in [(&["--ca-file", path(&with_key)][..], &config), (&[], &root)] {
         let run = |args: &[&[&str]]| {
-            home.quire(&args.concat()).env("SSL_CERT_FILE", system).assert().success().stderr("")
+            let ran = home.quire(&args.concat()).env("SSL_CERT_FILE", system).assert().success();
+            assert_eq!(error_text(ran.get_output()), "");
+            ran
         };
         run(&[&check, flags]);
         let printed = text(&run(&[&settings, &["librdkafka"], flags]).get_output().stdout);

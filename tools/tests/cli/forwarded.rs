@@ -193,8 +193,7 @@ fn cluster_is_administered_and_unreachable_brokers_are_named() {
     };
     assert!((0..8).any(is_reported));
     for mut command in waiting {
-        let mut lines = std::iter::repeat_with(|| command.error_line());
-        let line = lines.find(|line| !line.contains("no answer yet")).expect("there is no last line");
+        let line = command.error_line();
         assert!(!line.starts_with("error"), "it must report the broker before it gives up: {line}");
         hidden.assert_names(&line, other);
     }

@@ -7,7 +7,7 @@ use quire_test_support::{Retry, block_until};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
-use crate::support::{ChildProcess, Home, numbered, path, text, words};
+use crate::support::{ChildProcess, Home, error_text, numbered, path, text, words};
 
 /// A broker whose Kafka clients have the permissions of `anonymous`.
 struct Site {
@@ -69,7 +69,7 @@ impl Site {
     #[track_caller]
     fn output(&self, line: &str, code: i32) -> (String, String) {
         let ran = self.command(line).assert().code(code);
-        (text(&ran.get_output().stdout), text(&ran.get_output().stderr))
+        (text(&ran.get_output().stdout), error_text(ran.get_output()))
     }
 
     #[track_caller]

@@ -181,7 +181,7 @@ fn a_command_ends_at_once_after_a_slow_handshake_and_the_broker_notices() {
     let time_to_exit = || {
         dev.broker.signal(Signal::STOP);
         let mut list = dev.home.spawn(&["topic", "list", "--json"]);
-        assert!(list.error_line().contains("waiting for a broker"));
+        assert!(list.unfiltered_error_line().contains("waiting for a broker"));
         dev.broker.signal(Signal::CONT);
         assert!(list.line().contains("\"t\""));
         let answered = Instant::now();

@@ -5,7 +5,7 @@ use std::io::Write;
 
 use serde_json::{Value, json};
 
-use crate::support::{Dev, path, sample_file, text};
+use crate::support::{Dev, error_text, path, sample_file, text};
 
 #[test]
 fn keyed_lines_round_trip() {
@@ -97,7 +97,7 @@ fn from_and_until_select_records() {
     assert_eq!(read(&["--from", "1h"]), "", "all of it is older than an hour");
     assert_eq!(read(&["-p", "1", "-n", "2"]), "10 11");
     let stopped = dev.home.quire(&["consume", "t", "-n", "2"]).assert().success();
-    assert_eq!(text(&stopped.get_output().stderr), "2 records, stopped by -n\n");
+    assert_eq!(error_text(stopped.get_output()), "2 records, stopped by -n\n");
 }
 
 #[test]
@@ -174,7 +174,7 @@ fn one_record_is_produced_from_the_command_line() {
 fn an_empty_input_is_no_failure_and_a_carriage_return_can_be_kept() {
     let dev = Dev::with_partitions("t", "1");
     let empty = dev.home.quire(&["produce", "t"]).write_stdin("").assert().success();
-    assert_eq!(text(&empty.get_output().stderr), "no records in the input\n");
+    assert_eq!(error_text(empty.get_output()), "no records in the input\n");
     dev.home.run_with_stdin(&["produce", "t"], "a\r\n");
     dev.home.run_with_stdin(&["produce", "t", "--keep-cr"], "b\r\n");
     assert_eq!(dev.home.stdout(&["consume", "t", "--format", "[%s]"]), "[a][b\r]");

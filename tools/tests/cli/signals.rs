@@ -15,8 +15,7 @@ fn ctrl_c_stops_dev_cleanly_and_its_data_stays() {
     dev.create_topic("t", "2");
     dev.home.run_with_stdin(&["produce", "t"], "kept\n");
     let (home, last) = dev.stop();
-    // The broker logs a warning for each slow sync.
-    let first = last.lines().find(|line| !line.contains("the disk is slow or busy")).unwrap_or_default();
+    let first = last.lines().next().unwrap_or_default();
     assert!(first.starts_with("stopping: ") && first.contains("2 partitions synced, clean ("), "{last}");
 
     let again = Dev::start_in(home, &["--data", path(data.path())]);

@@ -1,11 +1,13 @@
 //! Test helpers: a temporary home directory, and a `quire dev` that runs in it.
+//!
+//! The helpers that return stderr leave out the warnings that a busy machine causes.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStderr, ChildStdout, Command, Output, Stdio};
 use std::time::Duration;
 
-use quire_test_support::block_until;
+use quire_test_support::{block_until, is_machine_noise, without_machine_noise};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -102,7 +104,7 @@ impl Home {
     /// Expects exit code `code` and returns stdout and stderr.
     pub fn output(&self, args: &[&str], code: i32) -> (String, String) {
         let ran = self.quire(args).assert().code(code);
-        (text(&ran.get_output().stdout), text(&ran.get_output().stderr))
+        (text(&ran.get_output().stdout), error_text(ran.get_output()))
     }
 
     /// Returns stdout, whatever the exit code.
@@ -134,6 +136,11 @@ impl Home {
 
 pub fn text(bytes: &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).expect("the command line writes text")
+}
+
+/// Returns stderr without the warnings that a busy machine causes.
+pub fn error_text(output: &Output) -> String {
+    without_machine_noise(&text(&output.stderr))
 }
 
 /// Whether this process ignores a signal, which its children inherit. Only Linux reports it; elsewhere a test must expect it.
@@ -169,6 +176,16 @@ impl ChildProcess {
 
     /// Reads a line from stderr, without the line ending.
     pub fn error_line(&mut self) -> String {
+        loop {
+            let line = self.unfiltered_error_line();
+            if !is_machine_noise(&line) {
+                return line;
+            }
+        }
+    }
+
+    /// Like [`ChildProcess::error_line`], for a test that expects a warning about a slow response.
+    pub fn unfiltered_error_line(&mut self) -> String {
         let mut line = String::new();
         self.stderr.read_line(&mut line).expect("a line of text");
         line.trim_end().to_owned()
@@ -202,6 +219,7 @@ impl ChildProcess {
         }
         let mut err = Vec::new();
         self.stderr.read_to_end(&mut err).expect("it can be read");
+        let err = without_machine_noise(&text(&err)).into_bytes();
         Output { status: self.child.wait().expect("it ends"), stdout: out, stderr: err }
     }
 }

@@ -134,7 +134,10 @@ fn a_transaction_that_its_coordinator_has_lost_is_aborted_in_its_partition() {
         "{text}"
     );
     let status = dev.home.status(&[]);
-    assert_eq!((&status["is_well"], &status["findings"][0]["summary"]), (&json!(false), &json!(named)));
+    assert_eq!(status["is_well"], false);
+    // A nearly full disk adds a finding of its own.
+    let findings = status["findings"].as_array().expect("a list");
+    assert!(findings.iter().any(|finding| finding["summary"] == named.as_str()), "{status}");
     block_until("the console names it", || read_all(browser.send("GET", "/cluster", "")).contains(&named));
 
     let profile = dev.home.file("monitor.toml", "");

@@ -16,7 +16,7 @@ fn waiting_for_silent_broker_is_reported() {
     let swallowed = known.replace(address.trim_start_matches("quire://"), &silent);
     std::fs::write(&profile, swallowed).expect("it can be written");
     let mut consume = dev.home.spawn(&["consume", "t"]);
-    let line = consume.error_line();
+    let line = consume.unfiltered_error_line();
     assert!(line.contains(&format!("waiting for a broker at {silent}: no answer yet")), "{line}");
     let ended = consume.end();
     assert_eq!(ended.status.code(), Some(3), "{}", text(&ended.stderr));
@@ -31,7 +31,8 @@ fn blocked_produce_reports_cause_and_hint() {
     assert_eq!(dev.home.stdout(&["consume", "t", "-n", "1", "--follow"]), "one\n");
     let (_home, _) = dev.stop();
     produce.write(b"two\n");
-    let (what, advice) = (produce.error_line(), produce.error_line());
+    let what = produce.error_line();
+    let advice = produce.error_line();
     assert!(what.starts_with("waiting to write to partition 0 of \"t\": "), "{what}");
     assert!(advice.starts_with("  check that the broker"), "{advice}");
 }
