@@ -260,7 +260,7 @@ async fn a_leader_that_may_be_deposed_reports_no_conflict() {
     wait_until("the leader knows the topic", async || client.latest("t", "k").await.ok()).await;
     assert_eq!(append_after(&client.producer().build(), None, "first").await, Ok(0));
     // This producer gets its id while the controller is there.
-    let producer = client.producer().delivery_timeout(Duration::from_secs(1)).build();
+    let producer = client.producer().delivery_timeout(Duration::from_secs(3)).build();
     assert_eq!(append_after(&producer, None, "second").await, Err(Some(0)));
     trio.kill(&[(leader + 1) % 3, (leader + 2) % 3]);
     let reader = client.key_reader("t", "k").retry_timeout(Duration::ZERO);

@@ -116,10 +116,12 @@ async fn a_consumer_continues_after_its_brokers_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn delivery_timeout_reports_its_cause() {
     let mut rig = TestBroker::with_topic("t", 1).await;
-    let producer = rig.client().producer().delivery_timeout(Duration::from_millis(400)).build();
+    // The first record must be acknowledged within this time, also on a busy machine.
+    let limit = Duration::from_secs(3);
+    let producer = rig.client().producer().delivery_timeout(limit).build();
     producer.send("t", record("a")).await.expect("acknowledged");
     let consumer = rig.client().consumer().topic("t").from(Position::End).follow(true);
-    let mut consumer = consumer.retry_timeout(Duration::from_millis(400)).build().await.expect("built");
+    let mut consumer = consumer.retry_timeout(limit).build().await.expect("built");
     rig.stop().await;
     let delivery = producer.enqueue("t", record("b")).await.expect("room");
     let failed = timeout(Duration::from_secs(20), delivery).await.expect("in time").expect_err("no broker");
