@@ -78,9 +78,9 @@ impl Level {
     /// The level of 0.1.1, the last one that is never recorded.
     pub const IMPLICIT_LEVEL_MAX: Level = Level(1);
 
-    /// Returns the first release with this level; `None` for the current level, which has no earlier release to roll back to.
+    /// Returns the first release with this level; `None` if no release has it yet, so that none allows a rollback.
     pub fn first_release(self) -> Option<&'static str> {
-        const RELEASES: [&str; Level::CURRENT.0 as usize] = ["0.1.0", "0.1.1", "0.1.2"];
+        const RELEASES: &[&str] = &["0.1.0", "0.1.1", "0.1.2", "0.1.3"];
         RELEASES.get(self.0 as usize).copied()
     }
 }

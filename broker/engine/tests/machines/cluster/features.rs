@@ -112,8 +112,9 @@ fn rollback_target_follows_what_the_metadata_holds() {
     assert_eq!(target(&cluster), Some("0.1.1"));
     cluster.request(Request::enable_feature(GATED_FEATURE));
     assert_eq!(target(&cluster), Some("0.1.2"));
-    cluster.request(Request::RaiseLevel { level: Level::CURRENT });
-    assert_eq!(target(&cluster), None);
+    cluster.request(Request::RaiseLevel { level: Level(3) });
+    assert_eq!(target(&cluster), Some("0.1.3"));
+    assert_eq!(Level(4).first_release(), None);
 }
 
 #[test]
