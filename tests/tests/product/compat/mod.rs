@@ -3,11 +3,13 @@
 //! `fixtures/<version>/<name>/` holds the compressed files. Up to `v3` a standalone broker's certificates are left out, and
 //! recreated. Fixtures are never changed. For a new release, add it to [`VERSIONS`] and run [`directories_of_every_version_open`] with
 //! `QUIRE_FREEZE=1`, and with the release's binary in `QUIRE_RELEASED`: that binary writes the first version that has no folder.
+//! The stored forms of a new feature level get a module of their own, as in [`level_3`].
 
 mod cluster;
 mod compacted;
 mod fixture;
 mod key_index;
+mod level_3;
 mod transactions;
 
 use std::ops::RangeInclusive;
@@ -25,8 +27,8 @@ use quire_tests::repository::repo_root;
 
 use crate::support::wait_in_sync;
 
-/// Versions that must stay readable. The release 338ecd8 wrote `v3`, and 00572dba wrote `v4`.
-const VERSIONS: RangeInclusive<u32> = 1..=4;
+/// Versions that must stay readable. The release 338ecd8 wrote `v3`, 00572dba wrote `v4`, and 0ddab03c wrote `v5`.
+const VERSIONS: RangeInclusive<u32> = 1..=5;
 /// Topics with records, named after their sync policy.
 const TOPICS: &[&str] = &["always", "interval"];
 /// An empty topic, whose logs are only markers; since `v2`.
@@ -55,6 +57,11 @@ fn has_empty_topic(version: u32) -> bool {
 
 fn has_cluster(version: u32) -> bool {
     version >= 3
+}
+
+/// The standalone brokers of `v5` are those of [`level_3`].
+fn has_standalone(version: u32) -> bool {
+    version != 5
 }
 
 fn has_group(version: u32) -> bool {
@@ -211,7 +218,7 @@ async fn directories_of_every_version_open() -> Result<()> {
     if let Some(version) = missing.filter(|_| std::env::var_os("QUIRE_FREEZE").is_some()) {
         write_fixtures(version).await?;
     }
-    for version in VERSIONS {
+    for version in VERSIONS.filter(|version| has_standalone(*version)) {
         for name in ["stopped", "killed"] {
             let fixture = fixtures_of(version).join(name);
             check_fixture_opens(&fixture, version).await.with_context(|| fixture.display().to_string())?;
@@ -240,7 +247,7 @@ async fn write_fixtures(version: u32) -> Result<()> {
         &[("stopped", false)],
         &[("cluster/1", false), ("cluster/2", false), ("cluster/3", true)],
     ];
-    for brokers in fixtures {
+    for brokers in fixtures.into_iter().filter(|brokers| brokers.len() > 1 || has_standalone(version)) {
         let folder = tempfile::tempdir()?;
         let setup = ClusterSetup::new(binary.as_ref(), folder.path(), brokers.len() as u32);
         let mut cluster = Cluster::start(setup).await?;
