@@ -77,6 +77,16 @@ async fn change_topics(client: &Client, step: usize) -> Result<()> {
     Ok(())
 }
 
+/// Uses feature level 3, and checks the settings of the earlier steps. A release with that level must still serve after the rollback.
+async fn change_group_settings(client: &Client, step: usize) -> Result<()> {
+    let admin = client.admin();
+    let group = |step| format!("workers-{step}");
+    admin.alter_group_config(&group(step), [("share.delivery.count.limit".into(), "7".into())], []).await?;
+    let expected: Vec<String> = (0..=step).map(group).collect();
+    until("the groups have their settings", async || Ok(admin.list_configured_groups().await? == expected))
+        .await
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the binary of a release in QUIRE_RELEASED"]
 async fn brokers_are_upgraded_one_by_one_while_they_serve() -> Result<()> {
@@ -93,6 +103,8 @@ async fn brokers_are_upgraded_one_by_one_while_they_serve() -> Result<()> {
     let group = tokio::spawn(read_as_group(client.clone(), read_until));
     producers.wait_for_acks(ACKS_PER_STEP).await?;
 
+    // The earliest releases report no level.
+    let level = client.admin().cluster_report().await?.feature_level.map_or(0, |level| level.supported);
     let current = quire_binary()?;
     let steps = [(1, &current), (2, &current), (3, &current), (2, &released), (2, &current)];
     for (step, (broker, binary)) in steps.into_iter().enumerate() {
@@ -103,6 +115,9 @@ async fn brokers_are_upgraded_one_by_one_while_they_serve() -> Result<()> {
         node.start()?;
         node.wait_ready().await.context(name.clone())?;
         change_topics(&client, step).await.context(name.clone())?;
+        if level >= 3 {
+            change_group_settings(&client, step).await.context(name.clone())?;
+        }
         wait_in_sync(&client, &name).await?;
         producers.wait_for_acks(ACKS_PER_STEP).await.context(name)?;
     }
