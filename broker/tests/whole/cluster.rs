@@ -3,7 +3,7 @@
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -11,6 +11,7 @@ use quinn::{AsyncUdpSocket, Runtime, TokioRuntime};
 use quire_broker::config::{FirstStart, HostPort};
 use quire_broker::{Broker, JoinToken, Sockets, StartError};
 use quire_protocol::rpc::control::{DescribeClusterRequest, request, response};
+use quire_protocol::sync::lock;
 use quire_storage::disk::{Disk, OsDisk};
 use quire_test_support::{EmbeddedCluster, wait_until};
 
@@ -96,17 +97,13 @@ struct SocketWatcher {
     taken_at_unlock: Arc<Mutex<Option<Vec<SocketAddr>>>>,
 }
 
-fn lock_mutex<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl SocketWatcher {
     fn bind(&self, address: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         let socket = UdpSocket::bind(address)?;
         socket.set_nonblocking(true)?;
         let address = socket.local_addr()?;
         let socket = TokioRuntime.wrap_udp_socket(socket)?;
-        lock_mutex(&self.bound).push((address, Arc::downgrade(&socket)));
+        lock(&self.bound).push((address, Arc::downgrade(&socket)));
         Ok(socket)
     }
 }
@@ -118,9 +115,9 @@ struct WatchedLock {
 
 impl Drop for WatchedLock {
     fn drop(&mut self) {
-        let bound = lock_mutex(&self.watched.bound);
+        let bound = lock(&self.watched.bound);
         let taken = bound.iter().filter(|(_, socket)| socket.strong_count() > 0).map(|(address, _)| *address);
-        *lock_mutex(&self.watched.taken_at_unlock) = Some(taken.collect());
+        *lock(&self.watched.taken_at_unlock) = Some(taken.collect());
         self.lock.take();
     }
 }
@@ -145,12 +142,10 @@ async fn stopping_broker_closes_sockets_before_unlocking_its_directory() -> Resu
     let broker = builder.sockets(sockets).disk(Arc::new(HookedDisk(watched.clone()))).start().await?;
     wait_for_brokers(&broker, &[1]).await?;
     let addresses = [broker.address(), broker.peer_address().context("it is in a cluster")?];
-    ensure!(
-        addresses.iter().all(|address| lock_mutex(&watched.bound).iter().any(|(bound, _)| bound == address))
-    );
-    ensure!(lock_mutex(&watched.taken_at_unlock).is_none(), "it has its directory");
+    ensure!(addresses.iter().all(|address| lock(&watched.bound).iter().any(|(bound, _)| bound == address)));
+    ensure!(lock(&watched.taken_at_unlock).is_none(), "it has its directory");
     broker.shutdown().await;
-    let taken = lock_mutex(&watched.taken_at_unlock).take().context("the directory is unlocked")?;
+    let taken = lock(&watched.taken_at_unlock).take().context("the directory is unlocked")?;
     ensure!(addresses.iter().all(|address| !taken.contains(address)), "{taken:?} of {addresses:?}");
     Ok(())
 }

@@ -3,7 +3,7 @@
 use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::Path;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex};
 
 use anyhow::{Context, Result, bail, ensure};
 use quire_broker::Broker;
@@ -12,6 +12,7 @@ use quire_protocol::rpc::control::{
     response,
 };
 use quire_protocol::stream::{Answer, Opened, Start};
+use quire_protocol::sync::lock;
 use quire_protocol::{ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition, limits};
 use quire_storage::disk::{Disk, DiskFile, Mapping, OpenMode, OsDisk};
 use quire_test_support::{EmbeddedCluster, wait_until};
@@ -30,7 +31,7 @@ struct SyncGate {
 
 impl GatedDisk {
     fn block_syncs(&self, is_shut: bool) {
-        *self.0.is_shut.lock().unwrap_or_else(PoisonError::into_inner) = is_shut;
+        *lock(&self.0.is_shut) = is_shut;
         self.0.opened.notify_all();
     }
 }
@@ -79,7 +80,7 @@ impl DiskFile for GatedFile {
 
     fn sync_data(&self) -> io::Result<()> {
         if let Some(gate) = &self.gate {
-            let is_shut = gate.is_shut.lock().unwrap_or_else(PoisonError::into_inner);
+            let is_shut = lock(&gate.is_shut);
             drop(gate.opened.wait_while(is_shut, |is_shut| *is_shut));
         }
         self.file.sync_data()
