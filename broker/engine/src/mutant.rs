@@ -339,11 +339,14 @@ mod switch {
 }
 
 #[cfg(feature = "mutants")]
-pub use switch::{is_on, set};
+pub use switch::set;
 
 /// Whether this rule is disabled.
-#[cfg(not(feature = "mutants"))]
 #[inline(always)]
-pub const fn is_on(_: Mutant) -> bool {
+pub fn is_on(_mutant: Mutant) -> bool {
+    #[cfg(feature = "mutants")]
+    if switch::is_on(_mutant) {
+        return true;
+    }
     false
 }

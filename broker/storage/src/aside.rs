@@ -183,7 +183,8 @@ pub fn set_log_aside(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
 
 fn deletes_before_refetch() -> bool {
     #[cfg(feature = "mutants")]
-    return crate::mutant::deletes_before_refetch();
-    #[cfg(not(feature = "mutants"))]
+    if crate::mutant::deletes_before_refetch() {
+        return true;
+    }
     false
 }

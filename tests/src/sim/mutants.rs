@@ -96,8 +96,16 @@ fn can_matter(mutant: Mutant, options: &Options) -> bool {
 }
 
 /// Disables this rule, or none, in the runs of this thread.
+pub fn set_mutant(_mutant: Option<Mutant>) {
+    if !cfg!(feature = "mutants") {
+        panic!("this needs `--features mutants`");
+    }
+    #[cfg(feature = "mutants")]
+    set_in_every_crate(_mutant);
+}
+
 #[cfg(feature = "mutants")]
-pub fn set_mutant(mutant: Option<Mutant>) {
+fn set_in_every_crate(mutant: Option<Mutant>) {
     quire_engine::mutant::set(mutant);
     quire_archive::mutant::omit_aborted(mutant == Some(Mutant::AbortedInFooter));
     quire_archive::mutant::keep_orphans(mutant == Some(Mutant::OrphansRemoved));
@@ -111,10 +119,4 @@ pub fn set_mutant(mutant: Option<Mutant>) {
     quire_storage::mutant::map_aborted_keys(mutant == Some(Mutant::AbortedReplacesNothing));
     quire_storage::mutant::ignore_copied_markers(mutant == Some(Mutant::CopiedMarkersApplied));
     quire_storage::mutant::flag_copies_as_compacted(mutant == Some(Mutant::CopiesNotCompacted));
-}
-
-/// Panics, because this build cannot disable a rule.
-#[cfg(not(feature = "mutants"))]
-pub fn set_mutant(_: Option<Mutant>) {
-    panic!("this needs `--features mutants`");
 }

@@ -20,3 +20,11 @@ fn tests_that_lock_the_cluster_are_in_its_test_group() {
     let missing: Vec<_> = modules.filter(|module| !group.contains(&format!("test({module}::"))).collect();
     assert!(missing.is_empty(), "add these to the group `cluster` in .config/nextest.toml: {missing:?}");
 }
+
+/// The gate runs clippy once, with all features.
+#[test]
+fn no_code_exists_only_without_the_mutants() {
+    let files = ["broker/", "client/", "protocol/", "tests/", "tools/"].into_iter().flat_map(rust_files);
+    let unchecked = files.filter(|file| file.text.contains("not(feature = \"mutants\")"));
+    assert_eq!(unchecked.map(|file| file.path).collect::<Vec<_>>(), [""; 0]);
+}

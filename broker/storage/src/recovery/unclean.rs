@@ -289,8 +289,9 @@ fn segment_to_scan<'a>(
 /// Whether a test has asked to reuse files whose sync failed.
 fn keeps_failed_files() -> bool {
     #[cfg(feature = "mutants")]
-    return crate::mutant::keeps_failed_files();
-    #[cfg(not(feature = "mutants"))]
+    if crate::mutant::keeps_failed_files() {
+        return true;
+    }
     false
 }
 
