@@ -7,13 +7,8 @@ use tracing_subscriber::EnvFilter;
 
 use crate::args::{Cli, Command};
 
-/// The targets under which `RUST_LOG` also selects the broker's other crates. Released settings name them so.
-const TARGET_ALIASES: [(&str, &str); 4] = [
-    ("quire_broker::clock", "quire_shard::clock"),
-    ("quire_broker::replication::feed", "quire_shard::feed"),
-    ("quire_broker::shard", "quire_shard"),
-    ("quire_broker::threads", "quire_base::threads"),
-];
+/// `RUST_LOG` also selects `quire_shard` by this target, because released settings name it so.
+const SHARD_ALIAS: &str = "quire_broker::shard";
 
 /// Starts logging at the level that `RUST_LOG` or the command line selects.
 pub fn start(cli: &Cli) {
@@ -46,7 +41,7 @@ fn default_level(cli: &Cli) -> &'static str {
     }
 }
 
-/// Repeats each directive that matches an alias for the alias's real target.
+/// Repeats each directive that matches [`SHARD_ALIAS`] for the real target.
 fn with_aliases(directives: &str) -> String {
     let mut split: Vec<_> = directives
         .split(',')
@@ -56,10 +51,10 @@ fn with_aliases(directives: &str) -> String {
     split.sort_by_key(|(target, _)| target.len());
     let mut added = String::new();
     for (target, level) in split.into_iter().filter(|(target, _)| target.starts_with("quire_broker")) {
-        for (alias, real) in TARGET_ALIASES {
-            if let Some(module) = target.strip_prefix(alias).or(alias.starts_with(target).then_some("")) {
-                added += &format!("{real}{module}{level},");
-            }
+        if let Some(module) =
+            target.strip_prefix(SHARD_ALIAS).or(SHARD_ALIAS.starts_with(target).then_some(""))
+        {
+            added += &format!("quire_shard{module}{level},");
         }
     }
     added + directives

@@ -2,6 +2,7 @@
 //!
 //! tokio's task harness and `FuturesUnordered` are compiled again for each type of future or closure, with about a hundred
 //! functions each time. Boxed work has one type, at the price of an allocation. For a `JoinSet`, call `boxed` on the future.
+//! Code that runs for each produce or fetch request calls tokio directly.
 
 use std::any::Any;
 

@@ -12,6 +12,9 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::runtime::{self, Handle, Runtime};
 
+/// Operators select these log lines by this name.
+const LOG_TARGET: &str = "quire_broker::threads";
+
 /// A runtime beside the one that serves connections. It does not wait for its tasks when dropped.
 pub struct DedicatedRuntime(Option<Runtime>);
 
@@ -71,7 +74,7 @@ fn spawn_boxed_task(name: &'static str, body: BoxFuture<'static, ()>) -> tokio::
 
 fn abort_on_panic(name: &str, panic: &(dyn Any + Send)) -> ! {
     let what = panic_message(panic);
-    tracing::error!(name, what, "the broker panicked and ends at once: this is a defect");
+    tracing::error!(target: LOG_TARGET, name, what, "the broker panicked and ends at once: this is a defect");
     std::process::abort();
 }
 

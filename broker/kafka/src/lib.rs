@@ -22,6 +22,7 @@ mod responses;
 pub mod schema;
 pub mod scram;
 mod stream;
+// This is no feature, because tests that turn one on would compile the broker again.
 pub mod testing;
 #[cfg(test)]
 mod tests;

@@ -12,6 +12,9 @@ use quire_protocol::sync::lock;
 use quire_protocol::{Timestamp, limits};
 use tokio::sync::watch;
 
+/// Operators select these log lines by this name.
+const LOG_TARGET: &str = "quire_broker::clock";
+
 /// A reading of both clocks, taken once per loop iteration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Now {
@@ -151,6 +154,7 @@ impl SystemClock {
         if let Some(jump_ms) = jump {
             self.jumps.send_replace(());
             tracing::warn!(
+                target: LOG_TARGET,
                 jump_ms,
                 "the wall clock has jumped: no records are deleted for their age until other brokers confirm the time, or for an \
                  hour where there are none"
@@ -214,6 +218,7 @@ impl Clock for SystemClock {
         if is_doubtful {
             let moved = ClockSkew(shown.0.saturating_sub(earlier.0));
             tracing::info!(
+                target: LOG_TARGET,
                 %moved,
                 "the wall clock is far from what it showed before this start, and may be wrong: no records are deleted for their \
                  age until other brokers confirm the time, or for an hour where there are none"

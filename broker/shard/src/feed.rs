@@ -15,6 +15,9 @@ use quire_storage::{LogReader, ReadError, Residency, Slice};
 
 use crate::{Downlink, Event, ForFollower, PartitionHandle, SlotMessage, SlotProgress};
 
+/// Operators select these log lines by this name.
+const LOG_TARGET: &str = "quire_broker::replication::feed";
+
 /// Maximum concurrent disk reads for one stream.
 const COLD_READS_MAX: usize = 4;
 
@@ -298,7 +301,7 @@ impl Feed {
         if let Some(cursor) = self.cursors.get(&slot) {
             let partition = cursor.handle.id();
             let follower = self.link.follower();
-            tracing::debug!(%partition, %follower, %code, "no longer sent");
+            tracing::debug!(target: LOG_TARGET, %partition, %follower, %code, "no longer sent");
         }
         self.remove_slot(slot);
         self.answers.push_back(LeaderMessage::Refused { slot, code });

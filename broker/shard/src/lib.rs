@@ -23,6 +23,7 @@ pub mod clock;
 pub mod error;
 pub mod feed;
 pub mod metadata_log;
+// This is no feature, because tests that turn one on would compile the broker again.
 pub mod testing;
 
 mod admission;
