@@ -28,3 +28,17 @@ fn no_code_exists_only_without_the_mutants() {
     let unchecked = files.filter(|file| file.text.contains("not(feature = \"mutants\")"));
     assert_eq!(unchecked.map(|file| file.path).collect::<Vec<_>>(), [""; 0]);
 }
+
+/// A renamed test would leave the gate unnoticed.
+#[test]
+fn the_tests_that_the_gate_names_exist() {
+    let files: Vec<_> = [PRODUCT_TESTS, "tools/tests/cli/"].into_iter().flat_map(rust_files).collect();
+    let script = read(".ci/run");
+    let names: Vec<_> =
+        script.split("test(=").skip(1).filter_map(|rest| rest.split(')').next()?.split_once("::")).collect();
+    assert!(names.len() > 5, "the filter was found");
+    for (module, function) in names {
+        let mut modules = files.iter().filter(|file| file.path.ends_with(&format!("/{module}.rs")));
+        assert!(modules.any(|file| file.text.contains(&format!("fn {function}("))), "{module}::{function}");
+    }
+}
