@@ -37,7 +37,7 @@ impl StallDetector {
     }
 
     /// Runs one read or write of a client with these accounts. Cancel-safe if `io` is. Fails if the transfer
-    /// [stalls](Pace::stalled) first.
+    /// stalls first.
     pub async fn run_io<T>(&self, accounts: &[&Account], io: impl Future<Output = T>) -> Result<T, Stalled> {
         tokio::select! {
             biased;
