@@ -158,12 +158,13 @@ impl Archive {
             |(topic, index)| {
                 let id =
                     TopicPartition { topic: TopicId::from_slice(topic)?, partition: PartitionIndex(*index) };
-                let progress = all.get(&id)?;
+                // The uploader reports a new partition only after its first round, but the log already has a start.
+                let progress = all.get(&id);
                 Some(ArchiveProgress {
                     local_start: self.partitions.leader_replica(id).ok().map(|it| it.reader().log_start().0),
-                    lag: Some(progress.lag),
-                    waiting_ms: self.waiting_ms(progress),
-                    problem: progress.cause.as_ref().map(|cause| match cause {
+                    lag: progress.map(|it| it.lag),
+                    waiting_ms: progress.and_then(|it| self.waiting_ms(it)),
+                    problem: progress.and_then(|it| it.cause.as_ref()).map(|cause| match cause {
                         UploadCause::Bucket(why) => shortened(&format!("the leader {BUCKET_FAILED}: {why}")),
                         _ => shortened(&cause.to_string()),
                     }),
