@@ -75,6 +75,7 @@ pub(crate) async fn describe(
     let mut page = caller.context.features.mirrors.status(&topics, first).await;
     if !is_administrator(caller) {
         // These texts name groups and other topics.
+        page.source_warnings.clear();
         for status in page.group_offsets.values_mut() {
             status.warnings.clear();
             status.error = status.error.take().map(|_| "only administrators see the reason".to_owned());
@@ -101,7 +102,7 @@ pub(crate) async fn promote(
     let mut plan = if is_forced {
         admin.plan_forced_promotion(&topics).await
     } else {
-        admin.plan_promotion(&topics).await?
+        admin.plan_promotion(selection, &topics).await?
     };
     if plan.waiting_for.is_empty() {
         for request in plan.take_requests(is_forced) {

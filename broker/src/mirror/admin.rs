@@ -11,6 +11,7 @@ use quire_shard::error::{RequestError, Result};
 use tokio::sync::watch;
 
 use super::Mirrors;
+use super::following::SourceChanges;
 use super::groups::GroupCopier;
 use super::monitor::SourceSummary;
 use super::source::Source;
@@ -22,6 +23,8 @@ pub(crate) struct MirrorAdmin {
     pub(super) groups: Arc<GroupCopier>,
     /// On the active controller: why new partitions of the source were not added.
     pub(super) warnings: watch::Sender<BTreeMap<TopicId, String>>,
+    /// On the active controller: the changes at each source that its mirrors do not follow.
+    pub(super) changes: watch::Sender<BTreeMap<Arc<str>, SourceChanges>>,
     /// This broker's part of each source that is being copied.
     pub(crate) summaries: watch::Sender<BTreeMap<Arc<str>, SourceSummary>>,
 }
@@ -30,6 +33,15 @@ pub(crate) struct MirrorAdmin {
 pub(crate) enum TopicSelection {
     Named(BTreeSet<String>),
     Prefix(String),
+}
+
+impl TopicSelection {
+    pub(super) fn prefix(&self) -> Option<&str> {
+        match self {
+            TopicSelection::Named(_) => None,
+            TopicSelection::Prefix(prefix) => Some(prefix),
+        }
+    }
 }
 
 impl MirrorAdmin {
@@ -42,6 +54,7 @@ impl MirrorAdmin {
             mirrors,
             groups,
             warnings: Default::default(),
+            changes: Default::default(),
             summaries: Default::default(),
         });
         admin.serve_status();
@@ -49,6 +62,7 @@ impl MirrorAdmin {
         spawn_task("mirror monitor", async move {
             tokio::select! {
                 () = running.follow_partition_counts() => {}
+                () = running.follow_sources() => {}
                 () = running.monitor() => {}
                 () = stopping.wait_for_stop() => {}
             }

@@ -2,6 +2,7 @@
 
 pub(crate) mod admin;
 mod copier;
+mod following;
 pub(crate) mod groups;
 pub(crate) mod monitor;
 mod peer;

@@ -28,10 +28,14 @@ pub(crate) struct SourceSummary {
     /// The highest lag of the partitions that have not halted.
     pub(crate) lag: Duration,
     pub(crate) group_offsets_age: Duration,
-    /// The partitions that will halt if they stay this slow.
+    /// The partitions that may halt, or do not catch up.
     endangered: usize,
     /// The topics that lack partitions of the source.
     incomplete: usize,
+    /// The topics that may keep fewer records than the source.
+    misconfigured: usize,
+    /// The selected topics of the source that have no mirror.
+    unmirrored: usize,
     is_configured: bool,
 }
 
@@ -62,6 +66,8 @@ impl MirrorAdmin {
             lag: if is_configured { Duration::ZERO } else { known_for },
             group_offsets_age: self.groups.status(source).age.unwrap_or(known_for),
             incomplete: topics.iter().filter(|topic| self.warnings.borrow().contains_key(&topic.id)).count(),
+            misconfigured: self.changes.borrow().get(source).map_or(0, |it| it.settings.len()),
+            unmirrored: self.unmirrored_topics(source).len(),
             ..SourceSummary::default()
         };
         for (topic, led) in
@@ -95,7 +101,16 @@ impl SourceSummary {
         if !self.is_configured {
             return vec![finding("cannot run", missing_section(broker, source), true)];
         }
-        let SourceSummary { partitions, halted, endangered, incomplete, lag_records, .. } = *self;
+        let SourceSummary {
+            partitions,
+            halted,
+            endangered,
+            incomplete,
+            misconfigured,
+            unmirrored,
+            lag_records,
+            ..
+        } = *self;
         let lag = RoundedDuration(self.lag);
         let age = RoundedDuration(self.group_offsets_age);
         let all = [
@@ -109,7 +124,7 @@ impl SourceSummary {
             (endangered > 0).then(|| {
                 finding(
                     "is too slow",
-                    format!("{endangered} of its {partitions} partitions will halt at this rate"),
+                    format!("{endangered} of its {partitions} partitions may halt, or do not catch up"),
                     true,
                 )
             }),
@@ -117,6 +132,18 @@ impl SourceSummary {
                 finding(
                     "lacks partitions",
                     format!("the source has more of them in {incomplete} of the topics"),
+                    true,
+                )
+            }),
+            (misconfigured > 0).then(|| {
+                let detail =
+                    format!("{misconfigured} of the topics may keep fewer records than at the source");
+                finding("has other settings", detail, true)
+            }),
+            (unmirrored > 0).then(|| {
+                finding(
+                    "lacks topics",
+                    format!("{unmirrored} of the source's selected topics are not copied"),
                     true,
                 )
             }),
@@ -146,6 +173,8 @@ mod tests {
             (SourceSummary { halted: 1, ..well() }, "has halted", true),
             (SourceSummary { endangered: 1, ..well() }, "is too slow", true),
             (SourceSummary { incomplete: 1, ..well() }, "lacks partitions", true),
+            (SourceSummary { misconfigured: 1, ..well() }, "has other settings", true),
+            (SourceSummary { unmirrored: 1, ..well() }, "lacks topics", true),
             (SourceSummary { lag: LATE_AFTER, ..well() }, "lags", false),
             (SourceSummary { group_offsets_age: LATE_AFTER, ..well() }, "has stale group offsets", false),
         ] {

@@ -122,11 +122,18 @@ impl MirrorAdmin {
         let image = self.mirrors.cluster.metadata.image();
         let warnings = request.topic_ids.iter().take(ITEMS_AT_ONCE).filter_map(|id| {
             let topic = image.topic(TopicId::from_slice(id)?)?;
-            Some((topic.name.to_string(), shortened(self.warnings.borrow().get(&topic.id)?.clone())))
+            let of_settings =
+                || self.changes.borrow().values().find_map(|it| it.settings.get(&topic.id).cloned());
+            let of_partitions = self.warnings.borrow().get(&topic.id).cloned();
+            Some((topic.name.to_string(), shortened(of_partitions.or_else(of_settings)?)))
         });
         let sources = self.mirrors.sources.keys().map(|name| {
             let status = self.groups.status(name);
+            let unmirrored = self.unmirrored_topics(name).into_iter().map(|topic| {
+                format!("\"{name}\" has the topic \"{topic}\", which is not mirrored: quire mirror start {name} {topic}")
+            });
             let status = MirrorSourceStatus {
+                unmirrored_topics: first_sentences(unmirrored.collect()),
                 group_offsets_age_ms: status.age.map(|age| age.as_millis() as u64),
                 group_offsets_error: status.error.map(shortened),
                 group_offsets_warnings: first_sentences(status.warnings),
@@ -149,7 +156,12 @@ impl MirrorAdmin {
         };
         let progress = self.own_progress(id, LeaderEpoch(asked.leader_epoch))?;
         let partition = self.mirrors.partitions.leader_replica(id).ok()?;
+        let reader = partition.reader();
+        // An archive's objects count too, and retention can delete a part of one.
+        let archived_bytes = partition.archive_head().map_or(0, |head| head.bytes);
         Some(MirrorProgress {
+            size_bytes: reader.size_bytes().max(archived_bytes),
+            bytes_after_first_segment: reader.bytes_after_first_segment().max(archived_bytes),
             is_known: true,
             source_start: progress.source_start.map(|offset| offset.0),
             source_end: progress.source_end.map(|offset| offset.0),
@@ -161,7 +173,7 @@ impl MirrorAdmin {
             error: progress.error.map(shortened),
             warning: progress.warning.map(shortened),
             log_start: partition.log_start().0,
-            open_transactions: partition.reader().open_transactions().len() as u32,
+            open_transactions: reader.open_transactions().len() as u32,
         })
     }
 }
@@ -215,5 +227,11 @@ fn decode_copy(leader_epoch: LeaderEpoch, sent: MirrorProgress) -> LocalCopy {
         error: sent.error,
         warning: sent.warning,
     };
-    LocalCopy { progress, log_start: Offset(sent.log_start), open_transactions: sent.open_transactions }
+    LocalCopy {
+        progress,
+        log_start: Offset(sent.log_start),
+        open_transactions: sent.open_transactions,
+        size_bytes: sent.size_bytes,
+        bytes_after_first_segment: sent.bytes_after_first_segment,
+    }
 }

@@ -11,13 +11,16 @@ use quire_engine::controller::Image;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::mirrors::{MirrorRequest, MirrorState};
 use quire_engine::mirror::promotion::{Obstacle, SourceLogBounds, TopicSurvey, check_promotion};
+use quire_engine::mirror::settings::find_differences;
 use quire_protocol::{Offset, PartitionIndex, TopicId, limits};
-use quire_shard::error::Result;
+use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::admin::{MirrorAdmin, copying_by_source, not_possible, topic_names};
+use super::admin::{MirrorAdmin, TopicSelection, copying_by_source, not_possible, topic_names};
+use super::following::select_by_prefixes;
 use super::peer::first_sentences;
+use super::settings::copy_settings;
 use super::source::{OffsetSpec, ResponseError, Source, SourceError, SourceMetadata, explain};
 use super::status::partitions_of;
 
@@ -48,9 +51,14 @@ struct Survey {
 
 impl MirrorAdmin {
     /// Checks the topics that are still being copied. Either all of them are ready, or none.
-    pub(crate) async fn plan_promotion(&self, topics: &[Arc<Topic>]) -> Result<PromotionPlan> {
+    pub(crate) async fn plan_promotion(
+        &self,
+        selection: &TopicSelection,
+        topics: &[Arc<Topic>],
+    ) -> Result<PromotionPlan> {
         let sources = copying_by_source(topics);
-        let checks = try_join_all(sources.iter().map(|(source, topics)| self.check_source(source, topics)));
+        let checks =
+            try_join_all(sources.iter().map(|(source, topics)| self.check_source(source, selection, topics)));
         let plans = timeout(CHECK_TIME_MAX, checks).await.unwrap_or_else(|_| {
             let why = format!(
                 "the source has not responded to all checks within {} seconds; if this lasts, promote fewer topics at once, or use \
@@ -96,7 +104,12 @@ impl MirrorAdmin {
         first_sentences(topics.iter().filter_map(|topic| missing_leader(&image, topic.id)).collect())
     }
 
-    async fn check_source(&self, name: &str, topics: &[Arc<Topic>]) -> Result<PromotionPlan> {
+    async fn check_source(
+        &self,
+        name: &str,
+        selection: &TopicSelection,
+        topics: &[Arc<Topic>],
+    ) -> Result<PromotionPlan> {
         let source = self.source(name)?;
         let earlier = survey(source, topics).await?;
         let quiet_at = Instant::now() + QUIET_TIME;
@@ -105,14 +118,44 @@ impl MirrorAdmin {
         if first.waiting_for.is_empty() {
             let ids = Vec::from_iter(topics.iter().map(|topic| topic.id));
             match self.groups.copy_final_offsets(name, &ids).await {
-                Ok(warnings) => first.warnings = warnings,
+                Ok(warnings) => first.warnings.extend(warnings),
                 Err(why) => first.waiting_for.push(format!("the groups' offsets are not copied yet: {why}")),
             }
         }
         // An incomplete copy is surveyed again too, because waiting does not help while producers write.
         sleep_until(quiet_at).await;
         let second = self.check_topics(topics, &earlier, &survey(source, topics).await?).await?;
+        if let Some(prefix) = selection.prefix() {
+            first.warnings.extend(self.check_selection(source, prefix).await?);
+        }
         Ok(if second.waiting_for.is_empty() { first } else { second })
+    }
+
+    /// Fails if a promotion by prefix would leave out a new topic of the source. Returns a warning for each one whose name is taken here.
+    async fn check_selection(&self, source: &Source, prefix: &str) -> Result<Vec<String>> {
+        let metadata = source.metadata(None).await.map_err(source_failure)?;
+        let image = self.mirrors.cluster.metadata.image();
+        let source = source.name();
+        let mut missing = Vec::new();
+        let mut warnings = Vec::new();
+        for name in
+            select_by_prefixes(&image, source, &metadata).into_iter().filter(|it| it.starts_with(prefix))
+        {
+            match image.topic_named(&name).map(|topic| topic.mirror.as_ref()) {
+                Some(Some(mirror)) if *mirror.cluster_id == *metadata.cluster_id => {}
+                Some(_) => warnings
+                    .push(format!("the topic \"{name}\" of \"{source}\" was not copied, because another topic has its name here")),
+                None => missing.push(name),
+            }
+        }
+        let Some(first) = missing.first() else { return Ok(warnings) };
+        let others =
+            if missing.len() > 1 { format!(" and {} more", missing.len() - 1) } else { String::new() };
+        let flag = if prefix.is_empty() { "--all".to_owned() } else { format!("--prefix {prefix}") };
+        Err(not_possible(format!(
+            "\"{source}\" has the topic \"{first}\"{others}, which this cluster lacks. To copy them: quire mirror start {source} \
+             {flag}. To leave them out, promote the other topics by name"
+        )))
     }
 
     async fn check_topics(
@@ -126,7 +169,13 @@ impl MirrorAdmin {
         for (topic, (earlier, later)) in topics.iter().zip(earlier.topics.iter().zip(&later.topics)) {
             let copies = Vec::from_iter(topic.partitions.iter().map(|it| reports.copy(topic, it)));
             match (check_promotion(topic, earlier, later, &copies), reports.warnings.get(&*topic.name)) {
-                (Ok(ends), _) => plan.ready.push((topic.clone(), ends)),
+                (Ok(ends), _) => {
+                    let differences = find_differences(&topic.config, &later.settings).into_iter();
+                    plan.warnings.extend(
+                        differences.map(|it| format!("{}: {}", topic.name, it.describe(&topic.name))),
+                    );
+                    plan.ready.push((topic.clone(), ends));
+                }
                 (Err(Obstacle::Wait(_)), Some(warning)) => {
                     plan.waiting_for.push(format!("{}: {warning}", topic.name))
                 }
@@ -162,11 +211,9 @@ impl PromotionPlan {
 }
 
 async fn survey(source: &Source, topics: &[Arc<Topic>]) -> Result<Survey> {
-    let refuse = |why: String| {
-        not_possible(format!("{why}; if the source is lost, --force promotes the copy as it is"))
-    };
     let names = topic_names(topics);
-    let metadata = source.metadata(Some(&names)).await.map_err(|error| refuse(error.to_string()))?;
+    let metadata = source.metadata(Some(&names)).await.map_err(source_failure)?;
+    let settings = source.topic_settings(&names).await.map_err(source_failure)?;
     let consumers = consuming_groups(source, &metadata).await;
     let mut starts = source.offsets(&metadata, &names, OffsetSpec::Earliest).await;
     let mut ends = source.offsets(&metadata, &names, OffsetSpec::Latest).await;
@@ -174,8 +221,15 @@ async fn survey(source: &Source, topics: &[Arc<Topic>]) -> Result<Survey> {
     let topics = names.iter().map(|name| {
         let topic = metadata.topics.get(name);
         let error = topic.and_then(|topic| ResponseError::try_from_code(topic.error));
-        if let Some(error) = error.filter(|error| *error != ResponseError::LeaderNotAvailable) {
-            return Err(refuse(format!("the source does not describe topic \"{name}\": {}", explain(error))));
+        let is_missing = error == Some(ResponseError::UnknownTopicOrPartition);
+        let described = settings[name].as_ref();
+        let error = error.filter(|error| *error != ResponseError::LeaderNotAvailable).or(described.err().copied());
+        if let Some(error) = error.filter(|_| !is_missing) {
+            return Err(not_possible(format!(
+                "the source does not describe topic \"{name}\" or its settings: {}. Correct that, or promote this copy as it is \
+                 with 'quire mirror promote {name} --force'",
+                explain(error)
+            )));
         }
         let [starts, ends, stable] = [&mut starts, &mut ends, &mut stable].map(|all| {
             all.remove(name).into_iter().flatten().map(|offset| offset.map_err(|error| error.to_string()))
@@ -186,6 +240,8 @@ async fn survey(source: &Source, topics: &[Arc<Topic>]) -> Result<Survey> {
         Ok(TopicSurvey {
             cluster_id: metadata.cluster_id.clone(),
             topic_id: topic.and_then(|topic| topic.id),
+            is_missing,
+            settings: described.map(|it| copy_settings(it).settings).unwrap_or_default(),
             logs: logs.collect(),
             consuming_group: consumers.as_ref().ok().and_then(|groups| groups.get(name).cloned()),
         })
@@ -195,6 +251,10 @@ async fn survey(source: &Source, topics: &[Arc<Topic>]) -> Result<Survey> {
         topics,
         failure: consumers.err().map(|error| format!("the source's groups are not known: {error}")),
     })
+}
+
+fn source_failure(error: SourceError) -> RequestError {
+    not_possible(format!("{error}; if the source is lost, --force promotes the copy as it is"))
 }
 
 /// Returns a group with members for each topic that has one. Groups that the source's user may not describe are not mirrored.

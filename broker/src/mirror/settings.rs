@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use quire_engine::mirror::SourceLog;
+use quire_engine::mirror::settings::{CLEANUP_POLICY as POLICY, compacts};
 use quire_protocol::topic_config::values::Values;
 use quire_protocol::topic_config::{KEY_INDEX, TopicConfig, inert, kafka};
 
-const POLICY: &str = "cleanup.policy";
 const RETENTION_MS: &str = "retention.ms";
 const LAG_MAX: &str = "max.compaction.lag.ms";
 const UNLIMITED: &str = "-1";
@@ -69,6 +70,20 @@ pub fn copy_settings(source: &BTreeMap<String, String>) -> CopiedSettings {
         copied.note(LAG_MAX, &max.to_string(), &format!("becomes {min}, the value of min.compaction.lag.ms"));
     }
     copied
+}
+
+/// Concludes from a topic's effective settings how the source keeps its logs.
+///
+/// Only Apache Kafka's own settings prove that a log has no tiered part, because other products name theirs differently, or hide them.
+pub(super) fn describe_source_log(source: &BTreeMap<String, String>) -> SourceLog {
+    let is_kafkas = |name: &String| {
+        kafka::values(name).is_some() || name.starts_with("remote.") || name.starts_with("local.")
+    };
+    let is_tiered = source.get("remote.storage.enable").is_some_and(|it| !it.eq_ignore_ascii_case("false"));
+    SourceLog {
+        is_compacted: compacts(source),
+        is_local: source.contains_key("segment.index.bytes") && source.keys().all(is_kafkas) && !is_tiered,
+    }
 }
 
 impl CopiedSettings {
@@ -213,6 +228,20 @@ mod tests {
                 "sync=interval does not carry over: mirrored topics have sync=always",
             ],
         );
+    }
+
+    #[test]
+    fn only_kafkas_own_settings_prove_that_a_log_is_local() {
+        for (settings, is_local) in [
+            ("segment.index.bytes=10485760", true),
+            ("segment.index.bytes=10485760 remote.storage.enable=false local.retention.ms=-2", true),
+            ("segment.index.bytes=10485760 remote.storage.enable=true", false),
+            ("segment.index.bytes=10485760 confluent.key.schema.validation=false", false),
+            ("retention.ms=-1", false),
+        ] {
+            let found = describe_source_log(&parse(&format!("cleanup.policy=delete,compact {settings}")));
+            assert_eq!(found, SourceLog { is_compacted: true, is_local }, "{settings}");
+        }
     }
 
     #[test]

@@ -8,7 +8,7 @@ use quire_shard::metadata_log::Metadata;
 
 use super::admin::{MirrorAdmin, TopicSelection, not_possible};
 use super::settings::copy_settings;
-use super::source::{ResponseError, SourceMetadata, SourceTopic, explain};
+use super::source::{ResponseError, SourceError, SourceMetadata, SourceTopic, explain};
 
 /// A client's request to start mirrors.
 pub(crate) struct StartRequest {
@@ -43,9 +43,9 @@ impl MirrorAdmin {
             }
             TopicSelection::Prefix(_) => None,
         };
-        let metadata = source.metadata(named.as_deref()).await;
-        let mut metadata =
-            metadata.map_err(|error| not_possible(format!("{error}; see 'quire mirror check {name}'")))?;
+        let refuse = |error: SourceError| not_possible(format!("{error}; see 'quire mirror check {name}'"));
+        let mut metadata = source.metadata(named.as_deref()).await.map_err(refuse)?;
+        source.check_versions().await.map_err(refuse)?;
         let image = self.mirrors.cluster.metadata.image();
         if image.cluster_id() == Some(&metadata.cluster_id) {
             return Err(not_possible(format!(
@@ -116,6 +116,8 @@ impl MirrorAdmin {
                 cluster_id: metadata.cluster_id.as_str().into(),
                 topic_id: topic.id,
                 accepts_gaps: request.accepts_gaps,
+                is_tracked: true,
+                prefix: request.topics.prefix().map(str::to_owned),
             };
             Ok(PlannedStart { request, notes: copied.notes })
         };
@@ -123,6 +125,6 @@ impl MirrorAdmin {
     }
 }
 
-fn is_internal(name: &str, topic: &SourceTopic) -> bool {
+pub(super) fn is_internal(name: &str, topic: &SourceTopic) -> bool {
     topic.is_internal || is_internal_topic(name)
 }

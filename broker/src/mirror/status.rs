@@ -7,6 +7,7 @@ use std::time::Duration;
 use quire_engine::controller::image::{Partition, Topic};
 use quire_engine::controller::mirrors::{MirrorState, PartitionMirror, TopicMirror};
 use quire_engine::mirror::promotion::LocalCopy;
+use quire_engine::mirror::settings::find_size_excess;
 use quire_protocol::{BrokerId, Offset, PartitionIndex};
 
 use super::admin::MirrorAdmin;
@@ -26,6 +27,8 @@ pub(crate) struct StatusPage {
     pub(crate) topics: Vec<TopicStatus>,
     /// By source.
     pub(crate) group_offsets: BTreeMap<Arc<str>, GroupCopyStatus>,
+    /// By source.
+    pub(crate) source_warnings: BTreeMap<Arc<str>, Vec<String>>,
     pub(crate) next: Option<PageStart>,
 }
 
@@ -64,6 +67,11 @@ impl MirrorAdmin {
                 page.group_offsets
                     .entry(mirror.source.clone())
                     .or_insert_with(|| group_offsets(&reports, &mirror.source));
+                page.source_warnings.entry(mirror.source.clone()).or_insert_with(|| {
+                    let sources =
+                        reports.sources.keys().flat_map(|broker| reports.source(*broker, &mirror.source));
+                    sources.flat_map(|it| it.unmirrored_topics.clone()).collect()
+                });
             }
             let partitions = of_topic.iter().map(|(_, it)| {
                 PartitionStatus::new(
@@ -72,8 +80,9 @@ impl MirrorAdmin {
                     is_copying.then(|| reports.copy(topic, it)),
                 )
             });
-            let partitions = partitions.collect();
-            let warning = reports.warnings.get(&*topic.name).cloned();
+            let partitions = Vec::from_iter(partitions);
+            let of_size = || find_size_excess(topic, partitions.iter().filter_map(|it| it.copy.as_ref()));
+            let warning = reports.warnings.get(&*topic.name).cloned().or_else(of_size);
             page.topics.push(TopicStatus { name: topic.name.clone(), mirror, warning, partitions });
         }
         page

@@ -87,7 +87,9 @@ pub struct MirroredTopic {
     pub group_offsets_error: Option<String>,
     /// The groups of this source whose offsets are not copied. Only administrators receive them.
     pub group_offsets_warnings: Vec<String>,
-    /// Why new partitions of the source were not added.
+    /// The topics of this source that an earlier start selected by prefix, and that have no mirror. Only administrators receive them.
+    pub source_warnings: Vec<String>,
+    /// Why new partitions of the source were not added, or why the topic's settings can delete records that the source keeps.
     pub warning: Option<String>,
     /// Every partition, in order.
     pub partitions: Vec<MirroredPartition>,
@@ -117,7 +119,7 @@ pub struct MirroredPartition {
     pub open_transactions: u32,
     /// The error that is being retried.
     pub error: Option<String>,
-    /// Why the partition will halt if the copy stays this slow.
+    /// Why the partition may halt, or does not catch up.
     pub warning: Option<String>,
     /// Why copying has stopped. It stays after a forced promotion.
     pub halt: Option<MirrorHalt>,
@@ -133,7 +135,7 @@ pub struct MirroredPartition {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct MirrorHalt {
-    /// `trimmed`, `compacted`, `diverged`, `topic_replaced`, `topic_deleted`, `other_cluster` or `invalid_batch`.
+    /// `trimmed`, `compacted`, `diverged`, `topic_replaced`, `topic_deleted`, `other_cluster`, `invalid_batch` or `compaction_ended`.
     pub kind: String,
     /// The first offset that was not copied.
     pub offset: Offset,
@@ -147,7 +149,7 @@ pub struct MirrorHalt {
 pub struct PromotionProgress {
     /// Why the call must be repeated; empty once all the topics are writable.
     pub waiting_for: Vec<String>,
-    /// The groups whose offsets were not copied. Only the call that ends the copying returns them.
+    /// The groups and topics that were not copied, and the settings that differ. Only the call that ends the copying returns them.
     pub warnings: Vec<String>,
 }
 
@@ -207,9 +209,13 @@ impl Admin {
             };
             let page =
                 explained(async { Ok(ask!(self, "describe mirrors", DescribeMirrors, request).0) }).await?;
-            for topic in page.topics.into_iter().map(|topic| decode_topic(topic, &page.group_offsets)) {
+            for sent in page.topics {
+                let topic = decode_topic(sent, &page.group_offsets, &page.source_warnings);
                 match described.last_mut().filter(|last| last.name == topic.name) {
-                    Some(last) => last.partitions.extend(topic.partitions),
+                    Some(last) => {
+                        last.warning = last.warning.take().or(topic.warning);
+                        last.partitions.extend(topic.partitions);
+                    }
                     None => described.push(topic),
                 }
             }
@@ -272,12 +278,11 @@ async fn explained<T>(request: impl Future<Output = Result<T, Error>>) -> Result
 fn decode_topic(
     sent: control::MirroredTopic,
     groups: &BTreeMap<String, control::CopiedGroupOffsets>,
+    warnings: &BTreeMap<String, control::SourceWarnings>,
 ) -> MirroredTopic {
-    let groups = groups
-        .get(&sent.source)
-        .filter(|_| sent.state() == control::MirrorState::Copying)
-        .cloned()
-        .unwrap_or_default();
+    let is_copying = sent.state() == control::MirrorState::Copying;
+    let groups = groups.get(&sent.source).filter(|_| is_copying).cloned().unwrap_or_default();
+    let warnings = warnings.get(&sent.source).filter(|_| is_copying).cloned().unwrap_or_default();
     MirroredTopic {
         state: match sent.state() {
             control::MirrorState::Copying => MirrorState::Copying,
@@ -293,6 +298,7 @@ fn decode_topic(
         group_offsets_age: groups.age_ms.map(Duration::from_millis),
         group_offsets_error: groups.error,
         group_offsets_warnings: groups.warnings,
+        source_warnings: warnings.sentences,
         warning: sent.warning,
         partitions: sent.partitions.into_iter().map(decode_partition).collect(),
     }

@@ -59,7 +59,7 @@ pub(super) fn print_topic(topic: &MirroredTopic, warnings: &[String]) -> Result<
         forced: topic.is_forced,
         summary: SummaryJson::new(&[topic]),
         offsets_error: topic.group_offsets_error.as_deref(),
-        warnings: topic.warning.iter().chain(warnings).collect(),
+        warnings: topic.warning.iter().chain(&topic.source_warnings).chain(warnings).collect(),
         partitions: topic.partitions.iter().map(partition_json).collect(),
     })
 }

@@ -20,7 +20,8 @@ use crate::retry::retry_if_outcome_unknown;
     after_help = "\
 The brokers copy the records with their offsets, and the groups' committed offsets. The topics are read-only until they are promoted.
 
-Repeat the command to add topics that are new at the source, or to resume halted partitions.
+The mirrors follow the source's settings. After --all or --prefix, the status names topics that are new at the source.
+Repeat the command to add them, or to resume halted partitions.
 
 Examples:
   quire mirror start kafka orders payments

@@ -108,6 +108,12 @@ impl Site {
         block_until(&format!("{pointer} is {expected}"), || Retry(attempt()));
     }
 
+    /// Waits until a command's output has this text.
+    fn await_output(&self, line: &str, part: &str) {
+        let has_part = || self.command(line).output().is_ok_and(|ran| text(&ran.stdout).contains(part));
+        block_until(&format!("{line} prints {part}"), has_part);
+    }
+
     /// Returns one line for each finding of `check`.
     #[track_caller]
     fn check(&self, arguments: &str, code: i32) -> String {
@@ -190,6 +196,73 @@ fn planned_move_keeps_records_and_groups_along_a_chain() {
     assert_eq!(report["differences"], json!(differences));
     let message = "the source continues beyond the promotion offset, up to 13";
     assert_eq!(report["partitions"][0]["difference"], json!({ "offset": 12, "message": message }));
+}
+
+#[test]
+fn mirror_follows_its_sources_settings_or_halts() {
+    let (a, b) = Site::pair();
+    a.run("topic create table --partitions 1 --config cleanup.policy=compact");
+    b.run("mirror start old --all");
+    b.run("topic alter t --config retention.bytes=1GiB");
+    a.run("topic alter t --config retention.ms=-1");
+    a.run("topic alter table --config cleanup.policy=delete");
+    b.await_status("table", "/0/halt/kind", "compaction_ended");
+    b.await_output("mirror status t", "retention.bytes is -1 at the source and 1073741824 here");
+    assert_contains(&b.output("mirror promote t", 1).1, &["quire topic alter t --config retention.bytes=-1"]);
+    b.run("topic alter t --config retention.bytes=-1");
+    b.run("mirror promote t");
+    assert_eq!(b.compare("t", 0)["differences"], json!([]));
+}
+
+#[test]
+fn promotion_refuses_a_copy_that_outgrew_its_retention_bytes() {
+    let (a, b) = Site::pair();
+    b.run("mirror start old t");
+    b.run("topic alter t --config segment.bytes=1MiB");
+    // The source has one segment, which retention never deletes.
+    a.run("topic alter t --config retention.bytes=1000");
+    let large = format!("{}\n", "x".repeat(600_000));
+    for _ in 0..3 {
+        a.command("produce t --compression none").write_stdin(large.clone()).assert().success();
+    }
+    assert_contains(&b.check("old", 0), &["retention.bytes holds fewer records"]);
+    b.await_output("mirror status", "retention.bytes=1000 would delete the oldest records");
+    assert_contains(&b.output("mirror promote t", 1).1, &["quire topic alter t --config retention.bytes=18"]);
+    b.run("topic alter t --config retention.bytes=2MiB");
+    assert_contains(
+        &b.output("mirror promote t", 0).1,
+        &["retention.bytes is 1000 at the source and 2097152 here"],
+    );
+    assert_eq!(b.run("consume t"), large.repeat(3));
+}
+
+#[test]
+fn promotion_of_all_names_new_and_deleted_topics() {
+    let (a, b) = Site::pair();
+    a.run("topic create scratch --partitions 1");
+    b.run("mirror start old --all");
+    a.run("topic delete scratch --yes");
+    assert_contains(
+        &b.output("mirror promote --all", 1).1,
+        &["Delete it here too", "promote scratch --force"],
+    );
+    b.run("topic delete scratch --yes");
+
+    for topic in ["refunds", "taken"] {
+        a.run(&format!("topic create {topic} --partitions 1"));
+    }
+    b.run("topic create taken --partitions 1");
+    a.produce("refunds", 0..5);
+    assert_contains(
+        &b.output("mirror promote --all", 1).1,
+        &["\"refunds\", which", "quire mirror start old --all"],
+    );
+    b.await_output("mirror status", "quire mirror start old refunds");
+    b.await_output("cluster status", "lacks topics");
+    b.run("mirror start old refunds");
+    assert!(!b.run("mirror status").contains("not mirrored"));
+    assert_contains(&b.output("mirror promote --all", 0).1, &["\"taken\" of \"old\" was not copied"]);
+    assert_eq!(b.run("consume refunds"), numbered(0..5));
 }
 
 #[test]

@@ -70,11 +70,13 @@ pub enum Feature {
     GroupConfigs,
     /// Share groups: their members and delivery state in the offsets topic, and the requests between brokers for that state.
     ShareGroups,
+    /// Mirrors that follow their source's settings, and remember the prefix of their start.
+    MirrorTracking,
 }
 
 impl Level {
     /// The level of this version.
-    pub const CURRENT: Level = Level(3);
+    pub const CURRENT: Level = Level(4);
     /// The level of 0.1.1, the last one that is never recorded.
     pub const IMPLICIT_LEVEL_MAX: Level = Level(1);
 
@@ -118,6 +120,7 @@ impl Feature {
             | Feature::GroupConfigs
             | Feature::ShareGroups
             | Feature::NegativeOffsets => Level(3),
+            Feature::MirrorTracking => Level(4),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Handles requests to create, alter and delete topics.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quire_protocol::topic_config::KEY_INDEX;
@@ -12,7 +12,7 @@ use super::leadership::{self, ReconcileContext, reconcile_partition};
 use super::placement::{Placement, new_partition};
 use super::records::Record;
 use super::refusal::Result;
-use super::settings::{self, SettingsBuilder};
+use super::settings::{self, ConfigNotes, SettingsBuilder};
 use super::{AlterTopic, CreateTopic, Feature, Refusal, archive, mirrors, quotas, throttles};
 use crate::Random;
 
@@ -76,7 +76,6 @@ pub(super) fn alter(
     chosen: Option<&[Vec<BrokerId>]>,
 ) -> Result<(TopicId, Vec<Record>)> {
     let topic = find_topic(image, &request.name)?;
-    let mut records = Vec::new();
     let mut settings = SettingsBuilder::of(topic);
     settings.unset(image, topic, &request.unset_config)?;
     settings.set(request.set_config)?;
@@ -84,6 +83,26 @@ pub(super) fn alter(
     throttles::check_lists(&notes, topic.partitions.len() as u32)?;
     mirrors::check_alteration(topic, &config, request.partitions)?;
     let keeps_key_index = topic.config.has_key_index && config.contains_key(KEY_INDEX);
+    let mut records = change_settings(image, topic, config, notes)?;
+    let have = topic.partitions.len() as u32;
+    if let Some(wanted) = request.partitions.filter(|wanted| *wanted != have) {
+        check_partitions(wanted, have)?;
+        if keeps_key_index {
+            return Err(Refusal::PartitionsWithKeyIndex { topic: topic.name.clone() });
+        }
+        records.push(add_partitions(image, random, topic, wanted, chosen)?);
+    }
+    Ok((topic.id, records))
+}
+
+/// Returns the records that replace a topic's settings; none if they are the same.
+pub(super) fn change_settings(
+    image: &Image,
+    topic: &Topic,
+    config: BTreeMap<String, String>,
+    notes: ConfigNotes,
+) -> Result<Vec<Record>> {
+    let mut records = Vec::new();
     if (&config, &notes) != (&topic.overrides, &topic.notes) {
         records.extend(settings::raise_level_for(image, &config)?);
         records.push(Record::TopicConfigChanged { id: topic.id, config, notes });
@@ -94,15 +113,7 @@ pub(super) fn alter(
             records.extend(archive::alter(image, topic, find_topic(&after, &topic.name)?)?);
         }
     }
-    let have = topic.partitions.len() as u32;
-    if let Some(wanted) = request.partitions.filter(|wanted| *wanted != have) {
-        check_partitions(wanted, have)?;
-        if keeps_key_index {
-            return Err(Refusal::PartitionsWithKeyIndex { topic: topic.name.clone() });
-        }
-        records.push(add_partitions(image, random, topic, wanted, chosen)?);
-    }
-    Ok((topic.id, records))
+    Ok(records)
 }
 
 pub(super) fn add_partitions(

@@ -16,8 +16,8 @@ use quire_protocol::{LeaderEpoch, Offset, Timestamp};
 use super::batches::{end_of, is_same_batch, leader_epoch_of};
 use super::source_ends::{EndSample, SourceEnds};
 use super::{
-    CopyContext, CopyProgress, CopyStep, CopyWrite, SourceAnswer, SourceBatches, SourceBounds, SourceQuery,
-    WriteContent, halts,
+    CopyContext, CopyProgress, CopyStep, CopyWrite, SourceAnswer, SourceBatches, SourceBounds, SourceLog,
+    SourceQuery, WriteContent, halts, settings,
 };
 use crate::Time;
 use crate::controller::mirrors::{Gap, Halt, HaltKind, MirrorEvent};
@@ -31,7 +31,7 @@ const MISMATCH_TIME_MIN: Duration = Duration::from_secs(5);
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// The shortest interval between a partition's [`MirrorEvent::CaughtUp`] reports.
 const CHECKPOINT_INTERVAL_MIN: Duration = Duration::from_secs(60);
-/// This many empty responses in a row show that compaction left no batch before the source's end.
+/// This many empty responses in a row from a log without tiered storage show that compaction left no batch before the source's end.
 const EMPTY_FETCHES_MIN: u32 = 3;
 
 /// Decides what a leader asks the source, what it appends, and when it halts.
@@ -57,6 +57,10 @@ pub struct PartitionCopy {
     /// The source has no record between the log end and this offset.
     gap_end: Offset,
     empty_fetches: u32,
+    /// Unknown again after each interruption, because the settings may have changed meanwhile.
+    source_log: Option<SourceLog>,
+    /// Whether a removal can be judged only with `source_log`.
+    awaits_source_log: bool,
     mismatch_since: Option<Time>,
     /// Since when the source's current leader is known to lack copied records, and its end then.
     shorter_since: Option<(Time, Offset)>,
@@ -99,6 +103,8 @@ impl PartitionCopy {
             trim_to: Offset::ZERO,
             gap_end: Offset::ZERO,
             empty_fetches: 0,
+            source_log: None,
+            awaits_source_log: false,
             mismatch_since: None,
             shorter_since: None,
             retry_at: context.now,
@@ -147,6 +153,17 @@ impl PartitionCopy {
             Some(stored) => context.config.cleanup.compacts() && halts::time_between(stored, at) >= interval,
         };
         (is_due && self.phase == Phase::Copying).then_some(MirrorEvent::CaughtUp(at))
+    }
+
+    /// Returns whether the owner must read the source's settings for [`Self::on_source_log`]. This runs beside the steps.
+    pub fn needs_source_log(&self) -> bool {
+        self.empty_fetches > 0 || self.awaits_source_log
+    }
+
+    /// Handles the source's current settings.
+    pub fn on_source_log(&mut self, log: SourceLog) {
+        self.source_log = Some(log);
+        self.awaits_source_log = false;
     }
 
     /// Handles the result of [`CopyStep::ReadLogEnd`]. `last_batch` is `None` if the log is empty.
@@ -222,7 +239,10 @@ impl PartitionCopy {
         let is_running = context.stored.halt.is_none();
         let is_late = is_running && lag >= SILENCE_MAX;
         let warn = || {
-            halts::compaction_warning(context, self.complete_at(context, copied_to))
+            let is_unexplained = self.empty_fetches >= EMPTY_FETCHES_MIN && backlog > Some(0);
+            is_unexplained
+                .then(|| halts::empty_fetch_warning(copied_to))
+                .or_else(|| halts::compaction_warning(context, self.complete_at(context, copied_to)))
                 .or_else(|| halts::retention_warning(context, self.source?, self.last_batch.as_ref(), lag))
         };
         CopyProgress {
@@ -252,6 +272,9 @@ impl PartitionCopy {
     ) -> Result<Option<WriteContent>, MirrorEvent> {
         match (&self.phase, answer) {
             (Phase::ReadingLog | Phase::Reporting(_), _) => {}
+            _ if context.stored.halt.is_none() && has_compaction_ended(context) => {
+                return Err(halts::compaction_ended(context, self.end));
+            }
             (_, SourceAnswer::Failed(error)) => {
                 (self.phase, self.error, self.retry_at) =
                     (UNVERIFIED, Some(error), context.now + RETRY_DELAY);
@@ -259,6 +282,7 @@ impl PartitionCopy {
             (_, SourceAnswer::OutOfRange) => self.phase = Phase::Bounds { was_out_of_range: true },
             (&Phase::Bounds { was_out_of_range }, SourceAnswer::Bounds(bounds)) => {
                 (self.source, self.empty_fetches, self.gap_end) = (Some(bounds), 0, Offset::ZERO);
+                self.source_log = None;
                 if context.stored.halt.is_some() {
                     (self.error, self.retry_at) = (None, context.now + HALTED_INTERVAL);
                 } else if self.shorter_since.is_some() || (was_out_of_range && bounds.end < self.end) {
@@ -279,7 +303,7 @@ impl PartitionCopy {
                 if batches != SourceBatches::default() || source != asked {
                     self.empty_fetches = 0;
                 } else if !is_limited && context.config.cleanup.compacts() {
-                    // Other topics have no gaps, and their tiered storage sends empty responses when it is slow.
+                    // Other topics have no gaps.
                     self.empty_fetches = self.empty_fetches.saturating_add(1);
                 }
                 return self.on_fetched(context, asked_at, asked, batches);
@@ -316,7 +340,8 @@ impl PartitionCopy {
         fetched: SourceBatches,
     ) -> Result<Option<WriteContent>, MirrorEvent> {
         let (SourceBatches { mut batches, problem }, source) = (fetched, self.source.unwrap_or(asked));
-        let ends_in_gap = self.empty_fetches >= EMPTY_FETCHES_MIN;
+        let ends_in_gap =
+            self.empty_fetches >= EMPTY_FETCHES_MIN && self.source_log.is_some_and(|it| it.is_local);
         let from = self.end.max(asked.start);
         if let Some(problem) = problem.filter(|_| batches.is_empty()) {
             return Err(halts::invalid_batch(context, self.end, from, &problem));
@@ -331,7 +356,7 @@ impl PartitionCopy {
         batches.retain(|(header, _)| end_of(header) > from);
         let first = batches.first().map(|(header, _)| header.base_offset);
         if first.is_some() {
-            // The empty responses may have come from slow tiered storage.
+            // The source contradicts its empty responses.
             self.gap_end = Offset::ZERO;
         }
         if context.stored.accepted_at == Some(self.end) && context.high_watermark < self.end {
@@ -364,8 +389,21 @@ impl PartitionCopy {
         }
         self.ends.record(sample, self.copied_to(context).max(source.start));
         let gap_end = if ends_in_gap { source.end } else { Offset::ZERO };
-        if !is_empty && context.config.cleanup.compacts() {
-            self.check_removals(context, batches.iter().map(|(header, _)| header), gap_end)?;
+        if !is_empty
+            && let Err(event) =
+                self.check_removals(context, batches.iter().map(|(header, _)| header), gap_end)
+        {
+            // The source may have turned compaction on during an outage, before the mirror could follow.
+            if context.config.cleanup.compacts() || self.source_log.is_some_and(|it| it.is_compacted) {
+                return Err(event);
+            }
+            if self.source_log.is_none() {
+                self.awaits_source_log = true;
+                self.error =
+                    Some("the source's log has a gap, and its settings have not been read yet".to_owned());
+                self.retry_at = context.now + RETRY_DELAY;
+                return Ok(None);
+            }
         }
         self.has_begun |= from == self.end;
         (self.trim_to, self.gap_end) = (source.start, self.gap_end.max(gap_end));
@@ -458,6 +496,11 @@ impl PartitionCopy {
 fn recorded_gap_end(context: &CopyContext<'_>, kind: HaltKind, at: Offset) -> Offset {
     let gaps = context.stored.gaps.iter().filter(|gap| gap.kind == kind && gap.offsets.contains(&at));
     gaps.map(|gap| gap.offsets.end).fold(at, Offset::max)
+}
+
+fn has_compaction_ended(context: &CopyContext<'_>) -> bool {
+    let tracking = context.mirror.tracking.as_ref();
+    context.config.cleanup.compacts() && tracking.is_some_and(|it| !settings::compacts(&it.settings))
 }
 
 /// Kafka Streams deletes a repartition topic's records seconds after it has processed them, so any short outage would halt its copy.

@@ -10,7 +10,7 @@ use super::{CopyContext, SourceBounds};
 use crate::controller::mirrors::{Halt, HaltKind, MirrorEvent, TopicMirror};
 
 const START_OVER: &str =
-    "Delete the topic here and mirror it again, or keep this copy with 'quire mirror promote --force'";
+    "Delete the topic here and mirror it again, or keep this copy with 'quire mirror promote TOPIC --force'";
 
 /// A topic as the source's metadata describe it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub fn find_mismatch(mirror: &TopicMirror, found: SourceIdentity<'_>) -> Option<
             format!("the source's topic was deleted and created again. {START_OVER}"),
         ))
     } else {
-        let message = "the source's topic was deleted. Delete it here too, or keep this copy with 'quire mirror promote --force'";
+        let message = "the source's topic was deleted. Delete it here too, or keep this copy with 'quire mirror promote TOPIC --force'";
         found.is_missing.then(|| (HaltKind::TopicDeleted, message.to_owned()))
     }
 }
@@ -91,6 +91,15 @@ pub(super) fn compacted_in_transaction(context: &CopyContext<'_>, end: Offset) -
     halt(HaltKind::Compacted, end, message)
 }
 
+pub(super) fn compaction_ended(context: &CopyContext<'_>, end: Offset) -> MirrorEvent {
+    let message = format!(
+        "the source's cleanup.policy no longer has compact, and this copy may have removed records that the source keeps. \
+         {START_OVER}. If the source compacts again: quire mirror start {} {}",
+        context.mirror.source, context.topic
+    );
+    halt(HaltKind::CompactionEnded, end, message)
+}
+
 pub(super) fn invalid_batch(
     context: &CopyContext<'_>,
     end: Offset,
@@ -104,10 +113,18 @@ pub(super) fn invalid_batch(
     halt(HaltKind::InvalidBatch, end, message)
 }
 
+/// Explains why a copy waits at an offset for which the source returns no records.
+pub(super) fn empty_fetch_warning(from: Offset) -> String {
+    format!(
+        "the source returns no records from offset {from} on, although its log continues. The copy waits, because tiered storage may \
+         be slow. If compaction has removed those records, write a new one to this partition at the source"
+    )
+}
+
 /// Warns when half of the time in which tombstones are safe has passed.
 pub(super) fn compaction_warning(context: &CopyContext<'_>, complete_at: Timestamp) -> Option<String> {
     let is_near = time_between(complete_at, context.wall) >= context.config.delete_retention / 2;
-    let warning = "the source may remove tombstones before they are copied; raise delete.retention.ms there, and then here";
+    let warning = "the source may remove tombstones before they are copied; raise delete.retention.ms there";
     (is_near && context.config.cleanup.compacts()).then(|| warning.to_owned())
 }
 

@@ -8,6 +8,7 @@ mod halts;
 mod progress;
 mod promoting;
 pub mod promotion;
+pub mod settings;
 mod source_ends;
 mod steps;
 
@@ -16,7 +17,9 @@ pub use copy::PartitionCopy;
 pub use halts::{SourceIdentity, find_mismatch};
 pub use progress::CopyProgress;
 pub use promoting::next_promotion_step;
-pub use steps::{CopyContext, CopyStep, CopyWrite, SourceAnswer, SourceBounds, SourceQuery, WriteContent};
+pub use steps::{
+    CopyContext, CopyStep, CopyWrite, SourceAnswer, SourceBounds, SourceLog, SourceQuery, WriteContent,
+};
 
 #[cfg(test)]
 mod tests;

@@ -25,6 +25,6 @@ pub struct CopyProgress {
     pub time_left: Option<Duration>,
     /// The error that is being retried.
     pub error: Option<String>,
-    /// Why the partition will halt if the copy stays this slow.
+    /// Why the partition may halt, or does not catch up.
     pub warning: Option<String>,
 }

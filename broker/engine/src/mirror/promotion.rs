@@ -3,8 +3,11 @@
 //! The broker surveys the source, copies the groups' offsets, and surveys it again. The topic may be promoted if the copy equals both
 //! surveys: nothing was then written or consumed while the offsets were copied.
 
+use std::collections::BTreeMap;
+
 use quire_protocol::{Offset, PartitionIndex, TopicId};
 
+use super::settings::{find_differences, find_size_excess};
 use super::{CopyProgress, SourceIdentity, find_mismatch};
 use crate::controller::image::Topic;
 
@@ -24,6 +27,10 @@ pub struct TopicSurvey {
     pub cluster_id: String,
     /// The topic's id at the source.
     pub topic_id: Option<TopicId>,
+    /// Whether the source says that the topic does not exist.
+    pub is_missing: bool,
+    /// The topic's settings, as a mirror copies them.
+    pub settings: BTreeMap<String, String>,
     /// Each partition's offsets, or why they are not known.
     pub logs: Vec<Result<SourceLogBounds, String>>,
     /// A group whose members consume the topic at the source.
@@ -50,6 +57,10 @@ pub struct LocalCopy {
     pub log_start: Offset,
     /// The transactions that are open in the local log.
     pub open_transactions: u32,
+    /// The bytes that count against `retention.bytes`.
+    pub size_bytes: u64,
+    /// Those of them that stay when retention deletes the oldest segment.
+    pub bytes_after_first_segment: u64,
 }
 
 /// Returns the source's end of each partition, if the topic may be promoted. `copies` has an entry for each partition.
@@ -67,6 +78,7 @@ pub fn check_promotion(
     check_identity(topic, later)
         .and_then(|()| check_no_producers(name, earlier, later))
         .map_err(Obstacle::Refuse)?;
+    check_retention(topic, later, copies)?;
     if let Some(other) = [later, earlier].into_iter().find(|it| it.logs.len() != copies.len()) {
         return Err(Obstacle::Wait(format!(
             "\"{name}\" has {} partitions at the source, and {} here",
@@ -94,8 +106,11 @@ pub fn check_promotion(
 fn check_identity(topic: &Topic, survey: &TopicSurvey) -> Result<(), String> {
     let name = &topic.name;
     let mirror = topic.mirror.as_ref().ok_or_else(|| format!("\"{name}\" is not a mirror"))?;
-    let found =
-        SourceIdentity { cluster_id: &survey.cluster_id, topic_id: survey.topic_id, is_missing: false };
+    let found = SourceIdentity {
+        cluster_id: &survey.cluster_id,
+        topic_id: survey.topic_id,
+        is_missing: survey.is_missing,
+    };
     let why = if let Some((index, halt)) = mirror.halts().next() {
         format!("{name}-{index} has halted: {}", halt.message)
     } else if let Some((_, why)) = find_mismatch(mirror, found) {
@@ -108,7 +123,38 @@ fn check_identity(topic: &Topic, survey: &TopicSurvey) -> Result<(), String> {
     } else {
         return Ok(());
     };
-    Err(if why.contains("--force") { why } else { format!("{why}; --force promotes the copy as it is") })
+    // Forcing a whole selection would skip the checks of its other topics.
+    let why = why.replace("promote TOPIC", &format!("promote {name}"));
+    Err(if why.contains("--force") {
+        why
+    } else {
+        format!("{why}; 'quire mirror promote {name} --force' promotes this copy as it is")
+    })
+}
+
+/// Fails if the topic's settings would delete records that the source keeps.
+fn check_retention(
+    topic: &Topic,
+    survey: &TopicSurvey,
+    copies: &[Result<LocalCopy, String>],
+) -> Result<(), Obstacle> {
+    let name = &topic.name;
+    let tracking = topic.mirror.as_ref().and_then(|mirror| mirror.tracking.as_ref());
+    let differences = find_differences(&topic.config, &survey.settings);
+    let unfollowed = differences
+        .iter()
+        .find(|it| tracking.is_some_and(|tracking| tracking.settings.get(it.name) != Some(&it.source)));
+    if let Some(it) = unfollowed {
+        return Err(Obstacle::Wait(format!(
+            "{name}: the source has changed {} to {}, and the mirror has not followed yet",
+            it.name, it.source
+        )));
+    }
+    let loss = differences.iter().find(|it| it.keeps_less).map(|it| it.describe(name));
+    match loss.or_else(|| find_size_excess(topic, copies.iter().flatten())) {
+        Some(why) => Err(Obstacle::Refuse(format!("{name}: {why}"))),
+        None => Ok(()),
+    }
 }
 
 /// The marker that ends a stopped producer's transaction also moves the end, and is no reason to refuse.
@@ -139,13 +185,17 @@ fn check_copy(source: SourceLogBounds, copy: &LocalCopy) -> Result<Offset, Strin
     } else if let Some(error) = &progress.error {
         Err(error.clone())
     } else if progress.copied_to != source.end {
-        Err(format!("the copy ends at offset {}, and the source at {}", progress.copied_to, source.end))
+        let cause = progress.warning.as_ref().map(|warning| format!(": {warning}")).unwrap_or_default();
+        Err(format!(
+            "the copy ends at offset {}, and the source at {}{cause}",
+            progress.copied_to, source.end
+        ))
     } else if !progress.is_verified {
         Err("the leader has not compared its log with the source's yet".to_owned())
     } else if copy.log_start < source.start {
         Err(format!("the copy starts at offset {}, and the source at {}", copy.log_start, source.start))
     } else if copy.open_transactions > 0 {
-        Err("a transaction has ended at the source, and is open here; if its marker was lost in a gap, --force aborts it".to_owned())
+        Err("a transaction has ended at the source, and is open here; if its marker was lost in a gap, --force on this topic aborts it".to_owned())
     } else {
         Ok(source.end)
     }

@@ -87,6 +87,15 @@ pub struct SourceBounds {
     pub end: Offset,
 }
 
+/// How the source keeps a partition, according to its topic's settings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SourceLog {
+    /// Whether the source compacts it.
+    pub is_compacted: bool,
+    /// Whether all of it is known to be on the leader's disk. Tiered storage sends empty responses when it is slow.
+    pub is_local: bool,
+}
+
 /// An append that holds only at one log end.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CopyWrite {

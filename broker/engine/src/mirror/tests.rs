@@ -7,7 +7,7 @@ use quire_protocol::topic_config::{CleanupPolicy, TopicConfig};
 use quire_protocol::{LeaderEpoch, Offset, Timestamp, TopicId};
 
 use super::*;
-use crate::controller::mirrors::{Gap, HaltKind, MirrorEvent, PartitionMirror, TopicMirror};
+use crate::controller::mirrors::{Gap, HaltKind, MirrorEvent, PartitionMirror, SourceTracking, TopicMirror};
 use crate::{SplitMix64, Time};
 
 const EPOCH: LeaderEpoch = LeaderEpoch(7);
@@ -293,6 +293,7 @@ fn checkpoint_spares_the_next_leader_a_halt() {
 fn only_a_compacted_source_can_end_in_a_gap() {
     for (cleanup, copied_to) in [(CleanupPolicy::Compact, 9), (CleanupPolicy::Delete, 3)] {
         let mut leader = Leader::after_first_batch(cleanup, 9);
+        leader.copy.on_source_log(SourceLog { is_compacted: cleanup.compacts(), is_local: true });
         for _ in 0..3 {
             assert_eq!(leader.progress().copied_to, Offset(3));
             leader.fetch(3, 0..9, &[]);
@@ -301,9 +302,53 @@ fn only_a_compacted_source_can_end_in_a_gap() {
     }
 }
 
+/// Three empty responses of slow tiered storage once counted as a gap, and a promotion bridged the records behind them.
+#[test]
+fn empty_responses_prove_nothing_unless_the_log_is_known_to_be_local() {
+    for log in [None, Some(SourceLog { is_compacted: true, is_local: false })] {
+        let mut leader = Leader::after_first_batch(CleanupPolicy::Compact, 9);
+        assert!(!leader.copy.needs_source_log());
+        log.into_iter().for_each(|log| leader.copy.on_source_log(log));
+        for _ in 0..20 {
+            leader.local.seconds += 5;
+            leader.fetch(3, 0..9, &[]);
+        }
+        assert!(leader.copy.needs_source_log());
+        assert_eq!(leader.progress().copied_to, Offset(3));
+        assert!(leader.progress().warning.is_some_and(|it| it.contains("no records from offset 3")));
+        assert_eq!(leader.fetch(3, 0..9, &[batch_of(3..9, "b")]), 9);
+    }
+}
+
+#[test]
+fn old_gap_halts_a_copy_if_the_source_began_to_compact_meanwhile() {
+    for is_compacted in [true, false] {
+        let mut leader = Leader::after_first_batch(CleanupPolicy::Delete, 6);
+        leader.local.seconds = DAY;
+        assert_eq!(leader.fetch(3, 0..6, &[batch_of(5..6, "b")]), 3);
+        assert!(leader.copy.needs_source_log());
+        leader.local.seconds += 1;
+        leader.copy.on_source_log(SourceLog { is_compacted, is_local: true });
+        let found = (leader.fetch(3, 0..6, &[batch_of(5..6, "b")]), leader.halt());
+        assert_eq!(found, if is_compacted { (3, Some((HaltKind::Compacted, 3))) } else { (6, None) });
+    }
+}
+
+#[test]
+fn compacted_copy_halts_when_its_source_stops_compacting() {
+    for (policy, halt) in [("compact,delete", None), ("delete", Some((HaltKind::CompactionEnded, 3)))] {
+        let mut leader = Leader::after_first_batch(CleanupPolicy::Compact, 3);
+        let settings = [("cleanup.policy".to_owned(), policy.to_owned())].into();
+        leader.local.mirror.tracking = Some(SourceTracking { prefix: None, settings }.into());
+        leader.fetch(3, 0..3, &[]);
+        assert_eq!(leader.halt(), halt);
+    }
+}
+
 #[test]
 fn batch_after_empty_responses_shows_that_there_was_no_gap() {
     let mut leader = Leader::after_first_batch(CleanupPolicy::Compact, 9);
+    leader.copy.on_source_log(SourceLog { is_compacted: true, is_local: true });
     for _ in 0..3 {
         leader.fetch(3, 0..9, &[]);
     }

@@ -17,7 +17,7 @@ use quire_base::budget::{Account, Budget};
 use quire_engine::Time;
 use quire_engine::controller::Request;
 use quire_engine::controller::mirrors::MirrorReport;
-use quire_engine::mirror::{CopyStep, CopyWrite};
+use quire_engine::mirror::{CopyStep, CopyWrite, SourceLog};
 use quire_engine::token_bucket::TokenBucket;
 use quire_protocol::batch::BatchHeader;
 use quire_protocol::sync::lock;
@@ -30,6 +30,7 @@ use tokio::task::{JoinError, JoinSet};
 use tokio::time::MissedTickBehavior;
 
 use super::Mirrors;
+use super::settings::describe_source_log;
 use super::source::{Source, SourceError, SourceMetadata};
 use crate::shutdown::Stopping;
 use links::{FinishedRound, Link, LinkId};
@@ -81,17 +82,23 @@ struct Copier {
     /// When the source's metadata last arrived, or failed to.
     metadata_at: Option<Time>,
     awaits_metadata: bool,
+    awaits_source_logs: bool,
     awaits_controller: bool,
 }
 
 /// The result of a task.
 enum Event {
     Metadata(Result<SourceMetadata, SourceError>),
+    /// By topic name, for the topics whose settings the source returned.
+    SourceLogs(BTreeMap<String, SourceLog>),
     Round(Box<FinishedRound>),
     LogEnd(TopicPartition, RunningStep, Result<(Offset, Option<BatchHeader>), RequestError>),
     Written(TopicPartition, RunningStep, Result<(), RequestError>),
     Trimmed(TopicPartition),
-    Reported { step: RunningStep, is_stored: bool },
+    Reported {
+        step: RunningStep,
+        is_stored: bool,
+    },
 }
 
 impl Copier {
@@ -111,6 +118,7 @@ impl Copier {
             memory,
             metadata_at: None,
             awaits_metadata: false,
+            awaits_source_logs: false,
             awaits_controller: false,
         }
     }
@@ -178,6 +186,7 @@ impl Copier {
         let interval = if has_trouble { METADATA_RETRY_INTERVAL } else { METADATA_INTERVAL };
         if !self.awaits_metadata && self.metadata_at.is_none_or(|at| now.time.since(at) >= interval) {
             self.request_metadata();
+            self.request_source_logs();
         }
         self.start_local_steps(now);
         self.start_all_rounds(now);
@@ -211,6 +220,26 @@ impl Copier {
             self.awaits_metadata = true;
             self.tasks.spawn(async move { Event::Metadata(source.metadata(Some(&names)).await) }.boxed());
         }
+    }
+
+    /// Reads the source's settings for the partitions that must judge a gap.
+    fn request_source_logs(&mut self) {
+        let needing =
+            self.partitions.values().filter(|it| it.local.is_copying() && it.copy.needs_source_log());
+        let names = Vec::from_iter(BTreeSet::from_iter(needing.map(|it| it.local.topic.name.to_string())));
+        let Some(source) = self.source.clone().filter(|_| !names.is_empty() && !self.awaits_source_logs)
+        else {
+            return;
+        };
+        self.awaits_source_logs = true;
+        let request = async move {
+            // After a failure the partitions still wait, and cause another request.
+            let described = source.topic_settings(&names).await.unwrap_or_default();
+            let logs =
+                described.into_iter().filter_map(|(name, it)| Some((name, describe_source_log(&it.ok()?))));
+            Event::SourceLogs(logs.collect())
+        };
+        self.tasks.spawn(request.boxed());
     }
 
     /// Partitions with a known leader continue, and report their own errors.
@@ -296,6 +325,14 @@ impl Copier {
                 match metadata {
                     Ok(metadata) => self.on_source_metadata(now, &metadata),
                     Err(error) => self.on_no_metadata(&error.to_string()),
+                }
+            }
+            Event::SourceLogs(logs) => {
+                self.awaits_source_logs = false;
+                for partition in self.partitions.values_mut() {
+                    if let Some(log) = logs.get(&*partition.local.topic.name) {
+                        partition.copy.on_source_log(*log);
+                    }
                 }
             }
             Event::Round(round) => self.on_round(now, *round),

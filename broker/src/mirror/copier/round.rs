@@ -10,7 +10,7 @@ use crate::mirror::source::{
     Connection, FetchLimits, OffsetSpec, ResponseError, Source, SourceError, SourcePartition, explain,
 };
 
-/// Tiered storage can abandon a read when the fetch's wait ends. Only an empty response after this wait suggests a gap.
+/// The wait of a stalled partition's fetches. It is long, because tiered storage can abandon a read when the wait ends.
 pub(super) const LONG_FETCH_WAIT: Duration = Duration::from_secs(5);
 
 /// A source broker. The cluster id is part of it, because another cluster can take over the address.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
-use kafka_protocol::messages::{MetadataRequest, MetadataResponse};
+use kafka_protocol::messages::{FetchRequest, ListOffsetsRequest, MetadataRequest, MetadataResponse};
 use quire_kafka::{BrokerAddress, ClientError, broker_addresses, printable};
 use quire_protocol::TopicId;
 
@@ -73,6 +73,17 @@ impl Source {
         };
         let response = self.try_brokers(|at| async move { self.call(&at, build).await }).await?;
         Ok(response.cluster_authorized_operations.try_into().ok())
+    }
+
+    /// Fails if the source is too old for the requests that copy records.
+    pub(crate) async fn check_versions(&self) -> Result<(), SourceError> {
+        let attempt = |at| async move {
+            let connection = self.connect(&at).await?;
+            let client = &connection.client;
+            let versions = client.version::<FetchRequest>().and(client.version::<ListOffsetsRequest>());
+            versions.map(drop).map_err(|error| connection.broker.failure(&error))
+        };
+        self.try_brokers(attempt).await
     }
 
     /// Describes these topics, or all that the user may describe. It never creates one.

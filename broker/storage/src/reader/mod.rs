@@ -121,6 +121,11 @@ impl LogReader {
         self.shared.size_bytes()
     }
 
+    /// Bytes of frames that stay when retention deletes the oldest segment.
+    pub fn bytes_after_first_segment(&self) -> u64 {
+        self.shared.segments().iter().skip(1).map(|segment| segment.position()).sum()
+    }
+
     /// Reads whole frames, starting with the one that holds `from`, or the next one if compaction removed it.
     /// Returns up to `max_bytes` but at least one frame, and only frames entirely below `below`. May stop
     /// early at the end of a segment. If no such frame exists yet, the slice is empty, and its next offset is

@@ -5,7 +5,7 @@ use std::ops::Range;
 use quire_client::Offset;
 use quire_client::mirror::{MirrorState, MirroredPartition, MirroredTopic};
 
-use super::{CopySummary, by_source, format_age, group_warnings};
+use super::{CopySummary, by_source, format_age, group_warnings, topic_warnings};
 use crate::output::{counted, thousands};
 
 /// Lists the consequences of a forced promotion.
@@ -43,6 +43,7 @@ pub fn list_risks(topics: &[MirroredTopic]) -> Vec<String> {
     }
     risks.push("a group's offset may be ahead of its output, if that is missing or aborted here; reset it to produce that again".into());
     risks.push("new records get the offsets of the missing ones".to_owned());
+    risks.extend(topic_warnings(topics));
     risks.extend(group_warnings(topics));
     risks
 }

@@ -170,9 +170,8 @@ pub fn source_text(topics: &[&MirroredTopic]) -> String {
 
 /// Lists halts, then errors, then warnings. Partitions with the same problem share a line.
 pub fn list_problems(topics: &[MirroredTopic]) -> Vec<String> {
-    let copying = || topics.iter().filter(|topic| topic.state != MirrorState::Writable);
     let mut places = BTreeMap::<_, Vec<_>>::new();
-    for topic in copying() {
+    for topic in topics.iter().filter(|topic| topic.state != MirrorState::Writable) {
         for partition in &topic.partitions {
             let problems = [
                 partition.halt.as_ref().map(|halt| &halt.message),
@@ -195,7 +194,15 @@ pub fn list_problems(topics: &[MirroredTopic]) -> Vec<String> {
         (rank, places[0], format!("{topic} partition {index}{more}: {text}"))
     });
     let lines = BTreeSet::from_iter(lines).into_iter().map(|(.., line)| line);
-    lines.chain(copying().filter_map(|it| Some(format!("{}: {}", it.name, it.warning.as_ref()?)))).collect()
+    lines.chain(topic_warnings(topics)).collect()
+}
+
+/// Lists the warnings about whole topics: those of each read-only mirror, and then the topics that have no mirror.
+fn topic_warnings(topics: &[MirroredTopic]) -> Vec<String> {
+    let copying = topics.iter().filter(|topic| topic.state != MirrorState::Writable);
+    let own = copying.filter_map(|it| Some(format!("{}: {}", it.name, it.warning.as_ref()?)));
+    let of_sources = BTreeSet::from_iter(topics.iter().flat_map(|topic| &topic.source_warnings));
+    own.chain(of_sources.into_iter().cloned()).collect()
 }
 
 /// Lists the warnings about groups, each once.

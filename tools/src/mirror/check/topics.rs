@@ -4,7 +4,7 @@ use quire_broker::checks::check_topic_name;
 use quire_broker::mirror_source::{
     ResponseError, Source, SourceMetadata, SourceTopic, copy_settings, explain,
 };
-use quire_protocol::{is_internal_topic, limits};
+use quire_protocol::{frame, is_internal_topic, limits};
 
 use super::CheckArgs;
 use super::findings::{Findings, Level, Subject};
@@ -61,8 +61,18 @@ pub(super) async fn check_settings(source: &Source, topics: &[String], findings:
                 continue;
             }
         };
-        for note in copy_settings(settings).notes {
+        let copied = copy_settings(settings);
+        for note in copied.notes {
             findings.add_for(topic, Level::Warning, Subject::Settings, note);
+        }
+        let deletes = copied.settings.get("cleanup.policy").is_some_and(|policy| policy.contains("delete"));
+        if deletes && copied.settings.get("retention.bytes").is_some_and(|limit| limit != "-1") {
+            let message = format!(
+                "retention.bytes holds fewer records than in Kafka, because each batch takes {} bytes more; \
+                 'quire mirror status' says if a copy needs a higher limit",
+                frame::HEADER_LEN
+            );
+            findings.add_for(topic, Level::Warning, Subject::Settings, message);
         }
         let bytes_max = settings.get("max.message.bytes").and_then(|value| value.parse().ok());
         if bytes_max > Some(limits::BATCH_BYTES_MAX) {

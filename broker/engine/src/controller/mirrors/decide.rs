@@ -7,7 +7,7 @@ use quire_protocol::{BrokerId, Offset, PartitionIndex, Timestamp, TopicId, is_in
 
 use super::{
     DISTANT_PRODUCER_IDS, MirrorChange, MirrorEvent, MirrorReport, MirrorRequest, MirrorState, StartMirror,
-    TopicMirror,
+    TopicMirror, tracking,
 };
 use crate::Random;
 use crate::controller::image::{Image, Topic};
@@ -23,10 +23,20 @@ pub(in crate::controller) fn decide(
     request: MirrorRequest,
 ) -> Result<Vec<Record>> {
     match request {
-        MirrorRequest::Start(request) => match image.topic_named(&request.topic.name) {
-            Some(topic) => resume(topic, &request),
-            None => create(image, now, random, request),
-        },
+        MirrorRequest::Start(request) => {
+            let mut records = match image.topic_named(&request.topic.name) {
+                Some(topic) => resume(topic, &request)?,
+                None => create(image, now, random, request.clone())?,
+            };
+            let after = image.with_records(&records);
+            let topic = after.topic_named(&request.topic.name).expect("the topic existed or was created");
+            records.extend(tracking::start(&after, topic, &request)?);
+            Ok(records)
+        }
+        MirrorRequest::FollowSettings { id, settings } => {
+            let (topic, mirror) = find_mirror(image, id)?;
+            tracking::follow(image, topic, mirror, settings)
+        }
         MirrorRequest::AddPartitions { id, partitions } => {
             let (topic, mirror) = find_mirror(image, id)?;
             if mirror.state != MirrorState::Copying || partitions as usize <= topic.partitions.len() {
@@ -98,7 +108,7 @@ pub(in crate::controller) fn check_alteration(
     } else if config.sync != Sync::Always {
         "it needs sync=always, because it may hold transactions"
     } else if config.cleanup.compacts() != topic.config.cleanup.compacts() {
-        "compaction cannot be turned on or off, because the copy would differ from the source"
+        "compaction cannot be turned on or off here, because the copy would differ from the source"
     } else {
         return Ok(());
     };
@@ -114,7 +124,7 @@ fn create(
     random: &mut dyn Random,
     request: StartMirror,
 ) -> Result<Vec<Record>> {
-    let StartMirror { mut topic, source, cluster_id, topic_id, accepts_gaps: _ } = request;
+    let StartMirror { mut topic, source, cluster_id, topic_id, .. } = request;
     if is_internal_topic(&topic.name) {
         return Err(refusal(&topic.name, "is internal, and each cluster keeps its own"));
     }

@@ -7,8 +7,10 @@
 //! A record holds a change and never a whole mirror, so its size does not depend on the halts and gaps that are stored.
 
 mod decide;
+mod tracking;
 mod wire;
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -20,6 +22,7 @@ use super::CreateTopic;
 use super::image::Topic;
 use crate::shared_map::SharedMap;
 pub(super) use decide::{check_alteration, decide, report};
+pub use tracking::SourceTracking;
 
 /// Producer ids continue at a random point of this range once a cluster has a mirror, because its source also counts from 0.
 /// The range ends where JavaScript's numbers are still exact.
@@ -45,6 +48,8 @@ pub struct TopicMirror {
     pub started_at: Timestamp,
     /// The partitions about which something is stored.
     pub partitions: SharedMap<PartitionIndex, Arc<PartitionMirror>>,
+    /// `None` if the mirror was started before every broker had feature level 4.
+    pub tracking: Option<Arc<SourceTracking>>,
 }
 
 /// The state of a mirrored topic. It only moves forwards.
@@ -115,6 +120,8 @@ pub enum HaltKind {
     OtherCluster = 6,
     /// A batch is damaged, too large, or in an old format.
     InvalidBatch = 7,
+    /// The source no longer compacts the topic, so it keeps records that the mirror removes.
+    CompactionEnded = 8,
 }
 
 /// A leader's report about a mirrored partition.
@@ -157,6 +164,13 @@ pub enum MirrorRequest {
         /// The partition count afterwards.
         partitions: u32,
     },
+    /// Applies the settings that the source has changed.
+    FollowSettings {
+        /// The local topic.
+        id: TopicId,
+        /// All settings of the source's topic that a mirror copies.
+        settings: BTreeMap<String, String>,
+    },
     /// Begins to promote topics with at most [`limits::TOPIC_PARTITIONS_MAX`] partitions in all.
     Promote {
         /// Each local topic, with the source's end of each partition. Only a forced promotion may lack ends.
@@ -169,7 +183,7 @@ pub enum MirrorRequest {
 /// A request to mirror one topic.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StartMirror {
-    /// The local topic. Only its name counts if the mirror exists.
+    /// The local topic, with the source's settings. A mirror that exists keeps its partitions and settings.
     pub topic: CreateTopic,
     /// The name of the source's section.
     pub source: Arc<str>,
@@ -179,6 +193,10 @@ pub struct StartMirror {
     pub topic_id: Option<TopicId>,
     /// Whether partitions continue after records that the source has removed.
     pub accepts_gaps: bool,
+    /// Whether the mirror gets a [`SourceTracking`], if every broker can read one.
+    pub is_tracked: bool,
+    /// The prefix by which the topic was selected.
+    pub prefix: Option<String>,
 }
 
 /// A committed change of one topic's mirror.
@@ -197,6 +215,8 @@ pub enum MirrorChange {
     },
     /// The promotion is complete.
     Writable,
+    /// The source's settings or the prefix have changed.
+    Tracked(Arc<SourceTracking>),
 }
 
 impl Topic {
@@ -248,6 +268,7 @@ impl TopicMirror {
                 (self.state, self.is_forced) = (MirrorState::Promoting, *is_forced)
             }
             MirrorChange::Writable => self.state = MirrorState::Writable,
+            MirrorChange::Tracked(tracking) => self.tracking = Some(tracking.clone()),
         }
     }
 
@@ -304,7 +325,7 @@ impl MirrorEvent {
 
 impl HaltKind {
     /// Every kind.
-    pub const ALL: [HaltKind; 7] = [
+    pub const ALL: [HaltKind; 8] = [
         HaltKind::Trimmed,
         HaltKind::Compacted,
         HaltKind::Diverged,
@@ -312,6 +333,7 @@ impl HaltKind {
         HaltKind::TopicDeleted,
         HaltKind::OtherCluster,
         HaltKind::InvalidBatch,
+        HaltKind::CompactionEnded,
     ];
 
     /// The name that clients receive.
@@ -324,6 +346,7 @@ impl HaltKind {
             HaltKind::TopicDeleted => "topic_deleted",
             HaltKind::OtherCluster => "other_cluster",
             HaltKind::InvalidBatch => "invalid_batch",
+            HaltKind::CompactionEnded => "compaction_ended",
         }
     }
 

@@ -8,7 +8,7 @@ use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, ProducerId, Timestamp,
 
 use super::{
     Gap, Halt, HaltKind, MirrorChange, MirrorEvent, MirrorReport, MirrorRequest, MirrorState,
-    PartitionMirror, StartMirror, TopicMirror,
+    PartitionMirror, SourceTracking, StartMirror, TopicMirror,
 };
 use crate::controller::CreateTopic;
 use crate::controller::records::{DecodeError, decode_topic_id};
@@ -30,6 +30,7 @@ impl TopicMirror {
             is_forced: self.is_forced,
             started_at: self.started_at.0,
             partitions: self.partitions.iter().map(|(index, it)| (index.0, it.to_stored())).collect(),
+            tracking: self.tracking.as_deref().map(SourceTracking::to_stored),
         }
     }
 
@@ -49,7 +50,18 @@ impl TopicMirror {
             is_forced: stored.is_forced,
             started_at: Timestamp(stored.started_at),
             partitions: stored.partitions.into_iter().map(partition).collect::<Result<_>>()?,
+            tracking: stored.tracking.map(SourceTracking::from_stored),
         })
+    }
+}
+
+impl SourceTracking {
+    fn to_stored(&self) -> stored::SourceTracking {
+        stored::SourceTracking { prefix: self.prefix.clone(), settings: self.settings.clone() }
+    }
+
+    fn from_stored(stored: stored::SourceTracking) -> Arc<SourceTracking> {
+        Arc::new(SourceTracking { prefix: stored.prefix, settings: stored.settings })
     }
 }
 
@@ -94,6 +106,7 @@ impl MirrorChange {
             }),
             MirrorChange::Promoting { is_forced } => Change::Promoting(is_forced),
             MirrorChange::Writable => Change::Writable(true),
+            MirrorChange::Tracked(tracking) => Change::Tracked(tracking.to_stored()),
         };
         stored::MirrorChanged { topic_id: id.0.to_vec(), change: Some(change) }
     }
@@ -109,6 +122,7 @@ impl MirrorChange {
             }
             Change::Promoting(is_forced) => MirrorChange::Promoting { is_forced },
             Change::Writable(_) => MirrorChange::Writable,
+            Change::Tracked(tracking) => MirrorChange::Tracked(SourceTracking::from_stored(tracking)),
         })
     }
 }
@@ -122,7 +136,12 @@ impl MirrorRequest {
                 cluster_id: start.cluster_id.to_string(),
                 topic_id: start.topic_id.map(|id| id.0.to_vec()),
                 accepts_gaps: start.accepts_gaps,
+                is_tracked: start.is_tracked,
+                prefix: start.prefix,
             }),
+            MirrorRequest::FollowSettings { id, settings } => {
+                SentBody::FollowSettings(sent::FollowMirrorSettings { topic_id: id.0.to_vec(), settings })
+            }
             MirrorRequest::AddPartitions { id, partitions } => {
                 SentBody::AddPartitions(sent::AddMirrorPartitions { topic_id: id.0.to_vec(), partitions })
             }
@@ -145,7 +164,12 @@ impl MirrorRequest {
                 cluster_id: start.cluster_id.into(),
                 topic_id: start.topic_id.as_deref().map(decode_topic_id).transpose()?,
                 accepts_gaps: start.accepts_gaps,
+                is_tracked: start.is_tracked,
+                prefix: start.prefix,
             }),
+            SentBody::FollowSettings(it) => {
+                MirrorRequest::FollowSettings { id: decode_topic_id(&it.topic_id)?, settings: it.settings }
+            }
             SentBody::AddPartitions(it) => {
                 MirrorRequest::AddPartitions { id: decode_topic_id(&it.topic_id)?, partitions: it.partitions }
             }

@@ -1,5 +1,7 @@
 //! The controller's rules for mirrors, and the check before a planned promotion.
 
+use std::collections::BTreeMap;
+
 use quire_engine::controller::Level;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::mirrors::{
@@ -16,9 +18,23 @@ const SOURCE_TOPIC: Option<TopicId> = Some(TopicId([7; 16]));
 
 fn start(change: impl FnOnce(&mut StartMirror)) -> Request {
     let (topic, source, cluster_id) = (small_topic("flights"), "kafka".into(), "k-1".into());
-    let mut request = StartMirror { topic, source, cluster_id, topic_id: SOURCE_TOPIC, accepts_gaps: false };
+    let mut request =
+        StartMirror { topic, source, cluster_id, topic_id: SOURCE_TOPIC, ..StartMirror::default() };
     change(&mut request);
     Request::Mirror(MirrorRequest::Start(request))
+}
+
+fn tracked_start(prefix: Option<&str>, source_settings: &str) -> Request {
+    start(|it| {
+        it.is_tracked = true;
+        it.prefix = prefix.map(str::to_owned);
+        it.topic.config = settings(source_settings);
+    })
+}
+
+fn settings(text: &str) -> BTreeMap<String, String> {
+    let pairs = text.split_whitespace().filter_map(|pair| pair.split_once('='));
+    pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
 fn halt(kind: HaltKind) -> MirrorEvent {
@@ -107,6 +123,50 @@ fn start_creates_the_topic_once_and_leaves_the_sources_producer_ids() {
         (start(|it| it.topic_id = Some(TopicId([8; 16]))), "created again"),
     ] {
         cluster.assert_refusal_says(request, text);
+    }
+}
+
+#[test]
+fn mirror_applies_the_sources_changes_and_keeps_an_operators_own_value() {
+    let mut cluster = Cluster::with_mirror(1);
+    let id = cluster.mirrored().id;
+    let follow = |text| Request::Mirror(MirrorRequest::FollowSettings { id, settings: settings(text) });
+    let current = |cluster: &Cluster| {
+        let entries = BTreeMap::from_iter(cluster.mirrored().config.entries());
+        ["cleanup.policy", "retention.ms", "retention.bytes"].map(|name| entries[name].clone()).join(" ")
+    };
+    assert!(!cluster.forward(&follow("retention.ms=-1")), "a mirror without stored settings follows nothing");
+    cluster.forward(&tracked_start(None, "cleanup.policy=delete retention.ms=604800000 retention.bytes=-1"));
+    assert_eq!(cluster.image().level(), Level(4));
+    cluster.set_topic_config("retention.bytes", "9000");
+    for (source, expected) in [
+        ("cleanup.policy=delete retention.ms=-1 retention.bytes=-1", "delete -1 9000"),
+        ("cleanup.policy=delete retention.ms=5000 retention.bytes=7000", "delete 5000 7000"),
+        ("cleanup.policy=compact retention.ms=5000 retention.bytes=7000", "compact 5000 7000"),
+        ("cleanup.policy=delete retention.ms=6000 retention.bytes=7000", "compact 6000 7000"),
+    ] {
+        assert!(cluster.forward(&follow(source)));
+        assert_eq!(current(&cluster), expected);
+        assert!(!cluster.forward(&follow(source)));
+    }
+    cluster.forward(&cluster.promotion(&[], true));
+    assert!(!cluster.forward(&follow("retention.ms=1000")));
+}
+
+#[test]
+fn start_stores_its_widest_prefix_once_every_broker_can_read_it() {
+    let prefix = |cluster: &Cluster| cluster.mirrored().mirror.as_ref()?.tracking.as_ref()?.prefix.clone();
+    let mut cluster = Cluster::empty(1);
+    let registration = RegisterBroker { level: Level(3), ..cluster.registration(0) };
+    cluster.request(Request::RegisterBroker(registration));
+    cluster.unfence(0);
+    cluster.forward(&tracked_start(Some("f"), ""));
+    assert_eq!((cluster.image().level(), prefix(&cluster)), (Level(3), None));
+
+    let mut cluster = Cluster::with_mirror(1);
+    for (given, stored) in [(Some("fl"), "fl"), (None, "fl"), (Some(""), ""), (Some("f"), "")] {
+        cluster.forward(&tracked_start(given, ""));
+        assert_eq!(prefix(&cluster).as_deref(), Some(stored));
     }
 }
 
@@ -220,11 +280,11 @@ fn planned_promotion_needs_a_complete_copy_of_a_quiet_source() {
             cluster_id: "k-1".into(),
             topic_id: SOURCE_TOPIC,
             logs: log(2, 9, 9),
-            consuming_group: None,
+            ..TopicSurvey::default()
         };
         let progress = CopyProgress { copied_to: Offset(9), is_verified: true, ..CopyProgress::default() };
         let mut surveys = [survey.clone(), survey];
-        let mut copy = LocalCopy { progress, log_start: Offset(2), open_transactions: 0 };
+        let mut copy = LocalCopy { progress, log_start: Offset(2), ..LocalCopy::default() };
         fault(&mut surveys, &mut copy);
         match check_promotion(cluster.mirrored(), &surveys[0], &surveys[1], &[Ok(copy)]) {
             Ok(ends) => format!("ready at {}", ends[0].1),
@@ -242,6 +302,20 @@ fn planned_promotion_needs_a_complete_copy_of_a_quiet_source() {
         (
             |[_, later], _| later.topic_id = Some(TopicId([8; 16])),
             "refuse: flights: the source's topic was deleted",
+        ),
+        (
+            |[_, later], _| later.is_missing = true,
+            "refuse: flights: the source's topic was deleted. Delete it here too, or keep this copy with 'quire mirror promote flights",
+        ),
+        (
+            |[_, later], _| later.settings = settings("retention.ms=-1"),
+            "refuse: flights: retention.ms is -1 at the source",
+        ),
+        (|[_, later], _| later.settings = settings("retention.ms=1000"), "ready at 9"),
+        (|[_, later], _| later.settings = settings("delete.retention.ms=99999999999"), "ready at 9"),
+        (
+            |[_, later], _| later.settings = settings("cleanup.policy=compact"),
+            "refuse: flights: cleanup.policy is compact at",
         ),
         (|[earlier, _], _| earlier.logs = log(2, 8, 8), "refuse: flights-0 is still being written"),
         (|[earlier, _], _| earlier.logs = log(2, 4, 5), "refuse: flights-0 is still being written"),
@@ -263,6 +337,22 @@ fn planned_promotion_needs_a_complete_copy_of_a_quiet_source() {
     for (fault, expected) in cases {
         let decision = check(&cluster, *fault);
         assert!(decision.starts_with(expected), "{decision}; expected {expected}");
+    }
+    cluster.set_topic_config("retention.bytes", "4000");
+    let oversized: Fault = |_, copy| (copy.size_bytes, copy.bytes_after_first_segment) = (5000, 4000);
+    assert!(check(&cluster, oversized).ends_with("quire topic alter flights --config retention.bytes=5000"));
+    assert_eq!(
+        check(&cluster, |_, copy| (copy.size_bytes, copy.bytes_after_first_segment) = (5000, 3999)),
+        "ready at 9"
+    );
+    cluster.set_topic_config("retention.bytes", "5000");
+    assert_eq!(check(&cluster, oversized), "ready at 9");
+    cluster.forward(&tracked_start(None, "retention.ms=604800000"));
+    for changed in [
+        check(&cluster, |[_, later], _| later.settings = settings("retention.ms=-1")),
+        check(&cluster, |[_, later], _| later.settings = settings("retention.ms=1000")),
+    ] {
+        assert!(changed.starts_with("wait: flights: the source has changed retention.ms"), "{changed}");
     }
     cluster.set_topic_config("key.index.enable", "true");
     assert!(

@@ -44,7 +44,11 @@ pub(super) async fn describe(
             sent::CopiedGroupOffsets { age_ms: it.age.map(millis), error: it.error, warnings: it.warnings },
         )
     });
+    let source_warnings = page.source_warnings.into_iter();
     Ok(sent::DescribeMirrorsResponse {
+        source_warnings: source_warnings
+            .map(|(source, sentences)| (source.to_string(), sent::SourceWarnings { sentences }))
+            .collect(),
         topics: page.topics.into_iter().map(encode_topic).collect(),
         next_partition: page.next.as_ref().map_or(0, |(_, index)| index.0),
         next_topic: page.next.map(|(name, _)| name.to_string()),

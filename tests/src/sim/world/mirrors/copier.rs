@@ -9,7 +9,8 @@ use quire_engine::controller::image::Topic;
 use quire_engine::controller::mirrors::{MirrorEvent, MirrorReport, MirrorState};
 use quire_engine::mirror::promotion::LocalCopy;
 use quire_engine::mirror::{
-    CopyContext, CopyStep, CopyWrite, PartitionCopy, SourceAnswer, WriteContent, next_promotion_step,
+    CopyContext, CopyStep, CopyWrite, PartitionCopy, SourceAnswer, SourceLog, WriteContent,
+    next_promotion_step,
 };
 use quire_protocol::batch::BatchHeader;
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Timestamp, frame};
@@ -129,12 +130,17 @@ impl Copier {
             progress,
             log_start: reader.log_start(),
             open_transactions: reader.open_transactions().len() as u32,
+            ..LocalCopy::default()
         }
     }
 
     fn continue_step(&mut self, context: &CopyContext<'_>, step: RunningStep) -> Option<RunningStep> {
         match step {
             RunningStep::Query { asked_at, due, answer } if due <= context.now => {
+                self.machine.on_source_log(SourceLog {
+                    is_compacted: context.config.cleanup.compacts(),
+                    is_local: true,
+                });
                 self.machine.on_answer(context, asked_at, answer).map(|write| self.write(write))
             }
             RunningStep::Write { expected_end, mut reply } => {

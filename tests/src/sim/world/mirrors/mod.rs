@@ -168,6 +168,7 @@ impl Mirror {
             cluster_id: SOURCE.into(),
             topic_id: None,
             accepts_gaps: true,
+            ..StartMirror::default()
         })
     }
 

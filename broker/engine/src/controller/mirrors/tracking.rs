@@ -1,0 +1,73 @@
+//! Follows the settings of a mirror's source.
+//!
+//! A mirror stores the source's last settings, and applies only their changes. So an operator's own value stays until the source
+//! changes that setting.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quire_protocol::topic_config::{KEY_INDEX, inert};
+
+use super::{MirrorChange, MirrorState, StartMirror, TopicMirror};
+use crate::controller::image::{Image, Topic};
+use crate::controller::refusal::Result;
+use crate::controller::settings::SettingsBuilder;
+use crate::controller::{Feature, Record, features, topics};
+use crate::mirror::settings::{CLEANUP_POLICY, compacts};
+
+/// The facts by which a mirror notices changes at its source.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct SourceTracking {
+    /// The shortest prefix by which a start selected the topic. It is empty for all topics.
+    pub prefix: Option<String>,
+    /// The source's settings when they were last read, as a mirror copies them.
+    pub settings: BTreeMap<String, String>,
+}
+
+/// Returns the records that store a start's prefix, and the source's settings if the mirror has none yet.
+pub(super) fn start(image: &Image, topic: &Topic, request: &StartMirror) -> Result<Vec<Record>> {
+    if !request.is_tracked || !image.supports(Feature::MirrorTracking) {
+        return Ok(Vec::new());
+    }
+    let stored = topic.mirror.as_ref().and_then(|mirror| mirror.tracking.as_deref());
+    let prefixes = stored.iter().flat_map(|it| &it.prefix).chain(&request.prefix);
+    let tracking = SourceTracking {
+        prefix: prefixes.min_by_key(|prefix| prefix.len()).cloned(),
+        settings: stored.map_or(&request.topic.config, |it| &it.settings).clone(),
+    };
+    if stored == Some(&tracking) {
+        return Ok(Vec::new());
+    }
+    let mut records = features::raise_level(image, Feature::MirrorTracking.level())?;
+    records.push(Record::MirrorChanged { id: topic.id, change: MirrorChange::Tracked(Arc::new(tracking)) });
+    Ok(records)
+}
+
+/// Returns the records that apply the source's changes, and store its settings.
+pub(super) fn follow(
+    image: &Image,
+    topic: &Topic,
+    mirror: &TopicMirror,
+    settings: BTreeMap<String, String>,
+) -> Result<Vec<Record>> {
+    let stored = mirror.tracking.as_deref().filter(|_| mirror.state == MirrorState::Copying);
+    let Some(stored) = stored.filter(|stored| stored.settings != settings) else { return Ok(Vec::new()) };
+    let mut changed = settings.clone();
+    // Each cluster decides whether it pays for a key index.
+    changed.retain(|name, value| stored.settings.get(name) != Some(value) && name != KEY_INDEX);
+    if topic.config.cleanup.compacts() && !compacts(&settings) {
+        // The mirror may have removed records that the source now keeps. Its leaders see the stored policy, and halt.
+        changed.remove(CLEANUP_POLICY);
+    }
+    // A setting without effect is copied only while it differs from its default.
+    let reset =
+        stored.settings.keys().filter(|name| !settings.contains_key(*name) && inert::find(name).is_some());
+    let mut builder = SettingsBuilder::of(topic);
+    builder.unset(image, topic, &Vec::from_iter(reset.cloned()))?;
+    builder.set(changed)?;
+    let (config, notes) = builder.finish()?;
+    let mut records = topics::change_settings(image, topic, config, notes)?;
+    let tracking = Arc::new(SourceTracking { prefix: stored.prefix.clone(), settings });
+    records.push(Record::MirrorChanged { id: topic.id, change: MirrorChange::Tracked(tracking) });
+    Ok(records)
+}
