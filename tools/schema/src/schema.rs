@@ -169,8 +169,9 @@ impl Schema {
     /// Decodes a key or value that names this schema.
     pub fn decode_framed(&self, framed: &Framed<'_>) -> Result<Decoded, DataError> {
         match &self.0 {
+            Codec::Avro(avro) => Ok(Decoded { json: avro.decode_framed(framed.body)?, message: None }),
             Codec::Protobuf(protobuf) => protobuf.decode_framed(framed),
-            _ => self.decode(framed.body),
+            Codec::Json(_) => self.decode(framed.body),
         }
     }
 
@@ -193,6 +194,14 @@ impl Schema {
             Codec::Avro(avro) => avro.encode(json),
             Codec::Protobuf(protobuf) => protobuf.encode(json),
             Codec::Json(schema) => schema.encode(json),
+        }
+    }
+
+    /// Like [`Schema::encode`], for a payload whose schema id goes before it or into a header.
+    pub fn encode_framed(&self, json: &str) -> Result<Vec<u8>, DataError> {
+        match &self.0 {
+            Codec::Avro(avro) => avro.encode_framed(json),
+            _ => self.encode(json),
         }
     }
 

@@ -23,6 +23,7 @@ HERE = Path(__file__).parent
 SECONDS_MAX = 60
 AT = datetime(1969, 7, 20, 20, 17, 40, 123456, UTC)
 BASE = {"id": 2**53 + 1, "address": {"city": "Zürich"}}
+MONEY = '{"type": "bytes", "logicalType": "decimal", "precision": 20, "scale": 2}'
 AVRO_ORDER = BASE | {
     "total": Decimal("-12345678901234567890.10"),
     "at": AT,
@@ -70,6 +71,7 @@ def samples(registry: Any) -> dict[str, Sample]:
     return {
         "avro": avro(order_schema(registry, "AVRO", "avsc", "shop.Address"), AVRO_ORDER | {"replaces": AVRO_ORDER}),
         "avro-bytes": avro('"bytes"', b"\xff" * 6),  # the deserializer refuses fewer, even with the id in a header
+        "avro-decimal": avro(MONEY, (500_000_000_000_050).to_bytes(7)),  # the serializer takes a whole decimal only as bytes
         "protobuf": protobuf(order),
         "protobuf-nested": protobuf(messages.Refund.Line(amount=-1)),
         "json": Sample(JSONSerializer(json_schema, registry), JSONDeserializer(json_schema, schema_registry_client=registry), BASE),

@@ -35,6 +35,7 @@ PROTOBUF_ORDER = BASE | {
 SAMPLES = {
     "avro": AVRO_ORDER | {"replaces": AVRO_ORDER},
     "avro-bytes": "////////",
+    "avro-decimal": "5000000000000.50",
     "protobuf": PROTOBUF_ORDER,
     "protobuf-nested": {"amount": -1},
     "json": BASE,

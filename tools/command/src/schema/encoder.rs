@@ -56,7 +56,9 @@ impl Encoder {
     }
 
     fn encode_json(&self, json: &str) -> Result<Bytes, DataError> {
+        let has_id = !self.prefix.is_empty() || self.header.is_some();
         Ok(self.with_prefix(&match &self.codec {
+            Codec::Schema(schema) if has_id => schema.encode_framed(json)?,
             Codec::Schema(schema) => schema.encode(json)?,
             Codec::Primitive(primitive) => primitive.encode(json)?,
         }))

@@ -1,6 +1,6 @@
 //! Prints Avro bytes as JSON in one pass. Every value adds to the output, whose limits therefore bound time and recursion too.
 
-use super::scalar::{Notation, read_index, read_string};
+use super::scalar::{Notation, put_bytes, read_index, read_string};
 use super::{Avro, Scalar, Type};
 use crate::DataError;
 use crate::json::Json;
@@ -23,6 +23,19 @@ impl Avro {
                 payload.len()
             ))),
         }
+    }
+
+    /// Decodes a payload that goes with a schema id.
+    pub fn decode_framed(&self, payload: &[u8]) -> Result<String, DataError> {
+        if !self.is_logical_bytes() {
+            return self.decode(payload);
+        }
+        if payload.is_empty() {
+            return Err(DataError::new("a decimal has at least one byte"));
+        }
+        let mut with_length = Vec::new();
+        put_bytes(&mut with_length, payload, None)?;
+        self.decode(&with_length)
     }
 }
 

@@ -1,12 +1,12 @@
 //! Encodes JSON as Avro.
 
-use super::scalar::{Notation, put_bytes};
+use super::scalar::{Notation, put_bytes, read_bytes};
 use super::{Avro, Record, Type};
 use crate::DataError;
 use crate::error::listed;
 use crate::json::{Json, Member};
 use crate::limits::{DEPTH_MAX, output_bytes_max};
-use crate::wire::put_zigzag;
+use crate::wire::{Reader, put_zigzag};
 
 impl Avro {
     pub fn encode(&self, text: &str) -> Result<Vec<u8>, DataError> {
@@ -19,6 +19,15 @@ impl Avro {
             Encoder { avro: self, out: Vec::new(), notation: Notation::Input, values: 0, bytes_max };
         encoder.value(&self.root, &json, 0)?;
         Ok(encoder.out)
+    }
+
+    /// Encodes a payload that goes with a schema id.
+    pub fn encode_framed(&self, text: &str) -> Result<Vec<u8>, DataError> {
+        let payload = self.encode(text)?;
+        if !self.is_logical_bytes() {
+            return Ok(payload);
+        }
+        read_bytes(&mut Reader(&payload), None).map(<[u8]>::to_vec)
     }
 }
 

@@ -85,6 +85,11 @@ impl Avro {
         self.root == Type::Scalar(Scalar::Bytes { size: None })
     }
 
+    /// They do so whatever its logical type. Avro's own libraries write the length, so this applies only together with an id.
+    fn is_logical_bytes(&self) -> bool {
+        matches!(self.root, Type::Scalar(Scalar::Decimal { size: None, .. } | Scalar::BigDecimal))
+    }
+
     fn resolve<'a>(&'a self, schema: &'a Type) -> &'a Type {
         if let Type::Named(index) = schema { self.resolve(&self.named[*index].definition) } else { schema }
     }

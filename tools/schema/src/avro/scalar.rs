@@ -187,7 +187,7 @@ pub(super) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8], size: Option<usize>) ->
     Ok(())
 }
 
-fn read_bytes<'a>(reader: &mut Reader<'a>, size: Option<usize>) -> Result<&'a [u8], DataError> {
+pub(super) fn read_bytes<'a>(reader: &mut Reader<'a>, size: Option<usize>) -> Result<&'a [u8], DataError> {
     let length = match size {
         Some(size) => size as u64,
         None => reader.zigzag()?.try_into().map_err(|_| DataError::new("the length is negative"))?,

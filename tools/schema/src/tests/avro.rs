@@ -1,7 +1,7 @@
 //! Avro. Schemas are written with single quotes.
 
 use super::{assert_both_ways, assert_fails, fuzz, fuzz_values, reference, reprinted};
-use crate::{Format, Schema, SchemaError};
+use crate::{Format, Schema, SchemaError, SchemaId};
 
 const MONEY: &str = "{'type':'bytes','logicalType':'decimal','precision':30,'scale':2}";
 const LIST: &str = "{'type':'record','name':'L','fields':[{'name':'next','type':['null','L']}]}";
@@ -49,6 +49,32 @@ fn numbers_are_exact() {
     }
     assert_fails(avro("'int'").encode("2147483648"), "expected a 32-bit integer, found 2147483648");
     assert_fails(avro("'float'").encode("1e39"), "32-bit floating-point");
+}
+
+#[test]
+fn a_whole_value_of_the_type_bytes_has_no_length_after_an_id() {
+    let fixed = "{'type':'fixed','name':'F','size':3,'logicalType':'decimal','precision':6,'scale':2}";
+    let cases: [(Schema, &str, &[u8]); 7] = [
+        (avro(MONEY), "\"5.50\"", b"\x02\x26"),
+        (avro(MONEY), "\"-0.01\"", b"\xff"),
+        (avro(MONEY), "\"655.36\"", b"\x01\0\0"),
+        (logical("bytes", "big-decimal"), "\"5E+2\"", b"\x02\x05\x03"),
+        (logical("bytes", "unknown"), "\"/wA=\"", b"\xff\0"),
+        (avro(fixed), "\"5.50\"", b"\0\x02\x26"),
+        (avro(&format!("['null',{MONEY}]")), "\"5.50\"", b"\x02\x04\x02\x26"),
+    ];
+    for (schema, json, payload) in cases {
+        assert_eq!(schema.encode_framed(json).as_deref(), Ok(payload), "{json}");
+        let id = schema.prefix(SchemaId::Id(1));
+        let prefixed = [&id[..], payload].concat();
+        for decoded in [schema.decode_local(&prefixed, None), schema.decode_local(payload, Some(&id))] {
+            assert_eq!(decoded.expect(json).json, json);
+        }
+    }
+    let money = avro(MONEY);
+    // With a large id, these eight bytes could also be a payload without an id.
+    assert_eq!(money.decode_local(b"\0\0\x01\x86\xa1\x01\0\0", None).expect("framed").json, "\"655.36\"");
+    assert_fails(money.decode_local(b"", Some(b"\0\0\0\0\x01")), "at least one byte");
 }
 
 #[test]
