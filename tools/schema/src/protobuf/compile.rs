@@ -12,10 +12,12 @@ use prost_reflect::prost_types::{
 use prost_reflect::{DescriptorPool, FileDescriptor};
 use protox::file::{File, FileResolver, GoogleFileResolver};
 
-use super::{Origin, Protobuf, builtin};
+use super::{MessageOrder, Origin, Protobuf, builtin};
 use crate::files::Files;
 use crate::limits::DEPTH_MAX;
 use crate::{Reference, SchemaError};
+
+const ROOT_NAME: &str = "<schema>";
 
 /// The result of looking for an import.
 type Lookup = Option<Result<FileDescriptorProto, SchemaError>>;
@@ -23,14 +25,24 @@ type Lookup = Option<Result<FileDescriptorProto, SchemaError>>;
 impl Protobuf {
     pub fn parse(text: &str, references: &[&Reference]) -> Result<Self, SchemaError> {
         let find = |name: &str| {
-            Some(from_registry(name, &references.iter().find(|reference| reference.name == name)?.text))
+            let text = &references.iter().find(|reference| reference.name == name)?.text;
+            Some(from_base64(name, text).map_or_else(|| from_source(name, text), Ok))
         };
-        Self::new(&Compiler::new(&find).add(from_registry("<schema>", text)?)?, Origin::Registry)
+        let (root, order) = match from_base64(ROOT_NAME, text) {
+            Some(root) => (root, MessageOrder::default()),
+            None => {
+                let root = from_source(ROOT_NAME, text)?;
+                let order = MessageOrder::of_text(&root);
+                (root, order)
+            }
+        };
+        Self::new(&Compiler::new(&find).add(root)?, Origin::Registry, order)
     }
 
     pub fn load(text: &str, files: &Files) -> Result<Self, SchemaError> {
         let root = from_source(&files.root.file_name().unwrap_or_default().to_string_lossy(), text)?;
-        Self::new(&Compiler::new(&|name| from_disk(name, files)).add(root)?, Origin::File)
+        let order = MessageOrder::of_text(&root);
+        Self::new(&Compiler::new(&|name| from_disk(name, files)).add(root)?, Origin::File, order)
     }
 
     /// The last file with messages is the main one, because protoc writes a file after its imports.
@@ -44,10 +56,8 @@ impl Protobuf {
             compiler.import(file.name())?;
         }
         let main = compiler.pool.files().filter(|file| file.messages().len() > 0).last();
-        Self::new(
-            &main.ok_or_else(|| SchemaError::new("the descriptor set defines no message"))?,
-            Origin::File,
-        )
+        let main = main.ok_or_else(|| SchemaError::new("the descriptor set defines no message"))?;
+        Self::new(&main, Origin::File, MessageOrder::of_text(main.file_descriptor_proto()))
     }
 }
 
@@ -124,15 +134,10 @@ impl<'a> Compiler<'a> {
 }
 
 /// Some serializers register a descriptor in base64 instead of text.
-fn from_registry(name: &str, text: &str) -> Result<FileDescriptorProto, SchemaError> {
-    match BASE64_STANDARD
-        .decode(text.trim())
-        .ok()
-        .and_then(|bytes| FileDescriptorProto::decode(&bytes[..]).ok())
-    {
-        Some(file) => Ok(FileDescriptorProto { name: Some(name.to_owned()), ..file }),
-        None => from_source(name, text),
-    }
+fn from_base64(name: &str, text: &str) -> Option<FileDescriptorProto> {
+    let bytes = BASE64_STANDARD.decode(text.trim()).ok()?;
+    let file = FileDescriptorProto::decode(&bytes[..]).ok()?;
+    Some(FileDescriptorProto { name: Some(name.to_owned()), ..file })
 }
 
 fn from_disk(name: &str, files: &Files) -> Lookup {

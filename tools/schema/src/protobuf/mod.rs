@@ -5,7 +5,10 @@ mod compile;
 mod decode;
 mod encode;
 mod field;
+mod indexes;
 mod well_known;
+
+use std::sync::Arc;
 
 use prost_reflect::{FileDescriptor, Kind, MessageDescriptor};
 
@@ -13,6 +16,7 @@ use crate::error::listed;
 use crate::row::Column;
 use crate::{DataError, Decoded, Framed, SchemaError};
 pub(crate) use compile::descriptor_set;
+use indexes::MessageOrder;
 
 /// The JSON member with the fields that the schema lacks, in base64.
 const UNKNOWN_FIELDS: &str = "@unknown";
@@ -21,6 +25,7 @@ const UNKNOWN_FIELDS: &str = "@unknown";
 pub(crate) struct Protobuf {
     message: MessageDescriptor,
     origin: Origin,
+    order: Arc<MessageOrder>,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -33,10 +38,10 @@ enum Origin {
 }
 
 impl Protobuf {
-    fn new(file: &FileDescriptor, origin: Origin) -> Result<Self, SchemaError> {
+    fn new(file: &FileDescriptor, origin: Origin, order: MessageOrder) -> Result<Self, SchemaError> {
         let message =
             file.messages().next().ok_or_else(|| SchemaError::new("the schema defines no message"))?;
-        Ok(Self { message, origin })
+        Ok(Self { message, origin, order: order.into() })
     }
 
     pub fn name(&self) -> &str {
@@ -47,8 +52,10 @@ impl Protobuf {
         let name = name.trim_start_matches('.');
         let is_imported = |message: &MessageDescriptor| message.parent_file() != self.message.parent_file();
         let mut all: Vec<_> = self.message.parent_pool().all_messages().collect();
+        let has_indexes =
+            |message: &MessageDescriptor| !is_imported(message) && self.order.indexes(message).is_some();
         all.retain(|message| {
-            !message.is_map_entry() && (self.origin != Origin::Registry || !is_imported(message))
+            !message.is_map_entry() && (self.origin != Origin::Registry || has_indexes(message))
         });
         all.sort_by_key(is_imported);
         let suffix = format!(".{name}");
@@ -58,7 +65,7 @@ impl Protobuf {
         };
         let origin = if self.origin == Origin::Registry { Origin::Registry } else { Origin::FileWithMessage };
         match found[..] {
-            [message] => Ok(Self { message: message.clone(), origin }),
+            [message] => Ok(Self { message: message.clone(), origin, order: Arc::clone(&self.order) }),
             [] => {
                 let names = listed(all.iter().map(MessageDescriptor::full_name));
                 Err(SchemaError(format!("the schema has no message {name}; it has {names}")))
@@ -70,9 +77,9 @@ impl Protobuf {
         }
     }
 
-    /// A descriptor's path alternates between a field of `descriptor.proto` and an index.
+    /// Empty for a local file's group, which is never written with an id.
     pub fn indexes(&self) -> Vec<usize> {
-        self.message.path().iter().skip(1).step_by(2).map(|index| *index as usize).collect()
+        self.order.indexes(&self.message).unwrap_or_default()
     }
 
     pub fn decode(&self, payload: &[u8]) -> Result<Decoded, DataError> {
@@ -84,8 +91,7 @@ impl Protobuf {
         if self.origin == Origin::FileWithMessage {
             return self.decode(payload);
         }
-        let missing = || DataError::new(format!("the schema has no message at the indexes {indexes:?}"));
-        decode::decode(&self.message_at(&indexes).ok_or_else(missing)?, payload)
+        decode::decode(&self.message_at(&indexes)?, payload)
     }
 
     pub fn encode(&self, text: &str) -> Result<Vec<u8>, DataError> {
@@ -103,17 +109,23 @@ impl Protobuf {
         Some(Column { takes_text: is_text && !field.is_repeated(), takes_null: !field.is_required() })
     }
 
-    /// A descriptor counts each map as a nested message. An index that names a map comes from a writer that counts in the text.
-    fn message_at(&self, indexes: &[usize]) -> Option<MessageDescriptor> {
-        let (first, nested) = indexes.split_first()?;
-        let outermost = self.message.parent_file().messages().nth(*first)?;
-        let is_declared = |message: &MessageDescriptor| !message.is_map_entry();
-        nested.iter().try_fold(outermost, |parent, &index| {
-            parent
-                .child_messages()
-                .nth(index)
-                .filter(is_declared)
-                .or_else(|| parent.child_messages().filter(is_declared).nth(index))
-        })
+    /// A registry's text shows how its writers count. A local file does not, so it must not leave a choice.
+    fn message_at(&self, indexes: &[usize]) -> Result<MessageDescriptor, DataError> {
+        let file = self.message.parent_file();
+        let in_text = self.order.message_at(&file, indexes);
+        let in_descriptor = MessageOrder::default().message_at(&file, indexes);
+        match (in_text, in_descriptor) {
+            (Some(one), Some(other)) if one != other && self.origin != Origin::Registry => {
+                Err(DataError::new(format!(
+                    "the indexes {indexes:?} name {}, or {} if the writer counts maps: use its registry, or select the message",
+                    one.full_name(),
+                    other.full_name()
+                )))
+            }
+            (Some(message), _) | (None, Some(message)) => Ok(message),
+            (None, None) => {
+                Err(DataError::new(format!("the schema has no message at the indexes {indexes:?}")))
+            }
+        }
     }
 }

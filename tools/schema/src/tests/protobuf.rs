@@ -105,7 +105,7 @@ fn errors_name_the_field() {
 #[test]
 fn message_indexes_select_the_message() {
     let order = proto(ORDER);
-    for (name, indexes) in [("Order", &[0][..]), ("Refund", &[2, 2]), ("Order.Item", &[4, 0, 2])] {
+    for (name, indexes) in [("Order", &[0][..]), ("Refund", &[2, 2]), ("Order.Item", &[4, 0, 0])] {
         let prefix = order.with_message(name).expect(name).prefix(SchemaId::Id(7));
         assert_eq!(prefix, [&[0, 0, 0, 0, 7], indexes].concat());
         for framed in [Framed::parse(&prefix, None), Framed::parse(b"", Some(&prefix))] {
@@ -119,6 +119,47 @@ fn message_indexes_select_the_message() {
         "indexes after the schema id are not valid",
     );
     assert_fails(order.with_message("fund"), "no message fund; it has shop.Order");
+}
+
+#[test]
+fn message_indexes_count_the_messages_of_the_registered_text() {
+    let event = |first: &str| {
+        format!("package p; message Event {{ {first} message Charge {{}} message Refund {{}} }}")
+    };
+    let map = event("map<string, string> tags = 1;");
+    let group = event("optional group Tags = 1 {}");
+    // Confluent's registry prints a descriptor like this.
+    let entry = event(
+        "repeated TagsEntry tags = 1;
+        message TagsEntry { option map_entry = true; optional string key = 1; optional string value = 2; }",
+    );
+    let descriptor = protox::file::File::from_source("event.proto", &map).expect("valid");
+    let descriptor = BASE64_STANDARD.encode(descriptor.file_descriptor_proto().encode_to_vec());
+    let framed = |index: u8| [0, 0, 0, 0, 7, 4, 0, 2 * index];
+    let read = |schema: &Schema, index| {
+        schema.decode_local(&framed(index), None).map(|decoded| decoded.message.unwrap_or_default())
+    };
+    for (text, first) in [(&map, 0), (&group, 0), (&entry, 1), (&descriptor, 1)] {
+        let schema = proto(text);
+        for (name, index) in [("p.Event.Charge", first), ("p.Event.Refund", first + 1)] {
+            assert_eq!(
+                schema.with_message(name).expect(name).prefix(SchemaId::Id(7)),
+                framed(index),
+                "{text}"
+            );
+            assert_eq!(read(&schema, index).as_deref(), Ok(name), "{text}");
+        }
+    }
+    assert_eq!(read(&proto(&map), 2).as_deref(), Ok("p.Event.Refund"), "only a descriptor has this index");
+    assert_fails(proto(&group).with_message("Tags"), "no message Tags");
+
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let path = folder.path().join("event.proto");
+    std::fs::write(&path, &map).expect("it can be written");
+    let local = Schema::load(&path, &[]).expect("valid");
+    assert_eq!(read(&local, 0).as_deref(), Ok("p.Event.Charge"));
+    assert_fails(read(&local, 1), "name p.Event.Refund, or p.Event.Charge if the writer counts maps");
+    assert_eq!(read(&local.with_message("Refund").expect("it exists"), 1).as_deref(), Ok("p.Event.Refund"));
 }
 
 #[test]
