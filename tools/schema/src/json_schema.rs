@@ -17,6 +17,7 @@ use crate::error::excerpt;
 use crate::files::Files;
 use crate::limits::DEPTH_MAX;
 use crate::row::Column;
+use crate::spreadsheet::Numbers;
 use crate::wire::utf8;
 use crate::{DataError, Reference, SchemaError, json};
 
@@ -92,6 +93,11 @@ impl JsonSchema {
             (kinds.len() + values.len() > 0).then(|| Column {
                 takes_text: kinds.contains(&"string".into()) || values.iter().any(Value::is_string),
                 takes_null: kinds.contains(&"null".into()) || values.contains(&Value::Null),
+                numbers: match () {
+                    () if kinds.contains(&"number".into()) => Numbers::Floating,
+                    () if kinds.contains(&"integer".into()) => Numbers::Exact,
+                    () => Numbers::None,
+                },
             })
         };
         properties.flat_map(|property| self.alternatives(property)).filter_map(column).reduce(Column::or)

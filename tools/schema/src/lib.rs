@@ -18,6 +18,7 @@ mod primitive;
 mod protobuf;
 mod row;
 mod schema;
+mod spreadsheet;
 mod time;
 mod wire;
 

@@ -5,12 +5,14 @@ use serde_json::Value;
 use crate::DataError;
 use crate::json::{self, Json};
 use crate::limits::DEPTH_MAX;
+use crate::spreadsheet::Numbers;
 
 /// The values that a top-level field accepts.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Column {
     pub takes_text: bool,
     pub takes_null: bool,
+    pub numbers: Numbers,
 }
 
 impl Column {
@@ -18,7 +20,13 @@ impl Column {
         Self {
             takes_text: self.takes_text || other.takes_text,
             takes_null: self.takes_null || other.takes_null,
+            numbers: self.numbers.or(other.numbers),
         }
+    }
+
+    /// Refuses a number that a spreadsheet has probably changed.
+    pub fn check(self, cell: &str) -> Result<(), DataError> {
+        if self.takes_text { Ok(()) } else { self.numbers.check(cell) }
     }
 }
 
@@ -26,11 +34,12 @@ impl Column {
 pub(crate) fn typed(row: &str, column: impl Fn(&str) -> Option<Column>) -> Result<String, DataError> {
     let mut members = Vec::new();
     for (name, cell) in Json::parse(row)?.members()? {
-        let Column { takes_text, takes_null } =
-            column(name).unwrap_or(Column { takes_text: true, takes_null: false });
-        let value = match cell.string().map_err(|error| error.in_field(name))? {
-            "" if takes_null => "null".to_owned(),
-            cell if takes_text => Value::from(cell).to_string(),
+        let column = column(name).unwrap_or(Column { takes_text: true, ..Column::default() });
+        let cell = cell.string().map_err(|error| error.in_field(name))?;
+        column.check(cell).map_err(|error| error.in_field(name))?;
+        let value = match cell {
+            "" if column.takes_null => "null".to_owned(),
+            cell if column.takes_text => Value::from(cell).to_string(),
             "" => continue,
             cell if ["true", "false"].iter().any(|word| word.eq_ignore_ascii_case(cell.trim())) => {
                 cell.to_ascii_lowercase()

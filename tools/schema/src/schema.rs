@@ -207,13 +207,20 @@ impl Schema {
 
     /// Encodes a CSV row, given as a JSON object of strings. A cell is read as JSON unless its field takes text.
     ///
-    /// An empty cell is null if its field allows that, or else an empty string, or else left out.
+    /// An empty cell is null if its field allows that, or else an empty string, or else left out. A spreadsheet's day number or
+    /// rounded number is refused.
     pub fn encode_row(&self, json: &str) -> Result<Vec<u8>, DataError> {
         self.encode(&row::typed(json, |name| match &self.0 {
             Codec::Avro(avro) => avro.column(name),
             Codec::Protobuf(protobuf) => protobuf.column(name),
             Codec::Json(schema) => schema.column(name),
         })?)
+    }
+
+    /// Refuses a CSV cell that is a whole key, if [`Schema::encode_row`] would refuse its number in a field of that type.
+    pub fn check_cell(&self, cell: &str) -> Result<(), DataError> {
+        let Codec::Avro(avro) = &self.0 else { return Ok(()) };
+        avro.whole_column().map_or(Ok(()), |column| column.check(cell))
     }
 
     /// The bytes that name this schema, before a payload or in a record header.

@@ -58,8 +58,11 @@ impl RecordEncoder {
             let text = str::from_utf8(bytes).ok().filter(|text| !text.starts_with('\0'));
             let text = text
                 .ok_or_else(|| refused("it is not text in UTF-8", "if it is encoded already, leave out"))?;
-            let encoded =
-                if self.is_csv && !is_key { encoder.encode_row(text) } else { encoder.encode(text) };
+            let encoded = match (self.is_csv, is_key) {
+                (true, false) => encoder.encode_row(text),
+                (true, true) => encoder.encode_cell(text),
+                (false, _) => encoder.encode(text),
+            };
             let advice = format_args!(
                 "correct the record, or check --input, --{}-message for Protobuf, and",
                 part.name()

@@ -50,6 +50,17 @@ impl Encoder {
         }
     }
 
+    /// Encodes a CSV cell that is a whole key.
+    ///
+    /// # Errors
+    /// If the cell does not fit the schema, or is a spreadsheet's number for a date.
+    pub fn encode_cell(&self, cell: &str) -> Result<Bytes, DataError> {
+        if let Codec::Schema(schema) = &self.codec {
+            schema.check_cell(cell)?;
+        }
+        self.encode(cell)
+    }
+
     /// Returns the value of the header that each encoded record needs.
     pub fn header(&self) -> Option<Bytes> {
         self.header.clone()

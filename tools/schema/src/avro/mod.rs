@@ -10,6 +10,7 @@ use std::collections::HashMap;
 
 use crate::json::Json;
 use crate::row::Column;
+use crate::spreadsheet::Numbers;
 use scalar::Scalar;
 
 pub(crate) struct Avro {
@@ -60,12 +61,29 @@ impl Avro {
             Type::Map(values) => Some(&**values),
             _ => None,
         })?;
+        self.column_of(field)
+    }
+
+    /// The column of a cell that is a whole key.
+    pub fn whole_column(&self) -> Option<Column> {
+        self.column_of(&self.root)
+    }
+
+    fn column_of(&self, field: &Type) -> Option<Column> {
         let column = |branch: &Type| Column {
             takes_text: matches!(
                 branch,
                 Type::Scalar(Scalar::String | Scalar::Enum(_) | Scalar::Bytes { .. })
             ),
             takes_null: matches!(branch, Type::Scalar(Scalar::Null)),
+            numbers: match branch {
+                Type::Scalar(Scalar::Int(time) | Scalar::Long(time)) => {
+                    time.map_or(Numbers::Exact, Numbers::Time)
+                }
+                Type::Scalar(Scalar::Decimal { .. }) => Numbers::Exact,
+                Type::Scalar(Scalar::Float | Scalar::Double | Scalar::BigDecimal) => Numbers::Floating,
+                _ => Numbers::None,
+            },
         };
         self.branches(field).map(column).reduce(Column::or)
     }

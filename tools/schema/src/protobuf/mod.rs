@@ -14,6 +14,7 @@ use prost_reflect::{FileDescriptor, Kind, MessageDescriptor};
 
 use crate::error::listed;
 use crate::row::Column;
+use crate::spreadsheet::Numbers;
 use crate::{DataError, Decoded, Framed, SchemaError};
 pub(crate) use compile::descriptor_set;
 use indexes::MessageOrder;
@@ -106,7 +107,19 @@ impl Protobuf {
             }
             kind => matches!(kind, Kind::String | Kind::Bytes),
         };
-        Some(Column { takes_text: is_text && !field.is_repeated(), takes_null: !field.is_required() })
+        let numbers = match field.kind() {
+            Kind::Float | Kind::Double => Numbers::Floating,
+            Kind::Message(message) => match message.full_name().strip_prefix("google.protobuf.") {
+                Some("FloatValue" | "DoubleValue" | "Value") => Numbers::Floating,
+                _ => Numbers::Exact,
+            },
+            _ => Numbers::Exact,
+        };
+        Some(Column {
+            takes_text: is_text && !field.is_repeated(),
+            takes_null: !field.is_required(),
+            numbers,
+        })
     }
 
     /// A registry's text shows how its writers count. A local file does not, so it must not leave a choice.

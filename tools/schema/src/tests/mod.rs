@@ -5,6 +5,7 @@ mod files;
 mod framing;
 mod json_schema;
 mod protobuf;
+mod spreadsheet;
 
 use proptest::collection::vec;
 use proptest::prelude::any;
