@@ -91,7 +91,7 @@ pub async fn run(choice: &ClusterChoice, args: &ConsoleArgs) -> Result<Exit, Fai
         listen: args.listen,
         hosts: args.allow_host.clone(),
         is_read_only: args.read_only,
-        decoder: args.schema.decoder(choice).await?,
+        decoder: args.schema.decoder(choice, None).await?,
         ..Options::default()
     };
     if args.shared.login {

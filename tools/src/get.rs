@@ -63,7 +63,8 @@ pub struct GetArgs {
 /// If the topic has no key index, or the key has no record.
 pub async fn run(choice: &ClusterChoice, args: &GetArgs) -> Result<Exit, Failure> {
     let key = stored_key(choice, args).await?;
-    let selection = RecordSelection::new(args.schema.decoder(choice).await?, FilterArgs::default());
+    let selection =
+        RecordSelection::new(args.schema.decoder(choice, Some(&args.topic)).await?, FilterArgs::default());
     connect::with_client(choice, async |client| print_records(client, args, key, &selection).await).await
 }
 

@@ -174,7 +174,8 @@ enum StopReason {
 /// If the topic or position does not exist, a request fails, or the fetched data is corrupt.
 pub async fn run(choice: &ClusterChoice, args: &ConsumeArgs) -> Result<Exit, Failure> {
     args.check_range()?;
-    let selection = RecordSelection::new(args.schema.decoder(choice).await?, args.filter.clone());
+    let selection =
+        RecordSelection::new(args.schema.decoder(choice, Some(&args.topic)).await?, args.filter.clone());
     connect::with_client(choice, async |client| consume(client, args, &selection).await).await
 }
 

@@ -24,7 +24,7 @@ pub(super) async fn bind(
     let choice = ClusterChoice { profile: Some(profile.name_in_any_directory()), ..ClusterChoice::default() };
     let bound = Console::bind(Options {
         listen: args.console,
-        decoder: args.schema.decoder(&choice).await?,
+        decoder: args.schema.decoder(&choice, None).await?,
         choice,
         local_brokers: Some(brokers),
         ..Options::default()

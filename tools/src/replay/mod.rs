@@ -156,7 +156,7 @@ impl ReplayArgs {
     async fn selection(&self, choice: &ClusterChoice) -> Result<Arc<RecordSelection>, Failure> {
         let mut filter = self.filter.clone();
         filter.header.clear();
-        Ok(Arc::new(RecordSelection::new(self.schema.decoder(choice).await?, filter)))
+        Ok(Arc::new(RecordSelection::new(self.schema.decoder(choice, Some(&self.topic)).await?, filter)))
     }
 
     async fn builder(&self, client: &Client, selection: &Arc<RecordSelection>) -> ReplayBuilder {

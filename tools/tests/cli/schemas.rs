@@ -45,7 +45,30 @@ fn start_registry() -> (String, mpsc::Receiver<String>) {
 
 fn registered(path: &str) -> Option<Value> {
     let references = json!([{ "name": "User", "subject": "shop/user", "version": 2 }]);
+    // Topic `t` has its subjects in the default context, and topic `eu` in another, with the same ids and names.
+    let path = path.trim_end_matches("?subject=t-key").trim_end_matches("?subject=t-value");
     Some(match path.replace(GUID, "GUID").as_str() {
+        "schemas/ids/7?subject=eu-value" | "subjects/eu-value/versions/latest" => {
+            json!({ "id": 7, "subject": ":.eu:eu-value", "schema": ORDER, "references": references })
+        }
+        "subjects/%3A.eu%3Ashop%2Fuser/versions/2?deleted=true" => {
+            let references = json!([
+                { "name": "Land", "subject": "land", "version": 1 },
+                { "name": "Size", "subject": ":.all:size", "version": 1 },
+            ]);
+            let fields = json!([{ "name": "land", "type": "Land" }, { "name": "size", "type": "Size" }]);
+            let user = json!({ "type": "record", "name": "User", "fields": fields });
+            json!({ "schema": user.to_string(), "references": references })
+        }
+        "subjects/%3A.eu%3Aland/versions/1?deleted=true" => {
+            json!({ "schema": r#"{"type":"enum","name":"Land","symbols":["DE","FR"]}"# })
+        }
+        "subjects/%3A.all%3Asize/versions/1?deleted=true" => {
+            json!({ "schema": r#"{"type":"enum","name":"Size","symbols":["S","L"]}"# })
+        }
+        "schemas/ids/10" => {
+            json!({ "schema": r#"{"type":"bytes","logicalType":"decimal","precision":9,"scale":2}"# })
+        }
         "schemas/ids/7" | "schemas/guids/GUID" => json!({ "schema": ORDER, "references": references }),
         "subjects/t-value/versions/latest" => {
             json!({ "id": 7, "guid": GUID, "schema": ORDER, "references": references })
@@ -103,6 +126,24 @@ fn registered_records_are_written_found_and_copied() {
     run("profile registry --remove");
     let (_, stderr) = dev.home.output(&words("consume t -f %o"), 0);
     assert_eq!(stderr.matches("seems to have schema 7").count(), 1, "{stderr}");
+}
+
+#[test]
+fn an_id_and_its_references_are_found_in_the_context_of_the_topic() {
+    let (url, _requests) = start_registry();
+    let dev = start_with_orders(&url);
+    dev.create_topic("eu", "1");
+    let order = r#"{"id":1,"user":{"land":"FR","size":"L"}}"#;
+    for schema in ["registry", "id:7"] {
+        dev.home.stdout(&["produce", "eu", order, "--value-schema", schema]);
+    }
+    for line in ["consume eu", "consume eu --value-schema id:7"] {
+        assert_eq!(dev.home.stdout(&words(line)), format!("{order}\n{order}\n"), "{line}");
+    }
+    // This id is under no subject of the topic.
+    dev.home.stdout(&words("produce eu 5.50 --value-schema id:10"));
+    assert_eq!(dev.home.stdout(&words("consume eu --from 2")), "\"5.50\"\n");
+    assert_eq!(dev.home.stdout(&words("consume eu --from 2 --value-schema none")), "\0\0\0\0\n\x02\x26\n");
 }
 
 #[test]

@@ -55,15 +55,15 @@ enum SchemaChoice {
 }
 
 impl SchemaArgs {
-    /// Creates the decoder. Contacts the registry only for a schema that a flag names.
+    /// Creates the decoder. Contacts the registry only for a schema that a flag names; `topic` chooses the context of its id.
     ///
     /// # Errors
     /// If the registry's settings are invalid, or a named schema cannot be loaded.
-    pub async fn decoder(&self, choice: &ClusterChoice) -> Result<Decoder, Failure> {
+    pub async fn decoder(&self, choice: &ClusterChoice, topic: Option<&str>) -> Result<Decoder, Failure> {
         let cache = self.registry(choice)?.map(|registry| Arc::new(SchemaCache::new(registry)));
         Ok(Decoder {
-            key: self.part_decoder(RecordPart::Key, cache.clone()).await?,
-            value: self.part_decoder(RecordPart::Value, cache).await?,
+            key: self.part_decoder(RecordPart::Key, topic, cache.clone()).await?,
+            value: self.part_decoder(RecordPart::Value, topic, cache).await?,
             flags: self.given_flags(),
         })
     }
@@ -85,13 +85,13 @@ impl SchemaArgs {
             Some(SchemaChoice::Primitive(primitive)) => return Ok(Some(bare(Codec::Primitive(*primitive)))),
             Some(SchemaChoice::File(path)) => return Ok(Some(bare(Codec::Schema(self.load(part, path)?)))),
             Some(SchemaChoice::Registry) => {
-                SchemaLookup::Subject { name: format!("{topic}-{}", part.name()), version: None }
+                SchemaLookup::Subject { name: part.subject(topic), version: None }
             }
             Some(SchemaChoice::Registered(lookup)) => lookup.clone(),
         };
         let registry = self.registry(choice)?.ok_or_else(|| no_registry(part))?;
         let RegisteredSchema { schema, id, guid, has_rules, .. } =
-            self.fetch(part, &registry, &lookup).await?;
+            self.fetch(part, Some(topic), &registry, &lookup).await?;
         if has_rules {
             return Err(Failure::failed(format!("{lookup} has rules, which Quire does not run"))
                 .hint("rules may encrypt or check fields: write these records with Confluent's serializer"));
@@ -113,6 +113,7 @@ impl SchemaArgs {
     async fn part_decoder(
         &self,
         part: RecordPart,
+        topic: Option<&str>,
         cache: Option<Arc<SchemaCache>>,
     ) -> Result<PartDecoder, Failure> {
         Ok(match (self.flags(part).0, cache) {
@@ -122,7 +123,7 @@ impl SchemaArgs {
             (Some(SchemaChoice::File(path)), _) => PartDecoder::Schema(self.load(part, path)?),
             (None | Some(SchemaChoice::Registry), Some(cache)) => PartDecoder::Registry(cache),
             (Some(SchemaChoice::Registered(lookup)), Some(cache)) => {
-                PartDecoder::Schema(self.fetch(part, &cache.registry, lookup).await?.schema)
+                PartDecoder::Schema(self.fetch(part, topic, &cache.registry, lookup).await?.schema)
             }
             (Some(_), None) => return Err(no_registry(part)),
         })
@@ -160,10 +161,15 @@ impl SchemaArgs {
     async fn fetch(
         &self,
         part: RecordPart,
+        topic: Option<&str>,
         registry: &Registry,
         lookup: &SchemaLookup,
     ) -> Result<RegisteredSchema, Failure> {
-        let found = registry.fetch(lookup).await.map_err(|error| Failure::failed(error.to_string()))?;
+        let subject = topic.map(|topic| part.subject(topic));
+        let found = registry
+            .fetch(lookup, subject.as_deref())
+            .await
+            .map_err(|error| Failure::failed(error.to_string()))?;
         Ok(RegisteredSchema { schema: self.select_message(part, found.schema)?, ..found })
     }
 

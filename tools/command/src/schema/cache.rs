@@ -8,6 +8,7 @@ use quire_base::tasks::spawn;
 use quire_protocol::sync::lock;
 use quire_schema::{Schema, SchemaId};
 
+use super::RecordPart;
 use super::registry::{Registry, RegistryError, SchemaLookup};
 
 const ENTRIES_MAX: usize = 4096;
@@ -19,6 +20,14 @@ const RETRY_WAIT_MAX: Duration = Duration::from_millis(500);
 
 type Fetched = Result<Schema, RegistryError>;
 
+/// The same id can name different schemas in two topics, whose subjects are in different contexts of the registry.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) struct CacheKey {
+    pub id: SchemaId,
+    pub topic: Arc<str>,
+    pub part: RecordPart,
+}
+
 #[derive(Debug)]
 pub(super) struct SchemaCache {
     pub registry: Registry,
@@ -29,7 +38,7 @@ pub(super) struct SchemaCache {
 
 #[derive(Debug, Default)]
 struct CacheState {
-    entries: HashMap<SchemaId, CacheEntry>,
+    entries: HashMap<CacheKey, CacheEntry>,
     text_bytes: usize,
     /// The error, and the time of the last attempt.
     outage: Option<(RegistryError, Instant)>,
@@ -49,16 +58,17 @@ impl SchemaCache {
     }
 
     /// Cancel safe: the fetch is a task of its own, so its result is cached even if the caller gives up.
-    pub(super) async fn schema(self: &Arc<Self>, id: SchemaId) -> Fetched {
+    pub(super) async fn schema(self: &Arc<Self>, key: CacheKey) -> Fetched {
+        let id = key.id;
         let outage = {
             let mut state = self.state();
             let now = Instant::now();
-            if let Some(fetched) = state.find(id, now) {
+            if let Some(fetched) = state.find(&key, now) {
                 return fetched;
             }
             state.start_retry(now)
         };
-        let task = spawn(Arc::clone(self).fetch(id, outage.is_some()));
+        let task = spawn(Arc::clone(self).fetch(key, outage.is_some()));
         let joined = match outage {
             Some(error) => tokio::time::timeout(RETRY_WAIT_MAX, task).await.map_err(|_| error)?,
             None => task.await,
@@ -66,16 +76,17 @@ impl SchemaCache {
         joined.map_err(|error| RegistryError::Refused(format!("schema {id} was not read: {error}")))?
     }
 
-    async fn fetch(self: Arc<Self>, id: SchemaId, is_retry: bool) -> Fetched {
+    async fn fetch(self: Arc<Self>, key: CacheKey, is_retry: bool) -> Fetched {
         let _fetching = self.fetching.lock().await;
-        if !is_retry && let Some(fetched) = self.state().find(id, Instant::now()) {
+        if !is_retry && let Some(fetched) = self.state().find(&key, Instant::now()) {
             return fetched;
         }
-        let registered = self.registry.fetch(&SchemaLookup::Id(id)).await;
+        let subject = key.part.subject(&key.topic);
+        let registered = self.registry.fetch(&SchemaLookup::Id(key.id), Some(&subject)).await;
         let text_bytes =
             registered.as_ref().map_or_else(|error| error.to_string().len(), |found| found.text_bytes);
         let fetched = registered.map(|found| found.schema);
-        self.state().insert(id, CacheEntry { fetched: fetched.clone(), text_bytes, at: Instant::now() });
+        self.state().insert(key, CacheEntry { fetched: fetched.clone(), text_bytes, at: Instant::now() });
         fetched
     }
 
@@ -86,8 +97,8 @@ impl SchemaCache {
 
 impl CacheState {
     /// Returns `None` if a request is needed.
-    fn find(&mut self, id: SchemaId, now: Instant) -> Option<Fetched> {
-        match self.entries.get_mut(&id) {
+    fn find(&mut self, key: &CacheKey, now: Instant) -> Option<Fetched> {
+        match self.entries.get_mut(key) {
             Some(CacheEntry { fetched: Ok(schema), at, .. }) => {
                 *at = now;
                 Some(Ok(schema.clone()))
@@ -108,26 +119,27 @@ impl CacheState {
         Some(error.clone())
     }
 
-    fn insert(&mut self, id: SchemaId, entry: CacheEntry) {
+    fn insert(&mut self, key: CacheKey, entry: CacheEntry) {
         if let Err(error @ RegistryError::Outage(_)) = entry.fetched {
             self.outage = Some((error, entry.at));
             return;
         }
         self.outage = None;
-        self.remove(id);
+        self.remove(&key);
         // Failures go first, so that bytes that only resemble ids displace no schemas.
         while (self.entries.len() >= ENTRIES_MAX || self.text_bytes + entry.text_bytes > TEXT_BYTES_MAX)
-            && let Some((&oldest, _)) =
+            && let Some((oldest, _)) =
                 self.entries.iter().min_by_key(|(_, old)| (old.fetched.is_ok(), old.at))
         {
-            self.remove(oldest);
+            let oldest = oldest.clone();
+            self.remove(&oldest);
         }
         self.text_bytes += entry.text_bytes;
-        self.entries.insert(id, entry);
+        self.entries.insert(key, entry);
     }
 
-    fn remove(&mut self, id: SchemaId) {
-        self.text_bytes -= self.entries.remove(&id).map_or(0, |entry| entry.text_bytes);
+    fn remove(&mut self, key: &CacheKey) {
+        self.text_bytes -= self.entries.remove(key).map_or(0, |entry| entry.text_bytes);
     }
 }
 
@@ -136,6 +148,10 @@ mod tests {
     use quire_schema::Format;
 
     use super::*;
+
+    fn key(id: u32) -> CacheKey {
+        CacheKey { id: SchemaId::Id(id), topic: "t".into(), part: RecordPart::Value }
+    }
 
     fn schema(text_bytes: usize, at: Instant) -> CacheEntry {
         CacheEntry {
@@ -151,7 +167,7 @@ mod tests {
 
     /// Returns for the ids 1 to 3 whether the cache has a schema or a failure.
     fn found(state: &mut CacheState, now: Instant) -> [Option<bool>; 3] {
-        [1, 2, 3].map(|id| state.find(SchemaId::Id(id), now).map(|fetched| fetched.is_ok()))
+        [1, 2, 3].map(|id| state.find(&key(id), now).map(|fetched| fetched.is_ok()))
     }
 
     #[test]
@@ -159,13 +175,13 @@ mod tests {
         let mut state = CacheState::default();
         let start = Instant::now();
         let later = start + RETRY_INTERVAL;
-        state.insert(SchemaId::Id(1), schema(1, start));
-        state.insert(SchemaId::Id(2), failure(RegistryError::Outage, start));
+        state.insert(key(1), schema(1, start));
+        state.insert(key(2), failure(RegistryError::Outage, start));
         assert_eq!(found(&mut state, start), [Some(true), Some(false), Some(false)]);
         assert_eq!(found(&mut state, later), [Some(true), None, None]);
         assert!(state.start_retry(later).is_some());
         assert_eq!(found(&mut state, later), [Some(true), Some(false), Some(false)]);
-        state.insert(SchemaId::Id(2), failure(RegistryError::NoSchema, later));
+        state.insert(key(2), failure(RegistryError::NoSchema, later));
         assert_eq!(found(&mut state, later), [Some(true), Some(false), None]);
         assert_eq!(found(&mut state, later + RETRY_INTERVAL), [Some(true), None, None]);
     }
@@ -175,12 +191,12 @@ mod tests {
         let mut state = CacheState::default();
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        state.insert(SchemaId::Id(1), schema(TEXT_BYTES_MAX / 2, at(0)));
-        state.insert(SchemaId::Id(2), schema(TEXT_BYTES_MAX / 2, at(1)));
-        state.find(SchemaId::Id(1), at(2));
-        state.insert(SchemaId::Id(3), schema(1, at(3)));
+        state.insert(key(1), schema(TEXT_BYTES_MAX / 2, at(0)));
+        state.insert(key(2), schema(TEXT_BYTES_MAX / 2, at(1)));
+        state.find(&key(1), at(2));
+        state.insert(key(3), schema(1, at(3)));
         for id in (4..).take(ENTRIES_MAX) {
-            state.insert(SchemaId::Id(id), failure(RegistryError::NoSchema, at(4)));
+            state.insert(key(id), failure(RegistryError::NoSchema, at(4)));
         }
         assert_eq!(
             (found(&mut state, at(5)), state.entries.len()),

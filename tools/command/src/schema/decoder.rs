@@ -8,7 +8,7 @@ use serde::ser::{Error, Serialize, SerializeMap, Serializer};
 use serde_json::value::RawValue;
 
 use super::RecordPart;
-use super::cache::SchemaCache;
+use super::cache::{CacheKey, SchemaCache};
 use super::registry::RegistryError;
 
 /// Decodes records. Clones share their cached schemas. The default decodes nothing.
@@ -74,16 +74,9 @@ pub struct DecodedJson {
 impl Decoder {
     /// Decodes a record. Waits only for a schema that is not cached. Cancel safe.
     pub async fn decode(&self, record: &ConsumedRecord) -> DecodedRecord {
-        let header = |part: RecordPart| {
-            record
-                .headers
-                .iter()
-                .rfind(|header| header.key == part.schema_header())
-                .and_then(|header| header.value.as_deref())
-        };
         DecodedRecord {
-            key: self.key.decode(record.key.as_deref(), header(RecordPart::Key)).await,
-            value: self.value.decode(record.value.as_deref(), header(RecordPart::Value)).await,
+            key: self.key.decode(record, RecordPart::Key).await,
+            value: self.value.decode(record, RecordPart::Value).await,
         }
     }
 
@@ -117,8 +110,10 @@ impl Decoder {
 }
 
 impl PartDecoder {
-    async fn decode(&self, bytes: Option<&[u8]>, header: Option<&[u8]>) -> Decoding {
-        let Some(bytes) = bytes else { return Decoding::Plain };
+    async fn decode(&self, record: &ConsumedRecord, part: RecordPart) -> Decoding {
+        let bytes = if part == RecordPart::Key { &record.key } else { &record.value };
+        let Some(bytes) = bytes.as_deref() else { return Decoding::Plain };
+        let header = part.schema_header_value(&record.headers);
         match self {
             PartDecoder::Off => Decoding::Plain,
             PartDecoder::NoRegistry => {
@@ -134,18 +129,26 @@ impl PartDecoder {
                 Err(error) => Decoding::failed(error.to_string()),
             },
             PartDecoder::Schema(schema) => Decoding::new(schema, None, schema.decode_local(bytes, header)),
-            PartDecoder::Registry(cache) => decode_registered(cache, bytes, header).await,
+            PartDecoder::Registry(cache) => {
+                let key = |id| CacheKey { id, topic: Arc::clone(&record.topic), part };
+                decode_registered(cache, key, bytes, header).await
+            }
         }
     }
 }
 
-async fn decode_registered(cache: &Arc<SchemaCache>, bytes: &[u8], header: Option<&[u8]>) -> Decoding {
+async fn decode_registered(
+    cache: &Arc<SchemaCache>,
+    key: impl FnOnce(SchemaId) -> CacheKey,
+    bytes: &[u8],
+    header: Option<&[u8]>,
+) -> Decoding {
     let framed = match Framed::parse(bytes, header) {
         Ok(Some(framed)) => framed,
         Ok(None) => return Decoding::Plain,
         Err(error) => return Decoding::failed(error.to_string()),
     };
-    match cache.schema(framed.id).await {
+    match cache.schema(key(framed.id)).await {
         Ok(schema) => Decoding::new(&schema, Some(framed.id), schema.decode_framed(&framed)),
         // Every small int64 starts like this.
         Err(RegistryError::NoSchema(_)) if header.is_none() && framed.id == SchemaId::Id(0) => {

@@ -14,6 +14,8 @@ mod encoder;
 mod registry;
 mod settings;
 
+use quire_client::Header;
+
 pub use args::SchemaArgs;
 pub use decoder::{DecodedJson, DecodedRecord, Decoder, Decoding};
 pub use encoder::Encoder;
@@ -21,7 +23,7 @@ pub use quire_schema::{Primitive, SchemaId};
 pub use settings::RegistrySettings;
 
 /// The key or the value of a record.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum RecordPart {
     /// The key.
     Key,
@@ -38,11 +40,21 @@ impl RecordPart {
         }
     }
 
+    /// Returns the subject under which serializers register a topic's schemas by default.
+    pub fn subject(self, topic: &str) -> String {
+        format!("{topic}-{}", self.name())
+    }
+
     /// Returns the name of the header that may hold the schema's id.
     pub fn schema_header(self) -> &'static str {
         match self {
             RecordPart::Key => quire_schema::KEY_SCHEMA_HEADER,
             RecordPart::Value => quire_schema::VALUE_SCHEMA_HEADER,
         }
+    }
+
+    /// Returns the value of the last such header.
+    pub fn schema_header_value(self, headers: &[Header]) -> Option<&[u8]> {
+        headers.iter().rfind(|header| header.key == self.schema_header())?.value.as_deref()
     }
 }

@@ -21,6 +21,7 @@ use crate::output;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// A schema's text is escaped in the response.
 const RESPONSE_BYTES_MAX: usize = 2 * limits::SCHEMA_BYTES_MAX;
+const CONTEXT_BYTES_MAX: usize = 255;
 
 #[derive(Debug)]
 pub(super) struct Registry {
@@ -70,6 +71,8 @@ pub(super) enum RegistryError {
 struct SchemaResponse {
     schema: String,
     schema_type: Option<String>,
+    /// With its context, such as `:.eu:orders-value`, unless that is the default.
+    subject: Option<String>,
     id: Option<i64>,
     guid: Option<String>,
     references: Option<Vec<ReferenceResponse>>,
@@ -105,10 +108,20 @@ impl Registry {
         Ok(Registry { settings, urls, preferred: AtomicUsize::new(0), tls })
     }
 
-    pub(super) async fn fetch(&self, lookup: &SchemaLookup) -> Result<RegisteredSchema, RegistryError> {
+    /// Each context of a registry has its own ids. `topic_subject` lets the registry choose the context of an id.
+    pub(super) async fn fetch(
+        &self,
+        lookup: &SchemaLookup,
+        topic_subject: Option<&str>,
+    ) -> Result<RegisteredSchema, RegistryError> {
         let invalid = |why: String| RegistryError::NoSchema(format!("{lookup} cannot be used: {why}"));
-        let root = self.request(lookup).await?;
-        let mut pending = root.references.unwrap_or_default();
+        let topic_subject = topic_subject.filter(|_| matches!(lookup, SchemaLookup::Id(SchemaId::Id(_))));
+        let root = match self.request(lookup, topic_subject).await {
+            // A registry may search only that subject, and a record's schema can be under another.
+            Err(RegistryError::NoSchema(_)) if topic_subject.is_some() => self.request(lookup, None).await?,
+            response => response?,
+        };
+        let mut pending = root.qualified_references(lookup);
         let mut text_bytes = root.schema.len();
         let mut seen = HashSet::new();
         let mut references = Vec::new();
@@ -126,9 +139,9 @@ impl Registry {
                     )));
                 }
                 let version = u32::try_from(reference.version).ok();
-                let response =
-                    self.request(&SchemaLookup::Subject { name: reference.subject, version }).await?;
-                let further = response.references.unwrap_or_default();
+                let referenced = SchemaLookup::Subject { name: reference.subject, version };
+                let response = self.request(&referenced, None).await?;
+                let further = response.qualified_references(&referenced);
                 text_bytes += response.schema.len()
                     + further.iter().map(|it| 1 + it.name.len() + it.subject.len()).sum::<usize>();
                 pending.extend(further);
@@ -155,12 +168,25 @@ impl Registry {
         })
     }
 
+    /// Returns false too if the registry fails.
+    pub(super) async fn has_subject(&self, name: String) -> bool {
+        self.request(&SchemaLookup::Subject { name, version: None }, None).await.is_ok()
+    }
+
     /// Tries each address once.
-    async fn request(&self, lookup: &SchemaLookup) -> Result<SchemaResponse, RegistryError> {
+    async fn request(
+        &self,
+        lookup: &SchemaLookup,
+        topic_subject: Option<&str>,
+    ) -> Result<SchemaResponse, RegistryError> {
+        let query = topic_subject.map(|subject| format!("?subject={}", percent_encode(subject)));
+        let path = lookup.path() + &query.unwrap_or_default();
         let mut outages = Vec::new();
         let first = self.preferred.load(Ordering::Relaxed);
         for index in (first..self.urls.len()).chain(0..first) {
-            match self.request_at(self.urls[index].clone(), lookup).await {
+            let mut url = self.urls[index].clone();
+            url.append_path(&path);
+            match self.request_at(url, lookup).await {
                 Err(RegistryError::Outage(why)) => outages.push(why),
                 response => {
                     self.preferred.store(index, Ordering::Relaxed);
@@ -171,8 +197,7 @@ impl Registry {
         Err(RegistryError::Outage(outages.join("; ")))
     }
 
-    async fn request_at(&self, mut url: Url, lookup: &SchemaLookup) -> Result<SchemaResponse, RegistryError> {
-        url.append_path(&lookup.path());
+    async fn request_at(&self, url: Url, lookup: &SchemaLookup) -> Result<SchemaResponse, RegistryError> {
         let registry = format!("the schema registry at {}", url.authority);
         let outage = |what: &str| RegistryError::Outage(format!("{registry} {what}"));
         let mut request = url
@@ -219,6 +244,28 @@ impl Registry {
             ))),
         }
     }
+}
+
+impl SchemaResponse {
+    /// A reference that names no context is in the context of the schema that has it.
+    fn qualified_references(&self, lookup: &SchemaLookup) -> Vec<ReferenceResponse> {
+        let requested = match lookup {
+            SchemaLookup::Subject { name, .. } => context_of(name),
+            SchemaLookup::Id(_) => None,
+        };
+        let context = self.subject.as_deref().and_then(context_of).or(requested).unwrap_or_default();
+        let mut references = self.references.clone().unwrap_or_default();
+        for reference in references.iter_mut().filter(|it| context_of(&it.subject).is_none()) {
+            reference.subject.insert_str(0, context);
+        }
+        references
+    }
+}
+
+/// Returns `:.eu:` for `:.eu:orders-value`. The limit keeps a response from multiplying a long name by its references.
+fn context_of(subject: &str) -> Option<&str> {
+    let (name, _) = subject.strip_prefix(":.")?.split_once(':')?;
+    (name.len() <= CONTEXT_BYTES_MAX).then(|| &subject[..name.len() + ":.:".len()])
 }
 
 /// Whether a response with status 404 lacks a registry's specific error code, such as 40403 for an unknown schema.
