@@ -3,7 +3,7 @@
 use quire_command::choice::ClusterChoice;
 use quire_command::failure::Failure;
 use quire_command::output::one_line;
-use quire_command::schema::{Encoder, RecordPart};
+use quire_command::schema::{Encoder, RecordPart, likely_schema_id};
 use quire_protocol::batch::Header;
 
 use super::{Input, ProduceArgs};
@@ -12,6 +12,9 @@ use crate::record_input::{InputError, InputRecord};
 pub(super) struct RecordEncoder {
     encoders: Vec<(RecordPart, Encoder)>,
     is_csv: bool,
+    topic: String,
+    /// The parts that have a schema in the registry and no encoder, until the warning about each.
+    unchosen: Vec<RecordPart>,
 }
 
 impl RecordEncoder {
@@ -31,7 +34,8 @@ impl RecordEncoder {
             return Err(Failure::usage("--schema-id-in-header needs a registered schema")
                 .hint("give --value-schema registry"));
         }
-        Ok(RecordEncoder { encoders, is_csv: args.input == Input::Csv })
+        let unchosen = args.schema.unchosen_parts(choice, &args.topic).await;
+        Ok(RecordEncoder { encoders, is_csv: args.input == Input::Csv, topic: args.topic.clone(), unchosen })
     }
 
     /// Returns the parts that have a schema.
@@ -41,7 +45,7 @@ impl RecordEncoder {
 
     /// A null key and a tombstone stay null.
     pub(super) fn encode(
-        &self,
+        &mut self,
         source_name: &str,
         mut input: InputRecord,
     ) -> Result<InputRecord, InputError> {
@@ -74,6 +78,26 @@ impl RecordEncoder {
                 encoder.header().map(|id| Header { key: part.schema_header().to_owned(), value: Some(id) }),
             );
         }
+        self.warn_of_plain_parts(&mut input);
         Ok(input)
+    }
+
+    /// A dump's records have their ids already, and get no warning.
+    fn warn_of_plain_parts(&mut self, input: &mut InputRecord) {
+        let record = &input.record;
+        let is_plain = |part: &mut RecordPart| {
+            let bytes = if *part == RecordPart::Key { &record.key } else { &record.value };
+            let header = part.schema_header_value(&record.headers);
+            bytes.as_ref().is_some_and(|bytes| likely_schema_id(bytes, header).is_none())
+        };
+        for part in self.unchosen.extract_if(.., is_plain) {
+            let name = part.name();
+            let warning = format!(
+                "warning: the registry has a schema for {}, and these {name}s are written without it; \
+                 to encode them, add: --{name}-schema registry   to write them as they are: --{name}-schema none",
+                part.subject(&self.topic)
+            );
+            input.note = Some(input.note.take().map(|note| note + "\n").unwrap_or_default() + &warning);
+        }
     }
 }

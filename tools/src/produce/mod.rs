@@ -515,7 +515,7 @@ fn read_ahead(
     input: impl Iterator<Item = Result<InputRecord, InputError>> + Send + 'static,
     source_name: String,
     args: &ProduceArgs,
-    encoder: RecordEncoder,
+    mut encoder: RecordEncoder,
 ) -> mpsc::Receiver<Result<BufferedRecord, InputError>> {
     let (sender, receiver) = mpsc::channel(limits::INPUT_RECORDS_AHEAD);
     let room = Arc::new(Semaphore::new(limits::INPUT_BYTES_AHEAD));

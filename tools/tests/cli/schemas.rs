@@ -147,6 +147,26 @@ fn an_id_and_its_references_are_found_in_the_context_of_the_topic() {
 }
 
 #[test]
+fn plain_values_for_a_topic_with_a_schema_get_one_warning() {
+    let (url, _requests) = start_registry();
+    let dev = start_with_orders(&url);
+    dev.create_topic("plain", "1");
+    let warnings = |line: &str, input: &str| {
+        let done = dev.home.quire(&words(line)).write_stdin(input).assert().success();
+        text(&done.get_output().stderr).matches("the registry has a schema for t-value").count()
+    };
+    let dump = dev.home.stdout(&words("consume t --json"));
+    let orders = format!("{ANN}\n{BOB}\n");
+    assert_eq!(warnings("produce t --key a", &orders), 1);
+    assert_eq!(warnings("produce t -i ndjson", &dump), 0);
+    for line in ["produce t --value-schema none", "produce t --schema-registry none", "produce plain"] {
+        assert_eq!(warnings(line, &orders), 0, "{line}");
+    }
+    dev.home.stdout(&["profile", "registry", &format!("{url}/down")]);
+    assert_eq!(warnings("produce t", &orders), 0);
+}
+
+#[test]
 fn a_failing_registry_is_asked_once_and_a_group_loses_no_record() {
     let (url, requests) = start_registry();
     let dev = start_with_orders(&url);

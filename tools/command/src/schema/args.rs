@@ -4,9 +4,12 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use clap::Args;
+use futures_util::future::join_all;
 use quire_schema::{Primitive, Schema};
+use tokio::time::timeout;
 
 use super::cache::SchemaCache;
 use super::decoder::PartDecoder;
@@ -18,6 +21,7 @@ use crate::failure::Failure;
 use crate::flags::path_parser;
 
 const HEADING: &str = "Schemas";
+const WARNING_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The schemas of keys and values.
 #[derive(Debug, Clone, Default, Args)]
@@ -101,6 +105,19 @@ impl SchemaArgs {
             false => (schema.prefix(id), None),
         };
         Ok(Some(Encoder { codec: Codec::Schema(schema), prefix, header }))
+    }
+
+    /// Returns the parts for which no flag chooses a schema, although the registry has one for the topic.
+    ///
+    /// This serves only a warning, so a slow or failing registry has none.
+    pub async fn unchosen_parts(&self, choice: &ClusterChoice, topic: &str) -> Vec<RecordPart> {
+        let mut parts = vec![RecordPart::Key, RecordPart::Value];
+        parts.retain(|part| self.flags(*part).0.is_none());
+        let Ok(Some(registry)) = self.registry(choice) else { return Vec::new() };
+        let lookups =
+            parts.iter().map(|part| timeout(WARNING_WAIT_MAX, registry.has_subject(part.subject(topic))));
+        let found = join_all(lookups).await;
+        parts.into_iter().zip(found).filter(|(_, found)| *found == Ok(true)).map(|(part, _)| part).collect()
     }
 
     /// Returns whether the command line names a registry, and no schema.

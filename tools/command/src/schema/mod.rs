@@ -19,7 +19,7 @@ use quire_client::Header;
 pub use args::SchemaArgs;
 pub use decoder::{DecodedJson, DecodedRecord, Decoder, Decoding};
 pub use encoder::Encoder;
-pub use quire_schema::{Primitive, SchemaId};
+pub use quire_schema::{Primitive, SchemaId, likely_schema_id};
 pub use settings::RegistrySettings;
 
 /// The key or the value of a record.
