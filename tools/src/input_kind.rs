@@ -9,14 +9,21 @@ use quire_command::output;
 pub struct NonTextFormat {
     /// The format's description, worded to follow "it is".
     pub what: &'static str,
-    /// The command that converts a named file, if a common one exists.
-    of_file: Option<&'static str>,
-    /// The command that converts standard input.
-    of_pipe: Option<&'static str>,
+    conversion: Conversion,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Conversion {
+    /// A program that converts a named file or standard input.
+    Filter(&'static str),
+    /// The commands that print one file of an archive. Without its name, they would join all files, text or not.
+    Member { of_file: &'static str, of_pipe: Option<&'static str> },
+    /// No common command converts the format.
+    Advice(&'static str),
 }
 
 const fn filtered_format(what: &'static str, program: &'static str) -> NonTextFormat {
-    NonTextFormat { what, of_file: Some(program), of_pipe: Some(program) }
+    NonTextFormat { what, conversion: Conversion::Filter(program) }
 }
 
 const fn archive_format(
@@ -24,11 +31,15 @@ const fn archive_format(
     of_file: &'static str,
     of_pipe: Option<&'static str>,
 ) -> NonTextFormat {
-    NonTextFormat { what, of_file: Some(of_file), of_pipe }
+    NonTextFormat { what, conversion: Conversion::Member { of_file, of_pipe } }
 }
 
 const fn document_format(what: &'static str) -> NonTextFormat {
-    NonTextFormat { what, of_file: None, of_pipe: None }
+    NonTextFormat { what, conversion: Conversion::Advice(SAVE_AS_TEXT_HINT) }
+}
+
+const fn office_format(what: &'static str) -> NonTextFormat {
+    NonTextFormat { what, conversion: Conversion::Advice(SAVE_AS_CSV_HINT) }
 }
 
 /// Magic numbers of non-text formats. Longer ones precede their prefixes.
@@ -42,10 +53,12 @@ const MAGIC_NUMBERS: &[(&[u8], NonTextFormat)] = &[
     (b"\x1f\x9d", filtered_format("compressed with compress", "zcat")),
     (b"\x1f\x8b", filtered_format("compressed with gzip", "zcat")),
     (b"\x28\xb5\x2f\xfd", filtered_format("compressed with zstd", "zstdcat")),
-    (b"PK\x03\x04", archive_format("a zip archive", "unzip -p", Some("funzip"))),
+    (b"PK\x03\x04", archive_format("a zip archive", "unzip -p", None)),
     (b"PK\x05\x06", document_format("an empty zip archive")),
     (b"7z\xbc\xaf\x27\x1c", archive_format("a 7z archive", "7z x -so", None)),
     (b"Rar!\x1a\x07", archive_format("a rar archive", "unrar p -inul", None)),
+    (b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1", office_format("an Excel workbook or another Office document")),
+    (b"ARROW1\0\0", document_format("an Arrow file")),
     (b"PAR1\x15", document_format("a Parquet file")),
     (b"Obj\x01", document_format("an Avro file")),
     (b"SQLite format 3\0", document_format("an SQLite database")),
@@ -69,9 +82,31 @@ impl NonTextFormat {
         if head.get(TAR_MAGIC_AT..).is_some_and(|rest| rest.starts_with(b"ustar")) {
             return Some(archive_format("a tar archive", "tar -xOf", Some("tar -xO")));
         }
+        if is_zipped_document(head) {
+            return Some(office_format("a spreadsheet or another office document"));
+        }
         let known = MAGIC_NUMBERS.iter().find(|(beginning, _)| head.starts_with(beginning));
         known.map(|(_, format)| *format).or_else(|| detect_utf16_without_bom(head))
     }
+}
+
+/// Recognizes the zip archives of Excel, OpenDocument and Numbers by the name of their first file, which differs between writers.
+fn is_zipped_document(head: &[u8]) -> bool {
+    const NAME_AT: usize = 30;
+    const FIRST_NAMES: [&str; 10] = [
+        "[Content_Types].xml",
+        "_rels/",
+        "docProps/",
+        "xl/",
+        "mimetype",
+        "META-INF/manifest.xml",
+        "Configurations2/",
+        "Index/",
+        "Index.zip",
+        "Data/PresetImageFill",
+    ];
+    let name = head.get(NAME_AT..).unwrap_or_default();
+    head.starts_with(b"PK\x03\x04") && FIRST_NAMES.iter().any(|first| name.starts_with(first.as_bytes()))
 }
 
 /// Detects UTF-16 without a byte-order mark. In mostly ASCII text, every second byte is zero.
@@ -154,19 +189,26 @@ impl Invocation {
 
     /// Suggests how to convert a non-text input. `unpacked` is the decompressor to run first, if any.
     pub fn conversion_hint(&self, format: NonTextFormat, unpacked: Option<&str>) -> String {
-        let program = match (unpacked, &self.path) {
-            (None, Some(_)) => format.of_file.map(str::to_owned),
-            (None, None) => format.of_pipe.map(str::to_owned),
-            (Some(first), None) => format.of_pipe.map(|then| format!("{first} | {then}")),
-            (Some(first), Some(path)) => {
-                let path = output::shell_quote(&path.display().to_string());
-                let piped = format
-                    .of_pipe
-                    .map(|then| format!("{first} {path} | {then} | {}{}", self.command, self.input));
-                return piped.unwrap_or_else(|| SAVE_AS_TEXT_HINT.to_owned());
-            }
+        let path = self.path.as_ref().map(|path| output::shell_quote(&path.display().to_string()));
+        let source = match (unpacked, &path) {
+            (None, _) => "…".to_owned(),
+            (Some(first), None) => format!("… | {first}"),
+            (Some(first), Some(path)) => format!("{first} {path}"),
         };
-        program.map_or_else(|| SAVE_AS_TEXT_HINT.to_owned(), |program| self.piped_from(&program))
+        let plain_file = path.filter(|_| unpacked.is_none());
+        let before = match (format.conversion, plain_file) {
+            (Conversion::Filter(program), Some(path)) => format!("{program} {path}"),
+            (Conversion::Filter(program), None) => format!("{source} | {program}"),
+            (Conversion::Member { of_file, .. }, Some(path)) => {
+                format!("{MEMBER_HINT}: {of_file} {path} NAME")
+            }
+            (Conversion::Member { of_pipe: Some(program), .. }, None) => {
+                format!("{MEMBER_HINT}: {source} | {program} NAME")
+            }
+            (Conversion::Member { .. }, None) => return UNPACK_HINT.to_owned(),
+            (Conversion::Advice(advice), _) => return advice.to_owned(),
+        };
+        format!("{before} | {}{}", self.command, self.input)
     }
 }
 
@@ -181,6 +223,11 @@ fn quoted_word(word: &str) -> String {
 }
 
 const SAVE_AS_TEXT_HINT: &str = "save what is in it as lines of text first, or as one JSON object a line";
+const MEMBER_HINT: &str = "for the file NAME in it";
+const UNPACK_HINT: &str = "unpack it, and give one of its files to --file";
+/// The advice for a spreadsheet in any format of its own.
+pub(crate) const SAVE_AS_CSV_HINT: &str =
+    "save the sheet as CSV in UTF-8, and read that file with --input csv";
 
 #[cfg(test)]
 mod tests {
@@ -210,10 +257,17 @@ mod tests {
     fn utf16_without_bom_is_detected_in_any_script() {
         for text in ["Привет мир\n", "日本語のテキスト\r\n二行目", "the number 一 größer\n"]
         {
-            let program =
-                |bytes| NonTextFormat::detect(&utf16(text, bytes)).and_then(|format| format.of_pipe);
-            assert_eq!(program(u16::to_le_bytes), Some("iconv -f UTF-16LE -t UTF-8"), "{text}");
-            assert_eq!(program(u16::to_be_bytes), Some("iconv -f UTF-16BE -t UTF-8"), "{text}");
+            let program = |bytes| NonTextFormat::detect(&utf16(text, bytes)).map(|format| format.conversion);
+            assert_eq!(
+                program(u16::to_le_bytes),
+                Some(Conversion::Filter("iconv -f UTF-16LE -t UTF-8")),
+                "{text}"
+            );
+            assert_eq!(
+                program(u16::to_be_bytes),
+                Some(Conversion::Filter("iconv -f UTF-16BE -t UTF-8")),
+                "{text}"
+            );
         }
         assert_eq!(NonTextFormat::detect(b"ab\0\ncd\0\n"), None, "lines that end with a zero byte");
     }
@@ -259,11 +313,17 @@ mod tests {
         let tar = archive_format("a tar archive", "tar -xOf", Some("tar -xO"));
         let piped = Invocation { command: "quire produce t".into(), ..Invocation::default() };
         assert_eq!(piped.conversion_hint(xz, None), "… | xzcat | quire produce t");
-        assert_eq!(piped.conversion_hint(tar, Some("zcat")), "… | zcat | tar -xO | quire produce t");
+        assert_eq!(
+            piped.conversion_hint(tar, Some("zcat")),
+            "for the file NAME in it: … | zcat | tar -xO NAME | quire produce t"
+        );
         let file = Invocation { path: Some("my app.xz".into()), ..piped };
         assert_eq!(file.conversion_hint(xz, None), "xzcat 'my app.xz' | quire produce t");
         assert_eq!(file.piped_from("tr a b"), "tr a b < 'my app.xz' | quire produce t");
-        assert_eq!(file.conversion_hint(tar, Some("zcat")), "zcat 'my app.xz' | tar -xO | quire produce t");
+        assert_eq!(
+            file.conversion_hint(tar, Some("zcat")),
+            "for the file NAME in it: zcat 'my app.xz' | tar -xO NAME | quire produce t"
+        );
         assert_eq!(file.with_lines_format(), "quire produce t --file 'my app.xz' --input lines");
     }
 }

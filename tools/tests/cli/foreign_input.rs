@@ -50,3 +50,25 @@ fn a_huge_or_endless_file_is_refused_by_its_size() {
         assert!(stderr.contains(file) && stderr.contains("it is larger than 1 MiB"), "{stderr}");
     }
 }
+
+#[test]
+fn workbooks_and_archives_get_advice_that_writes_only_their_rows() {
+    let dev = Dev::with_partitions("t", "1");
+    let zip = |first: &str| [&b"PK\x03\x04"[..], &[0; 26], first.as_bytes()].concat();
+    let as_csv = "save the sheet as CSV";
+    for (bytes, advice) in [
+        (zip("[Content_Types].xml"), as_csv),
+        (zip("docProps/app.xml"), as_csv),
+        (zip("xl/worksheets/sheet1.xml"), as_csv),
+        (zip("mimetypeapplication/vnd.oasis.opendocument.spreadsheet"), as_csv),
+        (b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1\0\0".to_vec(), as_csv),
+        (b"<?xml version=\"1.0\"?>\n<Workbook>\n</Workbook>\n".to_vec(), as_csv),
+        (b"<HTML>\n<table>\n</table>\n".to_vec(), as_csv),
+        (zip("people.csv"), "people NAME | quire produce t --input csv"),
+    ] {
+        let file = dev.home.file("people", bytes);
+        let stderr = dev.home.expect_failure(&["produce", "t", "--file", path(&file), "--input", "csv"], 1);
+        assert!(stderr.contains(advice), "{stderr}");
+    }
+    assert_eq!(dev.home.stdout(&["consume", "t", "--no-follow"]), "");
+}

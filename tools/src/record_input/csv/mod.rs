@@ -14,7 +14,7 @@ use quire_protocol::batch::Record;
 use serde::Serializer;
 
 use super::{InputError, InputRecord, LineError, Remedy, shorten};
-use crate::input_kind::Invocation;
+use crate::input_kind::{Invocation, SAVE_AS_CSV_HINT};
 use rows::{DELIMITERS, RowReader};
 
 const HEADER_ADVICE: &str = "the first row must name every column; delete titles and comments above it";
@@ -107,6 +107,9 @@ impl CsvInput {
             && (cells[0].starts_with('{') || cells[0].starts_with("[{") || cells[0] == "[")
         {
             return Err(LineError { what: "this is JSON, not CSV".into(), remedy: Remedy::AsLines });
+        }
+        if is_markup(&cells[0]) {
+            return Err(LineError::new("this is XML or HTML, not CSV", SAVE_AS_CSV_HINT));
         }
         self.columns = cells.iter().map(|cell| column_name(cell).to_owned()).collect();
         while self.columns.pop_if(|name| name.is_empty()).is_some() {}
@@ -217,6 +220,12 @@ pub(super) fn header_delimiter(line: &[u8]) -> Option<u8> {
     };
     let delimiter = line.bytes().find(|byte| DELIMITERS.contains(byte))?;
     line.split(char::from(delimiter)).all(|cell| is_name(cell.trim_matches('"'))).then_some(delimiter)
+}
+
+/// Spreadsheets have formats in XML, and many programs export HTML under the name of a workbook.
+fn is_markup(first_cell: &str) -> bool {
+    let start = column_name(first_cell).to_ascii_lowercase();
+    ["<?xml", "<!doctype", "<html", "<table"].iter().any(|tag| start.starts_with(tag))
 }
 
 /// In joined files, a repeated header has its own byte-order mark, which hides the quotes of its first cell from the parser.
