@@ -380,6 +380,15 @@ fn parse_native_ndjson(line: &[u8], encoded: &[RecordPart]) -> Result<Record, Li
     })?;
     let fields: NdjsonFields<'_> =
         serde_json::from_str(text).map_err(|error| diagnose_json_error(text, &error))?;
+    if let Some(state) = fields.transaction {
+        return Err(LineError {
+            what: format!(
+                "this record is not committed: its \"transaction\" is {}",
+                one_line(&shorten(state.get()))
+            ),
+            remedy: Remedy::Through("to leave such records out", "jq -c 'select(.transaction | not)'"),
+        });
+    }
     // A dump has -1 for a record without a timestamp.
     let timestamp = fields
         .timestamp
@@ -416,6 +425,10 @@ fn diagnose_json_error(text: &str, error: &serde_json::Error) -> LineError {
     if text.trim_ascii_end().contains('\r') {
         let remedy = Remedy::Through("to end them with line feeds", r"tr '\r' '\n'");
         return LineError { what: "its lines end with carriage returns alone".to_owned(), remedy };
+    }
+    if text.starts_with("\"The download is incomplete") {
+        let advice = "the console ends a file with this line if records are missing; no record follows it";
+        return LineError::new(one_line(&shorten(text.trim_end())), advice);
     }
     if !text.trim_start().starts_with('{') {
         return LineError::new("this line is not a JSON object", NDJSON_ADVICE);
@@ -468,6 +481,9 @@ struct NdjsonFields<'a> {
     value_decoded: Option<&'a RawValue>,
     #[serde(rename = "value_schema_id", alias = "value_error", default)]
     _value_schema: serde::de::IgnoredAny,
+    /// The console's downloads mark aborted and held-back records with it.
+    #[serde(borrow)]
+    transaction: Option<&'a RawValue>,
 }
 
 /// Distinguishes an explicit null from a missing field.

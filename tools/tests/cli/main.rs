@@ -19,6 +19,7 @@ mod demo;
 mod dev_cluster;
 mod dev_console;
 mod dev_settings;
+mod downloads;
 mod drill;
 mod elections;
 mod errors;

@@ -1,7 +1,8 @@
 //! Streams all records of a search as a file, partition by partition and oldest first.
 //!
-//! A download never skips records. An early failure is a page with its reason. A later one ends the file with that reason and breaks
-//! the connection, so that the browser reports a failed download.
+//! A download never skips records in silence. An early failure is a page with its reason. A later one ends the file with that reason
+//! and breaks the connection, so that the browser reports a failed download. If the filter has left out records that do not decode,
+//! the last line counts them, and the download succeeds, because a retry would not help.
 
 use std::future::ready;
 use std::io;
@@ -24,6 +25,7 @@ use tokio::time::timeout;
 use super::export::Format;
 use super::query::Query;
 use super::source::{OffsetRange, TopicSource};
+use super::undecoded::Undecoded;
 use super::visibility::find_hidden;
 use crate::context::Context;
 use crate::params::Params;
@@ -100,12 +102,17 @@ pub async fn respond(
 impl Download {
     async fn send_all(&self, source: &TopicSource<'_>) -> Result<(), Failure> {
         let (mut lines, mut bytes) = (Vec::new(), 0);
+        let compares_content = self.filter.reads_key() || self.filter.reads_value();
+        let mut omitted = Undecoded::default();
         for range in &self.ranges {
             let mut reader = source.open(*range, source.reading.isolation()).await?;
             while let Some(record) = reader.next().await?.filter(|_| reader.first_skip.is_none()) {
                 let decoded = source.decoder.decode(&record).await;
                 self.check_searchable(&decoded)?;
                 if !self.filter.matches_decoded(&record, decoded.key.json(), decoded.value.json()) {
+                    if compares_content {
+                        omitted.count(&decoded, &self.filter);
+                    }
                     continue;
                 }
                 let line = self.format.line(&record, &decoded);
@@ -123,7 +130,11 @@ impl Download {
         if source.describe().await?.id != self.topic_id {
             return Err(Failure::failed("the topic was deleted and created again"));
         }
-        self.send(source, lines).await
+        self.send(source, lines).await?;
+        match omitted.describe_omission() {
+            Some(reason) => self.send_text(self.format.incomplete_line(&reason)).await,
+            None => Ok(()),
+        }
     }
 
     /// While the registry is unavailable, the filter cannot tell whether a record belongs in the file.
@@ -137,13 +148,16 @@ impl Download {
     }
 
     async fn send(&self, source: &TopicSource<'_>, lines: Vec<((u32, u64), String)>) -> Result<(), Failure> {
-        // Only CSV has a column for it.
-        let records = lines.iter().filter(|_| self.format == Format::Csv).map(|line| line.0).collect();
+        let records = lines.iter().map(|line| line.0).collect();
         let hidden = find_hidden(source, records).await?;
         let chunk = lines
             .into_iter()
-            .map(|(record, line)| line + &self.format.line_end(hidden.get(&record).copied()))
+            .map(|(record, line)| self.format.finish_line(line, hidden.get(&record).copied()))
             .collect();
+        self.send_text(chunk).await
+    }
+
+    async fn send_text(&self, chunk: String) -> Result<(), Failure> {
         self.chunks.send(Ok(chunk)).await.map_err(|_| Failure::OutputClosed)
     }
 }
@@ -154,7 +168,7 @@ fn body_parts(format: Format, chunk: Result<String, Failure>) -> Vec<io::Result<
         Err(failure) => {
             let reason = failure.to_string();
             tracing::warn!(?reason, "a download of records failed");
-            vec![Ok(format.failure_line(&reason)), Err(io::Error::other(reason))]
+            vec![Ok(format.incomplete_line(&reason)), Err(io::Error::other(reason))]
         }
     }
 }

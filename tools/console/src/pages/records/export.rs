@@ -15,6 +15,8 @@ const CSV_HEADER: &str = "\u{feff}partition,offset,timestamp,key,value,headers,\
                           key_format,value_format,key_schema_id,value_schema_id,key_error,value_error,transaction\r\n";
 /// A spreadsheet rounds longer numbers.
 const EXACT_DIGITS_MAX: usize = 15;
+const FORMULA_STARTS: [char; 8] = ['=', '+', '-', '@', '\u{ff1d}', '\u{ff0b}', '\u{ff0d}', '\u{ff20}'];
+const OTHER_SEPARATORS: [char; 5] = [';', '\t', '|', '\r', '\n'];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Format {
@@ -35,7 +37,7 @@ impl Format {
         if self == Format::Csv { CSV_HEADER } else { "" }
     }
 
-    /// Returns a record's line without [`Format::line_end`].
+    /// Returns a record's line for [`Format::finish_line`].
     pub fn line(self, record: &ConsumedRecord, decoded: &DecodedRecord) -> String {
         let (partition, offset) = (record.partition.0, record.offset.0);
         let headers: Vec<_> = record.headers.iter().map(HeaderJson::new).collect();
@@ -61,15 +63,21 @@ impl Format {
         format!("{partition},{offset},{}", rest.join(","))
     }
 
-    pub fn line_end(self, hidden: Option<Hidden>) -> String {
-        match self {
-            Format::Ndjson => "\n".to_owned(),
-            Format::Csv => format!(",{}\r\n", hidden.map_or("", Hidden::name)),
+    /// Adds the state of the record's transaction, and the line break.
+    pub fn finish_line(self, mut line: String, hidden: Option<Hidden>) -> String {
+        match (self, hidden.map(Hidden::name)) {
+            (Format::Ndjson, None) => line + "\n",
+            (Format::Ndjson, Some(state)) => {
+                // The field goes before the object's closing brace.
+                line.pop();
+                format!("{line},\"transaction\":\"{state}\"}}\n")
+            }
+            (Format::Csv, state) => format!("{line},{}\r\n", state.unwrap_or_default()),
         }
     }
 
-    /// Returns the last line of a failed download. It is not a valid record, so an import of the file fails too.
-    pub fn failure_line(self, reason: &str) -> String {
+    /// Returns the last line of a download that lacks records. It is not a valid record, so an import of the file reports it too.
+    pub fn incomplete_line(self, reason: &str) -> String {
         let text = format!("The download is incomplete: {reason}");
         match self {
             Format::Ndjson => to_json(&text) + "\n",
@@ -141,18 +149,31 @@ fn cells(bytes: Option<&[u8]>, decoding: &Decoding) -> [String; 4] {
 }
 
 /// Quotes text. An apostrophe precedes text that a spreadsheet would run as a formula, or rewrite as a number or a date.
-/// It also precedes an apostrophe, so removing the first one always restores the text.
+/// It also precedes an apostrophe, so the text can always be restored.
 fn text_cell(text: &str) -> String {
     let is_short_integer =
         text.len() <= EXACT_DIGITS_MAX && text.parse::<i64>().is_ok_and(|it| it.to_string() == text);
-    let is_formula = text.starts_with(['\'', '\t', '\r', '\n'])
-        || text
-            .trim_start()
-            .starts_with(['=', '+', '-', '@', '\u{ff1d}', '\u{ff0b}', '\u{ff0d}', '\u{ff20}']);
+    let is_formula =
+        text.starts_with(['\'', '\t', '\r', '\n']) || text.trim_start().starts_with(FORMULA_STARTS);
     let is_numeric = text.contains(|c: char| c.is_ascii_digit())
         && text.chars().all(|c| c.is_ascii_digit() || " .,:/+-eE%$()".contains(c));
     let guard = if (is_formula || is_numeric) && !is_short_integer { "'" } else { "" };
-    format!("\"{guard}{}\"", text.replace('"', "\"\""))
+    format!("\"{guard}{}\"", guard_after_separators(text).replace('"', "\"\""))
+}
+
+/// A spreadsheet that splits at another separator than the comma ignores a cell's quotes, so each such separator and each line break
+/// starts a cell. An apostrophe precedes a formula or an apostrophe there, after any spaces and quotes.
+fn guard_after_separators(text: &str) -> String {
+    let mut guarded = String::with_capacity(text.len());
+    let mut is_cell_start = false;
+    for c in text.chars() {
+        if is_cell_start && (c == '\'' || FORMULA_STARTS.contains(&c)) {
+            guarded.push('\'');
+        }
+        guarded.push(c);
+        is_cell_start = OTHER_SEPARATORS.contains(&c) || is_cell_start && (c == '"' || c.is_whitespace());
+    }
+    guarded
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Counts the records that a view shows or searches as bytes although they have a schema.
 
 use maud::{Markup, Render, html};
-use quire_command::output::thousands;
+use quire_command::output::{counted, thousands};
 use quire_command::record::filter::FilterArgs;
 use quire_command::schema::{DecodedRecord, Decoding};
 use serde::{Deserialize, Serialize};
@@ -33,6 +33,15 @@ impl Undecoded {
                 format!("The first such {name}: {}", part.notice().unwrap_or_default())
             });
         }
+    }
+
+    /// Returns the sentence for a download whose filter has left these records out.
+    pub fn describe_omission(&self) -> Option<String> {
+        let reason: String = self.first_reason.as_ref()?.chars().take(REASON_CHARS_MAX).collect();
+        Some(format!(
+            "the filter left out {} that could not be decoded. {reason}",
+            counted(self.records, "record")
+        ))
     }
 
     pub fn add(&mut self, other: &Undecoded) {
