@@ -77,6 +77,8 @@ pub mod checks {
     pub use quire_engine::controller::acls::{Acl, Role};
     pub use quire_engine::controller::quotas::check_change as check_quota;
     pub use quire_engine::controller::{check_acl, check_acl_binding, check_topic_name, check_user_name};
+    pub use quire_engine::group_config::check_timing as check_group_timing;
+    pub use quire_engine::group_config::keys::find as find_group_setting;
 }
 
 /// The HTTP client, at its released path.

@@ -254,6 +254,35 @@ tests:
               summary: Group billing has members but makes no progress in orders.
               runbook: docs/monitoring.md#quiregroupstalled
 
+  # One job is open, and 1,500 later ones are finished.
+  - interval: 1m
+    input_series:
+      - series: 'quire_replica_high_watermark{job="quire",instance="one",topic="mails",partition="0"}'
+        values: 1501x5
+      - series: 'quire_group_committed_offset{job="quire",instance="two",group="mailers",topic="mails",partition="0"}'
+        values: 0x5
+      - series: 'quire_share_finished_records{job="quire",instance="two",group="mailers",topic="mails",partition="0"}'
+        values: 1500x5
+    promql_expr_test:
+      - expr: sum(group_partition:quire_lag_records:max)
+        eval_time: 4m
+        exp_samples: [{labels: "{}", value: 1}]
+
+  - interval: 1m
+    input_series:
+      - series: 'quire_share_given_up_age_seconds{job="quire",instance="one",group="mailers",topic="mails"}'
+        values: _x10 0+60x110
+    alert_rule_test:
+      - {alertname: QuireShareGroupGivingUp, eval_time: 5m}
+      - alertname: QuireShareGroupGivingUp
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {job: quire, severity: warning, group: mailers, topic: mails}
+            exp_annotations:
+              summary: Records of mails have reached the delivery limit of group mailers.
+              runbook: docs/monitoring.md#quiresharegroupgivingup
+      - {alertname: QuireShareGroupGivingUp, eval_time: 80m}
+
   # One group's coordinator moves, and the other commits only every five minutes.
   - interval: 1m
     input_series:

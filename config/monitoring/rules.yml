@@ -7,10 +7,12 @@ groups:
         expr: max by (job, topic, partition) (quire_replica_high_watermark)
       - record: group_partition:quire_committed_offset:max
         expr: max by (job, group, topic, partition) (quire_group_committed_offset)
+      # A share group can have finished records after its start offset.
       - record: group_partition:quire_lag_records:max
         expr: >-
           clamp_min(partition:quire_high_watermark:max
-          - on (job, topic, partition) group_right () group_partition:quire_committed_offset:max, 0)
+          - on (job, topic, partition) group_right () max by (job, group, topic, partition) (
+          quire_group_committed_offset + quire_share_finished_records or quire_group_committed_offset), 0)
       # How long producers take to write that many records. Absent while they write nothing.
       - record: group_partition:quire_lag_seconds:estimate
         expr: >-
@@ -196,6 +198,14 @@ groups:
         annotations:
           summary: "Group {{ $labels.group }} has a backlog in {{ $labels.topic }} and no members."
           runbook: docs/monitoring.md#quiregroupwithoutmembers
+
+      # The counter's first sample can already include the records, so its increase would miss them.
+      - alert: QuireShareGroupGivingUp
+        expr: min by (job, group, topic) (quire_share_given_up_age_seconds) < 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "Records of {{ $labels.topic }} have reached the delivery limit of group {{ $labels.group }}."
+          runbook: docs/monitoring.md#quiresharegroupgivingup
 
       - alert: QuireTransactionHanging
         expr: max by (job, topic, partition, producer_id, group) (quire_transaction_hanging) == 1

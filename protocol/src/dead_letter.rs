@@ -17,6 +17,8 @@ pub const GROUP_HEADER: &str = "__dlq.errors.group";
 pub const DELIVERY_COUNT_HEADER: &str = "__dlq.errors.delivery.count";
 /// The header with the cause. Kafka may omit it.
 pub const MESSAGE_HEADER: &str = "__dlq.errors.message";
-/// All headers, in their order.
+/// Marks the copy of a transaction's record that may have been aborted. Kafka has no such header.
+pub const TRANSACTIONAL_HEADER: &str = "quire.dead.transactional";
+/// Kafka's headers, in their order.
 pub const HEADERS: [&str; 6] =
     [TOPIC_HEADER, PARTITION_HEADER, OFFSET_HEADER, GROUP_HEADER, DELIVERY_COUNT_HEADER, MESSAGE_HEADER];

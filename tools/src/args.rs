@@ -85,7 +85,7 @@ pub enum Command {
     /// set, list, show, usage, delete: limit users and client ids
     #[command(subcommand)]
     Quota(crate::quota::QuotaCommand),
-    /// set up topics, users, permissions and quotas from a file
+    /// set up topics, users, permissions, quotas and groups from a file
     Apply(crate::apply::ApplyArgs),
     /// who did what: changes, logins and refusals
     Audit(crate::audit::AuditArgs),

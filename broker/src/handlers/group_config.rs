@@ -40,8 +40,8 @@ pub(crate) async fn change(caller: &Caller, mut change: ChangeGroupConfig) -> Re
     }
     authorize_change(caller, &change)?;
     change.unset.retain(|name| keys::KEYS.iter().any(|key| key.name == name));
-    topics::propose(caller, Request::ChangeGroupConfig(change.clone())).await?;
-    let ChangeGroupConfig { group, set, unset } = change;
+    topics::propose(caller, request_of(caller, change.clone())).await?;
+    let ChangeGroupConfig { group, set, unset, .. } = change;
     tracing::info!(?group, ?set, ?unset, by = caller.principal, "group settings changed");
     Ok(())
 }
@@ -49,7 +49,12 @@ pub(crate) async fn change(caller: &Caller, mut change: ChangeGroupConfig) -> Re
 /// Returns the error that [`change`] would return, and changes nothing.
 pub(crate) fn validate(caller: &Caller, change: ChangeGroupConfig) -> Result<()> {
     authorize_change(caller, &change)?;
-    topics::decide_on_copy(&caller.context, Request::ChangeGroupConfig(change)).map(drop)
+    topics::decide_on_copy(&caller.context, request_of(caller, change)).map(drop)
+}
+
+fn request_of(caller: &Caller, change: ChangeGroupConfig) -> Request {
+    let principal = caller.principal.clone();
+    Request::ChangeGroupConfig(ChangeGroupConfig { principal, host: Some(caller.host), ..change })
 }
 
 /// Brokers write dead letters with their own authority, so the user who names their topic must be allowed to write to it.

@@ -276,8 +276,9 @@ pub(crate) async fn reset(caller: &Caller, reset: ResetOffsets, as_share_group: 
     let request = if as_share_group || authorized.is_share_group().await? {
         share::offsets::prepare_reset(caller, &group).await?;
         let ResetOffsets { group, offsets, forget, principal } = reset;
-        let starts = offsets.iter().map(|it| (it.partition, it.offset)).collect();
-        Request::Share(ShareRequest::Reset { group, starts, forget, principal })
+        let starts = Vec::from_iter(offsets.iter().map(|it| (it.partition, it.offset)));
+        let epochs = share::offsets::current_epochs(caller, &starts);
+        Request::Share(ShareRequest::Reset { group, starts, epochs, forget, principal })
     } else {
         Request::ResetOffsets(reset)
     };

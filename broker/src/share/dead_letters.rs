@@ -13,9 +13,10 @@ use quire_engine::controller::image::Topic;
 use quire_engine::group_config::ShareConfig;
 use quire_engine::share::{DueLetters, RejectCause};
 use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Header, Record, Records};
-use quire_protocol::dead_letter::{HEADERS, TOPIC_PREFIX, TOPIC_SETTING};
+use quire_protocol::dead_letter::{HEADERS, TOPIC_PREFIX, TOPIC_SETTING, TRANSACTIONAL_HEADER};
 use quire_protocol::rpc::peer::{DeadLettersRequest, DeadLettersResponse, request, response};
 use quire_protocol::topic_config::archive::is_on;
+use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{ErrorCode, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits};
 use quire_shard::Partitions;
 use quire_shard::clock::{Clock, SystemClock};
@@ -50,6 +51,7 @@ struct LetterBatch {
     partition: PartitionIndex,
     now: Timestamp,
     bytes_max: usize,
+    isolation: IsolationLevel,
 }
 
 impl DeadLetters {
@@ -79,6 +81,30 @@ impl DeadLetters {
             .inspect_err(|error| self.warn(group, error))
     }
 
+    /// Whether the letters get copies of the records of `origin`.
+    pub(crate) fn may_copy(&self, group: &str, origin: TopicPartition, config: &ShareConfig) -> Result<bool> {
+        if !config.copies_record {
+            return Ok(false);
+        }
+        let image = self.cluster.metadata.image();
+        // The image must have the user who chose this dead-letter topic, and not the user of a later change.
+        if image.group_config(group).share != *config {
+            return Err(RequestError::unavailable("the group's settings are changing"));
+        }
+        let Some(topic) = image.topic(origin.topic) else { return Ok(false) };
+        let Some(user) = image.user_barring_copies(group, &topic.name) else { return Ok(true) };
+        if self.warnings.try_log().is_some() {
+            let topic = &*topic.name;
+            tracing::warn!(
+                group,
+                user,
+                topic,
+                "dead letters get no copies: the user who set them up may not read the topic"
+            );
+        }
+        Ok(false)
+    }
+
     /// Appends one batch with the first letters of `due`, which is not empty. Returns the offset below which the letters are committed.
     /// After an error they may still be. `batches` has the records to copy, in ascending order.
     pub(crate) async fn write(
@@ -104,6 +130,7 @@ impl DeadLetters {
             // The controller's clock may be ahead, and a replay does not read the original of a letter that is older than its topic.
             now: self.clock.now().timestamp.max(source.created_at),
             bytes_max: topic.config.message_bytes_max.min(BATCH_BYTES_MAX),
+            isolation: config.isolation,
         };
         let built = spawn_blocking(move || {
             let _turn = turn;
@@ -160,19 +187,30 @@ impl LetterBatch {
         let opened = batches.iter().filter_map(|batch| {
             let header = BatchHeader::parse(batch).ok()?;
             let run = due.get(due.partition_point(|run| run.end <= header.base_offset))?;
-            (run.first <= header.last_offset() && !header.is_control)
-                .then(|| Records::open(&header, batch).ok())?
+            let may_be_aborted = header.is_transactional && self.isolation == IsolationLevel::ReadUncommitted;
+            let is_due = run.first <= header.last_offset() && !header.is_control;
+            let records = is_due.then(|| Records::open(&header, batch).ok())??;
+            Some(records.flatten().map(move |record| (record, may_be_aborted)))
         });
-        let mut originals = opened.flatten().flatten().peekable();
+        let mut originals = opened.flatten().peekable();
         let mut builder = BatchBuilder::new(Compression::None);
         let mut end = Offset::ZERO;
         for (run, offset) in
             due.iter().flat_map(|run| (run.first.0..run.end.0).map(move |at| (run, Offset(at))))
         {
-            while originals.next_if(|record| record.offset < offset).is_some() {}
-            let (key, value) =
-                originals.next_if(|it| it.offset == offset).map(|it| (it.key, it.value)).unwrap_or_default();
-            let letter = Record { key, value, timestamp: None, headers: self.headers(run, offset) };
+            while originals.next_if(|(record, _)| record.offset < offset).is_some() {}
+            let mut letter =
+                Record { key: None, value: None, timestamp: None, headers: self.headers(run, offset) };
+            if let Some((original, may_be_aborted)) = originals.next_if(|(record, _)| record.offset == offset)
+            {
+                letter.key = original.key;
+                letter.value = original.value;
+                if may_be_aborted {
+                    letter
+                        .headers
+                        .push(Header { key: TRANSACTIONAL_HEADER.into(), value: Some("true".into()) });
+                }
+            }
             if builder.encoded_len() + BatchBuilder::record_len_max(&letter) > self.bytes_max {
                 if builder.is_empty() {
                     return (self.build_oversized(letter), Offset(offset.0 + 1));
@@ -239,6 +277,7 @@ mod tests {
             partition: PartitionIndex(7),
             now: Timestamp(9),
             bytes_max: 1024,
+            isolation: IsolationLevel::ReadUncommitted,
         };
         let (batch, end) =
             letters.build(&Vec::from_iter(runs.iter().map(run)), &[originals.finish().expect("it fits")]);

@@ -46,7 +46,7 @@ impl LedShare {
         letters.check_topic(group, &config)?;
         let offsets = due[0].first.max(self.log.log_start())..due[due.len() - 1].end;
         let mut batches = Vec::new();
-        if config.copies_record && !offsets.is_empty() {
+        if letters.may_copy(group, self.log.id(), &config)? && !offsets.is_empty() {
             let read_end;
             (batches, read_end) = match self.read_originals(offsets.clone()).await {
                 // No repair will come, so the record gets a letter with only headers.

@@ -162,7 +162,8 @@ fn encode_request(request: &ShareRequest) -> ShareOperation {
             initial: initial.map(|offset| offset.0),
             ..on(partition)
         },
-        ShareRequest::Write { partition, token, sequence, state, .. } => ShareOperation {
+        ShareRequest::Write { partition, token, sequence, state, given_up, .. } => ShareOperation {
+            given_up: *given_up,
             token: Some(token.0),
             sequence: *sequence,
             state: Some(state.encode().into()),
@@ -176,8 +177,17 @@ fn encode_request(request: &ShareRequest) -> ShareOperation {
 }
 
 fn decode_request(operation: ShareOperation) -> Result<ShareRequest> {
-    let ShareOperation { group, topic_id, partition, leader_epoch, initial, token, sequence, state } =
-        operation;
+    let ShareOperation {
+        group,
+        topic_id,
+        partition,
+        leader_epoch,
+        initial,
+        token,
+        sequence,
+        state,
+        given_up,
+    } = operation;
     let topic = TopicId::from_slice(&topic_id).ok_or_else(malformed_error)?;
     let group = group.into();
     let partition = TopicPartition { topic, partition: PartitionIndex(partition) };
@@ -189,7 +199,7 @@ fn decode_request(operation: ShareOperation) -> Result<ShareRequest> {
             initial: initial.map(Offset),
         },
         (Some(token), Some(state)) => {
-            ShareRequest::Write { group, partition, token, sequence, state: decode_state(&state)? }
+            ShareRequest::Write { group, partition, token, sequence, state: decode_state(&state)?, given_up }
         }
         (Some(token), None) => ShareRequest::Check { group, partition, token },
     })

@@ -127,8 +127,12 @@ impl LedShare {
         }
         let group = self.account.group.clone();
         let partition = self.log.id();
-        match locked.machine.as_mut()?.take_write() {
-            Some(state) => Some(ShareRequest::Write { group, partition, token, sequence, state }),
+        let machine = locked.machine.as_mut()?;
+        match machine.take_write() {
+            Some(state) => {
+                let given_up = machine.take_given_up();
+                Some(ShareRequest::Write { group, partition, token, sequence, state, given_up })
+            }
             None => (locked.token == TokenStatus::Checking).then_some(ShareRequest::Check {
                 group,
                 partition,

@@ -44,6 +44,14 @@ pub struct ShareProgress {
     pub oldest: Option<HeldRecord>,
     /// Why the last dead letter was not appended.
     pub dead_letter_error: Option<String>,
+    /// How many records have reached the delivery limit since the group's start or last reset.
+    pub given_up: u64,
+    /// How long ago the last of them did.
+    pub given_up_ago: Option<Duration>,
+    /// The start offset that `share.auto.offset.reset` chose. The group has skipped the records before it. `None` after a reset.
+    pub initial_offset: Option<Offset>,
+    /// The user that turned on copies in dead letters, if that user may not read the topic. The letters then have only headers.
+    pub copies_refused_for: Option<String>,
 }
 
 /// A record that a member of a share group has acquired.
@@ -103,6 +111,10 @@ fn decode_progress(sent: control::ShareProgress) -> Option<(TopicPartition, Shar
             deliveries: held.deliveries,
         }),
         dead_letter_error: sent.dead_letter_error,
+        given_up: sent.given_up,
+        given_up_ago: sent.given_up_ago_ms.map(Duration::from_millis),
+        initial_offset: sent.initial_offset.map(Offset),
+        copies_refused_for: sent.copies_refused_for,
     };
     Some((id, progress))
 }

@@ -93,7 +93,12 @@ impl DeadLetter {
     /// The result may be empty if the letter [is from a share group](DeadLetter::is_from_share_group).
     pub fn original_record(record: &ConsumedRecord) -> Record {
         let mut headers = record.headers.clone();
-        let names = if is_from_pool(&headers) { DeadLetter::HEADERS } else { &share::HEADERS };
+        let names = if is_from_pool(&headers) {
+            DeadLetter::HEADERS
+        } else {
+            headers.retain(|header| header.key != share::TRANSACTIONAL_HEADER);
+            &share::HEADERS
+        };
         for name in names {
             if let Some(index) = headers.iter().rposition(|header| header.key == *name) {
                 headers.remove(index);

@@ -13,7 +13,10 @@ use quire_broker::{Broker, Config, KafkaProbe};
 use quire_client::mirror::{StartOptions, TopicSelection};
 use quire_client::quota::{QuotaChange, QuotaEntity, QuotaKind};
 use quire_client::{Acl, AclOperation, Client, NewTopic, Record};
+use quire_protocol::{Offset, PartitionIndex, TopicId, TopicPartition};
 use quire_test_support::{EmbeddedCluster, Retry, http_get, wait_until};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::generated::{assert_generated, manual_pages, read, table};
@@ -50,6 +53,8 @@ async fn the_manual_has_each_metric() -> Result<()> {
     cluster.brokers.push(mirror);
     let restored = tempfile::tempdir()?;
     cluster.brokers.push(timeout(TIMEOUT, start_with_hanging_transaction(restored.path())).await??);
+    let queue = tempfile::tempdir()?;
+    cluster.brokers.push(timeout(TIMEOUT, start_with_given_up_record(queue.path())).await??);
 
     let mut metrics = BTreeMap::<String, Metric>::new();
     wait_until("each metric has a series", async || {
@@ -87,7 +92,7 @@ async fn exercise_cluster(broker: &Broker) -> Result<Client> {
     let producer = client.producer().build();
     for partition in 0..3 {
         let record = Record::new("key", "value");
-        producer.enqueue_to("strict", quire_client::PartitionIndex(partition), record).await?.await?;
+        producer.enqueue_to("strict", PartitionIndex(partition), record).await?.await?;
     }
     let mut consumer = client.consumer().group("billing").topics(["strict"]).build()?;
     for _ in 0..3 {
@@ -97,7 +102,7 @@ async fn exercise_cluster(broker: &Broker) -> Result<Client> {
     consumer.leave().await?;
     for partition in 0..3 {
         producer
-            .enqueue_to("strict", quire_client::PartitionIndex(partition), Record::new("key", "backlog"))
+            .enqueue_to("strict", PartitionIndex(partition), Record::new("key", "backlog"))
             .await?
             .await?;
     }
@@ -164,6 +169,44 @@ async fn start_with_hanging_transaction(data: &Path) -> Result<Broker> {
     fs::create_dir(&dir)?;
     backup.into_iter().try_for_each(|(path, bytes)| fs::write(path, bytes))?;
     Ok(start().await?)
+}
+
+/// Starts a standalone broker with a share group whose workers disconnect until their record reaches the delivery limit.
+async fn start_with_given_up_record(data: &Path) -> Result<Broker> {
+    let any_port = Some(SocketAddr::from(([127, 0, 0, 1], 0)));
+    let broker = Broker::builder().data_dir(data).shards(1).admin(any_port).kafka(any_port).start().await?;
+    let client = Client::connect_with(quire::embedded::profile(&broker)).await?;
+    let admin = client.admin();
+    for operation in [AclOperation::Consume, AclOperation::Join] {
+        admin.add_acl(Acl { principal: "anonymous".into(), operation, prefix: String::new() }).await?;
+    }
+    admin.create_topic(NewTopic::new("jobs").partitions(1)).await?;
+    client.producer().build().send("jobs", Record::new("key", "value")).await?;
+    let topic = admin.describe_topic_metadata("jobs").await?.id;
+    let id = TopicPartition { topic, partition: PartitionIndex(0) };
+    admin.reset_share_group("g", &[(id, Offset::ZERO)].into()).await?;
+    let kafka = broker.kafka_address().context("no Kafka listener")?;
+    wait_until("the group gives the record up", async || {
+        fetch_and_disconnect(kafka, topic).await?;
+        let share = admin.group_report("g").await?.share.context("it is a share group")?;
+        Ok(share.partitions[&id].given_up == 1)
+    })
+    .await?;
+    Ok(broker)
+}
+
+/// Sends ShareFetch 1 for partition 0, as the member `m` of the group `g`.
+async fn fetch_and_disconnect(kafka: SocketAddr, topic: TopicId) -> Result<()> {
+    let header = [0, 78, 0, 1, 0, 0, 0, 0, 0, 0, 0];
+    // The session's epoch, the wait, the least and the most bytes, the most records, and the size of batches.
+    let numbers = [0, 1000, 1, 1024, 1, 1].map(i32::to_be_bytes).concat();
+    let partitions = [2, 0, 0, 0, 0, 1, 0];
+    let request = [&header[..], b"\x02g\x02m", &numbers, &[2], &topic.0, &partitions, &[0, 1, 0]].concat();
+    let mut stream = TcpStream::connect(kafka).await?;
+    stream.write_u32(request.len() as u32).await?;
+    stream.write_all(&request).await?;
+    stream.read_u32().await?;
+    Ok(())
 }
 
 /// Adds the metrics of a page in Prometheus's text format.

@@ -13,7 +13,7 @@ use crate::quota::{Kind, format_limit};
 /// A change. It contains no password.
 pub(super) struct Change {
     pub(super) request: Request,
-    /// The topic, the user, the permission's principal, or the quota's entity.
+    /// The topic, the group, the user, the permission's principal, or the quota's entity.
     pub(super) name: String,
     pub(super) fields: Vec<FieldChange>,
     pub(super) may_lose_data: bool,
@@ -32,6 +32,8 @@ pub(super) enum Request {
     AddEntry(AclBinding),
     RemoveEntry(AclBinding),
     AlterQuota(Action, QuotaChange),
+    /// Sets the change's fields, and unsets those without a new value.
+    AlterGroup(Action),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
@@ -48,6 +50,8 @@ pub(super) enum Action {
 pub(super) enum Step {
     AddDenials,
     CreateTopics,
+    /// Before the grants, because the first fetch of a share group decides where it starts.
+    SetGroups,
     SetQuotas,
     SetUsers,
     AddRoles,
@@ -124,6 +128,13 @@ impl Change {
             Request::AlterTopic(_) => self.fields.iter().map(for_field).map(on_topic).collect(),
             Request::DeleteTopic => vec![on_topic(Operation::Delete)],
             Request::AlterQuota(..) => on_cluster(Operation::AlterConfigs),
+            Request::AlterGroup(_) => {
+                let named =
+                    self.fields.iter().filter(|field| field.key == "errors.deadletterqueue.topic.name");
+                let topics = named.filter_map(|field| field.to.as_deref()).filter(|topic| !topic.is_empty());
+                let writes = topics.map(|topic| (Operation::Write, ResourceType::Topic, topic));
+                writes.chain([(Operation::AlterConfigs, ResourceType::Group, self.name.as_str())]).collect()
+            }
             _ => on_cluster(Operation::Alter),
         }
     }
@@ -185,6 +196,7 @@ impl Change {
             Request::RemoveEntry(entry) if entry.is_denial() => (Delete, "permission", Step::RemoveDenials),
             Request::RemoveEntry(_) => (Delete, "permission", Step::RemoveGrants),
             Request::AlterQuota(action, _) => (*action, "quota", Step::SetQuotas),
+            Request::AlterGroup(action) => (*action, "group", Step::SetGroups),
         }
     }
 }

@@ -9,8 +9,9 @@ use quire_client::acl::ResourceType;
 use quire_client::quota::{QuotaChange, QuotaEntity, QuotaName};
 use quire_client::{AclOperation, Permissions};
 use quire_command::flags::JsonArg;
+use quire_protocol::quantity::Unit;
 use quire_protocol::topic_config::{TopicConfig, TopicConfigError, in_plain_numbers, inert};
-use quire_protocol::{is_internal_topic, limits};
+use quire_protocol::{group_name, is_internal_topic, limits};
 
 use super::document::{self, Node, Problem, Value};
 use super::fields::{Fields, plain_number};
@@ -19,7 +20,8 @@ use crate::quota::Kind;
 use crate::user::parse_permission;
 use crate::user::password::{Password, validate_password};
 
-const SECTIONS: &[&str] = &["topics", "users", "permissions", "quotas"];
+const SECTIONS: &[&str] = &["topics", "users", "permissions", "quotas", "groups"];
+const GROUP_KEYS: &[&str] = &["name", "config"];
 const TOPIC_KEYS: &[&str] = &["name", "partitions", "replicas", "config"];
 const USER_KEYS: &[&str] = &["name", "password_file", "password_env", "may"];
 const PERMISSION_KEYS: &[&str] = &[
@@ -59,6 +61,13 @@ pub(super) struct Declaration {
     pub(super) users: BTreeMap<String, Option<Password>>,
     pub(super) permissions: Permissions,
     pub(super) quotas: BTreeMap<QuotaEntity, QuotaChange>,
+    pub(super) groups: BTreeMap<String, DeclaredGroup>,
+}
+
+pub(super) struct DeclaredGroup {
+    pub(super) at: usize,
+    /// The values as a broker stores them.
+    pub(super) config: BTreeMap<String, String>,
 }
 
 pub(super) struct DeclaredTopic {
@@ -89,7 +98,9 @@ impl Declaration {
         problems
             .extend(read_list(&root, "permissions", PERMISSION_KEYS, |entry| declared.add_permission(entry)));
         problems.extend(read_list(&root, "quotas", QUOTA_KEYS, |entry| declared.add_quota(entry)));
+        problems.extend(read_list(&root, "groups", GROUP_KEYS, |entry| declared.add_group(entry)));
         for (section, count, max) in [
+            ("groups", declared.groups.len(), limits::GROUP_CONFIGS_MAX),
             ("users", declared.users.len(), limits::USERS_MAX),
             ("permissions", declared.principals().count(), limits::ACLS_MAX),
             ("quotas", declared.quotas.len(), limits::QUOTA_ENTITIES_MAX),
@@ -125,9 +136,21 @@ impl Declaration {
             config: BTreeMap::new(),
         };
         if let Some(config) = entry.node("config") {
-            read_settings(entry, "", config, &mut topic.config)?;
+            let read_value =
+                |name: &str, given: &str| described_value(name, given).map_err(|why| why.to_string());
+            read_settings(entry, "", config, read_value, &mut topic.config)?;
         }
         insert_once(&mut self.topics, name.to_owned(), topic, entry)
+    }
+
+    fn add_group(&mut self, entry: &Fields) -> Result<(), Problem> {
+        let name = entry.required("name")?;
+        group_name::check(name).map_err(|why| entry.problem("name", why))?;
+        let mut group = DeclaredGroup { at: entry.at, config: BTreeMap::new() };
+        if let Some(config) = entry.node("config") {
+            read_settings(entry, "", config, stored_group_value, &mut group.config)?;
+        }
+        insert_once(&mut self.groups, name.to_owned(), group, entry)
     }
 
     fn add_user(&mut self, entry: &Fields, read_secret: ReadSecret) -> Result<(), Problem> {
@@ -258,6 +281,7 @@ fn read_settings(
     entry: &Fields,
     name: &str,
     node: &Node,
+    read_value: fn(&str, &str) -> Result<String, String>,
     config: &mut BTreeMap<String, String>,
 ) -> Result<(), Problem> {
     let refuse = |why: String| Err(Problem { at: node.at, ..entry.problem("config", why) });
@@ -269,6 +293,7 @@ fn read_settings(
                 entry,
                 &String::from_iter(joined.chars().take(SETTING_NAME_CHARS_MAX)),
                 node,
+                read_value,
                 config,
             )
         }),
@@ -277,10 +302,10 @@ fn read_settings(
             refuse(format!("{name} takes a single value; write a list with commas, as in \"compact,delete\""))
         }
         Value::Text(text) => {
-            match described_value(name, text).map(|value| config.insert(name.to_owned(), value)) {
+            match read_value(name, text).map(|value| config.insert(name.to_owned(), value)) {
                 Ok(None) => Ok(()),
                 Ok(Some(_)) => refuse(format!("{name} is given twice")),
-                Err(why) => refuse(why.to_string()),
+                Err(why) => refuse(why),
             }
         }
     }
@@ -294,6 +319,16 @@ fn described_value(name: &str, given: &str) -> Result<String, TopicConfigError> 
     let config =
         TopicConfig::with_overrides(&in_plain_numbers([(name.to_owned(), plain_number(given))].into()))?;
     Ok(config.entries().find(|(key, _)| *key == name).expect("the setting was parsed").1)
+}
+
+/// Returns the value of a group's setting as a broker stores it, so that `2m` equals `120000`.
+fn stored_group_value(name: &str, given: &str) -> Result<String, String> {
+    let key = checks::find_group_setting(name)?;
+    key.normalize(given).or_else(|_| {
+        let given = plain_number(given);
+        let count = Unit::of(name).and_then(|unit| unit.count(&given));
+        key.normalize(&count.map_or(given, |count| count.to_string()))
+    })
 }
 
 fn topic_or_prefix(permission: &Permission) -> Option<&str> {

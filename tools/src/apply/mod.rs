@@ -1,4 +1,4 @@
-//! `quire apply`: gives a cluster the topics, users, permissions and quotas that a file declares.
+//! `quire apply`: gives a cluster the topics, users, permissions, quotas and groups' settings that a file declares.
 //!
 //! ```text
 //! document ──► declaration ──► plan ──► changes ──► requests
@@ -44,7 +44,7 @@ const UNCHANGED: &str = "nothing was changed";
 #[derive(Debug, Args)]
 #[command(after_help = "\
 The whole file is checked before the first change, and a second run changes nothing. The keys are the flags of 'topic create',
-'user create', 'acl add' and 'quota set'.
+'user create', 'acl add' and 'quota set'. A group has a name and a config, as a topic has.
 
 Examples:
   quire apply cluster.toml --dry-run
@@ -60,7 +60,7 @@ A file:
   password_env = \"BILLING_PASSWORD\"
   may = [\"consume:orders\", \"member:billing\"]")]
 pub struct ApplyArgs {
-    /// TOML or JSON with lists of topics, users, permissions and quotas; - is standard input
+    /// TOML or JSON with lists of topics, users, permissions, quotas and groups; - is standard input
     #[arg(value_parser = path_parser())]
     file: PathBuf,
     /// Only show the difference

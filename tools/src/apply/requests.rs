@@ -13,8 +13,9 @@ use quire_command::topic::replicas::ReplicaPlan;
 use quire_protocol::limits;
 
 use super::change::{Change, Request, Step};
-use super::declaration::Declaration;
-use super::plan::{ClusterState, Prune, UserState};
+use super::declaration::{Declaration, DeclaredGroup};
+use super::plan::{ClusterState, GroupState, Prune, UserState};
+use crate::group::config::{OFFSET_RESET, warn_of_late_offset_reset};
 
 /// Concurrent changes share a sync of the metadata log. More would only wait in the broker's queue.
 const REQUESTS_AT_ONCE: usize = 8;
@@ -67,6 +68,8 @@ pub(super) async fn read_state(
     {
         state.users = read_users(client, declared).await?;
     }
+    let groups = stream::iter(&declared.groups).map(|(name, wanted)| read_group(client, name, wanted));
+    state.groups = groups.buffered(REQUESTS_AT_ONCE).try_collect().await?;
     Ok(state)
 }
 
@@ -127,6 +130,20 @@ pub(super) async fn execute(
     Ok(())
 }
 
+async fn read_group(
+    client: &Client,
+    name: &str,
+    wanted: &DeclaredGroup,
+) -> Result<(String, GroupState), Error> {
+    let settings = client.admin().group_config(name).await?;
+    let changes_start = settings.iter().any(|it| {
+        it.name == OFFSET_RESET && wanted.config.get(OFFSET_RESET).is_some_and(|value| *value != it.value)
+    });
+    let late_offset_reset = if changes_start { warn_of_late_offset_reset(client, name).await } else { None };
+    let overrides = settings.into_iter().filter(|it| it.is_set).map(|it| (it.name, it.value)).collect();
+    Ok((name.to_owned(), GroupState { overrides, late_offset_reset }))
+}
+
 async fn read_users(client: &Client, declared: &Declaration) -> Result<BTreeMap<String, UserState>, Error> {
     let admin = &client.admin();
     let read = |user: User| async move {
@@ -146,7 +163,7 @@ async fn read_users(client: &Client, declared: &Declaration) -> Result<BTreeMap<
 
 /// Sends one change, or several entries of permissions.
 async fn send(client: &Client, declared: &Declaration, batch: &[Change]) -> Result<(), RunError> {
-    let (admin, Change { name, request, .. }) = (client.admin(), &batch[0]);
+    let (admin, Change { name, request, fields, .. }) = (client.admin(), &batch[0]);
     let entries = Vec::from_iter(batch.iter().filter_map(|change| match &change.request {
         Request::AddEntry(entry) | Request::RemoveEntry(entry) => Some(entry.clone()),
         _ => None,
@@ -176,6 +193,11 @@ async fn send(client: &Client, declared: &Declaration, batch: &[Change]) -> Resu
         Request::AddEntry(_) => admin.add_acl_bindings(&entries).await?,
         Request::RemoveEntry(_) => admin.remove_acl_bindings(&entries).await?,
         Request::AlterQuota(_, change) => admin.alter_quota(change).await?,
+        Request::AlterGroup(_) => {
+            let set = Vec::from_iter(fields.iter().filter_map(|it| Some((it.key.clone(), it.to.clone()?))));
+            let unset = Vec::from_iter(fields.iter().filter(|it| it.to.is_none()).map(|it| it.key.clone()));
+            admin.alter_group_config(name, set, unset).await?;
+        }
     }
     Ok(())
 }

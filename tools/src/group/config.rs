@@ -14,6 +14,8 @@ use serde_json::json;
 
 use crate::topic::parse_key_value;
 
+pub(crate) const OFFSET_RESET: &str = "share.auto.offset.reset";
+
 /// Changes to a group's settings; without any they are only shown.
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -39,6 +41,11 @@ pub(super) async fn run(client: &Client, args: &ConfigArgs) -> Result<(), Failur
     let Some(group) = &args.group else { return list(client, args.output.json).await };
     if !args.set.is_empty() || !args.unset.is_empty() {
         client.admin().alter_group_config(group, convert_units(&args.set)?, args.unset.clone()).await?;
+    }
+    if args.set.iter().any(|(name, _)| name == OFFSET_RESET)
+        && let Some(warning) = warn_of_late_offset_reset(client, group).await
+    {
+        output::note(&format!("warning: {warning}"));
     }
     let mut settings = client.admin().group_config(group).await?;
     settings.retain(|setting| setting.has_effect || setting.is_set);
@@ -67,6 +74,19 @@ pub(super) async fn run(client: &Client, args: &ConfigArgs) -> Result<(), Failur
         table.row(vec![setting.name, output::one_line(&setting.value), note.to_owned()]);
     }
     output::print(&table.render(Palette::stdout()))
+}
+
+/// Returns a warning if [`OFFSET_RESET`] comes too late for partitions of the group, and the client may describe the group.
+pub(crate) async fn warn_of_late_offset_reset(client: &Client, group: &str) -> Option<String> {
+    let started = client.admin().group_report(group).await.ok()?.share?.partitions.len() as u64;
+    (started > 0).then(|| {
+        format!(
+            "{OFFSET_RESET} does not apply to {} that the group has started, so skipped records stay skipped   \
+             next: stop its members, then {}",
+            output::counted(started, "partition"),
+            output::shell_command("quire group reset", group, "--to beginning")
+        )
+    })
 }
 
 /// Returns why a topic takes no dead letters, with the remedy. Of a topic that cannot be described, only the name is checked.

@@ -1,6 +1,6 @@
 //! `quire group`: list, describe, explain, config, reset, delete.
 
-mod config;
+pub(crate) mod config;
 mod reset;
 mod table;
 

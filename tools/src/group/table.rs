@@ -227,6 +227,7 @@ struct ShareJson {
     acquired: Option<u64>,
     finished: u64,
     rejected: u64,
+    given_up: u64,
     at_lock_limit: bool,
     oldest: Option<HeldJson>,
     dead_letter_error: Option<String>,
@@ -309,6 +310,7 @@ fn share_json(in_flight: ShareProgress) -> ShareJson {
         acquired: in_flight.acquired,
         finished: in_flight.finished,
         rejected: in_flight.rejected,
+        given_up: in_flight.given_up,
         at_lock_limit: in_flight.is_at_lock_limit,
         oldest: in_flight.oldest.map(|held| HeldJson {
             offset: held.offset.0,

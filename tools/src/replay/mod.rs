@@ -114,6 +114,9 @@ pub struct ReplayArgs {
     /// With --to-origin: also send to compacted and key-indexed topics, where each record becomes its key's latest
     #[arg(long, requires = "to_origin", conflicts_with_all = ["into", "format", "parse_json"])]
     overwrite_keys: bool,
+    /// With --to-origin: also send letters that cannot be checked against their originals, or that differ from them
+    #[arg(long, requires = "to_origin", conflicts_with_all = ["into", "format", "parse_json"])]
+    trust_letters: bool,
     /// Produce the records into this topic in place of writing them
     #[arg(long, value_name = "TOPIC", conflicts_with_all = ["format", "parse_json"])]
     into: Option<String>,
@@ -249,9 +252,12 @@ async fn replay(
     let explain = |error| consume::consume_failure("replay", &args.topic, error);
     let producing = match &args.into {
         Some(into) => Some(Sink::Copy(Copy::start(other, into).await?)),
-        None => {
-            args.to_origin.then(|| Sink::Origin(OriginSender::new(client, args.dry_run, args.overwrite_keys)))
-        }
+        None => args.to_origin.then(|| {
+            Sink::Origin(
+                OriginSender::new(client, args.dry_run, args.overwrite_keys)
+                    .trusting_letters(args.trust_letters),
+            )
+        }),
     };
     let builder = args.builder(client, selection).await;
     // The end of a replay is fixed now, and the transaction may have ended when the replay gets there.

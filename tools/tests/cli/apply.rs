@@ -61,6 +61,26 @@ fn the_example_applies_once_and_then_only_a_changed_password() {
 }
 
 #[test]
+fn the_settings_of_groups_are_applied_once_and_pruned() {
+    let dev = Dev::with_topic("mails");
+    let home = &dev.home;
+    let file = |settings: &str| format!("groups = [{{ name = 'mailers', config = {{ {settings} }} }}]");
+    let lock = file("share.record.lock.duration.ms = '2m', share.delivery.count.limit = 3");
+    assert!(apply(home, &lock, "", 0).0.starts_with("+ group mailers: share.delivery.count.limit 3, "));
+    assert_eq!(apply(home, &lock, "--prune settings", 0).0, "");
+    let (_, error) = apply(home, &file("auto.offset.reset = 'earliest'"), "", 2);
+    assert!(error.contains("did you mean share.auto.offset.reset?"), "{error}");
+    let (_, error) = apply(home, &file("share.heartbeat.interval.ms = '1m'"), "--dry-run", 1);
+    assert!(error.contains("must be greater than"), "{error}");
+
+    home.stdout(&words("group reset mailers --share --topic mails --to end"));
+    let (_, warning) = apply(home, &file("share.auto.offset.reset = 'earliest'"), "--prune settings", 0);
+    assert!(warning.contains("skipped records stay skipped"), "{warning}");
+    let shown = home.json(&words("group config mailers --json")).remove(0);
+    assert_eq!(shown["overrides"], json!({ "share.auto.offset.reset": "earliest" }));
+}
+
+#[test]
 fn one_refused_entry_prevents_every_change() {
     let dev = Dev::with_partitions("old", "2");
     let home = &dev.home;

@@ -55,6 +55,13 @@ fn a_share_group_is_created_reset_and_deleted() {
     for shown in ["protocol share", "OLDEST HELD BY", "lag 10 records", "delivery limit 5"] {
         assert!(page.contains(shown), "{page}");
     }
+    let explained = home.stdout(&words("group explain mailers"));
+    assert!(explained.contains("makes the group skip"), "{explained}");
+    let warning = |group: &str| {
+        home.output(&words(&format!("group config {group} --set share.auto.offset.reset=earliest")), 0).1
+    };
+    assert!(warning("mailers").contains("does not apply to 1 partition that the group has started"));
+    assert_eq!(warning("new") + &warning("billing"), "");
     home.stdout(&words("group delete mailers"));
     assert_eq!(home.json(&words("group list --json")).len(), 1);
 }

@@ -6,7 +6,7 @@ use quire_test_support::block_until;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::support::{Dev, text, words};
+use crate::support::{Dev, path, text, words};
 
 /// Returns a dead letter whose key and value are `name`, and whose original has the timestamp 5 and the header `region`.
 fn dead_letter(name: &str, topic: &str, partition: u32, error: &str) -> Value {
@@ -239,4 +239,52 @@ fn a_share_groups_letter_sends_its_original_or_its_copy_and_no_other_record() {
     produce_dead(&dev, &[share_letter(72, Some(&incompressible_text()), "large")]);
     let (_, stderr) = dev.home.output(&words("replay dead --to-origin --error large"), 1);
     assert!(stderr.contains("0 dead letters sent back, 1 failed"), "{stderr}");
+}
+
+/// A user who could write only to a dead-letter topic got records into other topics through an operator's replay.
+#[test]
+fn letters_are_checked_if_a_writer_of_their_topic_may_not_write_to_the_origin() {
+    let dev = Dev::with_partitions("orders", "3");
+    let home = &dev.home;
+    dev.create_topic("billing.dead", "1");
+    let profile = home.file("user.toml", "");
+    home.stdout(&["user", "create", "biller", "--may", "produce:billing.dead", "--out", path(&profile)]);
+    let originals =
+        ["old", "kept"].map(|name| json!({ "key": name, "value": name, "timestamp": 5 }).to_string());
+    home.run_with_stdin(&words("produce orders --partition 1 --input ndjson"), originals.join("\n"));
+    home.stdout(&words("topic trim orders --partition 1 --before 1 --yes"));
+    let at = |offset: u64, name: &str, error: &str| {
+        let mut letter = dead_letter(name, "orders", 1, error);
+        letter["headers"]["quire.dead.offset"] = offset.to_string().into();
+        letter.to_string()
+    };
+    let letters = [
+        at(1, "kept", "genuine"),
+        at(1, "changed", "forged"),
+        at(70, "invented", "forged"),
+        share_letter(1, Some("changed"), "forged").to_string(),
+        share_letter(1, None, "forged").to_string(),
+        at(0, "old", "deleted"),
+    ];
+    home.run_with_stdin(&words("produce billing.dead --input ndjson"), letters.join("\n"));
+    let replay =
+        |flags: &str, code| home.output(&words(&format!("replay billing.dead --to-origin {flags}")), code);
+    let (out, _) = replay("--error deleted", 1);
+    assert!(out.contains("offset 0 cannot be compared") && out.contains("--trust-letters"), "{out}");
+    home.stdout(&words("group reset billing --topic orders --to end"));
+    assert!(replay("--flat-out", 1).1.starts_with("2 dead letters sent back, 4 failed"));
+    // The letter's own header is not the original's.
+    assert_eq!(orders(&dev)[1..], ["1 2 kept kept 5 ", "1 3 old old 5 region=eu"]);
+    assert!(replay("--error forged --trust-letters", 0).1.starts_with("4 dead letters sent back"));
+}
+
+#[test]
+fn the_copy_of_a_deleted_record_of_a_transaction_needs_trust() {
+    let mut letter = share_letter(70, Some("x"), "rejected");
+    letter["headers"]["quire.dead.transactional"] = "true".into();
+    let dev = dev_with_dead(&[letter]);
+    let (out, _) = dev.home.output(&words("replay dead --to-origin"), 1);
+    assert!(out.contains("its transaction may have been aborted"), "{out}");
+    dev.home.stdout(&words("replay dead --to-origin --trust-letters"));
+    assert_eq!(dev.home.stdout(&words("replay orders --flat-out --format %s:%h")), "x:");
 }

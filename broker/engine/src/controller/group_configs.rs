@@ -1,12 +1,24 @@
 //! The stored settings of groups, and their changes. As in Kafka, deleting a group leaves its settings.
+//!
+//! Notes about users are stored among a group's overrides, under names that are not settings. Older releases keep such entries
+//! and show none of them, so the notes need no feature level.
 
+use core::net::IpAddr;
 use std::sync::Arc;
 
+use quire_protocol::acl::Operation;
 use quire_protocol::{group_name, limits};
 
+use super::acls::{Acl, Requester, Resource};
 use super::refusal::Result;
 use super::{Feature, Image, Record, Refusal, features};
 use crate::group_config::{self, GroupConfig, Overrides, keys};
+
+/// The note with the user that gave the group its first setting. The group counts for that user.
+const OWNER: &str = "quire.owner";
+/// The notes with the user that last chose the dead-letter topic or turned on copies, and with that user's address.
+const COPY_USER: &str = "quire.copy.user";
+const COPY_HOST: &str = "quire.copy.host";
 
 /// Changes to the settings of one group.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -17,6 +29,10 @@ pub struct ChangeGroupConfig {
     pub set: Overrides,
     /// The settings that return to their defaults. As in Kafka, unknown names are ignored.
     pub unset: Vec<String>,
+    /// The user that makes the change; empty if an older broker sends the request.
+    pub principal: String,
+    /// That user's address.
+    pub host: Option<IpAddr>,
 }
 
 /// A group's overrides, which are never empty, and the same values parsed.
@@ -32,7 +48,7 @@ impl Image {
         self.group_configs.get(group).map(|stored| stored.config.clone()).unwrap_or_default()
     }
 
-    /// Returns the settings that were set for a group.
+    /// Returns the settings that were set for a group, with the notes about their users.
     pub fn group_overrides(&self, group: &str) -> &Overrides {
         static NONE: Overrides = Overrides::new();
         self.group_configs.get(group).map_or(&NONE, |stored| &stored.overrides)
@@ -41,6 +57,17 @@ impl Image {
     /// The groups that have overrides, sorted by name.
     pub fn configured_groups(&self) -> impl Iterator<Item = (&str, &Overrides)> {
         self.group_configs.iter().map(|(group, stored)| (&**group, &stored.overrides))
+    }
+
+    /// Returns the user that had the group's records copied into dead letters, if that user may not read `topic`. Brokers copy
+    /// with their own authority, so the user could otherwise read any topic of the group through a dead-letter topic.
+    pub fn user_barring_copies(&self, group: &str, topic: &str) -> Option<&str> {
+        let overrides = self.group_overrides(group);
+        let principal = overrides.get(COPY_USER)?;
+        let host = overrides.get(COPY_HOST).and_then(|host| host.parse().ok());
+        let found =
+            self.acls().authorize(Requester { principal, host }, Operation::Read, Resource::Topic(topic));
+        (!found.is_allowed()).then_some(principal)
     }
 
     pub(super) fn replace_group_config(&mut self, group: &str, overrides: Overrides) {
@@ -55,12 +82,13 @@ impl Image {
 
 /// Applies all changes, or none. Only storing a value raises the feature level.
 pub(super) fn change(image: &Image, request: ChangeGroupConfig) -> Result<Vec<Record>> {
-    let ChangeGroupConfig { group, set, unset } = request;
+    let ChangeGroupConfig { group, set, unset, principal, host } = request;
+    let sets_letters = set.contains_key(keys::DEAD_LETTER_TOPIC) || set.contains_key(keys::COPY_RECORD);
     let invalid = |why| Refusal::InvalidGroupConfig { why };
     group_name::check_len(&group).map_err(|why| invalid(why.to_string()))?;
     let before = image.group_overrides(&group);
     let mut overrides = before.clone();
-    overrides.retain(|name, _| !unset.contains(name));
+    overrides.retain(|name, _| is_note(name) || !unset.contains(name));
     for (name, value) in set {
         let value = keys::find(&name).and_then(|key| key.normalize(&value)).map_err(invalid)?;
         if unset.contains(&name) {
@@ -69,13 +97,62 @@ pub(super) fn change(image: &Image, request: ChangeGroupConfig) -> Result<Vec<Re
         overrides.insert(name, value);
     }
     group_config::check_timing(&overrides).map_err(invalid)?;
+    let has_copies = copy_destination(&overrides).is_some();
+    // A script that repeats settings without a note must not end their copies.
+    let is_repeated =
+        copy_destination(&overrides) == copy_destination(before) && !before.contains_key(COPY_USER);
+    if !has_copies || (sets_letters && !is_repeated) {
+        let user = Some(&principal).filter(|name| has_copies && !name.is_empty());
+        set_note(&mut overrides, COPY_USER, user.cloned());
+        set_note(&mut overrides, COPY_HOST, user.and(host).map(|host| host.to_string()));
+    }
+    if overrides.keys().all(|name| is_note(name)) {
+        overrides.clear();
+    }
     if overrides == *before {
         return Ok(Vec::new());
     }
-    if before.is_empty() && image.group_configs.len() >= limits::GROUP_CONFIGS_MAX {
-        return Err(Refusal::TooMany { what: "groups with settings", max: limits::GROUP_CONFIGS_MAX });
+    if before.is_empty() {
+        check_room(image, &principal)?;
+        set_note(&mut overrides, OWNER, Some(principal).filter(|name| !name.is_empty()));
     }
     let mut records = features::raise_level(image, Feature::GroupConfigs.level())?;
     records.push(Record::GroupConfigChanged { group, overrides });
     Ok(records)
+}
+
+/// A user holds at most three quarters of the places that other users leave. Only the superuser can take all.
+fn check_room(image: &Image, principal: &str) -> Result<()> {
+    let used = image.group_configs.len();
+    let free = limits::GROUP_CONFIGS_MAX.saturating_sub(used);
+    if free == 0 {
+        return Err(Refusal::TooMany { what: "groups with settings", max: limits::GROUP_CONFIGS_MAX });
+    }
+    if used < 3 * free || principal == Acl::ADMINISTRATOR {
+        return Ok(());
+    }
+    let owners = image.group_configs.values().filter_map(|stored| stored.overrides.get(OWNER));
+    let owned = owners.filter(|owner| *owner == principal).count();
+    if owned >= 3 * free {
+        let what = "groups with settings for this user; unset the settings of groups that it no longer uses";
+        return Err(Refusal::TooMany { what, max: owned });
+    }
+    Ok(())
+}
+
+/// Returns the topic that gets copies of rejected records.
+fn copy_destination(overrides: &Overrides) -> Option<Arc<str>> {
+    let config = GroupConfig::from_overrides(overrides).share;
+    config.dead_letter_topic.filter(|_| config.copies_record)
+}
+
+fn is_note(name: &str) -> bool {
+    [OWNER, COPY_USER, COPY_HOST].contains(&name)
+}
+
+fn set_note(overrides: &mut Overrides, name: &str, value: Option<String>) {
+    match value {
+        Some(value) => overrides.insert(name.to_owned(), value),
+        None => overrides.remove(name),
+    };
 }

@@ -155,8 +155,9 @@ impl Request {
                     remove_roles: change.remove_roles.iter().map(Acl::to_stored).collect(),
                 })
             }
-            Request::ChangeGroupConfig(ChangeGroupConfig { group, set, unset }) => {
-                Body::ChangeGroupConfig(sent::ChangeGroupConfig { group, set, unset })
+            Request::ChangeGroupConfig(ChangeGroupConfig { group, set, unset, principal, host }) => {
+                let host = host.map(|host| host.to_string()).unwrap_or_default();
+                Body::ChangeGroupConfig(sent::ChangeGroupConfig { group, set, unset, principal, host })
             }
             Request::ChangeQuotas(changes) => {
                 Body::ChangeQuotas(sent::ChangeQuotas { changes: changes.iter().map(Into::into).collect() })
@@ -300,8 +301,9 @@ impl Request {
                     .map(Acl::from_stored)
                     .collect::<Result<_, _>>()?,
             }),
-            Body::ChangeGroupConfig(sent::ChangeGroupConfig { group, set, unset }) => {
-                Request::ChangeGroupConfig(ChangeGroupConfig { group, set, unset })
+            Body::ChangeGroupConfig(sent::ChangeGroupConfig { group, set, unset, principal, host }) => {
+                let host = host.parse().ok();
+                Request::ChangeGroupConfig(ChangeGroupConfig { group, set, unset, principal, host })
             }
             Body::ChangeQuotas(sent) => {
                 Request::ChangeQuotas(sent.changes.into_iter().map(Into::into).collect())

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quire_protocol::{Offset, ProducerId, Timestamp, TopicPartition};
+use quire_protocol::{Offset, ProducerId, Timestamp, TopicId, TopicPartition};
 
 use super::Groups;
 use super::assignment::Assignor;
 use super::classic::subscription::{self, TopicDecoder};
 use super::records::{
-    ClassicMember, ClassicProtocol, CommittedOffset, Generation, MemberKind, MemberRecord, PendingOffset,
-    Phase, Protocol, ShareRecord,
+    ClassicMember, ClassicProtocol, CommittedOffset, Generation, GivenUp, MemberKind, MemberRecord,
+    PendingOffset, Phase, Protocol, ShareRecord,
 };
 use super::state::Group;
 use super::topics::{Partitions, TopicNames, Topics};
@@ -56,6 +56,8 @@ pub struct GroupOffsets {
     pub offsets: Vec<(TopicPartition, Offset)>,
     /// How many records a share group has finished beyond each start offset.
     pub finished: BTreeMap<TopicPartition, u64>,
+    /// The records of a share group that have reached the delivery limit, for each of its topics.
+    pub given_up: BTreeMap<TopicId, Option<GivenUp>>,
     /// The latest commit among the offsets that the limit admits.
     pub committed_at: Timestamp,
 }
@@ -179,6 +181,11 @@ impl Groups {
             let shares = || group.shares.iter().take(left);
             let starts = shares().map(|(id, it)| (*id, it.state.start));
             let finished = shares().map(|(id, it)| (*id, it.state.finished_count())).collect();
+            let mut given_up = BTreeMap::<TopicId, Option<GivenUp>>::new();
+            for (id, share) in shares() {
+                let sum = given_up.entry(id.topic).or_default();
+                *sum = sum.iter().copied().chain(share.given_up).reduce(GivenUp::plus);
+            }
             let offsets: Vec<_> =
                 own.filter_map(|(id, it)| Some((*id, it.position()?))).chain(starts).take(left).collect();
             let commits = group.offsets.iter().take(left).map(|(_, it)| it.committed_at);
@@ -190,6 +197,7 @@ impl Groups {
                 members: group.member_count(),
                 offsets,
                 finished,
+                given_up,
                 committed_at,
             }
         });

@@ -15,7 +15,7 @@ use super::records::{
 use super::request::{Heartbeat, HeartbeatResponse, Response};
 use super::state::EMPTY_GROUP;
 use super::topics::TopicNames;
-use super::{CoordinatorError, GroupUpdate, Groups};
+use super::{CoordinatorError, GroupUpdate, Groups, share};
 use crate::Random;
 use crate::mutant::{self, Mutant};
 
@@ -409,12 +409,12 @@ impl GroupUpdate<'_> {
                 .then(|| record.and_then(|record| record.empty_since).unwrap_or(self.now)),
             owner: state.owner().cloned(),
         };
-        if state.is_share() {
-            return self.add(Record::Group { group: self.id.clone(), value: Some(next) });
-        }
         let topics = &self.groups.topics;
         let subscribers = state.subscribers();
-        let mut targets = assign(next.assignor, &subscribers, topics, &state.previous_targets(&subscribers));
+        let mut targets = match state.is_share() {
+            true => share::assignment::assign(&subscribers, topics, &state.native().targets),
+            false => assign(next.assignor, &subscribers, topics, &state.previous_targets(&subscribers)),
+        };
         targets.retain(|member, target| state.native().targets.get(member) != Some(target));
         let group = self.id.clone();
         self.add(Record::Group { group: group.clone(), value: Some(next) });

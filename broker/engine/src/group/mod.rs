@@ -9,7 +9,7 @@
 //! - [`classic`] members, which are Kafka's clients, assign partitions among themselves. While their group has other
 //!   members too, the coordinator assigns for all.
 //!
-//! The members of a share group get all partitions, and it stores delivery states in place of offsets; see `share`.
+//! The members of a share group can share partitions, and it stores delivery states in place of offsets; see `share`.
 //!
 //! [`Groups`] is the replicated state. Membership is in `heartbeat`, offsets in `offsets`, those of open transactions in `pending`.
 //! [`assignment`] computes target assignments, and `member` reconciles towards them. [`coordinator`] adds the timers.
@@ -61,7 +61,7 @@ pub use error::CoordinatorError;
 pub use pending::UnstableOffset;
 pub use quota::EvictedGroup;
 use quota::Quotas;
-pub use records::{Generation, Record, ShareRecord, ShareToken};
+pub use records::{Generation, GivenUp, Record, ShareRecord, ShareToken};
 pub use request::{Heartbeat, Request, Response};
 pub use share::request::{ShareRequest, ShareResponse};
 use state::Group;
@@ -268,7 +268,7 @@ impl ReplicatedMachine for Groups {
                 description.offsets_retention = self.settings.offsets_retention;
                 description.unassigned = state.unassigned_partitions(&self.topics);
                 if state.is_share() {
-                    state.describe_share(&mut description, &self.topics);
+                    state.describe_share(&mut description);
                 }
                 (Vec::new(), Response::Description(Box::new(description)))
             }

@@ -511,7 +511,7 @@ impl Group {
     /// Returns whether the targets give each subscribed partition one subscriber, as read limits allow.
     pub(super) fn has_current_targets(&self, topics: &Topics) -> bool {
         if self.is_share() {
-            // No targets are stored, so any member may have an outdated assignment.
+            // An older coordinator gives each member all partitions, and leaves the targets as they were.
             return self.member_count() == 0;
         }
         let subscribers = self.subscribers();

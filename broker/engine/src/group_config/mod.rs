@@ -146,7 +146,10 @@ pub fn describe(overrides: &Overrides) -> Vec<DescribedSetting> {
 }
 
 /// Checks the rule that concerns several settings: each heartbeat interval is shorter than its session.
-pub(crate) fn check_timing(overrides: &Overrides) -> Result<(), String> {
+///
+/// # Errors
+/// If an interval is too long. The message names both settings.
+pub fn check_timing(overrides: &Overrides) -> Result<(), String> {
     let settings = describe(overrides);
     let millis = |name: &str| {
         settings.iter().find(|it| it.key.name == name).and_then(|it| it.value.parse().ok()).unwrap_or(0u64)

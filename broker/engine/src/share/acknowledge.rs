@@ -66,6 +66,7 @@ impl<M: Clone + PartialEq> SharePartition<M> {
         self.expire(now);
         let mut changes = Vec::with_capacity(acknowledgements.len());
         let mut previous_end = Offset::ZERO;
+        let mut given_up = 0;
         for &Acknowledgement { first, end, kind } in acknowledgements {
             if first < previous_end || end <= first {
                 return Err(AcknowledgeError::Unordered);
@@ -98,9 +99,13 @@ impl<M: Clone + PartialEq> SharePartition<M> {
                         until: now + self.config.lock_duration,
                     },
                 };
+                if kind == AcknowledgeKind::Release && self.is_at_delivery_limit(deliveries) {
+                    given_up += part.end.since(part.start);
+                }
                 changes.push((part, next));
             }
         }
+        self.given_up += given_up;
         self.apply(changes);
         // An ignored offset also waits for this revision, because the start offset that passed it may not be committed.
         Ok(self.revision)
@@ -134,14 +139,21 @@ impl<M: Clone + PartialEq> SharePartition<M> {
             {
                 changes.push((run.first..run.end, self.released(*deliveries)));
                 count += run.end.since(run.first);
+                if self.is_at_delivery_limit(*deliveries) {
+                    self.given_up += run.end.since(run.first);
+                }
             }
         }
         self.apply(changes);
         count
     }
 
+    fn is_at_delivery_limit(&self, deliveries: u16) -> bool {
+        deliveries >= self.config.delivery_limit
+    }
+
     fn released(&self, deliveries: u16) -> Phase<M> {
-        if deliveries < self.config.delivery_limit {
+        if !self.is_at_delivery_limit(deliveries) {
             return Phase::Available { deliveries };
         }
         self.rejected(deliveries, RejectCause::DeliveryLimit)

@@ -25,6 +25,8 @@ pub struct SharePartition<M> {
     /// The revision of the last write. That write is in flight while this is above `committed`.
     written: Revision,
     committed: Revision,
+    /// How many records have reached the delivery limit since [`take_given_up`](Self::take_given_up).
+    pub(super) given_up: u64,
 }
 
 /// Counts the changes of the stored state since the load. Revisions of different loads are unrelated.
@@ -62,6 +64,7 @@ impl<M: Clone + PartialEq> SharePartition<M> {
             revision: Revision::LOADED,
             written: Revision::LOADED,
             committed: Revision::LOADED,
+            given_up: 0,
         };
         partition.drop_letters_without_topic();
         partition
@@ -109,6 +112,12 @@ impl<M: Clone + PartialEq> SharePartition<M> {
         }
         self.written = self.revision;
         Some(self.runs.to_stored())
+    }
+
+    /// Returns how many records have reached the delivery limit since the last call. The caller stores the number with the state
+    /// that it has just taken, so that a failover counts no record twice.
+    pub fn take_given_up(&mut self) -> u64 {
+        std::mem::take(&mut self.given_up)
     }
 
     /// Notes that the write in flight is committed.

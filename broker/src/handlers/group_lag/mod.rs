@@ -159,6 +159,7 @@ mod tests {
             members,
             offsets: offsets.to_vec(),
             finished: BTreeMap::new(),
+            given_up: BTreeMap::new(),
             committed_at: Timestamp((9000 - seconds_ago) * 1000),
         };
         let groups = [

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use quire_engine::controller::mirrors::MirrorState;
 use quire_engine::controller::{self, Feature};
 use quire_engine::group::description::GroupDescription;
 use quire_engine::group::records::ShareRecord;
-use quire_protocol::TopicPartition;
 use quire_protocol::rpc::peer::ShareStatus;
+use quire_protocol::{LeaderEpoch, Offset, TopicPartition};
 use quire_shard::error::Result;
 
 use crate::handlers::access::{self, GroupAction};
@@ -43,4 +44,18 @@ pub(crate) async fn prepare_reset(caller: &Caller, group: &str) -> Result<()> {
         audit::propose(caller, controller::Request::enable_feature(Feature::ShareGroups)).await?;
     }
     Ok(())
+}
+
+/// Returns the leader epochs that new start offsets refer to, so that a leader detects offsets that an unclean election has reused.
+/// A mirror has none, because its start offset can refer to records that a later epoch copies.
+pub(crate) fn current_epochs(
+    caller: &Caller,
+    starts: &[(TopicPartition, Offset)],
+) -> BTreeMap<TopicPartition, LeaderEpoch> {
+    let image = caller.image();
+    let epochs = starts.iter().filter_map(|(id, _)| {
+        image.topic(id.topic).filter(|topic| topic.mirror_state() != MirrorState::Copying)?;
+        Some((*id, image.partition(*id)?.leader_epoch))
+    });
+    epochs.collect()
 }

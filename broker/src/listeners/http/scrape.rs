@@ -10,8 +10,8 @@ use quire_base::tasks::blocking;
 use quire_engine::controller::Image;
 use quire_engine::controller::image::{Partition, Topic};
 use quire_engine::group::description::GroupOffsets;
-use quire_protocol::limits;
 use quire_protocol::quota::QuotaKind;
+use quire_protocol::{Timestamp, limits};
 use quire_shard::PartitionState;
 use quire_shard::clock::Clock;
 use quire_storage::LogReader;
@@ -43,6 +43,7 @@ pub(super) async fn scrape(context: Arc<Context>) -> Page {
         write_open_transaction_age(&mut page, &context);
         write_hanging_transactions(&mut page, &context, &image);
         write_group_metrics(&mut page, &coordinated, &image);
+        write_share_metrics(&mut page, &coordinated, &image, context.clock.now().timestamp);
         write_lag_metrics(&mut page, &lags, &image);
         write_archive_metrics(&mut page, &context, &image);
         write_mirror_metrics(&mut page, &context);
@@ -393,6 +394,32 @@ fn write_group_metrics(page: &mut Page, groups: &[GroupOffsets], image: &Image) 
             let Some(topic) = image.topic(id.topic) else { continue };
             family.add(&[("group", group), ("topic", &topic.name), ("partition", &id.partition)], offset.0);
         }
+    }
+}
+
+fn write_share_metrics(page: &mut Page, groups: &[GroupOffsets], image: &Image, now: Timestamp) {
+    let help = "Records after a share group's start offset that are finished.";
+    let mut family = page.add_family("quire_share_finished_records", help);
+    for GroupOffsets { group, finished, .. } in groups {
+        for (id, records) in finished {
+            let Some(topic) = image.topic(id.topic) else { continue };
+            family.add(&[("group", group), ("topic", &topic.name), ("partition", &id.partition)], records);
+        }
+    }
+    let counts = Vec::from_iter(groups.iter().flat_map(|GroupOffsets { group, given_up, .. }| {
+        given_up.iter().filter_map(move |(id, count)| Some((group, &image.topic(*id)?.name, *count)))
+    }));
+    let help = "Records that reached a share group's delivery limit, since the group's start or last reset.";
+    let mut family = page.add_family("quire_share_given_up_records_total", help);
+    for &(group, topic, count) in &counts {
+        family.add(&[("group", group), ("topic", topic)], count.map_or(0, |it| it.records));
+    }
+    let help =
+        "Time since a record last reached a share group's delivery limit. Other groups have no series.";
+    let mut family = page.add_family("quire_share_given_up_age_seconds", help);
+    for (group, topic, count) in counts {
+        let Some(count) = count else { continue };
+        family.add(&[("group", group), ("topic", topic)], now.0.saturating_sub(count.at.0).max(0) / 1000);
     }
 }
 

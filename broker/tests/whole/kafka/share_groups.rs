@@ -214,6 +214,29 @@ async fn a_record_that_ends_its_workers_becomes_a_dead_letter() -> Result<()> {
     Ok(())
 }
 
+/// The copy of an aborted record was sent back once retention had deleted the original.
+#[tokio::test]
+async fn only_the_copy_of_a_transactions_record_is_marked() -> Result<()> {
+    let (broker, mut client, mut a, _b) = start().await?;
+    let letters =
+        client.create_topic("dlq.flights", &[("errors.deadletterqueue.group.enable", "true")]).await?;
+    client.configure_group("errors.deadletterqueue.topic.name", "dlq.flights").await?;
+    client.configure_group("errors.deadletterqueue.copy.record.enable", "true").await?;
+    assert_eq!(a.acquire().await?, [(0, 2, 1)]);
+    Writer::start(&broker, "writer").await?.write().await?;
+    assert_eq!(a.acquire().await?, [(3, 3, 1)]);
+    assert_eq!(a.acknowledge(&[(0, 3, &[REJECT])]).await?, 0);
+    wait_until("all are finished", async || Ok(start_offset(&mut client).await? == 4)).await?;
+    let fetched = client.call(13, &fetch_request(13, letters.topic_id, 0)).await?;
+    let bytes = only_partition(fetched)?.records.unwrap_or_default();
+    let text = String::from_utf8_lossy(&bytes);
+    assert_eq!(
+        ["__dlq.errors.topic", "quire.dead.transactional"].map(|name| text.matches(name).count()),
+        [4, 1]
+    );
+    Ok(())
+}
+
 #[tokio::test]
 async fn an_expired_lock_wakes_a_waiting_worker() -> Result<()> {
     let (_broker, mut client, mut a, mut b) = start().await?;

@@ -6,3 +6,6 @@ pub mod next_offsets;
 mod originals;
 pub mod speed;
 pub mod to_origin;
+mod trust;
+
+pub use originals::has_copy;

@@ -1,4 +1,4 @@
-//! Reads the records that a share group's dead letters name. Such a letter has at most a copy of the key and the value.
+//! Reads the records that dead letters name, and compares them with the letters' copies.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -17,7 +17,10 @@ pub(super) enum Original {
     Committed(Box<ConsumedRecord>),
     /// The record was aborted, or is not below the last stable offset.
     Uncommitted,
-    Deleted,
+    /// The offset has no record.
+    Missing,
+    /// The offset belongs to another record than the letter's.
+    Different,
 }
 
 /// Keeps a consumer open for each origin, because its letters mostly have ascending offsets.
@@ -41,8 +44,8 @@ impl Originals {
             self.created_at.insert(origin.topic.clone(), created_at);
         }
         // A topic that was deleted and created again has other records at the same offsets.
-        if self.created_at[&origin.topic] > Some(letter.timestamp) {
-            return Ok(Original::Deleted);
+        if origin.is_from_share_group && self.created_at[&origin.topic] > Some(letter.timestamp) {
+            return Ok(Original::Different);
         }
         // Only the second read tells an uncommitted record from a deleted one.
         for isolation in [IsolationLevel::ReadCommitted, IsolationLevel::ReadUncommitted] {
@@ -52,18 +55,14 @@ impl Originals {
             };
             match found {
                 None => {}
-                Some(found)
-                    if has_copy(letter) && (found.key != letter.key || found.value != letter.value) =>
-                {
-                    break;
-                }
+                Some(found) if !agrees_with(letter, origin, &found) => return Ok(Original::Different),
                 Some(found) if isolation == IsolationLevel::ReadCommitted => {
                     return Ok(Original::Committed(Box::new(found)));
                 }
                 Some(_) => return Ok(Original::Uncommitted),
             }
         }
-        Ok(Original::Deleted)
+        Ok(Original::Missing)
     }
 
     async fn read_offset(
@@ -98,9 +97,15 @@ impl Originals {
     }
 }
 
-/// Whether a share group's letter has the key and value of its record.
-pub(super) fn has_copy(letter: &ConsumedRecord) -> bool {
-    letter.key.is_some() || letter.value.is_some()
+/// Whether a letter has the key and value of its record. A worker pool's always has them.
+pub fn has_copy(letter: &ConsumedRecord, origin: &DeadLetter) -> bool {
+    !origin.is_from_share_group || letter.key.is_some() || letter.value.is_some()
+}
+
+fn agrees_with(letter: &ConsumedRecord, origin: &DeadLetter, found: &ConsumedRecord) -> bool {
+    let has_same_content = found.key == letter.key && found.value == letter.value;
+    (has_same_content || !has_copy(letter, origin))
+        && (origin.is_from_share_group || found.timestamp == origin.timestamp)
 }
 
 async fn advance_to(consumer: &mut Consumer, offset: Offset) -> Result<Option<ConsumedRecord>, ConsumeError> {

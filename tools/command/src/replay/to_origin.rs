@@ -10,16 +10,19 @@ use quire_client::{
     Client, Compression, ConsumedRecord, DeadLetter, Delivery, ErrorCode, PartitionIndex, Producer, Record,
     SendError, Timestamp, TopicDescription,
 };
+use quire_protocol::dead_letter::TRANSACTIONAL_HEADER;
 use quire_protocol::limits;
 use serde::Serialize;
 
 use super::next_offsets::{NextOffset, SourcePosition, SourceProgress};
 use super::originals::{Original, Originals, has_copy};
+use super::trust::LetterTrust;
 use crate::failure::Failure;
 use crate::output::{self, counted, thousands};
 
 /// The most origins of one run. Headers name them, so their number has no other bound.
 const ORIGINS_MAX: usize = 100_000;
+const TRUST_ADVICE: &str = "--trust-letters sends it anyway";
 
 /// Sends dead letters to their origins, and counts the outcomes for each origin.
 pub struct OriginSender {
@@ -35,6 +38,8 @@ pub struct OriginSender {
     outstanding: VecDeque<(Origin, SourcePosition, Delivery, bool)>,
     progress: SourceProgress,
     originals: Originals,
+    /// `None` if the operator trusts all letters.
+    trust: Option<LetterTrust>,
     /// The letters of share groups whose copy was acknowledged in place of a deleted original, or would be sent in a dry run.
     copies: u64,
     not_dead_letters: u64,
@@ -79,6 +84,7 @@ impl OriginSender {
             may_overwrite_keys,
             progress: SourceProgress::default(),
             originals: Originals::default(),
+            trust: Some(LetterTrust::default()),
             copies: 0,
             topics: HashMap::new(),
             origins: BTreeMap::new(),
@@ -86,6 +92,12 @@ impl OriginSender {
             not_dead_letters: 0,
             first_not_dead_letter: None,
         }
+    }
+
+    /// Also sends the letters that no permission, original or group confirms.
+    #[must_use]
+    pub fn trusting_letters(self, trusts_all: bool) -> OriginSender {
+        OriginSender { trust: (!trusts_all).then(LetterTrust::default), ..self }
     }
 
     /// Enqueues a dead letter once there is room. If cancelled, the record may or may not be sent.
@@ -111,7 +123,7 @@ impl OriginSender {
             self.next_ack().await?;
         }
         let original = match self.check_origin(&origin).await? {
-            Ok(()) => self.find_original(record, &letter).await?,
+            Ok(()) => Box::pin(self.find_original(record, &letter)).await?,
             Err(why) => Err(why),
         };
         let summary = self.origins.entry(origin.clone()).or_default();
@@ -136,32 +148,60 @@ impl OriginSender {
         record: &ConsumedRecord,
         letter: &DeadLetter,
     ) -> Result<Result<(Record, bool), String>, Failure> {
-        if letter.is_from_share_group {
-            match Box::pin(self.originals.read(&self.client, record, letter)).await {
-                Ok(Original::Committed(original)) => {
-                    let ConsumedRecord { key, value, headers, timestamp, .. } = *original;
-                    let original = Record { key, value, headers, timestamp: None };
-                    return Ok(Ok((with_timestamp(original, timestamp), false)));
-                }
-                Ok(Original::Uncommitted) => {
-                    return Ok(Err(format!(
-                        "the record at offset {} is in an aborted transaction, or in or after an open one",
-                        letter.offset
-                    )));
-                }
-                Ok(Original::Deleted) if has_copy(record) => {}
-                Ok(Original::Deleted) => {
-                    return Ok(Err(format!(
-                        "the record at offset {} was deleted, and its dead letter has no copy",
-                        letter.offset
-                    )));
-                }
-                Err(error) if error.is_retriable() => return Err(error.into()),
-                Err(error) => return Ok(Err(format!("the original record cannot be read: {error}"))),
-            }
+        let is_trusted = match &mut self.trust {
+            Some(trust) => trust.writers_may_write(&self.client, &record.topic, &letter.topic).await?,
+            None => true,
+        };
+        if is_trusted && !letter.is_from_share_group {
+            return Ok(Ok((copy_in(record, letter), false)));
         }
-        let copy = with_timestamp(DeadLetter::original_record(record), letter.timestamp);
-        Ok(Ok((copy, letter.is_from_share_group)))
+        let original = match self.originals.read(&self.client, record, letter).await {
+            Ok(original) => original,
+            Err(error) if error.is_retriable() => return Err(error.into()),
+            Err(error) if letter.is_from_share_group => {
+                return Ok(Err(format!("the original record cannot be read: {error}")));
+            }
+            Err(error) => {
+                return Ok(Err(format!("the original record cannot be read: {error}; {TRUST_ADVICE}")));
+            }
+        };
+        let has_copy = has_copy(record, letter);
+        let may_be_aborted = self.trust.is_some()
+            && letter.is_from_share_group
+            && record.headers.iter().any(|header| header.key == TRANSACTIONAL_HEADER);
+        let refuse = |why: &str| Ok(Err(format!("the record at offset {} {why}", letter.offset)));
+        let (found, needs_group) = match original {
+            Original::Committed(original) => {
+                let ConsumedRecord { key, value, headers, timestamp, .. } = *original;
+                let original = Record { key, value, headers, timestamp: None };
+                ((with_timestamp(original, timestamp), false), !has_copy)
+            }
+            Original::Uncommitted => {
+                return refuse("is in an aborted transaction, or in or after an open one");
+            }
+            _ if !has_copy => return refuse("was deleted, and its dead letter has no copy"),
+            _ if may_be_aborted => {
+                return refuse(&format!(
+                    "was deleted, and its transaction may have been aborted; {TRUST_ADVICE}"
+                ));
+            }
+            Original::Different if !is_trusted => {
+                return refuse(&format!("differs from its dead letter; {TRUST_ADVICE}"));
+            }
+            Original::Different | Original::Missing => {
+                ((copy_in(record, letter), letter.is_from_share_group), true)
+            }
+        };
+        if needs_group
+            && !is_trusted
+            && let Some(trust) = &mut self.trust
+            && !trust.group_confirms(&self.client, &record.topic, letter).await?
+        {
+            return refuse(&format!(
+                "cannot be compared with its dead letter, which a user without access to the origin may have written; {TRUST_ADVICE}"
+            ));
+        }
+        Ok(Ok(found))
     }
 
     /// Enqueues the record, compressed if it is too large otherwise.
@@ -366,6 +406,11 @@ fn describe_key_state(topic: &TopicDescription) -> Option<&'static str> {
         return Some("is compacted");
     }
     topic.overrides.get("key.index.enable").is_some_and(|value| value == "true").then_some("has a key index")
+}
+
+/// Returns the record that a letter has in place of its original.
+fn copy_in(record: &ConsumedRecord, letter: &DeadLetter) -> Record {
+    with_timestamp(DeadLetter::original_record(record), letter.timestamp)
 }
 
 fn with_timestamp(record: Record, timestamp: Timestamp) -> Record {

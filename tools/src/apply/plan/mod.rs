@@ -1,6 +1,7 @@
 //! Compares a declaration with a cluster's state. Planning does no I/O.
 
 mod access;
+mod groups;
 mod quotas;
 mod topics;
 
@@ -37,6 +38,14 @@ pub(super) struct ClusterState {
     pub(super) users: BTreeMap<String, UserState>,
     pub(super) permissions: Permissions,
     pub(super) quotas: BTreeMap<QuotaEntity, QuotaValues>,
+    pub(super) groups: BTreeMap<String, GroupState>,
+}
+
+#[derive(Default)]
+pub(super) struct GroupState {
+    pub(super) overrides: BTreeMap<String, String>,
+    /// The warning that a new `share.auto.offset.reset` needs, if the group has started.
+    pub(super) late_offset_reset: Option<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -70,6 +79,7 @@ impl Plan {
         planner.plan_topics();
         planner.plan_access();
         planner.plan_quotas();
+        planner.plan_groups();
         planner.plan.changes.sort_by_key(Change::step);
         planner.plan
     }

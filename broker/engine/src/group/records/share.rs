@@ -1,6 +1,12 @@
-//! The value of a share partition.
+//! The value of a share partition, and its note.
+//!
+//! ```text
+//! note | initial offset | given up, and when the last was |
+//!      | optional u64   | optional u64 and i64            |
+//! ```
+//! A release without this note drops it when it writes the value.
 
-use quire_protocol::{LeaderEpoch, Timestamp};
+use quire_protocol::{LeaderEpoch, Offset, Timestamp};
 
 use super::{DecodeError, FieldReader, VERSION, Writer};
 use crate::share::ShareState;
@@ -20,10 +26,30 @@ pub struct ShareRecord {
     pub sequence: u64,
     /// When `state` was written.
     pub written_at: Timestamp,
-    /// The leader epoch of the log that `state` refers to; `None` for a start offset that no leader has chosen or changed.
+    /// The leader epoch of the log that `state` refers to; `None` until the first load if that is not known.
     pub written_in: Option<LeaderEpoch>,
     /// The start offset, and the states of later records.
     pub state: ShareState,
+    /// The start offset that `share.auto.offset.reset` chose; `None` if it was set otherwise.
+    pub initial: Option<Offset>,
+    /// The records that have reached the delivery limit since the start offset was set, if any.
+    pub given_up: Option<GivenUp>,
+}
+
+/// Counts records that have reached the delivery limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct GivenUp {
+    /// Their number.
+    pub records: u64,
+    /// When the last one was counted.
+    pub at: Timestamp,
+}
+
+impl GivenUp {
+    /// Combines two counts.
+    pub fn plus(self, other: GivenUp) -> GivenUp {
+        GivenUp { records: self.records.saturating_add(other.records), at: self.at.max(other.at) }
+    }
 }
 
 pub(super) fn encode(share: &ShareRecord) -> Vec<u8> {
@@ -45,5 +71,28 @@ pub(super) fn decode(fields: &mut FieldReader<'_>) -> Result<ShareRecord, Decode
         written_in: fields.read_option(|fields| fields.read_u32())?.map(LeaderEpoch),
         state: ShareState::decode(&fields.read_blob(usize::MAX)?)
             .map_err(|_| DecodeError::Field("share state"))?,
+        initial: None,
+        given_up: None,
     })
+}
+
+pub(super) fn encode_note(share: &ShareRecord) -> Vec<u8> {
+    let mut out = Writer(Vec::new());
+    if share.initial.is_some() || share.given_up.is_some() {
+        out.put_option(share.initial, |out, offset| out.put_bytes(&offset.0.to_le_bytes()));
+        out.put_option(share.given_up, |out, it| out.put_bytes(&it.records.to_le_bytes()).put_i64(it.at.0));
+    }
+    out.0
+}
+
+pub(super) fn apply_note(share: &mut ShareRecord, note: &[u8]) {
+    let mut fields = FieldReader { rest: note, what: "note", version: VERSION };
+    let initial = fields.read_option(|fields| fields.read_array().map(u64::from_le_bytes));
+    let given_up = fields.read_option(|fields| {
+        Ok(GivenUp { records: u64::from_le_bytes(fields.read_array()?), at: Timestamp(fields.read_i64()?) })
+    });
+    if let (Ok(initial), Ok(given_up)) = (initial, given_up) {
+        share.initial = initial.map(Offset);
+        share.given_up = given_up;
+    }
 }

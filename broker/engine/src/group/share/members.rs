@@ -1,21 +1,19 @@
 //! The members of share groups.
 //!
-//! Every member is assigned every partition of its topics, so no assignment is stored, and a member's epoch is the group's
-//! generation. A change of the topics or of the coordinator starts a generation. A member that sends an earlier one gets its assignment.
+//! Members can share a partition, so none waits for another to revoke it: a member's target is its assignment, and its epoch is the
+//! group's generation. A change of the members, the topics or the coordinator starts a generation. A member that sends an earlier
+//! one gets its assignment.
 
 use std::sync::Arc;
 
-use quire_protocol::{Timestamp, limits};
+use quire_protocol::Timestamp;
 
 use crate::group::description::GroupDescription;
 use crate::group::heartbeat::HeartbeatResult;
-use crate::group::records::{CommittedOffset, Generation, MemberRecord, Protocol};
+use crate::group::records::{CommittedOffset, Generation, Protocol};
 use crate::group::request::{Heartbeat, HeartbeatResponse, Response};
 use crate::group::state::Group;
-use crate::group::{CoordinatorError, GroupUpdate, Groups, Partitions, Topics};
-
-/// A description omits the assignments of further members once it lists this many partitions.
-const DESCRIBED_PARTITIONS_MAX: usize = 4 * limits::GROUP_PARTITIONS_MAX;
+use crate::group::{CoordinatorError, GroupUpdate, Groups};
 
 impl Groups {
     /// Handles a join, or the heartbeat of a member that stays.
@@ -58,7 +56,7 @@ impl Groups {
             member: member.clone(),
             epoch,
             revision: 0,
-            assignment: needs_assignment.then(|| assignment_of(&record, &change.groups.topics)),
+            assignment: needs_assignment.then(|| change.state().target_assignment(member).clone()),
             revoke_within: None,
             session: record.session,
             interval: change.groups.heartbeat_interval(request, record.session),
@@ -69,16 +67,11 @@ impl Groups {
 }
 
 impl Group {
-    /// Adds a share group's states, and the epochs and assignments that are not stored.
-    pub(in crate::group) fn describe_share(&self, description: &mut GroupDescription, topics: &Topics) {
-        let mut listed = 0;
+    /// Adds a share group's states, and its members' epochs and assignments, which have no records of their own.
+    pub(in crate::group) fn describe_share(&self, description: &mut GroupDescription) {
         for member in &mut description.members {
             member.epoch = self.generation();
-            if listed < DESCRIBED_PARTITIONS_MAX {
-                member.assigned = assignment_of(&member.record, topics);
-                member.target = member.assigned.clone();
-                listed += member.assigned.len();
-            }
+            member.assigned = member.target.clone();
         }
         let starts = self.shares.iter().map(|(partition, share)| {
             let start = CommittedOffset {
@@ -96,13 +89,4 @@ impl Group {
         description.offsets_retention = None;
         description.shares = Vec::from_iter(self.shares.clone());
     }
-}
-
-fn assignment_of(member: &MemberRecord, topics: &Topics) -> Partitions {
-    member
-        .topics
-        .iter()
-        .filter_map(|name| topics.by_name(name))
-        .flat_map(|topic| topic.partitions())
-        .collect()
 }

@@ -5,10 +5,11 @@
 //!
 //! States do not expire and are not evicted, because a queue that starts again at the log end would skip its backlog.
 
+pub(super) mod assignment;
 mod members;
 pub(super) mod request;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quire_protocol::{LeaderEpoch, Offset, Timestamp, TopicId, TopicPartition, group_name, limits};
@@ -17,7 +18,7 @@ use super::classic::request::ClassicRequest;
 use super::error::Result;
 use super::heartbeat::too_many_error;
 use super::offsets::check_offset_count;
-use super::records::{MemberKind, Protocol, Record, ShareRecord, ShareToken};
+use super::records::{GivenUp, MemberKind, Protocol, Record, ShareRecord, ShareToken};
 use super::state::RECORD_OVERHEAD_BYTES;
 use super::{CoordinatorError, GroupUpdate, Groups, Request, Response};
 use crate::Random;
@@ -40,8 +41,8 @@ impl Groups {
             ShareRequest::Load { partition, leader_epoch, initial, .. } => {
                 change.load_share(partition, leader_epoch, initial, ShareToken(random.next_u64()))?
             }
-            ShareRequest::Write { partition, token, sequence, state, .. } => {
-                change.write_share(partition, token, sequence, state)?
+            ShareRequest::Write { partition, token, sequence, state, given_up, .. } => {
+                change.write_share(partition, token, sequence, state, given_up)?
             }
             ShareRequest::Check { partition, token, .. } => change
                 .share_with_token(partition, token)
@@ -49,8 +50,8 @@ impl Groups {
             ShareRequest::Offsets { .. } => {
                 ShareResponse::Offsets(Vec::from_iter(change.state().shares.clone()))
             }
-            ShareRequest::Reset { starts, forget, principal, .. } => {
-                change.reset_shares(starts, forget, &principal)?
+            ShareRequest::Reset { starts, epochs, forget, principal, .. } => {
+                change.reset_shares(starts, &epochs, forget, &principal)?
             }
             ShareRequest::DeleteOffsets { group, topics } => {
                 change.groups.existing_empty_group(&group)?;
@@ -157,14 +158,23 @@ impl GroupUpdate<'_> {
                 let Some(start) = initial else { return Ok(ShareResponse::NoState) };
                 check_start(start)?;
                 self.check_new_share()?;
-                ShareRecord { written_in: Some(leader_epoch), ..ShareRecord::starting_at(start, self.now) }
+                ShareRecord {
+                    written_in: Some(leader_epoch),
+                    initial,
+                    ..ShareRecord::starting_at(start, self.now)
+                }
             }
         };
         let (state, written_in) = (known.state.clone(), known.written_in);
-        self.put_share(
-            partition,
-            Some(ShareRecord { leader_epoch, token: Some(token), sequence: 0, ..known }),
-        );
+        // A start offset without an epoch refers to the log of the first leader that loads it.
+        let record = ShareRecord {
+            leader_epoch,
+            token: Some(token),
+            sequence: 0,
+            written_in: written_in.or(Some(leader_epoch)),
+            ..known
+        };
+        self.put_share(partition, Some(record));
         Ok(ShareResponse::Loaded { state, written_in, token })
     }
 
@@ -174,14 +184,17 @@ impl GroupUpdate<'_> {
         token: ShareToken,
         sequence: u64,
         state: ShareState,
+        given_up: u64,
     ) -> Result<ShareResponse> {
         let Some(known) = self.share_with_token(partition, token) else { return Ok(ShareResponse::Fenced) };
         if sequence <= known.sequence {
             return Ok(if state == known.state { ShareResponse::Done } else { ShareResponse::Fenced });
         }
+        let added = (given_up > 0).then_some(GivenUp { records: given_up, at: self.now });
         let record = ShareRecord {
             state,
             sequence,
+            given_up: known.given_up.into_iter().chain(added).reduce(GivenUp::plus),
             written_at: self.now,
             written_in: Some(known.leader_epoch),
             ..*known
@@ -194,6 +207,7 @@ impl GroupUpdate<'_> {
     fn reset_shares(
         &mut self,
         starts: Vec<(TopicPartition, Offset)>,
+        epochs: &BTreeMap<TopicPartition, LeaderEpoch>,
         forget: Vec<TopicPartition>,
         principal: &str,
     ) -> Result<ShareResponse> {
@@ -216,7 +230,14 @@ impl GroupUpdate<'_> {
         check_offset_count(count)?;
         self.groups.check_quota(&self.id, principal, count.saturating_sub(shares.len()) * STATE_BYTES_MIN)?;
         self.remove_shares_where(|id, _| forget.contains(id));
-        starts.into_iter().for_each(|(partition, start)| self.store_share_start(partition, start));
+        for (partition, start) in starts {
+            let written_in = epochs.get(&partition).copied();
+            self.create_group_record_of(Protocol::Share);
+            self.put_share(
+                partition,
+                Some(ShareRecord { written_in, ..ShareRecord::starting_at(start, self.now) }),
+            );
+        }
         Ok(ShareResponse::Done)
     }
 
@@ -259,6 +280,8 @@ impl ShareRecord {
             sequence: 0,
             written_at: now,
             written_in: None,
+            initial: None,
+            given_up: None,
         }
     }
 

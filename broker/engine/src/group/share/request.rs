@@ -1,6 +1,6 @@
 //! The requests for a share group's stored state, and their responses.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quire_protocol::{LeaderEpoch, Offset, TopicId, TopicPartition};
@@ -34,6 +34,8 @@ pub enum ShareRequest {
         sequence: u64,
         /// The whole state.
         state: ShareState,
+        /// How many records have reached the delivery limit since the previous write.
+        given_up: u64,
     },
     /// Checks that a token is still valid. The response is `Done` or `Fenced`.
     Check {
@@ -55,6 +57,8 @@ pub enum ShareRequest {
         group: Arc<str>,
         /// The new start offsets, of existing partitions.
         starts: Vec<(TopicPartition, Offset)>,
+        /// The leader epochs of the logs that the start offsets refer to, as far as they are known.
+        epochs: BTreeMap<TopicPartition, LeaderEpoch>,
         /// The states of these partitions are removed.
         forget: Vec<TopicPartition>,
         /// The principal that sends the request.

@@ -16,8 +16,17 @@ const LIMIT: &str = "share.delivery.count.limit";
 
 /// The request passes through the wire encoding.
 fn change(group: &str, set: &[(&str, &str)], unset: &[&str]) -> Request {
-    let unset = unset.iter().map(|name| (*name).to_owned()).collect();
-    let change = ChangeGroupConfig { group: group.to_owned(), set: settings_map(set), unset };
+    change_by("admin", group, set, unset)
+}
+
+fn change_by(user: &str, group: &str, set: &[(&str, &str)], unset: &[&str]) -> Request {
+    let change = ChangeGroupConfig {
+        group: group.to_owned(),
+        set: settings_map(set),
+        unset: unset.iter().map(|name| (*name).to_owned()).collect(),
+        principal: user.to_owned(),
+        host: Some([10, 0, 0, 1].into()),
+    };
     Request::decode(&Request::ChangeGroupConfig(change).encode()).expect("a request")
 }
 
@@ -96,7 +105,15 @@ fn an_invalid_change_names_its_cause_and_leaves_the_feature_level() {
 #[test]
 fn stored_settings_are_bounded() {
     let longest = |values| "9".repeat(if values == Values::Text { limits::GROUP_TEXT_BYTES_MAX } else { 19 });
-    let overrides = Overrides::from_iter(KEYS.iter().map(|key| (key.name.to_owned(), longest(key.values))));
+    let mut overrides =
+        Overrides::from_iter(KEYS.iter().map(|key| (key.name.to_owned(), longest(key.values))));
+    let user = "u".repeat(limits::PRINCIPAL_BYTES_MAX);
+    let host = ["ffff"; 8].join(":");
+    overrides.extend(settings_map(&[
+        ("quire.owner", &user),
+        ("quire.copy.user", &user),
+        ("quire.copy.host", &host),
+    ]));
     let largest = Record::GroupConfigChanged { group: "g".repeat(limits::GROUP_ID_BYTES_MAX), overrides };
     assert!(largest.encode().len() < limits::GROUP_CONFIG_BYTES_MAX);
 
@@ -114,6 +131,49 @@ fn stored_settings_are_bounded() {
     decide(change("0", &[(LIMIT, "3")], &[])).expect("the group has its place");
     decide(change("0", &[], &[LIMIT])).expect("a removal");
     decide(change("new", &[(LIMIT, "3")], &[])).expect("there is room again");
+}
+
+#[test]
+fn one_user_leaves_room_for_the_settings_of_others() {
+    let mut image = Image::default();
+    for number in 0..limits::GROUP_CONFIGS_MAX * 3 / 4 - 1 {
+        let overrides = settings_map(&[(LIMIT, "2"), ("quire.owner", "pipeline")]);
+        image
+            .apply(&Record::GroupConfigChanged { group: number.to_string(), overrides })
+            .expect("no conflict");
+    }
+    let mut controller = Controller::with_image(image.into());
+    let mut decide = |request| controller.decide(Timestamp::NONE, &mut SplitMix64::new(0), request).map(drop);
+    decide(change_by("pipeline", "last", &[(LIMIT, "3")], &[])).expect("its last place");
+    decide(change_by("pipeline", "last", &[(LIMIT, "4")], &["quire.owner"]))
+        .expect("the group has its place");
+    let beyond = change_by("pipeline", "beyond", &[(LIMIT, "3")], &[]);
+    assert!(matches!(decide(beyond.clone()), Err(Refusal::TooMany { max: 7500, .. })));
+    decide(change_by("other", "mailers", &[(LIMIT, "3")], &[])).expect("another user has room");
+    decide(change_by("pipeline", "last", &[], &[LIMIT])).expect("a removal");
+    decide(beyond).expect("there is room again");
+}
+
+#[test]
+fn copies_need_the_permission_of_the_user_who_last_set_them_up() {
+    const COPY: &str = "errors.deadletterqueue.copy.record.enable";
+    let mut cluster = Cluster::with_upgraded_brokers();
+    for (user, setting, barring) in [
+        ("tuner", (keys::DEAD_LETTER_TOPIC, "dlq.a"), None),
+        ("tuner", (COPY, "true"), Some("tuner")),
+        ("admin", (LIMIT, "3"), Some("tuner")),
+        ("admin", (keys::DEAD_LETTER_TOPIC, "dlq.a"), None),
+        ("tuner", (LIMIT, "4"), None),
+        ("tuner", (keys::DEAD_LETTER_TOPIC, "dlq.b"), Some("tuner")),
+        ("tuner", (COPY, "false"), None),
+        // An older broker names no user.
+        ("", (COPY, "true"), None),
+        ("tuner", (COPY, "true"), None),
+        ("tuner", (keys::DEAD_LETTER_TOPIC, "dlq.c"), Some("tuner")),
+    ] {
+        cluster.request(change_by(user, "g", &[setting], &[]));
+        assert_eq!(cluster.image().user_barring_copies("g", "salaries"), barring, "{user} {setting:?}");
+    }
 }
 
 #[test]

@@ -177,6 +177,8 @@ fn any_share() -> impl Strategy<Value = ShareRecord> {
             written_at: Timestamp(at),
             written_in: written_in.map(LeaderEpoch),
             state: ShareState::at(Offset(start)),
+            initial: None,
+            given_up: None,
         })
 }
 
@@ -315,6 +317,8 @@ fn record_encoding_is_stable() {
         written_at: Timestamp(5),
         written_in: Some(LeaderEpoch(1)),
         state: ShareState::at(Offset(6)),
+        initial: None,
+        given_up: None,
     };
     let (key, value) =
         hex(Record::Share { group: "g".into(), partition: partition("a", 7), value: Some(share) }.encode());

@@ -1,5 +1,6 @@
 //! The members and the stored states of share groups.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quire_engine::group::classic::request::{ClassicRequest, JoinGroup};
@@ -7,7 +8,8 @@ use quire_engine::group::coordinator::Input;
 use quire_engine::group::description::GroupState;
 use quire_engine::group::records::MemberKind;
 use quire_engine::group::{
-    CoordinatorError, GroupSettings, Heartbeat, Request, Response, ShareRequest, ShareResponse, ShareToken,
+    CoordinatorError, GroupSettings, Heartbeat, Partitions, Request, Response, ShareRequest, ShareResponse,
+    ShareToken,
 };
 use quire_engine::share::{RecordState, ShareState, StateRun};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition};
@@ -59,10 +61,18 @@ fn load(rig: &mut Rig, epoch: u32) -> (ShareState, ShareToken) {
 }
 
 fn write(rig: &mut Rig, token: ShareToken, sequence: u64, state: ShareState) -> Outcome {
-    send(
-        rig,
-        ShareRequest::Write { group: GROUP.into(), partition: partition("a", 0), token, sequence, state },
-    )
+    write_giving_up(rig, token, sequence, state, 0)
+}
+
+fn write_giving_up(
+    rig: &mut Rig,
+    token: ShareToken,
+    sequence: u64,
+    state: ShareState,
+    given_up: u64,
+) -> Outcome {
+    let partition = partition("a", 0);
+    send(rig, ShareRequest::Write { group: GROUP.into(), partition, token, sequence, state, given_up })
 }
 
 fn is_valid(rig: &mut Rig, token: ShareToken) -> bool {
@@ -71,8 +81,16 @@ fn is_valid(rig: &mut Rig, token: ShareToken) -> bool {
 }
 
 fn reset(rig: &mut Rig, group: &str, start: u64) -> Outcome {
+    reset_in_epoch(rig, group, start, None)
+}
+
+fn reset_in_epoch(rig: &mut Rig, group: &str, start: u64, epoch: Option<u32>) -> Outcome {
     let starts = vec![(partition("a", 0), Offset(start))];
-    send(rig, ShareRequest::Reset { group: group.into(), starts, forget: Vec::new(), principal: "".into() })
+    let epochs = epoch.iter().map(|epoch| (partition("a", 0), LeaderEpoch(*epoch))).collect();
+    send(
+        rig,
+        ShareRequest::Reset { group: group.into(), starts, epochs, forget: Vec::new(), principal: "".into() },
+    )
 }
 
 fn starts(rig: &mut Rig) -> Vec<(TopicPartition, u64)> {
@@ -86,16 +104,99 @@ fn state(start: u64, runs: u64) -> ShareState {
     ShareState { start: Offset(start), runs: (0..runs).map(|index| run(start + 1 + 2 * index)).collect() }
 }
 
+fn assignments(rig: &mut Rig) -> BTreeMap<String, Partitions> {
+    rig.describe().members.into_iter().map(|it| (it.member.to_string(), it.assigned)).collect()
+}
+
+fn member_counts(assignments: &BTreeMap<String, Partitions>) -> BTreeMap<TopicPartition, usize> {
+    let mut counts = BTreeMap::new();
+    assignments.values().flatten().for_each(|partition| *counts.entry(*partition).or_default() += 1);
+    counts
+}
+
+/// A Java worker that had all partitions fetched from every broker at once, and held jobs until their locks expired.
 #[test]
-fn every_member_gets_all_partitions_of_its_topics() {
+fn partitions_are_spread_as_members_join_and_leave() {
+    for count in [1, 2, 3, 5, 12] {
+        let mut rig = Rig::with_topics(topics(&[("a", count), ("b", 1)]));
+        let count = count as usize + 1;
+        let joins = (0..15).map(|number| join_request(&format!("m{number}"), &["a", "b"]));
+        let leaves = (1..15).map(|number| heartbeat_request(&format!("m{}", number * 7 % 15), -1));
+        for request in joins.chain(leaves) {
+            rig.request(Request::Heartbeat(share(request))).expect("a valid heartbeat");
+            let assigned = assignments(&mut rig);
+            let sharing = assigned.len().div_ceil(count);
+            assert_eq!(Vec::from_iter(member_counts(&assigned).into_values()), vec![sharing; count]);
+            let loads = 1..=(sharing * count).div_ceil(assigned.len()) + usize::from(sharing > 1);
+            assert!(assigned.values().all(|it| loads.contains(&it.len())), "{assigned:?}");
+        }
+    }
+}
+
+#[test]
+fn a_join_moves_only_the_new_members_partitions_and_a_failover_moves_none() {
+    let mut rig = Rig::with_topics(topics(&[("a", 12)]));
+    rig.join_group(share(join_request("m9", &["a"])));
+    for number in 0..9 {
+        let before = assignments(&mut rig);
+        let (_, taken) = rig.join_group(share(join_request(&format!("m{number}"), &["a"])));
+        let after = assignments(&mut rig);
+        assert_eq!(taken.len(), 12 / after.len());
+        assert!(before.iter().all(|(member, had)| after[member] == had - &taken));
+        rig.become_leader();
+        assert_eq!(assignments(&mut rig), after);
+    }
+}
+
+#[test]
+fn with_different_subscriptions_no_member_is_idle_and_no_partition_is_left() {
+    let mut rig = Rig::with_topics(topics(&[("a", 1), ("b", 20), ("c", 2)]));
+    let subscriptions: [&[&str]; 4] = [&["a"], &["a", "b", "c"], &["b"], &["a", "c"]];
+    for (number, names) in subscriptions.repeat(5).into_iter().enumerate() {
+        rig.join_group(share(join_request(&format!("m{number}"), names)));
+        for member in rig.describe().members {
+            let ids = Vec::from_iter(member.record.topics.iter().map(|name| test_topic_id(name)));
+            assert!(!member.assigned.is_empty() && member.assigned.iter().all(|it| ids.contains(&it.topic)));
+        }
+        assert_eq!(member_counts(&assignments(&mut rig)).len(), if number == 0 { 1 } else { 23 });
+    }
+}
+
+#[test]
+fn skipped_and_given_up_records_are_remembered_until_a_reset() {
+    let remembered = |rig: &mut Rig| {
+        let stored = rig.describe().shares.remove(0).1;
+        (stored.initial, stored.given_up.map(|it| it.records))
+    };
+    let mut rig = with_worker(GroupSettings::default());
+    for epoch in [1, 2] {
+        let (_, token) = load(&mut rig, epoch);
+        // The leader repeats its write.
+        for _ in 0..2 {
+            assert_eq!(write_giving_up(&mut rig, token, 1, state(9, 0), 3), Ok(ShareResponse::Done));
+        }
+        rig.log = compact_log(&rig.log);
+        rig.become_leader();
+    }
+    assert_eq!(remembered(&mut rig), (Some(Offset(5)), Some(6)));
+    let metrics = rig.coordinator().groups().committed_offsets(9).remove(0);
+    assert_eq!(metrics.given_up[&test_topic_id("a")].map(|it| it.records), Some(6));
+    leave(&mut rig);
+    assert_eq!(reset(&mut rig, GROUP, 0), Ok(ShareResponse::Done));
+    assert_eq!(remembered(&mut rig), (None, None));
+}
+
+#[test]
+fn a_member_gets_its_assignment_in_each_generation() {
     let mut rig = with_worker(GroupSettings::default());
     let beat = |rig: &mut Rig, epoch| {
         let response = rig.expect_heartbeat(share(heartbeat_request("m", epoch)));
         (response.epoch.0, response.assignment)
     };
     assert_eq!(beat(&mut rig, 1), (1, None));
-    let both = &partitions("a", 0..2) | &partitions("b", [0]);
-    assert_eq!(rig.join_group(share(join_request("n", &["a", "b", "missing"]))), (2, both.clone()));
+    let (epoch, both) = rig.join_group(share(join_request("n", &["a", "b", "missing"])));
+    assert_eq!(epoch, 2);
+    assert!(both.contains(&partition("b", 0)));
     let group = rig.describe();
     assert_eq!(
         (group.protocol_name(), group.summary.state, &group.members[1].assigned),
@@ -103,10 +204,12 @@ fn every_member_gets_all_partitions_of_its_topics() {
     );
     assert!(group.unassigned.is_empty());
     rig.handle(Input::Topics(topics(&[("a", 3), ("b", 1)])));
-    assert_eq!(beat(&mut rig, 2), (3, Some(partitions("a", 0..3))));
+    let grown = assignments(&mut rig).remove("m");
+    assert_eq!(member_counts(&assignments(&mut rig)).len(), 4);
+    assert_eq!(beat(&mut rig, 2), (3, grown.clone()));
     // The response was lost, and the coordinator changes.
     rig.become_leader();
-    assert_eq!(beat(&mut rig, 2), (4, Some(partitions("a", 0..3))));
+    assert_eq!(beat(&mut rig, 2), (4, grown));
     assert_eq!(rig.rejection(share(heartbeat_request("m", 5))), ErrorCode::FencedMemberEpoch);
     assert_eq!(rig.rejection(share(heartbeat_request("x", 4))), ErrorCode::UnknownMember);
     for epoch in [-1, 0, 4] {
@@ -177,7 +280,9 @@ fn a_state_keeps_the_leader_epoch_of_its_last_write() {
     assert_eq!(written_in(&mut rig, 5), Some(4));
     leave(&mut rig);
     assert_eq!(reset(&mut rig, GROUP, 9), Ok(ShareResponse::Done));
-    assert_eq!(written_in(&mut rig, 6), None);
+    assert_eq!([6, 7].map(|epoch| written_in(&mut rig, epoch)), [None, Some(6)]);
+    assert_eq!(reset_in_epoch(&mut rig, GROUP, 9, Some(7)), Ok(ShareResponse::Done));
+    assert_eq!(written_in(&mut rig, 8), Some(7));
 }
 
 #[test]

@@ -144,7 +144,8 @@ async fn alter_topics(
         topics.push(result.with_topic_name(topic.topic_name).with_topic_id(uuid_or_nil(found)));
     }
     let (group, principal) = (request.group_id.as_str().into(), client.caller.principal.as_str().into());
-    send_share_request(client, ShareRequest::Reset { group, starts, forget, principal }).await?;
+    let epochs = offsets::current_epochs(&client.caller, &starts);
+    send_share_request(client, ShareRequest::Reset { group, starts, epochs, forget, principal }).await?;
     Ok(topics)
 }
 

@@ -35,6 +35,7 @@ pub(super) async fn alter(
     if let Some(why) = unset.iter().find_map(|name| keys::find(name).err()) {
         return Err(RequestError::new(ErrorCode::InvalidConfig, why));
     }
-    group_config::change(caller, ChangeGroupConfig { group, set, unset }).await?;
+    group_config::change(caller, ChangeGroupConfig { group, set, unset, ..ChangeGroupConfig::default() })
+        .await?;
     Ok(AlterGroupConfigResponse {})
 }

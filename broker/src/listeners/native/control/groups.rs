@@ -20,6 +20,7 @@ use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{
     ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits,
 };
+use quire_shard::clock::Clock;
 use quire_shard::error::{RequestError, Result};
 
 use super::values::decode_topic_id;
@@ -140,10 +141,19 @@ pub(super) async fn describe(
 
 async fn report_share_group(caller: &Caller, group: &GroupDescription) -> control::ShareGroupReport {
     let mut locks = share::offsets::fetch_locks(caller, group).await;
+    let image = caller.image();
+    let now = caller.context.clock.now().timestamp;
     let partitions = group.shares.iter().map(|(id, stored)| {
         let status = locks.remove(id).unwrap_or_default();
         let rejected = stored.state.runs.iter().filter(|run| matches!(run.state, RecordState::Rejected(_)));
+        let topic = image.topic(id.topic);
+        let barring_user =
+            topic.and_then(|topic| image.user_barring_copies(&group.summary.group, &topic.name));
         control::ShareProgress {
+            given_up: stored.given_up.map_or(0, |it| it.records),
+            given_up_ago_ms: stored.given_up.map(|it| now.0.saturating_sub(it.at.0).max(0) as u64),
+            initial_offset: stored.initial.map(|offset| offset.0),
+            copies_refused_for: barring_user.map(str::to_owned),
             topic_id: id.topic.as_bytes().to_vec(),
             partition: id.partition.0,
             finished: stored.state.finished_count(),
@@ -159,7 +169,7 @@ async fn report_share_group(caller: &Caller, group: &GroupDescription) -> contro
             dead_letter_error: status.dead_letter_error,
         }
     });
-    let config = caller.image().group_config(&group.summary.group).share;
+    let config = image.group_config(&group.summary.group).share;
     control::ShareGroupReport {
         partitions: partitions.collect(),
         lock_duration_ms: config.lock_duration.as_millis() as u64,

@@ -305,6 +305,9 @@ fn check_empty_group(now: &Snapshot, findings: &mut Vec<Finding>) {
             format!("when the transaction has ended, {}", start()),
         ),
         _ if now.progress.is_empty() => (Severity::Stuck, "it has committed nothing".to_owned(), start()),
+        0 if is_known && share::has_passed_records(now) => {
+            (Severity::Note, "no record waits for it".to_owned(), idle_advice(now))
+        }
         0 if is_known => (Severity::Note, "it has processed all records".to_owned(), idle_advice(now)),
         0 => (Severity::Stuck, "it is not known whether records wait".to_owned(), start()),
         lag if lag == share::failed_letters(now) => (
@@ -340,7 +343,7 @@ fn check_removed_members(now: &Snapshot, findings: &mut Vec<Finding>) {
             false => "it sent no heartbeat for its whole session",
         };
         let (id, ago) = (short_member_id(&gone.id), time::format_elapsed(gone.ago));
-        let todo = match now.group.members.is_empty() || now.share.is_some() {
+        let todo = match now.group.members.is_empty() {
             true => "if it should still run, see its log, and start it again",
             false => {
                 "the other members have its partitions; if it should still run, see its log, and start it again"

@@ -1,14 +1,16 @@
 //! The records, members and dead letters that hold a share group back.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quire_client::{GroupMember, GroupProgress, ShareGroupReport, ShareProgress};
 
 use super::{
-    COMMIT_AGE_MAX, Finding, Severity, Snapshot, add_finding, format_partitions, group_name,
-    is_heartbeat_overdue, member_label, short_member_id, time_since_commit, waits_for_transaction,
+    COMMIT_AGE_MAX, Finding, RECENT_EVENT_WINDOW, Severity, Snapshot, add_finding, format_partitions,
+    group_name, is_heartbeat_overdue, member_label, short_member_id, time_since_commit,
+    waits_for_transaction,
 };
-use crate::output::{counted, one_line, shell_command, thousands};
+use crate::output::{counted, one_line, shell_command, shell_option, thousands};
 use crate::time::{format_duration, format_elapsed};
 
 /// A busy partition is often at its lock limit for a moment, so younger locks are not reported.
@@ -41,6 +43,21 @@ pub(super) fn failed_letters(now: &Snapshot) -> u64 {
     partitions.filter(|it| it.dead_letter_error.is_some()).map(|it| it.rejected).sum()
 }
 
+/// Whether the group has passed records that no member has processed.
+pub(super) fn has_passed_records(now: &Snapshot) -> bool {
+    now.progress.iter().any(|it| skipped(now, it) > 0 || now.in_flight(it).is_some_and(|it| it.given_up > 0))
+}
+
+/// Counts the offsets that the log still has before the group's initial offset, or that a group without one will skip.
+fn skipped(now: &Snapshot, progress: &GroupProgress) -> u64 {
+    let (Some(share), Ok(log)) = (&now.share, &progress.log) else { return 0 };
+    let initial = match now.in_flight(progress) {
+        Some(started) => started.initial_offset,
+        None => share.starts_at_end.then_some(log.end),
+    };
+    initial.map_or(0, |offset| offset.since(log.log_start))
+}
+
 fn is_held_at_limit(in_flight: &ShareProgress) -> bool {
     in_flight.is_at_lock_limit && in_flight.oldest.as_ref().is_some_and(|held| held.held_for >= LOCK_AGE_MIN)
 }
@@ -50,6 +67,13 @@ pub(super) fn check_partitions(now: &Snapshot, findings: &mut Vec<Finding>) {
     for progress in &now.progress {
         findings.extend(check_dead_letters(now, share, progress));
         findings.extend(check_oldest_record(now, share, progress));
+    }
+    let mut topics = BTreeMap::<&str, Vec<&GroupProgress>>::new();
+    now.progress.iter().for_each(|progress| topics.entry(&progress.topic).or_default().push(progress));
+    for (topic, partitions) in topics {
+        findings.extend(check_given_up(now, share, topic, &partitions));
+        findings.extend(check_skipped(now, topic, &partitions));
+        findings.extend(check_copies(now, topic, &partitions));
     }
     let unfetched: Vec<_> = now.progress.iter().filter(|progress| is_unfetched(now, progress)).collect();
     if !unfetched.is_empty() {
@@ -64,6 +88,64 @@ pub(super) fn check_partitions(now: &Snapshot, findings: &mut Vec<Finding>) {
             "check that the members poll and may read the topic; if all are busy, add members",
         );
     }
+}
+
+fn check_given_up(
+    now: &Snapshot,
+    share: &ShareGroupReport,
+    topic: &str,
+    partitions: &[&GroupProgress],
+) -> Option<Finding> {
+    let started = || partitions.iter().filter_map(|progress| now.in_flight(progress));
+    let ago = started().filter_map(|it| it.given_up_ago).min()?;
+    let records = counted(started().map(|it| it.given_up).sum(), "record");
+    let what = format!(
+        "the group gave up {records} of {topic} at the delivery limit, the last {} ago",
+        format_elapsed(ago)
+    );
+    let is_recent_loss = share.dead_letter_topic.is_none() && ago < RECENT_EVENT_WINDOW;
+    let todo = match &share.dead_letter_topic {
+        Some(letters) => format!(
+            "repair the cause, then send their dead letters back: {}",
+            shell_command("quire replay", letters, "--to-origin --dry-run")
+        ),
+        None => format!(
+            "only a reset delivers them again; keep later ones in a dead-letter topic: {}",
+            config_command(now, "errors.deadletterqueue.topic.name")
+        ),
+    };
+    Some(Finding { weight: if is_recent_loss { Severity::Stuck } else { Severity::Note }, what, todo })
+}
+
+fn check_skipped(now: &Snapshot, topic: &str, partitions: &[&GroupProgress]) -> Option<Finding> {
+    let records: u64 = partitions.iter().map(|progress| skipped(now, progress)).sum();
+    let reset = format!("{} --to beginning", shell_option("--topic", topic));
+    (records > 0).then(|| Finding {
+        weight: Severity::Note,
+        what: format!(
+            "share.auto.offset.reset makes the group skip {} of {topic} from before its first fetch",
+            counted(records, "record")
+        ),
+        todo: format!(
+            "to process them, and all later ones again, stop the members and run: {}",
+            shell_command("quire group reset", group_name(now), &reset)
+        ),
+    })
+}
+
+fn check_copies(now: &Snapshot, topic: &str, partitions: &[&GroupProgress]) -> Option<Finding> {
+    let user = partitions.iter().find_map(|progress| now.in_flight(progress)?.copies_refused_for.as_ref())?;
+    Some(Finding {
+        weight: Severity::Note,
+        what: format!(
+            "dead letters get no copies of records, because {} set them up and may not read {topic}",
+            one_line(user)
+        ),
+        todo: format!(
+            "check the dead-letter topic's readers, then name it again as a user who may read {topic}: {}",
+            config_command(now, "errors.deadletterqueue.topic.name")
+        ),
+    })
 }
 
 fn check_dead_letters(now: &Snapshot, share: &ShareGroupReport, progress: &GroupProgress) -> Option<Finding> {
@@ -138,7 +220,7 @@ fn is_unfetched(now: &Snapshot, progress: &GroupProgress) -> bool {
         && !waits_for_transaction(now, progress)
 }
 
-/// A silent member blocks no partition, because the other members read the same ones.
+/// A silent member's partitions may have other members. [`check_partitions`] reports those that no member fetches.
 pub(super) fn check_member(member: &GroupMember, findings: &mut Vec<Finding>) {
     let Some(silent) = member.silent_for.filter(|_| is_heartbeat_overdue(member)) else { return };
     let what =
@@ -207,6 +289,31 @@ mod tests {
             it.oldest.get_or_insert_default().held_for = Duration::from_secs(60);
         });
         assert_eq!(found[0].0, Severity::Stuck);
+    }
+
+    #[test]
+    fn records_that_no_member_has_processed_are_reported() {
+        let found = |change: fn(&mut ShareProgress)| {
+            findings(|it| {
+                it.acquired = Some(1);
+                change(it);
+            })
+        };
+        let note = |what: &str| [(Severity::Note, what.to_owned())];
+        assert_eq!(
+            found(|it| (it.given_up, it.given_up_ago) = (20, Some(Duration::from_secs(12)))),
+            note("the group gave up 20 records of flights at the delivery limit, the last 12.0 s ago")
+        );
+        assert_eq!(
+            found(|it| it.initial_offset = Some(Offset(7))),
+            note(
+                "share.auto.offset.reset makes the group skip 7 records of flights from before its first fetch"
+            )
+        );
+        assert_eq!(
+            found(|it| it.copies_refused_for = Some("tuner".into())),
+            note("dead letters get no copies of records, because tuner set them up and may not read flights")
+        );
     }
 
     #[test]

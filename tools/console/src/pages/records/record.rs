@@ -17,6 +17,7 @@ use quire_command::time;
 use super::content::Content;
 use super::matches::Order;
 use super::reading::Reading;
+use super::row::describe_absent_value;
 use super::row::preview;
 use super::scan::Scan;
 use super::source::{OffsetRange, TopicSource};
@@ -190,7 +191,7 @@ fn render_details(record: &ConsumedRecord, decoded: &DecodedRecord) -> Markup {
         dl.stats.record-facts {
             (view::stat("Time (UTC)", view::timestamp(record.timestamp)))
             (view::stat("Key", size(&record.key)))
-            (view::stat("Value", if record.value.is_some() { size(&record.value) } else { "tombstone".to_owned() }))
+            (view::stat("Value", if record.value.is_some() { size(&record.value) } else { describe_absent_value(record).to_owned() }))
             (view::stat("Headers", thousands(record.headers.len() as u64)))
         }
         (content_panel("Key", record.key.as_deref(), &decoded.key, &format!("{address}/key")))

@@ -1,9 +1,10 @@
 //! One record as a table row.
 
 use maud::{Markup, html};
-use quire_client::{Bytes, ConsumedRecord, Timestamp};
+use quire_client::{Bytes, ConsumedRecord, DeadLetter, Timestamp};
 use quire_command::failure::Failure;
 use quire_command::output::{bytes, thousands};
+use quire_command::replay::has_copy;
 use quire_command::schema::{DecodedRecord, Decoding, SchemaId};
 
 use super::reading::Reading;
@@ -34,6 +35,8 @@ pub struct Row {
     key: Cell,
     value: Cell,
     value_bytes: Option<usize>,
+    /// The meaning of a missing value.
+    absence: &'static str,
 }
 
 /// The start of a key or value, decoded if possible.
@@ -52,6 +55,13 @@ pub async fn render_rows(source: &TopicSource<'_>, rows: Vec<&Row>) -> Result<Ma
     Ok(html! { @for row in rows { (row.render(source.reading, hidden.get(&row.place).copied())) } })
 }
 
+/// Says what a record without a value is.
+pub(super) fn describe_absent_value(record: &ConsumedRecord) -> &'static str {
+    let lacks_copy =
+        record.value.is_none() && DeadLetter::parse(record).is_some_and(|letter| !has_copy(record, &letter));
+    if lacks_copy { "dead letter without a copy" } else { "tombstone" }
+}
+
 impl Row {
     pub fn new(record: &ConsumedRecord, decoded: &DecodedRecord) -> Row {
         Row {
@@ -61,6 +71,7 @@ impl Row {
             key: Cell::new(record.key.as_deref(), &decoded.key, KEY_CHARS_MAX),
             value: Cell::new(record.value.as_deref(), &decoded.value, VALUE_CHARS_MAX),
             value_bytes: record.value.as_ref().map(Bytes::len),
+            absence: describe_absent_value(record),
         }
     }
 
@@ -76,7 +87,7 @@ impl Row {
                 td.number.optional { (partition) }
                 td.number.optional { (thousands(offset)) }
                 td.clip.mono { (self.key.render()) }
-                td.wide.mono { (self.value.render()) @if self.value_bytes.is_none() { span.absent { " (tombstone)" } } }
+                td.wide.mono { (self.value.render()) @if self.value_bytes.is_none() { span.absent { " (" (self.absence) ")" } } }
                 td.number.optional.muted { @if let Some(size) = self.value_bytes { (bytes(size as u64)) } }
             }
         }

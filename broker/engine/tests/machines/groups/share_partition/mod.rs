@@ -95,6 +95,24 @@ fn with_letters() -> ShareConfig {
 }
 
 #[test]
+fn each_end_of_a_last_delivery_counts_as_given_up() {
+    for config in [ShareConfig::default(), with_letters()] {
+        let mut queue = Queue::new(ShareConfig { delivery_limit: 2, ..config }, 10);
+        queue.fetch('a', about(10));
+        queue.acknowledge('a', &[(0..10, Release)]);
+        assert_eq!(queue.partition.take_given_up(), 0);
+        for (member, records) in [('a', 4), ('b', 2), ('c', 4)] {
+            queue.fetch(member, exactly(records));
+        }
+        assert!(queue.try_acknowledge('a', &[(0..5, Release)]).is_err());
+        queue.acknowledge('a', &[(0..1, Release), (1..4, AcknowledgeKind::Reject)]);
+        queue.partition.release_member(&'b');
+        queue.partition.expire(second(60));
+        assert_eq!([(); 2].map(|()| queue.partition.take_given_up()), [7, 0]);
+    }
+}
+
+#[test]
 fn fetch_completes_its_last_batch_unless_the_limit_is_exact() {
     let mut queue = Queue::new(ShareConfig::default(), 10);
     assert_eq!(queue.fetch('a', about(11)), [(0..20, 1)]);

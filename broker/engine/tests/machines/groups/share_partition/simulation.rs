@@ -386,7 +386,15 @@ impl World {
         self.sent.push(match &mut leader.load {
             Some(load) => {
                 let Some(state) = load.partition.take_write() else { return };
-                ShareRequest::Write { group, partition, token: load.token, sequence: number as u64, state }
+                let given_up = load.partition.take_given_up();
+                ShareRequest::Write {
+                    group,
+                    partition,
+                    token: load.token,
+                    sequence: number as u64,
+                    state,
+                    given_up,
+                }
             }
             None if leader.awaited.is_some() => return,
             None => ShareRequest::Load {
@@ -458,8 +466,13 @@ impl World {
         }
         let start = self.random.below(self.log_end + 1);
         let starts = vec![(partition("a", 0), Offset(start))];
-        let reset =
-            ShareRequest::Reset { group: GROUP.into(), starts, forget: Vec::new(), principal: "".into() };
+        let reset = ShareRequest::Reset {
+            group: GROUP.into(),
+            starts,
+            epochs: [].into(),
+            forget: Vec::new(),
+            principal: "".into(),
+        };
         self.rig.request(Request::Share(reset)).expect("the group has no members");
         self.rig.holds_appends = true;
         self.ledgers.push(Ledger { start, ..Ledger::default() });

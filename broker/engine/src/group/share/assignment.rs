@@ -1,0 +1,186 @@
+//! Spreads the partitions of a share group over its members.
+//!
+//! A client fetches from all its brokers at once, so a member with many partitions holds records that it is too busy to process.
+//! Each member therefore gets as few as possible. As in Kafka, with equal subscriptions each partition has the same number of
+//! members: members divided by partitions, rounded up. All assignments together have at most as many entries as the group has
+//! partitions, and two more for each member.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::sync::Arc;
+
+use quire_protocol::{TopicId, TopicPartition};
+
+use crate::group::assignment::Subscriber;
+use crate::group::topics::{Partitions, Topic, Topics};
+
+/// The unit of fractions. The sum of the rounding errors stays far below it.
+const ONE: u64 = 1 << 32;
+
+/// The members that subscribe to the same topics.
+struct Subscription<'a> {
+    topics: &'a BTreeSet<TopicId>,
+    members: Vec<usize>,
+}
+
+/// A subscribed topic that has partitions.
+struct SharedTopic<'a> {
+    topic: &'a Topic,
+    subscriptions: Vec<&'a Subscription<'a>>,
+    subscribers: u64,
+    /// The sum over the subscribers, each divided evenly among the partitions of its topics, in units of [`ONE`].
+    members_per_partition: u64,
+}
+
+/// The assignment that is being built. Members are numbered in the order of their ids.
+struct Spread<'a> {
+    topics: BTreeMap<TopicId, SharedTopic<'a>>,
+    assigned: Vec<Partitions>,
+    member_counts: BTreeMap<TopicPartition, u64>,
+}
+
+/// Returns each member's partitions. A member keeps its `previous` ones as far as the balance allows.
+pub(in crate::group) fn assign(
+    members: &BTreeMap<Arc<str>, Subscriber>,
+    topics: &Topics,
+    previous: &BTreeMap<Arc<str>, Partitions>,
+) -> BTreeMap<Arc<str>, Partitions> {
+    let subscriptions = distinct_subscriptions(members);
+    let mut spread = Spread {
+        topics: shared_topics(&subscriptions, topics),
+        assigned: vec![Partitions::new(); members.len()],
+        member_counts: BTreeMap::new(),
+    };
+    let still_valid = members.iter().map(|(id, member)| {
+        let before = previous.get(id).into_iter().flatten().copied();
+        before.filter(|it| member.topics.contains(&it.topic) && topics.has_partition(*it)).collect()
+    });
+    spread.keep(&subscriptions, still_valid.collect());
+    for id in Vec::from_iter(spread.topics.keys().copied()) {
+        spread.fill(id);
+    }
+    subscriptions.iter().for_each(|subscription| spread.serve_idle(subscription));
+    members.keys().cloned().zip(spread.assigned).collect()
+}
+
+impl SharedTopic<'_> {
+    /// How many members each partition should have.
+    fn sharing(&self) -> u64 {
+        self.members_per_partition.div_ceil(ONE)
+    }
+
+    fn places(&self) -> u64 {
+        self.sharing() * u64::from(self.topic.partitions)
+    }
+}
+
+impl Spread<'_> {
+    /// Lets each member keep up to its even part of all places.
+    fn keep(&mut self, subscriptions: &[Subscription], previous: Vec<Vec<TopicPartition>>) {
+        let mut quotas = vec![0; previous.len()];
+        for subscription in subscriptions {
+            let topics = subscription.topics.iter().filter_map(|id| self.topics.get(id));
+            let part: u64 = topics.map(|topic| topic.places() * ONE / topic.subscribers).sum();
+            subscription.members.iter().for_each(|member| quotas[*member] = part / ONE);
+        }
+        // Members with few partitions choose first, and those with many get the places that rounding leaves.
+        let mut order = Vec::from_iter(0..previous.len());
+        order.sort_by_key(|member| previous[*member].len());
+        let places: u64 = self.topics.values().map(SharedTopic::places).sum();
+        let spare = places.saturating_sub(quotas.iter().sum());
+        order.iter().rev().take(spare as usize).for_each(|member| quotas[*member] += 1);
+        for member in order {
+            for &partition in &previous[member] {
+                if (self.assigned[member].len() as u64) < quotas[member] && self.vacancies(partition) > 0 {
+                    self.add(member, partition);
+                }
+            }
+        }
+    }
+
+    /// Gives a topic's vacant places to its subscribers with the fewest partitions.
+    fn fill(&mut self, id: TopicId) {
+        let shared = &self.topics[&id];
+        let vacant = Vec::from_iter(shared.topic.partitions().filter(|it| self.vacancies(*it) > 0));
+        if vacant.is_empty() {
+            return;
+        }
+        let subscribers = shared.subscriptions.iter().flat_map(|subscription| &subscription.members);
+        let mut by_load = BinaryHeap::from_iter(subscribers.map(|member| self.rank(*member)));
+        for partition in vacant {
+            let mut visited = Vec::new();
+            while self.vacancies(partition) > 0
+                && let Some(Reverse((_, member))) = by_load.pop()
+            {
+                self.add(member, partition);
+                visited.push(member);
+            }
+            by_load.extend(visited.into_iter().map(|member| self.rank(member)));
+        }
+    }
+
+    /// With different subscriptions, other members can have all places of a member's topics. It then gets an additional one.
+    fn serve_idle(&mut self, subscription: &Subscription) {
+        let idle = Vec::from_iter(subscription.members.iter().filter(|it| self.assigned[**it].is_empty()));
+        let topics = subscription.topics.iter().filter_map(|id| self.topics.get(id));
+        let partitions = Vec::from_iter(topics.flat_map(|shared| shared.topic.partitions()).take(idle.len()));
+        for (member, partition) in idle.into_iter().zip(partitions.into_iter().cycle()) {
+            self.add(*member, partition);
+        }
+    }
+
+    fn rank(&self, member: usize) -> Reverse<(usize, usize)> {
+        Reverse((self.assigned[member].len(), member))
+    }
+
+    fn vacancies(&self, partition: TopicPartition) -> u64 {
+        let members = self.member_counts.get(&partition).copied().unwrap_or(0);
+        self.topics[&partition.topic].sharing().saturating_sub(members)
+    }
+
+    /// Does nothing if the member has the partition.
+    fn add(&mut self, member: usize, partition: TopicPartition) {
+        if self.assigned[member].insert(partition) {
+            *self.member_counts.entry(partition).or_default() += 1;
+        }
+    }
+}
+
+/// Members with equal subscriptions share one set of topics, so its address identifies it.
+fn distinct_subscriptions(members: &BTreeMap<Arc<str>, Subscriber>) -> Vec<Subscription<'_>> {
+    let mut subscriptions = Vec::new();
+    let mut indexes = BTreeMap::new();
+    for (number, member) in members.values().enumerate() {
+        let index = *indexes.entry(Arc::as_ptr(&member.topics)).or_insert_with(|| {
+            subscriptions.push(Subscription { topics: &member.topics, members: Vec::new() });
+            subscriptions.len() - 1
+        });
+        subscriptions[index].members.push(number);
+    }
+    subscriptions
+}
+
+fn shared_topics<'a>(
+    subscriptions: &'a [Subscription<'a>],
+    topics: &'a Topics,
+) -> BTreeMap<TopicId, SharedTopic<'a>> {
+    let mut shared = BTreeMap::new();
+    for subscription in subscriptions {
+        let existing = subscription.topics.iter().filter_map(|id| topics.topic(*id));
+        let existing = Vec::from_iter(existing.filter(|topic| topic.partitions > 0));
+        let partitions: u64 = existing.iter().map(|topic| u64::from(topic.partitions)).sum();
+        let members = subscription.members.len() as u64;
+        for topic in existing {
+            let entry = shared.entry(topic.id).or_insert_with(|| SharedTopic {
+                topic,
+                subscriptions: Vec::new(),
+                subscribers: 0,
+                members_per_partition: 0,
+            });
+            entry.subscriptions.push(subscription);
+            entry.subscribers += members;
+            entry.members_per_partition += members * ONE / partitions;
+        }
+    }
+    shared
+}
