@@ -51,6 +51,9 @@ pub struct Follow {
     pub end: Offset,
     /// How many bytes of frames the leader may send before the follower allows more.
     pub credit: u32,
+    /// Makes the request an offer to lead, with tag 5: the follower's log continues after `end`. Holds its log start offset. Needs
+    /// feature level 4.
+    pub offer: Option<Offset>,
 }
 
 /// A follower's position in one slot, and more credit for it.
@@ -161,6 +164,7 @@ const TAG_FOLLOW: u8 = 1;
 const TAG_UNFOLLOW: u8 = 2;
 const TAG_PROGRESS: u8 = 3;
 const TAG_COMPACTED: u8 = 4;
+const TAG_OFFER: u8 = 5;
 
 const TAG_ACCEPTED: u8 = 1;
 const TAG_DIVERGING: u8 = 2;
@@ -178,8 +182,9 @@ impl FollowerMessage {
     /// The same announcement, sent a second time: the follower also reads [`LeaderMessage::Removals`]. Earlier releases send at most one.
     pub const READS_REMOVALS: FollowerMessage = FollowerMessage::READS_TOMBSTONES;
     /// Longest body (bytes), the entries of a progress vector excluded.
-    pub const BODY_LEN_MAX: usize = Self::FOLLOW_LEN;
+    pub const BODY_LEN_MAX: usize = Self::OFFER_LEN;
     const FOLLOW_LEN: usize = 52;
+    const OFFER_LEN: usize = Self::FOLLOW_LEN + 8;
     const UNFOLLOW_LEN: usize = 4;
     const COUNT_LEN: usize = 4;
     const COMPACTED_LEN: usize = 12;
@@ -191,6 +196,7 @@ impl FollowerMessage {
     pub fn body_len(tag: u8) -> Result<usize, StreamError> {
         match tag {
             TAG_FOLLOW => Ok(Self::FOLLOW_LEN),
+            TAG_OFFER => Ok(Self::OFFER_LEN),
             TAG_UNFOLLOW => Ok(Self::UNFOLLOW_LEN),
             TAG_PROGRESS => Ok(Self::COUNT_LEN),
             TAG_COMPACTED => Ok(Self::COMPACTED_LEN),
@@ -221,7 +227,7 @@ impl FollowerMessage {
     pub fn decode(tag: u8, body: &[u8], entries: &[u8]) -> Result<FollowerMessage, StreamError> {
         let mut fields = FieldReader(body);
         Ok(match tag {
-            TAG_FOLLOW => FollowerMessage::Follow(Follow {
+            TAG_FOLLOW | TAG_OFFER => FollowerMessage::Follow(Follow {
                 slot: fields.u32()?,
                 partition: fields.read_partition()?,
                 leader_epoch: LeaderEpoch(fields.u32()?),
@@ -229,6 +235,7 @@ impl FollowerMessage {
                 last_epoch: fields.read_epoch()?,
                 end: fields.read_offset()?,
                 credit: fields.u32()?,
+                offer: if tag == TAG_OFFER { Some(fields.read_offset()?) } else { None },
             }),
             TAG_UNFOLLOW => FollowerMessage::Unfollow { slot: fields.u32()? },
             TAG_PROGRESS => {
@@ -246,7 +253,7 @@ impl FollowerMessage {
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             FollowerMessage::Follow(follow) => {
-                out.push(TAG_FOLLOW);
+                out.push(if follow.offer.is_some() { TAG_OFFER } else { TAG_FOLLOW });
                 out.extend_from_slice(&follow.slot.to_le_bytes());
                 encode_partition(follow.partition, out);
                 out.extend_from_slice(&follow.leader_epoch.0.to_le_bytes());
@@ -254,6 +261,7 @@ impl FollowerMessage {
                 out.extend_from_slice(&encode_optional_epoch(follow.last_epoch).to_le_bytes());
                 out.extend_from_slice(&follow.end.0.to_le_bytes());
                 out.extend_from_slice(&follow.credit.to_le_bytes());
+                encode_offsets(follow.offer.as_slice(), out);
             }
             FollowerMessage::Unfollow { slot } => {
                 out.push(TAG_UNFOLLOW);

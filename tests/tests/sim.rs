@@ -8,8 +8,8 @@ use quire_tests::chaos::{quick_or_chaos_rounds, rounds};
 use quire_tests::sim::mutants;
 use quire_tests::sim::world::membership::{self, Change};
 use quire_tests::sim::world::{
-    Coverage, FIRST_ARCHIVE_SEED, FIRST_COPIES_SEED, FIRST_EXTENDED_SEED, FIRST_MIRROR_SEED, Options, World,
-    try_options, try_seed, years,
+    Coverage, FIRST_ARCHIVE_SEED, FIRST_COPIES_SEED, FIRST_EXTENDED_SEED, FIRST_MIRROR_SEED,
+    LAST_RECORDS_SEED_BIT, Options, World, try_options, try_seed, years,
 };
 
 #[global_allocator]
@@ -416,6 +416,17 @@ fn a_leader_that_was_put_back_needs_a_witness() {
     let killed = mutants::find_killing_seed(Mutant::WitnessFirst, 500)
         .expect("without witnesses some run loses records");
     try_options(mutants::options_for(Mutant::WitnessFirst, killed.seed)).expect("with witnesses it is clean");
+}
+
+/// All brokers stopped before the followers learned of a commit, and the leader came back from an older copy. They truncated
+/// acknowledged records.
+#[test]
+#[ignore = "slow"]
+fn a_leader_that_was_put_back_hands_over_to_a_longer_log() {
+    let mut sum = Coverage::default();
+    let seeds = (LAST_RECORDS_SEED_BIT..).filter(|seed| Options::from_seed(*seed).allows_hidden_rollback());
+    seeds.take(20).for_each(|seed| sum.add(&run_seed(seed)));
+    assert!(sum.put_back_unnoticed > 0 && sum.handovers > 0, "the scenario never occurs: {sum:?}");
 }
 
 /// The most that a broker may keep, however old the cluster is.

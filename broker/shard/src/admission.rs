@@ -2,10 +2,11 @@
 
 use quire_engine::controller::mirrors::MirrorState;
 use quire_engine::producer::{
-    AppendedBatch, MarkerCheck, ProducerBatch, SequenceCheck, SequenceError, UnknownProducerPolicy,
+    AppendedBatch, MarkerCheck, ProducerBatch, ProducerStates, SequenceCheck, SequenceError,
+    UnknownProducerPolicy,
 };
 use quire_protocol::ErrorCode;
-use quire_protocol::batch::{BatchHeader, Marker};
+use quire_protocol::batch::{BatchHeader, Marker, Numbering};
 use quire_protocol::topic_config::{Sync, TopicConfig};
 use quire_protocol::transaction::{TransactionNumber, TransactionOutcome};
 use quire_storage::NewBatch;
@@ -114,4 +115,20 @@ pub(super) fn admit(
         Ok(SequenceCheck::Undecided) => Err(NotAppended::Undecided),
         Err(refusal) => Err(NotAppended::Refused(refusal.into())),
     }
+}
+
+/// After a retriable error, makes the producer's later batches wait for the retry of this one.
+pub(super) fn await_producer_retry(
+    producers: &mut ProducerStates,
+    header: &BatchHeader,
+    error: &RequestError,
+) {
+    if let Some(numbering) = producer_sequence(header).filter(|_| error.code.is_retriable()) {
+        producers.postpone(&numbering, error.code);
+    }
+}
+
+/// Returns the batch's producer id, epoch and sequence, which the listener has validated.
+pub(super) fn producer_sequence(header: &BatchHeader) -> Option<Numbering> {
+    header.numbering().ok().flatten()
 }

@@ -34,6 +34,8 @@ pub struct Assignment {
     pub throttle: Option<u64>,
     /// Whether the partition has other replicas, and their brokers serve the frames for holes.
     pub repairs_holes: bool,
+    /// Whether the leader is alone in the ISR, and its broker reads a follower's offer to lead.
+    pub takes_offers: bool,
     /// The state of the topic's mirror; writable if it has none.
     pub mirror: MirrorState,
     /// The partition's archive, if the topic has one.
@@ -78,6 +80,7 @@ impl Assignment {
             election: Election::Clean,
             absent_witnesses: Vec::new(),
             repairs_holes: false,
+            takes_offers: false,
             throttle: None,
             mirror: MirrorState::Writable,
             archive: None,
@@ -116,6 +119,7 @@ impl Assignment {
             election: Election::of(image, partition),
             absent_witnesses: partition.awaited_witnesses().filter(|_| is_stuck).collect(),
             repairs_holes: partition.replicas.len() > 1 && image.supports(Feature::RepairByRange),
+            takes_offers: partition.in_sync.len() == 1 && image.supports(Feature::LeadershipOffers),
             throttle: None,
             mirror: MirrorState::Writable,
             archive: None,

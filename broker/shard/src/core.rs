@@ -79,6 +79,8 @@ pub(super) struct PartitionCore {
     pub(super) health: Health<RequestError, ResourceShortage>,
     /// The leader epoch of the current role. The assignment is ahead of it while the next role waits for a truncation.
     pub(super) role_epoch: LeaderEpoch,
+    /// Whether the replica has been in sync with another since its log was opened. Until then the log may be an older copy.
+    pub(super) is_confirmed: bool,
     /// Where the log's records came from, across leaders.
     pub(super) origin: CopyOrigin,
     /// Messages for other brokers and the controller, sent at the end of each round.
@@ -100,13 +102,14 @@ pub(super) struct PartitionCore {
 /// A message from a partition to its leader or to the controller.
 #[derive(Debug)]
 pub(super) enum Outbound {
-    /// Asks the leader to send records from `end` on.
+    /// Asks the leader to send records from `end` on, or offers to lead with a log that starts at `offer`.
     Follow {
         leader: BrokerId,
         leader_epoch: LeaderEpoch,
         broker_epoch: u64,
         last_epoch: Option<LeaderEpoch>,
         end: Offset,
+        offer: Option<Offset>,
     },
     /// Asks the leader to stop sending.
     Unfollow { leader: BrokerId, slot: u32 },
@@ -187,6 +190,7 @@ impl PartitionCore {
             metrics,
             health,
             role_epoch: LeaderEpoch::default(),
+            is_confirmed: false,
             origin: CopyOrigin::default(),
             outbound: Vec::new(),
             offsets_changed: true,
@@ -204,6 +208,12 @@ impl PartitionCore {
     pub(super) fn may_lead(&self, assignment: &Assignment) -> bool {
         let is_alone = assignment.membership.replicas.len() == 1;
         self.health.may_lead(is_alone) && (is_alone || assignment.leader_epoch >= self.log.leader_epoch())
+    }
+
+    /// Returns whether this follower could take the partition over with its log as it is.
+    pub(super) fn may_offer_to_lead(&self) -> bool {
+        let is_whole = self.is_intact() && self.log.holes().is_empty() && !self.log.has_records_aside();
+        is_whole && self.health.may_lead(false)
     }
 
     /// Returns whether the log is neither damaged nor failed.
@@ -238,6 +248,8 @@ impl PartitionCore {
         if assignment.is_current && !assignment.is_counted {
             self.health.on_excluded();
         }
+        let in_sync = &assignment.membership.in_sync;
+        self.is_confirmed |= assignment.is_current && in_sync.len() > 1 && in_sync.contains(&self.broker);
     }
 
     pub(super) fn on_progress(&mut self) {

@@ -45,6 +45,7 @@ pub(super) struct FollowerRole {
     throttle: Option<u64>,
     is_counted: bool,
     is_in_sync: bool,
+    takes_offers: bool,
     /// Frames not yet in the log, in order.
     queued: VecDeque<Bytes>,
     /// The log is allocating space for the first queued frame.
@@ -96,6 +97,7 @@ impl FollowerRole {
             throttle: assignment.throttle,
             is_counted: assignment.is_counted,
             is_in_sync: assignment.membership.in_sync.contains(&core.broker),
+            takes_offers: assignment.takes_offers,
             queued: VecDeque::new(),
             awaits_space: false,
             watermarks: None,
@@ -147,6 +149,7 @@ impl FollowerRole {
         let is_counted = assignment.is_counted;
         self.is_counted = is_counted;
         self.is_in_sync = assignment.membership.in_sync.contains(&core.broker);
+        self.takes_offers = assignment.takes_offers;
         self.throttle = assignment.throttle;
         self.log_wait(core, assignment);
         if is_counted && core.health.is_incomplete() {
@@ -216,11 +219,12 @@ impl FollowerRole {
             LeaderMessage::Diverging { epoch, end, .. } => {
                 let own = core.log.epochs().end_offset_for(epoch, core.log.end_offset());
                 let own = own.map(|(epoch, end)| EpochEnd { epoch, end });
-                self.handle_input(
-                    core,
-                    now,
-                    FollowerInput::Diverging { leader: EpochEnd { epoch, end }, own },
-                );
+                let leader = EpochEnd { epoch, end };
+                let input = match own.filter(|_| self.takes_offers && core.may_offer_to_lead()) {
+                    Some(own) => FollowerInput::DivergingFromLoneLeader { leader, own },
+                    None => FollowerInput::Diverging { leader, own },
+                };
+                self.handle_input(core, now, input);
             }
             LeaderMessage::Frames { high_watermark, log_start, .. } => {
                 if self.follower.is_fetching() {
@@ -542,7 +546,24 @@ impl FollowerRole {
             FollowerAction::Follow { leader_epoch, last_epoch, end } => {
                 let leader = self.leader;
                 let broker_epoch = self.broker_epoch;
-                core.outbound.push(Outbound::Follow { leader, leader_epoch, broker_epoch, last_epoch, end });
+                core.outbound.push(Outbound::Follow {
+                    leader,
+                    leader_epoch,
+                    broker_epoch,
+                    last_epoch,
+                    end,
+                    offer: None,
+                });
+            }
+            FollowerAction::Offer { leader_epoch, shared, log_start } => {
+                core.outbound.push(Outbound::Follow {
+                    leader: self.leader,
+                    leader_epoch,
+                    broker_epoch: self.broker_epoch,
+                    last_epoch: Some(shared.epoch),
+                    end: shared.end,
+                    offer: Some(log_start),
+                })
             }
             FollowerAction::Truncate { to, is_committed } => self.truncate(core, to, is_committed),
             FollowerAction::Reset { at, is_committed } => self.restart_log_at(core, at, is_committed),

@@ -16,12 +16,12 @@ use quire_engine::condition::ConditionCheck;
 use quire_engine::controller::mirrors::MirrorState;
 use quire_engine::machine::EventMachine;
 use quire_engine::mutant::{self, Mutant};
-use quire_engine::producer::{AppendedBatch, ProducerBatch, ProducerStates};
+use quire_engine::producer::{AppendedBatch, ProducerBatch, ProducerOwner};
 use quire_engine::replication::{
     CopyOrigin, EpochEnd, FollowRejection, FollowRequest, FollowResponse, Leader, LeaderAction, LeaderInput,
     LeaderStart, ProposalOutcome,
 };
-use quire_protocol::batch::{BatchHeader, Numbering, TimestampType};
+use quire_protocol::batch::TimestampType;
 use quire_protocol::frame::{Chain, FrameHeader};
 use quire_protocol::replicate::{self, LeaderMessage};
 use quire_protocol::stream::{Ack, Acks};
@@ -31,7 +31,7 @@ use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, Offset, Timestamp, limits
 use quire_storage::{AppendContext, AppendError, AppendErrorKind, JobEffects, NewBatch};
 use tokio::sync::mpsc;
 
-use super::admission::{self, NotAppended};
+use super::admission::{self, NotAppended, await_producer_retry, producer_sequence};
 use super::assignment::Assignment;
 use super::conditional::{ConditionalBatch, ConditionalQueue};
 use super::copying::CopyQueue;
@@ -265,7 +265,11 @@ impl LeaderRole {
             known,
         };
         let mut actions = std::mem::take(&mut self.actions);
-        self.leader.handle(now.time, LeaderInput::Follow(follow), &mut actions);
+        let input = match request.offer {
+            Some(log_start) => LeaderInput::Offer { follow, log_start, is_confirmed: core.is_confirmed },
+            None => LeaderInput::Follow(follow),
+        };
+        self.leader.handle(now.time, input, &mut actions);
         for action in actions {
             match action {
                 LeaderAction::Respond(response) => self.respond_to_follow(core, link, request, response),
@@ -617,7 +621,7 @@ impl LeaderRole {
 
     /// Appends a batch in a write of its own, because the next one is decided by the result.
     fn append_conditional(&mut self, core: &mut PartitionCore, now: Now, next: ConditionalBatch) {
-        match self.write_to_log(core, now, vec![next.batch]) {
+        match self.write_to_log(core, now, vec![next.batch], [next.pending.permit.owner]) {
             Ok(frames) => {
                 self.conditional.finish_batch(frames.first().map(|frame| frame.base_offset));
                 self.on_appended(core, now, &frames, [next.pending]);
@@ -639,7 +643,8 @@ impl LeaderRole {
         let group =
             self.queued.drain(..count).map(|queued| (queued.batch, (queued.enlisted, queued.pending)));
         let (batches, replies): (Vec<_>, Vec<_>) = group.unzip();
-        match self.write_to_log(core, now, batches) {
+        let owners = replies.iter().map(|(_, pending)| pending.permit.owner);
+        match self.write_to_log(core, now, batches, owners) {
             Ok(frames) => {
                 self.on_appended(core, now, &frames, replies.into_iter().map(|(_, pending)| pending))
             }
@@ -659,13 +664,16 @@ impl LeaderRole {
         core: &mut PartitionCore,
         now: Now,
         batches: Vec<NewBatch>,
+        owners: impl IntoIterator<Item = ProducerOwner>,
     ) -> Result<Vec<FrameHeader>, AppendError> {
         let parsed: Vec<_> =
             batches.iter().map(|batch| ProducerBatch::parse(&batch.header, &batch.bytes)).collect();
         let frames = core.log.append(batches, self.append_context(core, now))?;
-        for (frame, batch) in frames.iter().zip(parsed) {
-            if let Some(batch) = batch {
-                core.producers.record(&batch, frame);
+        for ((frame, batch), owner) in frames.iter().zip(parsed).zip(owners) {
+            let Some(batch) = batch else { continue };
+            core.producers.record(&batch, frame);
+            if let ProducerBatch::Plain(numbering) | ProducerBatch::Transactional(numbering) = batch {
+                core.producers.set_owner(numbering.producer.id, owner);
             }
         }
         Ok(frames)
@@ -853,22 +861,6 @@ impl LeaderRole {
             self.waiters.queue_error(pending, error);
         }
     }
-}
-
-/// After a retriable error, makes the producer's later batches wait for the retry of this one.
-pub(super) fn await_producer_retry(
-    producers: &mut ProducerStates,
-    header: &BatchHeader,
-    error: &RequestError,
-) {
-    if let Some(numbering) = producer_sequence(header).filter(|_| error.code.is_retriable()) {
-        producers.postpone(&numbering, error.code);
-    }
-}
-
-/// Returns the batch's producer id, epoch and sequence, which the listener has validated.
-fn producer_sequence(header: &BatchHeader) -> Option<Numbering> {
-    header.numbering().ok().flatten()
 }
 
 /// Returns whether the stream was already sent an error.

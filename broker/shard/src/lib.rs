@@ -8,7 +8,8 @@
 //! - The loop: `event` lists the inputs, `router` delivers them, `doorbell` wakes the thread, `run` collects
 //!   them, [`Shard`] applies them.
 //! - One `partition`: `core` has its log and health, `leading` and `following` are its roles, `waiters` its
-//!   pending replies. Batches with a condition wait in `conditional` for a `key_lookup`.
+//!   pending replies. Batches with a condition wait in `conditional` for a `key_lookup`. `producer_memory` bounds the
+//!   producer state of all partitions.
 //! - Other brokers: `replication` tracks followed leaders, `link` has the mailboxes of the streams.
 //! - The disk: the threads of `flush` run each `task`, `scrubbing` looks for damage, `repair` fills the holes, `health` tracks whether
 //!   the broker can write, `salvage` rebuilds a log after an unclean election.
@@ -52,6 +53,7 @@ mod pace;
 mod partition;
 mod partitions;
 mod pool;
+mod producer_memory;
 mod producers;
 mod refill;
 mod repair;
@@ -98,6 +100,7 @@ use partition::{OpenedPartition, Partition};
 pub use partitions::LatePartitions;
 pub use partitions::Partitions;
 pub use pool::{Shards, ShardsOptions};
+use producer_memory::{ProducerBudget, ProducerMemory};
 use producers::LoadedProducers;
 pub use refill::fetch_refill;
 pub use repair::{Holes, RepairFrames};
@@ -154,6 +157,7 @@ pub struct Shard {
     /// Whether a log has found new holes since the thread last asked.
     has_new_holes: bool,
     compacting: CompactionPass,
+    producer_memory: ProducerMemory,
     closing: Option<ShardShutdown>,
     metrics: Arc<ShardMetrics>,
 }
@@ -229,6 +233,7 @@ impl Shard {
             scrubbing: None,
             has_new_holes: false,
             compacting: CompactionPass::default(),
+            producer_memory: ProducerMemory::new(ProducerBudget::new(usize::MAX, 1)),
             closing: None,
             metrics,
         }
@@ -323,6 +328,8 @@ impl Shard {
                 Some(CloseReason::Remove(_)) => {}
             }
             let has_repair_failed = end.is_none() && partition.repair(now, &mut jobs);
+            let (before, after) = partition.recount_producer_bytes();
+            self.producer_memory.update(before, after, &self.metrics);
             self.has_new_holes |= partition.take_new_holes();
             // A closing partition's role no longer handles its deadline, which would fire again and again.
             let due = end.is_none().then(|| partition.deadline()).flatten();
@@ -342,6 +349,7 @@ impl Shard {
             }
             self.send_outbound(id);
         }
+        self.evict_producers(now);
     }
 
     /// Second half of ending a round: sends replies, and releases closing partitions that are idle.
@@ -711,6 +719,7 @@ impl Shard {
         }
         if self.retention_pending.is_empty() {
             self.retention_pending.extend(self.slots.keys().rev());
+            self.recount_producer_memory();
         }
         let due = self
             .retention_pending

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use metrics::{Counter, Histogram};
+use metrics::{Counter, Gauge, Histogram};
 
 /// The metrics of shards and their flushers.
 #[derive(Debug)]
@@ -15,6 +15,8 @@ pub struct ShardMetrics {
     pub fetched_bytes: Counter,
     pub committed_truncated: Counter,
     pub lacking_leaders: Counter,
+    pub producer_state_bytes: Gauge,
+    pub producers_evicted: Counter,
     pub syncs: Counter,
     pub sync_seconds: Histogram,
     pub held_seconds: Histogram,
@@ -37,6 +39,8 @@ impl ShardMetrics {
             fetched_bytes: Counter::noop(),
             committed_truncated: Counter::noop(),
             lacking_leaders: Counter::noop(),
+            producer_state_bytes: Gauge::noop(),
+            producers_evicted: Counter::noop(),
             syncs: Counter::noop(),
             sync_seconds: Histogram::noop(),
             held_seconds: Histogram::noop(),

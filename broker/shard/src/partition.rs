@@ -9,16 +9,18 @@
 //! ```
 //! A role lasts for one leader epoch. The next role waits while the log is being truncated.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quire_engine::Time;
-use quire_engine::producer::ProducerStates;
+use quire_engine::producer::{ProducerOwner, ProducerStates};
 use quire_engine::replication::{ArchiveCheck, Completeness, Health, WriteStatus};
 use quire_protocol::replicate::{Follow, LeaderMessage, Progress};
 use quire_protocol::topic_config::TopicConfig;
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, Offset};
 use quire_storage::{JobDone, JobEffects, Log, LogReader, PoisonReason, ReadError, ResourceShortage};
 
+use super::admission::await_producer_retry;
 use super::assignment::Assignment;
 use super::core::{Limits, Outbound, PartitionCore, log_options};
 use super::event::{FetchedFrames, Outcome, SlotProgress};
@@ -27,7 +29,7 @@ use super::handle::{
     PartitionRole, PartitionState, SharedPartition, is_damage, not_leader_error, repairing_error,
 };
 use super::key_lookup::KeyLookupDone;
-use super::leading::{LeaderRole, PendingReplies, await_producer_retry};
+use super::leading::{LeaderRole, PendingReplies};
 use super::link::Downlink;
 use super::producers::LoadedProducers;
 use super::repair::{Repair, RepairFrames, RepairProgress};
@@ -56,6 +58,8 @@ pub(super) struct Partition {
     pub(super) is_touched: bool,
     /// The partition's entry in the shard's deadlines.
     pub(super) scheduled: Option<Time>,
+    /// The memory of the producer state, as the shard has last counted it.
+    producer_bytes: usize,
 }
 
 /// A log that was just opened.
@@ -133,6 +137,7 @@ impl Partition {
             earlier: None,
             is_touched: false,
             scheduled: None,
+            producer_bytes: 0,
         };
         partition.core.set_producers(producers);
         partition.apply_role(now);
@@ -606,6 +611,21 @@ impl Partition {
     /// `None` while a hole hides a part of the state.
     pub(super) fn producers(&self) -> Option<&ProducerStates> {
         Some(&self.core.producers).filter(|_| !self.core.log.awaits_repair())
+    }
+
+    /// Returns the memory of the producer state at the last call, and now.
+    pub(super) fn recount_producer_bytes(&mut self) -> (usize, usize) {
+        let bytes = self.core.producers.memory_bytes();
+        (std::mem::replace(&mut self.producer_bytes, bytes), bytes)
+    }
+
+    pub(super) fn evictable_producer_bytes(&self) -> BTreeMap<ProducerOwner, usize> {
+        self.core.producers.evictable_bytes(self.core.log.high_watermark())
+    }
+
+    /// Frees memory of a user's producers, and returns how many are forgotten.
+    pub(super) fn evict_producers(&mut self, owner: ProducerOwner, bytes: usize) -> usize {
+        self.core.producers.evict(owner, bytes, self.core.log.high_watermark())
     }
 
     pub(super) fn is_compacting(&self) -> bool {

@@ -20,6 +20,7 @@ use super::event::{Closed, Event, Outgoing};
 use super::flush::{FlusherQueue, Flushers};
 use super::health::DiskHealth;
 use super::partitions::Partitions;
+use super::producer_memory::ProducerBudget;
 use super::router::{DirectSender, Router, ShardSender};
 use super::run::{self, Inbox, Outputs};
 use super::scrubbing::ScrubOptions;
@@ -51,6 +52,8 @@ pub struct ShardsOptions {
     pub replica_lag: Duration,
     /// Maximum bytes that leaders have sent and that are not appended yet, over all shards.
     pub fetch_bytes: usize,
+    /// The memory for the state of idempotent producers, over all shards.
+    pub producer_bytes: usize,
     /// Settings of the background check of logs for damage. The rate is for all shards together.
     pub scrub: ScrubOptions,
     /// The broker epoch, once the broker has registered. Until then it neither leads nor follows.
@@ -97,7 +100,8 @@ impl Shards {
         let health =
             DiskHealth::new(options.shards, flusher_count, options.replica_lag, Arc::clone(&metadata));
         let (queue, flushers) = Flushers::start(flusher_count, opener_count, &options.metrics, &health)?;
-        let start = |number| start_shard(number, &options, &queue, &health);
+        let producer_budget = ProducerBudget::new(options.producer_bytes, options.shards);
+        let start = |number| start_shard(number, &options, &queue, &health, &producer_budget);
         let shards = (0..options.shards).map(start).collect::<io::Result<Vec<_>>>()?;
         let queues = shards.iter().map(|shard| shard.sender.requests.clone()).collect();
         let router = Router(shards.iter().map(|shard| shard.sender.clone()).collect());
@@ -167,6 +171,7 @@ fn start_shard(
     options: &ShardsOptions,
     flushers: &FlusherQueue,
     health: &Arc<DiskHealth>,
+    producer_budget: &Arc<ProducerBudget>,
 ) -> io::Result<ShardThread> {
     let (requests, requests_in) = mpsc::channel(limits::SHARD_QUEUE_EVENTS);
     let (direct, direct_in) = crossbeam_channel::unbounded();
@@ -183,6 +188,7 @@ fn start_shard(
         ..Limits::default()
     };
     let mut shard = Shard::new(now, options.broker, store, options.retention_interval, limits, metrics);
+    shard.limit_producers(Arc::clone(producer_budget));
     let bytes_per_second = options.scrub.bytes_per_second.div_ceil(options.shards as u64);
     shard.scrub(now, ScrubOptions { bytes_per_second, ..options.scrub });
     let outgoing = options.outgoing.clone();

@@ -235,11 +235,19 @@ impl Shard {
         let replication = &mut self.replication;
         for outbound in partition.take_outbound() {
             match outbound {
-                Outbound::Follow { leader, leader_epoch, broker_epoch, last_epoch, end } => {
+                Outbound::Follow { leader, leader_epoch, broker_epoch, last_epoch, end, offer } => {
                     let slot = replication.allocate_slot(id);
                     let credit = partition.on_follow_request(slot, replication.credit_per_partition());
-                    let follow =
-                        Follow { slot, partition: id, leader_epoch, broker_epoch, last_epoch, end, credit };
+                    let follow = Follow {
+                        slot,
+                        partition: id,
+                        leader_epoch,
+                        broker_epoch,
+                        last_epoch,
+                        end,
+                        credit,
+                        offer,
+                    };
                     replication.send(leader, FollowerMessage::Follow(follow));
                 }
                 Outbound::Unfollow { leader, slot } => {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use quire_base::budget::Reservation;
-use quire_engine::producer::{ProducerDescription, UnknownProducerPolicy};
+use quire_engine::producer::{ProducerDescription, ProducerOwner, UnknownProducerPolicy};
 use quire_protocol::batch::{BatchHeader, Marker};
 use quire_protocol::condition::ConditionalAttempt;
 use quire_protocol::stream::Acks;
@@ -128,16 +128,25 @@ pub type CopyReply = oneshot::Sender<Result<Offset, RequestError>>;
 #[derive(Debug, Clone, Default)]
 pub struct Permit {
     _memory: Option<Arc<dyn Debug + Send + Sync>>,
+    /// The user that the state of the batch's producer counts for.
+    pub(super) owner: ProducerOwner,
+}
+
+impl Permit {
+    /// Counts the state of the batch's producer for this user.
+    pub fn owned_by(self, owner: ProducerOwner) -> Permit {
+        Permit { owner, ..self }
+    }
 }
 
 impl From<Reservation> for Permit {
     fn from(memory: Reservation) -> Permit {
-        Permit { _memory: Some(Arc::new(memory)) }
+        Permit { _memory: Some(Arc::new(memory)), owner: ProducerOwner::default() }
     }
 }
 
 impl From<OwnedSemaphorePermit> for Permit {
     fn from(memory: OwnedSemaphorePermit) -> Permit {
-        Permit { _memory: Some(Arc::new(memory)) }
+        Permit { _memory: Some(Arc::new(memory)), owner: ProducerOwner::default() }
     }
 }

@@ -16,6 +16,12 @@ const AMPLE_MEMORY_BYTES: usize = 2 * 1024 * 1024 * 1024;
 const BYTES_PER_THREAD: usize = 64 * 1024 * 1024;
 /// The smallest budget for batches. No single reservation may exceed half of a budget (bytes).
 pub(super) const BATCHES_BYTES_MIN: usize = 2 * limits::BATCH_BYTES_MAX;
+/// Producer state may take this fraction of the limit. It grows with the partitions and the clients, so it has no full size.
+const PRODUCER_STATE_DIVISOR: usize = 8;
+/// The smallest budget for producer state, which holds the most producers of one partition (bytes).
+const PRODUCER_BYTES_MIN: usize = 8 * 1024 * 1024;
+/// The budget for producer state without a memory limit (bytes).
+const PRODUCER_BYTES_DEFAULT: usize = 1024 * 1024 * 1024;
 
 /// The sizes that follow from a memory limit. Options override `produce_bytes`, `cold_read_bytes` and the number of shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,6 +32,8 @@ pub(crate) struct Budgets {
     pub(super) archive_cache_bytes: usize,
     /// Memory for frames fetched from leaders and not yet appended.
     pub(crate) replica_bytes: usize,
+    /// Memory for the state of idempotent producers in all replicas.
+    pub(crate) producer_bytes: usize,
     /// The size of each budget for requests and responses that carry no records.
     pub(crate) rpc_bytes: usize,
     /// The flow-control window of a native connection.
@@ -43,6 +51,8 @@ impl Budgets {
     }
 
     fn new(limit_bytes: Option<usize>, processors: usize) -> Budgets {
+        let producer_bytes =
+            limit_bytes.map_or(PRODUCER_BYTES_DEFAULT, |limit| limit / PRODUCER_STATE_DIVISOR);
         let limit_bytes = limit_bytes.unwrap_or(usize::MAX);
         let scaled =
             |full: usize, floor: usize| (limit_bytes / (AMPLE_MEMORY_BYTES / full)).clamp(floor, full);
@@ -52,6 +62,7 @@ impl Budgets {
             cold_read_bytes: scaled(limits::COLD_READ_MEMORY_BYTES_DEFAULT, BATCHES_BYTES_MIN),
             archive_cache_bytes: scaled(archive::CACHE_BYTES_DEFAULT, archive::CACHE_BYTES_MIN),
             replica_bytes: scaled(limits::REPLICA_MEMORY_BYTES, limits::FETCH_CREDIT_BYTES_MAX),
+            producer_bytes: producer_bytes.max(PRODUCER_BYTES_MIN),
             rpc_bytes: scaled(limits::RPC_MEMORY_BYTES, 2 * limits::RPC_CONNECTION_BYTES),
             connection_window_bytes: window(limits::CONNECTION_WINDOW_BYTES),
             stream_window_bytes: window(limits::STREAM_WINDOW_BYTES),

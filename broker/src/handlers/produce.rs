@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use metrics::Counter;
-use quire_engine::producer::UnknownProducerPolicy;
+use quire_engine::producer::{ProducerOwner, UnknownProducerPolicy};
 use quire_engine::transaction::request::{Enlistment, Participant, TransactionalProducer};
 use quire_protocol::batch::{
     BatchError, BatchHeader, HEADER_LEN, Numbering, ProducerIdentity, TimestampType,
@@ -42,6 +42,7 @@ pub(crate) struct Appender<'a> {
     transactional_id: Option<Arc<str>>,
     /// The last transaction that the coordinator has confirmed for the partition.
     enlisted: Option<(ProducerIdentity, TransactionNumber)>,
+    owner: ProducerOwner,
     topic_bytes: Counter,
     principal_bytes: Counter,
 }
@@ -142,6 +143,7 @@ impl<'a> Appender<'a> {
         let topic_bytes = metrics.topic_produce_bytes.for_key(&partition.id().topic);
         let principal_bytes = metrics.principal_produce_bytes.for_key(caller.principal.as_str());
         Appender {
+            owner: ProducerOwner::of(&caller.principal),
             topic_bytes,
             principal_bytes,
             leader_epoch: partition.leader_epoch(),
@@ -237,7 +239,7 @@ impl<'a> Appender<'a> {
             unknown_producer,
             condition: self.condition.clone(),
             enlisted,
-            permit,
+            permit: permit.owned_by(self.owner),
             reply,
         };
         self.partition.handle.produce(request).await.map_err(|rejected| rejected.0)

@@ -72,6 +72,12 @@ const LEADERS_MISSING_RECORDS: Metric = count_metric(
     "quire_lacking_leaders_total",
     "Times that a follower refused a leader that lacks replicated records.",
 );
+const PRODUCER_STATE_BYTES: Metric =
+    bytes_metric("quire_producer_state_bytes", "Estimated memory for the state of idempotent producers.");
+const PRODUCERS_EVICTED: Metric = count_metric(
+    "quire_producers_evicted_total",
+    "Times that a partition forgot a producer because the memory for producer state was full.",
+);
 const CHAINS_COMPARED: Metric = count_metric(
     "quire_replica_chains_compared_total",
     "Times that a follower compared its history with its leader's.",
@@ -344,6 +350,8 @@ impl Metrics {
                 fetched_bytes: registry.counter(&REPLICA_FETCHED_BYTES),
                 committed_truncated: registry.counter(&COMMITTED_TRUNCATED),
                 lacking_leaders: registry.counter(&LEADERS_MISSING_RECORDS),
+                producer_state_bytes: registry.gauge(&PRODUCER_STATE_BYTES),
+                producers_evicted: registry.counter(&PRODUCERS_EVICTED),
                 syncs: registry.counter(&LOG_SYNCS),
                 sync_seconds: registry.histogram(&LOG_SYNC_SECONDS),
                 held_seconds: registry.histogram(&SHARD_THREADS_HELD_SECONDS),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::controller::{ChangeInSync, Image, Request, Response};
-use quire_engine::replication::IsrProposal;
+use quire_engine::replication::{Handover, IsrProposal};
 use quire_protocol::{BrokerId, LeaderEpoch, TopicPartition};
 use quire_shard::metadata_log::{Metadata, ProposeError};
 use quire_shard::{Assignment, Event, Outcome, Router};
@@ -20,9 +20,16 @@ pub(super) async fn propose_isr_change(
     partition: TopicPartition,
     proposal: IsrProposal,
 ) {
-    let IsrProposal { number, leader_epoch, partition_epoch, in_sync } = proposal;
+    let IsrProposal { number, leader_epoch, partition_epoch, in_sync, handover } = proposal;
+    if let Some(Handover { successor, log_end }) = handover {
+        tracing::warn!(
+            partition = metadata.image().partition_name(partition), %successor, %log_end,
+            "a follower has more records than this restarted leader: asking the controller to elect it"
+        );
+    }
     tracing::debug!(%partition, ?in_sync, "requesting a change of the in-sync replicas");
-    let request = ChangeInSync { partition, leader: broker, leader_epoch, partition_epoch, in_sync };
+    let request =
+        ChangeInSync { partition, leader: broker, leader_epoch, partition_epoch, in_sync, handover };
     let outcome = match metadata.propose(Request::ChangeInSync(request)).await {
         Ok(Response::Partition { state, .. }) => {
             await_accepted(&*metadata, broker, partition, state.partition_epoch).await

@@ -136,6 +136,7 @@ impl LogOpener<'_> {
             deletion_grace: self.settings.broker.deletion_grace,
             replica_lag: self.settings.cluster.replica_lag,
             fetch_bytes: self.settings.memory.replica_bytes,
+            producer_bytes: self.settings.memory.producer_bytes,
             scrub: ScrubOptions {
                 bytes_per_second: self.settings.broker.scrub.bytes_per_second,
                 interval: self.settings.broker.scrub.interval,

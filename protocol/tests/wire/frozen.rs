@@ -362,6 +362,7 @@ fn replicate_messages_are_frozen() {
             last_epoch,
             end: Offset(18_422),
             credit: 1024 * 1024,
+            offer: None,
         })
     };
     let entry =

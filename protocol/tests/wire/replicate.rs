@@ -14,8 +14,9 @@ fn any_offset() -> impl Strategy<Value = Offset> {
 
 fn any_follow() -> impl Strategy<Value = Follow> {
     let last_epoch = proptest::option::of((0..i32::MAX as u32).prop_map(LeaderEpoch));
-    (any::<[u32; 3]>(), any_partition(), any::<u64>(), last_epoch, any_offset()).prop_map(
-        |([slot, leader_epoch, credit], partition, broker_epoch, last_epoch, end)| Follow {
+    let offer = proptest::option::of(any_offset());
+    (any::<[u32; 3]>(), any_partition(), any::<u64>(), last_epoch, any_offset(), offer).prop_map(
+        |([slot, leader_epoch, credit], partition, broker_epoch, last_epoch, end, offer)| Follow {
             slot,
             partition,
             leader_epoch: LeaderEpoch(leader_epoch),
@@ -23,6 +24,7 @@ fn any_follow() -> impl Strategy<Value = Follow> {
             last_epoch,
             end,
             credit,
+            offer,
         },
     )
 }

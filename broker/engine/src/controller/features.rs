@@ -72,6 +72,8 @@ pub enum Feature {
     ShareGroups,
     /// Mirrors that follow their source's settings, and remember the prefix of their start.
     MirrorTracking,
+    /// A follower offers to lead in place of a restarted leader with a shorter log. Older leaders end the stream at that message.
+    LeadershipOffers,
 }
 
 impl Level {
@@ -120,7 +122,7 @@ impl Feature {
             | Feature::GroupConfigs
             | Feature::ShareGroups
             | Feature::NegativeOffsets => Level(3),
-            Feature::MirrorTracking => Level(4),
+            Feature::MirrorTracking | Feature::LeadershipOffers => Level(4),
         }
     }
 }

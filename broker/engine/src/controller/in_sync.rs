@@ -3,7 +3,7 @@
 use quire_protocol::BrokerId;
 
 use super::brokers::registered_broker;
-use super::image::{Image, Partition};
+use super::image::{Image, Partition, Topic};
 use super::leadership::{ReconcileContext, partitions_record, reconcile_partition};
 use super::records::Record;
 use super::{ChangeInSync, Refusal, topics};
@@ -14,11 +14,17 @@ pub(super) fn change_isr(image: &Image, request: ChangeInSync) -> Result<Vec<Rec
     let (topic, before) = topics::find_partition(image, request.partition)?;
     check_proposer(before, &request)?;
     check_members(image, before, &request)?;
-    let draft = Partition {
-        in_sync: request.in_sync.iter().map(|(id, _)| *id).collect(),
-        // Recovery ends once a follower has caught up with the uncleanly elected leader.
-        is_recovering: before.is_recovering && request.in_sync.len() < 2,
-        ..Partition::clone(before)
+    let draft = match accepted_successor(topic, &request) {
+        // The leader may lack acknowledged records, so it confirms nothing: it leaves the ISR, and the witnesses stay.
+        Some(successor) => {
+            Partition { leader: Some(successor), in_sync: vec![successor], ..Partition::clone(before) }
+        }
+        None => Partition {
+            in_sync: request.in_sync.iter().map(|(id, _)| *id).collect(),
+            // Recovery ends once a follower has caught up with the uncleanly elected leader.
+            is_recovering: before.is_recovering && request.in_sync.len() < 2,
+            ..Partition::clone(before)
+        },
     };
     let changed = reconcile_partition(ReconcileContext::new(image, topic), before, draft);
     // A leader that does not know the outcome of an earlier request proposes the current ISR. Bumping the
@@ -26,6 +32,20 @@ pub(super) fn change_isr(image: &Image, request: ChangeInSync) -> Result<Vec<Rec
     let counted = || Partition { partition_epoch: before.partition_epoch + 1, ..Partition::clone(before) };
     let changed = changed.or_else(|| Some(counted()));
     Ok(partitions_record(topic.id, changed.into_iter().collect()).into_iter().collect())
+}
+
+/// Returns the follower that takes over. Without a handover it only joins the ISR, and then truncates its log.
+///
+/// A mirror hands over only once the leader has a record from after the promotion. Before that, the successor's further records may be
+/// copies that the promotion gave up.
+fn accepted_successor(topic: &Topic, request: &ChangeInSync) -> Option<BrokerId> {
+    let handover = request.handover?;
+    let is_member = request.in_sync.iter().any(|(id, _)| *id == handover.successor);
+    let may_have_copies = topic.mirror.as_ref().is_some_and(|mirror| {
+        let promoted_at = mirror.partition(request.partition.partition).promotion_offset;
+        promoted_at.is_none_or(|offset| handover.log_end <= offset)
+    });
+    (is_member && !may_have_copies).then_some(handover.successor)
 }
 
 /// Checks that the request comes from the current leader, with the current leader epoch and partition epoch.

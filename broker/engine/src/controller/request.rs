@@ -14,6 +14,7 @@ use super::logins::LoginRequest;
 use super::mirrors::{MirrorReport, MirrorRequest};
 use super::throttles::ChangeThrottles;
 use super::{Level, Record};
+use crate::replication::Handover;
 
 /// A request to the controller.
 ///
@@ -298,6 +299,8 @@ pub struct ChangeInSync {
     pub partition_epoch: u32,
     /// The new ISR, leader included, each member with the broker epoch under which it fetched.
     pub in_sync: Vec<(BrokerId, u64)>,
+    /// The member that should lead instead.
+    pub handover: Option<Handover>,
 }
 
 /// A request to reassign a partition.

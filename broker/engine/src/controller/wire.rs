@@ -27,6 +27,7 @@ use super::{
     AlterTopic, ChangeInSync, CreateTopic, Level, Reassign, Record, Refusal, RegisterBroker, Request,
     Response,
 };
+use crate::replication::Handover;
 
 /// Bytes that are not a request, response or rejection that this version understands.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -414,12 +415,16 @@ impl ChangeInSync {
             leader_epoch: self.leader_epoch.0,
             partition_epoch: self.partition_epoch,
             in_sync: self.in_sync.iter().map(|(broker, epoch)| wire_epoch(*broker, *epoch)).collect(),
+            successor: self.handover.map(|handover| handover.successor.0),
+            log_end: self.handover.map_or(0, |handover| handover.log_end.0),
         }
     }
 
     fn from_wire(sent: sent::ChangeInSync) -> Result<ChangeInSync, DecodeError> {
         let member = |sent: sent::BrokerEpoch| (BrokerId(sent.broker_id), sent.broker_epoch);
+        let handover = |id| Handover { successor: BrokerId(id), log_end: Offset(sent.log_end) };
         Ok(ChangeInSync {
+            handover: sent.successor.map(handover),
             partition: partition_from_wire(sent.partition)?,
             leader: BrokerId(sent.leader),
             leader_epoch: LeaderEpoch(sent.leader_epoch),

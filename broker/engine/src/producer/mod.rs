@@ -20,11 +20,13 @@
 //! Kafka's producers pipeline their batches. If one gets a retriable error, such as too few in-sync replicas, the later ones get the same
 //! error until it is resent. Otherwise the client would see a gap, start a new epoch, and write batches twice.
 //!
-//! A producer with an open transaction is neither evicted nor expired. `transactions.rs` has the rules for transactions.
+//! A producer with an open transaction is neither evicted nor expired. `transactions.rs` has the rules for transactions, and
+//! `eviction.rs` those for the limit of a whole broker, by which replicas can forget different producers.
 //!
 //! This module reads no clock. Producers age by their batches' append times, which come from the leader's
 //! clock. If that was wrong, they age from the next time at which it is right.
 
+mod eviction;
 mod snapshot;
 mod transactions;
 
@@ -40,6 +42,7 @@ use quire_protocol::{
 
 use crate::mutant::{self, Mutant};
 
+pub use eviction::{Eviction, ProducerOwner, plan_evictions};
 pub use snapshot::SnapshotError;
 pub use transactions::{MarkerCheck, ProducerBatch};
 use transactions::{Transactions, UndoEntry};
@@ -268,12 +271,16 @@ struct Producer {
     /// When the producer's last batch or marker was appended.
     appended_at: Timestamp,
     transactions: Transactions,
+    /// Not part of snapshots.
+    owner: ProducerOwner,
 }
 
 impl Producer {
     fn new(epoch: ProducerEpoch, next: Sequence, frame: &FrameHeader) -> Producer {
-        let (batches, transactions) = Default::default();
-        Producer { epoch, next, batches, appended_at: frame.append_time, transactions }
+        // A producer that is created for one request never has a second batch.
+        let batches = VecDeque::with_capacity(1);
+        let (transactions, owner) = Default::default();
+        Producer { epoch, next, batches, appended_at: frame.append_time, transactions, owner }
     }
 
     /// Returns the offset after its last remembered batch or marker.
@@ -333,6 +340,8 @@ pub struct ProducerStates {
     /// Producers whose next batch got a retriable error. Not part of snapshots. An entry is removed with its producer, because only the
     /// producer's state shows whether that batch is in the log.
     postponed: BTreeMap<ProducerId, PostponedBatch>,
+    /// The offset after the last batch of any producer that was evicted for the broker's limit.
+    evicted_to: Option<Offset>,
 }
 
 impl ProducerStates {
@@ -514,6 +523,7 @@ impl ProducerStates {
     /// Handles a truncation of the log at `to`, a frame boundary.
     pub fn truncate(&mut self, to: Offset) -> TruncationOutcome {
         let mut truncated = self.undo_transactions(to);
+        self.evicted_to = self.evicted_to.map(|end| end.min(to));
         self.producers.retain(|_, producer| {
             let mut lowest = None;
             while let Some(cut) = producer.batches.pop_back_if(|batch| batch.base_offset >= to) {
@@ -577,6 +587,10 @@ impl ProducerStates {
         if self.producers.contains_key(&producer) {
             return false;
         }
+        // The broker's limit evicts by user, so older producers that remain prove nothing.
+        if self.evicted_to.is_some_and(|end| since < end) {
+            return true;
+        }
         // A replica that copied the log after a deletion has not seen the deleted batches.
         let may_have_missed = since < log_start;
         // Evictions happen at the limit, but truncation and expiry may have lowered the count since, so half of it is enough.
@@ -638,12 +652,16 @@ impl ProducerStates {
             if self.batches <= enough {
                 return;
             }
-            let producer = self.producers.get_mut(&id).expect("it was just listed");
-            let superfluous = producer.batches.len().saturating_sub(1);
-            producer.batches.drain(..superfluous);
-            producer.batches.shrink_to_fit();
-            self.batches -= superfluous;
+            self.keep_last_batch(id);
         }
+    }
+
+    fn keep_last_batch(&mut self, id: ProducerId) {
+        let Some(producer) = self.producers.get_mut(&id) else { return };
+        let superfluous = producer.batches.len().saturating_sub(1);
+        producer.batches.drain(..superfluous);
+        producer.batches.shrink_to_fit();
+        self.batches -= superfluous;
     }
 }
 

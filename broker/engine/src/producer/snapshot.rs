@@ -9,6 +9,9 @@
 //! Version 2 is written only while a producer has a transaction or a marker. It adds three fields after each producer's batches: the first
 //! offset of the open transaction (u64), and the last marker's offset (u64) and number (u32). An offset of 2^64 - 1 means none.
 //!
+//! The version's highest bit is set once the broker's limit has evicted a producer. The snapshot then ends with the offset after the
+//! evicted batches (u64). Releases up to 0.1.3 see an unknown version, and rebuild the state from the log.
+//!
 //! Little-endian. Producers are sorted by id, and their batches oldest first. A batch's sequence number is not stored: sequences have no
 //! gaps, so it follows from `next`. Storage checksums the file and records the offset that it covers.
 
@@ -23,6 +26,8 @@ use super::{AppendedBatch, Producer, ProducerLimits, ProducerStates};
 
 const VERSION: u8 = 1;
 const VERSION_TRANSACTIONS: u8 = 2;
+const HAS_EVICTIONS: u8 = 0x80;
+const EVICTIONS_LEN: usize = 8;
 const NO_OFFSET: u64 = u64::MAX;
 const TRANSACTIONS_LEN: usize = 20;
 const HEAD_LEN: usize = 5;
@@ -32,6 +37,7 @@ const BATCHES_PER_PRODUCER_MAX: usize = limits::PRODUCE_WINDOW_BATCHES as usize;
 
 pub(super) const BATCHES_MAX: usize = (limits::PRODUCER_SNAPSHOT_BYTES_MAX
     - HEAD_LEN
+    - EVICTIONS_LEN
     - limits::PRODUCERS_PER_PARTITION * (PRODUCER_LEN + TRANSACTIONS_LEN))
     / BATCH_LEN;
 
@@ -59,8 +65,9 @@ impl ProducerStates {
         let has_transactions = self.producers.values().any(|producer| !producer.transactions.is_empty());
         let producer_len = PRODUCER_LEN + if has_transactions { TRANSACTIONS_LEN } else { 0 };
         let length = HEAD_LEN + self.producers.len() * producer_len + self.batches * BATCH_LEN;
-        let mut out = Vec::with_capacity(length);
-        out.push(if has_transactions { VERSION_TRANSACTIONS } else { VERSION });
+        let mut out = Vec::with_capacity(length + EVICTIONS_LEN);
+        let version = if has_transactions { VERSION_TRANSACTIONS } else { VERSION };
+        out.push(if self.evicted_to.is_some() { version | HAS_EVICTIONS } else { version });
         out.extend_from_slice(&(self.producers.len() as u32).to_le_bytes());
         for (id, producer) in &self.producers {
             out.extend_from_slice(&id.0.to_le_bytes());
@@ -80,6 +87,7 @@ impl ProducerStates {
             }
         }
         debug_assert_eq!(out.len(), length);
+        out.extend(self.evicted_to.iter().flat_map(|end| end.0.to_le_bytes()));
         out
     }
 
@@ -89,9 +97,10 @@ impl ProducerStates {
     /// If the bytes are not a valid snapshot. Allocation is bounded by their length.
     pub fn decode(bytes: &[u8], limits: ProducerLimits) -> Result<ProducerStates, SnapshotError> {
         let mut fields = FieldReader(bytes);
-        let version = fields.read_array::<1>()?[0];
+        let [first] = fields.read_array::<1>()?;
+        let version = first & !HAS_EVICTIONS;
         if version != VERSION && version != VERSION_TRANSACTIONS {
-            return Err(SnapshotError::Version(version));
+            return Err(SnapshotError::Version(first));
         }
         let count = fields.u32()? as usize;
         if count > limits::PRODUCERS_PER_PARTITION {
@@ -109,10 +118,11 @@ impl ProducerStates {
             }
             producers.insert(id, producer);
         }
+        let evicted_to = if first == version { None } else { Some(Offset(fields.u64()?)) };
         if !fields.0.is_empty() {
             return Err(SnapshotError::Length);
         }
-        let mut states = ProducerStates { limits, producers, ..ProducerStates::default() };
+        let mut states = ProducerStates { limits, producers, evicted_to, ..ProducerStates::default() };
         states.keep_within_limits();
         Ok(states)
     }
@@ -150,7 +160,8 @@ fn decode_producer(fields: &mut FieldReader<'_>) -> Result<Producer, SnapshotErr
         decoded.push_back(batch);
     }
     restore_sequences(&mut decoded, next);
-    Ok(Producer { epoch, next, batches: decoded, appended_at, transactions: Transactions::default() })
+    let (transactions, owner) = Default::default();
+    Ok(Producer { epoch, next, batches: decoded, appended_at, transactions, owner })
 }
 
 fn encode_transactions(Transactions { open_since, last_marker }: Transactions, out: &mut Vec<u8>) {

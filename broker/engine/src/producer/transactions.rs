@@ -271,6 +271,7 @@ impl ProducerStates {
             self.batches -= producer.batches.len();
             *producer = Producer {
                 transactions: producer.transactions,
+                owner: producer.owner,
                 ..Producer::new(epoch, Sequence::ZERO, frame)
             };
         }

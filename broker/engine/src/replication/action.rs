@@ -57,6 +57,8 @@ pub enum FollowRejection {
     NewerBrokerEpoch,
     /// The broker is not a replica of the partition.
     NoReplica,
+    /// The follower must keep its longer log, because it may lead next.
+    LongerLog,
 }
 
 impl FollowRejection {
@@ -66,7 +68,9 @@ impl FollowRejection {
             FollowRejection::NotLeader | FollowRejection::NewerEpoch => ErrorCode::NotLeader,
             FollowRejection::OlderEpoch => ErrorCode::FencedLeaderEpoch,
             FollowRejection::OlderBrokerEpoch => ErrorCode::FencedBrokerEpoch,
-            FollowRejection::NewerBrokerEpoch | FollowRejection::NoReplica => ErrorCode::Unavailable,
+            FollowRejection::NewerBrokerEpoch | FollowRejection::NoReplica | FollowRejection::LongerLog => {
+                ErrorCode::Unavailable
+            }
         }
     }
 }
@@ -82,6 +86,17 @@ pub struct IsrProposal {
     pub partition_epoch: u32,
     /// The new ISR, sorted by id, each with the broker epoch in which it caught up.
     pub in_sync: Vec<(BrokerId, u64)>,
+    /// The member that should lead instead.
+    pub handover: Option<Handover>,
+}
+
+/// A restarted leader's request to be replaced by a follower that holds its whole log and more.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Handover {
+    /// The follower.
+    pub successor: BrokerId,
+    /// The leader's log end offset.
+    pub log_end: Offset,
 }
 
 /// Why a leader resigns.
@@ -113,6 +128,15 @@ pub enum FollowerAction {
         last_epoch: Option<LeaderEpoch>,
         /// The log end offset.
         end: Offset,
+    },
+    /// Send a follow request that offers to lead. Responses to earlier ones must be dropped.
+    Offer {
+        /// The leader epoch to follow.
+        leader_epoch: LeaderEpoch,
+        /// The part of the log that the leader may have too.
+        shared: EpochEnd,
+        /// The log start offset.
+        log_start: Offset,
     },
     /// Truncate the log, and all state derived from it, at this offset or at the frame boundary before it.
     Truncate {

@@ -12,6 +12,9 @@
 //!
 //! A leader that lacks committed records is not followed: the follower reports it and asks again later. A damaged replica makes the same
 //! check, in the phase `Comparing`, before it resets its log.
+//!
+//! The last records of a log can be committed without the follower knowing it. So before it truncates them for a leader that is alone in
+//! the ISR, it offers to lead, in the phase `Offering`. It truncates only if the leader declines.
 
 use quire_protocol::topic_config::Sync;
 use quire_protocol::{LeaderEpoch, Offset, limits};
@@ -99,6 +102,8 @@ enum Phase {
     Asking,
     /// The request has the end of a damaged log, only to check that the leader has its committed records.
     Comparing,
+    /// An offer to lead was sent. The log is truncated at this offset if the leader declines.
+    Offering(Offset),
     /// The log is being truncated. A new request follows.
     Truncating,
     /// The log is being reset. A new request follows.
@@ -221,8 +226,12 @@ impl Follower {
     /// Returns whether this log has committed records after `shared`, the end of its common prefix with the
     /// leader, that may not be discarded.
     fn has_commits_after(&self, shared: Offset) -> bool {
-        let is_discardable = self.last_epoch.is_none_or(|last| last < self.discardable_before);
-        shared < self.high_watermark && !is_discardable && !mutant::is_on(Mutant::KeepCommitted)
+        shared < self.high_watermark && !self.is_discardable() && !mutant::is_on(Mutant::KeepCommitted)
+    }
+
+    /// Returns whether an unclean election has given up the records that the leader lacks.
+    fn is_discardable(&self) -> bool {
+        self.last_epoch.is_none_or(|last| last < self.discardable_before)
     }
 
     /// Keeps the log unchanged, and reports the leader that lacks its committed records.
@@ -294,6 +303,11 @@ impl Follower {
         own: Option<EpochEnd>,
         actions: &mut Vec<FollowerAction>,
     ) {
+        if let Phase::Offering(to) = self.phase {
+            self.phase = Phase::Truncating;
+            actions.push(FollowerAction::Truncate { to, is_committed: false });
+            return;
+        }
         if !matches!(self.phase, Phase::Asking | Phase::Comparing) {
             return;
         }
@@ -321,6 +335,34 @@ impl Follower {
             }
             // The logs share nothing, so fetch the leader's whole log.
             None => self.schedule_reset(actions),
+        }
+    }
+
+    /// Offers to lead instead of truncating records that may be committed. A follower that knows them to be committed reports the leader
+    /// instead: it may have fallen behind itself, and only the controller knows a complete replica.
+    fn on_diverging_from_lone_leader(
+        &mut self,
+        now: Time,
+        leader: EpochEnd,
+        own: EpochEnd,
+        actions: &mut Vec<FollowerAction>,
+    ) {
+        let shared = EpochEnd { epoch: own.epoch, end: leader.end };
+        let has_more = shared.end <= own.end && shared.end < self.ends.log_end;
+        let may_offer = self.phase == Phase::Asking && !self.needs_reset() && !self.is_discardable();
+        if !may_offer || !has_more || shared.end < self.high_watermark {
+            self.on_diverging_epoch(now, leader, Some(own), actions);
+        } else if self.ends.safe_end(self.sync) < shared.end {
+            // A successor must have the leader's records as safely as an in-sync replica.
+            self.phase = Phase::Waiting;
+            self.retry_at = Some(now + limits::FOLLOW_RETRY_INTERVAL);
+        } else {
+            self.phase = Phase::Offering(shared.end);
+            actions.push(FollowerAction::Offer {
+                leader_epoch: self.leader_epoch,
+                shared,
+                log_start: self.log_start,
+            });
         }
     }
 
@@ -420,8 +462,14 @@ impl EventMachine for Follower {
                 }
             }
             FollowerInput::Diverging { leader, own } => self.on_diverging_epoch(now, leader, own, actions),
+            FollowerInput::DivergingFromLoneLeader { leader, own } => {
+                self.on_diverging_from_lone_leader(now, leader, own, actions);
+            }
             FollowerInput::Refused => {
-                if matches!(self.phase, Phase::Asking | Phase::Comparing | Phase::Fetching) {
+                if matches!(
+                    self.phase,
+                    Phase::Asking | Phase::Comparing | Phase::Offering(_) | Phase::Fetching
+                ) {
                     self.phase = Phase::Waiting;
                     self.retry_at = Some(now + limits::FOLLOW_RETRY_INTERVAL);
                 }

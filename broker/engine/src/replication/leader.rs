@@ -7,7 +7,7 @@ use std::time::Duration;
 use quire_protocol::topic_config::{Sync, TopicConfig};
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, limits};
 
-use super::action::{FollowRejection, FollowResponse, IsrProposal, LeaderAction, ResignReason};
+use super::action::{FollowRejection, FollowResponse, Handover, IsrProposal, LeaderAction, ResignReason};
 use super::epochs::{FollowRequest, LogComparison, compare_logs};
 use super::in_sync::FollowerState;
 use super::membership::Membership;
@@ -243,6 +243,44 @@ impl Leader {
         FollowResponse::Accepted { from }
     }
 
+    /// Hands the partition over to a follower that holds this whole log and more. A restarted leader cannot tell records that it never
+    /// synced from acknowledged ones that an older copy lacks, and the longer log is safe in both cases.
+    ///
+    /// The follower repeats its offer, so nothing is kept for one that cannot be proposed yet.
+    fn on_offer(
+        &mut self,
+        now: Time,
+        follow: &FollowRequest,
+        log_start: Offset,
+        is_confirmed: bool,
+        actions: &mut Vec<LeaderAction>,
+    ) {
+        let rejection = self.check_follow_request(follow);
+        let log_end = self.local.log_end;
+        let has_whole_log =
+            follow.end == log_end && compare_logs(follow, self.log_start, log_end) == LogComparison::Prefix;
+        // A follower that missed a trim would bring deleted records back.
+        let is_successor = has_whole_log && log_start >= self.log_start;
+        let hands_over = is_successor && !is_confirmed && self.membership.in_sync.len() == 1;
+        let response = match (rejection, follow.known) {
+            (Some(rejection), _) => FollowResponse::Refused(rejection),
+            (None, Some(known)) if !hands_over => FollowResponse::Diverging(known),
+            (None, _) => FollowResponse::Refused(FollowRejection::LongerLog),
+        };
+        actions.push(LeaderAction::Respond(response));
+        let successor = follow.follower;
+        let is_eligible = self.membership.replicas.get(&successor).is_some_and(|replica| replica.is_eligible);
+        if rejection.is_none() && hands_over && is_eligible && self.may_propose(now) {
+            // As a member of the proposal the successor holds commits back, so it lacks none when it is elected.
+            self.peers.insert(successor, FollowerState::before_follow(now, log_end));
+            self.propose(
+                &BTreeSet::from([self.broker, successor]),
+                Some(Handover { successor, log_end }),
+                actions,
+            );
+        }
+    }
+
     fn check_follow_request(&self, follow: &FollowRequest) -> Option<FollowRejection> {
         if self.has_resigned {
             return Some(FollowRejection::NotLeader);
@@ -352,8 +390,7 @@ impl Leader {
 
     /// Proposes an ISR change if followers lag or have caught up. One proposal is in flight at a time.
     fn maybe_propose_isr(&mut self, now: Time, actions: &mut Vec<LeaderAction>) {
-        if self.has_resigned || self.proposal.is_some() || self.propose_after.is_some_and(|after| now < after)
-        {
+        if !self.may_propose(now) {
             return;
         }
         self.propose_after = None;
@@ -362,6 +399,19 @@ impl Leader {
         if wanted == self.membership.in_sync && self.unresolved.is_empty() {
             return;
         }
+        self.propose(&wanted, None, actions);
+    }
+
+    fn may_propose(&self, now: Time) -> bool {
+        !self.has_resigned && self.proposal.is_none() && self.propose_after.is_none_or(|after| now >= after)
+    }
+
+    fn propose(
+        &mut self,
+        wanted: &BTreeSet<BrokerId>,
+        handover: Option<Handover>,
+        actions: &mut Vec<LeaderAction>,
+    ) {
         self.proposals += 1;
         let epoch_of = |id: &BrokerId| {
             let followed_as = self.peers.get(id).and_then(|peer| peer.followed_as);
@@ -372,6 +422,7 @@ impl Leader {
             leader_epoch: self.leader_epoch,
             partition_epoch: self.membership.partition_epoch,
             in_sync: wanted.iter().map(epoch_of).collect(),
+            handover,
         };
         self.proposal = Some(proposal.clone());
         actions.push(LeaderAction::Propose(proposal));
@@ -463,6 +514,9 @@ impl EventMachine for Leader {
             LeaderInput::Follow(follow) => {
                 let answer = self.on_follow_request(now, &follow);
                 actions.push(LeaderAction::Respond(answer));
+            }
+            LeaderInput::Offer { follow, log_start, is_confirmed } => {
+                self.on_offer(now, &follow, log_start, is_confirmed, actions);
             }
             LeaderInput::Progress { follower, broker_epoch, ends } => {
                 self.on_progress(now, follower, broker_epoch, ends);

@@ -31,6 +31,15 @@ pub enum LeaderInput {
     },
     /// A broker asks to follow.
     Follow(FollowRequest),
+    /// A follower whose log continues after the request's end offers to lead.
+    Offer {
+        /// The part of the follower's log that this leader may have too.
+        follow: FollowRequest,
+        /// The follower's log start offset.
+        log_start: Offset,
+        /// Whether this replica has been in sync with another since its log was opened. If so, it is no older copy.
+        is_confirmed: bool,
+    },
     /// A follower reports its progress.
     Progress {
         /// The follower.
@@ -96,6 +105,13 @@ pub enum FollowerInput {
         leader: EpochEnd,
         /// The follower's largest epoch that is not after that one, and its end offset.
         own: Option<EpochEnd>,
+    },
+    /// Like [`FollowerInput::Diverging`], while the leader is alone in the ISR and this replica could lead.
+    DivergingFromLoneLeader {
+        /// The leader's largest epoch that is not after the follower's last, and its end offset.
+        leader: EpochEnd,
+        /// The follower's largest epoch that is not after that one, and its end offset.
+        own: EpochEnd,
     },
     /// The leader rejected the request for now.
     Refused,

@@ -28,7 +28,9 @@ pub mod progress;
 pub mod repair;
 pub mod substitution;
 
-pub use action::{FollowRejection, FollowResponse, FollowerAction, IsrProposal, LeaderAction, ResignReason};
+pub use action::{
+    FollowRejection, FollowResponse, FollowerAction, Handover, IsrProposal, LeaderAction, ResignReason,
+};
 pub use archive::{ArchiveAssignment, ArchiveCheck, LogAtHead};
 pub use epochs::{EpochEnd, FollowRequest};
 pub use follower::{Follower, FollowerStart};

@@ -2,8 +2,8 @@
 
 use proptest::prelude::*;
 use quire_engine::producer::{
-    MarkerCheck, ProducerBatch, ProducerDescription, ProducerLimits, ProducerStates, SequenceCheck,
-    SequenceError as Refusal, TruncationOutcome, UnknownProducerPolicy,
+    MarkerCheck, ProducerBatch, ProducerDescription, ProducerLimits, ProducerOwner, ProducerStates,
+    SequenceCheck, SequenceError as Refusal, TruncationOutcome, UnknownProducerPolicy,
 };
 use quire_protocol::batch::{
     self as wire, BatchBuilder, BatchHeader, Compression, Marker, Numbering, Record,
@@ -266,7 +266,10 @@ fn snapshot_version_2_is_frozen() {
 #[test]
 fn the_largest_snapshot_with_transactions_fits() {
     let limits = ProducerLimits::default();
-    let (mut states, mut offset) = (ProducerStates::new(limits), 0);
+    let (mut states, mut offset) = (ProducerStates::new(limits), 1);
+    // An eviction adds a field.
+    states.on_appended(&batch(0, 0, 0, 1), &frame(0, 1, 0));
+    assert_eq!(states.evict(ProducerOwner::default(), 1, Offset(1)), 1);
     let mut append = |batch: ProducerBatch| {
         states.record(&batch, &frame(offset, 1, 0));
         offset += 1;

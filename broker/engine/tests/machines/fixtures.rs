@@ -112,6 +112,7 @@ impl TestController {
                 leader_epoch: state.leader_epoch,
                 partition_epoch: state.partition_epoch,
                 in_sync: state.replicas.iter().map(|id| (*id, 1)).collect(),
+                handover: None,
             }));
         }
     }

@@ -27,6 +27,7 @@ fn follow_request(leader_epoch: u32, last_epoch: u32, end: Offset) -> Follow {
         last_epoch: Some(LeaderEpoch(last_epoch)),
         end,
         credit: 1 << 20,
+        offer: None,
     }
 }
 

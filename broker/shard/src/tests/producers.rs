@@ -1,5 +1,6 @@
 //! Idempotent producers: each batch is appended once, however often it is resent.
 
+use quire_engine::producer::ProducerOwner;
 use quire_protocol::batch::{self, ProducerIdentity};
 use quire_protocol::frame::Chain;
 use quire_protocol::replicate::{Follow, LeaderMessage};
@@ -404,4 +405,28 @@ fn batch_truncated_during_shutdown_is_not_a_duplicate() {
         assert_eq!(again.take_offsets(), (end..end + 3).map(Ok).collect::<Vec<_>>());
         assert_eq!(rig.read_offsets(), (0..end + 3).collect::<Vec<_>>(), "what was acknowledged is there");
     }
+}
+
+/// Regression: a service created a producer for each request, and their state outgrew the broker's memory limit.
+#[test]
+fn a_flood_of_producers_evicts_only_those_of_its_user() {
+    let mut rig = Rig::with_first_record(TopicConfig::default());
+    rig.shard.limit_producers(ProducerBudget::new(4096, 1));
+    let mut send = |user: &str, id: u64, sequence: u32| {
+        let mut stream = Stream::new(Acks::All);
+        let Event::Produce(partition, mut request) = rig.produce_event(&stream, "v") else { unreachable!() };
+        let identity = ProducerIdentity { id: ProducerId(id), epoch: ProducerEpoch(0) };
+        batch::number(&mut request.batch, identity, Sequence(sequence));
+        request.header = BatchHeader::check(&request.batch).expect("just numbered");
+        request.permit = request.permit.owned_by(ProducerOwner::of(user));
+        rig.apply_and_run(Event::Produce(partition, request));
+        stream.take_offsets()
+    };
+    assert_eq!(send("quiet", 0, 0), [Ok(1)]);
+    for id in 1..=50 {
+        assert_eq!(send("flood", id, 0), [Ok(id + 1)]);
+    }
+    assert_eq!(send("quiet", 0, 0), [Ok(1)], "the oldest producer is still known");
+    assert_eq!(send("flood", 50, 0), [Ok(51)], "and so is the newest");
+    assert_eq!(send("flood", 1, 1), [Err(ErrorCode::UnknownProducerId)]);
 }

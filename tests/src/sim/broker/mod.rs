@@ -810,6 +810,7 @@ impl RunningBroker {
                     leader_epoch: proposal.leader_epoch,
                     partition_epoch: proposal.partition_epoch,
                     in_sync: proposal.in_sync,
+                    handover: proposal.handover,
                 };
                 self.call_controller(purpose, Request::ChangeInSync(request), effects);
             }

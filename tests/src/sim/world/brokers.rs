@@ -90,6 +90,7 @@ impl World {
                 if let Request::ChangeInSync(change) = &request {
                     self.check_isr_additions(change)?;
                     self.coverage.in_sync_changes += 1;
+                    self.coverage.handovers += u64::from(change.handover.is_some());
                     self.log(format_args!("broker {id}: asks {request:?}"));
                 }
                 let until = self.schedule.now() + PROPOSE_TIME_MAX;
@@ -130,7 +131,7 @@ impl World {
         Ok(())
     }
 
-    /// Checks that a leader adds only replicas that reported progress. A replica that is ahead reports none.
+    /// Checks that a leader adds only replicas that reported progress. A replica that is ahead reports none, and may only succeed it.
     fn check_isr_additions(&self, change: &ChangeInSync) -> Result<(), Violation> {
         let partition = change.partition;
         let Some(running) = &self.brokers[&change.leader].running else { return Ok(()) };
@@ -139,7 +140,8 @@ impl World {
             return Ok(());
         };
         let mut added = change.in_sync.iter().map(|(id, _)| *id).filter(|id| !known.in_sync.contains(id));
-        let silent = added.find(|id| !running.reported.contains(&(partition, *id)));
+        let successor = change.handover.map(|handover| handover.successor);
+        let silent = added.find(|id| Some(*id) != successor && !running.reported.contains(&(partition, *id)));
         silent.map_or(Ok(()), |broker| Err(Violation::Unreported { broker, partition }))
     }
 

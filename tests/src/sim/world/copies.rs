@@ -13,8 +13,12 @@ use super::super::invariants::Violation;
 use super::super::network::Node;
 use super::controllers::Requester;
 use super::damage::{frames_in, log_dir};
+use super::extra_faults::ExtraFault;
 use super::faults::Crash;
 use super::{SimEvent, World};
+
+/// Seeds with this bit also roll back committed records that no follower knows to be committed. Others do not, so they keep their runs.
+pub const LAST_RECORDS_SEED_BIT: u64 = 1 << 31;
 
 impl World {
     /// Takes a snapshot of a broker's disk, and schedules the rollback.
@@ -126,7 +130,7 @@ impl World {
     }
 
     /// Returns the partitions in which a snapshot lacks committed records, if every other intact replica has
-    /// them marked as committed. Otherwise two replicas could lose them without a trace.
+    /// them marked as committed, or can replace the snapshot's log by its own. Otherwise two replicas could lose them without a trace.
     fn detectable_losses(
         &self,
         id: BrokerId,
@@ -147,9 +151,16 @@ impl World {
                     |other: &BrokerId| !known.adding.contains(other) && !known.suspects.contains(other);
                 let replicas: Vec<_> =
                     known.replicas.iter().copied().filter(|other| *other != id).filter(is_intact).collect();
+                let hands_over = shared_end == copied.log_end && self.rolls_back_last_records(partition);
+                let commits = self.invariants.max_high_watermark(partition);
                 let knows = |other: &BrokerId| {
                     let ends = self.brokers[other].running.as_ref()?.log_ends(partition)?;
-                    Some(self.invariants.durable_commit_offset(partition, *other, ends.durable_end))
+                    let held = self
+                        .invariants
+                        .matching_commit_end(partition, *other)
+                        .map(|end| end.min(ends.durable_end));
+                    let whole = held.filter(|end| hands_over && end.0 >= commits);
+                    whole.or(Some(self.invariants.durable_commit_offset(partition, *other, ends.durable_end)))
                 };
                 let committed = replicas.iter().map(knows).min()??;
                 // With `min.insync.replicas=1` the leader acknowledges alone.
@@ -162,6 +173,18 @@ impl World {
             }
         }
         Some(lacks)
+    }
+
+    /// Whether the rule of the longer log is relied on. It does not cover a leader that appends with `acks=0` while it is alone.
+    fn rolls_back_last_records(&self, partition: TopicPartition) -> bool {
+        let options = &self.options;
+        let has_only_acks_all = !options.has_writers()
+            && !options.has_transactions()
+            && !options.extra_faults.iter().any(|fault| matches!(fault, ExtraFault::MalformedBatches));
+        options.seed & LAST_RECORDS_SEED_BIT != 0
+            && has_only_acks_all
+            && !options.has_mirror
+            && self.fragile_partition() != Some(partition)
     }
 
     /// The first offset at which a snapshot has other records than were committed since. Its log end then hides that it lacks those.

@@ -35,6 +35,8 @@ pub struct Coverage {
     pub put_back_unnoticed: u64,
     /// Runs that ended early, because no replica could detect a rollback.
     pub beyond_promise: u64,
+    /// Restarted leaders' requests to be replaced by a follower with a longer log.
+    pub handovers: u64,
     /// Starts with a copy of a broker's disk.
     pub second_processes: u64,
     /// Clean shutdowns.
@@ -205,7 +207,8 @@ impl Coverage {
     /// Adds the counts of another run.
     pub fn add(&mut self, other: &Coverage) {
         sum_fields!(self, other: steps, acknowledged, consumed, unknown, resent, elections, elections_under_way, crashes, power_losses,
-            wipes, put_back, put_back_unnoticed, beyond_promise, second_processes, rolls, disk_faults, disk_troubles, reliefs, flips,
+            wipes, put_back, put_back_unnoticed, beyond_promise, handovers, second_processes, rolls, disk_faults, disk_troubles,
+            reliefs, flips,
             replicas_damaged, malformed_found, unclean_elections, cuts, in_sync_changes, controller_elections, snapshots,
             segments_damaged, compacted_damaged, segments_repaired, reopened_after_repair, holes_given_up, topic_changes, reassignments,
             id_blocks, with_groups, with_coordinator_move, with_fenced_member, with_rebalance, coordinator_moves, members_fenced,

@@ -60,6 +60,7 @@ pub use archive::FIRST_ARCHIVE_SEED;
 use clients::Client;
 use clocks::WallClocks;
 use controllers::{Controller, Requester};
+pub use copies::LAST_RECORDS_SEED_BIT;
 pub use coverage::Coverage;
 use disks::{DiskFault, DiskFaults};
 use extra_faults::ExtraFault;

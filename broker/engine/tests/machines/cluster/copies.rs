@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quire_engine::controller::presence::LastHeartbeats;
+use quire_engine::replication::Handover;
 
 use super::*;
 use crate::fixtures::time_ms;
@@ -235,4 +236,41 @@ fn rebuild_is_blocked_while_no_witness_can_confirm_the_leader() {
     cluster.start_broker(3);
     let plan = rebuild::plan(cluster.image(), &[BrokerId(1)].into(), &Default::default());
     assert_eq!(plan.blocked, [((BrokerId(1), RebuildBlocker::NoWitness), 1)].into());
+}
+
+fn handover_request(cluster: &Cluster, id: TopicPartition, leader: u32, successor: u32) -> Request {
+    let handover = Some(Handover { successor: BrokerId(successor), log_end: quire_protocol::Offset(8) });
+    Request::ChangeInSync(ChangeInSync { handover, ..cluster.isr_proposal(id, &[leader, successor]) })
+}
+
+#[test]
+fn a_handover_elects_the_longer_log_and_leaves_the_old_leader_eligible() {
+    let (mut cluster, id) = Cluster::with_three_brokers("2");
+    (0..3).for_each(|broker| cluster.fence(broker));
+    cluster.start_broker(2);
+    cluster.start_broker(0);
+    let before = cluster.partition(id);
+    assert_eq!((before.leader, &before.eligible), (Some(BrokerId(2)), &broker_ids(&[1])));
+    let request = handover_request(&cluster, id, 2, 0);
+    assert_eq!(Request::decode(&request.encode()).as_ref(), Ok(&request));
+    cluster.request(request.clone());
+    let after = cluster.partition(id);
+    assert_eq!((after.leader, &after.in_sync), (Some(BrokerId(0)), &broker_ids(&[0])));
+    assert_eq!((&after.eligible, &after.witnesses), (&broker_ids(&[1, 2]), &before.witnesses));
+    assert!(after.leader_epoch > before.leader_epoch && after.unclean_epoch.is_none());
+    assert!(cluster.try_request(request).is_err(), "a repetition changes nothing");
+    cluster.fence(0);
+    assert_eq!(cluster.partition(id).leader, Some(BrokerId(2)), "the successor's failure is no outage");
+}
+
+#[test]
+fn a_suspect_replica_takes_over_only_if_no_witness_is_awaited() {
+    let (mut cluster, id) = with_unconfirmed_leader();
+    let early = cluster.try_request(handover_request(&cluster, id, 2, 0));
+    assert!(matches!(early, Err(Refusal::Ineligible { .. })), "{early:?}");
+    let damaged = RegisterBroker { suspects: vec![id], ..cluster.registration(1) };
+    cluster.request(Request::RegisterBroker(damaged));
+    cluster.request(handover_request(&cluster, id, 2, 0));
+    let after = cluster.partition(id);
+    assert_eq!((after.leader, after.suspects), (Some(BrokerId(0)), broker_ids(&[1])));
 }

@@ -157,6 +157,7 @@ impl Cluster {
             leader_epoch: partition.leader_epoch,
             partition_epoch: partition.partition_epoch,
             in_sync: in_sync.iter().map(|broker| (BrokerId(*broker), self.broker_epoch(*broker))).collect(),
+            handover: None,
         }
     }
 
