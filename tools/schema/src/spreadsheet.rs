@@ -3,12 +3,18 @@
 //! A spreadsheet stores a time as a count of days since 1899-12-30, and saves that count if the cell has no date format. Avro counts
 //! from 1970, and nothing in a cell tells the two apart. A spreadsheet also saves long numbers rounded.
 
+use std::ops::Range;
+
 use crate::DataError;
 use crate::error::excerpt;
 use crate::time::TimeKind;
 
 /// A spreadsheet's number for 1970-01-01.
 const EPOCH_DAY: f64 = 25_569.0;
+/// A spreadsheet's days from 1970 to 2173. Avro reads them as 2040 or later. Smaller numbers are the dates that programs write today.
+const SPREADSHEET_DAYS: Range<f64> = EPOCH_DAY..100_000.0;
+/// Avro's number for 9999-12-31, which programs write for "no end". Dates such as 20240301 are larger.
+const AVRO_DAY_MAX: f64 = 2_932_896.0;
 /// Smaller timestamps are in the first two days of 1970. Day numbers and dates such as 20240301 are all smaller.
 const TIMESTAMP_MIN: f64 = 1e8;
 
@@ -49,7 +55,7 @@ impl Numbers {
         // Programs write 0 and -1 for "no time", and a spreadsheet has no such days.
         let Some(days) = number(cell).filter(|days| *days > 0.0) else { return Ok(()) };
         let is_suspect = match kind {
-            TimeKind::Date => true,
+            TimeKind::Date => days.fract() != 0.0 || SPREADSHEET_DAYS.contains(&days) || days > AVRO_DAY_MAX,
             TimeKind::TimeOfDay(_) => days.fract() != 0.0,
             TimeKind::Timestamp(_) | TimeKind::LocalTimestamp(_) => days < TIMESTAMP_MIN,
         };

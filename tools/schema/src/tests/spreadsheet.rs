@@ -25,7 +25,7 @@ fn a_day_number_is_refused_with_the_time_that_it_stands_for() {
     for (field, cell, time) in [
         (date.clone(), "45352", "2024-03-01"),
         (date.clone(), " 45352.0 ", "2024-03-01"),
-        (json!(["null", date]), "23802", "1965-03-01"),
+        (json!(["null", date]), "25569", "1970-01-01"),
         (logical("long", "timestamp-millis"), "45352", "2024-03-01T00:00:00"),
         (logical("long", "local-timestamp-micros"), "45352,5", "2024-03-01T12:00:00"),
         (logical("int", "time-millis"), "0.354166667", "08:30:00"),
@@ -61,6 +61,8 @@ fn other_numbers_keep_their_meaning() {
     let date = logical("int", "date");
     for (field, cell, json) in [
         (date.clone(), "2024-03-01", "\"2024-03-01\""),
+        (date.clone(), "19783", "\"2024-03-01\""),
+        (date.clone(), "2932896", "\"9999-12-31\""),
         (date.clone(), "0", "\"1970-01-01\""),
         (json!([date, "long"]), "45352", "45352"),
         (logical("long", "timestamp-millis"), "1709251200000", "\"2024-03-01T00:00:00.000Z\""),
