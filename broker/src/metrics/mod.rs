@@ -76,7 +76,7 @@ const PRODUCER_STATE_BYTES: Metric =
     bytes_metric("quire_producer_state_bytes", "Estimated memory for the state of idempotent producers.");
 const PRODUCERS_EVICTED: Metric = count_metric(
     "quire_producers_evicted_total",
-    "Times that a partition forgot a producer because the memory for producer state was full.",
+    "Times that a partition forgot a producer or its earlier batches because the memory for producer state was full.",
 );
 const CHAINS_COMPARED: Metric = count_metric(
     "quire_replica_chains_compared_total",

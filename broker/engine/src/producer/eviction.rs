@@ -15,6 +15,8 @@ use super::{Producer, ProducerStates};
 const PRODUCER_BYTES: usize = 2 * size_of::<(ProducerId, Producer)>() + 16;
 /// The memory of a remembered batch in a queue that grows by doubling (bytes).
 const BATCH_BYTES: usize = size_of::<super::AppendedBatch>() * 3 / 2;
+/// Kafka's clients have at most this many batches in flight, and can send all of them again.
+const BATCHES_KEPT: usize = 5;
 
 /// The user that a producer's memory counts for. The default is the unknown user.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -85,8 +87,10 @@ impl ProducerStates {
         held
     }
 
-    /// Frees `bytes` of a user's memory, and returns how many producers are forgotten for it. First the older half of the user's producers
-    /// keep only their last batch, as idle ones do, which is enough unless there are too many producers.
+    /// Frees `bytes` of a user's memory, and returns how many producers lose batches or are forgotten for it.
+    ///
+    /// If it frees enough, the least recently active producers keep their last [`BATCHES_KEPT`] batches. Otherwise the user has too many
+    /// producers, and those are forgotten.
     pub fn evict(&mut self, owner: ProducerOwner, bytes: usize, high_watermark: Offset) -> usize {
         let goal = self.memory_bytes().saturating_sub(bytes);
         let owned = self
@@ -95,22 +99,26 @@ impl ProducerStates {
             .filter(|(_, known)| known.owner == owner && known.is_evictable(high_watermark));
         let mut oldest_first: Vec<_> = owned.map(|(id, known)| (known.end(), *id)).collect();
         oldest_first.sort_unstable();
-        for (_, id) in &oldest_first[..oldest_first.len().div_ceil(2)] {
-            if self.memory_bytes() <= goal {
-                break;
-            }
-            self.keep_last_batch(*id);
+        let spare = |id: &ProducerId| self.producers[id].batches.len().saturating_sub(BATCHES_KEPT);
+        let can_trim = oldest_first.iter().map(|(_, id)| spare(id) * BATCH_BYTES).sum::<usize>() >= bytes;
+        if can_trim {
+            oldest_first.retain(|(_, id)| spare(id) > 0);
         }
-        let before = self.producers.len();
+        let mut affected = 0;
         for (end, id) in oldest_first {
             if self.memory_bytes() <= goal {
                 break;
             }
-            self.batches -= self.producers.remove(&id).map_or(0, |evicted| evicted.batches.len());
-            self.postponed.remove(&id);
-            self.evicted_to = self.evicted_to.max(end);
+            if can_trim {
+                self.keep_last_batches(id, BATCHES_KEPT);
+            } else {
+                self.batches -= self.producers.remove(&id).map_or(0, |evicted| evicted.batches.len());
+                self.postponed.remove(&id);
+                self.evicted_to = self.evicted_to.max(end);
+            }
+            affected += 1;
         }
-        before - self.producers.len()
+        affected
     }
 }
 

@@ -652,13 +652,13 @@ impl ProducerStates {
             if self.batches <= enough {
                 return;
             }
-            self.keep_last_batch(id);
+            self.keep_last_batches(id, 1);
         }
     }
 
-    fn keep_last_batch(&mut self, id: ProducerId) {
+    fn keep_last_batches(&mut self, id: ProducerId, count: usize) {
         let Some(producer) = self.producers.get_mut(&id) else { return };
-        let superfluous = producer.batches.len().saturating_sub(1);
+        let superfluous = producer.batches.len().saturating_sub(count);
         producer.batches.drain(..superfluous);
         producer.batches.shrink_to_fit();
         self.batches -= superfluous;

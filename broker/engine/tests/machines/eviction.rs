@@ -61,19 +61,19 @@ fn open_transactions_and_uncommitted_batches_are_never_evicted() {
     assert_eq!(known_ids(&states), [0, 2]);
 }
 
+/// A busy producer was once forgotten because the older half of the producers had no batches to give up.
 #[test]
-fn older_producers_give_up_earlier_batches_before_any_is_evicted() {
+fn a_busy_producer_keeps_its_last_five_batches_if_that_frees_enough() {
     let mut states = ProducerStates::new(ProducerLimits::default());
-    (0..20).for_each(|at| {
-        states.on_appended(&batch(u64::from(at / 10), 0, at % 10, 1), &frame(at.into(), 1, 0))
-    });
+    states.on_appended(&batch(0, 0, 0, 1), &frame(0, 1, 0));
+    (0..40).for_each(|at| states.on_appended(&batch(1, 0, at, 1), &frame(u64::from(at) + 1, 1, 0)));
     let before = states.memory_bytes();
-    assert_eq!(states.evict(ProducerOwner::default(), before / 4, Offset(20)), 0);
+    assert_eq!(states.evict(ProducerOwner::default(), before / 4, Offset(41)), 1);
     assert!(states.memory_bytes() <= before - before / 4);
-    assert!(
-        states.admit(&batch(1, 0, 0, 1), UnknownProducerPolicy::Reject).is_ok(),
-        "the newer one keeps all"
-    );
+    assert_eq!(known_ids(&states), [0, 1]);
+    let mut is_known =
+        |sequence| states.admit(&batch(1, 0, sequence, 1), UnknownProducerPolicy::Reject).is_ok();
+    assert!(is_known(35) && !is_known(34));
 }
 
 #[test]
