@@ -7,7 +7,7 @@ use quire_engine::controller::image::{BrokerState, Partition};
 use quire_engine::controller::mirrors::MirrorState;
 use quire_engine::controller::{Feature, Image};
 use quire_engine::replication::{ArchiveAssignment, Membership, Replica};
-use quire_protocol::{BrokerId, LeaderEpoch};
+use quire_protocol::{BrokerId, LeaderEpoch, Offset};
 
 /// A partition's metadata, from the view of one replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,8 +34,9 @@ pub struct Assignment {
     pub throttle: Option<u64>,
     /// Whether the partition has other replicas, and their brokers serve the frames for holes.
     pub repairs_holes: bool,
-    /// Whether the leader is alone in the ISR, and its broker reads a follower's offer to lead.
-    pub takes_offers: bool,
+    /// A follower may offer to lead if the leader's log ends here or later. `None` unless the leader is alone in the ISR, and its broker
+    /// reads such offers.
+    pub offers_from: Option<Offset>,
     /// The state of the topic's mirror; writable if it has none.
     pub mirror: MirrorState,
     /// The partition's archive, if the topic has one.
@@ -80,7 +81,7 @@ impl Assignment {
             election: Election::Clean,
             absent_witnesses: Vec::new(),
             repairs_holes: false,
-            takes_offers: false,
+            offers_from: None,
             throttle: None,
             mirror: MirrorState::Writable,
             archive: None,
@@ -119,7 +120,8 @@ impl Assignment {
             election: Election::of(image, partition),
             absent_witnesses: partition.awaited_witnesses().filter(|_| is_stuck).collect(),
             repairs_holes: partition.replicas.len() > 1 && image.supports(Feature::RepairByRange),
-            takes_offers: partition.in_sync.len() == 1 && image.supports(Feature::LeadershipOffers),
+            offers_from: (partition.in_sync.len() == 1 && image.supports(Feature::LeadershipOffers))
+                .then_some(Offset::ZERO),
             throttle: None,
             mirror: MirrorState::Writable,
             archive: None,

@@ -45,7 +45,7 @@ pub(super) struct FollowerRole {
     throttle: Option<u64>,
     is_counted: bool,
     is_in_sync: bool,
-    takes_offers: bool,
+    offers_from: Option<Offset>,
     /// Frames not yet in the log, in order.
     queued: VecDeque<Bytes>,
     /// The log is allocating space for the first queued frame.
@@ -97,7 +97,7 @@ impl FollowerRole {
             throttle: assignment.throttle,
             is_counted: assignment.is_counted,
             is_in_sync: assignment.membership.in_sync.contains(&core.broker),
-            takes_offers: assignment.takes_offers,
+            offers_from: assignment.offers_from,
             queued: VecDeque::new(),
             awaits_space: false,
             watermarks: None,
@@ -149,7 +149,7 @@ impl FollowerRole {
         let is_counted = assignment.is_counted;
         self.is_counted = is_counted;
         self.is_in_sync = assignment.membership.in_sync.contains(&core.broker);
-        self.takes_offers = assignment.takes_offers;
+        self.offers_from = assignment.offers_from;
         self.throttle = assignment.throttle;
         self.log_wait(core, assignment);
         if is_counted && core.health.is_incomplete() {
@@ -220,7 +220,8 @@ impl FollowerRole {
                 let own = core.log.epochs().end_offset_for(epoch, core.log.end_offset());
                 let own = own.map(|(epoch, end)| EpochEnd { epoch, end });
                 let leader = EpochEnd { epoch, end };
-                let input = match own.filter(|_| self.takes_offers && core.may_offer_to_lead()) {
+                let takes_offers = self.offers_from.is_some_and(|from| end >= from);
+                let input = match own.filter(|_| takes_offers && core.may_offer_to_lead()) {
                     Some(own) => FollowerInput::DivergingFromLoneLeader { leader, own },
                     None => FollowerInput::Diverging { leader, own },
                 };

@@ -166,8 +166,8 @@ impl Leader {
         self.membership.in_sync.iter().filter(on_disk).count() as u32
     }
 
-    /// Whether enough replicas are in sync, and each has reported progress in this leader epoch. No replica that can be elected
-    /// cleanly has records of an earlier leader beyond this log then.
+    /// Whether enough replicas are in sync, and each has reported progress in this leader epoch. No replica in the ISR
+    /// has records of an earlier leader beyond this log then.
     pub fn is_followed(&self) -> bool {
         let has_reported =
             |id| self.progress_of(id).is_some() && self.peers.get(&id).is_none_or(|peer| peer.has_reported);
