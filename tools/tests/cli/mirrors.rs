@@ -212,6 +212,11 @@ fn mirror_follows_its_sources_settings_or_halts() {
     b.run("topic alter t --config retention.bytes=-1");
     b.run("mirror promote t");
     assert_eq!(b.compare("t", 0)["differences"], json!([]));
+
+    a.run("topic alter table --config cleanup.policy=compact");
+    a.run("topic create late --partitions 1");
+    assert_eq!(b.json("mirror start old table", 0)[0]["resumed"], 1);
+    assert_contains(&b.output("mirror promote table", 0).1, &["\"late\" of \"old\" was not copied"]);
 }
 
 #[test]

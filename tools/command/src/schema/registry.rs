@@ -117,8 +117,10 @@ impl Registry {
         let invalid = |why: String| RegistryError::NoSchema(format!("{lookup} cannot be used: {why}"));
         let topic_subject = topic_subject.filter(|_| matches!(lookup, SchemaLookup::Id(SchemaId::Id(_))));
         let root = match self.request(lookup, topic_subject).await {
-            // A registry may search only that subject, and a record's schema can be under another.
-            Err(RegistryError::NoSchema(_)) if topic_subject.is_some() => self.request(lookup, None).await?,
+            // A registry may search only that subject, and a record's schema can be under another. It may also refuse the parameter.
+            Err(RegistryError::NoSchema(_) | RegistryError::Refused(_)) if topic_subject.is_some() => {
+                self.request(lookup, None).await?
+            }
             response => response?,
         };
         let mut pending = root.qualified_references(lookup);

@@ -98,7 +98,7 @@ pub enum Protocol {
     Native,
     /// Members join each generation together, and one of them assigns.
     Classic(ClassicProtocol),
-    /// Every member gets all partitions of its topics. No group changes to or from this protocol.
+    /// Members share partitions, which the coordinator assigns. No group changes to or from this protocol.
     Share,
 }
 

@@ -208,7 +208,8 @@ impl Change for ToOrigin {
     }
 
     async fn apply(self, context: &Arc<Context>) -> Result<Outcome, Failure> {
-        let destination = Destination::Origin(OriginSender::new(&context.client, false, self.overwrite_keys));
+        let destination =
+            Destination::Origin(Box::new(OriginSender::new(&context.client, false, self.overwrite_keys)));
         let title = format!("Send the dead letters of {} back", self.topic);
         let selection = self.selection()?;
         let replay = open_same(&context.client, &[&self.topic], &selection, &self.previewed).await?;

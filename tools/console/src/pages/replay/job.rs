@@ -24,7 +24,7 @@ const TIME_AFTER_STOP_MAX: Duration = Duration::from_secs(3);
 
 pub enum Destination {
     Topic(Copy),
-    Origin(OriginSender),
+    Origin(Box<OriginSender>),
 }
 
 /// Tracks where a command would continue.
