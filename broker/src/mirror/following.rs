@@ -119,22 +119,26 @@ impl MirrorAdmin {
 
 /// Returns the source's topics that match the prefix of an earlier start and do not exist here. `metadata` must list all topics.
 fn find_unmirrored(image: &Image, source: &str, metadata: &SourceMetadata) -> Vec<String> {
-    let mut selected = select_by_prefixes(image, source, metadata);
-    selected.retain(|name| image.topic_named(name).is_none());
-    selected
+    let prefixes = started_prefixes(image, source, metadata);
+    let selected =
+        mirrorable_topics(metadata).filter(|name| prefixes.iter().any(|prefix| name.starts_with(prefix)));
+    selected.filter(|name| image.topic_named(name).is_none()).map(str::to_owned).collect()
 }
 
-/// Returns the source's topics that match the prefix of an earlier start. A prefix counts while one of its topics is being copied.
-pub(super) fn select_by_prefixes(image: &Image, source: &str, metadata: &SourceMetadata) -> Vec<String> {
+/// Returns the prefixes of a source's earlier starts. A prefix counts while one of its topics is being copied.
+pub(super) fn started_prefixes<'a>(
+    image: &'a Image,
+    source: &str,
+    metadata: &SourceMetadata,
+) -> BTreeSet<&'a str> {
     let mirrors = image.mirrored_topics().filter_map(|topic| topic.active_mirror());
     let mirrors = mirrors.filter(|it| *it.source == *source && *it.cluster_id == *metadata.cluster_id);
-    let prefixes = BTreeSet::from_iter(mirrors.filter_map(|it| it.tracking.as_ref()?.prefix.as_deref()));
-    let selected = metadata.topics.iter().filter(|(name, topic)| {
-        prefixes.iter().any(|prefix| name.starts_with(prefix))
-            && !is_internal(name, topic)
-            && check_topic_name(name).is_ok()
-    });
-    selected.map(|(name, _)| name.clone()).collect()
+    mirrors.filter_map(|it| it.tracking.as_ref()?.prefix.as_deref()).collect()
+}
+
+pub(super) fn mirrorable_topics(metadata: &SourceMetadata) -> impl Iterator<Item = &str> {
+    let topics = metadata.topics.iter().filter(|(name, topic)| !is_internal(name, topic));
+    topics.map(|(name, _)| name.as_str()).filter(|name| check_topic_name(name).is_ok())
 }
 
 /// The leaders halt a mirror whose topic the source has deleted or replaced.

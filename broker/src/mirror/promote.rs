@@ -18,7 +18,7 @@ use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::admin::{MirrorAdmin, TopicSelection, copying_by_source, not_possible, topic_names};
-use super::following::select_by_prefixes;
+use super::following::{mirrorable_topics, started_prefixes};
 use super::peer::first_sentences;
 use super::settings::copy_settings;
 use super::source::{OffsetSpec, ResponseError, Source, SourceError, SourceMetadata, explain};
@@ -125,33 +125,44 @@ impl MirrorAdmin {
         // An incomplete copy is surveyed again too, because waiting does not help while producers write.
         sleep_until(quiet_at).await;
         let second = self.check_topics(topics, &earlier, &survey(source, topics).await?).await?;
-        if let Some(prefix) = selection.prefix() {
-            first.warnings.extend(self.check_selection(source, prefix).await?);
-        }
+        first.warnings.extend(self.check_selection(source, selection.prefix(), topics).await?);
         Ok(if second.waiting_for.is_empty() { first } else { second })
     }
 
-    /// Fails if a promotion by prefix would leave out a new topic of the source. Returns a warning for each one whose name is taken here.
-    async fn check_selection(&self, source: &Source, prefix: &str) -> Result<Vec<String>> {
+    /// Fails if a promotion by `prefix` would leave out a topic that a start selected. Returns warnings for the other missing topics.
+    async fn check_selection(
+        &self,
+        source: &Source,
+        prefix: Option<&str>,
+        topics: &[Arc<Topic>],
+    ) -> Result<Vec<String>> {
         let metadata = source.metadata(None).await.map_err(source_failure)?;
         let image = self.mirrors.cluster.metadata.image();
         let source = source.name();
+        let started = started_prefixes(&image, source, &metadata);
+        let matches = |name: &str| prefix.is_some_and(|prefix| name.starts_with(prefix));
+        // A mirror without tracking may have been started by the same prefix.
+        let is_untracked = topics.iter().any(|it| it.mirror.as_ref().is_some_and(|it| it.tracking.is_none()));
         let mut missing = Vec::new();
         let mut warnings = Vec::new();
-        for name in
-            select_by_prefixes(&image, source, &metadata).into_iter().filter(|it| it.starts_with(prefix))
-        {
-            match image.topic_named(&name).map(|topic| topic.mirror.as_ref()) {
+        for name in mirrorable_topics(&metadata) {
+            let was_selected = started.iter().any(|prefix| name.starts_with(prefix));
+            let is_expected = was_selected || is_untracked && matches(name);
+            let warning = |why| format!("the topic \"{name}\" of \"{source}\" was not copied, {why}");
+            match image.topic_named(name).map(|topic| topic.mirror.as_ref()) {
+                _ if !is_expected => {}
                 Some(Some(mirror)) if *mirror.cluster_id == *metadata.cluster_id => {}
-                Some(_) => warnings
-                    .push(format!("the topic \"{name}\" of \"{source}\" was not copied, because another topic has its name here")),
-                None => missing.push(name),
+                Some(_) => warnings.push(warning("because another topic has its name here")),
+                None if was_selected && matches(name) => missing.push(name),
+                None => warnings.push(warning("and stays at the source")),
             }
         }
         let Some(first) = missing.first() else { return Ok(warnings) };
         let others =
             if missing.len() > 1 { format!(" and {} more", missing.len() - 1) } else { String::new() };
-        let flag = if prefix.is_empty() { "--all".to_owned() } else { format!("--prefix {prefix}") };
+        let flag = prefix
+            .filter(|it| !it.is_empty())
+            .map_or("--all".to_owned(), |prefix| format!("--prefix {prefix}"));
         Err(not_possible(format!(
             "\"{source}\" has the topic \"{first}\"{others}, which this cluster lacks. To copy them: quire mirror start {source} \
              {flag}. To leave them out, promote the other topics by name"
@@ -176,8 +187,8 @@ impl MirrorAdmin {
                     );
                     plan.ready.push((topic.clone(), ends));
                 }
-                (Err(Obstacle::Wait(_)), Some(warning)) => {
-                    plan.waiting_for.push(format!("{}: {warning}", topic.name))
+                (Err(Obstacle::Wait(why)), Some(warning)) => {
+                    plan.waiting_for.push(format!("{why}; {warning}"))
                 }
                 (Err(Obstacle::Wait(why)), None) => plan.waiting_for.push(why),
                 (Err(Obstacle::Refuse(why)), _) => return Err(not_possible(why)),

@@ -183,7 +183,7 @@ pub enum MirrorRequest {
 /// A request to mirror one topic.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StartMirror {
-    /// The local topic, with the source's settings. A mirror that exists keeps its partitions and settings.
+    /// The local topic, with the source's settings. A mirror that exists keeps its partitions, and takes only changed settings.
     pub topic: CreateTopic,
     /// The name of the source's section.
     pub source: Arc<str>,

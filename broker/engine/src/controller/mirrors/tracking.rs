@@ -24,22 +24,26 @@ pub struct SourceTracking {
     pub settings: BTreeMap<String, String>,
 }
 
-/// Returns the records that store a start's prefix, and the source's settings if the mirror has none yet.
+/// Returns the records that store a start's prefix, and that follow the settings which it has read.
 pub(super) fn start(image: &Image, topic: &Topic, request: &StartMirror) -> Result<Vec<Record>> {
-    if !request.is_tracked || !image.supports(Feature::MirrorTracking) {
+    let Some(mirror) =
+        topic.mirror.as_ref().filter(|_| request.is_tracked && image.supports(Feature::MirrorTracking))
+    else {
         return Ok(Vec::new());
-    }
-    let stored = topic.mirror.as_ref().and_then(|mirror| mirror.tracking.as_deref());
+    };
+    let stored = mirror.tracking.as_deref();
     let prefixes = stored.iter().flat_map(|it| &it.prefix).chain(&request.prefix);
     let tracking = SourceTracking {
         prefix: prefixes.min_by_key(|prefix| prefix.len()).cloned(),
-        settings: stored.map_or(&request.topic.config, |it| &it.settings).clone(),
+        settings: request.topic.config.clone(),
     };
-    if stored == Some(&tracking) {
-        return Ok(Vec::new());
+    // A partition that resumes must not halt again for the settings that the source had before.
+    let mut records = follow(image, topic, mirror, tracking.settings.clone())?;
+    if stored.is_none_or(|stored| stored.prefix != tracking.prefix) {
+        records.extend(features::raise_level(image, Feature::MirrorTracking.level())?);
+        records
+            .push(Record::MirrorChanged { id: topic.id, change: MirrorChange::Tracked(Arc::new(tracking)) });
     }
-    let mut records = features::raise_level(image, Feature::MirrorTracking.level())?;
-    records.push(Record::MirrorChanged { id: topic.id, change: MirrorChange::Tracked(Arc::new(tracking)) });
     Ok(records)
 }
 

@@ -284,7 +284,7 @@ fn planned_promotion_needs_a_complete_copy_of_a_quiet_source() {
         };
         let progress = CopyProgress { copied_to: Offset(9), is_verified: true, ..CopyProgress::default() };
         let mut surveys = [survey.clone(), survey];
-        let mut copy = LocalCopy { progress, log_start: Offset(2), ..LocalCopy::default() };
+        let mut copy = LocalCopy { progress, log_start: Offset(2), size_bytes: 700, ..LocalCopy::default() };
         fault(&mut surveys, &mut copy);
         match check_promotion(cluster.mirrored(), &surveys[0], &surveys[1], &[Ok(copy)]) {
             Ok(ends) => format!("ready at {}", ends[0].1),
@@ -339,6 +339,10 @@ fn planned_promotion_needs_a_complete_copy_of_a_quiet_source() {
         assert!(decision.starts_with(expected), "{decision}; expected {expected}");
     }
     cluster.set_topic_config("retention.bytes", "4000");
+    assert!(
+        check(&cluster, |_, copy| copy.size_bytes = 0)
+            .starts_with("wait: flights: a leader does not report its size")
+    );
     let oversized: Fault = |_, copy| (copy.size_bytes, copy.bytes_after_first_segment) = (5000, 4000);
     assert!(check(&cluster, oversized).ends_with("quire topic alter flights --config retention.bytes=5000"));
     assert_eq!(
