@@ -253,10 +253,10 @@ async fn replay(
     let producing = match &args.into {
         Some(into) => Some(Sink::Copy(Copy::start(other, into).await?)),
         None => args.to_origin.then(|| {
-            Sink::Origin(
+            Sink::Origin(Box::new(
                 OriginSender::new(client, args.dry_run, args.overwrite_keys)
                     .trusting_letters(args.trust_letters),
-            )
+            ))
         }),
     };
     let builder = args.builder(client, selection).await;
@@ -297,7 +297,7 @@ async fn replay(
 enum Sink {
     Output(RecordWriter),
     Copy(Copy),
-    Origin(OriginSender),
+    Origin(Box<OriginSender>),
 }
 
 struct ReplayRun<'a> {

@@ -188,7 +188,10 @@ impl CopyHistory {
             HaltKind::InvalidBatch => {
                 halt.offset < source.start && leader.reader().open_transactions().len() > 1
             }
-            HaltKind::TopicReplaced | HaltKind::TopicDeleted | HaltKind::OtherCluster => false,
+            HaltKind::TopicReplaced
+            | HaltKind::TopicDeleted
+            | HaltKind::OtherCluster
+            | HaltKind::CompactionEnded => false,
         };
         ensure!(has_cause, "{halt:?} has no cause");
         Ok(())

@@ -9,8 +9,7 @@ use quire_engine::controller::image::Topic;
 use quire_engine::controller::mirrors::{MirrorEvent, MirrorReport, MirrorState};
 use quire_engine::mirror::promotion::LocalCopy;
 use quire_engine::mirror::{
-    CopyContext, CopyStep, CopyWrite, PartitionCopy, SourceAnswer, SourceLog, WriteContent,
-    next_promotion_step,
+    CopyContext, CopyStep, CopyWrite, PartitionCopy, SourceAnswer, WriteContent, next_promotion_step,
 };
 use quire_protocol::batch::BatchHeader;
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Timestamp, frame};
@@ -137,7 +136,7 @@ impl Copier {
     fn continue_step(&mut self, context: &CopyContext<'_>, step: RunningStep) -> Option<RunningStep> {
         match step {
             RunningStep::Query { asked_at, due, answer } if due <= context.now => {
-                self.machine.on_source_log(SourceLog {
+                self.machine.on_source_log(quire_engine::mirror::SourceLog {
                     is_compacted: context.config.cleanup.compacts(),
                     is_local: true,
                 });
