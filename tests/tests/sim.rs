@@ -9,13 +9,13 @@ use quire_tests::sim::mutants;
 use quire_tests::sim::world::membership::{self, Change};
 use quire_tests::sim::world::{
     Coverage, FIRST_ARCHIVE_SEED, FIRST_COPIES_SEED, FIRST_EXTENDED_SEED, FIRST_MIRROR_SEED,
-    LAST_RECORDS_SEED_BIT, Options, World, try_options, try_seed, years,
+    JOURNAL_SEED_BIT, LAST_RECORDS_SEED_BIT, Options, World, try_options, try_seed, years,
 };
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const SWEEP_FIRST_SEED: u64 = FIRST_EXTENDED_SEED + 100_000;
+const SWEEP_FIRST_SEED: u64 = FIRST_EXTENDED_SEED + JOURNAL_SEED_BIT + 100_000;
 const SWEEP_SECONDS: u64 = 5;
 
 fn run_seed(seed: u64) -> Coverage {
@@ -140,6 +140,19 @@ fn replicas_that_copy_a_compacted_log_from_several_leaders_say_the_same() {
 fn a_replica_copies_a_log_that_starts_inside_a_batch() {
     let seeds = (FIRST_EXTENDED_SEED + 0x1e6..).filter(|seed| Options::from_seed(*seed).has_trims());
     assert!(seeds.take(200).any(|seed| run_seed(seed).trimmed_batches_copied > 0));
+}
+
+/// Takes seeds of every kind in turn, because the journal lies under all of them.
+#[test]
+#[ignore = "slow"]
+fn the_journal_keeps_acknowledged_records_whatever_fails() {
+    let kinds = [0, FIRST_EXTENDED_SEED, FIRST_COPIES_SEED, FIRST_MIRROR_SEED, FIRST_ARCHIVE_SEED];
+    let mut sum = Coverage::default();
+    for index in 0..u64::from(rounds(8, 40)) {
+        kinds.iter().for_each(|first| sum.add(&run_seed(first + JOURNAL_SEED_BIT + index)));
+    }
+    let counts = [sum.journal_commits, sum.write_backs, sum.power_losses, sum.disk_faults, sum.cuts];
+    assert!(!counts.contains(&0), "a scenario never occurs: {sum:?}");
 }
 
 #[test]

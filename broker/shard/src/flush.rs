@@ -16,6 +16,7 @@ use tracing::Span;
 
 use super::event::Event;
 use super::health::DiskHealth;
+use super::journal_writer::JournalWriter;
 use super::router::DirectSender;
 use super::task::{ScrubStep, Task, TaskDone};
 use super::task_queue;
@@ -38,6 +39,7 @@ struct SubmittedTask {
 #[derive(Clone)]
 pub(super) struct FlusherQueue {
     jobs: TaskSender,
+    pub(super) journal: JournalWriter,
     /// Opens, closes, repairs and rebuilds of the producer state, which may take long.
     openings: TaskSender,
     /// Compaction steps, of at most one log per shard.
@@ -73,6 +75,7 @@ impl FlusherQueue {
             | Task::Replace { .. }
             | Task::Salvage { .. }
             | Task::RebuildAndTruncate { .. }
+            | Task::WriteBack(_)
             | Task::Close(_) => &self.openings,
         };
         queue.send(partition.topic, submitted);
@@ -88,20 +91,23 @@ pub(super) struct Flushers(Vec<JoinHandle<()>>);
 
 impl Flushers {
     /// Starts the flushers, the threads that open and close logs, the indexers, the key finders, one index
-    /// builder, one compactor and one scrubber.
+    /// builder, one compactor, one scrubber and the journal's writer. `health` must count that one as the last flusher.
     pub(super) fn start(
         flushers: usize,
         openers: usize,
         metrics: &Arc<ShardMetrics>,
         health: &Arc<DiskHealth>,
     ) -> io::Result<(FlusherQueue, Flushers)> {
-        let mut started = Vec::with_capacity(flushers + openers + INDEXERS_MAX + KEY_FINDERS_MAX + 3);
+        let mut started = Vec::with_capacity(flushers + openers + INDEXERS_MAX + KEY_FINDERS_MAX + 4);
         let jobs = start_threads("flusher", flushers, &mut started, |number| {
             let metrics = metrics.clone();
             let health = health.clone();
             let thread = health.flusher_thread_index(number);
             move |partition, task: Task| health.timed_io(thread, partition, || task.perform(&metrics))
         })?;
+        let (journal, thread) =
+            JournalWriter::start(metrics.clone(), health.clone(), health.flusher_thread_index(flushers))?;
+        started.push(thread);
         // Not timed by `health`: recovery may take long, and no produce request waits for it.
         let openings = start_threads("opener", openers, &mut started, |_| {
             let metrics = metrics.clone();
@@ -134,7 +140,16 @@ impl Flushers {
         let compactions = start_paced_thread("compactor")?;
         let index_builds = start_paced_thread("index-builder")?;
         Ok((
-            FlusherQueue { jobs, openings, compactions, index_updates, index_builds, key_lookups, scrubs },
+            FlusherQueue {
+                jobs,
+                journal,
+                openings,
+                compactions,
+                index_updates,
+                index_builds,
+                key_lookups,
+                scrubs,
+            },
             Flushers(started),
         ))
     }

@@ -12,7 +12,8 @@
 //!   producer state of all partitions.
 //! - Other brokers: `replication` tracks followed leaders, `link` has the mailboxes of the streams.
 //! - The disk: the threads of `flush` run each `task`, `scrubbing` looks for damage, `repair` fills the holes, `health` tracks whether
-//!   the broker can write, `salvage` rebuilds a log after an unclean election.
+//!   the broker can write, `salvage` rebuilds a log after an unclean election. Small syncs share a commit in the `journal_writer`, and
+//!   `journaling` wakes the logs that must sync their segments.
 //! - The archive: `archived` applies its head, and `resuming` is the role of a new leader whose log does not continue it.
 //! - `assign` gives each partition its `assignment` from the metadata. `pool` starts and stops everything.
 //!
@@ -43,6 +44,8 @@ mod following;
 mod handle;
 mod health;
 mod image_change;
+mod journal_writer;
+mod journaling;
 mod key_lookup;
 mod leading;
 mod linger;
@@ -95,6 +98,7 @@ pub use handle::not_leader_error;
 pub use handle::{PartitionHandle, PartitionRole, PartitionState, SharedPartition, Watermarks};
 pub use health::DiskHealth;
 pub use health::{SlowDisk, WriteBlocker};
+use journaling::JournaledLogs;
 pub use link::{Downlink, ForFollower, SlotMessage, Uplink};
 use partition::{OpenedPartition, Partition};
 pub use partitions::LatePartitions;
@@ -131,7 +135,7 @@ impl Store {
     }
 
     fn partition_dir(&self, id: TopicPartition) -> PathBuf {
-        self.topic_dir(id.topic).join(id.partition.to_string())
+        quire_storage::log_dir(&self.dir, id)
     }
 }
 
@@ -157,6 +161,7 @@ pub struct Shard {
     /// Whether a log has found new holes since the thread last asked.
     has_new_holes: bool,
     compacting: CompactionPass,
+    journaled: JournaledLogs,
     producer_memory: ProducerMemory,
     closing: Option<ShardShutdown>,
     metrics: Arc<ShardMetrics>,
@@ -233,6 +238,7 @@ impl Shard {
             scrubbing: None,
             has_new_holes: false,
             compacting: CompactionPass::default(),
+            journaled: JournaledLogs::default(),
             producer_memory: ProducerMemory::new(ProducerBudget::new(usize::MAX, 1)),
             closing: None,
             metrics,
@@ -339,6 +345,7 @@ impl Shard {
                 }
                 self.deadlines.extend(due.map(|due| (due, id)));
             }
+            self.journaled.set_deadline(id, partition.journal_deadline());
             tasks.extend(jobs.drain(..).map(|job| (id, job)));
             match partition.shortage() {
                 Some(shortage) => self.shortages.insert(id, shortage),
@@ -373,7 +380,7 @@ impl Shard {
     pub fn deadline(&self) -> Option<Time> {
         let first = self.deadlines.first().map(|(due, _)| *due);
         let scrub = self.scrubbing.as_ref().and_then(ScrubSchedule::next_step_time);
-        [first, scrub, Some(self.retention_due)].into_iter().flatten().min()
+        [first, scrub, self.journaled.next_check(), Some(self.retention_due)].into_iter().flatten().min()
     }
 
     /// Returns why some of the shard's logs cannot write, if any cannot.
@@ -441,7 +448,7 @@ impl Shard {
             shared.publish_state(PartitionState::Closed);
             return;
         }
-        tasks.push((id, open_task(&self.store, &self.limits, &shared)));
+        tasks.push((id, self.open_task(&shared)));
         let earlier = self.slots.insert(id, Slot::Opening { shared, end: None });
         assert!(earlier.is_none(), "a partition is assigned once");
     }
@@ -463,6 +470,7 @@ impl Shard {
                 self.mark_dirty(id);
             }
             TaskDone::Opened(opened) => self.on_log_opened(now, id, *opened, tasks),
+            TaskDone::WrittenBack => {}
             TaskDone::Closed(result) => self.on_log_closed(id, &result),
         }
     }
@@ -582,7 +590,7 @@ impl Shard {
             }
             let disk = self.store.disk.clone();
             let dir = self.store.partition_dir(id);
-            let options = core::log_options(&shared.config(), &assignment, &self.limits);
+            let options = self.open_options(&shared);
             let readers = shared.reader();
             tasks.push((id, Task::Replace { disk, dir, partition: id, options, readers, salvages }));
             self.slots.insert(id, Slot::Opening { shared, end: None });
@@ -624,7 +632,7 @@ impl Shard {
     fn reopen(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
         let shared = self.take_open(id).shared().clone();
         shared.mark_suspect();
-        tasks.push((id, open_task(&self.store, &self.limits, &shared)));
+        tasks.push((id, self.open_task(&shared)));
         self.slots.insert(id, Slot::Opening { shared, end: None });
     }
 
@@ -640,6 +648,7 @@ impl Shard {
         if let Some(scheduled) = partition.scheduled {
             self.deadlines.remove(&(scheduled, id));
         }
+        self.journaled.set_deadline(id, None);
         partition.shared().publish_holes(Holes::default());
         partition
     }
@@ -656,8 +665,13 @@ impl Shard {
         partition.fail_pending(&closing_error(&end));
         let shared = partition.shared().clone();
         match end {
-            CloseReason::Remove(_) => confirm_closed(end, &shared),
+            CloseReason::Remove(_) => {
+                drop(partition);
+                self.journaled.on_log_removed(id, tasks);
+                confirm_closed(end, &shared);
+            }
             CloseReason::Close => {
+                self.journaled.set_deadline(id, None);
                 tasks.push((id, Task::Close(Box::new(partition.into_log()))));
                 self.slots.insert(id, Slot::Closing { shared });
             }
@@ -714,6 +728,9 @@ impl Shard {
             }
             self.mark_dirty(id);
         }
+        while let Some(id) = self.journaled.take_due(now.time) {
+            self.mark_dirty(id);
+        }
         if self.retention_due > now.time {
             return;
         }
@@ -740,8 +757,9 @@ impl Shard {
                     }
                 }
                 Slot::Failed { shared, recovery: OpenRecovery::Retry } => {
-                    tasks.push((*id, open_task(&self.store, &self.limits, shared)));
+                    let shared = shared.clone();
                     *slot = Slot::Opening { shared: shared.clone(), end: None };
+                    tasks.push((*id, self.open_task(&shared)));
                 }
                 Slot::Open { .. } | Slot::Opening { .. } | Slot::Closing { .. } | Slot::Failed { .. } => {}
             }
@@ -750,19 +768,20 @@ impl Shard {
             self.retention_due = now.time + self.retention_interval;
             self.compacting.start_pass(self.slots.keys().copied());
             self.compact_next(now);
+            self.journaled.maintain(tasks);
         }
     }
-}
 
-fn open_task(store: &Store, limits: &Limits, shared: &handle::SharedPartition) -> Task {
-    let readers = shared.reader();
-    Task::Open {
-        disk: store.disk.clone(),
-        dir: store.partition_dir(shared.id),
-        partition: shared.id,
-        is_held: shared.is_held || readers.is_some(),
-        options: core::log_options(&shared.config(), &shared.assignment(), limits),
-        readers,
+    fn open_task(&self, shared: &handle::SharedPartition) -> Task {
+        let readers = shared.reader();
+        Task::Open {
+            disk: self.store.disk.clone(),
+            dir: self.store.partition_dir(shared.id),
+            partition: shared.id,
+            is_held: shared.is_held || readers.is_some(),
+            options: self.open_options(shared),
+            readers,
+        }
     }
 }
 

@@ -590,6 +590,10 @@ impl Partition {
         }
     }
 
+    pub(super) fn journal_deadline(&self) -> Option<u64> {
+        self.core.log.journal_deadline()
+    }
+
     /// Applies retention and closes idle files. A follower deletes only what its leader has deleted.
     pub(super) fn apply_retention(&mut self, now: Now) {
         match self.role {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use quire_base::tasks::spawn_blocking;
 use quire_base::threads;
 use quire_protocol::{BrokerId, limits};
+use quire_storage::Journal;
 use quire_storage::disk::Disk;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -38,6 +39,8 @@ pub struct ShardsOptions {
     pub disk: Arc<dyn Disk>,
     /// The directory that holds the logs: `<data>/topics`.
     pub dir: PathBuf,
+    /// The journal that takes the logs' small syncs. The caller closes it after the shards.
+    pub journal: Option<Journal>,
     /// The number of shards, at least 1. More than the number of cores gains nothing.
     pub shards: usize,
     /// The number of flushers, and of threads that open logs; `None`: the defaults.
@@ -98,7 +101,7 @@ impl Shards {
         let flusher_count = options.disk_threads.map_or(limits::FLUSHERS, NonZero::get);
         let opener_count = options.disk_threads.map_or(limits::OPENERS, NonZero::get);
         let health =
-            DiskHealth::new(options.shards, flusher_count, options.replica_lag, Arc::clone(&metadata));
+            DiskHealth::new(options.shards, flusher_count + 1, options.replica_lag, Arc::clone(&metadata));
         let (queue, flushers) = Flushers::start(flusher_count, opener_count, &options.metrics, &health)?;
         let producer_budget = ProducerBudget::new(options.producer_bytes, options.shards);
         let start = |number| start_shard(number, &options, &queue, &health, &producer_budget);
@@ -189,6 +192,9 @@ fn start_shard(
     };
     let mut shard = Shard::new(now, options.broker, store, options.retention_interval, limits, metrics);
     shard.limit_producers(Arc::clone(producer_budget));
+    if let Some(journal) = &options.journal {
+        shard.use_journal(journal.clone());
+    }
     let bytes_per_second = options.scrub.bytes_per_second.div_ceil(options.shards as u64);
     shard.scrub(now, ScrubOptions { bytes_per_second, ..options.scrub });
     let outgoing = options.outgoing.clone();

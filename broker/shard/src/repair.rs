@@ -17,7 +17,7 @@ use quire_protocol::{BrokerId, Offset, TopicPartition};
 use quire_storage::{ReadError, RepairEvent, SourceState, next_intact_offset, read_kept_frames};
 
 use super::assignment::Assignment;
-use super::core::{Outbound, PartitionCore, log_options};
+use super::core::{Outbound, PartitionCore};
 use super::handle::{PartitionState, SharedPartition, is_damage};
 use super::partitions::Partitions;
 use super::task::Task;
@@ -238,7 +238,7 @@ impl Shard {
     /// Opens an idle partition's log again after a repair. The replica has lost nothing, so it is not marked as suspect.
     pub(super) fn reopen_repaired(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
         let shared = Arc::clone(self.take_open(id).shared());
-        let options = log_options(&shared.config(), &shared.assignment(), &self.limits);
+        let options = self.open_options(&shared);
         let disk = self.store.disk.clone();
         let dir = self.store.partition_dir(id);
         tasks.push((id, Task::OpenRepaired { disk, dir, partition: id, options, readers: shared.reader() }));

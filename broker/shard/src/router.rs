@@ -36,6 +36,12 @@ impl DirectSender {
             self.shard.unpark();
         }
     }
+
+    /// Like [`DirectSender::send`], and wakes the shard once.
+    pub(super) fn send_all(&self, events: impl Iterator<Item = Event>) {
+        events.for_each(|event| drop(self.events.send(event)));
+        self.shard.unpark();
+    }
 }
 
 /// Sends events to any shard without blocking.

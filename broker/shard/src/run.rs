@@ -79,9 +79,16 @@ pub(super) fn run(mut shard: Shard, mut inbox: Inbox, outputs: &Outputs<'_>, clo
     let mut write_blocker = None;
     let submit = |shard: &Shard, tasks: &mut Vec<(TopicPartition, Task)>, inline: &mut InlineSyncs| {
         inline.under_way += tasks.len();
+        let mut journaled = Vec::new();
         for (partition, task) in tasks.drain(..) {
-            shard.span_of(partition).in_scope(|| outputs.flushers.submit(partition, task, outputs.back));
+            match task {
+                Task::Job(job) if job.uses_journal() => journaled.push((partition, job)),
+                task => shard
+                    .span_of(partition)
+                    .in_scope(|| outputs.flushers.submit(partition, task, outputs.back)),
+            }
         }
+        outputs.flushers.journal.submit(journaled, outputs.back);
     };
     while !shard.is_closed() {
         let mut requests = inbox.collect_events(&mut events);

@@ -8,7 +8,7 @@ use quire_protocol::{Offset, TopicPartition};
 use quire_storage::disk::Disk;
 use quire_storage::{
     CloseError, Job, JobDone, JobKind, Log, LogOptions, LogReader, OpenError, ReadError, RecoveryReport,
-    Scrub, ScrubStepResult, probe_disk_space, set_log_aside,
+    Scrub, ScrubStepResult, WriteBack, probe_disk_space, set_log_aside,
 };
 
 use super::key_lookup::{KeyLookup, KeyLookupDone};
@@ -84,6 +84,8 @@ pub enum Task {
     },
     /// Look up the keys of conditional batches.
     LookUpKeys(Box<KeyLookup>),
+    /// Sync the segments of a log that has frames in the journal and is not open.
+    WriteBack(WriteBack),
     /// Sync a log and mark it clean.
     Close(Box<Log>),
 }
@@ -112,6 +114,8 @@ pub enum TaskDone {
     Truncated(JobDone, Box<LoadedProducers>),
     /// The result of looking up keys.
     KeysLookedUp(Box<KeyLookupDone>),
+    /// A write-back has ended. The journal has its result.
+    WrittenBack,
     /// The result of syncing and closing a log.
     Closed(Result<(), CloseError>),
 }
@@ -120,6 +124,11 @@ impl Task {
     /// Runs the task and records sync metrics. Blocks on the disk.
     pub(super) fn perform(self, metrics: &ShardMetrics) -> TaskDone {
         let is_sync = matches!(&self, Task::Job(job) if job.kind() == JobKind::Sync);
+        if let Task::Job(job) = &self
+            && job.uses_journal()
+        {
+            metrics.journaled_bytes.increment(job.synced_bytes());
+        }
         let began = Instant::now();
         let done = self.run();
         if is_sync {
@@ -159,6 +168,9 @@ impl Task {
                 opened_log(Log::open_existing(disk, &dir, partition, options), readers.as_ref(), false)
             }
             Task::Replace { disk, dir, partition, options, readers, salvages } => {
+                if let Some(journal) = &options.journal {
+                    journal.complete_segments(partition, &dir);
+                }
                 let created = set_log_aside(&*disk, &dir)
                     .map_err(|source| OpenError::Io { operation: "emptying", path: dir.clone(), source })
                     .and_then(|()| Log::open(disk, &dir, partition, options));
@@ -172,6 +184,10 @@ impl Task {
                 TaskDone::Truncated(job.run(), Box::new(producers))
             }
             Task::LookUpKeys(lookup) => TaskDone::KeysLookedUp(Box::new(lookup.run())),
+            Task::WriteBack(write_back) => {
+                write_back.run();
+                TaskDone::WrittenBack
+            }
             Task::Close(log) => TaskDone::Closed(log.close()),
         }
     }

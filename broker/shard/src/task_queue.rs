@@ -68,6 +68,11 @@ impl<T> Receiver<T> {
         }
     }
 
+    /// Returns a task if one waits.
+    pub(super) fn try_recv(&self) -> Option<T> {
+        self.lock().tasks.pop()
+    }
+
     fn lock(&self) -> MutexGuard<'_, QueueState<T>> {
         lock(&self.0)
     }

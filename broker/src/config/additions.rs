@@ -48,6 +48,8 @@ pub struct Additions {
     /// The static member list, with which a new broker founds or joins a cluster: see
     /// [`Config::set_members`].
     pub members: Option<Members>,
+    /// The size of the journal, through which partitions share their small syncs (bytes); 0: each syncs its own file.
+    pub journal_bytes: u64,
     /// The size of each thread pool for disk work; `None`: the defaults. Only test brokers set it.
     #[doc(hidden)]
     pub disk_threads: Option<NonZero<usize>>,
@@ -90,6 +92,9 @@ pub struct KafkaListen {
     pub is_optional: bool,
 }
 
+/// At 5 MB/s of small appends, each partition then syncs its own file about every 6 s.
+pub(super) const JOURNAL_BYTES_DEFAULT: u64 = 64 * 1024 * 1024;
+
 impl Default for Additions {
     fn default() -> Additions {
         Additions {
@@ -108,6 +113,7 @@ impl Default for Additions {
             rebuild_after: Some(limits::REBUILD_AFTER_DEFAULT),
             memory_limit_bytes: None,
             members: None,
+            journal_bytes: JOURNAL_BYTES_DEFAULT,
             disk_threads: None,
             may_export_traces: true,
         }

@@ -52,6 +52,7 @@ pub(super) struct Broker {
     pub(super) drain_ms: u64,
     pub(super) deletion_grace_ms: u64,
     pub(super) offsets_retention_ms: u64,
+    pub(super) journal_bytes: u64,
     pub(super) scrub_bytes_per_second: u64,
     pub(super) scrub_interval_ms: u64,
 }
@@ -129,6 +130,7 @@ impl Default for Broker {
             drain_ms: 9000,
             deletion_grace_ms: 60_000,
             offsets_retention_ms: 0,
+            journal_bytes: super::additions::JOURNAL_BYTES_DEFAULT,
             scrub_bytes_per_second: 4 * 1024 * 1024,
             scrub_interval_ms: 3_600_000,
         }
@@ -164,6 +166,8 @@ const SESSION_MS_MAX: u64 = 600_000;
 const HEARTBEAT_MS_MIN: u64 = 10;
 const LEADER_RETURN_MS_MAX: u64 = 24 * 3_600_000;
 const DRAIN_MS_MAX: u64 = 3_600_000;
+const JOURNAL_BYTES_MIN: u64 = 1024 * 1024;
+const JOURNAL_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 const DELETION_GRACE_MS_MAX: u64 = 30 * 24 * 3_600_000;
 const OFFSETS_RETENTION_MS_MAX: u64 = 100 * 365 * 24 * 3_600_000;
 const SCRUB_BYTES_PER_SECOND_MAX: u64 = 1 << 40;
@@ -216,6 +220,10 @@ impl Config {
         let budgets = Budgets::for_memory_limit(memory_limit_bytes);
         let additions = Additions {
             memory_limit_bytes,
+            journal_bytes: match broker.journal_bytes {
+                0 => 0,
+                bytes => check_range("broker.journal_bytes", bytes, JOURNAL_BYTES_MIN, JOURNAL_BYTES_MAX)?,
+            },
             peers: parse_peers(&network.peers)?,
             round_trip_max: Duration::from_millis(round_trip_ms),
             rebuild_after: Some(Duration::from_millis(rebuild_after_ms)).filter(|time| !time.is_zero()),

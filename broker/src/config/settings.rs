@@ -40,6 +40,7 @@ pub(crate) struct BrokerSettings {
     pub(crate) deletion_grace: Duration,
     pub(crate) offsets_retention: Option<Duration>,
     pub(crate) scrub: ScrubConfig,
+    pub(crate) journal_bytes: u64,
     pub(crate) disk_threads: Option<NonZero<usize>>,
     pub(crate) may_export_traces: bool,
 }
@@ -103,6 +104,7 @@ impl Settings {
             rebuild_after,
             memory_limit_bytes,
             members,
+            journal_bytes,
             disk_threads,
             may_export_traces,
         } = network.sockets;
@@ -119,6 +121,7 @@ impl Settings {
                 deletion_grace,
                 offsets_retention,
                 scrub,
+                journal_bytes,
                 disk_threads,
                 may_export_traces,
             },

@@ -133,9 +133,16 @@ const PRODUCE_CONFLICTS: Metric = count_metric(
     "quire_produce_conflicts_total",
     "Batches that were not appended because their condition did not hold.",
 );
-const LOG_SYNCS: Metric = count_metric("quire_log_syncs_total", "Syncs of partitions.");
-const LOG_SYNC_SECONDS: Metric =
-    seconds_metric("quire_log_sync_seconds", "How long the disk took to sync a partition.");
+const LOG_SYNCS: Metric =
+    count_metric("quire_log_syncs_total", "Syncs of partitions' files, and of the journal that they share.");
+const LOG_SYNC_SECONDS: Metric = seconds_metric(
+    "quire_log_sync_seconds",
+    "How long the disk took to sync a partition's file or the journal.",
+);
+const LOG_JOURNALED_BYTES: Metric = bytes_metric(
+    "quire_log_journaled_bytes_total",
+    "Bytes of frames that were written to the journal as well as to their partitions.",
+);
 const SCRUBBED_BYTES: Metric = bytes_metric(
     "quire_scrubbed_bytes_total",
     "Bytes that the background check of logs has read and found intact.",
@@ -354,6 +361,7 @@ impl Metrics {
                 producers_evicted: registry.counter(&PRODUCERS_EVICTED),
                 syncs: registry.counter(&LOG_SYNCS),
                 sync_seconds: registry.histogram(&LOG_SYNC_SECONDS),
+                journaled_bytes: registry.counter(&LOG_JOURNALED_BYTES),
                 held_seconds: registry.histogram(&SHARD_THREADS_HELD_SECONDS),
                 scrubbed_bytes: registry.counter(&SCRUBBED_BYTES),
                 scrub_damage: registry.counter(&SCRUB_DAMAGE),

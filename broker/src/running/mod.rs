@@ -6,6 +6,7 @@
 mod credentials;
 mod error;
 mod features;
+mod journal;
 mod listening;
 mod maintenance;
 mod opening;

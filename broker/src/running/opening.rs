@@ -8,12 +8,14 @@ use quire_engine::controller::{Level, RegisterBroker};
 use quire_shard::clock::SystemClock;
 use quire_shard::metadata_log::Metadata;
 use quire_shard::{LatePartitions, Outgoing, ScrubOptions, Shards, ShardsOptions};
+use quire_storage::Journal;
 use quire_storage::disk::Disk;
 use tokio::sync::{mpsc, watch};
 
 use super::credentials::{move_ca_key_to_metadata, start_certificate_renewal};
 use super::error::StartError;
 use super::features::{self, EarlyFeatures};
+use super::journal::OpenJournal;
 use crate::cluster::{Cluster, ClusterOptions};
 use crate::config::{HostPort, Settings};
 use crate::identity::DataDirectory;
@@ -29,6 +31,7 @@ use crate::tls::member::BrokerCredentials;
 pub(super) struct OpenStorage {
     pub(super) clock: SystemClock,
     pub(super) shards: Shards,
+    journal: OpenJournal,
     pub(super) cluster: Box<Cluster>,
     pub(super) directory: DataDirectory,
 }
@@ -76,6 +79,8 @@ impl LogOpener<'_> {
     pub(super) async fn open(self) -> Result<(OpenStorage, EarlyFeatures), StartError> {
         let clock = self.clock.clone();
         let member = self.member;
+        let journal =
+            OpenJournal::open(self.settings, Arc::clone(&self.disk), self.directory.identity.clone()).await?;
         let options = ClusterOptions {
             settings: self.settings,
             disk: Arc::clone(&self.disk),
@@ -91,8 +96,14 @@ impl LogOpener<'_> {
         let metadata: Arc<dyn Metadata> = Arc::new(cluster.metadata.clone());
         self.progress.set_phase(StartPhase::OpeningLogs);
         let (outgoing, wanted) = mpsc::unbounded_channel();
-        let shards =
-            self.start_shards(clock.clone(), metadata.clone(), cluster.watch_broker_epoch(), outgoing)?;
+        let broker_epoch = cluster.watch_broker_epoch();
+        let shards = self.start_shards(
+            clock.clone(),
+            metadata.clone(),
+            broker_epoch,
+            outgoing,
+            journal.journal.clone(),
+        )?;
         let broker = self.directory.identity.broker;
         let partitions = shards.partitions();
         late_partitions.get_or_init(|| partitions.clone());
@@ -115,7 +126,10 @@ impl LogOpener<'_> {
         move_ca_key_to_metadata(&cluster, self.settings, &self.directory.identity, member).await?;
         start_certificate_renewal(&mut cluster, &early.certificates, self.settings).await;
         cluster.wait_until_unfenced().await;
-        Ok((OpenStorage { clock, shards, cluster: Box::new(cluster), directory: self.directory }, early))
+        Ok((
+            OpenStorage { clock, shards, journal, cluster: Box::new(cluster), directory: self.directory },
+            early,
+        ))
     }
 
     fn start_shards(
@@ -124,11 +138,13 @@ impl LogOpener<'_> {
         metadata: Arc<dyn Metadata>,
         registration: watch::Receiver<Option<u64>>,
         outgoing: mpsc::UnboundedSender<(usize, Outgoing)>,
+        journal: Journal,
     ) -> Result<Shards, StartError> {
         let options = ShardsOptions {
             broker: self.directory.identity.broker,
             disk: Arc::clone(&self.disk),
             dir: self.settings.broker.data_dir.join("topics"),
+            journal: Some(journal),
             shards: self.settings.broker.shards,
             disk_threads: self.settings.broker.disk_threads,
             clock: Arc::new(clock),
@@ -152,6 +168,7 @@ impl LogOpener<'_> {
 impl OpenStorage {
     pub(super) async fn close(self, budget: StopBudget) -> ClosedLogs {
         let closed = self.shards.close().await;
+        self.journal.close().await;
         let (is_clean, socket_for_brokers) = self.cluster.close(budget).await;
         ClosedLogs {
             partitions: closed.partitions,

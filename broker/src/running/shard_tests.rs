@@ -102,6 +102,7 @@ impl Broker {
             disk: Arc::new(disk.clone()),
             dir: PathBuf::from("/data/topics"),
             disk_threads: None,
+            journal: None,
             shards: 2,
             clock,
             retention_interval,

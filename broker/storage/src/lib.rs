@@ -12,7 +12,7 @@
 //!
 //! See `log/` for the owner's side, `jobs/` for background work, `reader/` for reads,
 //! `recovery/` for opening a log, `key_index/` for lookups by key, `transactions/` for committed reads,
-//! `repair/` for filling holes from other replicas, `FORMAT.md` for the files.
+//! `repair/` for filling holes from other replicas, `journal/` for the syncs that logs share, `FORMAT.md` for the files.
 
 mod aside;
 mod checkpoint;
@@ -25,6 +25,7 @@ mod frozen;
 mod index;
 pub mod inspect;
 mod jobs;
+mod journal;
 mod key_index;
 mod log;
 mod manifest;
@@ -56,6 +57,7 @@ pub use error::{
     AppendError, AppendErrorKind, AppendFramesError, AppendFramesErrorKind, CloseError, OpenError, ReadError,
 };
 pub use jobs::{Job, JobDone, JobKind, shortage_of};
+pub use journal::{Journal, JournalOptions, JournalView, WriteBack, log_dir};
 pub use key_index::{KeyLookupError, KeyRecords};
 pub use log::{
     AppendContext, CompactionSettings, JobEffects, JobOptions, Log, LogOptions, MergeSettings, NewBatch,

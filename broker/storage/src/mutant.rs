@@ -13,6 +13,9 @@ std::thread_local! {
     static DELETES_OPEN_TRANSACTIONS: Cell<bool> = const { Cell::new(false) };
     static IGNORES_COPIED_MARKERS: Cell<bool> = const { Cell::new(false) };
     static COPIES_ARE_COMPACTED: Cell<bool> = const { Cell::new(false) };
+    static DROPS_LIVE_ENTRIES: Cell<bool> = const { Cell::new(false) };
+    static SKIPS_VOID_ENTRIES: Cell<bool> = const { Cell::new(false) };
+    static CHECKPOINTS_JOURNALED_FRAMES: Cell<bool> = const { Cell::new(false) };
     static KEEPS_CUT_MARKERS: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -114,4 +117,31 @@ pub fn flag_copies_as_compacted(flags: bool) {
 
 pub(crate) fn flags_copies_as_compacted() -> bool {
     COPIES_ARE_COMPACTED.get()
+}
+
+/// Whether commits of the journal on this thread move its tail past entries whose segments are not synced.
+pub fn drop_live_entries(drops: bool) {
+    DROPS_LIVE_ENTRIES.set(drops);
+}
+
+pub(crate) fn drops_live_entries() -> bool {
+    DROPS_LIVE_ENTRIES.get()
+}
+
+/// Whether logs that are created on this thread leave the journal's entries of an earlier log valid.
+pub fn skip_void_entries(skips: bool) {
+    SKIPS_VOID_ENTRIES.set(skips);
+}
+
+pub(crate) fn skips_void_entries() -> bool {
+    SKIPS_VOID_ENTRIES.get()
+}
+
+/// Whether checkpoints on this thread cover frames that are durable only in the journal.
+pub fn checkpoint_journaled_frames(covers: bool) {
+    CHECKPOINTS_JOURNALED_FRAMES.set(covers);
+}
+
+pub(crate) fn checkpoints_journaled_frames() -> bool {
+    CHECKPOINTS_JOURNALED_FRAMES.get()
 }

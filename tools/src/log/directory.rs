@@ -8,10 +8,12 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use quire_command::failure::Failure;
 use quire_protocol::{PartitionIndex, TopicId, TopicPartition};
-use quire_storage::disk::Disk;
+use quire_storage::disk::{Disk, OsDisk};
+use quire_storage::{Journal, JournalView, log_dir};
 
 use super::read_failure;
 use quire_broker::catalog::{self, Catalog};
@@ -104,6 +106,22 @@ pub(super) fn find(disk: &dyn Disk, dir: &Path) -> Result<Logs, Failure> {
     Ok(Logs { found, in_use: has(LOCK_FILE) && is_locked(disk, &dir.join(LOCK_FILE)), catalog })
 }
 
+/// Returns a disk on which the logs in `dir` have the records that an unclean stop has left only in the broker's journal.
+pub(super) fn with_journal(dir: &Path) -> Result<JournalView, Failure> {
+    let disk = Arc::new(OsDisk);
+    let viewed = match parse_partition_dir(dir) {
+        Some(partition) => {
+            let absolute = std::path::absolute(dir).map_err(|error| read_failure(dir, &error))?;
+            match absolute.ancestors().nth(3).filter(|data| data.join(TOPICS_DIR).is_dir()) {
+                Some(data) => Journal::view(disk, data, |id| (id == partition).then(|| dir.to_owned())),
+                None => Ok(JournalView { disk, is_damaged: false }),
+            }
+        }
+        None => Journal::view(disk, dir, |id| Some(log_dir(&dir.join(TOPICS_DIR), id))),
+    };
+    viewed.map_err(|error| read_failure(dir, &error))
+}
+
 /// Locks a data directory against brokers until the guard is dropped. Returns `None` if there is no lock file
 /// or locking is impossible, and fails if a broker is running.
 pub(super) fn lock_data_dir(disk: &dyn Disk, dir: &Path) -> Result<Option<Box<dyn Send + Sync>>, Failure> {
@@ -151,8 +169,7 @@ fn find_topic_logs(disk: &dyn Disk, topics: &Path) -> Result<Vec<FoundLog>, Fail
 
 fn partition_log(topics: &Path, id: TopicPartition) -> FoundLog {
     let TopicPartition { topic, partition } = id;
-    let path = topics.join(topic.to_string()).join(partition.to_string());
-    FoundLog::new(format!("{TOPICS_DIR}/{topic}/{partition}"), path, Some(id))
+    FoundLog::new(format!("{TOPICS_DIR}/{topic}/{partition}"), log_dir(topics, id), Some(id))
 }
 
 fn parse_partition_dir(dir: &Path) -> Option<TopicPartition> {
@@ -169,7 +186,6 @@ fn is_locked(disk: &dyn Disk, lock: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quire_storage::disk::OsDisk;
 
     #[test]
     fn a_data_directory_is_its_metadata_and_its_partitions_in_order() {

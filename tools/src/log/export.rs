@@ -9,7 +9,7 @@ use quire_command::flags::{PartitionRange, path_parser};
 use quire_command::output::{self, counted};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{Offset, PartitionIndex, TopicId};
-use quire_storage::disk::Disk;
+use quire_storage::disk::{Disk, OsDisk};
 
 use super::directory::{self, FoundLog, Logs};
 use super::records::LogRecords;
@@ -63,9 +63,11 @@ pub struct ExportArgs {
 }
 
 /// Exports the records. Exits with 1 if a selected log is damaged or missing, or a batch is unreadable.
-pub(super) fn run(disk: &dyn Disk, args: &ExportArgs) -> Result<Exit, Failure> {
+pub(super) fn run(args: &ExportArgs) -> Result<Exit, Failure> {
     reject_reversed(args.from, Some(args.until))?;
-    let _held = directory::lock_data_dir(disk, &args.dir)?;
+    let _held = directory::lock_data_dir(&OsDisk, &args.dir)?;
+    let journal = super::read_journal(&args.dir)?;
+    let disk = &*journal.disk;
     let logs = directory::find(disk, &args.dir)?;
     let id = topic_id(&logs, args)?;
     let wanted: Vec<PartitionIndex> = args.partition.iter().flat_map(PartitionRange::partitions).collect();

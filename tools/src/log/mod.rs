@@ -7,12 +7,14 @@ mod records;
 mod verify;
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use clap::{Args, Subcommand};
 use quire_command::failure::{Exit, Failure, describe_io};
 use quire_command::flags::{JsonArg, path_parser};
 use quire_command::output;
 use quire_protocol::frame::Chain;
+use quire_storage::JournalView;
 use quire_storage::disk::OsDisk;
 use quire_storage::inspect::InspectError;
 
@@ -65,7 +67,6 @@ pub struct LogArgs {
 /// # Errors
 /// If there is no log, or it cannot be read. Damage is not an error, but gives exit code 1.
 pub fn run(command: &LogCommand) -> Result<Exit, Failure> {
-    let disk = OsDisk;
     match command {
         LogCommand::Inspect(args) => {
             let segment = args.path.file_name().and_then(|name| name.to_str());
@@ -74,24 +75,40 @@ pub fn run(command: &LogCommand) -> Result<Exit, Failure> {
                 Some(_) => args.path.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new(".")),
                 None => &args.path,
             };
-            let logs = find_logs(&disk, dir)?;
+            let (logs, journal) = find_logs(dir)?;
             match args.records {
-                true => records::run(&disk, &logs, segment),
-                false => inspect::run(&disk, &logs, segment, args.output.json),
+                true => records::run(&*journal.disk, &logs, segment),
+                false => inspect::run(&*journal.disk, &logs, segment, args.output.json),
             }
         }
-        LogCommand::Verify(args) => verify::run(&disk, &find_logs(&disk, &args.dir)?, args.output.json),
-        LogCommand::Export(args) => export::run(&disk, args),
+        LogCommand::Verify(args) => {
+            let (logs, journal) = find_logs(&args.dir)?;
+            let exit = verify::run(&*journal.disk, &logs, args.output.json)?;
+            Ok(if journal.is_damaged { Exit::Failed } else { exit })
+        }
+        LogCommand::Export(args) => export::run(args),
     }
 }
 
-/// Finds the logs in a directory, and warns if a broker is using it.
-fn find_logs(disk: &OsDisk, dir: &Path) -> Result<Vec<directory::FoundLog>, Failure> {
-    let logs = directory::find(disk, dir)?;
+/// Finds the logs in a directory and reads their journal. Warns if a broker is using them.
+fn find_logs(dir: &Path) -> Result<(Vec<directory::FoundLog>, JournalView), Failure> {
+    let logs = directory::find(&OsDisk, dir)?;
     if logs.in_use {
         output::note("a broker has this directory open: what it is just writing may look torn");
+        // The page cache has all frames, and a ring that is being written could look damaged.
+        return Ok((logs.found, JournalView { disk: Arc::new(OsDisk), is_damaged: false }));
     }
-    Ok(logs.found)
+    Ok((logs.found, read_journal(dir)?))
+}
+
+fn read_journal(dir: &Path) -> Result<JournalView, Failure> {
+    let journal = directory::with_journal(dir)?;
+    if journal.is_damaged {
+        output::note(
+            "the broker's journal is damaged: logs that were not closed cleanly may lack their last acknowledged records",
+        );
+    }
+    Ok(journal)
 }
 
 fn never_written_note(name: &str) -> String {

@@ -128,6 +128,7 @@ impl Cluster {
             disk: Arc::new(disk.clone()),
             dir: PathBuf::from("/data/topics"),
             disk_threads: None,
+            journal: None,
             shards: 2,
             clock: Arc::new(SystemClock::new()),
             retention_interval: self.retention_interval,

@@ -24,6 +24,7 @@ use crate::disk::{DiskFile, OpenMode};
 use crate::epochs::EpochCache;
 use crate::frames::{self, FrameCursor, WalkError};
 use crate::index::SegmentIndex;
+use crate::journal::Journal;
 use crate::manifest::{Manifest, SealedBounds, SegmentEntry};
 use crate::producers::ProducerSnapshot;
 use crate::reader::LogReader;
@@ -45,6 +46,8 @@ pub(crate) struct TruncateWork {
     pub(crate) epochs: EpochCache,
     /// Files with unsynced frames. A truncation syncs them.
     pub(crate) unsynced: Vec<Arc<dyn DiskFile>>,
+    /// The journal, whose frames a reset writes to the segments that it sets aside.
+    pub(crate) journal: Option<Journal>,
     pub(crate) durable_end: Offset,
     pub(crate) to: TruncateTarget,
     /// The frame that holds the log start after a reset, if it begins before it.
@@ -316,6 +319,9 @@ impl JobContext {
         let (disk, dir) = (&*self.disk, self.dir.as_path());
         let segments = aside::listed_segments(&work.manifest, at..work.shared.end());
         if !segments.is_empty() {
+            if let Some(journal) = &work.journal {
+                journal.complete_segments(work.manifest.partition, dir);
+            }
             // After a crash the old log may come back without its checkpoint, and its damage must not look
             // like a torn tail.
             synced_end::write_marker(disk, dir, work.durable_end);

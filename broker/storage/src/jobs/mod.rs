@@ -18,6 +18,7 @@ use crate::disk::{Disk, DiskFile, OpenMode, create_fresh};
 use crate::epochs::EpochCache;
 use crate::error::CloseError;
 use crate::index::SegmentIndex;
+use crate::journal::JournalWork;
 use crate::key_index::{self, Backlog, KeyIndexError, KeyIndexStep, StepKind};
 use crate::manifest::{Manifest, SealedBounds, SegmentEntry, SegmentFile, SegmentName};
 use crate::manifest_copy;
@@ -49,7 +50,7 @@ pub struct Job {
 /// What a job does, for scheduling and metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum JobKind {
-    /// Syncs appended frames.
+    /// Syncs appended frames, in their segments or in the journal.
     Sync,
     /// Reopens the active segment's file.
     Open,
@@ -91,6 +92,8 @@ pub struct JobDone {
 #[derive(Debug)]
 enum Task {
     Sync(SyncWork),
+    /// Makes the log durable up to this point through the journal.
+    Journal(JournalWork, Checkpoint),
     /// One piece of a large sync.
     WriteBack(JobContext, Arc<dyn DiskFile>, Range<u64>),
     Maintenance(JobContext, MaintenanceWork),
@@ -106,6 +109,7 @@ enum Task {
 #[derive(Debug)]
 pub(crate) enum Outcome {
     Synced { point: Checkpoint, bytes: u64, result: io::Result<()> },
+    Journaled { point: Checkpoint, bytes: u64, deadline: Option<u64> },
     WrittenBack { result: io::Result<()> },
     Maintenance { result: Result<MaintenanceDone, Failure> },
     Compacted { result: Result<StepOutcome, StepError> },
@@ -128,7 +132,10 @@ pub(crate) struct SyncWork {
     pub(crate) files: Vec<Arc<dyn DiskFile>>,
     /// The durable point once all files are synced.
     pub(crate) point: Checkpoint,
+    /// The bytes that become durable.
     pub(crate) bytes: u64,
+    /// The bytes that were durable only in the journal.
+    pub(crate) journaled_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -292,6 +299,10 @@ impl Job {
         Job { task: Task::Sync(work) }
     }
 
+    pub(crate) fn journal(work: JournalWork, point: Checkpoint) -> Job {
+        Job { task: Task::Journal(work, point) }
+    }
+
     pub(crate) fn write_back(context: JobContext, file: Arc<dyn DiskFile>, range: Range<u64>) -> Job {
         Job { task: Task::WriteBack(context, file, range) }
     }
@@ -327,7 +338,7 @@ impl Job {
     /// Returns what the job does.
     pub fn kind(&self) -> JobKind {
         match &self.task {
-            Task::Sync(_) | Task::WriteBack(..) => JobKind::Sync,
+            Task::Sync(_) | Task::Journal(..) | Task::WriteBack(..) => JobKind::Sync,
             Task::Maintenance(_, MaintenanceWork::Open(_)) => JobKind::Open,
             Task::Maintenance(_, MaintenanceWork::Grow(_)) => JobKind::Grow,
             Task::Maintenance(_, MaintenanceWork::Roll(_)) => JobKind::Roll,
@@ -352,6 +363,11 @@ impl Job {
         }
     }
 
+    /// Whether the job syncs through the journal. [`Job::run_together`] gives many such jobs one write and one sync.
+    pub fn uses_journal(&self) -> bool {
+        matches!(self.task, Task::Journal(..))
+    }
+
     /// Whether the job resets the whole log.
     pub fn is_reset(&self) -> bool {
         matches!(
@@ -363,7 +379,8 @@ impl Job {
     /// The bytes of frames that the job syncs; 0 for other jobs.
     pub fn synced_bytes(&self) -> u64 {
         match &self.task {
-            Task::Sync(work) => work.bytes,
+            Task::Sync(work) => work.bytes + work.journaled_bytes,
+            Task::Journal(work, _) => work.bytes,
             Task::WriteBack(..)
             | Task::Maintenance(..)
             | Task::Compact(_)
@@ -381,6 +398,7 @@ impl Job {
             Task::Compact(_) => Compaction::step_bytes(),
             Task::IndexKeys(step) => step.paced_bytes(),
             Task::Sync(_)
+            | Task::Journal(..)
             | Task::WriteBack(..)
             | Task::Maintenance(..)
             | Task::Cancel(_)
@@ -388,6 +406,28 @@ impl Job {
             | Task::Repair(_)
             | Task::DeleteKeyIndex(_) => 0,
         }
+    }
+
+    /// Runs jobs of one journal as one commit, on the calling thread. Returns their results in order.
+    ///
+    /// # Panics
+    /// If a job does not [use](Job::uses_journal) the journal of the first.
+    pub fn run_together(jobs: Vec<Job>) -> Vec<JobDone> {
+        let (works, points): (Vec<&JournalWork>, Vec<Checkpoint>) = jobs
+            .iter()
+            .map(|job| match &job.task {
+                Task::Journal(work, point) => (work, *point),
+                _ => panic!("only jobs of the journal run together"),
+            })
+            .unzip();
+        let Some(journal) = works.first().map(|work| &work.journal) else { return Vec::new() };
+        assert!(works.iter().all(|work| work.journal == *journal), "a commit belongs to one journal");
+        let results = works.iter().zip(points).zip(journal.commit(&works));
+        results
+            .map(|((work, point), deadline)| JobDone {
+                outcome: Outcome::Journaled { point, bytes: work.bytes, deadline },
+            })
+            .collect()
     }
 
     /// Runs the job on the calling thread, which blocks on disk I/O, and returns its result.
@@ -399,6 +439,9 @@ impl Job {
                     Suspicion::LOST_WRITES.add_if_possible(&*work.shared.disk, &work.shared.dir);
                 }
                 Outcome::Synced { point: work.point, bytes: work.bytes, result }
+            }
+            Task::Journal(work, point) => {
+                Outcome::Journaled { point, bytes: work.bytes, deadline: work.journal.commit(&[&work])[0] }
             }
             Task::WriteBack(context, file, range) => {
                 let result = file.write_back(range);
@@ -444,6 +487,7 @@ impl JobDone {
                 result.map_err(|source| CloseError::Io { operation: "syncing the log", source })
             }
             Outcome::Maintenance { result: Ok(_) }
+            | Outcome::Journaled { .. }
             | Outcome::Compacted { .. }
             | Outcome::KeysIndexed { .. }
             | Outcome::Repair { .. }

@@ -10,6 +10,7 @@
 
 mod compacting;
 mod copied;
+mod journaling;
 mod key_indexing;
 mod merging;
 mod removed;
@@ -35,6 +36,7 @@ use crate::disk::{Disk, DiskFile};
 use crate::epochs::EpochCache;
 use crate::error::{AppendError, AppendErrorKind, CloseError, OpenError, ReadError};
 use crate::jobs::{SuspicionUpdate, shortage_of};
+use crate::journal::Journal;
 use crate::key_index::StepKind;
 use crate::manifest::{Manifest, SEGMENT_LEN_MAX};
 use crate::poison::{Poison, PoisonReason, ResourceShortage};
@@ -48,6 +50,7 @@ use crate::shared::SharedLog;
 use crate::suspicion::Suspicion;
 
 use compacting::CompactionState;
+use journaling::Journaling;
 use key_indexing::KeyIndexing;
 use removed::RemovalState;
 use repairing::RepairState;
@@ -83,6 +86,8 @@ pub struct LogOptions {
     pub key_index_run_entries: usize,
     /// Whether the owner fills holes with frames of other replicas ([`Log::report_damage`]). The manifest then has a second copy.
     pub repairs_holes: bool,
+    /// The broker's journal, which takes the log's small syncs. Only the value at the open counts.
+    pub journal: Option<Journal>,
 }
 
 impl Default for LogOptions {
@@ -97,6 +102,7 @@ impl Default for LogOptions {
             has_key_index: false,
             key_index_run_entries: limits::KEY_INDEX_RUN_ENTRIES,
             repairs_holes: false,
+            journal: None,
         }
     }
 }
@@ -139,7 +145,7 @@ pub struct Log {
     tail: Checkpoint,
     /// Whether the chain at `tail` is known. It is not after a reset to the middle of the leader's log.
     is_chain_known: bool,
-    /// The point after the last frame synced.
+    /// The point after the last frame synced, in its segment or in the journal.
     durable: Checkpoint,
     /// Records below this offset may have been acknowledged before they were synced.
     acked_unsynced_to: Offset,
@@ -147,6 +153,7 @@ pub struct Log {
     behind_to: Offset,
     epochs: EpochCache,
     flush: FlushState,
+    journaling: Journaling,
     maintenance: Maintenance,
     compacting: CompactionState,
     removals: RemovalState,
@@ -237,7 +244,7 @@ impl Log {
     }
 
     fn from_recovered(
-        (recovered, OtherFiles { aside, has_key_index_files, damage }): (RecoveredLog, OtherFiles),
+        (recovered, OtherFiles { aside, has_key_index_files, damage, lease }): (RecoveredLog, OtherFiles),
         options: LogOptions,
     ) -> (Log, RecoveryReport) {
         let RecoveredLog {
@@ -270,6 +277,7 @@ impl Log {
             behind_to: Offset::ZERO,
             epochs,
             flush: FlushState::default(),
+            journaling: Journaling::new(lease),
             maintenance: Maintenance::new(directory, checkpoint, high_watermark),
             compacting: CompactionState::default(),
             removals: RemovalState::default(),
@@ -529,11 +537,16 @@ impl Log {
         if self.flush.unsynced_bytes > 0 || self.flush.is_running || self.maintenance.running.is_some() {
             return;
         }
+        self.request_checkpoint();
+        if self.journal_deadline().is_some() {
+            // The checkpoint's sync needs the file that was written, because only that one is sure to report a lost write.
+            self.flush.closes_files = true;
+            return;
+        }
         if let Some(active) = &mut self.active {
             active.file = None;
         }
         self.shared.release_files();
-        self.request_checkpoint();
     }
 
     /// Whether enough space is allocated for the last rejected append, and at least a minimum reserve.
@@ -756,6 +769,8 @@ impl Log {
             ..self.tail
         };
         self.flush.unsynced_bytes += bytes;
+        self.flush.closes_files = false;
+        self.journaling.on_appended(last);
         self.shared.publish_end(last.next_offset(), bytes);
     }
 
@@ -772,6 +787,9 @@ impl Log {
     fn poison(&self, operation: &'static str, error: &io::Error) -> Arc<PoisonReason> {
         tracing::error!(log = %self.shared.dir.display(), operation, %error, "the log refuses writes from now on");
         self.poison.set(PoisonReason { operation, error: error.to_string(), shortage: shortage_of(error) });
+        if let Some(lease) = &self.journaling.lease {
+            lease.mark_failed();
+        }
         Arc::clone(self.poison.reason().expect("just set"))
     }
 }

@@ -233,13 +233,12 @@ impl Log {
     }
 
     pub(super) fn truncate_work(&self, to: TruncateTarget) -> TruncateWork {
-        let sealed = self.flush.sealed.iter().map(|unsynced| Arc::clone(&unsynced.file));
-        let active = self.active.as_ref().filter(|active| active.segment.end() > self.durable.next_offset);
         TruncateWork {
             shared: Arc::clone(&self.shared),
             manifest: self.manifest.clone(),
             epochs: self.epochs.clone(),
-            unsynced: sealed.chain(active.and_then(|active| active.file.clone())).collect(),
+            unsynced: self.unsynced_files(),
+            journal: self.journaling.lease.as_ref().map(|lease| lease.journal.clone()),
             durable_end: self.durable.next_offset,
             to,
             first_frame: self.maintenance.due.first_frame.clone(),
@@ -274,6 +273,7 @@ impl Log {
         self.flush.unsynced_bytes = 0;
         self.flush.sealed.clear();
         self.flush.written_back = None;
+        self.journaling.on_cut(is_reset);
         self.producers = self.producers.take().filter(|known| known.covers <= end && !is_reset);
         self.producer_snapshot_offset =
             self.producers.as_ref().map_or(self.start_offset(), |known| known.covers);

@@ -8,11 +8,12 @@
 //!
 //! Frames kept above the checkpoint are rewritten and synced before they are trusted: in place if the last
 //! process may only have died before a sync, and to new files if a sync failed (`rewrite_tail.rs`). Every
-//! step can be interrupted and repeated.
+//! step can be interrupted and repeated. The scan also sees the frames in the broker's journal (`journaled.rs`).
 
 mod clean;
 mod derived;
 mod holes;
+mod journaled;
 mod restored;
 mod rewrite_tail;
 pub(crate) mod scan;
@@ -35,6 +36,7 @@ use crate::epochs::EpochCache;
 use crate::error::OpenError;
 use crate::frames::FrameSource;
 use crate::index::SegmentIndex;
+use crate::journal::Lease;
 use crate::key_index;
 use crate::log::{ActiveSegment, LogOptions};
 use crate::manifest::{self, Manifest, SegmentEntry, SegmentName};
@@ -51,6 +53,8 @@ use crate::unwritten;
 
 /// Parent directories that may be created along with a log: its topic, `topics`, and the data directory.
 const NEW_PARENTS_MAX: usize = 3;
+
+use journaled::JournaledFrames;
 
 pub(crate) use derived::{load_active_index, load_index};
 pub(crate) use holes::KnownDamage;
@@ -136,6 +140,7 @@ pub(crate) struct OtherFiles {
     pub(crate) aside: SetAsideFiles,
     pub(crate) has_key_index_files: bool,
     pub(crate) damage: KnownDamage,
+    pub(crate) lease: Option<Lease>,
 }
 
 /// The state of a log's directory, as far as the next job has to respect it.
@@ -177,6 +182,7 @@ struct OpenContext<'a> {
     /// Set if a write or sync failed in this process. No record from this offset on was synced.
     unsynced_from: Option<Offset>,
     names: Vec<String>,
+    lease: Option<Lease>,
 }
 
 pub(crate) fn recover(
@@ -187,6 +193,7 @@ pub(crate) fn recover(
     if_missing: IfMissing,
     unsynced_from: Option<Offset>,
 ) -> Result<(RecoveredLog, OtherFiles), OpenError> {
+    let lease = options.journal.as_ref().map(|journal| journal.lease(partition));
     let mut names = match disk.list(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         listed => listed.map_err(OpenError::io("listing", dir))?,
@@ -195,8 +202,17 @@ pub(crate) fn recover(
         .map_err(OpenError::io("restoring the manifest in", dir))?;
     aside::undo_interrupted_reset(&*disk, dir, &mut names)
         .map_err(OpenError::io("restoring segments in", dir))?;
-    let opening = OpenContext { disk, dir: dir.to_owned(), partition, options, unsynced_from, names };
+    let journaled = match &lease {
+        Some(lease) => JournaledFrames::load(lease, &disk, dir, &mut names)
+            .map_err(OpenError::io("reading the journal for", dir))?,
+        None => None,
+    };
+    let disk = journaled.as_ref().map_or(disk, JournaledFrames::disk);
+    let opening = OpenContext { disk, dir: dir.to_owned(), partition, options, unsynced_from, names, lease };
     let mut recovered = opening.recover(if_missing)?;
+    if let (Some(journaled), Some(lease)) = (journaled, &opening.lease) {
+        journaled.finish(lease, &recovered).map_err(OpenError::io("writing the journal for", dir))?;
+    }
     if let Some(offset) = unsynced_from.filter(|_| recovered.failure.is_some()) {
         // A read-only open has synced nothing, and the next open needs the offset too.
         recovered.shared.publish_unsynced_from(offset);
@@ -223,7 +239,7 @@ pub(crate) fn recover(
             .map_err(OpenError::io("removing outdated files of the key index in", dir))?;
     }
     let has_key_index_files = opening.names.iter().any(|name| key_index::is_key_index_file(name));
-    Ok((recovered, OtherFiles { aside, has_key_index_files, damage }))
+    Ok((recovered, OtherFiles { aside, has_key_index_files, damage, lease: opening.lease }))
 }
 
 /// Restores the state of the log's transactions. Damage that hides it makes the log corrupt.
@@ -313,6 +329,10 @@ impl OpenContext<'_> {
     /// Durably creates the directory and the `unwritten` marker. From then on, their absence means data loss.
     fn create_unwritten_log(&self) -> Result<RecoveredLog, OpenError> {
         let marker = || self.dir.join(unwritten::file_name(self.partition));
+        if let Some(lease) = &self.lease {
+            // The new log's segments get the names of an earlier log of this partition.
+            lease.void().map_err(OpenError::io("writing the journal for", &self.dir))?;
+        }
         self.disk.create_dir_all(&self.dir).map_err(OpenError::io("creating", &self.dir))?;
         unwritten::create(&*self.disk, &self.dir, self.partition)
             .map_err(OpenError::io("creating", marker()))?;

@@ -10,6 +10,7 @@ use quire_storage::{CompactionSettings, JobKind, JobOptions, MergeSettings};
 
 use crate::harness::{
     Harness, NO_SYNC, SYNC, new_batch, open, proptest_cases, read_all, scaled_rounds, small_options,
+    small_options_for,
 };
 use crate::merging::EAGER_MERGE;
 
@@ -134,7 +135,7 @@ proptest! {
 
     #[test]
     fn log_matches_its_model(seed in any::<u64>(), steps in any_steps()) {
-        let mut harness = Harness::new(SimDisk::new(seed), small_options());
+        let mut harness = Harness::new(SimDisk::new(seed), small_options_for(seed));
         for (tag, step) in steps.iter().enumerate() {
             run_step(&mut harness, step, tag as u8);
         }
@@ -148,7 +149,7 @@ proptest! {
         operations in 0u64..300,
         is_kill in any::<bool>(),
     ) {
-        let mut harness = Harness::new(SimDisk::new(seed), small_options());
+        let mut harness = Harness::new(SimDisk::new(seed), small_options_for(seed));
         harness.disk.inject(Fault::StopsAfter { operations });
         let _all = steps.iter().enumerate().all(|(tag, step)| run_step(&mut harness, step, tag as u8));
         kill_or_crash(&harness.disk, is_kill);
@@ -228,14 +229,14 @@ fn lifecycle_steps() -> Vec<Step> {
 #[test]
 fn a_stop_at_every_operation_of_a_script_loses_nothing_durable() {
     for operations in 0.. {
-        let mut went_through = false;
-        // A kill, and power losses.
-        for variant in 0..=u64::from(scaled_rounds(7)) {
-            let mut harness = Harness::new(SimDisk::new(variant), small_options());
+        let mut went_through = true;
+        // A kill and power losses, each without and with a journal.
+        for variant in 0..=u64::from(scaled_rounds(7)).max(3) {
+            let mut harness = Harness::new(SimDisk::new(variant), small_options_for(variant));
             harness.disk.inject(Fault::StopsAfter { operations });
             let steps = lifecycle_steps();
-            went_through = steps.iter().zip(0..).all(|(step, tag)| run_step(&mut harness, step, tag));
-            kill_or_crash(&harness.disk, variant == 0);
+            went_through &= steps.iter().zip(0..).all(|(step, tag)| run_step(&mut harness, step, tag));
+            kill_or_crash(&harness.disk, variant < 2);
             let (log, report) = open(&harness.disk, &harness.options).expect("nothing is damaged");
             harness.check_reopened(log, &report);
             harness.append(vec![new_batch(1, 100, 0xff, Timestamp(5))]).expect("a healthy disk");
@@ -253,7 +254,7 @@ fn a_stop_at_every_operation_of_a_script_loses_nothing_durable() {
 fn a_stop_within_a_roll_leaves_the_old_manifest_or_all_that_the_new_one_lists() {
     for seed in 0..100 {
         for operations in 0..12 {
-            let mut harness = Harness::new(SimDisk::new(seed), small_options());
+            let mut harness = Harness::new(SimDisk::new(seed), small_options_for(seed));
             harness.commit_batch(new_batch(1, 3000, 1, Timestamp(5)));
             let refused = harness.try_append(vec![new_batch(1, 3000, 2, Timestamp(5))]);
             assert!(refused.is_err(), "it belongs into another segment");

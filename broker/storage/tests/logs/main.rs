@@ -8,6 +8,7 @@ mod creation;
 mod failed_syncs;
 mod faults;
 mod harness;
+mod journal;
 mod key_index;
 mod keyed;
 mod log_start;

@@ -36,7 +36,7 @@ use quire_protocol::{
     BrokerId, LeaderEpoch, Offset, PartitionIndex, ProducerId, TopicId, TopicPartition, limits,
 };
 use quire_storage::disk::{Disk, SimDisk};
-use quire_storage::{MergeSettings, remove_log};
+use quire_storage::{Journal, JournalOptions, MergeSettings, remove_log};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::network::{StreamEnd, StreamId};
@@ -57,6 +57,8 @@ const RETENTION_INTERVAL: Duration = Duration::from_millis(700);
 /// The interval and rate limit of background checksum scans.
 const SCRUB_SETTINGS: ScrubOptions =
     ScrubOptions { bytes_per_second: 1 << 26, interval: Duration::from_millis(1500) };
+/// A broker's data directory.
+pub const DATA_DIR: &str = "/data";
 /// The directory of a broker's logs.
 pub const TOPICS_DIR: &str = "/data/topics";
 
@@ -73,6 +75,8 @@ pub struct Broker {
     pub repairs_holes: bool,
     /// Whether small batches may wait for a commit.
     pub lingers: bool,
+    /// The journal of the next or the current process, if brokers have one.
+    pub journal: Option<Journal>,
     /// The number of the current process.
     pub incarnation: u64,
     pub running: Option<RunningBroker>,
@@ -253,6 +257,7 @@ impl Broker {
             scrub_interval: SCRUB_SETTINGS.interval,
             repairs_holes: false,
             lingers: false,
+            journal: None,
             incarnation: 0,
             running: None,
             left: BTreeMap::new(),
@@ -298,6 +303,16 @@ impl Broker {
         self.closed.clear();
     }
 
+    /// Opens the journal for the next process.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn open_journal(&mut self, capacity: u64) -> std::io::Result<()> {
+        let options = JournalOptions::new(Arc::new(self.disk.clone()), Path::new(DATA_DIR), capacity);
+        self.journal = Some(Journal::open(options)?);
+        Ok(())
+    }
+
     /// Starts a process. `restore` loads the stored metadata.
     pub fn start(&mut self, now: Now, restore: impl FnOnce(&mut RunningBroker), effects: &mut Vec<Effect>) {
         let store = Store { disk: Arc::new(self.disk.clone()), dir: PathBuf::from(TOPICS_DIR) };
@@ -317,6 +332,9 @@ impl Broker {
         let metrics = ShardMetrics::none();
         let mut shard = Shard::new(now, self.id, store, RETENTION_INTERVAL, limits, metrics);
         shard.scrub(now, ScrubOptions { interval: self.scrub_interval, ..SCRUB_SETTINGS });
+        if let Some(journal) = &self.journal {
+            shard.use_journal(journal.clone());
+        }
         let mut running = RunningBroker {
             id: self.id,
             disk: self.disk.clone(),
@@ -379,7 +397,7 @@ impl Broker {
 
 fn prepare_disk(disk: &SimDisk) {
     disk.create_dir_all(Path::new(TOPICS_DIR)).expect("an empty disk has room");
-    disk.sync_dir(Path::new("/data")).expect("it syncs");
+    disk.sync_dir(Path::new(DATA_DIR)).expect("it syncs");
     disk.sync_dir(Path::new("/")).expect("it syncs");
 }
 

@@ -273,6 +273,8 @@ impl World {
         self.record_reset_task(id, partition, &task);
         self.record_repair_task(id, partition, &task);
         self.forget_replaced_replay(id, partition, &task);
+        self.coverage.journal_commits += u64::from(matches!(&task, Task::Job(job) if job.uses_journal()));
+        self.coverage.write_backs += u64::from(matches!(task, Task::WriteBack(_)));
         let is_replaced = matches!(task, Task::Replace { .. });
         let at_risk = self.frames_at_risk(id, partition, &task);
         let done = task.run();
@@ -598,6 +600,14 @@ impl World {
         }
         if self.schedule.now() < broker.down_until {
             self.schedule.at(broker.down_until, SimEvent::Start(id));
+            return Ok(());
+        }
+        if let Some(capacity) = self.options.journal_bytes()
+            && let Err(error) = broker.open_journal(capacity)
+        {
+            broker.disk.kill();
+            self.log(format_args!("broker {id}: cannot read its journal: {error}"));
+            self.schedule.after(Duration::from_millis(50), SimEvent::Start(id));
             return Ok(());
         }
         // The last applied entries may be lost, and are fetched again.

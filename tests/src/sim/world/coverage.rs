@@ -197,6 +197,10 @@ pub struct Coverage {
     pub restores: u64,
     /// Open transactions in the restored partitions.
     pub aborted_by_restore: u64,
+    /// Syncs that went to a broker's journal.
+    pub journal_commits: u64,
+    /// Write-backs of the journal's frames for a log that was not open.
+    pub write_backs: u64,
 }
 
 macro_rules! sum_fields {
@@ -221,6 +225,6 @@ impl Coverage {
             pipelines_postponed, commits_stalled_over_load, trims_beyond_stable_offset, trims_inside_batch, trimmed_batches_copied,
             open_at_topic_deletion, ending_at_topic_deletion, trimmed_gaps, compacted_gaps, diverged_copies, planned_promotions,
             forced_promotions, aborted_by_promotion, archive_heads, archives_expired, archives_replaced, objects_removed,
-            leaders_restarted, refills, restores, aborted_by_restore);
+            leaders_restarted, refills, restores, aborted_by_restore, journal_commits, write_backs);
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quire_protocol::BrokerId;
 use quire_storage::disk::{CrashOptions, Disk, Fault, OpenMode, SimDisk, Survival};
 
-use super::super::broker::{Broker, RunningBroker};
+use super::super::broker::{Broker, DATA_DIR, RunningBroker};
 use super::super::invariants::Violation;
 use super::super::network::Node;
 use super::readers::STANDALONE_READER;
@@ -102,7 +102,14 @@ impl World {
     fn corrupt_log(&mut self) {
         let Some(id) = self.options.damaged else { return };
         let disk = self.brokers[&id].disk.clone();
-        let files = log_files(&disk);
+        let mut files = log_files(&disk);
+        // A ring counts as several files, because it holds frames of all logs.
+        let rings = disk
+            .list(Path::new(DATA_DIR))
+            .unwrap_or_default()
+            .into_iter()
+            .filter(|name| name.starts_with("journal-"));
+        files.extend(rings.flat_map(|name| vec![Path::new(DATA_DIR).join(name); 8]));
         let Some(path) = self.rng.pick(&files).cloned() else { return };
         let Ok(len) = disk.open(&path, OpenMode::Read).and_then(|file| file.len()) else {
             return;
@@ -204,6 +211,10 @@ impl World {
         self.log(format_args!("broker {id}: stopped in order"));
         let broker = self.brokers.get_mut(&id).expect("it exists");
         broker.closed = broker.running.as_ref().map(RunningBroker::safe_ends).unwrap_or_default();
+        if let Some(journal) = &broker.journal {
+            // After a failure the next start finds the ring.
+            let _ = journal.close();
+        }
         self.on_process_exit(id);
         self.brokers[&id].disk.kill();
         if self.options.damaged == Some(id) && !self.is_healing {

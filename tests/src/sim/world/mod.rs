@@ -74,6 +74,8 @@ use writers::{WriterEvent, Writers};
 
 /// Only seeds from this one on have the scenarios of copies and repairs, so that the regression seeds below it keep their runs.
 pub const FIRST_COPIES_SEED: u64 = 2 << 32;
+/// In seeds with this bit, brokers have a journal. Regression seeds lack it, and so keep their runs.
+pub const JOURNAL_SEED_BIT: u64 = 1 << 29;
 
 const FAULT_PHASE_DURATION: Duration = Duration::from_secs(6);
 /// How long producers continue after the last fault.
@@ -162,6 +164,11 @@ impl Options {
             drifts: true,
         };
         if has_archive { options.with_archive() } else { options }
+    }
+
+    /// The size of the brokers' journals, if they have any. The smallest is often full, and the largest seldom wraps.
+    pub fn journal_bytes(&self) -> Option<u64> {
+        (self.seed & JOURNAL_SEED_BIT != 0).then_some([16, 64, 1024][(self.seed % 3) as usize] * 1024)
     }
 
     /// Whether writers race with conditional appends.

@@ -82,6 +82,8 @@ pub(super) struct FlushState {
     pub(super) sealed: Vec<UnsyncedSegment>,
     /// During a sync in pieces, the bytes written back after the durable end.
     pub(super) written_back: Option<u64>,
+    /// The log is idle, and closes its files once they are synced.
+    pub(super) closes_files: bool,
 }
 
 /// The file of a sealed segment that still needs a sync.
@@ -110,14 +112,22 @@ impl Log {
         // The owner waits for a requested cut, so it runs even on a corrupt log.
         if self.is_corrupt() && !self.is_truncating() {
             self.key_indexing.report_corrupt_log();
-            return self
-                .next_job_of_corrupt_log()
+            let sync = self.is_segment_sync_due().then(|| self.next_sync()).flatten();
+            return sync
+                .map(Job::sync)
+                .or_else(|| self.next_job_of_corrupt_log())
                 .or_else(|| self.next_compaction())
                 .or_else(|| self.next_repair_job());
         }
-        if (want.sync || self.flush.written_back.is_some())
+        let is_sync_wanted =
+            (want.sync || self.flush.written_back.is_some()) && self.flush.unsynced_bytes > 0;
+        if (is_sync_wanted || self.is_segment_sync_due())
             && !self.is_truncating()
-            && let Some(job) = self.next_partial_sync().or_else(|| self.next_sync().map(Job::sync))
+            && let Some(job) = self
+                .next_journal_work()
+                .map(|work| Job::journal(work, self.tail))
+                .or_else(|| self.next_partial_sync())
+                .or_else(|| self.next_sync().map(Job::sync))
         {
             return Some(job);
         }
@@ -162,6 +172,7 @@ impl Log {
     pub fn complete(&mut self, done: JobDone) -> JobEffects {
         match done.outcome {
             Outcome::Synced { point, bytes, result } => self.on_sync_result(point, bytes, result),
+            Outcome::Journaled { point, bytes, deadline } => self.on_journal_result(point, bytes, deadline),
             Outcome::WrittenBack { result } => self.end_sync(result).unwrap_or_default(),
             Outcome::Maintenance { result } => self.on_maintenance_result(result),
             Outcome::Compacted { result } => self.on_compaction_step(result),
@@ -291,20 +302,27 @@ impl Log {
     }
 
     fn next_sync(&mut self) -> Option<SyncWork> {
-        if self.flush.is_running || self.flush.unsynced_bytes == 0 {
+        let journaled_bytes = self.journaling.journaled_bytes();
+        if self.flush.is_running || self.flush.unsynced_bytes + journaled_bytes == 0 {
             return None;
         }
         self.flush.is_running = true;
         self.flush.written_back = None;
-        let sealed = self.flush.sealed.iter().map(|unsynced| Arc::clone(&unsynced.file));
-        let active = self.active.as_ref().filter(|active| active.segment.end() > self.durable.next_offset);
-        let active = active.and_then(|active| active.file.clone());
+        self.journaling.on_sync_started(true);
         Some(SyncWork {
             shared: Arc::clone(&self.shared),
-            files: sealed.chain(active).collect(),
+            files: self.unsynced_files(),
             point: self.tail,
             bytes: self.flush.unsynced_bytes,
+            journaled_bytes,
         })
+    }
+
+    /// The files with frames that no sync of their own has covered, in the order in which they were written.
+    pub(super) fn unsynced_files(&self) -> Vec<Arc<dyn DiskFile>> {
+        let sealed = self.flush.sealed.iter().map(|unsynced| Arc::clone(&unsynced.file));
+        let active = self.active.as_ref().filter(|active| active.segment.end() > self.synced_end());
+        sealed.chain(active.and_then(|active| active.file.clone())).collect()
     }
 
     fn next_maintenance(&mut self) -> Option<MaintenanceWork> {
@@ -353,9 +371,8 @@ impl Log {
             return Some(MaintenanceWork::MarkCopied(Manifest { has_copies: true, ..self.manifest.clone() }));
         }
         // Tried once per waiting append, so that jobs that free space can run in between.
-        if self.maintenance.directory != DirectoryState::Unwritten
-            && self.maintenance.due.remove(DueJob::MarkBehind)
-        {
+        let may_checkpoint = self.maintenance.directory != DirectoryState::Unwritten && self.may_checkpoint();
+        if may_checkpoint && self.maintenance.due.remove(DueJob::MarkBehind) {
             self.maintenance.allocation.is_for_append = true;
             return Some(MaintenanceWork::Checkpoint(self.checkpoint_work(true)));
         }
@@ -381,9 +398,7 @@ impl Log {
             self.maintenance.due.deletion = None;
             return self.retention_work(before);
         }
-        if self.maintenance.directory != DirectoryState::Unwritten
-            && self.maintenance.due.remove(DueJob::Checkpoint)
-        {
+        if may_checkpoint && self.maintenance.due.remove(DueJob::Checkpoint) {
             self.maintenance.checkpoint.is_overdue = true;
             return Some(MaintenanceWork::Checkpoint(self.checkpoint_work(false)));
         }
@@ -441,7 +456,7 @@ impl Log {
         let step = self.allocation_step(active.writable);
         // Small jobs that fall behind would always be due, and so postpone checkpoints and retention.
         let keeps_up = active.segment.position() + self.allocation_margin(active) / 2 <= active.writable;
-        let step = if self.has_small_syncs() && keeps_up { step.min(ZERO_FILL_BYTES_MAX) } else { step };
+        let step = if self.fills_with_zeros() && keeps_up { step.min(ZERO_FILL_BYTES_MAX) } else { step };
         let end = (active.writable + step).min(active.segment.size_limit()).max(needed);
         Some(MaintenanceWork::Grow(PreallocateWork {
             segment: active.segment.name(),
@@ -449,7 +464,7 @@ impl Log {
             from: active.writable,
             needed,
             end,
-            is_zeroed: self.has_small_syncs() || self.maintenance.allocation.is_unreserved,
+            is_zeroed: self.fills_with_zeros() || self.maintenance.allocation.is_unreserved,
         }))
     }
 
@@ -467,7 +482,7 @@ impl Log {
             base_offset: self.tail.next_offset,
             needed: bytes,
             end: first,
-            is_zeroed: self.has_small_syncs() && !skips_zeros || self.maintenance.allocation.is_unreserved,
+            is_zeroed: self.fills_with_zeros() && !skips_zeros || self.maintenance.allocation.is_unreserved,
             is_first: self.maintenance.directory == DirectoryState::Unwritten,
             repairs_holes: self.options.repairs_holes,
         })
@@ -543,6 +558,28 @@ impl Log {
         if let Some(failed) = self.end_sync(result) {
             return failed;
         }
+        self.journaling.on_segments_synced();
+        self.flush.sealed.retain(|unsynced| unsynced.end.next_offset > point.next_offset);
+        if std::mem::take(&mut self.flush.closes_files) {
+            self.close_idle_files();
+        }
+        match bytes {
+            0 => JobEffects::default(),
+            _ => self.advance_durable_end(point, bytes),
+        }
+    }
+
+    fn on_journal_result(&mut self, point: Checkpoint, bytes: u64, deadline: Option<u64>) -> JobEffects {
+        self.flush.is_running = false;
+        let Some(deadline) = deadline else {
+            self.journaling.on_refused();
+            return JobEffects::default();
+        };
+        self.journaling.on_journaled(self.durable.next_offset, bytes, deadline);
+        self.advance_durable_end(point, bytes)
+    }
+
+    fn advance_durable_end(&mut self, point: Checkpoint, bytes: u64) -> JobEffects {
         assert!(point.next_offset > self.durable.next_offset, "a sync covers what was unsynced");
         if self.durable.next_offset < self.acked_unsynced_to && self.acked_unsynced_to <= point.next_offset {
             // Every acknowledged record is synced now, so the checkpoint can set `is_synced` again.
@@ -556,7 +593,6 @@ impl Log {
             0 => bytes,
             average => (average * 7 + bytes) / 8,
         };
-        self.flush.sealed.retain(|unsynced| unsynced.end.next_offset > point.next_offset);
         self.maintenance.checkpoint.bytes_synced_since += bytes;
         if self.maintenance.checkpoint.bytes_synced_since >= self.options.checkpoint_interval_bytes {
             self.maintenance.due.insert(DueJob::Checkpoint);
@@ -709,7 +745,7 @@ impl Log {
             self.shared.swap_segments(count - 1..count, Vec::new());
         }
         if let Some(ActiveSegment { segment, file: Some(file), .. }) = self.active.take()
-            && segment.end() > self.durable.next_offset
+            && segment.end() > self.synced_end()
         {
             self.flush.sealed.push(UnsyncedSegment { file, end: self.tail });
         }
@@ -754,6 +790,11 @@ impl Log {
         // Retry the checkpoint only after another interval.
         self.maintenance.checkpoint.bytes_synced_since = 0;
         JobEffects { space: true, ..JobEffects::default() }
+    }
+
+    /// Whether preallocated space is filled with zeros. That gains nothing if small syncs go to the journal.
+    fn fills_with_zeros(&self) -> bool {
+        self.has_small_syncs() && !self.uses_journal()
     }
 
     fn has_small_syncs(&self) -> bool {

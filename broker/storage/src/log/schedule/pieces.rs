@@ -21,6 +21,7 @@ impl Log {
     pub(super) fn next_partial_sync(&mut self) -> Option<Job> {
         if self.options.is_synced
             || self.flush.is_running
+            || self.journal_deadline().is_some()
             || self.flush.unsynced_bytes <= SYNC_CHUNK_BYTES_MIN
         {
             return None;
@@ -36,12 +37,22 @@ impl Log {
             (Job::write_back(self.job_context(), file, from..to), to - start)
         } else if end.next_offset < self.tail.next_offset {
             let shared = Arc::clone(&self.shared);
-            (Job::sync(SyncWork { shared, files: vec![file], point: end, bytes: end.position - start }), 0)
+            (
+                Job::sync(SyncWork {
+                    shared,
+                    files: vec![file],
+                    point: end,
+                    bytes: end.position - start,
+                    journaled_bytes: 0,
+                }),
+                0,
+            )
         } else {
             return None;
         };
         self.flush.is_running = true;
         self.flush.written_back = Some(written_back);
+        self.journaling.on_sync_started(false);
         Some(job)
     }
 }

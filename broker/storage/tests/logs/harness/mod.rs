@@ -10,8 +10,8 @@ use quire_protocol::frame::{self, FrameHeader};
 use quire_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
 use quire_storage::disk::{Disk, SimDisk};
 use quire_storage::{
-    AppendContext, AppendError, AppendErrorKind, Job, JobEffects, JobKind, JobOptions, Log, LogOptions,
-    LogReader, NewBatch, OpenError, ReadError, RecoveryReport, Residency,
+    AppendContext, AppendError, AppendErrorKind, Job, JobEffects, JobKind, JobOptions, Journal,
+    JournalOptions, Log, LogOptions, LogReader, NewBatch, OpenError, ReadError, RecoveryReport, Residency,
 };
 
 pub const DIR: &str = "/topics/t/0";
@@ -108,7 +108,21 @@ pub struct Harness {
 }
 
 pub fn open(disk: &SimDisk, options: &LogOptions) -> Result<(Log, RecoveryReport), OpenError> {
-    Log::open(Arc::new(disk.clone()), Path::new(DIR), test_partition(), options.clone())
+    // Each open stands for a new process, which reads the journal again.
+    let journal = options.journal.as_ref().map(|_| open_journal(disk)).transpose()?;
+    let options = LogOptions { journal, ..options.clone() };
+    Log::open(Arc::new(disk.clone()), Path::new(DIR), test_partition(), options)
+}
+
+fn open_journal(disk: &SimDisk) -> Result<Journal, OpenError> {
+    Journal::open(JournalOptions::new(Arc::new(disk.clone()), Path::new("/"), 16 * 1024))
+        .map_err(|source| OpenError::Io { operation: "reading the journal in", path: "/".into(), source })
+}
+
+/// Like [`small_options`], with a journal for odd seeds.
+pub fn small_options_for(seed: u64) -> LogOptions {
+    let journal = (seed % 2 == 1).then(|| open_journal(&SimDisk::new(0)).expect("an empty disk"));
+    LogOptions { journal, ..small_options() }
 }
 
 /// The paths of the log's files whose names end with `suffix`, in order.

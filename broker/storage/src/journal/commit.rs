@@ -1,0 +1,193 @@
+//! Writes to the ring: one write and one sync for the frames of many logs.
+
+use std::io;
+use std::sync::{Arc, MutexGuard};
+
+use quire_protocol::frame::{FrameHeader, FrameSeed};
+use quire_protocol::ids::TopicPartition;
+use quire_protocol::sync::lock;
+
+use super::entry::{self, Entry, EntryKind, FramePlace};
+use super::ring::{COMMIT_BYTES_MAX, CommitBuffer, Ring, RingName, SECTOR_BYTES};
+use super::{Journal, Status};
+use crate::disk::{DiskFile, OpenMode};
+use crate::small_file;
+
+/// Frames leave this part of the ring free, for the commits that only move the tail or void entries.
+const RESERVED_PART: u64 = 16;
+
+/// Frames that are written in a segment, and wait for the journal.
+#[derive(Debug)]
+pub(crate) struct JournalWork {
+    pub(crate) journal: Journal,
+    pub(crate) partition: TopicPartition,
+    pub(crate) file: Arc<dyn DiskFile>,
+    pub(crate) place: FramePlace,
+    pub(crate) bytes: u64,
+}
+
+/// The right to write to the ring.
+type Writer<'a> = MutexGuard<'a, ()>;
+
+impl Journal {
+    /// Makes the frames durable. Returns, for each log, the journal's position at which it must sync its segments. `None` means that the
+    /// journal has not taken the frames, and the log must do so at once.
+    pub(crate) fn commit(&self, works: &[&JournalWork]) -> Vec<Option<u64>> {
+        let writer = lock(&self.0.writer);
+        let committed = self.ring_for_frames(&writer).and_then(|ring| match ring {
+            Some(ring) => self.commit_to(&writer, &ring, works),
+            None => Ok(vec![None; works.len()]),
+        });
+        committed.unwrap_or_else(|error| {
+            self.fail(&error);
+            vec![None; works.len()]
+        })
+    }
+
+    fn commit_to(
+        &self,
+        writer: &Writer<'_>,
+        ring: &Ring,
+        works: &[&JournalWork],
+    ) -> io::Result<Vec<Option<u64>>> {
+        let capacity = ring.name.capacity;
+        let (position, free) = self.state().free_space(capacity);
+        let room = free.saturating_sub(capacity / RESERVED_PART).min(COMMIT_BYTES_MAX);
+        let mut commit = CommitBuffer::new(ring.name, position);
+        let mut frames = Vec::new();
+        let mut locations = Vec::with_capacity(works.len());
+        for work in works {
+            let fits = commit.padded_len_with(entry::HEADER_LEN as u64 + work.bytes) <= room;
+            locations.push((fits && work.read_frames(&mut frames)).then(|| {
+                let mut state = self.state();
+                // A commit that fails can still reach the disk.
+                state.index.log(work.partition).last_commit = Some(position);
+                let is_first = state.index.live(work.partition).is_empty();
+                drop(state);
+                let kind = if is_first { EntryKind::First } else { EntryKind::Next };
+                commit.push(&Entry { kind, partition: work.partition, place: work.place, frames: &frames })
+            }));
+        }
+        self.write(writer, ring, commit)?;
+        let mut state = self.state();
+        let due = works.iter().zip(locations).map(|(work, location)| {
+            let first_commit = state.index.add(work.partition, position, location?);
+            Some(first_commit + lifetime(work.partition, capacity))
+        });
+        Ok(due.collect())
+    }
+
+    /// Makes sure that no recovery replays the log's entries. A log needs this before it uses a segment's name or position again.
+    pub(super) fn void(&self, partition: TopicPartition) -> io::Result<()> {
+        if !self.state().may_replay(partition) {
+            return Ok(());
+        }
+        let writer = lock(&self.0.writer);
+        let mut state = self.state();
+        state.index.release(partition);
+        if state.status != Status::Open && state.index.tail().is_none() {
+            drop(state);
+            return self.remove_ring(&writer);
+        }
+        let Some(ring) = state.ring.clone() else { return Ok(()) };
+        let (position, free) = state.free_space(ring.name.capacity);
+        // The last sector is for the commit that moves the tail.
+        if matches!(state.status, Status::Failed | Status::Retrying) || free < 2 * SECTOR_BYTES {
+            return Err(io::Error::other("the journal waits for other logs to sync their segments"));
+        }
+        drop(state);
+        let mut commit = CommitBuffer::new(ring.name, position);
+        commit.push(&Entry::void(partition));
+        self.write(&writer, &ring, commit).inspect_err(|error| self.fail(error))?;
+        self.state().index.void(partition);
+        Ok(())
+    }
+
+    /// Writes a commit, unless it would say nothing new.
+    fn write(&self, _: &Writer<'_>, ring: &Ring, commit: CommitBuffer) -> io::Result<()> {
+        let state = self.state();
+        let position = state.head;
+        let tail = state.index.tail().unwrap_or(position);
+        #[cfg(feature = "mutants")]
+        let tail = if crate::mutant::drops_live_entries() { position } else { tail };
+        if commit.is_empty() && tail == state.stored_tail {
+            return Ok(());
+        }
+        drop(state);
+        let bytes = commit.finish(tail);
+        ring.write(position, &bytes)?;
+        let mut state = self.state();
+        state.head = position + bytes.len() as u64;
+        state.stored_tail = tail;
+        Ok(())
+    }
+
+    /// Returns the ring if it accepts frames. Replaces one that does not, once no log needs it.
+    fn ring_for_frames(&self, writer: &Writer<'_>) -> io::Result<Option<Arc<Ring>>> {
+        let state = self.state();
+        if state.status == Status::Open {
+            return Ok(state.ring.clone());
+        }
+        if !state.accepts_frames(self.0.options.capacity) {
+            return Ok(None);
+        }
+        drop(state);
+        self.remove_ring(writer)?;
+        (self.0.options.before_create)()?;
+        let (disk, dir) = (&*self.0.options.disk, &self.0.options.data_dir);
+        let id = u128::from_le_bytes(disk.random_seed()) as u64;
+        let name = RingName { id, capacity: self.0.options.capacity };
+        let ring = Arc::new(Ring::open(disk, dir, name, OpenMode::CreateNew)?);
+        self.state().ring = Some(Arc::clone(&ring));
+        disk.sync_dir(dir)?;
+        self.state().status = Status::Open;
+        Ok(Some(ring))
+    }
+
+    /// Durably removes a ring that has no live entries.
+    pub(super) fn remove_ring(&self, _: &Writer<'_>) -> io::Result<()> {
+        let Some(ring) = self.state().ring.clone() else { return Ok(()) };
+        small_file::remove(&*self.0.options.disk, &self.0.options.data_dir, &ring.name.file_name())?;
+        let mut state = self.state();
+        state.ring = None;
+        state.head = 0;
+        state.stored_tail = 0;
+        state.index.forget_before(u64::MAX);
+        Ok(())
+    }
+
+    /// Stops writing to the ring. No record is lost, because every frame is also in its segment, which its log syncs now.
+    pub(super) fn fail(&self, error: &io::Error) {
+        let before = std::mem::replace(&mut self.state().status, Status::Failed);
+        if !matches!(before, Status::Failed | Status::Retrying) {
+            tracing::warn!(%error, "the journal cannot be written: each partition syncs its own file meanwhile");
+        }
+    }
+}
+
+impl JournalWork {
+    /// Reads the frames from the page cache, and returns whether they are intact. After a failed write-back they may not be, and the
+    /// log's own sync reports that.
+    fn read_frames(&self, frames: &mut Vec<u8>) -> bool {
+        frames.resize(self.bytes as usize, 0);
+        if self.file.read_exact_at(self.place.position, frames).is_err() {
+            return false;
+        }
+        let seed = FrameSeed::new(self.partition);
+        let mut rest = &frames[..];
+        while !rest.is_empty() {
+            let Ok(header) = FrameHeader::check(seed, rest) else { return false };
+            rest = &rest[header.frame_len()..];
+        }
+        true
+    }
+}
+
+/// Returns how far the ring may advance before a log syncs its segments: between a quarter and three quarters of a lap (bytes). Logs that
+/// became busy together would otherwise all sync at once, and the journal would wait behind them.
+fn lifetime(partition: TopicPartition, capacity: u64) -> u64 {
+    let start = u32::from_le_bytes(*partition.topic.0.first_chunk().expect("an id has 16 bytes"));
+    // Multiples of the golden ratio spread any number of partitions evenly.
+    let fraction = start.wrapping_add(partition.partition.0.wrapping_mul(0x9e37_79b9));
+    capacity / 4 + ((u128::from(capacity / 2) * u128::from(fraction)) >> 32) as u64
+}

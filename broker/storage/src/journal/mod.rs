@@ -1,0 +1,301 @@
+//! The journal: one ring file for all logs of a broker, so that one sync makes the small appends of many logs durable.
+//!
+//! ```text
+//!   append ──► segment (page cache) ──► journal commit ──► durable
+//!                    └── synced later: when the ring has moved on, before a checkpoint, after a roll
+//! ```
+//! The journal only ever holds copies. If it is full or fails, each log syncs its own segment, as it does for large appends.
+//!
+//! `commit` writes to the `ring`, whose `entry`s the `index` tracks. After a crash `scan` rebuilds the index, `replay` loads the frames
+//! of one log, and recovery reads them through an `overlay`. A `lease` says who syncs a log's segments.
+
+mod commit;
+mod entry;
+mod index;
+mod lease;
+mod overlay;
+mod replay;
+mod ring;
+mod scan;
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use quire_protocol::ids::TopicPartition;
+use quire_protocol::sync::lock;
+
+use self::index::Index;
+use self::replay::Replay;
+use self::ring::{Ring, RingName, SECTOR_BYTES};
+use self::scan::Damage;
+use crate::disk::{Disk, OpenMode};
+use crate::suspicion::Suspicion;
+use crate::{checkpoint, manifest};
+
+pub(crate) use commit::JournalWork;
+pub(crate) use entry::{FrameMark, FramePlace};
+pub(crate) use lease::Lease;
+pub use lease::WriteBack;
+pub(crate) use overlay::Overlay;
+
+/// The smallest ring (bytes). A smaller capacity turns the journal off.
+const CAPACITY_MIN: u64 = 32 * SECTOR_BYTES;
+/// The ring takes at most this part of its file system.
+const DISK_PART: u64 = 16;
+
+/// The settings of a journal.
+#[derive(Clone)]
+pub struct JournalOptions {
+    /// The file system.
+    pub disk: Arc<dyn Disk>,
+    /// The broker's data directory, with the logs in `topics`.
+    pub data_dir: PathBuf,
+    /// The size to which the ring grows (bytes). With 0, the journal only replays the ring of an earlier process.
+    pub capacity: u64,
+    /// Runs before a ring is created. The broker uses it to lock out releases that would ignore the ring.
+    pub before_create: Arc<dyn Fn() -> io::Result<()> + Send + Sync>,
+}
+
+/// A handle of a broker's journal. Logs get it through [`crate::LogOptions::journal`].
+#[derive(Clone)]
+pub struct Journal(Arc<SharedJournal>);
+
+/// The result of reading the journal of a broker that is not running.
+#[derive(Debug)]
+pub struct JournalView {
+    /// A disk on which the segments have the journal's frames. Only use it for reading.
+    pub disk: Arc<dyn Disk>,
+    /// Whether synced commits are damaged, so that any log may lack its last records.
+    pub is_damaged: bool,
+}
+
+struct SharedJournal {
+    options: JournalOptions,
+    /// Held while the ring's file is written, created or removed.
+    writer: Mutex<()>,
+    /// Held during a write-back, so that its log is not opened meanwhile.
+    writing_back: Mutex<()>,
+    /// Never held during I/O.
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    ring: Option<Arc<Ring>>,
+    status: Status,
+    index: Index,
+    /// The position of the next commit.
+    head: u64,
+    /// The tail in the last synced commit. A recovery reads from here, so nothing after it may be overwritten.
+    stored_tail: u64,
+    leases: u64,
+}
+
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+enum Status {
+    /// The ring, if there is one, is that of an earlier process, which may have seen a sync of it fail. It takes only void entries, and
+    /// is replaced once no log needs it.
+    #[default]
+    Inherited,
+    Open,
+    /// A write or sync of the ring has failed.
+    Failed,
+    /// After a failure, the ring is replaced once no log needs it.
+    Retrying,
+}
+
+/// Returns the directory of a partition's log.
+pub fn log_dir(topics_dir: &Path, partition: TopicPartition) -> PathBuf {
+    topics_dir.join(partition.topic.to_string()).join(partition.partition.to_string())
+}
+
+impl JournalOptions {
+    /// Returns the options of a journal that needs no preparation.
+    pub fn new(disk: Arc<dyn Disk>, data_dir: &Path, capacity: u64) -> JournalOptions {
+        JournalOptions { disk, data_dir: data_dir.to_owned(), capacity, before_create: Arc::new(|| Ok(())) }
+    }
+
+    fn topics_dir(&self) -> PathBuf {
+        self.data_dir.join("topics")
+    }
+}
+
+impl Journal {
+    /// Opens the journal, and reads the ring that an unclean stop has left. Call it before any log is opened: each log replays its own
+    /// entries. If the ring is damaged, the logs that may have lost records become suspect. Blocks on the disk.
+    ///
+    /// # Errors
+    /// On an I/O error, or if the directory has two rings.
+    pub fn open(mut options: JournalOptions) -> io::Result<Journal> {
+        let (disk, dir) = (&*options.disk, options.data_dir.as_path());
+        let capacity =
+            options.capacity.min(disk.total_bytes(dir).map_or(u64::MAX, |total| total / DISK_PART));
+        let mut state = State::default();
+        let mut synced = Ok(());
+        if let Some(name) = RingName::find(disk, dir)? {
+            let ring = Ring::open(disk, dir, name, OpenMode::ReadWrite)?;
+            // A killed process may have left a commit unsynced, and the next one must not become durable before it.
+            synced = ring.file.sync_data();
+            let scanned = scan::scan(&ring)?;
+            if let Some(damage) = &scanned.damage {
+                mark_logs_suspect(&options, name, damage)?;
+            }
+            state.ring = Some(Arc::new(ring));
+            state.index = scanned.index;
+            state.head = scanned.head;
+            state.stored_tail = scanned.tail;
+        }
+        options.capacity = if capacity < CAPACITY_MIN { 0 } else { capacity - capacity % SECTOR_BYTES };
+        let state = Mutex::new(state);
+        let shared =
+            SharedJournal { options, writer: Mutex::default(), writing_back: Mutex::default(), state };
+        let journal = Journal(Arc::new(shared));
+        if let Err(error) = synced {
+            journal.fail(&error);
+        }
+        Ok(journal)
+    }
+
+    /// Whether a data directory has a ring.
+    ///
+    /// # Errors
+    /// As [`Journal::open`].
+    pub fn exists(disk: &dyn Disk, data_dir: &Path) -> io::Result<bool> {
+        RingName::find(disk, data_dir).map(|found| found.is_some())
+    }
+
+    /// Reads the journal without changing anything. `dir_of` gives the directory of each log that the caller wants to read.
+    ///
+    /// # Errors
+    /// As [`Journal::open`].
+    pub fn view(
+        disk: Arc<dyn Disk>,
+        data_dir: &Path,
+        dir_of: impl Fn(TopicPartition) -> Option<PathBuf>,
+    ) -> io::Result<JournalView> {
+        let Some(name) = RingName::find(&*disk, data_dir)? else {
+            return Ok(JournalView { disk, is_damaged: false });
+        };
+        let ring = Ring::open(&*disk, data_dir, name, OpenMode::Read)?;
+        let scanned = scan::scan(&ring)?;
+        let mut replays = Vec::new();
+        for partition in scanned.index.partitions() {
+            if let Some(dir) = dir_of(partition) {
+                replays.push(Replay::load(&*disk, &dir, &ring, scanned.index.live(partition))?);
+            }
+        }
+        Ok(JournalView { disk: Arc::new(Overlay::new(disk, replays)), is_damaged: scanned.damage.is_some() })
+    }
+
+    /// Returns how far the ring has advanced. A log whose [`crate::Log::journal_deadline`] is at most this has a sync due.
+    pub fn position(&self) -> u64 {
+        let state = self.state();
+        if state.status == Status::Open { state.head } else { u64::MAX }
+    }
+
+    /// The bytes of the ring from the oldest entry that a log still needs.
+    pub fn used_bytes(&self) -> u64 {
+        self.state().used_bytes()
+    }
+
+    /// Removes the ring, once all logs are closed. Returns `false` if it stays, because a failed log needs its entries. Blocks on the disk.
+    ///
+    /// # Errors
+    /// If the ring cannot be removed.
+    pub fn close(&self) -> io::Result<bool> {
+        self.maintain().into_iter().for_each(WriteBack::run);
+        let writer = lock(&self.0.writer);
+        let mut state = self.state();
+        if state.index.tail().is_some() {
+            return Ok(false);
+        }
+        state.status = Status::Inherited;
+        drop(state);
+        self.remove_ring(&writer).map(|()| true)
+    }
+
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.0.options.capacity > 0
+    }
+
+    /// Whether a commit is likely to take more frames.
+    pub(crate) fn accepts_frames(&self) -> bool {
+        self.state().accepts_frames(self.0.options.capacity)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.0.state)
+    }
+}
+
+impl State {
+    fn used_bytes(&self) -> u64 {
+        self.index.tail().map_or(0, |tail| self.head - tail)
+    }
+
+    fn accepts_frames(&self, capacity: u64) -> bool {
+        match self.status {
+            Status::Open => self.used_bytes() < capacity / 8 * 7,
+            Status::Inherited | Status::Retrying => capacity > 0 && self.index.tail().is_none(),
+            Status::Failed => false,
+        }
+    }
+
+    /// Returns the position of the next commit, and the bytes that it may overwrite.
+    fn free_space(&self, capacity: u64) -> (u64, u64) {
+        (self.head, capacity - (self.head - self.stored_tail))
+    }
+
+    /// Whether a recovery would find entries of the log.
+    fn may_replay(&mut self, partition: TopicPartition) -> bool {
+        self.index.log(partition).last_commit.is_some_and(|commit| commit >= self.stored_tail)
+    }
+}
+
+/// Marks the logs whose last records may have been in the damaged commits. That is stored at once, because the ring will be replaced.
+fn mark_logs_suspect(options: &JournalOptions, ring: RingName, damage: &Damage) -> io::Result<()> {
+    let disk = &*options.disk;
+    let list = |dir: &Path| match disk.list(dir) {
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+            Ok(Vec::new())
+        }
+        listed => listed,
+    };
+    let topics_dir = options.topics_dir();
+    let spared: BTreeSet<_> = damage.spared.iter().map(|id| log_dir(&topics_dir, *id)).collect();
+    let mut logs = 0;
+    for topic in list(&topics_dir)? {
+        for partition in list(&topics_dir.join(&topic))? {
+            let dir = topics_dir.join(&topic).join(partition);
+            let names = list(&dir)?;
+            let has = |wanted: &str| names.iter().any(|name| name == wanted);
+            if has(manifest::FILE_NAME) && !has(checkpoint::CLEAN_MARKER_NAME) && !spared.contains(&dir) {
+                Suspicion::UNCLEAN.add_if_possible(disk, &dir);
+                tracing::warn!(log = %dir.display(), "the last acknowledged records of this log may be lost with the journal");
+                logs += 1;
+            }
+        }
+    }
+    tracing::error!(
+        journal = %options.data_dir.join(ring.file_name()).display(), logs,
+        "the journal is damaged: logs may lack their last acknowledged records, and fetch them again if they have other replicas"
+    );
+    Ok(())
+}
+
+impl fmt::Debug for Journal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Journal({} bytes)", self.0.options.capacity)
+    }
+}
+
+impl PartialEq for Journal {
+    fn eq(&self, other: &Journal) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl Eq for Journal {}

@@ -1,0 +1,234 @@
+//! What the journal costs, and what it does when it is full, fails, is damaged or is copied.
+
+use quire_storage::disk::{Fault, OpenMode, Operation};
+use quire_storage::{WriteBack, inspect};
+
+use super::*;
+
+const CAPACITY: u64 = 64 * 1024;
+
+fn start(disk: &SimDisk, logs: usize) -> Broker {
+    Broker::start(disk, logs, CAPACITY, &LogOptions::default()).expect("it opens")
+}
+
+/// Starts a broker whose logs each have one record in a synced segment.
+fn started(logs: usize) -> Broker {
+    let mut broker = start(&new_disk(1), logs);
+    for number in 0..logs {
+        broker.append(number, 100, 1).expect("room");
+        broker.sync();
+        broker.logs[number].request_checkpoint();
+        broker.sync();
+    }
+    broker
+}
+
+fn commit(broker: &mut Broker, number: usize, len: usize) {
+    broker.append(number, len, 7).expect("room");
+    broker.sync();
+    assert_eq!(broker.logs[number].durable_end(), broker.logs[number].end_offset());
+}
+
+/// Returns the files that were synced since the last call.
+fn synced_files(disk: &SimDisk) -> Vec<PathBuf> {
+    let synced = disk.take_trace().into_iter().filter_map(|event| match event.operation {
+        Operation::Sync(path) => Some(path),
+        _ => None,
+    });
+    synced.collect()
+}
+
+fn segment(number: usize) -> PathBuf {
+    dir(number).join("00000000000000000000-00000000.log")
+}
+
+fn after_power_loss(broker: &Broker) -> Broker {
+    broker.disk.crash(&LOSE_EVERYTHING);
+    start(&broker.disk, broker.logs.len())
+}
+
+#[test]
+fn one_sync_makes_the_appends_of_all_logs_durable() {
+    let mut broker = started(30);
+    synced_files(&broker.disk);
+    (0..30).for_each(|number| drop(broker.append(number, 100, 2)));
+    broker.sync();
+    assert_eq!(synced_files(&broker.disk), Vec::from_iter(ring_file(&broker.disk)));
+    let recovered = after_power_loss(&broker);
+    assert_eq!(recovered.ends(), [Offset(2); 30]);
+    assert!(recovered.reports.iter().all(|report| !report.is_suspect && report.torn_tail.is_none()));
+}
+
+#[test]
+fn a_large_append_is_written_once() {
+    let mut broker = Broker::start(&new_disk(1), 1, 1 << 20, &LogOptions::default()).expect("it opens");
+    commit(&mut broker, 0, 200_000);
+    assert_eq!(ring_file(&broker.disk), None);
+}
+
+#[test]
+fn an_idle_log_syncs_its_segment_before_the_ring_wraps() {
+    let mut broker = started(2);
+    commit(&mut broker, 0, 100);
+    synced_files(&broker.disk);
+    (0..300).for_each(|_| commit(&mut broker, 1, 100));
+    let synced = synced_files(&broker.disk);
+    let count = |number| synced.iter().filter(|path| **path == segment(number)).count();
+    assert_eq!(count(0), 1);
+    assert!((2..10).contains(&count(1)), "the busy log syncs once or twice a lap: {}", count(1));
+    assert_eq!(after_power_loss(&broker).ends(), [Offset(2), Offset(301)]);
+}
+
+#[test]
+fn a_full_ring_drops_nothing_and_is_used_again_after_a_write_back() {
+    let mut broker = started(2);
+    commit(&mut broker, 1, 100);
+    broker.logs.pop();
+    (0..200).for_each(|_| commit(&mut broker, 0, 100));
+    assert_eq!(broker.logs[0].journal_deadline(), None, "the closed log holds the ring");
+    let copy = broker.disk.fork(2);
+    copy.crash(&LOSE_EVERYTHING);
+    assert_eq!(start(&copy, 2).ends(), [Offset(201), Offset(2)]);
+
+    broker.journal.maintain().into_iter().for_each(WriteBack::run);
+    (0..2).for_each(|_| commit(&mut broker, 0, 100));
+    assert!(broker.logs[0].journal_deadline().is_some());
+    broker.disk.crash(&LOSE_EVERYTHING);
+    assert_eq!(start(&broker.disk, 2).ends(), [Offset(203), Offset(2)]);
+}
+
+#[test]
+fn a_failed_ring_costs_no_append_and_is_replaced() {
+    for fault in
+        [Fault::SyncFails { nth: 1 }, Fault::WriteFails { nth: 1 }, Fault::WriteFindsNoSpace { nth: 1 }]
+    {
+        let mut broker = started(2);
+        commit(&mut broker, 0, 100);
+        let failed = ring_file(&broker.disk);
+        broker.append(1, 100, 2).expect("room");
+        broker.disk.inject(fault);
+        broker.sync();
+        broker.sync();
+        assert!(
+            broker.logs.iter().all(|log| log.durable_end() == Offset(2) && log.journal_deadline().is_none())
+        );
+        assert!(broker.journal.maintain().is_empty());
+        commit(&mut broker, 0, 100);
+        assert!(broker.logs[0].journal_deadline().is_some() && ring_file(&broker.disk) != failed);
+        assert_eq!(after_power_loss(&broker).ends(), [Offset(3), Offset(2)]);
+    }
+}
+
+#[test]
+fn a_failed_sync_of_a_segment_loses_no_acknowledged_record() {
+    for seed in 0..10 {
+        let mut broker = start(&new_disk(seed), 1);
+        (0..5).for_each(|_| commit(&mut broker, 0, 1000));
+        broker.logs[0].request_checkpoint();
+        broker.disk.inject(Fault::SyncFails { nth: 1 });
+        broker.sync();
+        broker.disk.drop_caches();
+        assert!(broker.logs.remove(0).close().is_err());
+        assert!(!broker.journal.close().expect("a healthy disk"), "the ring has the only copy");
+        broker.disk.kill();
+        let recovered = start(&broker.disk, 1);
+        assert_eq!(recovered.ends(), [Offset(5)]);
+        assert_eq!(after_power_loss(&recovered).frames(0).map(|frames| frames.len()), Ok(5));
+    }
+}
+
+#[test]
+fn a_clean_stop_leaves_no_ring() {
+    let mut broker = started(2);
+    (0..2).for_each(|number| commit(&mut broker, number, 100));
+    broker.logs.remove(0).close().expect("a healthy disk");
+    broker.logs.clear();
+    assert!(broker.journal.close().expect("a healthy disk"));
+    broker.disk.crash(&LOSE_EVERYTHING);
+    assert_eq!(ring_file(&broker.disk), None);
+    assert_eq!(start(&broker.disk, 2).ends(), [Offset(2); 2]);
+}
+
+#[test]
+fn a_journal_that_is_turned_off_still_replays_its_ring() {
+    let mut broker = started(1);
+    commit(&mut broker, 0, 100);
+    broker.disk.crash(&LOSE_EVERYTHING);
+    let mut broker = Broker::start(&broker.disk, 1, 0, &LogOptions::default()).expect("it opens");
+    commit(&mut broker, 0, 100);
+    assert_eq!((broker.ends(), broker.logs[0].journal_deadline()), (vec![Offset(3)], None));
+}
+
+/// Damage to the last commit looks like a torn write, as it does at the end of a segment.
+#[test]
+fn a_log_that_loses_records_to_damage_before_the_last_commit_is_suspect() {
+    let mut broker = started(3);
+    let first = broker.journal.position();
+    [0, 1, 0, 1].into_iter().for_each(|number| commit(&mut broker, number, 100));
+    let last = broker.journal.position();
+    commit(&mut broker, 2, 100);
+    let ring = ring_file(&broker.disk).expect("it was written");
+    let mut losses = 0;
+    for position in (first..last).step_by(23) {
+        let disk = broker.disk.fork(position);
+        disk.crash(&LOSE_EVERYTHING);
+        match position % 2 {
+            0 => disk.flip_bit(&ring, position, 0),
+            _ => disk.inject(Fault::ReadFails { path: ring.clone(), range: position..position + 1 }),
+        }
+        // The evidence outlives the ring.
+        start(&disk, 3);
+        disk.kill();
+        let recovered = start(&disk, 3);
+        for number in 0..3 {
+            let frames = recovered.frames(number).expect("nothing damaged is replayed");
+            let has_lost = (frames.len() as u64) < broker.ends()[number].0;
+            assert!(!has_lost || recovered.reports[number].is_suspect, "byte {position}, log {number}");
+            losses += u32::from(has_lost);
+        }
+        assert!(position % 2 == 1 || !recovered.reports[2].is_suspect, "its entries all follow the damage");
+    }
+    assert!(losses > 20, "{losses}");
+}
+
+/// `tar` copies each file at another moment.
+#[test]
+fn a_backup_opens_whether_its_ring_is_older_or_newer_than_its_segments() {
+    let mut broker = started(1);
+    commit(&mut broker, 0, 100);
+    let older = broker.disk.fork(2);
+    commit(&mut broker, 0, 100);
+    broker.logs[0].request_checkpoint();
+    broker.sync();
+    commit(&mut broker, 0, 100);
+    let ring = ring_file(&broker.disk).expect("it was written");
+    for (segments, ring_source, end) in [(&older, &broker.disk, 2), (&broker.disk, &older, 4)] {
+        let backup = segments.fork(3);
+        let source = ring_source.open(&ring, OpenMode::Read).expect("it exists");
+        let mut bytes = vec![0; source.len().expect("it exists") as usize];
+        source.read_exact_at(0, &mut bytes).expect("it is readable");
+        let copy = backup.open(&ring, OpenMode::ReadWrite).expect("it exists");
+        copy.write_at(0, &[io::IoSlice::new(&bytes)]).expect("room");
+        let mut restored = start(&backup, 1);
+        assert_eq!((restored.ends(), &restored.reports[0].corruption), (vec![Offset(end)], &None));
+        commit(&mut restored, 0, 100);
+        assert_eq!(after_power_loss(&restored).ends(), [Offset(end + 1)], "the left-out entry stays out");
+    }
+}
+
+#[test]
+fn a_view_shows_the_journals_records_and_changes_nothing() {
+    let mut broker = started(1);
+    commit(&mut broker, 0, 100);
+    broker.disk.crash(&LOSE_EVERYTHING);
+    let writes = broker.disk.counters().writes;
+    let view = Journal::view(Arc::new(broker.disk.clone()), Path::new(DATA_DIR), |_| Some(dir(0)))
+        .expect("it is readable");
+    let batches = |disk: &dyn Disk| {
+        let mut batches = 0;
+        inspect::each_batch(disk, &dir(0), partition(0), |_| batches += 1).expect("it is readable");
+        batches
+    };
+    assert_eq!((batches(&broker.disk), batches(&*view.disk), view.is_damaged), (1, 2, false));
+    assert_eq!(broker.disk.counters().writes, writes);
+}
