@@ -235,6 +235,16 @@ impl Broker {
         Broker::start(config, Arc::new(OsDisk), progress).await
     }
 
+    /// Like [`Broker::from_config_with_progress`], on another file system. `quire drill` slows a disk with it.
+    #[doc(hidden)]
+    pub async fn from_config_on_disk(
+        config: Config,
+        disk: Arc<dyn Disk>,
+        progress: StartProgress,
+    ) -> Result<Broker, StartError> {
+        Broker::start(config, disk, progress).await
+    }
+
     /// Boxes the future, so that the broker is compiled once with this crate, not with each program using it.
     fn start(
         config: Config,

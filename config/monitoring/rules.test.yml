@@ -104,6 +104,22 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: 'quire_slow_seconds{job="quire",instance="one"}'
+        values: 0x59 0.3x60
+      - series: 'quire_slow_peers_seconds{job="quire",instance="one"}'
+        values: 0x59 0.002x60
+    alert_rule_test:
+      - {alertname: QuireBrokerSlow, eval_time: 59m}
+      - alertname: QuireBrokerSlow
+        eval_time: 2h
+        exp_alerts:
+          - exp_labels: {job: quire, severity: warning, instance: "one"}
+            exp_annotations:
+              summary: "one is slow: it takes 300ms, and its peers 2ms."
+              runbook: docs/monitoring.md#quirebrokerslow
+
+  - interval: 1m
+    input_series:
       - series: 'quire_partitions_corrupt{job="quire",instance="one"}'
         values: 0x59 2x60
     alert_rule_test:

@@ -93,6 +93,17 @@ groups:
           summary: "{{ $labels.instance }} cannot write records."
           runbook: docs/monitoring.md#quirebrokercannotwrite
 
+      - alert: QuireBrokerSlow
+        expr: quire_slow_seconds > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            {{ $labels.instance }} is slow: it takes {{ $value | humanizeDuration }}, and its peers
+            {{ range printf "quire_slow_peers_seconds{job=%q,instance=%q}" $labels.job $labels.instance | query }}
+            {{- .Value | humanizeDuration }}{{ end }}.
+          runbook: docs/monitoring.md#quirebrokerslow
+
       - alert: QuireReplicasDamaged
         expr: quire_partitions_corrupt > 0
         for: 10m

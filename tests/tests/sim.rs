@@ -82,6 +82,7 @@ fn nothing_acknowledged_is_lost_whatever_fails() {
         sum.inputs_copied,
     ];
     assert!(rare.iter().all(|count| *count >= seeds / 10), "something hardly ever happens: {sum:?}");
+    assert!(sum.slow_reliefs * 50 >= seeds, "slow brokers are hardly ever relieved: {sum:?}");
     assert!(sum.with_groups * 3 >= seeds, "too few groups: {sum:?}");
     // Members time out by their own clocks, so fencing is rare.
     let hard = [sum.with_coordinator_move, sum.with_fenced_member * 4, sum.with_rebalance];

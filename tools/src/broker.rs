@@ -210,7 +210,8 @@ pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
     let advertised = config.network.advertise.clone();
     let is_new = embedded::is_new_data_dir(&data);
     let progress = StartProgress::default();
-    let starting = Broker::from_config_with_progress(config, progress.clone());
+    let starting =
+        Broker::from_config_on_disk(config, quire_drill::slow_disk::broker_disk(), progress.clone());
     let started = tokio::select! {
         started = embedded::start(starting, &mut stop) => started?,
         never = report_start_progress(&progress) => match never {},

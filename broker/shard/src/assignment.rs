@@ -99,7 +99,12 @@ impl Assignment {
         let replica = |id: &BrokerId| {
             let known = image.broker(*id)?;
             let is_eligible = known.state != BrokerState::Fenced && !partition.awaits_witness(*id);
-            Some((*id, Replica { broker_epoch: known.epoch, is_eligible }))
+            // A reassignment ends only once all its targets are in sync, so slow ones join when the others have.
+            let is_ready =
+                |id| partition.in_sync.contains(&id) || image.broker(id).is_some_and(|it| it.is_slow);
+            let is_slow =
+                known.is_slow && !(partition.is_reassigning() && partition.target_replicas().all(is_ready));
+            Some((*id, Replica { broker_epoch: known.epoch, is_eligible, is_slow }))
         };
         let replicas: BTreeMap<_, _> = partition.replicas.iter().filter_map(replica).collect();
         let own = replicas.get(&broker).map(|replica| replica.broker_epoch);

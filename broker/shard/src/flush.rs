@@ -100,7 +100,7 @@ impl Flushers {
             let metrics = metrics.clone();
             let health = health.clone();
             let thread = health.flusher_thread_index(number);
-            move |partition, task: Task| health.timed_io(thread, partition, || task.perform(&metrics))
+            move |partition, task: Task| health.perform(thread, partition, task, &metrics)
         })?;
         // Not timed by `health`: recovery may take long, and no produce request waits for it.
         let openings = start_threads("opener", openers, &mut started, |_| {

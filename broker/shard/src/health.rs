@@ -3,19 +3,25 @@
 //!
 //! Shards report their logs' shortages. A hung disk is detected from outside: each thread records when it
 //! started to wait for the disk, so detection does not depend on the thread that hangs.
+//!
+//! Heartbeats also carry the times of syncs and of waits for followers, by which the controller finds a slow broker.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use quire_engine::Time;
+use quire_engine::controller::slowness::{self, TimesReport};
 use quire_engine::replication::DamageRate;
 use quire_protocol::sync::lock;
-use quire_protocol::{TopicPartition, limits};
-use quire_storage::ResourceShortage;
+use quire_protocol::{BrokerId, TopicPartition, limits};
+use quire_storage::{JobKind, ResourceShortage};
 
+use crate::ShardMetrics;
 use crate::metadata_log::Metadata;
+use crate::task::{Task, TaskDone};
 
 /// Why a broker cannot write records. If several apply, the last in this order is shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -77,6 +83,23 @@ impl SlowDisk {
     }
 }
 
+/// The count and the sum of the times since the last heartbeat.
+#[derive(Debug, Default)]
+pub(super) struct MeanTime(Mutex<(u32, Duration)>);
+
+impl MeanTime {
+    pub(super) fn record(&self, time: Duration) {
+        let (count, sum) = &mut *lock(&self.0);
+        *count = count.saturating_add(1);
+        *sum = sum.saturating_add(time);
+    }
+
+    fn take(&self) -> Option<Duration> {
+        let (count, sum) = std::mem::take(&mut *lock(&self.0));
+        sum.checked_div(count)
+    }
+}
+
 /// The health of the disk that all shards of a broker write to.
 #[derive(Debug)]
 pub struct DiskHealth {
@@ -88,6 +111,10 @@ pub struct DiskHealth {
     waiting: Box<[AtomicU64]>,
     slow: Mutex<SlowDisk>,
     damage: Mutex<DamageRate>,
+    syncs: MeanTime,
+    load_bytes: AtomicU64,
+    /// The waits for each follower that has a replicate stream.
+    acks: Mutex<BTreeMap<BrokerId, Arc<MeanTime>>>,
     /// Supplies topic names for log messages.
     metadata: Arc<dyn Metadata>,
 }
@@ -107,6 +134,9 @@ impl DiskHealth {
             waiting: (0..shards + flushers).map(|_| AtomicU64::new(0)).collect(),
             slow: Mutex::default(),
             damage: Mutex::default(),
+            syncs: MeanTime::default(),
+            load_bytes: AtomicU64::new(0),
+            acks: Mutex::default(),
             metadata,
         })
     }
@@ -128,6 +158,24 @@ impl DiskHealth {
             .max()
     }
 
+    /// Records a sync that made `bytes` of frames durable.
+    pub fn record_sync(&self, bytes: u64, took: Duration) {
+        self.syncs.record(slowness::sync_delay(bytes, took));
+        self.load_bytes.fetch_add(slowness::sync_load(bytes), Ordering::Relaxed);
+    }
+
+    /// Takes the times that were recorded since the last call.
+    pub fn take_times(&self) -> TimesReport {
+        let mut waits = lock(&self.acks);
+        let acks = waits.iter().filter_map(|(follower, waits)| Some((*follower, waits.take()?))).collect();
+        waits.retain(|_, waits| Arc::strong_count(waits) > 1);
+        TimesReport { sync: self.syncs.take(), load_bytes: self.load_bytes.swap(0, Ordering::Relaxed), acks }
+    }
+
+    pub(super) fn ack_waits(&self, follower: BrokerId) -> Arc<MeanTime> {
+        Arc::clone(lock(&self.acks).entry(follower).or_default())
+    }
+
     /// Records that a log has found new holes.
     pub(super) fn on_holes_found(&self) {
         let mut damage = lock(&self.damage);
@@ -143,6 +191,26 @@ impl DiskHealth {
     /// Returns a flusher's thread number for [`DiskHealth::timed_io`]. A shard uses its own number.
     pub(super) fn flusher_thread_index(&self, number: usize) -> usize {
         self.blockers.len() + number
+    }
+
+    /// Runs a task as [`DiskHealth::timed_io`] does, and records it if it is a sync.
+    pub(super) fn perform(
+        &self,
+        thread: usize,
+        partition: TopicPartition,
+        task: Task,
+        metrics: &ShardMetrics,
+    ) -> TaskDone {
+        let synced_bytes = match &task {
+            Task::Job(job) if job.kind() == JobKind::Sync => Some(job.synced_bytes()),
+            _ => None,
+        };
+        let began = Instant::now();
+        let done = self.timed_io(thread, partition, || task.perform(metrics));
+        if let Some(bytes) = synced_bytes {
+            self.record_sync(bytes, began.elapsed());
+        }
+        done
     }
 
     /// Runs blocking disk work on this thread, and logs a warning if it is slow.

@@ -338,6 +338,9 @@ impl LeaderRole {
             return;
         }
         let broker_epoch = sent.broker_epoch;
+        if let Some(wait) = self.leader.ack_wait(now.time, follower, progress.ends) {
+            link.waits.record(wait);
+        }
         self.handle_input(core, now, LeaderInput::Progress { follower, broker_epoch, ends: progress.ends });
     }
 

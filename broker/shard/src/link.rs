@@ -5,12 +5,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use quire_protocol::replicate::{Follow, FollowerMessage, LeaderMessage, Progress};
 use quire_protocol::sync::lock;
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, TopicPartition, limits};
 use tokio::sync::Notify;
+
+use crate::health::{DiskHealth, MeanTime};
 
 /// The leader's end of a replicate stream, as shards see it.
 pub struct Downlink {
@@ -20,6 +22,8 @@ pub struct Downlink {
     is_closed: AtomicBool,
     reads_tombstones: AtomicBool,
     reads_removals: AtomicBool,
+    /// The leaders' waits for this follower's acknowledgements.
+    pub(super) waits: Arc<MeanTime>,
 }
 
 /// A shard's message about a follow request.
@@ -66,7 +70,13 @@ impl Downlink {
             is_closed: AtomicBool::new(false),
             reads_tombstones: AtomicBool::new(false),
             reads_removals: AtomicBool::new(false),
+            waits: Arc::default(),
         }
+    }
+
+    /// Like [`Downlink::new`], and reports the waits for the follower to `health`.
+    pub fn measured(follower: BrokerId, health: &DiskHealth) -> Downlink {
+        Downlink { waits: health.ack_waits(follower), ..Downlink::new(follower) }
     }
 
     /// Returns the broker at the other end.

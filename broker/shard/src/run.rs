@@ -117,8 +117,8 @@ pub(super) fn run(mut shard: Shard, mut inbox: Inbox, outputs: &Outputs<'_>, clo
             outputs.flushers.scrub(step, outputs.back);
         }
         if let Some((partition, sync)) = here {
-            let perform = || sync.perform(shard.metrics());
-            events.push(Event::Done(partition, outputs.health.timed_io(outputs.number, partition, perform)));
+            let done = outputs.health.perform(outputs.number, partition, sync, shard.metrics());
+            events.push(Event::Done(partition, done));
             inline.record_duration(now.time, clock.now().time);
         }
         let held = clock.now().time.since(now.time);

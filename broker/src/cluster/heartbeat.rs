@@ -1,15 +1,17 @@
 //! Both ends of the heartbeats to the active controller. They run on the control runtime, so that load cannot delay them.
 
-use std::sync::{Arc, OnceLock, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, RwLock};
 use std::time::Duration;
 
 use quire_base::RESOLVED_TARGET;
 use quire_engine::Time;
 use quire_engine::controller::clocks::ClockStatus;
+use quire_engine::controller::slowness::{Pace, Slowness};
 use quire_engine::controller::{Feature, Level};
 use quire_protocol::rpc::peer::{
     self, ClockState, HeartbeatRequest, HeartbeatResponse, KnownBroker, request, response,
 };
+use quire_protocol::sync::lock;
 use quire_protocol::{BrokerId, Timestamp};
 use quire_shard::clock::{Clock, ClockSkew, Now, SystemClock};
 use quire_shard::metadata_log::Metadata;
@@ -19,6 +21,7 @@ use tokio::time::Instant;
 
 use super::lease::{Grant, LeaseStatus, MetadataLease};
 use super::session::{HeartbeatSchedule, Outcome, SessionStatus};
+use super::slowness::{decode_pace, decode_times, encode_pace, encode_times};
 use crate::peers::{Peers, request_kind};
 use crate::raft::{Heartbeat, HeartbeatOutcome, RaftMetadata};
 use crate::status::{PeerStatus, query_status_within};
@@ -54,6 +57,8 @@ struct HeartbeatState {
     is_removed: watch::Sender<bool>,
     /// Whether the broker can write records; set once its shards are started.
     health: OnceLock<Arc<DiskHealth>>,
+    /// The last figures by which a controller has found the broker slow, while it is.
+    slowness: Mutex<Option<Slowness>>,
 }
 
 impl HeartbeatHandle {
@@ -68,6 +73,7 @@ impl HeartbeatHandle {
             expired_at: watch::Sender::new(None),
             is_removed: watch::Sender::new(false),
             health: OnceLock::new(),
+            slowness: Mutex::new(None),
         };
         HeartbeatHandle { shared: Arc::new(shared) }
     }
@@ -75,6 +81,10 @@ impl HeartbeatHandle {
     /// Makes heartbeats report whether the broker can write records.
     pub(super) fn set_disk_health(&self, health: Arc<DiskHealth>) {
         self.shared.health.set(health).expect("the shards are started once");
+    }
+
+    pub(super) fn slowness(&self) -> Option<Slowness> {
+        *lock(&self.shared.slowness)
     }
 
     /// Requests a controlled shutdown, and returns once the controller allows the broker to stop.
@@ -256,6 +266,7 @@ impl Heartbeats {
             cannot_write: local.cannot_write,
             wall_clock: Some(shown.wall.0),
             starting: None,
+            times: handle.shared.health.get().map(|health| encode_times(health.take_times())),
         };
         let body = request::Body::Heartbeat(beat);
         let reply = match self.peers.call(controller, body, response_timeout).await {
@@ -277,6 +288,11 @@ impl Heartbeats {
             return Outcome::Lost;
         }
         self.on_clock_verdict(shown, reply.clock.as_ref());
+        match decode_pace(reply.slow.as_ref()) {
+            Pace::Normal => *lock(&handle.shared.slowness) = None,
+            Pace::Slow(None) => {}
+            Pace::Slow(figures) => *lock(&handle.shared.slowness) = figures,
+        }
         let entries = match reply.applied {
             Some(entries) => Some(entries),
             None => self.entries_of_older_controller(controller, response_timeout, handle).await,
@@ -336,7 +352,8 @@ async fn handle_heartbeat(
     if metadata.image().is_broker_removed(from) {
         return HeartbeatResponse { is_removed: true, is_stale: true, ..HeartbeatResponse::default() };
     }
-    let HeartbeatRequest { broker_epoch, applied, wants_drain, cannot_write, wall_clock, starting } = request;
+    let HeartbeatRequest { broker_epoch, applied, wants_drain, cannot_write, wall_clock, starting, times } =
+        request;
     if let Some(starting) = starting {
         let port = u16::try_from(starting.port).unwrap_or_default();
         let known = metadata.known_broker(from, (&starting.host, port)).map(|known| KnownBroker {
@@ -354,8 +371,9 @@ async fn handle_heartbeat(
     }
     let wall = wall_clock.map(Timestamp);
     let heartbeat = Heartbeat { broker: from, epoch: broker_epoch, applied, wants_drain, cannot_write, wall };
-    match metadata.heartbeat(heartbeat).await {
-        HeartbeatOutcome::Accepted { is_fenced, may_stop, clock } => HeartbeatResponse {
+    match metadata.heartbeat(heartbeat, &times.map(decode_times).unwrap_or_default()).await {
+        HeartbeatOutcome::Accepted { is_fenced, may_stop, clock, pace } => HeartbeatResponse {
+            slow: encode_pace(pace),
             is_fenced,
             may_stop,
             clock: Some(encode_clock_verdict(clock, metadata.image().supported_level())),

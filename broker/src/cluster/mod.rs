@@ -14,6 +14,7 @@ mod lease;
 mod registration;
 mod removal;
 mod session;
+mod slowness;
 mod startup_check;
 mod stopping;
 mod stored_epoch;
@@ -29,6 +30,7 @@ use futures_util::FutureExt;
 use quire_base::random::random;
 use quire_base::tasks::blocking;
 use quire_base::threads::DedicatedRuntime;
+use quire_engine::controller::slowness::SlownessLimits;
 use quire_engine::controller::{Refusal, RegisterBroker};
 use quire_protocol::{BrokerId, limits};
 use quire_shard::clock::SystemClock;
@@ -386,6 +388,8 @@ async fn open_metadata_log(
             session: settings.cluster.session,
             leader_return: settings.cluster.leader_return,
             clock_offset_max: settings.cluster.clock_offset_max,
+            slowness: SlownessLimits::for_round_trip(settings.cluster.round_trip_max),
+            relieves_slow_brokers: settings.cluster.relieves_slow_brokers,
         });
         await_task(control.spawn(opening))
     };

@@ -43,6 +43,8 @@ pub struct Additions {
     pub round_trip_max: Duration,
     /// The replicas of a broker that stays fenced this long are rebuilt on other brokers; `None`: never.
     pub rebuild_after: Option<Duration>,
+    /// Whether a broker that is much slower than the others gives up its leaderships and leaves the ISRs.
+    pub relieves_slow_brokers: bool,
     /// The option `memory.limit_bytes`, or else the cgroup's limit. It sizes the buffers that have no option of their own.
     pub memory_limit_bytes: Option<usize>,
     /// The static member list, with which a new broker founds or joins a cluster: see
@@ -106,6 +108,7 @@ impl Default for Additions {
             peers: Vec::new(),
             round_trip_max: limits::ROUND_TRIP_MAX_DEFAULT,
             rebuild_after: Some(limits::REBUILD_AFTER_DEFAULT),
+            relieves_slow_brokers: true,
             memory_limit_bytes: None,
             members: None,
             disk_threads: None,

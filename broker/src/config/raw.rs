@@ -104,6 +104,7 @@ pub(super) struct Cluster {
     pub(super) clock_offset_ms_max: u64,
     pub(super) round_trip_ms_max: u64,
     pub(super) rebuild_after_ms: u64,
+    pub(super) relieve_slow_brokers: bool,
 }
 
 impl Default for Cluster {
@@ -116,6 +117,7 @@ impl Default for Cluster {
             clock_offset_ms_max: limits::CLOCK_OFFSET_MAX_DEFAULT.as_millis() as u64,
             round_trip_ms_max: ROUND_TRIP_MS_MIN,
             rebuild_after_ms: limits::REBUILD_AFTER_DEFAULT.as_millis() as u64,
+            relieve_slow_brokers: true,
         }
     }
 }
@@ -219,6 +221,7 @@ impl Config {
             peers: parse_peers(&network.peers)?,
             round_trip_max: Duration::from_millis(round_trip_ms),
             rebuild_after: Some(Duration::from_millis(rebuild_after_ms)).filter(|time| !time.is_zero()),
+            relieves_slow_brokers: cluster.relieve_slow_brokers,
             external_tls: super::external::check_external_tls(&tls)?,
             offsets_retention: Some(Duration::from_millis(offsets_retention_ms))
                 .filter(|time| !time.is_zero()),

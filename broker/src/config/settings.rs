@@ -79,6 +79,7 @@ pub(crate) struct ClusterSettings {
     pub(crate) clock_offset_max: Duration,
     pub(crate) round_trip_max: Duration,
     pub(crate) rebuild_after: Option<Duration>,
+    pub(crate) relieves_slow_brokers: bool,
 }
 
 impl Settings {
@@ -101,6 +102,7 @@ impl Settings {
             peers,
             round_trip_max,
             rebuild_after,
+            relieves_slow_brokers,
             memory_limit_bytes,
             members,
             disk_threads,
@@ -156,6 +158,7 @@ impl Settings {
                 clock_offset_max,
                 round_trip_max,
                 rebuild_after,
+                relieves_slow_brokers,
             },
             kafka,
             oauth,

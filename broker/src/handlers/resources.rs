@@ -1,4 +1,4 @@
-//! Checks disk space, segment counts, certificate expiry, quorum, and Kafka listeners missing on a broker.
+//! Checks disk space, segment counts, certificate expiry, quorum, slowness, and Kafka listeners missing on a broker.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -33,6 +33,7 @@ pub(crate) fn update_findings(context: &Context, disk: Option<DiskSpace>) {
         context.partitions.open_handles().iter().map(|it| (it.reader().segment_count(), it.id())).max();
     let mut findings = vec![
         context.cluster.quorum_finding(),
+        context.cluster.slowness_finding(),
         disk.and_then(|disk| disk_finding(broker, disk)),
         longest.and_then(|(segments, id)| segments_finding(&image.partition_name(id), segments)),
         expiry.broker.and_then(|end| expiry_warning(now, end)).map(|when| Finding {

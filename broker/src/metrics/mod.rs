@@ -173,6 +173,14 @@ const CANNOT_WRITE: Metric = count_metric(
     "1 while this broker cannot write records: its disk is full, hangs or keeps damaging records, \
      or the process has no file descriptors or memory left. Otherwise 0.",
 );
+const SLOW_SECONDS: Metric = seconds_metric(
+    "quire_slow_seconds",
+    "While this broker is much slower than its peers: the time of its syncs, or of the leaders' waits for it. Otherwise 0.",
+);
+const SLOW_PEERS_SECONDS: Metric = seconds_metric(
+    "quire_slow_peers_seconds",
+    "While this broker is much slower than its peers: their time, to compare with `quire_slow_seconds`. Otherwise 0.",
+);
 const START_TIME: Metric = seconds_metric("quire_start_time_seconds", "When the broker started, since 1970.");
 const READY_SECONDS: Metric =
     seconds_metric("quire_ready_seconds", "Time from the start of the broker until it served.");
@@ -252,6 +260,8 @@ pub(crate) struct Metrics {
     pub(crate) process_anonymous_memory: Gauge,
     pub(crate) clock_wrong_by_seconds: Gauge,
     pub(crate) cannot_write: Gauge,
+    pub(crate) slow_seconds: Gauge,
+    pub(crate) slow_peers_seconds: Gauge,
     pub(crate) ready_seconds: Gauge,
     pub(crate) start_time: Gauge,
     pub(crate) topic_produce_bytes: KeyedCounters<TopicId>,
@@ -327,6 +337,8 @@ impl Metrics {
             process_anonymous_memory: registry.gauge(&PROCESS_ANONYMOUS_MEMORY),
             clock_wrong_by_seconds: registry.gauge(&CLOCK_WRONG_BY_SECONDS),
             cannot_write: registry.gauge(&CANNOT_WRITE),
+            slow_seconds: registry.gauge(&SLOW_SECONDS),
+            slow_peers_seconds: registry.gauge(&SLOW_PEERS_SECONDS),
             ready_seconds: registry.gauge(&READY_SECONDS),
             start_time: registry.gauge(&START_TIME),
             topic_produce_bytes: KeyedCounters::new(),

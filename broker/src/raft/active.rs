@@ -14,6 +14,7 @@ use quire_engine::controller::internal_topics::{self, InternalTopics};
 use quire_engine::controller::liveness::{self, Action, Input, Liveness};
 use quire_engine::controller::preferred::{self, ElectionRateLimit, PreferredLeaders};
 use quire_engine::controller::proposals::RaftTerm;
+use quire_engine::controller::slowness::{Pace, SlowBrokers, SlownessLimits, TimesReport};
 use quire_engine::controller::{Image, Level, Record, Request};
 use quire_engine::machine::EventMachine;
 use quire_protocol::{BrokerId, Timestamp, limits};
@@ -40,8 +41,8 @@ pub struct Heartbeat {
     pub wall: Option<Timestamp>,
 }
 
-/// A heartbeat, and whether the sender's wall clock agrees with the other brokers' clocks.
-pub(super) type CheckedHeartbeat = (Heartbeat, ClockStatus);
+/// A heartbeat, and how the sender's wall clock and times compare with the other brokers'.
+pub(super) type CheckedHeartbeat = (Heartbeat, ClockStatus, Pace);
 
 /// The controller's response to a heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,6 +55,8 @@ pub enum HeartbeatOutcome {
         may_stop: bool,
         /// Whether the broker's wall clock agrees with the other brokers' clocks.
         clock: ClockStatus,
+        /// Whether the broker is much slower than its peers.
+        pace: Pace,
     },
     /// The broker epoch is stale, so the broker must register again.
     Stale,
@@ -91,7 +94,7 @@ impl RegistrationIndexes {
 
 impl RaftMetadata {
     /// Handles a broker's heartbeat. Only the active controller accepts it.
-    pub async fn heartbeat(&self, heartbeat: Heartbeat) -> HeartbeatOutcome {
+    pub async fn heartbeat(&self, heartbeat: Heartbeat, times: &TimesReport) -> HeartbeatOutcome {
         let node = &self.node;
         // A leader that is cut off from its quorum must accept no heartbeat, not even its own broker's.
         if node.lock_driver().active_term().is_none() || !self.has_quorum() {
@@ -104,6 +107,7 @@ impl RaftMetadata {
             return HeartbeatOutcome::Stale;
         };
         let clock = node.compare_clock(&heartbeat, &image);
+        let pace = node.compare_times(heartbeat.broker, times, &image);
         let Heartbeat { broker, epoch, wants_drain, .. } = heartbeat;
         node.presence.lock().expect("the lock is not poisoned").record_heartbeat(
             node.now(),
@@ -112,13 +116,14 @@ impl RaftMetadata {
             wants_drain,
         );
         // A full queue means that heartbeats are plentiful, and the next one serves as well.
-        let _ = node.heartbeats.try_send((heartbeat, clock));
+        let _ = node.heartbeats.try_send((heartbeat, clock, pace));
         HeartbeatOutcome::Accepted {
             is_fenced: known.state == BrokerState::Fenced,
             may_stop: heartbeat.wants_drain
                 && known.state != BrokerState::Unfenced
                 && !has_movable_leaderships(&image, heartbeat.broker),
             clock,
+            pace,
         }
     }
 }
@@ -140,6 +145,8 @@ pub(super) struct ActiveSettings {
     pub(super) leader_return: Option<Duration>,
     /// The largest tolerated difference between two brokers' wall clocks.
     pub(super) clock_offset_max: Duration,
+    pub(super) slowness: SlownessLimits,
+    pub(super) relieves_slow_brokers: bool,
 }
 
 /// Runs the background work whenever this node is the active controller, with fresh state in each term.
@@ -334,13 +341,24 @@ impl Node {
         }
     }
 
-    fn to_liveness_heartbeat(&self, (heartbeat, clock): CheckedHeartbeat) -> liveness::Heartbeat {
+    /// Compares a broker's times with those received in this term.
+    fn compare_times(&self, broker: BrokerId, times: &TimesReport, image: &Image) -> Pace {
+        let leadership = self.lock_driver().active_term();
+        let mut current = self.slow_brokers.lock().expect("the lock is not poisoned");
+        if current.as_ref().is_none_or(|(term, _)| Some(*term) != leadership) {
+            *current = leadership.map(|leadership| (leadership, SlowBrokers::new(self.settings.slowness)));
+        }
+        current.as_mut().map_or(Pace::Normal, |(_, brokers)| brokers.judge(self.now(), image, broker, times))
+    }
+
+    fn to_liveness_heartbeat(&self, (heartbeat, clock, pace): CheckedHeartbeat) -> liveness::Heartbeat {
         liveness::Heartbeat {
             broker: heartbeat.broker,
             epoch: heartbeat.epoch,
             is_caught_up: self.lock_driver().registrations().is_applied_by(&heartbeat),
             wants_drain: heartbeat.wants_drain,
             cannot_write: heartbeat.cannot_write,
+            is_slow: pace != Pace::Normal && self.settings.relieves_slow_brokers,
             clock,
             level: Level::of_heartbeat(heartbeat.wall),
         }

@@ -6,7 +6,7 @@
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use quire_engine::controller::voters::{self, Role};
-use quire_engine::controller::{Refusal, Request, removal};
+use quire_engine::controller::{Image, Refusal, Request, removal};
 use quire_protocol::{BrokerId, ErrorCode};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -45,6 +45,12 @@ impl Node {
             Some(())
         };
         let _ = timeout(self.timing.election_max, handed_over).await;
+    }
+
+    /// Whether this broker is slow, and a voter that is not can take over. Decisions must not wait for a slow disk or link.
+    pub(super) fn is_slow_and_replaceable(&self, image: &Image) -> bool {
+        image.broker(self.member.broker).is_some_and(|own| own.is_slow)
+            && self.pick_successor().is_some_and(|successor| voters::is_available(image, &successor))
     }
 
     async fn remove_broker(&self, broker: BrokerId, deadline: Instant) -> Attempt {
@@ -96,7 +102,7 @@ impl Node {
         Attempt::Retry("no other broker has taken over as controller yet".to_owned())
     }
 
-    /// Picks the live voter with the longest log; a drained one only if there is no other.
+    /// Picks the live voter with the longest log; a drained or slow one only if there is no other.
     fn pick_successor(&self) -> Option<voters::Node> {
         let (metrics, image) = (self.metrics(), self.image.borrow().clone());
         let replication = metrics.replication.as_ref().filter(|_| metrics.state == ServerState::Leader)?;

@@ -55,7 +55,7 @@ pub(super) async fn maintain_membership(node: Arc<Node>) {
         let _changing = node.changing_members.lock().await;
         let (metrics, image) = (node.metrics(), node.image.borrow().clone());
         // An earlier version removes brokers that still vote.
-        if image.is_broker_removed(node.member.broker) {
+        if image.is_broker_removed(node.member.broker) || node.is_slow_and_replaceable(&image) {
             node.resign().await;
         } else if let Some(change) = observed.next_change(&node, &metrics, &image)
             && let Err(error) = node.change_members(change).await

@@ -56,6 +56,7 @@ use quire_engine::Time;
 use quire_engine::controller::clocks::Clocks;
 use quire_engine::controller::presence::LastHeartbeats;
 use quire_engine::controller::proposals::{self, Input, ProposalError, RaftTerm};
+use quire_engine::controller::slowness::{SlowBrokers, SlownessLimits};
 use quire_engine::controller::{Feature, Image, Level, Request, Response};
 use quire_protocol::rpc::raft as wire_form;
 use quire_protocol::{BrokerId, limits};
@@ -105,6 +106,10 @@ pub struct RaftMetadataOptions {
     pub leader_return: Option<Duration>,
     /// The largest tolerated difference between two brokers' wall clocks.
     pub clock_offset_max: Duration,
+    /// The times by which a broker counts as slow.
+    pub slowness: SlownessLimits,
+    /// Whether a slow broker gives up its leaderships and leaves the ISRs.
+    pub relieves_slow_brokers: bool,
 }
 
 /// The Raft timeouts, which must be the same on all nodes.
@@ -279,6 +284,8 @@ struct Node {
     settings: active::ActiveSettings,
     /// The brokers' wall clocks, collected during this node's current term as active controller.
     clocks: Mutex<Option<(RaftTerm, Clocks)>>,
+    /// The brokers' times, collected likewise.
+    slow_brokers: Mutex<Option<(RaftTerm, SlowBrokers)>>,
     /// The level that all brokers have, according to the last heartbeat response.
     reported_level: AtomicU32,
     tasks: Mutex<Vec<JoinHandle<()>>>,
@@ -291,7 +298,14 @@ impl RaftMetadata {
     /// If a vote or an acknowledged entry may be missing.
     pub async fn open(options: RaftMetadataOptions) -> Result<RaftMetadata, RaftOpenError> {
         let RaftMetadataOptions { disk, dir, clock, seed, member, transport, timing, .. } = options;
-        let RaftMetadataOptions { session, leader_return, clock_offset_max, .. } = options;
+        let RaftMetadataOptions {
+            session,
+            leader_return,
+            clock_offset_max,
+            slowness,
+            relieves_slow_brokers,
+            ..
+        } = options;
         let config = raft_config(timing)?;
         let files = Files::new(disk, dir);
         let opened = {
@@ -330,8 +344,15 @@ impl RaftMetadata {
             incoming_snapshot: Mutex::new(None),
             presence: Mutex::new(LastHeartbeats::new(session)),
             last_leader_contact: Mutex::new(None),
-            settings: active::ActiveSettings { session, leader_return, clock_offset_max },
+            settings: active::ActiveSettings {
+                session,
+                leader_return,
+                clock_offset_max,
+                slowness,
+                relieves_slow_brokers,
+            },
             clocks: Mutex::new(None),
+            slow_brokers: Mutex::new(None),
             reported_level: AtomicU32::new(0),
             tasks: Mutex::new(Vec::new()),
         });

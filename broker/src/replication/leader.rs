@@ -42,7 +42,7 @@ pub(crate) async fn serve(
     mut send: SendStream,
     mut recv: RecvStream,
 ) {
-    let link = Arc::new(Downlink::new(follower));
+    let link = Arc::new(Downlink::measured(follower, partitions.health()));
     let sending = StreamSender::new(&link, &partitions, &mut send);
     let end = tokio::select! {
         end = receive_all(&link, &partitions, &mut recv) => end,

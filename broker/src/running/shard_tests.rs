@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use quire_engine::controller::slowness::SlownessLimits;
 use quire_engine::controller::{AlterTopic, CreateTopic, Image, RegisterBroker, Request, Response};
 use quire_protocol::stream::Acks;
 use quire_protocol::{
@@ -65,6 +66,8 @@ async fn open_metadata(disk: &SimDisk, clock: Arc<SystemClock>) -> Arc<RaftMetad
         session: limits::BROKER_SESSION_DEFAULT,
         leader_return: None,
         clock_offset_max: limits::CLOCK_OFFSET_MAX_DEFAULT,
+        slowness: SlownessLimits::for_round_trip(limits::ROUND_TRIP_MAX_DEFAULT),
+        relieves_slow_brokers: true,
     });
     let metadata = metadata.await.expect("a sound log");
     metadata.initialize_quorum().await.expect("it is new, or was founded before");

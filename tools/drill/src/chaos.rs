@@ -10,6 +10,7 @@ use super::cluster::{Cluster, ClusterError, Node};
 use super::damage::{self, FILL_TIME_MAX, REPAIR_TIME_MAX, Repair};
 use super::journal::Journal;
 use super::plan::{Fault, Step};
+use super::slow_disk::{self, Relief, SYNC_DELAY};
 
 /// How long writes may take to resume on every partition after a fault ends.
 pub const RESUME_TIME_MAX: Duration = Duration::from_secs(30);
@@ -29,6 +30,8 @@ pub struct FaultOutcome {
     pub has_resumed: bool,
     /// The repair of each replica that the fault damaged.
     pub repairs: Vec<Repair>,
+    /// How the cluster dealt with a slow disk.
+    pub relief: Option<Relief>,
 }
 
 /// Why a fault could not be injected, or did not end.
@@ -46,6 +49,10 @@ pub(crate) enum FaultError {
     Read { what: String, source: ConsumeError },
     #[error("{0}: not repaired within {REPAIR_TIME_MAX:?}")]
     NotRepaired(String),
+    #[error("a timed write failed: {0}")]
+    Send(#[from] quire_client::SendError),
+    #[error("{what} within {after:?}")]
+    Late { what: String, after: Duration },
 }
 
 /// The role by which a fault finds its broker.
@@ -78,11 +85,18 @@ pub(crate) async fn inject(
             Some(pick_target(client, topic, role, partition, cluster).await)
         }
         Fault::KillAll { .. } | Fault::RollingRestart | Fault::Damage(_) => None,
+        Fault::SlowDisk => {
+            let controller = client.admin().cluster_status().await?.controller;
+            Some(FaultTarget { broker: controller.unwrap_or(BrokerId(1)), role: None })
+        }
     };
     let what = describe_fault(step.fault, target.as_ref(), cluster.brokers());
     announce(&what);
     if let Fault::Damage(round) = step.fault {
         return damage::inject(round, cluster, client, topic, journal, what).await;
+    }
+    if let (Fault::SlowDisk, Some(target)) = (step.fault, &target) {
+        return slow_disk::inject(target.broker, cluster, client, journal, what).await;
     }
     let at = journal.start_fault(&what);
     match (step.fault, target) {
@@ -115,13 +129,13 @@ pub(crate) async fn inject(
             }
         }
         (Fault::KillLeader { .. } | Fault::PauseLeader { .. } | Fault::Partition { .. }, None)
-        | (Fault::Damage(_), _) => {}
+        | (Fault::Damage(_) | Fault::SlowDisk, _) => {}
     }
     cluster.heal().await?;
     journal.note("everything runs again");
     let has_resumed = wait_for_writes(journal).await;
     let unavailable = journal.end_fault().unwrap_or_default();
-    Ok(FaultOutcome { at, what, unavailable, has_resumed, repairs: Vec::new() })
+    Ok(FaultOutcome { at, what, unavailable, has_resumed, repairs: Vec::new(), relief: None })
 }
 
 struct FaultTarget {
@@ -186,6 +200,7 @@ fn describe_fault(fault: Fault, target: Option<&FaultTarget>, brokers: u32) -> S
         Fault::KillAll { .. } => format!("kill -9 {who}"),
         Fault::RollingRestart => format!("restart {who}"),
         Fault::Damage(round) => format!("damage every replica of partition {}", round.partition),
+        Fault::SlowDisk => format!("delay each sync of {who} by {} ms", SYNC_DELAY.as_millis()),
     }
 }
 

@@ -552,6 +552,11 @@ impl Cluster {
         &mut self.nodes
     }
 
+    /// Returns the folder for data, configurations and logs.
+    pub fn folder(&self) -> &Path {
+        &self.setup.folder
+    }
+
     /// Returns the number of brokers.
     pub fn brokers(&self) -> u32 {
         self.nodes.len() as u32

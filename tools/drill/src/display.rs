@@ -17,6 +17,7 @@ use tokio::time::interval;
 
 use super::chaos::FaultOutcome;
 use super::journal::{Counts, Journal};
+use super::slow_disk::Relief;
 
 /// How often the status line is redrawn. Each bar of its sparkline covers this interval.
 const DRAW_INTERVAL: Duration = Duration::from_millis(250);
@@ -69,13 +70,18 @@ impl Display {
         let palette = Palette::stderr();
         let took = format_elapsed(done.unavailable);
         let outcome = match done.has_resumed {
-            true if !done.repairs.is_empty() => format!("writes paused for at most {}", palette.good(&took)),
+            true if !done.repairs.is_empty() || done.relief.is_some() => {
+                format!("writes paused for at most {}", palette.good(&took))
+            }
             true => format!("writes resumed in {}", palette.good(&took)),
             false => palette.bad(&format!("writes have not resumed after {took}")).into_owned(),
         };
         self.note(&format!(" {}   {:<FAULT_WIDTH$} {outcome}", format_clock(done.at), done.what));
         for repair in &done.repairs {
             self.note(&format!("           {}; {}", repair.what, repair.outcome()));
+        }
+        for line in done.relief.iter().flat_map(Relief::lines) {
+            self.note(&format!("           {line}"));
         }
     }
 

@@ -28,6 +28,7 @@ pub mod ports;
 pub mod relay;
 pub mod replicas;
 pub mod report;
+pub mod slow_disk;
 pub mod transfers;
 pub mod workload;
 
@@ -87,6 +88,9 @@ is then whether committed readers got exactly the committed transfers. It combin
 With --damage, every replica of a partition is damaged at once, each in another old segment. The brokers must repair each
 other while writes go on.
 
+With --slow-disk, each sync of one broker takes 300 ms longer. The cluster must name that broker and go on without it, and take
+it back once its disk is quick again.
+
 The same seed does the same to the cluster at the same times.")]
 pub struct DrillArgs {
     /// kill -9 the leader of a partition, again and again (default)
@@ -107,6 +111,9 @@ pub struct DrillArgs {
     /// Damage old segments of all replicas of a partition at once, so that the brokers repair each other
     #[arg(long, group = "scenario")]
     damage: bool,
+    /// Make one broker's disk slow, so that the others go on without it until it is quick again
+    #[arg(long, group = "scenario")]
+    slow_disk: bool,
     /// Move money between accounts in transactions; faults alternate between a leader and a transaction coordinator
     #[arg(long)]
     transactions: bool,
@@ -143,6 +150,7 @@ impl DrillArgs {
             DrillArgs { kill_all: true, .. } => Some(Scenario::KillAll),
             DrillArgs { rolling_restart: true, .. } => Some(Scenario::RollingRestart),
             DrillArgs { damage: true, .. } => Some(Scenario::Damage),
+            DrillArgs { slow_disk: true, .. } => Some(Scenario::SlowDisk),
             DrillArgs { .. } => Some(Scenario::KillLeader),
         }
     }
@@ -204,6 +212,10 @@ pub async fn run(choice: &ClusterChoice, args: &DrillArgs) -> Result<Exit, Failu
         let why = "--damage needs three brokers: one is stopped while the others take writes";
         return Err(Failure::usage(why).hint("leave out --brokers"));
     }
+    if args.slow_disk && args.brokers < DEFAULT_BROKERS {
+        let why = "--slow-disk needs three brokers: most of them must stay quick";
+        return Err(Failure::usage(why).hint("leave out --brokers"));
+    }
     if let Some(flag) = choice.flag().filter(|_| !args.cluster) {
         let hint = match args.transactions {
             true => format!("leave out {flag}"),
@@ -253,6 +265,10 @@ async fn run_drill(choice: &ClusterChoice, args: &DrillArgs, folder: &Path) -> R
             if args.damage {
                 setup.wrappers =
                     (1..=args.brokers).map(BrokerId).map(|id| (id, damage::rack_wrapper(id))).collect();
+            }
+            if args.slow_disk {
+                setup.wrappers =
+                    (1..=args.brokers).map(BrokerId).map(|id| (id, slow_disk::wrapper(folder, id))).collect();
             }
             Some(Cluster::start(setup).await.map_err(cluster_failure)?)
         }

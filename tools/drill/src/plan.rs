@@ -25,6 +25,8 @@ pub enum Scenario {
     RollingRestart,
     /// Old segments of all replicas of a partition are damaged at once.
     Damage,
+    /// One broker's syncs become slow.
+    SlowDisk,
 }
 
 impl Scenario {
@@ -37,6 +39,7 @@ impl Scenario {
             Scenario::Partition => "--partition",
             Scenario::RollingRestart => "--rolling-restart",
             Scenario::Damage => "--damage",
+            Scenario::SlowDisk => "--slow-disk",
         }
     }
 }
@@ -74,6 +77,8 @@ pub enum Fault {
     RollingRestart,
     /// Damage to a different segment in each replica of a partition.
     Damage(Round),
+    /// Slow syncs on the controller's broker, until the cluster has relieved it.
+    SlowDisk,
 }
 
 /// A scheduled fault.
@@ -106,6 +111,8 @@ pub fn plan(scenario: Scenario, duration: Duration, partitions: u32, seed: u64) 
             Scenario::Partition => Fault::Partition { partition, downtime: downtime + interval / 4 },
             Scenario::KillAll => Fault::KillAll { downtime },
             Scenario::RollingRestart => Fault::RollingRestart,
+            // Once is enough, and a broker that is slow again and again stays out for minutes.
+            Scenario::SlowDisk => return vec![Step { at: next + jitter, fault: Fault::SlowDisk }],
             Scenario::Damage => {
                 Fault::Damage(Round { number: steps.len() as u32, partition, seed: draw(u64::MAX) })
             }
@@ -120,13 +127,14 @@ pub fn plan(scenario: Scenario, duration: Duration, partitions: u32, seed: u64) 
 mod tests {
     use super::*;
 
-    const SCENARIOS: [Scenario; 6] = [
+    const SCENARIOS: [Scenario; 7] = [
         Scenario::KillLeader,
         Scenario::PauseLeader,
         Scenario::Partition,
         Scenario::KillAll,
         Scenario::RollingRestart,
         Scenario::Damage,
+        Scenario::SlowDisk,
     ];
 
     #[test]

@@ -12,6 +12,7 @@ use super::chaos::FaultOutcome;
 use super::checks::transfers::{Anomaly, TransferReport};
 use super::checks::{CheckReport, Property};
 use super::damage::RepairTotals;
+use super::slow_disk::Relief;
 
 /// The result of a drill.
 #[derive(Debug)]
@@ -46,6 +47,8 @@ struct ReportJson<'a> {
     replicas_read: Option<u32>,
     #[serde(flatten)]
     repairs: Option<RepairTotals>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    slow_disk: Option<&'a Relief>,
     violations: serde_json::Map<String, serde_json::Value>,
     unavailable_ms: UnavailableJson,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -122,6 +125,7 @@ impl Report {
             totals: self.totals_json(),
             replicas_read: self.replicas_read,
             repairs: RepairTotals::of(&self.faults),
+            slow_disk: self.faults.iter().find_map(|fault| fault.relief.as_ref()),
             violations: violations.collect(),
             unavailable_ms: UnavailableJson {
                 p50: percentile(0.5),
@@ -296,6 +300,7 @@ mod tests {
             unavailable: Duration::from_millis(710),
             has_resumed: true,
             repairs: Vec::new(),
+            relief: None,
         };
         Report {
             repro_flags: "--kill-leader --seed 0x5eed1f2a".to_owned(),

@@ -80,6 +80,21 @@ fn replicas_that_are_all_damaged_repair_each_other() {
     assert!(report["repaired_bytes"].as_u64().is_some_and(|bytes| (1..2 << 20).contains(&bytes)), "{report}");
 }
 
+/// The drill fails by itself unless the status names the broker, writes become quick, and the broker returns.
+#[test]
+#[ignore = "slow"]
+fn a_slow_disk_slows_writes_only_for_seconds() {
+    let home = Home::new();
+    let args = ["drill", "--slow-disk", "--duration", "4s", "--rate", "100", "--seed", "7", "--json"];
+    let ran = home.quire(&args).timeout(Duration::from_secs(300)).output().expect("it runs");
+    let (report, shown) = (serde_json::from_slice::<Value>(&ran.stdout), text(&ran.stderr));
+    let report = report.unwrap_or_else(|_| panic!("{shown}"));
+    assert_eq!((&report["verdict"], &report["replicas_read"]), (&"clean".into(), &24.into()), "{report}");
+    assert_eq!(report["read_back"], report["sent"], "{report}");
+    assert!(report["slow_disk"]["write_ms_slow"].as_u64().is_some_and(|ms| ms >= 300), "{report}");
+    assert!(shown.contains(" is slow: its syncs take ") && shown.contains("ms, and its peers' "), "{shown}");
+}
+
 #[test]
 fn drills_a_standalone_broker() {
     let home = Home::new();
@@ -152,6 +167,7 @@ fn invalid_flags_are_rejected() {
         (&["drill", "--cluster", "--kill-all"][..], "cannot be used with"),
         (&["drill", "--transactions", "--cluster"][..], "cannot roll back after its first transaction"),
         (&["drill", "--damage", "--brokers", "1"][..], "needs three brokers"),
+        (&["drill", "--slow-disk", "--brokers", "2"][..], "needs three brokers"),
         (&["drill", "--duration", "1s"][..], "from 4s to 24h"),
         (&["drill", "--seed", "x"][..], "0x5eed1f2a"),
         (&["drill", "--profile", "p"][..], "add --cluster"),

@@ -9,7 +9,7 @@ use super::image::{Broker, BrokerState, Image, KafkaAddress, Partition, Topic};
 use super::leadership::{self, ReconcileContext, reconcile_partition};
 use super::records::Record;
 use super::refusal::Result;
-use super::{Feature, Refusal, RegisterBroker, settings, topics};
+use super::{Feature, Refusal, RegisterBroker, settings, slowness, topics};
 use crate::mutant::{self, Mutant};
 
 /// The fields of [`Request::ReportSuspect`](super::Request::ReportSuspect).
@@ -69,6 +69,7 @@ pub(super) fn register(image: &Image, request: RegisterBroker) -> Result<(u64, V
         kafka: request.kafka,
         level: request.level,
         state: if request.is_alone { BrokerState::Unfenced } else { BrokerState::Fenced },
+        is_slow: false,
         node: request.node,
         is_remembered: request.remembered_epoch.is_some(),
         served_epoch: known.map_or(0, |known| known.served_epoch),
@@ -113,8 +114,7 @@ fn is_stale_data_dir(known: &Broker, remembered: Option<u64>) -> bool {
 }
 
 pub(super) fn fence(image: &Image, broker: BrokerId, epoch: u64) -> Result<Vec<Record>> {
-    let state = registered_broker(image, broker, epoch)?.state;
-    change_state(image, broker, epoch, (state, BrokerState::Fenced))
+    change_state(image, registered_broker(image, broker, epoch)?, BrokerState::Fenced)
 }
 
 /// Unfences a broker, which then leads the leaderless partitions that it is eligible for.
@@ -124,24 +124,23 @@ pub(super) fn unfence(image: &Image, broker: BrokerId, epoch: u64) -> Result<Vec
     let known = registered_broker(image, broker, epoch)?;
     let (state, is_noted) = (known.state, !known.is_remembered || known.served_epoch == epoch);
     if state == BrokerState::Unfenced && !is_noted {
-        return Ok(vec![Record::BrokerStateChanged { broker, epoch, state }]);
+        return Ok(vec![state_record(known, state)]);
     }
-    change_state(image, broker, epoch, (state, BrokerState::Unfenced))
+    change_state(image, known, BrokerState::Unfenced)
 }
 
-fn change_state(
-    image: &Image,
-    broker: BrokerId,
-    epoch: u64,
-    (before, state): (BrokerState, BrokerState),
-) -> Result<Vec<Record>> {
-    if before == state {
+fn state_record(known: &Broker, state: BrokerState) -> Record {
+    Record::BrokerStateChanged { broker: known.id, epoch: known.epoch, state, is_slow: known.is_slow }
+}
+
+fn change_state(image: &Image, known: &Broker, state: BrokerState) -> Result<Vec<Record>> {
+    if known.state == state {
         return Ok(Vec::new());
     }
-    let mut records = vec![Record::BrokerStateChanged { broker, epoch, state }];
+    let mut records = vec![state_record(known, state)];
     let after = image.with_records(&records);
     records.extend(leadership::change_all_partitions(&after, |topic, partition| {
-        if !partition.replicas.contains(&broker) {
+        if !partition.replicas.contains(&known.id) {
             return None;
         }
         reconcile_partition(ReconcileContext::new(&after, topic), partition, partition.clone())
@@ -151,14 +150,14 @@ fn change_state(
 
 /// Moves leaderships off a broker. Also returns how many cannot move yet.
 pub(super) fn drain(image: &Image, broker: BrokerId, epoch: u64) -> Result<(u32, Vec<Record>)> {
-    let state = registered_broker(image, broker, epoch)?.state;
-    if state == BrokerState::Fenced {
+    let known = registered_broker(image, broker, epoch)?;
+    if known.state == BrokerState::Fenced {
         // A fenced broker leads nothing.
         return Ok((0, Vec::new()));
     }
     let mut records = Vec::new();
-    if state != BrokerState::Draining {
-        records.push(Record::BrokerStateChanged { broker, epoch, state: BrokerState::Draining });
+    if known.state != BrokerState::Draining {
+        records.push(state_record(known, BrokerState::Draining));
     }
     let after = image.with_records(&records);
     records.extend(leadership::change_all_partitions(&after, |topic, partition| {
@@ -171,15 +170,24 @@ pub(super) fn drain(image: &Image, broker: BrokerId, epoch: u64) -> Result<(u32,
     Ok((left, records))
 }
 
-/// Moves leaderships off a broker that cannot write records.
+/// Sets or clears a broker's flag `is_slow`. Leaders change their ISRs by it, and its next heartbeat starts or ends its relief.
+pub(super) fn mark_slow(image: &Image, broker: BrokerId, epoch: u64, is_slow: bool) -> Result<Vec<Record>> {
+    let known = registered_broker(image, broker, epoch)?;
+    // The proposal may be based on an image that lacks another broker's flag.
+    if known.is_slow == is_slow || is_slow && !slowness::may_relieve(image, broker) {
+        return Ok(Vec::new());
+    }
+    Ok(vec![Record::BrokerStateChanged { broker, epoch, state: known.state, is_slow }])
+}
+
+/// Moves leaderships off a broker that is slow or cannot write records.
 ///
 /// The broker also leaves their ISRs if enough replicas remain, so that commits do not wait for it. A
 /// relieved broker is never the new leader, so full brokers do not pass a partition back and forth.
 pub(super) fn demote_broker(image: &Image, broker: BrokerId, epoch: u64) -> Result<Vec<Record>> {
-    let mut records = match registered_broker(image, broker, epoch)?.state {
-        BrokerState::Unfenced => {
-            vec![Record::BrokerStateChanged { broker, epoch, state: BrokerState::Relieved }]
-        }
+    let known = registered_broker(image, broker, epoch)?;
+    let mut records = match known.state {
+        BrokerState::Unfenced => vec![state_record(known, BrokerState::Relieved)],
         BrokerState::Relieved => Vec::new(),
         // These brokers have already given up every leadership that can move.
         BrokerState::Draining | BrokerState::Fenced => return Ok(Vec::new()),

@@ -74,6 +74,8 @@ pub enum Feature {
     MirrorTracking,
     /// A follower offers to lead in place of a restarted leader with a shorter log. Older leaders end the stream at that message.
     LeadershipOffers,
+    /// Slow brokers stay out of ISRs. Older brokers ignore the flag, and their controller clears it, so the level is not raised.
+    SlowBrokers,
 }
 
 impl Level {
@@ -122,7 +124,7 @@ impl Feature {
             | Feature::GroupConfigs
             | Feature::ShareGroups
             | Feature::NegativeOffsets => Level(3),
-            Feature::MirrorTracking | Feature::LeadershipOffers => Level(4),
+            Feature::MirrorTracking | Feature::LeadershipOffers | Feature::SlowBrokers => Level(4),
         }
     }
 }

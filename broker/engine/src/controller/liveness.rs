@@ -11,7 +11,7 @@ use quire_protocol::BrokerId;
 
 use super::clocks::ClockStatus;
 use super::image::{BrokerState, Image};
-use super::{Feature, Level, Request};
+use super::{Feature, Level, Request, slowness};
 use crate::Time;
 use crate::machine::EventMachine;
 use crate::mutant::{self, Mutant};
@@ -29,6 +29,8 @@ pub struct Heartbeat {
     pub wants_drain: bool,
     /// Whether it cannot write records, for example because its disk is full.
     pub cannot_write: bool,
+    /// Whether it is much slower than its peers, and slow brokers must be relieved.
+    pub is_slow: bool,
     /// The result of comparing its wall clock with the others.
     pub clock: ClockStatus,
     /// The feature level that the heartbeat proves.
@@ -127,7 +129,11 @@ impl Liveness {
             actions
                 .push(Action::Propose { broker, request: Request::AnnounceLevel { broker, epoch, level } });
         }
-        let is_unfit = must_give_up_leadership(&heartbeat, known.state)
+        let is_slow = heartbeat.is_slow && slowness::may_relieve(&self.image, broker);
+        if is_slow != known.is_slow {
+            actions.push(Action::Propose { broker, request: Request::MarkSlow { broker, epoch, is_slow } });
+        }
+        let is_unfit = (known.is_slow || must_give_up_leadership(&heartbeat, known.state))
             && self.image.supports(Feature::RelievedBrokers)
             && !mutant::is_on(Mutant::RelievedOfLeading);
         let Some(session) = self.sessions.get_mut(&broker) else { return };

@@ -9,8 +9,8 @@
 //! - [`acls`] evaluates permissions, [`mirrors`] has the topics that follow another cluster, and [`archive`] the heads of archived ones.
 //! - [`proposals`] runs the controller on a Raft log.
 //! - On the active controller only: [`liveness`] (broker sessions), [`presence`] (duplicate processes),
-//!   [`clocks`] (wrong wall clocks), [`preferred`] (preferred leader election), [`internal_topics`] (their
-//!   replica count).
+//!   [`clocks`] (wrong wall clocks), [`slowness`] (slow brokers), [`preferred`] (preferred leader election),
+//!   [`internal_topics`] (their replica count).
 //! - Operations: [`voters`], [`removal`], [`rebalance`], [`rebuild`], [`rolling`] (restarts), [`recovery`]
 //!   (from one surviving broker), [`restore`] (from the archive).
 
@@ -48,6 +48,7 @@ mod request;
 pub mod restore;
 pub mod rolling;
 mod settings;
+pub mod slowness;
 mod successors;
 pub mod throttles;
 mod topics;
@@ -162,6 +163,9 @@ impl Controller {
             }
             Request::RelieveBroker { broker, epoch } => {
                 empty_response(brokers::demote_broker(image, broker, epoch)?)
+            }
+            Request::MarkSlow { broker, epoch, is_slow } => {
+                empty_response(brokers::mark_slow(image, broker, epoch, is_slow)?)
             }
             Request::RemoveBroker { broker } => {
                 empty_response(removal::remove_broker(image, random, broker)?)

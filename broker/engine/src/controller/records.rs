@@ -36,6 +36,8 @@ pub enum Record {
         epoch: u64,
         /// The new state.
         state: BrokerState,
+        /// The new value of [`Broker::is_slow`].
+        is_slow: bool,
     },
     /// A broker was removed permanently.
     BrokerRemoved {
@@ -274,12 +276,13 @@ impl Record {
                 Body::ThrottlesChanged(throttles::to_stored(broker, rates))
             }
             Record::BrokerRegistered(broker) => Body::BrokerRegistered(broker.to_stored()),
-            Record::BrokerStateChanged { broker, epoch, state } => {
+            Record::BrokerStateChanged { broker, epoch, state, is_slow } => {
                 Body::BrokerStateChanged(stored::BrokerStateChanged {
                     broker_id: broker.0,
                     broker_epoch: epoch,
                     state: state.to_stored().into(),
                     is_relieved: state == BrokerState::Relieved,
+                    is_slow,
                 })
             }
             Record::BrokerRemoved { broker } => {
@@ -382,6 +385,7 @@ impl Record {
                 broker: BrokerId(record.broker_id),
                 epoch: record.broker_epoch,
                 state: BrokerState::from_stored(record.state, record.is_relieved)?,
+                is_slow: record.is_slow,
             },
             Body::BrokerRemoved(record) => Record::BrokerRemoved { broker: BrokerId(record.broker_id) },
             Body::TopicCreated(record) => Record::TopicCreated {
@@ -478,6 +482,7 @@ impl Broker {
             served_epoch: self.served_epoch,
             kafka: KafkaAddress::all_to_stored(&self.kafka),
             is_relieved: self.state == BrokerState::Relieved,
+            is_slow: self.is_slow,
             level: self.level.0,
         }
     }
@@ -495,6 +500,7 @@ impl Broker {
             peer_port: port(stored.peer_port, "peer port")?,
             rack: stored.rack,
             state: BrokerState::from_stored(stored.state, stored.is_relieved)?,
+            is_slow: stored.is_slow,
             node: stored.node,
             is_remembered: stored.is_remembered,
             served_epoch: stored.served_epoch,

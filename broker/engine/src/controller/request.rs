@@ -44,13 +44,22 @@ pub enum Request {
         /// The epoch of the broker's registration.
         epoch: u64,
     },
-    /// Moves leaderships off a broker that cannot write records, until it is unfenced. Repeated while that
+    /// Moves leaderships off a broker that is slow or cannot write records, until it is unfenced. Repeated while that
     /// lasts, because another replica may have become able to lead.
     RelieveBroker {
         /// The broker.
         broker: BrokerId,
         /// The epoch of the broker's registration.
         epoch: u64,
+    },
+    /// Sets or clears a broker's flag `is_slow`. Does not set it if the cluster cannot do without the broker.
+    MarkSlow {
+        /// The broker.
+        broker: BrokerId,
+        /// The epoch of the broker's registration.
+        epoch: u64,
+        /// The flag's new value.
+        is_slow: bool,
     },
     /// Permanently removes a broker that holds no replicas.
     RemoveBroker {

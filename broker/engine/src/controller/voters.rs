@@ -40,12 +40,12 @@ pub enum Role {
 #[derive(Debug)]
 pub struct Voters {
     absence_max: Duration,
-    /// Since when each voter has been dead or drained.
+    /// Since when each voter has been dead, drained or slow.
     away_since: BTreeMap<u64, Time>,
 }
 
 impl Voters {
-    /// Voters that are dead or drained for `absence_max` are replaced.
+    /// Voters that are dead, drained or slow for `absence_max` are replaced.
     pub fn new(absence_max: Duration) -> Voters {
         Voters { absence_max, away_since: BTreeMap::new() }
     }
@@ -86,7 +86,10 @@ pub fn voters_without(image: &Image, nodes: &[Node], leaving: BrokerId) -> Optio
 
 /// Whether a node can become a voter or the leader.
 pub fn is_available(image: &Image, node: &Node) -> bool {
-    node.is_alive && image.broker(node.broker).is_some_and(|broker| broker.state != BrokerState::Draining)
+    node.is_alive
+        && image
+            .broker(node.broker)
+            .is_some_and(|broker| broker.state != BrokerState::Draining && !broker.is_slow)
 }
 
 fn other_voters(nodes: &[Node], except: Option<BrokerId>) -> Vec<Node> {

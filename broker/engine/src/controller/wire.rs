@@ -72,6 +72,8 @@ impl Request {
             Request::UnfenceBroker { broker, epoch } => Body::UnfenceBroker(wire_epoch(broker, epoch)),
             Request::DrainBroker { broker, epoch } => Body::DrainBroker(wire_epoch(broker, epoch)),
             Request::RelieveBroker { broker, epoch } => Body::RelieveBroker(wire_epoch(broker, epoch)),
+            Request::MarkSlow { broker, epoch, is_slow: true } => Body::MarkSlow(wire_epoch(broker, epoch)),
+            Request::MarkSlow { broker, epoch, is_slow: false } => Body::MarkQuick(wire_epoch(broker, epoch)),
             Request::RemoveBroker { broker } => Body::RemoveBroker(broker.0),
             Request::ChangeInSync(request) => Body::ChangeInSync(request.to_wire()),
             Request::ReportSuspect { broker, epoch, partition, leader_epoch, found_in } => {
@@ -213,6 +215,16 @@ impl Request {
             Body::RelieveBroker(sent) => {
                 Request::RelieveBroker { broker: BrokerId(sent.broker_id), epoch: sent.broker_epoch }
             }
+            Body::MarkSlow(sent) => Request::MarkSlow {
+                broker: BrokerId(sent.broker_id),
+                epoch: sent.broker_epoch,
+                is_slow: true,
+            },
+            Body::MarkQuick(sent) => Request::MarkSlow {
+                broker: BrokerId(sent.broker_id),
+                epoch: sent.broker_epoch,
+                is_slow: false,
+            },
             Body::Restore(sent) => {
                 Request::Restore(sent.records.iter().map(|it| Record::decode(it)).collect::<Result<_, _>>()?)
             }

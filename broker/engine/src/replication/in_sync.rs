@@ -68,6 +68,11 @@ impl FollowerState {
         self.lag.mark = Some(LogEndSample { at: now, end: log_end });
     }
 
+    /// Returns since when the leader has waited for records that a follower with this safe end has.
+    pub(super) fn awaited_since(&self, safe_end: Offset) -> Option<Time> {
+        self.lag.mark.filter(|mark| self.has_reported && mark.end <= safe_end).map(|mark| mark.at)
+    }
+
     /// Returns when the follower will count as lagging without further progress; `None` if it is caught up.
     pub(super) fn lag_deadline(&self, lag_max: Duration) -> Option<Time> {
         self.lag.mark.map(|_| self.lag.caught_up_at + lag_max)

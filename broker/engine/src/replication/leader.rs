@@ -184,6 +184,16 @@ impl Leader {
         (is_current || mutant::is_on(Mutant::FollowedInEpoch)).then_some(peer.progress)
     }
 
+    /// Returns the wait that this report of a follower ends, before it is handled. A follower that catches up is not measured.
+    pub fn ack_wait(&self, now: Time, follower: BrokerId, ends: Progress) -> Option<Duration> {
+        let since = self.peers.get(&follower)?.awaited_since(ends.safe_end(self.rule.sync))?;
+        (self.membership.in_sync.contains(&follower) || self.is_slow(follower)).then(|| now.since(since))
+    }
+
+    fn is_slow(&self, id: BrokerId) -> bool {
+        self.membership.replicas.get(&id).is_some_and(|replica| replica.is_slow)
+    }
+
     fn broker_epoch(&self, id: BrokerId) -> Option<u64> {
         self.membership.replicas.get(&id).map(|replica| replica.broker_epoch)
     }
@@ -441,7 +451,16 @@ impl Leader {
             let is_in_sync = self.membership.in_sync.contains(*id);
             **id == self.broker || !is_lagging(id) && (is_in_sync || self.may_join(**id))
         };
-        self.membership.replicas.keys().filter(is_wanted).copied().collect()
+        let mut wanted: BTreeSet<_> = self.membership.replicas.keys().filter(is_wanted).copied().collect();
+        // Of two slow followers, the one that is in sync stays.
+        while wanted.len() > self.membership.min_in_sync(self.rule.min_insync_replicas)
+            && let Some(slow) = (wanted.iter().copied())
+                .filter(|id| *id != self.broker && self.is_slow(*id))
+                .min_by_key(|id| self.membership.in_sync.contains(id))
+        {
+            wanted.remove(&slow);
+        }
+        wanted
     }
 
     /// Returns whether a follower that is not lagging may join the ISR. Each condition is needed:

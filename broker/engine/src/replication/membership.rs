@@ -22,6 +22,8 @@ pub struct Replica {
     pub broker_epoch: u64,
     /// Whether it may join the ISR: it is not fenced, and does not wait for a witness.
     pub is_eligible: bool,
+    /// Whether it is in the ISR only as long as `min.insync.replicas` needs it.
+    pub is_slow: bool,
 }
 
 impl Membership {
@@ -29,7 +31,7 @@ impl Membership {
     pub fn single_replica(broker: BrokerId, broker_epoch: u64) -> Membership {
         Membership {
             partition_epoch: 0,
-            replicas: BTreeMap::from([(broker, Replica { broker_epoch, is_eligible: true })]),
+            replicas: BTreeMap::from([(broker, Replica { broker_epoch, is_eligible: true, is_slow: false })]),
             in_sync: BTreeSet::from([broker]),
         }
     }

@@ -135,6 +135,7 @@ fn discarded_decisions_leave_no_trace() {
         node: 0,
         is_remembered: true,
         served_epoch: 0,
+        is_slow: false,
         level: Default::default(),
         kafka: Vec::new(),
     });

@@ -17,7 +17,7 @@ const BROKER: BrokerId = BrokerId(0);
 
 /// Two replicas, of which only the leader is in sync.
 fn two_replicas() -> Membership {
-    let replica = Replica { broker_epoch: 1, is_eligible: true };
+    let replica = Replica { broker_epoch: 1, is_eligible: true, is_slow: false };
     Membership {
         partition_epoch: 0,
         replicas: BTreeMap::from([(BROKER, replica), (BrokerId(1), replica)]),

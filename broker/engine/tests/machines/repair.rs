@@ -15,7 +15,7 @@ const COMMITTED: RemainingDamage =
 
 /// Broker 0 wants the frames from `from` to offset 20. Broker 1 is not in sync, and brokers 2 and 3 are.
 fn want(repair: &mut HoleRepair, from: u64) -> RepairAction {
-    let replica = |id| (BrokerId(id), Replica { broker_epoch: 1, is_eligible: true });
+    let replica = |id| (BrokerId(id), Replica { broker_epoch: 1, is_eligible: true, is_slow: false });
     let membership = Membership {
         partition_epoch: 0,
         replicas: (0..4).map(replica).collect(),

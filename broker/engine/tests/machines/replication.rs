@@ -30,7 +30,8 @@ fn epoch_end(epoch: u32, end: u64) -> EpochEnd {
 
 /// Returns replicas 0 to 2 with broker epochs 10 to 12, and this ISR.
 fn membership(partition_epoch: u32, in_sync: &[u32]) -> Membership {
-    let replica = |id| (BrokerId(id), Replica { broker_epoch: 10 + u64::from(id), is_eligible: true });
+    let replica =
+        |id| (BrokerId(id), Replica { broker_epoch: 10 + u64::from(id), is_eligible: true, is_slow: false });
     Membership {
         partition_epoch,
         replicas: (0..3).map(replica).collect(),
@@ -129,7 +130,7 @@ fn a_follower_that_was_fenced_during_a_trim_follows_again_before_it_rejoins() {
     connect_follower(&mut leader, 1, 1, 8);
     leader.on(time_ms(2), progress(1, 8));
     let mut fenced = membership(2, &[0]);
-    fenced.replicas.insert(BrokerId(1), Replica { broker_epoch: 11, is_eligible: false });
+    fenced.replicas.insert(BrokerId(1), Replica { broker_epoch: 11, is_eligible: false, is_slow: false });
     assert_eq!(leader.on(time_ms(3), config_input(fenced, 1)), []);
     let back = || config_input(membership(2, &[0]), 1);
     assert_eq!(leader.clone().on(time_ms(4), back()), [isr_proposal(1, 2, &[0, 1])], "nothing is deleted");
@@ -312,7 +313,7 @@ fn nothing_commits_below_min_isr_and_a_stale_broker_epoch_does_not_count() {
     assert_eq!(leader.on(time_ms(3), proposal_outcome(1, taken)), [high_watermark_action(8)]);
     // The broker has registered again, and has not fetched since.
     let mut restarted = membership(3, &[0, 1]);
-    restarted.replicas.insert(BrokerId(1), Replica { broker_epoch: 20, is_eligible: true });
+    restarted.replicas.insert(BrokerId(1), Replica { broker_epoch: 20, is_eligible: true, is_slow: false });
     leader.on(time_ms(4), config_input(restarted, 2));
     leader.on(time_ms(5), LeaderInput::Appended { end: Offset(9) });
     leader.on(time_ms(5), LeaderInput::LocalDurable { end: Offset(9) });
@@ -780,7 +781,7 @@ fn restarted_leader_hands_over_to_a_longer_log_and_commits_nothing_meanwhile() {
 fn follower_that_may_not_join_yet_keeps_its_longer_log() {
     let mut leader = start_leader(&[0], 2, 8, 8);
     let mut fenced = membership(1, &[0]);
-    fenced.replicas.insert(BrokerId(1), Replica { broker_epoch: 11, is_eligible: false });
+    fenced.replicas.insert(BrokerId(1), Replica { broker_epoch: 11, is_eligible: false, is_slow: false });
     leader.on(time_ms(1), config_input(fenced, 2));
     assert_eq!(leader.on(time_ms(2), offer(1, 8, false)), [KEEP_LONGER_LOG]);
     connect_follower(&mut leader, 3, 2, 8);
@@ -806,4 +807,59 @@ fn leader_declines_an_offer_that_could_lose_or_restore_records() {
     let mut trimmed = lone();
     trimmed.on(time_ms(1), LeaderInput::Trimmed { start: Offset(3) });
     assert_eq!(trimmed.on(time_ms(1), offer(1, 8, false)), declined, "the follower missed a trim");
+}
+
+/// Returns [`membership`] with broker 2 as a slow one.
+fn with_slow_broker(partition_epoch: u32, in_sync: &[u32]) -> Membership {
+    let mut membership = membership(partition_epoch, in_sync);
+    membership.replicas.insert(BrokerId(2), Replica { broker_epoch: 12, is_eligible: true, is_slow: true });
+    membership
+}
+
+#[test]
+fn a_slow_follower_is_in_sync_only_while_the_minimum_needs_it() {
+    let mut leader = start_leader(&[0, 1, 2], 2, 8, 8);
+    for follower in [1, 2] {
+        connect_follower(&mut leader, 1, follower, 8);
+        leader.on(time_ms(1), progress(follower, 8));
+    }
+    assert_eq!(leader.clone().on(time_ms(2), config_input(with_slow_broker(1, &[0, 1, 2]), 3)), []);
+    let actions = leader.on(time_ms(2), config_input(with_slow_broker(1, &[0, 1, 2]), 2));
+    assert_eq!(actions, [isr_proposal(1, 1, &[0, 1])]);
+    leader.on(time_ms(3), LeaderInput::Appended { end: Offset(9) });
+    leader.on(time_ms(3), LeaderInput::LocalDurable { end: Offset(9) });
+    assert_eq!(leader.on(time_ms(4), progress(1, 9)), [], "it counts until the controller has removed it");
+    assert_eq!(
+        leader.on(time_ms(5), config_input(with_slow_broker(2, &[0, 1]), 2)),
+        [high_watermark_action(9)]
+    );
+    assert_eq!(leader.on(time_ms(6), progress(2, 9)), [], "it has caught up, and stays out");
+    let quick_again = config_input(membership(2, &[0, 1]), 2);
+    assert_eq!(leader.clone().on(time_ms(7), quick_again), [isr_proposal(2, 2, &[0, 1, 2])]);
+    let mut fenced = with_slow_broker(3, &[0]);
+    fenced.replicas.insert(BrokerId(1), Replica { broker_epoch: 11, is_eligible: false, is_slow: false });
+    assert_eq!(leader.on(time_ms(7), config_input(fenced, 2)), [isr_proposal(2, 3, &[0, 2])]);
+}
+
+#[test]
+fn waits_are_measured_for_followers_that_are_in_sync_or_slow() {
+    let mut leader = start_leader(&[0, 1], 2, 8, 8);
+    leader.on(time_ms(0), config_input(with_slow_broker(1, &[0, 1]), 2));
+    for follower in [1, 2] {
+        connect_follower(&mut leader, 1, follower, 8);
+        assert_eq!(
+            leader.ack_wait(time_ms(2), BrokerId(follower), log_progress(8, 8)),
+            None,
+            "it has just connected"
+        );
+        leader.on(time_ms(2), progress(follower, 8));
+    }
+    leader.on(time_ms(100), LeaderInput::Appended { end: Offset(9) });
+    let waits = |leader: &Leader, durable_end| {
+        [1, 2].map(|follower| leader.ack_wait(time_ms(400), BrokerId(follower), log_progress(9, durable_end)))
+    };
+    let waited = Some(Duration::from_millis(300));
+    assert_eq!((waits(&leader, 8), waits(&leader, 9)), ([None, None], [waited, waited]));
+    leader.on(time_ms(101), config_input(membership(1, &[0, 1]), 2));
+    assert_eq!(waits(&leader, 9), [waited, None]);
 }

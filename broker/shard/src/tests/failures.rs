@@ -414,7 +414,7 @@ fn outdated_replica_is_not_reported_as_suspect() {
     rig.disk.kill();
     rig.disk.heal();
     let mut behind = Assignment::alone(BrokerId(0), LeaderEpoch(0));
-    let other = Replica { broker_epoch: 1, is_eligible: true };
+    let other = Replica { broker_epoch: 1, is_eligible: true, is_slow: false };
     behind.membership.replicas.insert(BrokerId(1), other);
     let mut rig = Rig::unopened(rig.disk.fork(2), TopicConfig::default(), LeaderEpoch(0));
     rig.shared.configure(Arc::new(behind.clone()), Arc::default());

@@ -11,7 +11,7 @@ const THIRD_BROKER: BrokerId = BrokerId(2);
 
 pub(super) fn leader_assignment(leader_epoch: u32, replicas: &[BrokerId]) -> Assignment {
     let mut assignment = Assignment::alone(BrokerId(0), LeaderEpoch(leader_epoch));
-    let replica = Replica { broker_epoch: 1, is_eligible: true };
+    let replica = Replica { broker_epoch: 1, is_eligible: true, is_slow: false };
     assignment.membership.replicas.extend(replicas.iter().map(|broker| (*broker, replica)));
     assignment.membership.in_sync.insert(OTHER);
     assignment.membership.partition_epoch = leader_epoch;

@@ -260,7 +260,7 @@ fn a_removed_partition_does_not_wake_the_shard_for_its_sync() {
 fn a_partition_that_closes_does_not_wake_the_shard_for_its_followers() {
     let mut rig = Rig::unopened(SimDisk::new(1), TopicConfig::default(), LeaderEpoch(1));
     let mut led = Assignment::alone(BrokerId(0), LeaderEpoch(1));
-    let other = Replica { broker_epoch: 1, is_eligible: true };
+    let other = Replica { broker_epoch: 1, is_eligible: true, is_slow: false };
     led.membership.replicas.insert(BrokerId(1), other);
     led.membership.in_sync.insert(BrokerId(1));
     rig.shared.configure(Arc::new(led), Arc::default());

@@ -95,7 +95,8 @@ fn read_error_is_damage_only_if_replicated() {
         assert_eq!(*rig.handle().state(), PartitionState::Online);
         if is_replicated {
             let mut assignment = Assignment::clone(&single_replica(LeaderEpoch(1)));
-            let other = quire_engine::replication::Replica { broker_epoch: 1, is_eligible: true };
+            let other =
+                quire_engine::replication::Replica { broker_epoch: 1, is_eligible: true, is_slow: false };
             assignment.membership.replicas.insert(BrokerId(1), other);
             let assignment = Arc::new(assignment);
             let config = rig.handle().config();

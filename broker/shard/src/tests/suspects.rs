@@ -13,7 +13,7 @@ pub(super) const OTHER: BrokerId = BrokerId(1);
 /// Returns an assignment with two replicas. This broker is in the ISR if `is_counted`.
 pub(super) fn two_replicas(leader: Option<BrokerId>, leader_epoch: u32, is_counted: bool) -> Assignment {
     let mut assignment = Assignment::alone(BrokerId(0), LeaderEpoch(leader_epoch));
-    let other = Replica { broker_epoch: 1, is_eligible: true };
+    let other = Replica { broker_epoch: 1, is_eligible: true, is_slow: false };
     assignment.membership.replicas.insert(OTHER, other);
     assignment.membership.in_sync.insert(OTHER);
     if !is_counted {

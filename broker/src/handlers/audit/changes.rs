@@ -105,6 +105,7 @@ pub(super) fn of_metadata(image: &Image, request: &Request) -> Vec<Event> {
         | Request::RevokeCertificate { .. }
         | Request::FenceBroker { .. }
         | Request::RelieveBroker { .. }
+        | Request::MarkSlow { .. }
         | Request::Mirror(MirrorRequest::AddPartitions { .. } | MirrorRequest::FollowSettings { .. })
         | Request::ReportMirrors(_)
         | Request::CommitArchiveHeads(_)

@@ -79,6 +79,9 @@ fn update_gauges(context: &Context) {
     metrics.connections.set(context.connections.count() as f64);
     metrics.process_cpu_seconds.set(process::cpu_seconds());
     metrics.cannot_write.set(f64::from(u8::from(context.partitions.health().write_blocker().is_some())));
+    let slowness = context.cluster.slowness();
+    metrics.slow_seconds.set(slowness.map_or(0.0, |it| it.time.as_secs_f64()));
+    metrics.slow_peers_seconds.set(slowness.map_or(0.0, |it| it.peers.as_secs_f64()));
     metrics.clock_wrong_by_seconds.set(context.clock.wrong_by_ms().unwrap_or(0) as f64 / 1000.0);
     if let Some(memory) = process::memory() {
         metrics.process_memory.set(memory.resident as f64);

@@ -1,5 +1,6 @@
 //! A three-node quorum under failures.
 
+use quire_engine::controller::slowness::{Pace, TimesReport};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -263,7 +264,7 @@ async fn send_heartbeat(
     let applied = *of.applied().borrow();
     let broker = BrokerId(broker);
     let heartbeat = Heartbeat { broker, epoch, applied, wants_drain, cannot_write: false, wall: None };
-    controller.heartbeat(heartbeat).await
+    controller.heartbeat(heartbeat, &TimesReport::default()).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -281,10 +282,15 @@ async fn heartbeats_unfence_brokers_and_session_expiry_fences_them() {
         cannot_write: false,
         wall: None,
     };
-    assert_eq!(cluster.nodes[0].heartbeat(stale).await, HeartbeatOutcome::Stale);
+    assert_eq!(cluster.nodes[0].heartbeat(stale, &TimesReport::default()).await, HeartbeatOutcome::Stale);
     let behind = Heartbeat { epoch: 1, ..stale };
-    let accepted = cluster.nodes[0].heartbeat(behind).await;
-    let expected = HeartbeatOutcome::Accepted { is_fenced: true, may_stop: false, clock: ClockStatus::Alone };
+    let accepted = cluster.nodes[0].heartbeat(behind, &TimesReport::default()).await;
+    let expected = HeartbeatOutcome::Accepted {
+        is_fenced: true,
+        may_stop: false,
+        clock: ClockStatus::Alone,
+        pace: Pace::Normal,
+    };
     assert_eq!(accepted, expected);
 
     let beating = async {

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use quire_engine::controller::slowness::SlownessLimits;
 use quire_engine::controller::{CreateTopic, RegisterBroker, Request};
 use quire_engine::{Random, SplitMix64};
 use quire_protocol::{BrokerId, limits};
@@ -159,6 +160,8 @@ impl Host {
             session,
             leader_return: None,
             clock_offset_max: limits::CLOCK_OFFSET_MAX_DEFAULT,
+            slowness: SlownessLimits::for_round_trip(limits::ROUND_TRIP_MAX_DEFAULT),
+            relieves_slow_brokers: true,
         });
         let metadata = opened.await?;
         mesh.lock_state().nodes.insert(self.broker, metadata.clone());

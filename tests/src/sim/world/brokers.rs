@@ -68,7 +68,8 @@ impl World {
             Effect::Run(partition, task) => {
                 let longest = if !self.is_healing && self.rng.chance(10) { 600 } else { 15 };
                 let delay = self.rng.latency(Duration::from_micros(100), Duration::from_millis(longest));
-                let (now, delay) = (self.schedule.now(), delay + self.hang_time_left(id));
+                let (now, delay) = (self.schedule.now(), delay + self.disk_delay(id));
+                self.disks.record_time(id, delay);
                 if let Some(running) = self.brokers.get_mut(&id).and_then(|broker| broker.running.as_mut()) {
                     running.record_disk_wait(now, now + delay);
                 }
@@ -523,12 +524,21 @@ impl World {
         let cannot_write = running.cannot_write(now);
         if let Some((epoch, applied, wants_drain)) = running.heartbeat() {
             let wall = self.read_clocks(id).wall;
+            let sync = self.disks.take_time(id);
             let is_sent = |at: &_| self.hosting.is_none() || self.quorum.leader() == Some(*at);
             let controllers: Vec<_> = self.controllers.keys().copied().filter(is_sent).collect();
             for controller in controllers {
                 if let Some(due) = self.network.call_arrival_time(now, broker_node(id), controller) {
-                    let sent =
-                        Heartbeat { process, epoch, applied, wants_drain, cannot_write, sent_at: now, wall };
+                    let sent = Heartbeat {
+                        process,
+                        epoch,
+                        applied,
+                        wants_drain,
+                        cannot_write,
+                        sync,
+                        sent_at: now,
+                        wall,
+                    };
                     let arrival = SimEvent::HeartbeatArrives { controller, sent };
                     self.schedule.at(due, arrival);
                 }

@@ -10,6 +10,7 @@ use quire_engine::controller::liveness::{self, Heartbeat, Liveness};
 use quire_engine::controller::preferred::{self, ElectionRateLimit, PreferredLeaders};
 use quire_engine::controller::presence::LastHeartbeats;
 use quire_engine::controller::proposals::{Action, Input, ProposalError, ProposalId, Proposals, RaftTerm};
+use quire_engine::controller::slowness::{Pace, SlowBrokers, TimesReport};
 use quire_engine::controller::{Image, Record, Request, Response};
 use quire_engine::machine::EventMachine;
 use quire_protocol::{BrokerId, Timestamp, TopicPartition, limits};
@@ -62,6 +63,7 @@ struct ActiveController {
     leadership: RaftTerm,
     liveness: Liveness,
     clocks: Clocks,
+    slow_brokers: SlowBrokers,
     preferred: PreferredLeaders,
     presence: LastHeartbeats,
     /// The broker epoch and arrival time of each broker's last heartbeat.
@@ -207,6 +209,7 @@ impl World {
                 self.hosting.as_mut().and_then(|it| it.predecessor.take()),
             ),
             clocks: Clocks::new(now, self.options.session, CLOCK_OFFSET_MAX),
+            slow_brokers: SlowBrokers::new(super::disks::SLOWNESS_LIMITS),
             preferred: PreferredLeaders::new(now, pace, Arc::clone(image)),
             presence: LastHeartbeats::new(self.options.session),
             last_heartbeats: BTreeMap::new(),
@@ -340,7 +343,7 @@ impl World {
     }
 
     pub(super) fn on_heartbeat_arrival(&mut self, at: Node, sent: super::Heartbeat) -> Result<(), Violation> {
-        let super::Heartbeat { process, epoch, applied, wants_drain, cannot_write, wall, .. } = sent;
+        let super::Heartbeat { process, epoch, applied, wants_drain, cannot_write, sync, wall, .. } = sent;
         let now = self.schedule.now();
         let broker = process.0;
         let Some(controller) = self.controllers.get_mut(&at) else { return Ok(()) };
@@ -355,6 +358,8 @@ impl World {
             Some(_) => active.clocks.check_skew(now, &image, broker, wall),
             None => ClockStatus::Pending,
         };
+        let times = TimesReport { sync, ..TimesReport::default() };
+        let is_slow = is_known && active.slow_brokers.judge(now, &image, broker, &times) != Pace::Normal;
         let level = quire_engine::controller::Level::of_heartbeat(Some(wall));
         let is_caught_up = controller
             .registered
@@ -377,7 +382,8 @@ impl World {
                 false => drop(active.last_heartbeats.insert(broker, (epoch, now))),
             }
         }
-        let heartbeat = Heartbeat { broker, epoch, is_caught_up, wants_drain, cannot_write, clock, level };
+        let heartbeat =
+            Heartbeat { broker, epoch, is_caught_up, wants_drain, cannot_write, is_slow, clock, level };
         self.monitor_brokers(at, now, None, Some(heartbeat))
     }
 

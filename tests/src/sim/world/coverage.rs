@@ -43,10 +43,12 @@ pub struct Coverage {
     pub rolls: u64,
     /// Failed syncs and writes.
     pub disk_faults: u64,
-    /// Times that a disk was full or hung.
+    /// Times that a disk was full, hung or slow.
     pub disk_troubles: u64,
     /// Runs in which that stopped a leader's writes in the recovered cluster.
     pub reliefs: u64,
+    /// Runs in which a slow broker left the ISRs of the recovered cluster.
+    pub slow_reliefs: u64,
     /// Bits flipped.
     pub flips: u64,
     /// Frames damaged together with frames of the partition's other replicas.
@@ -208,7 +210,7 @@ impl Coverage {
     pub fn add(&mut self, other: &Coverage) {
         sum_fields!(self, other: steps, acknowledged, consumed, unknown, resent, elections, elections_under_way, crashes, power_losses,
             wipes, put_back, put_back_unnoticed, beyond_promise, handovers, second_processes, rolls, disk_faults, disk_troubles,
-            reliefs, flips,
+            reliefs, slow_reliefs, flips,
             replicas_damaged, malformed_found, unclean_elections, cuts, in_sync_changes, controller_elections, snapshots,
             segments_damaged, compacted_damaged, segments_repaired, reopened_after_repair, holes_given_up, topic_changes, reassignments,
             id_blocks, with_groups, with_coordinator_move, with_fenced_member, with_rebalance, coordinator_moves, members_fenced,

@@ -1,4 +1,4 @@
-//! Full and hanging disks. Leadership must move to other brokers.
+//! Full, hanging and slow disks. Leadership must move to other brokers.
 //!
 //! The fault occurs among the others, and once more after recovery, when its outcome is certain.
 
@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quire_engine::Time;
+use quire_engine::controller::slowness::SlownessLimits;
 use quire_protocol::BrokerId;
 
 use super::super::broker::RunningBroker;
@@ -16,6 +17,15 @@ use super::{SimEvent, World};
 
 /// In a healthy cluster, leadership leaves a faulty disk within this time.
 const HANDOVER_TIME_MAX: Duration = Duration::from_secs(4);
+/// A slow disk takes this much longer for each task. That is less than a follower may lag.
+const SLOW_DISK_DELAY: Duration = Duration::from_millis(150);
+/// Shorter than the product's, as the sessions are.
+pub(super) const SLOWNESS_LIMITS: SlownessLimits = SlownessLimits {
+    sync_floor: Duration::from_millis(100),
+    ack_floor: Duration::from_millis(100),
+    span: Duration::from_millis(900),
+    return_after: Duration::from_millis(200),
+};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DiskFault {
@@ -23,6 +33,7 @@ pub(super) enum DiskFault {
     /// The disk is full, but only syncs fail.
     FullWhenSynced,
     Hangs,
+    Slow,
 }
 
 #[derive(Debug)]
@@ -30,6 +41,10 @@ pub(super) struct DiskFaults {
     rng: Rng,
     /// The end of each disk's hang.
     hanging: BTreeMap<BrokerId, Time>,
+    /// Until when each disk is slow.
+    slow: BTreeMap<BrokerId, Time>,
+    /// Each broker's last disk time since its last heartbeat. Only runs with slow disks measure it.
+    times: Option<BTreeMap<BrokerId, Duration>>,
     handover: HandoverTest,
 }
 
@@ -48,11 +63,29 @@ impl DiskFaults {
             _ => None,
         };
         let handover = extra_faults.iter().find_map(to_come).unwrap_or(HandoverTest::Over);
-        DiskFaults { rng: Rng::new(seed ^ 0xd15c_0125), hanging: BTreeMap::new(), handover }
+        let times = (handover == HandoverTest::ToCome(DiskFault::Slow)).then(BTreeMap::new);
+        DiskFaults {
+            rng: Rng::new(seed ^ 0xd15c_0125),
+            hanging: BTreeMap::new(),
+            slow: BTreeMap::new(),
+            times,
+            handover,
+        }
     }
 
     pub(super) fn end_hangs(&mut self) {
         self.hanging.clear();
+        self.slow.clear();
+    }
+
+    pub(super) fn record_time(&mut self, id: BrokerId, took: Duration) {
+        if let Some(times) = &mut self.times {
+            times.insert(id, took);
+        }
+    }
+
+    pub(super) fn take_time(&mut self, id: BrokerId) -> Option<Duration> {
+        self.times.as_mut()?.remove(&id)
     }
 }
 
@@ -83,6 +116,7 @@ impl World {
             DiskFault::Full => self.brokers[&id].disk.set_capacity(Some(0)),
             DiskFault::FullWhenSynced => self.brokers[&id].disk.set_full_when_synced(true),
             DiskFault::Hangs => drop(self.disks.hanging.insert(id, until)),
+            DiskFault::Slow => drop(self.disks.slow.insert(id, until)),
         }
         self.coverage.disk_troubles += 1;
         self.schedule.at(until, SimEvent::DiskRecovers(id));
@@ -99,7 +133,11 @@ impl World {
         disk.set_full_when_synced(false);
     }
 
-    pub(super) fn hang_time_left(&self, id: BrokerId) -> Duration {
+    /// Returns how much longer a task takes because the disk hangs or is slow.
+    pub(super) fn disk_delay(&self, id: BrokerId) -> Duration {
+        if self.disks.slow.get(&id).is_some_and(|until| self.schedule.now() < *until) {
+            return SLOW_DISK_DELAY;
+        }
         let until = self.disks.hanging.get(&id).copied().unwrap_or(Time::ZERO);
         until.since(self.schedule.now().min(until))
     }
@@ -126,14 +164,47 @@ impl World {
                 for client in 0..self.options.clients {
                     self.schedule.after(Duration::from_millis(1), SimEvent::Produce { client });
                 }
-                self.run_until(end)?;
-                self.check_disk_handover(id)?;
+                if fault == DiskFault::Slow {
+                    self.check_slow_broker_leaves(id, end)?;
+                } else {
+                    self.run_until(end)?;
+                    self.check_disk_handover(id)?;
+                }
                 self.disks.handover = HandoverTest::Over;
                 Ok(false)
             }
             HandoverTest::UnderWay(..) => Ok(false),
             HandoverTest::Over => Ok(true),
         }
+    }
+
+    /// Runs until `end`, and checks that a broker that is marked as slow leads and is in sync only where it is needed.
+    fn check_slow_broker_leaves(&mut self, id: BrokerId, end: Time) -> Result<(), Violation> {
+        let mut is_marked = true;
+        let halfway = self.schedule.now() + HANDOVER_TIME_MAX / 2;
+        for until in [halfway, halfway + HANDOVER_TIME_MAX / 4, end] {
+            self.run_until(until)?;
+            is_marked &= self.metadata.0.image().broker(id).is_some_and(|broker| broker.is_slow);
+        }
+        // The cluster may have too few brokers, or too few writes.
+        if !is_marked {
+            return Ok(());
+        }
+        self.coverage.slow_reliefs += 1;
+        for topic in self.metadata.0.image().topics() {
+            let has_spare = |count| count > topic.config.min_insync_replicas as usize;
+            let mut partitions = topic.partitions.iter();
+            if let Some(partition) =
+                partitions.find(|it| it.in_sync.contains(&id) && has_spare(it.in_sync.len()))
+            {
+                let what = format!(
+                    "broker {id} is slow and in sync for partition {} of {}",
+                    partition.index, topic.name
+                );
+                return Err(Violation::NotHealed { what });
+            }
+        }
+        self.check_handed_over(id, "is slow")
     }
 
     /// Checks that a broker that cannot write has handed over its leaderships.

@@ -17,7 +17,7 @@ pub(super) enum ExtraFault {
     PutBack(BrokerId),
     /// Processes with a copy of this broker's disk are started beside it.
     SecondProcesses(BrokerId),
-    /// Disks fill up or hang, one at a time.
+    /// Disks fill up, hang or become slow, one at a time.
     Disks(DiskFault),
     /// This broker's wall clock jumps.
     ClockJumps(BrokerId),
@@ -41,6 +41,7 @@ pub(super) fn draw_extra_faults(seed: u64, brokers: u32, damaged: Option<BrokerI
         0 | 1 => Some(ExtraFault::Disks(DiskFault::Full)),
         2 => Some(ExtraFault::Disks(DiskFault::Hangs)),
         3 => Some(ExtraFault::Disks(DiskFault::FullWhenSynced)),
+        4 => Some(ExtraFault::Disks(DiskFault::Slow)),
         _ => None,
     };
     let jumping = some(&mut Rng::new(seed ^ 0xc10c_c10c), 400).map(ExtraFault::ClockJumps);

@@ -430,6 +430,7 @@ struct Heartbeat {
     applied: Index,
     wants_drain: bool,
     cannot_write: bool,
+    sync: Option<Duration>,
     sent_at: Time,
     wall: Timestamp,
 }

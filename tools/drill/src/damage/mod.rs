@@ -129,7 +129,7 @@ pub(crate) async fn inject(
     journal.note("every replica is repaired");
     let has_resumed = wait_for_writes(journal).await;
     let unavailable = journal.end_fault().unwrap_or_default();
-    Ok(FaultOutcome { at, what, unavailable, has_resumed, repairs })
+    Ok(FaultOutcome { at, what, unavailable, has_resumed, repairs, relief: None })
 }
 
 /// Waits until the replicas have enough old segments, and chooses the damage to each.

@@ -19,7 +19,8 @@ impl Image {
         match record {
             Record::ClusterCreated { cluster_id } => return self.create_cluster(cluster_id),
             Record::BrokerRegistered(broker) => return self.register_broker(broker),
-            Record::BrokerStateChanged { broker, epoch, state } => {
+            Record::BrokerStateChanged { broker, epoch, state, is_slow } => {
+                self.registered_broker(*broker, *epoch)?.is_slow = *is_slow;
                 return self.set_broker_state(*broker, *epoch, *state);
             }
             Record::KafkaAdvertised { broker, epoch, addresses, .. } => {

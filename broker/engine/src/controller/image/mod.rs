@@ -75,6 +75,9 @@ pub struct Broker {
     pub rack: String,
     /// Whether the broker can lead and be in sync.
     pub state: BrokerState,
+    /// Whether it is much slower than the others, and in sync only where `min.insync.replicas` needs it. This is no state, because it
+    /// lasts while an operator drains the broker.
+    pub is_slow: bool,
     /// Its Raft node id in the metadata quorum; 0 if it has none.
     pub node: u64,
     /// Whether the broker stores this epoch in its data directory.
@@ -103,7 +106,7 @@ pub struct KafkaAddress {
 pub enum BrokerState {
     /// It sends heartbeats and has caught up with the metadata, so it may lead and be in sync.
     Unfenced,
-    /// It cannot write records, or its wall clock is wrong. It is treated as draining until that ends.
+    /// It is slow, it cannot write records, or its wall clock is wrong. It is treated as draining until that ends.
     Relieved,
     /// It is about to stop or be removed. It stays in sync, but leads only where no other broker can.
     Draining,
@@ -308,8 +311,11 @@ impl Partition {
 
     /// Whether witnesses are awaited, and each of them is down or cannot write.
     pub fn lacks_witness(&self, image: &Image) -> bool {
-        let is_able =
-            |id| image.broker(id).is_some_and(|it| it.is_active() && it.state != BrokerState::Relieved);
+        let is_able = |id| {
+            image
+                .broker(id)
+                .is_some_and(|it| it.is_active() && (it.state != BrokerState::Relieved || it.is_slow))
+        };
         self.awaited_witnesses().next().is_some() && !self.awaited_witnesses().any(is_able)
     }
 

@@ -17,6 +17,7 @@ mod relieved;
 mod restore;
 mod rolling;
 mod settings;
+mod slow;
 mod spreading;
 mod throttles;
 mod unclean;

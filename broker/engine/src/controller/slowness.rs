@@ -1,0 +1,300 @@
+//! Detects a broker that is much slower than the others. Every commit waits for the slowest in-sync replica.
+//!
+//! Heartbeats carry two kinds of times: the sender's syncs, and its waits as a leader for each follower's acknowledgements. The active
+//! controller compares each broker with its peers, so a cluster that is slow as a whole has no slow broker. Any doubt favours the broker:
+//!
+//! - Three quarters of its times must be slow, over some seconds.
+//! - Every leader that waits for it must see it as slow, because the slow end of a link may be the leader's.
+//! - A broker that writes much more than its peers is busy, and not slow.
+//!
+//! The verdict becomes the flag [`Broker::is_slow`](super::image::Broker::is_slow) only while [`may_relieve`] holds. The controller
+//! then relieves the broker, and leaders take it out of their ISRs. It keeps following, so its times keep arriving.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use quire_protocol::BrokerId;
+
+use super::Feature;
+use super::image::{BrokerState, Image};
+use crate::Time;
+
+/// A slow broker takes more than this many times as long as its peers.
+const SLOW_FACTOR: u32 = 4;
+/// Fewer times prove nothing: one pause of a process makes a few of them long.
+const SAMPLES_MIN: usize = 4;
+/// Times are kept for this many observation spans, so that a few very long syncs are enough for a verdict.
+const SPANS_KEPT: u32 = 4;
+/// The wait before a return is at most this multiple of the first. It resets once the broker has served for that long.
+const RETURN_FACTOR_MAX: u32 = 64;
+/// A load below this explains no slowness (bytes per second).
+const BUSY_LOAD_MIN: u64 = 16 << 20;
+/// A basic cloud volume writes faster than this (bytes per second).
+const DISK_BYTES_PER_SECOND: f64 = 100e6;
+/// A small sync counts as this load, because volumes also limit operations (bytes).
+const SYNC_LOAD_MIN: u64 = 32 << 10;
+
+/// The times by which [`SlowBrokers`] decides.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SlownessLimits {
+    /// A sync that takes at most this long is never slow.
+    pub sync_floor: Duration,
+    /// The same for the wait for an acknowledgement.
+    pub ack_floor: Duration,
+    /// How long a broker is observed for a verdict.
+    pub span: Duration,
+    /// How long a slow broker must be quick before its first return.
+    pub return_after: Duration,
+}
+
+/// The times that a broker has measured since its last heartbeat.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct TimesReport {
+    /// The mean of its syncs, each as [`sync_delay`] counts it; `None` if there was none.
+    pub sync: Option<Duration>,
+    /// The sum of [`sync_load`] over its syncs.
+    pub load_bytes: u64,
+    /// Its mean wait for each follower that has acknowledged records.
+    pub acks: Vec<(BrokerId, Duration)>,
+}
+
+/// The figures of a slow broker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Slowness {
+    /// The kind of time that is slow.
+    pub measure: Measure,
+    /// The broker's median time.
+    pub time: Duration,
+    /// The median time of its peers.
+    pub peers: Duration,
+}
+
+/// A kind of time by which brokers are compared.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Measure {
+    /// The broker's syncs.
+    Syncs,
+    /// The leaders' waits for the broker's acknowledgements, which include the network.
+    Acks,
+}
+
+/// The verdict on one broker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Pace {
+    /// It is not known to be slow.
+    Normal,
+    /// It is slow, or has not been quick for long enough. The figures are the last slow ones; a new controller has none at first.
+    Slow(Option<Slowness>),
+}
+
+/// The recent times of all brokers, during one term of the active controller.
+#[derive(Debug)]
+pub struct SlowBrokers {
+    limits: SlownessLimits,
+    brokers: BTreeMap<BrokerId, BrokerTimes>,
+}
+
+#[derive(Debug)]
+struct BrokerTimes {
+    epoch: u64,
+    syncs: Series<Duration>,
+    loads: Series<u64>,
+    /// The waits for this broker, by leader.
+    acks: BTreeMap<BrokerId, Series<Duration>>,
+    pace: Pace,
+    /// When it was last seen to be slow.
+    slow_at: Time,
+    /// When it last returned.
+    returned_at: Option<Time>,
+    return_after: Duration,
+}
+
+/// Samples with their arrival times, oldest first.
+#[derive(Debug, Default)]
+struct Series<T>(VecDeque<(Time, T)>);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Quartiles {
+    lower: Duration,
+    median: Duration,
+}
+
+/// Returns the part of a sync's time that its size does not explain.
+pub fn sync_delay(bytes: u64, took: Duration) -> Duration {
+    took.saturating_sub(Duration::from_secs_f64(bytes as f64 / DISK_BYTES_PER_SECOND))
+}
+
+/// Returns the load that a sync puts on a disk (bytes).
+pub fn sync_load(bytes: u64) -> u64 {
+    bytes.max(SYNC_LOAD_MIN)
+}
+
+/// Whether the cluster can do without this broker: more than half of all brokers serve, are not slow, and can write.
+pub fn may_relieve(image: &Image, broker: BrokerId) -> bool {
+    let others = image.brokers().filter(|other| other.id != broker && !other.is_slow);
+    let fit = others.filter(|other| matches!(other.state, BrokerState::Unfenced | BrokerState::Draining));
+    2 * fit.count() > image.brokers().len() && image.supports(Feature::SlowBrokers)
+}
+
+impl SlownessLimits {
+    /// Returns the limits for a cluster with this longest round trip. A broker that is only far away stays in sync.
+    pub fn for_round_trip(round_trip_max: Duration) -> SlownessLimits {
+        let sync_floor = Duration::from_millis(100);
+        SlownessLimits {
+            sync_floor,
+            ack_floor: sync_floor + round_trip_max,
+            span: Duration::from_secs(6),
+            return_after: Duration::from_secs(10),
+        }
+    }
+}
+
+impl SlowBrokers {
+    /// Creates a newly active controller's state. The brokers that the image marks as slow stay so until they have been quick.
+    pub fn new(limits: SlownessLimits) -> SlowBrokers {
+        SlowBrokers { limits, brokers: BTreeMap::new() }
+    }
+
+    /// Records the times in a broker's heartbeat, and returns the verdict on that broker.
+    pub fn judge(&mut self, now: Time, image: &Image, broker: BrokerId, report: &TimesReport) -> Pace {
+        self.follow_image(now, image);
+        self.record(now, broker, report);
+        let Some(known) = self.brokers.get(&broker) else { return Pace::Normal };
+        let was_slow = known.pace != Pace::Normal;
+        let found = [Measure::Syncs, Measure::Acks]
+            .into_iter()
+            .find_map(|measure| self.compare(now, broker, measure, was_slow))
+            .filter(|_| was_slow || !self.is_busier(now, broker));
+        let known = self.brokers.get_mut(&broker).expect("it was just found");
+        known.update_pace(now, found, self.limits.return_after);
+        known.pace
+    }
+
+    fn follow_image(&mut self, now: Time, image: &Image) {
+        self.brokers.retain(|id, _| image.broker(*id).is_some());
+        for broker in image.brokers() {
+            let fresh = |return_after, returned_at| BrokerTimes {
+                epoch: broker.epoch,
+                syncs: Series::default(),
+                loads: Series::default(),
+                acks: BTreeMap::new(),
+                pace: if broker.is_slow { Pace::Slow(None) } else { Pace::Normal },
+                slow_at: now,
+                returned_at,
+                return_after,
+            };
+            let known =
+                self.brokers.entry(broker.id).or_insert_with(|| fresh(self.limits.return_after, None));
+            // A restarted broker may have another disk.
+            if known.epoch != broker.epoch {
+                *known = fresh(known.return_after, known.returned_at);
+            }
+            known.acks.retain(|leader, _| image.broker(*leader).is_some());
+        }
+    }
+
+    fn record(&mut self, now: Time, broker: BrokerId, report: &TimesReport) {
+        let kept = self.limits.span * SPANS_KEPT;
+        let Some(known) = self.brokers.get_mut(&broker) else { return };
+        known.loads.push(now, report.load_bytes, self.limits.span);
+        if let Some(time) = report.sync {
+            known.syncs.push(now, time, kept);
+        }
+        for (follower, wait) in &report.acks {
+            if let Some(known) = self.brokers.get_mut(follower) {
+                known.acks.entry(broker).or_default().push(now, *wait, kept);
+            }
+        }
+    }
+
+    /// Returns the figures if the broker is slow by this measure. One that was slow stays so while half of its times are.
+    fn compare(&self, now: Time, broker: BrokerId, measure: Measure, was_slow: bool) -> Option<Slowness> {
+        let SlownessLimits { sync_floor, ack_floor, span, .. } = self.limits;
+        let quartiles = |known: &BrokerTimes| match measure {
+            Measure::Syncs => known.syncs.quartiles(now, span),
+            Measure::Acks => known.acks.values().filter_map(|waits| waits.quartiles(now, span)).min(),
+        };
+        let own = quartiles(&self.brokers[&broker])?;
+        let time = if was_slow { own.median } else { own.lower };
+        if time <= if measure == Measure::Syncs { sync_floor } else { ack_floor } {
+            return None;
+        }
+        let peers = upper_median(self.peers_of(broker).filter_map(quartiles).map(|peer| peer.median))?;
+        (time > peers.saturating_mul(SLOW_FACTOR)).then_some(Slowness { measure, time: own.median, peers })
+    }
+
+    /// Whether the broker writes much, and a quarter more than its peers. Relief would not lighten its load, because it keeps following.
+    fn is_busier(&self, now: Time, broker: BrokerId) -> bool {
+        let load = |known: &BrokerTimes| known.loads.rate(now, self.limits.span);
+        let peers = upper_median(self.peers_of(broker).map(load)).unwrap_or(0);
+        load(&self.brokers[&broker]) > BUSY_LOAD_MIN.max(peers.saturating_add(peers / 4))
+    }
+
+    fn peers_of(&self, broker: BrokerId) -> impl Iterator<Item = &BrokerTimes> {
+        self.brokers.iter().filter(move |(id, _)| **id != broker).map(|(_, known)| known)
+    }
+}
+
+impl BrokerTimes {
+    /// A broker without recent times counts as quick, so that an idle cluster gets all its replicas back.
+    fn update_pace(&mut self, now: Time, found: Option<Slowness>, first_wait: Duration) {
+        match (found, self.pace) {
+            (Some(_), pace) => {
+                if pace == Pace::Normal {
+                    let longest = first_wait * RETURN_FACTOR_MAX;
+                    let is_flapping = self.returned_at.is_some_and(|at| now.since(at) < longest);
+                    self.return_after =
+                        if is_flapping { longest.min(2 * self.return_after) } else { first_wait };
+                }
+                self.pace = Pace::Slow(found);
+                self.slow_at = now;
+            }
+            (None, Pace::Slow(_)) if now.since(self.slow_at) >= self.return_after => {
+                self.pace = Pace::Normal;
+                self.returned_at = Some(now);
+            }
+            (None, _) => {}
+        }
+    }
+}
+
+impl<T> Series<T> {
+    fn push(&mut self, now: Time, sample: T, kept: Duration) {
+        while self.0.front().is_some_and(|(at, _)| now.since(*at) > kept) {
+            self.0.pop_front();
+        }
+        self.0.push_back((now, sample));
+    }
+}
+
+impl Series<Duration> {
+    /// Summarizes the newest samples that cover `span`. Returns `None` if there are too few, or none is recent.
+    fn quartiles(&self, now: Time, span: Duration) -> Option<Quartiles> {
+        let (newest, _) = self.0.back().filter(|(at, _)| now.since(*at) <= span)?;
+        let covering = self.0.iter().rev().position(|(at, _)| newest.since(*at) >= span)? + 1;
+        let mut times: Vec<_> =
+            self.0.iter().rev().take(covering.max(SAMPLES_MIN)).map(|(_, time)| *time).collect();
+        // The samples must be spread over the span: after a pause in the load, a short burst would outvote the one before it.
+        let is_old = |(at, _): &&(Time, Duration)| newest.since(*at) >= span / 2;
+        if times.len() < SAMPLES_MIN || self.0.iter().rev().take(times.len()).filter(is_old).count() < 2 {
+            return None;
+        }
+        times.sort_unstable();
+        Some(Quartiles { lower: times[(times.len() - 1) / 4], median: times[times.len() / 2] })
+    }
+}
+
+impl Series<u64> {
+    /// Returns the sum per second over the last `span`.
+    fn rate(&self, now: Time, span: Duration) -> u64 {
+        let recent = self.0.iter().filter(|(at, _)| now.since(*at) <= span);
+        (recent.map(|(_, amount)| *amount as f64).sum::<f64>() / span.as_secs_f64()) as u64
+    }
+}
+
+/// Of two peers the slower one counts, so a broker is slow only if it is slower than most.
+fn upper_median<T: Ord + Copy>(values: impl Iterator<Item = T>) -> Option<T> {
+    let mut values: Vec<_> = values.collect();
+    values.sort_unstable();
+    values.get(values.len() / 2).copied()
+}
