@@ -48,8 +48,10 @@ impl Node {
     }
 
     /// Whether this broker is slow, and a voter that is not can take over. Decisions must not wait for a slow disk or link.
+    ///
+    /// The broker hands over its partitions first, because a slow node takes seconds to learn the decisions of a new controller.
     pub(super) fn is_slow_and_replaceable(&self, image: &Image) -> bool {
-        image.broker(self.member.broker).is_some_and(|own| own.is_slow)
+        image.broker(self.member.broker).is_some_and(|own| own.is_slow && !image.is_fully_active(own.id))
             && self.pick_successor().is_some_and(|successor| voters::is_available(image, &successor))
     }
 

@@ -5,7 +5,7 @@
 //!
 //! - Three quarters of its times must be slow, over some seconds.
 //! - Every leader that waits for it must see it as slow, because the slow end of a link may be the leader's.
-//! - A broker that writes much more than its peers is busy, and not slow.
+//! - A broker that writes much more than its peers, or as much as a basic volume can, is busy, and not slow.
 //!
 //! The verdict becomes the flag [`Broker::is_slow`](super::image::Broker::is_slow) only while [`may_relieve`] holds. The controller
 //! then relieves the broker, and leaders take it out of their ISRs. It keeps following, so its times keep arriving.
@@ -30,7 +30,7 @@ const RETURN_FACTOR_MAX: u32 = 64;
 /// A load below this explains no slowness (bytes per second).
 const BUSY_LOAD_MIN: u64 = 16 << 20;
 /// A basic cloud volume writes faster than this (bytes per second).
-const DISK_BYTES_PER_SECOND: f64 = 100e6;
+const DISK_BYTES_PER_SECOND: u64 = 100_000_000;
 /// A small sync counts as this load, because volumes also limit operations (bytes).
 const SYNC_LOAD_MIN: u64 = 32 << 10;
 
@@ -102,7 +102,7 @@ struct BrokerTimes {
     /// The waits for this broker, by leader.
     acks: BTreeMap<BrokerId, Series<Duration>>,
     pace: Pace,
-    /// When it was last seen to be slow.
+    /// When it was last slow or fenced.
     slow_at: Time,
     /// When it last returned.
     returned_at: Option<Time>,
@@ -121,7 +121,7 @@ struct Quartiles {
 
 /// Returns the part of a sync's time that its size does not explain.
 pub fn sync_delay(bytes: u64, took: Duration) -> Duration {
-    took.saturating_sub(Duration::from_secs_f64(bytes as f64 / DISK_BYTES_PER_SECOND))
+    took.saturating_sub(Duration::from_secs_f64(bytes as f64 / DISK_BYTES_PER_SECOND as f64))
 }
 
 /// Returns the load that a sync puts on a disk (bytes).
@@ -164,7 +164,7 @@ impl SlowBrokers {
         let found = [Measure::Syncs, Measure::Acks]
             .into_iter()
             .find_map(|measure| self.compare(now, broker, measure, was_slow))
-            .filter(|_| was_slow || !self.is_busier(now, broker));
+            .filter(|_| was_slow || !self.is_busy(now, broker));
         let known = self.brokers.get_mut(&broker).expect("it was just found");
         known.update_pace(now, found, self.limits.return_after);
         known.pace
@@ -188,6 +188,10 @@ impl SlowBrokers {
             // A restarted broker may have another disk.
             if known.epoch != broker.epoch {
                 *known = fresh(known.return_after, known.returned_at);
+            }
+            // A fenced broker reports no times, which does not make it quick.
+            if !broker.is_active() {
+                known.slow_at = now;
             }
             known.acks.retain(|leader, _| image.broker(*leader).is_some());
         }
@@ -223,11 +227,16 @@ impl SlowBrokers {
         (time > peers.saturating_mul(SLOW_FACTOR)).then_some(Slowness { measure, time: own.median, peers })
     }
 
-    /// Whether the broker writes much, and a quarter more than its peers. Relief would not lighten its load, because it keeps following.
-    fn is_busier(&self, now: Time, broker: BrokerId) -> bool {
-        let load = |known: &BrokerTimes| known.loads.rate(now, self.limits.span);
-        let peers = upper_median(self.peers_of(broker).map(load)).unwrap_or(0);
-        load(&self.brokers[&broker]) > BUSY_LOAD_MIN.max(peers.saturating_add(peers / 4))
+    /// Whether the broker writes as much as a basic volume can, or much and a quarter more than its peers. Relief would not lighten
+    /// its load, because it keeps following.
+    fn is_busy(&self, now: Time, broker: BrokerId) -> bool {
+        // A median time follows a change of load within half a span, so the rates must too.
+        [self.limits.span, self.limits.span / 2].into_iter().any(|span| {
+            let load = |known: &BrokerTimes| known.loads.rate(now, span);
+            let peers = upper_median(self.peers_of(broker).map(load)).unwrap_or(0);
+            load(&self.brokers[&broker])
+                > peers.saturating_add(peers / 4).clamp(BUSY_LOAD_MIN, DISK_BYTES_PER_SECOND)
+        })
     }
 
     fn peers_of(&self, broker: BrokerId) -> impl Iterator<Item = &BrokerTimes> {
@@ -287,7 +296,7 @@ impl Series<Duration> {
 impl Series<u64> {
     /// Returns the sum per second over the last `span`.
     fn rate(&self, now: Time, span: Duration) -> u64 {
-        let recent = self.0.iter().filter(|(at, _)| now.since(*at) <= span);
+        let recent = self.0.iter().filter(|(at, _)| now.since(*at) < span);
         (recent.map(|(_, amount)| *amount as f64).sum::<f64>() / span.as_secs_f64()) as u64
     }
 }

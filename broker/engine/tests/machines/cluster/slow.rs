@@ -180,10 +180,10 @@ fn a_slow_link_is_blamed_on_the_broker_that_every_leader_waits_for() {
 #[test]
 fn large_syncs_and_a_higher_load_are_no_slowness() {
     assert_eq!((sync_delay(30_000_000, ms(280)), sync_delay(0, ms(280))), (Duration::ZERO, ms(280)));
-    for (peers_load, marked) in [(10 << 20, &[][..]), (20 << 20, &[0])] {
+    for (peers_load, marked) in [(5 << 20, &[][..]), (10 << 20, &[0])] {
         let mut timed = TimedCluster::new(3);
         timed.run(60, |broker| match broker {
-            0 => TimesReport { load_bytes: 20 << 20, ..syncs(400) },
+            0 => TimesReport { load_bytes: 10 << 20, ..syncs(400) },
             _ => TimesReport { load_bytes: peers_load, ..syncs(5) },
         });
         assert_eq!(timed.marked(), marked);
@@ -222,10 +222,13 @@ fn a_slow_broker_serves_while_the_others_are_no_majority() {
 }
 
 #[test]
-fn the_mark_outlasts_a_new_controller_and_a_drain_but_no_restart() {
+fn the_mark_outlasts_a_new_controller_a_fence_and_a_drain_but_no_restart() {
     let mut timed = TimedCluster::new(3);
     timed.run_until_marked(&[0], &[300, 2, 2]);
     timed.judge = new_judge();
+    timed.cluster.fence(0);
+    timed.run_syncs(30, &[300, 2, 2]);
+    timed.cluster.unfence(0);
     timed.cluster.drain(0);
     for _ in 0..60 {
         timed.run_syncs(1, &[300, 2, 2]);
