@@ -30,7 +30,7 @@ Operations
   user         who may log in
   acl          who may do what
   quota        set, list, show, usage, delete: limit users and client ids
-  apply        set up topics, users, permissions and quotas from a file
+  apply        set up topics, users, permissions, quotas and groups from a file
   audit        who did what: changes, logins and refusals
   kafka        client-config, check: connect Kafka's clients
   mirror       move in from Kafka with the same offsets, or keep a standby

@@ -201,7 +201,8 @@ fn check_copy(source: SourceLogBounds, copy: &LocalCopy) -> Result<Offset, Strin
     } else if copy.log_start < source.start {
         Err(format!("the copy starts at offset {}, and the source at {}", copy.log_start, source.start))
     } else if copy.open_transactions > 0 {
-        Err("a transaction has ended at the source, and is open here; if its marker was lost in a gap, --force on this topic aborts it".to_owned())
+        Err("a transaction has ended at the source, and is open here; if its marker was lost in a gap, --force on this topic \
+             aborts it".to_owned())
     } else {
         Ok(source.end)
     }
