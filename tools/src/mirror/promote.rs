@@ -76,6 +76,11 @@ pub(super) async fn run(client: &Client, args: &PromoteArgs) -> Result<Exit, Fai
     ))?;
     if args.force {
         output::note("keep the applications away from the source if it returns");
+    } else {
+        output::note(
+            "a producer that has only paused can still write to the source: remove its permissions there; \
+             quire mirror compare reports records that arrive later",
+        );
     }
     output::note("next: restart the applications with this cluster's address: quire kafka client-config");
     Ok(Exit::Done)

@@ -1,6 +1,7 @@
 //! `quire mirror`, with one broker as the source of another.
 
-use std::net::TcpListener;
+use std::io::{self, Read, Write};
+use std::net::{TcpListener, TcpStream};
 
 use quire_client::{Client, Profile, Record};
 use quire_test_support::{Retry, block_until};
@@ -210,7 +211,7 @@ fn mirror_follows_its_sources_settings_or_halts() {
     b.await_output("mirror status t", "retention.bytes is -1 at the source and 1073741824 here");
     assert_contains(&b.output("mirror promote t", 1).1, &["quire topic alter t --config retention.bytes=-1"]);
     b.run("topic alter t --config retention.bytes=-1");
-    b.run("mirror promote t");
+    assert_contains(&b.output("mirror promote t", 0).1, &["can still write to the source"]);
     assert_eq!(b.compare("t", 0)["differences"], json!([]));
 
     a.run("topic alter table --config cleanup.policy=compact");
@@ -268,6 +269,55 @@ fn promotion_of_all_names_new_and_deleted_topics() {
     assert!(!b.run("mirror status").contains("not mirrored"));
     assert_contains(&b.output("mirror promote --all", 0).1, &["\"taken\" of \"old\" was not copied"]);
     assert_eq!(b.run("consume refunds"), numbered(0..5));
+}
+
+#[test]
+fn start_refuses_a_source_that_is_too_old() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut site = Site { broker: None, home: Home::new(), kafka: String::new() };
+    site.configure(Some(&listener.local_addr().unwrap().to_string()));
+    std::thread::spawn(move || {
+        for socket in listener.incoming().flatten() {
+            std::thread::spawn(move || serve_old_source(socket));
+        }
+    });
+    site.resume();
+    for line in ["mirror start old t", "mirror start old --all"] {
+        assert_contains(&site.output(line, 1).1, &["does not support Fetch", "Kafka 2.1 or later"]);
+    }
+    assert_eq!(site.json("topic list", 0), Vec::<Value>::new());
+}
+
+/// Plays a broker that describes the topic `t`, and has Fetch only up to version 3.
+fn serve_old_source(mut socket: TcpStream) -> io::Result<()> {
+    const API_VERSIONS: u8 = 18;
+    // Each API has its key and its range of versions: Fetch, ListOffsets, Metadata.
+    let versions = [0, 0, 3, 1, 0, 3, 2, 0, 4, 3, 4, 4].map(i16::to_be_bytes).concat();
+    let numbers = |numbers: &[i32]| Vec::from_iter(numbers.iter().flat_map(|it| it.to_be_bytes()));
+    let metadata = [
+        // No throttling, and broker 1 without a rack.
+        &numbers(&[0, 1, 1])[..],
+        b"\0\x09127.0.0.1",
+        &numbers(&[socket.local_addr()?.port().into()]),
+        b"\xff\xff",
+        // The cluster's id, its controller, and one topic.
+        b"\0\x03old",
+        &numbers(&[1, 1]),
+        b"\0\0\0\x01t\0",
+        // One partition, whose leader and only replica is broker 1.
+        &numbers(&[1]),
+        b"\0\0",
+        &numbers(&[0, 1, 1, 1, 1, 1]),
+    ]
+    .concat();
+    loop {
+        let mut length = [0; 4];
+        socket.read_exact(&mut length)?;
+        let mut request = vec![0; u32::from_be_bytes(length) as usize];
+        socket.read_exact(&mut request)?;
+        let body = if request[1] == API_VERSIONS { &versions } else { &metadata };
+        socket.write_all(&[&numbers(&[4 + body.len() as i32]), &request[4..8], body].concat())?;
+    }
 }
 
 #[test]
