@@ -28,6 +28,10 @@ impl Column {
     pub fn check(self, cell: &str) -> Result<(), DataError> {
         if self.takes_text { Ok(()) } else { self.numbers.check(cell) }
     }
+
+    pub fn ambiguity(self, cell: &str) -> Option<String> {
+        if self.takes_text { None } else { self.numbers.ambiguity(cell) }
+    }
 }
 
 /// A cell without a column stays text, and the encoder decides about it.

@@ -223,6 +223,19 @@ impl Schema {
         avro.whole_column().map_or(Ok(()), |column| column.check(cell))
     }
 
+    /// Describes the first number in a CSV row that [`Schema::encode_row`] accepts, and that a spreadsheet saves for another date.
+    pub fn row_ambiguity(&self, json: &str) -> Option<String> {
+        let Codec::Avro(avro) = &self.0 else { return None };
+        let row = crate::json::Json::parse(json).ok()?;
+        row.members().ok()?.iter().find_map(|(name, cell)| avro.column(name)?.ambiguity(cell.string().ok()?))
+    }
+
+    /// Does the same for a CSV cell that is a whole key.
+    pub fn cell_ambiguity(&self, cell: &str) -> Option<String> {
+        let Codec::Avro(avro) = &self.0 else { return None };
+        avro.whole_column()?.ambiguity(cell)
+    }
+
     /// The bytes that name this schema, before a payload or in a record header.
     pub fn prefix(&self, id: SchemaId) -> Vec<u8> {
         match &self.0 {

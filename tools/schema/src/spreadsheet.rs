@@ -71,6 +71,14 @@ impl Numbers {
             kind.description()
         )))
     }
+
+    /// Names both readings of an accepted number that a spreadsheet saves for a date before 1970.
+    pub fn ambiguity(self, cell: &str) -> Option<String> {
+        let Self::Time(kind @ TimeKind::Date) = self else { return None };
+        let days = number(cell.trim()).filter(|days| (1.0..EPOCH_DAY).contains(days))?;
+        let (written, saved) = (kind.format(days as i128)?, spreadsheet_time(kind, days)?);
+        Some(format!("the number {days} is written as {written}, but a spreadsheet saves it for {saved}"))
+    }
 }
 
 /// Reads a number with a decimal point or comma.

@@ -15,6 +15,7 @@ pub(super) struct RecordEncoder {
     topic: String,
     /// The parts that have a schema in the registry and no encoder, until the warning about each.
     unchosen: Vec<RecordPart>,
+    has_warned_of_dates: bool,
 }
 
 impl RecordEncoder {
@@ -35,7 +36,13 @@ impl RecordEncoder {
                 .hint("give --value-schema registry"));
         }
         let unchosen = args.schema.unchosen_parts(choice, &args.topic).await;
-        Ok(RecordEncoder { encoders, is_csv: args.input == Input::Csv, topic: args.topic.clone(), unchosen })
+        Ok(RecordEncoder {
+            encoders,
+            is_csv: args.input == Input::Csv,
+            topic: args.topic.clone(),
+            unchosen,
+            has_warned_of_dates: false,
+        })
     }
 
     /// Returns the parts that have a schema.
@@ -50,6 +57,7 @@ impl RecordEncoder {
         mut input: InputRecord,
     ) -> Result<InputRecord, InputError> {
         let record = &mut input.record;
+        let mut ambiguity = None;
         for (part, encoder) in &self.encoders {
             let refused = |why: &str, advice: &str| InputError {
                 source_name: source_name.to_owned(),
@@ -67,6 +75,13 @@ impl RecordEncoder {
                 (true, true) => encoder.encode_cell(text),
                 (false, _) => encoder.encode(text),
             };
+            if let Some(schema) = encoder.schema().filter(|_| self.is_csv && !self.has_warned_of_dates) {
+                ambiguity = ambiguity.or(if is_key {
+                    schema.cell_ambiguity(text)
+                } else {
+                    schema.row_ambiguity(text)
+                });
+            }
             let advice = format_args!(
                 "correct the record, or check --input, --{}-message for Protobuf, and",
                 part.name()
@@ -77,6 +92,14 @@ impl RecordEncoder {
             record.headers.extend(
                 encoder.header().map(|id| Header { key: part.schema_header().to_owned(), value: Some(id) }),
             );
+        }
+        if let Some(ambiguity) = ambiguity {
+            self.has_warned_of_dates = true;
+            let warning = format!(
+                "warning: {source_name}:{}: {ambiguity}; if a spreadsheet saved this file, format its dates as YYYY-MM-DD",
+                input.line
+            );
+            add_note(&mut input.note, &warning);
         }
         self.warn_of_plain_parts(&mut input);
         Ok(input)
@@ -97,7 +120,11 @@ impl RecordEncoder {
                  to encode them, add: --{name}-schema registry   to write them as they are: --{name}-schema none",
                 part.subject(&self.topic)
             );
-            input.note = Some(input.note.take().map(|note| note + "\n").unwrap_or_default() + &warning);
+            add_note(&mut input.note, &warning);
         }
     }
+}
+
+fn add_note(note: &mut Option<String>, line: &str) {
+    *note = Some(note.take().map(|note| note + "\n").unwrap_or_default() + line);
 }

@@ -167,6 +167,32 @@ fn plain_values_for_a_topic_with_a_schema_get_one_warning() {
 }
 
 #[test]
+fn day_numbers_with_two_readings_get_one_warning() {
+    let dev = Dev::with_partitions("t", "1");
+    let date = json!({ "type": "int", "logicalType": "date" });
+    let key = dev.home.file("key.avsc", date.to_string());
+    let record = json!({ "type": "record", "name": "R", "fields": [{ "name": "born", "type": date }] });
+    let value = dev.home.file("value.avsc", record.to_string());
+    let warnings = |flags: String, csv: &str| {
+        let done = dev
+            .home
+            .quire(&words(&format!("produce t --input csv {flags}")))
+            .write_stdin(csv)
+            .assert()
+            .success();
+        text(&done.get_output().stderr)
+            .matches("23802 is written as 2035-03-03, but a spreadsheet saves it for 1965-03-01")
+            .count()
+    };
+    for flags in
+        [format!("--value-schema {}", path(&value)), format!("--key-column born --key-schema {}", path(&key))]
+    {
+        assert_eq!(warnings(flags.clone(), "born\n1965-03-01\n23802\n23802\n"), 1, "{flags}");
+        assert_eq!(warnings(flags.clone(), "born\n1965-03-01\n0\n"), 0, "{flags}");
+    }
+}
+
+#[test]
 fn a_failing_registry_is_asked_once_and_a_group_loses_no_record() {
     let (url, requests) = start_registry();
     let dev = start_with_orders(&url);

@@ -61,6 +61,14 @@ impl Encoder {
         self.encode(cell)
     }
 
+    /// Returns `None` for a primitive type.
+    pub fn schema(&self) -> Option<&Schema> {
+        match &self.codec {
+            Codec::Schema(schema) => Some(schema),
+            Codec::Primitive(_) => None,
+        }
+    }
+
     /// Returns the value of the header that each encoded record needs.
     pub fn header(&self) -> Option<Bytes> {
         self.header.clone()
