@@ -103,7 +103,7 @@ impl Flushers {
             let metrics = metrics.clone();
             let health = health.clone();
             let thread = health.flusher_thread_index(number);
-            move |partition, task: Task| health.timed_io(thread, partition, || task.perform(&metrics))
+            move |partition, task: Task| health.perform(thread, partition, task, &metrics)
         })?;
         let (journal, thread) =
             JournalWriter::start(metrics.clone(), health.clone(), health.flusher_thread_index(flushers))?;

@@ -80,6 +80,7 @@ pub(crate) struct ClusterSettings {
     pub(crate) clock_offset_max: Duration,
     pub(crate) round_trip_max: Duration,
     pub(crate) rebuild_after: Option<Duration>,
+    pub(crate) relieves_slow_brokers: bool,
 }
 
 impl Settings {
@@ -102,6 +103,7 @@ impl Settings {
             peers,
             round_trip_max,
             rebuild_after,
+            relieves_slow_brokers,
             memory_limit_bytes,
             members,
             journal_bytes,
@@ -159,6 +161,7 @@ impl Settings {
                 clock_offset_max,
                 round_trip_max,
                 rebuild_after,
+                relieves_slow_brokers,
             },
             kafka,
             oauth,
