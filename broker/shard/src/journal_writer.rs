@@ -58,6 +58,7 @@ fn commit(mut rounds: Vec<Round>, metrics: &ShardMetrics, health: &DiskHealth, h
     let began = Instant::now();
     let results = health.timed_io(health_index, rounds[0].partitions[0], || Job::run_together(jobs));
     let took = began.elapsed();
+    health.record_sync(bytes, took);
     metrics.syncs.increment(1);
     metrics.sync_seconds.record(took);
     metrics.journaled_bytes.increment(bytes);
