@@ -438,6 +438,10 @@ impl Partition {
 
     /// Handles damage that a read has found: the replica keeps its role and repairs it, if the partition has other replicas.
     pub(super) fn on_read_error(&mut self, now: Now, found_by: &str, error: &ReadError) {
+        // A failed sync can lose pages that the journal still has. The next open restores them, and readers find real damage again.
+        if self.core.log.is_poisoned() && self.journal_deadline().is_some() {
+            return;
+        }
         if !self.core.log.report_damage(error) {
             self.on_damage(now, format!("found by {found_by}: {error}"));
         }

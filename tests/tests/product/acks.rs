@@ -10,9 +10,10 @@ use quire_tests::process::{require_strace, start_standalone};
 
 const RECORDS: usize = 40;
 
-/// One finished system call on a segment file.
+/// One finished system call on a segment or on the journal.
 #[derive(Debug)]
 struct Syscall {
+    is_on_journal: bool,
     is_sync: bool,
     begin: Duration,
     end: Duration,
@@ -24,7 +25,7 @@ fn now() -> Duration {
 
 /// Parses lines such as `1234 1700000000.123456 fdatasync(7</data/0-0.log>) = 0 <0.000123>`. Joins
 /// "unfinished" and "resumed" calls by thread.
-fn parse_strace(trace: &str, topics: &Path) -> Vec<Syscall> {
+fn parse_strace(trace: &str, data: &Path) -> Vec<Syscall> {
     let mut calls = Vec::new();
     let mut unfinished = std::collections::HashMap::new();
     for line in trace.lines() {
@@ -34,27 +35,28 @@ fn parse_strace(trace: &str, topics: &Path) -> Vec<Syscall> {
         else {
             continue;
         };
-        let on_segment = line.contains(&*topics.to_string_lossy()) && line.contains(".log>");
+        let on_journal = line.contains(&*data.join("journal-").to_string_lossy());
+        let on_segment = line.contains(&*data.join("topics").to_string_lossy()) && line.contains(".log>");
         let is_sync = line.contains("fdatasync(") || line.contains("fdatasync resumed");
         if line.contains("<unfinished ...>") {
-            if on_segment {
-                unfinished.insert(thread.to_owned(), begin);
+            if on_segment || on_journal {
+                unfinished.insert(thread.to_owned(), (begin, on_journal));
             }
             continue;
         }
-        let begin = match line.contains(" resumed>") {
+        let (begin, is_on_journal) = match line.contains(" resumed>") {
             true => match unfinished.remove(thread) {
-                Some(begin) => begin,
+                Some(call) => call,
                 None => continue,
             },
-            false if on_segment => begin,
+            false if on_segment || on_journal => (begin, on_journal),
             false => continue,
         };
         let took = line.rsplit_once('<').and_then(|(_, took)| took.trim_end_matches('>').parse::<f64>().ok());
         let succeeded = line.split(" = ").nth(1).is_some_and(|result| !result.starts_with('-'));
         if let Some(took) = took.filter(|_| succeeded) {
             let (begin, end) = (Duration::from_secs_f64(begin), Duration::from_secs_f64(begin + took));
-            calls.push(Syscall { is_sync, begin, end });
+            calls.push(Syscall { is_on_journal, is_sync, begin, end });
         }
     }
     calls
@@ -71,6 +73,11 @@ async fn read_finished_strace(path: &Path) -> Result<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs strace"]
 async fn ack_follows_fdatasync() -> Result<()> {
+    check_acks_follow_syncs(true).await?;
+    check_acks_follow_syncs(false).await
+}
+
+async fn check_acks_follow_syncs(has_journal: bool) -> Result<()> {
     require_strace()?;
     let folder = tempfile::tempdir()?;
     let data = folder.path().join("data");
@@ -78,7 +85,10 @@ async fn ack_follows_fdatasync() -> Result<()> {
     let trace_path = trace.to_str().context("a plain path")?;
     // With -D the broker, not strace, is our direct child, so it receives our signals.
     let strace = "strace -D -f -ttt -T -y -e trace=pwritev,pwrite64,fdatasync -o".split(' ');
-    let mut broker = start_standalone(&data, strace.chain([trace_path]).map(String::from).collect()).await?;
+    let setting =
+        if has_journal { "QUIRE_BROKER_JOURNAL_BYTES=1048576" } else { "QUIRE_BROKER_JOURNAL_BYTES=0" };
+    let wrapper = ["env", setting].into_iter().chain(strace).chain([trace_path]);
+    let mut broker = start_standalone(&data, wrapper.map(String::from).collect()).await?;
     let client = broker.client().await?;
     client.admin().create_topic(NewTopic::new("watched").partitions(1)).await?;
 
@@ -92,10 +102,16 @@ async fn ack_follows_fdatasync() -> Result<()> {
     }
     broker.terminate().await?;
 
-    let calls = parse_strace(&read_finished_strace(&trace).await?, &data.join("topics"));
+    let calls = parse_strace(&read_finished_strace(&trace).await?, &data);
+    ensure!(
+        calls.iter().any(|call| call.is_on_journal) == has_journal,
+        "the setting decides which file is synced"
+    );
     for (number, (sent, acknowledged)) in sends.iter().enumerate() {
         let covered = calls.iter().filter(|call| !call.is_sync && call.begin >= *sent).any(|write| {
-            calls.iter().any(|sync| sync.is_sync && sync.begin >= write.end && sync.end <= *acknowledged)
+            let mut syncs =
+                calls.iter().filter(|call| call.is_sync && call.is_on_journal == write.is_on_journal);
+            syncs.any(|sync| sync.begin >= write.end && sync.end <= *acknowledged)
         });
         ensure!(
             covered,

@@ -64,6 +64,39 @@ fn a_whole_data_directory_is_inspected_and_verified() {
     );
 }
 
+/// A power loss takes the pages of a segment that only the journal has made durable.
+#[test]
+fn records_that_are_only_in_the_journal_are_read_and_recovered() {
+    let data = Home::new();
+    let flags = ["--data", path(data.path())];
+    let dev = Dev::start_in(Home::new(), &flags);
+    dev.create_topic("orders", "2");
+    let produce = |text| dev.home.run_with_stdin(&["produce", "orders", "--partition", "1"], text);
+    produce("first\n");
+    let segment = segment_file(&partition_dir(data.path()));
+    let before = std::fs::read(&segment).expect("it is there");
+    produce("second\n");
+    dev.broker.signal(rustix::process::Signal::KILL);
+    dev.broker.end();
+    std::fs::write(&segment, before).expect("it can be written");
+
+    let exported = dev.home.stdout(&["log", "export", path(data.path()), "orders"]);
+    assert_eq!(exported.lines().count(), 2, "{exported}");
+    assert_eq!(
+        dev.home.stdout(&["log", "inspect", path(&partition_dir(data.path())), "--records"]),
+        exported
+    );
+    let identity_version = || std::fs::read(data.path().join("broker")).expect("it is there")[4];
+    assert_eq!(identity_version(), 3, "releases without a journal refuse the directory");
+
+    let (home, _) = Dev::start_in(dev.home, &flags).stop();
+    let mut names =
+        std::fs::read_dir(data.path()).expect("it is there").map(|entry| entry.expect("listed").file_name());
+    assert!(!names.any(|name| name.to_string_lossy().starts_with("journal-")));
+    assert_eq!(identity_version(), 2, "a clean stop allows a rollback");
+    assert_eq!(home.stdout(&["log", "export", path(data.path()), "orders"]), exported);
+}
+
 #[test]
 fn records_are_shown_of_all_logs_of_one_or_of_a_segment() {
     let (home, data) = stopped_broker_data();

@@ -12,6 +12,7 @@ mod failures;
 mod flushers;
 mod group_commit;
 mod inline_sync;
+mod journaling;
 mod leaderships;
 mod lifecycle;
 mod lingering;

@@ -1,0 +1,72 @@
+//! A shard whose logs use the broker's journal.
+
+use std::path::Path;
+
+use quire_storage::disk::{CrashOptions, Survival};
+use quire_storage::{Journal, JournalOptions, ReadError};
+
+use super::*;
+
+/// Returns a rig whose last record is durable only in the journal.
+fn with_journaled_record() -> (Rig, Journal) {
+    let mut rig = Rig::unopened(SimDisk::new(1), TopicConfig::default(), LeaderEpoch(1));
+    let options = JournalOptions::new(Arc::new(rig.disk.clone()), Path::new("/data"), 1 << 20);
+    let journal = Journal::open(options).expect("an empty directory");
+    rig.shard.use_journal(journal.clone());
+    rig.open();
+    assert_eq!([rig.produce_once("first"), rig.produce_once("second")], [[Ok(0)], [Ok(1)]]);
+    assert!(journal.used_bytes() > 0);
+    (rig, journal)
+}
+
+#[test]
+fn a_log_without_appends_leaves_the_ring_when_other_shards_have_moved_it() {
+    let (mut rig, journal) = with_journaled_record();
+    let other = TopicPartition { partition: PartitionIndex(1), ..PARTITION };
+    let options = quire_storage::LogOptions { journal: Some(journal.clone()), ..Default::default() };
+    let dir = test_store(&rig.disk).partition_dir(other);
+    let (mut log, _) = Log::open(Arc::new(rig.disk.clone()), &dir, other, options).expect("a new log");
+    while journal.position() < 800 * 1024 {
+        let bytes = test_batch(&"x".repeat(20_000));
+        let header = BatchHeader::check(&bytes).expect("just built");
+        // An append that finds no space schedules the job that makes it.
+        drop(log.append(vec![quire_storage::NewBatch { header, bytes: bytes[..].into() }], CONTEXT));
+        log.run_jobs(quire_storage::JobOptions { sync: true });
+    }
+    log.close().expect("a healthy disk");
+    let wait = rig.shard.deadline().expect("it has one").since(rig.now.time);
+    assert!(wait < Duration::from_secs(1) && journal.used_bytes() > 0);
+    rig.advance_and_run(wait);
+    assert_eq!(journal.used_bytes(), 0);
+    assert_eq!(rig.shard.deadline(), Some(Time::ZERO + RETENTION_INTERVAL), "the shard sleeps again");
+}
+
+#[test]
+fn a_removed_log_keeps_its_records_and_leaves_the_ring() {
+    let (mut rig, journal) = with_journaled_record();
+    rig.apply_and_run(Event::Remove { partition: PARTITION, done: oneshot::channel().0 });
+    assert_eq!(journal.used_bytes(), 0);
+    rig.disk.crash(&CrashOptions { data: Survival::Nothing, names: Survival::Nothing });
+    let reopened = Rig::on_disk(rig.disk.fork(2), TopicConfig::default());
+    assert_eq!(reopened.read_offsets(), [0, 1]);
+}
+
+#[test]
+fn records_that_a_failed_sync_lost_come_back_from_the_journal_and_are_not_damage() {
+    let (mut rig, _journal) = with_journaled_record();
+    rig.disk.set_full_when_synced(true);
+    assert!(rig.produce_once("third")[0].is_err());
+    rig.disk.drop_caches();
+    let error = ReadError::Corrupt {
+        offset: Offset(1),
+        segment: "0.log".to_owned(),
+        position: 200,
+        what: "zeros".to_owned(),
+    };
+    rig.apply_and_run(Event::ReadFailed { partition: PARTITION, error });
+    assert!(matches!(*rig.handle().state(), PartitionState::Failed { .. }));
+    rig.disk.set_full_when_synced(false);
+    rig.advance_and_run(RETENTION_INTERVAL);
+    assert_eq!(*rig.handle().state(), PartitionState::Online);
+    assert_eq!(rig.read_offsets()[..2], [0, 1]);
+}
