@@ -104,6 +104,8 @@ struct BrokerTimes {
     pace: Pace,
     /// When it was last slow or fenced.
     slow_at: Time,
+    /// When its load last explained any slowness.
+    busy_at: Option<Time>,
     /// When it last returned.
     returned_at: Option<Time>,
     return_after: Duration,
@@ -161,11 +163,17 @@ impl SlowBrokers {
         self.record(now, broker, report);
         let Some(known) = self.brokers.get(&broker) else { return Pace::Normal };
         let was_slow = known.pace != Pace::Normal;
+        let span = self.limits.span;
+        // Times from a busy period stay in use for a span. The peers' median follows a fall of their load within half of one.
+        let busy_at = if self.is_busy(now, broker, span) { Some(now) } else { known.busy_at };
+        let is_excused =
+            || busy_at.is_some_and(|at| now.since(at) <= span) || self.is_busy(now, broker, span / 2);
         let found = [Measure::Syncs, Measure::Acks]
             .into_iter()
             .find_map(|measure| self.compare(now, broker, measure, was_slow))
-            .filter(|_| was_slow || !self.is_busy(now, broker));
+            .filter(|_| was_slow || !is_excused());
         let known = self.brokers.get_mut(&broker).expect("it was just found");
+        known.busy_at = busy_at;
         known.update_pace(now, found, self.limits.return_after);
         known.pace
     }
@@ -180,6 +188,7 @@ impl SlowBrokers {
                 acks: BTreeMap::new(),
                 pace: if broker.is_slow { Pace::Slow(None) } else { Pace::Normal },
                 slow_at: now,
+                busy_at: None,
                 returned_at,
                 return_after,
             };
@@ -198,15 +207,15 @@ impl SlowBrokers {
     }
 
     fn record(&mut self, now: Time, broker: BrokerId, report: &TimesReport) {
-        let kept = self.limits.span * SPANS_KEPT;
+        let span = self.limits.span;
         let Some(known) = self.brokers.get_mut(&broker) else { return };
-        known.loads.push(now, report.load_bytes, self.limits.span);
+        known.loads.push(now, report.load_bytes, span);
         if let Some(time) = report.sync {
-            known.syncs.push(now, time, kept);
+            known.syncs.push(now, time, span);
         }
         for (follower, wait) in &report.acks {
             if let Some(known) = self.brokers.get_mut(follower) {
-                known.acks.entry(broker).or_default().push(now, *wait, kept);
+                known.acks.entry(broker).or_default().push(now, *wait, span);
             }
         }
     }
@@ -229,14 +238,11 @@ impl SlowBrokers {
 
     /// Whether the broker writes as much as a basic volume can, or much and a quarter more than its peers. Relief would not lighten
     /// its load, because it keeps following.
-    fn is_busy(&self, now: Time, broker: BrokerId) -> bool {
-        // A median time follows a change of load within half a span, so the rates must too.
-        [self.limits.span, self.limits.span / 2].into_iter().any(|span| {
-            let load = |known: &BrokerTimes| known.loads.rate(now, span);
-            let peers = upper_median(self.peers_of(broker).map(load)).unwrap_or(0);
-            load(&self.brokers[&broker])
-                > peers.saturating_add(peers / 4).clamp(BUSY_LOAD_MIN, DISK_BYTES_PER_SECOND)
-        })
+    fn is_busy(&self, now: Time, broker: BrokerId, span: Duration) -> bool {
+        let load = |known: &BrokerTimes| known.loads.rate(now, span);
+        let peers = upper_median(self.peers_of(broker).map(load)).unwrap_or(0);
+        load(&self.brokers[&broker])
+            > peers.saturating_add(peers / 4).clamp(BUSY_LOAD_MIN, DISK_BYTES_PER_SECOND)
     }
 
     fn peers_of(&self, broker: BrokerId) -> impl Iterator<Item = &BrokerTimes> {
@@ -268,7 +274,10 @@ impl BrokerTimes {
 }
 
 impl<T> Series<T> {
-    fn push(&mut self, now: Time, sample: T, kept: Duration) {
+    fn push(&mut self, now: Time, sample: T, span: Duration) {
+        // Samples from before a pause say nothing about the present.
+        let has_paused = self.0.back().is_some_and(|(at, _)| now.since(*at) > span);
+        let kept = if has_paused { Duration::ZERO } else { span * SPANS_KEPT };
         while self.0.front().is_some_and(|(at, _)| now.since(*at) > kept) {
             self.0.pop_front();
         }
@@ -283,7 +292,7 @@ impl Series<Duration> {
         let covering = self.0.iter().rev().position(|(at, _)| newest.since(*at) >= span)? + 1;
         let mut times: Vec<_> =
             self.0.iter().rev().take(covering.max(SAMPLES_MIN)).map(|(_, time)| *time).collect();
-        // The samples must be spread over the span: after a pause in the load, a short burst would outvote the one before it.
+        // The samples must be spread over the span: after a lull, a short burst would outvote the one before it.
         let is_old = |(at, _): &&(Time, Duration)| newest.since(*at) >= span / 2;
         if times.len() < SAMPLES_MIN || self.0.iter().rev().take(times.len()).filter(is_old).count() < 2 {
             return None;
