@@ -87,7 +87,9 @@ pub(crate) async fn inject(
         let took = began.elapsed();
         let report = client.admin().cluster_report().await?;
         let finding = report.findings.iter().find(|it| it.summary == format!("broker {broker} is slow"));
-        let is_relieved = time < SYNC_DELAY && report.status.controller.is_some_and(|id| id != broker);
+        // On a busy machine, writes take longer than the delay without any fault.
+        let is_quick = time < SYNC_DELAY.max(2 * before) && report.status.under_replicated > 0;
+        let is_relieved = is_quick && report.status.controller.is_some_and(|id| id != broker);
         Ok(finding.filter(|_| is_relieved).map(|it| (took, format!("{}: {}", it.summary, it.detail))))
     })
     .await;

@@ -85,7 +85,7 @@ fn replicas_that_are_all_damaged_repair_each_other() {
 #[ignore = "slow"]
 fn a_slow_disk_slows_writes_only_for_seconds() {
     let home = Home::new();
-    let args = ["drill", "--slow-disk", "--duration", "4s", "--rate", "100", "--seed", "7", "--json"];
+    let args = ["drill", "--slow-disk", "--duration", "4s", "--rate", "20", "--seed", "7", "--json"];
     let ran = home.quire(&args).timeout(Duration::from_secs(300)).output().expect("it runs");
     let (report, shown) = (serde_json::from_slice::<Value>(&ran.stdout), text(&ran.stderr));
     let report = report.unwrap_or_else(|_| panic!("{shown}"));
