@@ -253,6 +253,7 @@ fn no_broker_is_marked_in_a_cluster_with_older_brokers() {
 
 /// Equal volumes of 125 MB/s, whose syncs queue as the load nears that. Loads shift, and each broker stalls for up to 3 s at times.
 #[test]
+#[ignore = "slow"]
 fn an_hour_of_uneven_load_on_healthy_brokers_relieves_none() {
     for seed in 0..3 {
         let mut random = SplitMix64::new(seed);
