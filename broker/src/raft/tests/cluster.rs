@@ -1,6 +1,5 @@
 //! A three-node quorum under failures.
 
-use quire_engine::controller::slowness::{Pace, TimesReport};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -8,6 +7,7 @@ use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use quire_engine::controller::clocks::ClockStatus;
 use quire_engine::controller::image::BrokerState;
+use quire_engine::controller::slowness::{Pace, TimesReport};
 use quire_engine::controller::{Image, RegisterBroker, Request};
 use quire_protocol::{BrokerId, ErrorCode};
 use quire_shard::metadata_log::{Metadata, ProposeError};
