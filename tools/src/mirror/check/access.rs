@@ -1,6 +1,7 @@
 //! Checks a source's groups, permissions, users and quotas.
 
 use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 use quire_broker::checks::Acl;
 use quire_broker::mirror_source::{ResponseError, Source, SourceError, SourceMetadata};
@@ -13,8 +14,18 @@ use crate::mirror::acls::NO_AUTHORIZER;
 use crate::mirror::acls::plan::plan_acls;
 use crate::mirror::sources::{hides_groups, is_group_refused, is_share_group};
 
+/// A coordinator that has just started or moved lists its groups a moment later.
+const LOADING_TIME_MAX: Duration = Duration::from_secs(30);
+const LOADING_PAUSE: Duration = Duration::from_millis(500);
+
 pub(super) async fn check_groups(source: &Source, metadata: &SourceMetadata, findings: &mut Findings) {
-    let listed = source.groups(metadata).await;
+    let started = Instant::now();
+    let is_loading = |error: &SourceError| error.code() == Some(ResponseError::CoordinatorLoadInProgress);
+    let mut listed = source.groups(metadata).await;
+    while listed.failures.iter().any(is_loading) && started.elapsed() < LOADING_TIME_MAX {
+        tokio::time::sleep(LOADING_PAUSE).await;
+        listed = source.groups(metadata).await;
+    }
     for error in &listed.failures {
         findings.add(Level::Problem, Subject::Groups, error);
     }
