@@ -82,7 +82,6 @@ fn nothing_acknowledged_is_lost_whatever_fails() {
         sum.inputs_copied,
     ];
     assert!(rare.iter().all(|count| *count >= seeds / 10), "something hardly ever happens: {sum:?}");
-    assert!(sum.slow_reliefs * 50 >= seeds, "slow brokers are hardly ever relieved: {sum:?}");
     assert!(sum.with_groups * 3 >= seeds, "too few groups: {sum:?}");
     // Members time out by their own clocks, so fencing is rare.
     let hard = [sum.with_coordinator_move, sum.with_fenced_member * 4, sum.with_rebalance];
@@ -152,7 +151,8 @@ fn the_journal_keeps_acknowledged_records_whatever_fails() {
     for index in 0..u64::from(rounds(8, 40)) {
         kinds.iter().for_each(|first| sum.add(&run_seed(first + JOURNAL_SEED_BIT + index)));
     }
-    let counts = [sum.journal_commits, sum.write_backs, sum.power_losses, sum.disk_faults, sum.cuts];
+    let counts =
+        [sum.journal_commits, sum.write_backs, sum.power_losses, sum.disk_faults, sum.cuts, sum.slow_reliefs];
     assert!(!counts.contains(&0), "a scenario never occurs: {sum:?}");
 }
 

@@ -6,7 +6,7 @@ use quire_protocol::BrokerId;
 
 use super::super::rng::Rng;
 use super::disks::DiskFault;
-use super::{SimEvent, World};
+use super::{JOURNAL_SEED_BIT, SimEvent, World};
 
 /// The longest delay of [`ExtraFault::LateRequests`].
 pub(super) const REQUEST_DELAY_MAX: Duration = Duration::from_secs(4);
@@ -41,7 +41,7 @@ pub(super) fn draw_extra_faults(seed: u64, brokers: u32, damaged: Option<BrokerI
         0 | 1 => Some(ExtraFault::Disks(DiskFault::Full)),
         2 => Some(ExtraFault::Disks(DiskFault::Hangs)),
         3 => Some(ExtraFault::Disks(DiskFault::FullWhenSynced)),
-        4 => Some(ExtraFault::Disks(DiskFault::Slow)),
+        4 if seed & JOURNAL_SEED_BIT != 0 => Some(ExtraFault::Disks(DiskFault::Slow)),
         _ => None,
     };
     let jumping = some(&mut Rng::new(seed ^ 0xc10c_c10c), 400).map(ExtraFault::ClockJumps);

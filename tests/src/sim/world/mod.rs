@@ -74,7 +74,7 @@ use writers::{WriterEvent, Writers};
 
 /// Only seeds from this one on have the scenarios of copies and repairs, so that the regression seeds below it keep their runs.
 pub const FIRST_COPIES_SEED: u64 = 2 << 32;
-/// In seeds with this bit, brokers have a journal. Regression seeds lack it, and so keep their runs.
+/// In seeds with this bit, brokers have a journal, and disks can be slow. Regression seeds lack it, and so keep their runs.
 pub const JOURNAL_SEED_BIT: u64 = 1 << 29;
 
 const FAULT_PHASE_DURATION: Duration = Duration::from_secs(6);
