@@ -109,10 +109,16 @@ pub(super) fn find(disk: &dyn Disk, dir: &Path) -> Result<Logs, Failure> {
 /// Returns a disk on which the logs in `dir` have the records that an unclean stop has left only in the broker's journal.
 pub(super) fn with_journal(dir: &Path) -> Result<JournalView, Failure> {
     let disk = Arc::new(OsDisk);
+    // A running broker's page cache has all frames, and its ring could look damaged while it is written.
+    let is_in_use = |data: &Path| data.join(LOCK_FILE).exists() && is_locked(&OsDisk, &data.join(LOCK_FILE));
     let viewed = match parse_partition_dir(dir) {
         Some(partition) => {
             let absolute = std::path::absolute(dir).map_err(|error| read_failure(dir, &error))?;
-            match absolute.ancestors().nth(3).filter(|data| data.join(TOPICS_DIR).is_dir()) {
+            match absolute
+                .ancestors()
+                .nth(3)
+                .filter(|data| data.join(TOPICS_DIR).is_dir() && !is_in_use(data))
+            {
                 Some(data) => Journal::view(disk, data, |id| (id == partition).then(|| dir.to_owned())),
                 None => Ok(JournalView { disk, is_damaged: false }),
             }

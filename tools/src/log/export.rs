@@ -87,7 +87,7 @@ pub(super) fn run(args: &ExportArgs) -> Result<Exit, Failure> {
         RecordWriter::new(OutputFormat::new(args.format.as_ref(), args.format.is_none(), args.parse_json));
     let isolation =
         if args.uncommitted { IsolationLevel::ReadUncommitted } else { IsolationLevel::ReadCommitted };
-    let mut exit = Exit::Done;
+    let mut exit = if journal.is_damaged { Exit::Failed } else { Exit::Done };
     for log in &logs.found {
         let Some(partition) = log.partition.filter(|found| found.topic == id && is_wanted(found.partition))
         else {

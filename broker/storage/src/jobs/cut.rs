@@ -158,6 +158,10 @@ impl JobContext {
         if work.manifest.compacted.is_some() && self.is_compacted_beyond(work, to) {
             return Ok(None);
         }
+        // The cut's checkpoint would cover frames that the segments lack.
+        if work.journal.as_ref().is_some_and(|journal| journal.holds_only_copy(work.manifest.partition)) {
+            return Ok(None);
+        }
         for file in &work.unsynced {
             file.sync_data().map_err(fatal_failure("syncing what is left of the log"))?;
         }

@@ -80,11 +80,13 @@ impl Journal {
     /// Makes sure that no recovery replays the log's entries. A log needs this before it uses a segment's name or position again.
     pub(super) fn void(&self, partition: TopicPartition) -> io::Result<()> {
         if !self.state().may_replay(partition) {
+            self.state().index.void(partition);
             return Ok(());
         }
         let writer = lock(&self.0.writer);
         let mut state = self.state();
         state.index.release(partition);
+        state.index.log(partition).needs_void = true;
         if state.status != Status::Open && state.index.tail().is_none() {
             drop(state);
             return self.remove_ring(&writer);
@@ -93,7 +95,8 @@ impl Journal {
         let (position, free) = state.free_space(ring.name.capacity);
         // The last sector is for the commit that moves the tail.
         if matches!(state.status, Status::Failed | Status::Retrying) || free < 2 * SECTOR_BYTES {
-            return Err(io::Error::other("the journal waits for other logs to sync their segments"));
+            let oldest = state.index.partitions().next().unwrap_or(partition);
+            return Err(io::Error::other(format!("it waits for the log of {oldest} to sync its segments")));
         }
         drop(state);
         let mut commit = CommitBuffer::new(ring.name, position);

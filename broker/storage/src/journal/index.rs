@@ -24,6 +24,8 @@ pub(super) struct LogEntries {
     pub(super) owner: Owner,
     /// A write or a sync of the log has failed, so its files must not take the frames.
     pub(super) has_failed: bool,
+    /// The entries are released, but the void entry for them is not written yet.
+    pub(super) needs_void: bool,
 }
 
 /// Who syncs a log's segments.
@@ -49,6 +51,11 @@ impl Index {
     /// The logs that have live entries.
     pub(super) fn partitions(&self) -> impl Iterator<Item = TopicPartition> {
         self.oldest.iter().map(|(_, partition)| *partition)
+    }
+
+    /// Whether the ring may have the only copy of some of the log's frames, because its files have failed.
+    pub(super) fn holds_only_copy(&self, partition: TopicPartition) -> bool {
+        self.logs.get(&partition).is_some_and(|log| log.has_failed && !log.live.is_empty())
     }
 
     /// The position of the oldest commit with a live entry.
@@ -80,13 +87,16 @@ impl Index {
     /// Records that no recovery will replay the log's entries.
     pub(super) fn void(&mut self, partition: TopicPartition) {
         self.release(partition);
-        self.log(partition).last_commit = None;
+        let log = self.log(partition);
+        log.last_commit = None;
+        log.needs_void = false;
     }
 
     /// Forgets the commits before `tail`, which no recovery reads, and the closed logs that have no others.
     pub(super) fn forget_before(&mut self, tail: u64) {
         self.logs.retain(|_, log| {
             log.last_commit.take_if(|commit| *commit < tail);
+            log.needs_void &= log.last_commit.is_some();
             log.last_commit.is_some() || log.owner != Owner::None
         });
     }

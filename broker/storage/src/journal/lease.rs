@@ -57,6 +57,15 @@ impl Journal {
         }
         let tail = state.stored_tail;
         state.index.forget_before(tail);
+        let capacity = self.0.options.capacity;
+        let is_unused = capacity > 0 && !state.accepts_frames(capacity);
+        let blocker =
+            state.index.partitions().next().filter(|id| is_unused && state.index.holds_only_copy(*id));
+        if std::mem::replace(&mut state.blocker, blocker) != blocker
+            && let Some(partition) = blocker
+        {
+            tracing::warn!(%partition, "the journal keeps the records of a failed log: each partition syncs its own file meanwhile");
+        }
         let partitions = Vec::from_iter(state.index.partitions());
         drop(state);
         partitions.into_iter().filter_map(|partition| self.write_back_of(partition)).collect()
@@ -68,6 +77,11 @@ impl Journal {
         if let Err(error) = written {
             tracing::warn!(log = %dir.display(), %error, "the segments that are set aside may lack their last records");
         }
+    }
+
+    /// Whether the log's segments may lack frames that only the ring has.
+    pub(crate) fn holds_only_copy(&self, partition: TopicPartition) -> bool {
+        self.state().index.holds_only_copy(partition)
     }
 
     pub(crate) fn replay(&self, partition: TopicPartition, dir: &Path) -> io::Result<Replay> {
@@ -93,6 +107,12 @@ impl Lease {
             return Ok(());
         }
         self.journal.void(self.partition)
+    }
+
+    /// Repeats a [`Lease::void`] that failed in an earlier open of the log.
+    pub(crate) fn retry_void(&self) -> io::Result<()> {
+        let needs_void = self.journal.state().index.log(self.partition).needs_void;
+        if needs_void { self.void() } else { Ok(()) }
     }
 
     /// Records that a write or sync of the log has failed. The ring keeps the entries until the log is opened again.

@@ -92,6 +92,8 @@ struct State {
     /// The tail in the last synced commit. A recovery reads from here, so nothing after it may be overwritten.
     stored_tail: u64,
     leases: u64,
+    /// The failed log that was last reported to keep the journal from being used.
+    blocker: Option<TopicPartition>,
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -215,10 +217,6 @@ impl Journal {
         state.status = Status::Inherited;
         drop(state);
         self.remove_ring(&writer).map(|()| true)
-    }
-
-    pub(crate) fn is_enabled(&self) -> bool {
-        self.0.options.capacity > 0
     }
 
     /// Whether a commit is likely to take more frames.

@@ -12,7 +12,7 @@ use super::entry::Entry;
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::room::write_zeros;
 
-/// A commit starts at a multiple of this, so that no write touches a sector of an earlier commit (bytes).
+/// A commit starts at a multiple of this, so that a search finds it, and a torn write cannot change an earlier one (bytes).
 pub(super) const SECTOR_BYTES: u64 = 512;
 pub(super) const HEADER_LEN: usize = 28;
 /// The largest commit (bytes).

@@ -100,7 +100,7 @@ impl Log {
     /// Whether small syncs of this log go to the journal.
     pub(super) fn uses_journal(&self) -> bool {
         self.options.is_synced
-            && self.journaling.lease.as_ref().is_some_and(|lease| lease.journal.is_enabled())
+            && self.journaling.lease.as_ref().is_some_and(|lease| lease.journal.accepts_frames())
     }
 
     /// Whether a checkpoint may be written. Recovery rewrites no frame before a checkpoint, so the segments must hold all of those.

@@ -27,6 +27,7 @@ impl JournaledFrames {
         dir: &Path,
         names: &mut Vec<String>,
     ) -> io::Result<Option<JournaledFrames>> {
+        lease.retry_void()?;
         let replay = lease.journal.replay(lease.partition, dir)?;
         let (end, is_incomplete) = (replay.end, replay.is_incomplete);
         if end == Offset::ZERO && !is_incomplete {

@@ -39,7 +39,7 @@ const SMALL_SYNC_ALLOCATION_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// The most zeros in one job while the jobs keep up (bytes). The log's next sync waits for them, because they are in its file.
 const ZERO_FILL_BYTES_MAX: u64 = 512 * 1024;
 /// Below this average sync size (bytes), preallocated space is filled with zeros: syncing rewritten blocks
-/// needs no journal commit. Throughput relative to bare synced writes, with and without zeros: 1.1 and 0.8
+/// changes no metadata. Throughput relative to bare synced writes, with and without zeros: 1.1 and 0.8
 /// for 64 KiB batches, equal for 256 KiB, 0.6 and 0.9 for 1 MiB, since all is written twice.
 const SMALL_SYNC_BYTES: u64 = 128 * 1024;
 

@@ -42,6 +42,14 @@ fn segment(number: usize) -> PathBuf {
     dir(number).join("00000000000000000000-00000000.log")
 }
 
+fn copy_file(from: &SimDisk, to: &SimDisk, path: &Path) {
+    let source = from.open(path, OpenMode::Read).expect("it exists");
+    let mut bytes = vec![0; source.len().expect("it exists") as usize];
+    source.read_exact_at(0, &mut bytes).expect("it is readable");
+    let copy = to.open(path, OpenMode::ReadWrite).expect("it exists");
+    copy.write_at(0, &[io::IoSlice::new(&bytes)]).expect("room");
+}
+
 fn after_power_loss(broker: &Broker) -> Broker {
     broker.disk.crash(&LOSE_EVERYTHING);
     start(&broker.disk, broker.logs.len())
@@ -204,16 +212,43 @@ fn a_backup_opens_whether_its_ring_is_older_or_newer_than_its_segments() {
     let ring = ring_file(&broker.disk).expect("it was written");
     for (segments, ring_source, end) in [(&older, &broker.disk, 2), (&broker.disk, &older, 4)] {
         let backup = segments.fork(3);
-        let source = ring_source.open(&ring, OpenMode::Read).expect("it exists");
-        let mut bytes = vec![0; source.len().expect("it exists") as usize];
-        source.read_exact_at(0, &mut bytes).expect("it is readable");
-        let copy = backup.open(&ring, OpenMode::ReadWrite).expect("it exists");
-        copy.write_at(0, &[io::IoSlice::new(&bytes)]).expect("room");
+        copy_file(ring_source, &backup, &ring);
         let mut restored = start(&backup, 1);
         assert_eq!((restored.ends(), &restored.reports[0].corruption), (vec![Offset(end)], &None));
         commit(&mut restored, 0, 100);
         assert_eq!(after_power_loss(&restored).ends(), [Offset(end + 1)], "the left-out entry stays out");
     }
+}
+
+#[test]
+fn a_void_entry_that_could_not_be_written_is_written_by_the_next_open() {
+    let mut broker = started(2);
+    commit(&mut broker, 1, 100);
+    let before = broker.disk.fork(2);
+    (0..2).for_each(|_| commit(&mut broker, 0, 100));
+    let ring = ring_file(&broker.disk).expect("it was written");
+    broker.logs[0].request_checkpoint();
+    broker.sync();
+    commit(&mut broker, 0, 100);
+    copy_file(&broker.disk, &before, &ring);
+    for nth in 1..40 {
+        let disk = before.fork(nth);
+        let mut restored = start(&disk, 0);
+        disk.inject(Fault::WriteFails { nth });
+        let failed = restored.open(0).err().map(|error| error.to_string());
+        disk.heal();
+        if failed.is_some_and(|error| error.contains("journal")) {
+            assert!(
+                restored.open(0).is_err(),
+                "the ring still has the entry, and the other log needs the ring"
+            );
+            restored.open(1).expect("it opens");
+            restored.logs.push(restored.open(0).expect("no log needs the ring").0);
+            assert_eq!(ring_file(&disk), None);
+            return;
+        }
+    }
+    panic!("no write is the void entry");
 }
 
 #[test]
