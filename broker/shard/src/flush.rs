@@ -39,7 +39,8 @@ struct SubmittedTask {
 #[derive(Clone)]
 pub(super) struct FlusherQueue {
     jobs: TaskSender,
-    pub(super) journal: JournalWriter,
+    /// `None` if the only flusher also commits to the journal.
+    pub(super) journal: Option<JournalWriter>,
     /// Opens, closes, repairs and rebuilds of the producer state, which may take long.
     openings: TaskSender,
     /// Compaction steps, of at most one log per shard.
@@ -105,9 +106,14 @@ impl Flushers {
             let thread = health.flusher_thread_index(number);
             move |partition, task: Task| health.perform(thread, partition, task, &metrics)
         })?;
-        let (journal, thread) =
-            JournalWriter::start(metrics.clone(), health.clone(), health.flusher_thread_index(flushers))?;
-        started.push(thread);
+        let mut journal = None;
+        // A broker for tests saves threads, because many run in one process.
+        if flushers > 1 {
+            let health_index = health.flusher_thread_index(flushers);
+            let (writer, thread) = JournalWriter::start(metrics.clone(), health.clone(), health_index)?;
+            journal = Some(writer);
+            started.push(thread);
+        }
         // Not timed by `health`: recovery may take long, and no produce request waits for it.
         let openings = start_threads("opener", openers, &mut started, |_| {
             let metrics = metrics.clone();

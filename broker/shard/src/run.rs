@@ -79,16 +79,19 @@ pub(super) fn run(mut shard: Shard, mut inbox: Inbox, outputs: &Outputs<'_>, clo
     let mut write_blocker = None;
     let submit = |shard: &Shard, tasks: &mut Vec<(TopicPartition, Task)>, inline: &mut InlineSyncs| {
         inline.under_way += tasks.len();
+        let writer = outputs.flushers.journal.as_ref();
         let mut journaled = Vec::new();
         for (partition, task) in tasks.drain(..) {
             match task {
-                Task::Job(job) if job.uses_journal() => journaled.push((partition, job)),
+                Task::Job(job) if job.uses_journal() && writer.is_some() => journaled.push((partition, job)),
                 task => shard
                     .span_of(partition)
                     .in_scope(|| outputs.flushers.submit(partition, task, outputs.back)),
             }
         }
-        outputs.flushers.journal.submit(journaled, outputs.back);
+        if let Some(writer) = writer {
+            writer.submit(journaled, outputs.back);
+        }
     };
     while !shard.is_closed() {
         let mut requests = inbox.collect_events(&mut events);

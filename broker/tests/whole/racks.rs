@@ -48,8 +48,9 @@ struct GateGuard<'a>(&'a GatedDisk);
 impl DiskHooks for GatedDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let file = OsDisk.open(path, mode)?;
-        // Only partition logs are gated, not the metadata's files.
-        let is_log = path.components().any(|part| part.as_os_str() == "topics");
+        // Only partition logs and their journal are gated, not the metadata's files.
+        let is_log =
+            path.iter().any(|part| part == "topics" || part.to_string_lossy().starts_with("journal-"));
         let gate = is_log.then(|| Arc::clone(&self.0));
         Ok(Arc::new(GatedFile { file, gate }))
     }
