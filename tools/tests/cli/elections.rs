@@ -56,13 +56,25 @@ fn consume_values(home: &Home, count: &str) -> String {
     home.stdout_unchecked(&["consume", "orders", "--from", "beginning", "-n", count, "--format", "%o %s\\n"])
 }
 
+/// Leaves the segments as each broker's only copy. Recovery would otherwise replace a damaged record with that in the journal.
+fn kill_all_and_remove_journals(three: &mut ThreeBrokers) {
+    (1..=3).for_each(|broker| three.kill(broker));
+    for broker in 1..=3 {
+        let files =
+            fs::read_dir(three.data(broker)).expect("a directory").map(|entry| entry.expect("an entry"));
+        for journal in files.filter(|file| file.file_name().to_string_lossy().starts_with("journal-")) {
+            fs::remove_file(journal.path()).expect("it is writable");
+        }
+    }
+}
+
 /// Corrupts the leader's log and deletes the other two replicas. Returns the leader, which restarts last.
 fn lose_two_and_damage_one(three: &mut ThreeBrokers, options: &[&str]) -> u32 {
     produce_values(&three.home, &[&["--replicas", "3"], options].concat());
     let leader =
         three.home.json(&["topic", "describe", "orders", "--json"])[0]["partitions"][0]["leader"].as_u64();
     let leader = leader.expect("it has a leader") as u32;
-    (1..=3).for_each(|broker| three.kill(broker));
+    kill_all_and_remove_journals(three);
     for broker in (1..=3).filter(|broker| *broker != leader) {
         let (segment, _) = locate_third_value(&three.data(broker));
         fs::remove_dir_all(segment.parent().expect("the log")).expect("it is writable");
@@ -127,7 +139,7 @@ fn plan_lists_brokers_that_may_hold_lost_records() {
     let mut three = ThreeBrokers::start();
     produce_values(&three.home, &["--replicas", "3"]);
     three.home.stdout(&["cluster", "ready", "--wait", "50s"]);
-    (1..=3).for_each(|broker| three.kill(broker));
+    kill_all_and_remove_journals(&mut three);
     // Brokers 1 and 3 end before the last value. Broker 2 has that one, and cannot confirm the first two without its leader epochs.
     for (broker, damaged) in [(1, &[2, 4][..]), (2, &[0, 1, 2]), (3, &[2, 4])] {
         let (file, _) = locate_third_value(&three.data(broker));
