@@ -89,7 +89,7 @@ impl ProducerStates {
 
     /// Frees `bytes` of a user's memory, and returns how many producers lose batches or are forgotten for it.
     ///
-    /// If it frees enough, the least recently active producers keep their last [`BATCHES_KEPT`] batches. Otherwise the user has too many
+    /// If it frees enough, the least recently active producers keep their last `BATCHES_KEPT` batches. Otherwise the user has too many
     /// producers, and those are forgotten.
     pub fn evict(&mut self, owner: ProducerOwner, bytes: usize, high_watermark: Offset) -> usize {
         let goal = self.memory_bytes().saturating_sub(bytes);
