@@ -10,7 +10,7 @@ use crate::manifest::{SEGMENT_LEN_MAX, SegmentName};
 pub(super) const HEADER_LEN: usize = 57;
 const CRC_LEN: usize = 4;
 
-/// What an entry says about the earlier entries of its log.
+/// An entry's effect on the earlier entries of its log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum EntryKind {

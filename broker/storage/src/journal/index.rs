@@ -1,4 +1,4 @@
-//! Which entries of the ring each log still needs. Does no I/O.
+//! Tracks the entries of the ring that each log still needs. Does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +28,7 @@ pub(super) struct LogEntries {
     pub(super) needs_void: bool,
 }
 
-/// Who syncs a log's segments.
+/// The party that is responsible for syncing a log's segments.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Owner {
     #[default]

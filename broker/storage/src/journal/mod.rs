@@ -7,7 +7,7 @@
 //! The journal only ever holds copies. If it is full or fails, each log syncs its own segment, as it does for large appends.
 //!
 //! `commit` writes to the `ring`, whose `entry`s the `index` tracks. After a crash `scan` rebuilds the index, `replay` loads the frames
-//! of one log, and recovery reads them through an `overlay`. A `lease` says who syncs a log's segments.
+//! of one log, and recovery reads them through an `overlay`. A `lease` makes an open log responsible for syncing its segments.
 
 mod commit;
 mod entry;

@@ -1,4 +1,4 @@
-//! What the journal costs, and what it does when it is full, fails, is damaged or is copied.
+//! The journal's syncs, and its behaviour when it is full, fails, is damaged or is copied.
 
 use quire_storage::disk::{Fault, OpenMode, Operation};
 use quire_storage::{WriteBack, inspect};

@@ -12,7 +12,7 @@ const LOGS: usize = 4;
 /// About 25 commits make a lap.
 const CAPACITY: u64 = 16 * 1024;
 
-/// What a log must and may hold after a stop.
+/// The frames that a log may hold after a stop, and the end that it must reach.
 #[derive(Default)]
 struct Expected {
     frames: Vec<ModelFrame>,
