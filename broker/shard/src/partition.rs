@@ -600,6 +600,10 @@ impl Partition {
 
     /// Applies retention and closes idle files. A follower deletes only what its leader has deleted.
     pub(super) fn apply_retention(&mut self, now: Now) {
+        // A deletion that a full disk has refused is not due again until the leader's next message.
+        if let Role::Following(following) = &self.role {
+            following.follow_log_start(&mut self.core);
+        }
         match self.role {
             Role::Leading(_) => self.core.apply_retention(now),
             Role::Following(_) | Role::Resuming(_) | Role::Idle => {

@@ -67,8 +67,10 @@ impl CatalogWriter {
                 (names::catalog_index(&name).unwrap_or_default(), None)
             }
         };
-        let cut = stored.as_ref().and_then(|it| it.cut.clone());
         let (_, image) = host.metadata();
+        // A stale list shows an earlier catalog. Its cut must not replace the one that the metadata reports.
+        let reported = image.archive().and_then(|state| state.cut_time);
+        let cut = stored.as_ref().and_then(|it| it.cut.clone()).filter(|cut| Some(cut.time) >= reported);
         let revision = image.archive().map_or(0, |state| state.catalog_index);
         let heads = stored.as_ref().map(heads_in_cut).unwrap_or_default();
         let is_outdated =

@@ -49,6 +49,8 @@ pub struct PartitionCopy {
     has_begun: bool,
     /// Since when the log can have records whose tombstones are not copied yet.
     first_fetch: EndSample,
+    /// Whether the backlog's age is known. A wall clock that is behind would make an inherited backlog look young.
+    is_backlog_dated: bool,
     source: Option<SourceBounds>,
     answered_at: Time,
     ends: SourceEnds,
@@ -86,17 +88,17 @@ const UNVERIFIED: Phase = Phase::Bounds { was_out_of_range: false };
 impl PartitionCopy {
     /// Starts with the local leadership.
     pub fn new(context: &CopyContext<'_>, leader_epoch: LeaderEpoch) -> PartitionCopy {
-        let caught_up_at = context.stored.caught_up_at.unwrap_or(context.mirror.started_at);
-        let delay = halts::time_between(caught_up_at, context.wall);
-        let inherited = EndSample { end: Offset::ZERO, answered_at: context.now, delay };
+        let inherited = inherited_sample(context);
         PartitionCopy {
             leader_epoch,
             phase: Phase::ReadingLog,
             end: context.high_watermark,
             last_batch: None,
             last_epoch: None,
-            has_begun: context.stored.caught_up_at.is_some(),
+            // After a gap, the log can end in a bridge although it has had records.
+            has_begun: context.stored.caught_up_at.is_some() || !context.stored.gaps.is_empty(),
             first_fetch: inherited,
+            is_backlog_dated: context.is_wall_trusted,
             source: None,
             answered_at: context.now,
             ends: SourceEnds::new(inherited),
@@ -221,6 +223,11 @@ impl PartitionCopy {
         let expected_end = self.end;
         if !matches!(answer, SourceAnswer::Failed(_)) {
             self.answered_at = context.now;
+        }
+        if !self.is_backlog_dated && context.is_wall_trusted {
+            self.first_fetch = inherited_sample(context);
+            self.ends = SourceEnds::new(self.first_fetch);
+            self.is_backlog_dated = true;
         }
         match self.decide(context, asked_at, answer) {
             Ok(content) => content.map(|content| CopyWrite { expected_end, content }),
@@ -386,13 +393,22 @@ impl PartitionCopy {
         let is_empty = (!self.has_begun && self.trim_to >= self.end) || context.log_start >= self.end;
         if is_empty {
             self.first_fetch = sample;
+            self.is_backlog_dated = true;
         }
         self.ends.record(sample, self.copied_to(context).max(source.start));
         let gap_end = if ends_in_gap { source.end } else { Offset::ZERO };
-        if !is_empty
-            && let Err(event) =
-                self.check_removals(context, batches.iter().map(|(header, _)| header), gap_end)
-        {
+        let removal = self
+            .first_removal(context, batches.iter().map(|(header, _)| header), gap_end)
+            .filter(|_| !is_empty);
+        if removal.is_some() && !self.is_backlog_dated {
+            self.error = Some(
+                "the source's log has a gap, whose age is unknown until this broker's clock is confirmed"
+                    .to_owned(),
+            );
+            self.retry_at = context.now + RETRY_DELAY;
+            return Ok(None);
+        }
+        if let Some(Err(event)) = removal.map(|at| self.check_removal(context, at)) {
             // The source may have turned compaction on during an outage, before the mirror could follow.
             if context.config.cleanup.compacts() || self.source_log.is_some_and(|it| it.is_compacted) {
                 return Err(event);
@@ -439,13 +455,13 @@ impl PartitionCopy {
         Ok(())
     }
 
-    /// Fails if compaction has removed offsets that are old enough to have held a tombstone or a marker for copied records.
-    fn check_removals<'a>(
+    /// Returns the offset from which the source's compaction has removed records, unless a stored gap covers them.
+    fn first_removal<'a>(
         &self,
         context: &CopyContext<'_>,
         batches: impl Iterator<Item = &'a BatchHeader>,
         gap_end: Offset,
-    ) -> Result<(), MirrorEvent> {
+    ) -> Option<Offset> {
         let mut next = recorded_gap_end(context, HaltKind::Compacted, self.end).max(self.gap_end);
         let mut has_removal = gap_end > next;
         for header in batches {
@@ -455,9 +471,13 @@ impl PartitionCopy {
             }
             next = next.max(end_of(header));
         }
-        if !has_removal
-            || halts::time_between(self.complete_at(context, next), context.wall)
-                < context.config.delete_retention
+        has_removal.then_some(next)
+    }
+
+    /// Fails if the removed offsets from `next` on are old enough to have held a tombstone or a marker for copied records.
+    fn check_removal(&self, context: &CopyContext<'_>, next: Offset) -> Result<(), MirrorEvent> {
+        if halts::time_between(self.complete_at(context, next), context.wall)
+            < context.config.delete_retention
         {
             return Ok(());
         }
@@ -490,6 +510,13 @@ impl PartitionCopy {
         }
         self.phase = Phase::Reporting(event);
     }
+}
+
+/// Dates the backlog that a new leader inherits, by the last report of its predecessors.
+fn inherited_sample(context: &CopyContext<'_>) -> EndSample {
+    let caught_up_at = context.stored.caught_up_at.unwrap_or(context.mirror.started_at);
+    let delay = halts::time_between(caught_up_at, context.wall);
+    EndSample { end: Offset::ZERO, answered_at: context.now, delay }
 }
 
 /// Returns the end of the stored gap that contains `at`, or else `at`.

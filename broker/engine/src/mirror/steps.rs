@@ -16,6 +16,8 @@ pub struct CopyContext<'a> {
     pub now: Time,
     /// The wall clock.
     pub wall: Timestamp,
+    /// Whether the cluster has confirmed the wall clock.
+    pub is_wall_trusted: bool,
     /// The topic's name.
     pub topic: &'a str,
     /// The topic's settings, which stand for those of the source.

@@ -36,6 +36,7 @@ impl Local {
         CopyContext {
             now: Time::after_origin(Duration::from_secs(self.seconds)),
             wall: Timestamp(self.seconds as i64 * 1000),
+            is_wall_trusted: true,
             topic: self.name,
             config: &self.config,
             mirror: &self.mirror,
@@ -258,6 +259,33 @@ fn wall_clock_that_is_set_back_does_not_hide_an_old_backlog() {
         SourceAnswer::Fetched { bounds: None, batches: parse(&batch_of(5..6, "b")), is_limited: false };
     assert_eq!(leader.copy.on_answer(&context, context.wall, answer), None);
     assert_eq!(leader.halt(), Some((HaltKind::Compacted, 3)));
+}
+
+#[test]
+fn new_leader_with_an_unconfirmed_clock_waits_at_a_gap() {
+    let mut leader = Leader::after_first_batch(CleanupPolicy::Compact, 6);
+    leader.local.seconds = DAY;
+    let behind = CopyContext { wall: Timestamp(0), is_wall_trusted: false, ..leader.local.context() };
+    leader.copy = PartitionCopy::new(&behind, LeaderEpoch(2));
+    leader.copy.on_log_end(leader.local.end, leader.local.last);
+    leader.copy.on_answer(&behind, behind.wall, SourceAnswer::Bounds(bounds(0..6)));
+    let answer =
+        SourceAnswer::Fetched { bounds: None, batches: parse(&batch_of(5..6, "b")), is_limited: false };
+    assert_eq!(leader.copy.on_answer(&behind, behind.wall, answer), None);
+    assert!(leader.progress().error.is_some_and(|it| it.contains("clock")));
+    leader.local.seconds += 1;
+    assert_eq!(leader.fetch(3, 0..6, &[batch_of(5..6, "b")]), 3);
+    assert_eq!(leader.halt(), Some((HaltKind::Compacted, 3)));
+}
+
+#[test]
+fn new_leader_halts_at_a_deletion_after_a_stored_gap() {
+    let mut local = Local { end: Offset(8), ..Local::default() };
+    local.stored.gaps.push(Gap { kind: HaltKind::Trimmed, offsets: Offset(3)..Offset(8) });
+    let mut leader = Leader::elect(local);
+    leader.bounds(12..13);
+    assert_eq!(leader.fetch(12, 12..13, &[batch_of(12..13, "b")]), 8);
+    assert_eq!(leader.halt(), Some((HaltKind::Trimmed, 8)));
 }
 
 #[test]

@@ -45,6 +45,7 @@ impl LocalPartition {
         CopyContext {
             now: now.time,
             wall: now.timestamp,
+            is_wall_trusted: now.is_trusted,
             topic: &self.topic.name,
             config: &self.topic.config,
             mirror,

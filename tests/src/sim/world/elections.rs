@@ -79,6 +79,10 @@ impl World {
         .expect("it leads");
         let wrong = |what: String| Err(Violation::Election { partition, leader, what });
         let (kept, planned) = (has.ranges(), logs[&leader].ranges());
+        // A log that contradicts the archive is dropped, and the leader continues at the archive's end.
+        if kept.is_empty() && self.image().archive_head(partition).is_some_and(|head| head.end == has.start) {
+            return self.wait_for_followers(partition);
+        }
         // Retention continues meanwhile.
         let is_kept = |offsets: &Range<Offset>| {
             offsets.end <= has.start || any_range_covers(&kept, &(offsets.start.max(has.start)..offsets.end))

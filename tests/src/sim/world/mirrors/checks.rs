@@ -20,7 +20,9 @@ use crate::sim::committed_view::CommittedView;
 pub(super) struct CopyHistory {
     /// From the first to the last of the source's batches that were committed here.
     pub(super) copied: Option<Range<Offset>>,
-    /// The source's leader epoch of each of them.
+    /// The log start of the source at which the copy began, if the source deleted its first batches before any report.
+    restarted_at: Offset,
+    /// The source's leader epoch of each copied batch.
     epochs: BTreeMap<Offset, LeaderEpoch>,
     /// The local leader epoch when the promotion began.
     pub(super) promoted_in: Option<LeaderEpoch>,
@@ -83,13 +85,24 @@ impl CopyHistory {
         }
         let is_in_gap = |at: Offset| stored.gaps.iter().any(|gap| gap.offsets.contains(&at));
         if header.is_bridge() {
-            let is_before_copy = end <= source.start && self.copied.as_ref().is_none_or(|it| end <= it.start);
+            // Before its first report, a copy may begin at a later log start. It then equals a copy that was started later.
+            let is_unreported = stored.caught_up_at.is_none() && stored.gaps.is_empty();
+            if is_unreported && end <= source.start {
+                self.restarted_at = self.restarted_at.max(end);
+            }
+            let is_before_copy = end <= self.restarted_at
+                || end <= source.start && self.copied.as_ref().is_none_or(|it| end <= it.start);
             let kept =
                 self.history(source).iter().filter(|it| !it.is_removed).map(|it| it.header.base_offset);
             let missing =
                 kept.filter(|it| (at..end).contains(it)).find(|it| !is_before_copy && !is_in_gap(*it));
-            return missing
-                .map_or(Ok(()), |at| Err(format!("the batch at {at} is missing without a recorded gap")));
+            ensure!(
+                missing.is_none(),
+                "the bridge {at}..{end} lacks the batch at {missing:?} without a recorded gap: the source starts at {}, and {:?} was copied",
+                source.start,
+                self.copied
+            );
+            return Ok(());
         }
         let abort = Marker::parse(&header, bytes).filter(|it| it.outcome == TransactionOutcome::Abort);
         let is_reported = |it: Marker| stored.aborted.iter().any(|(id, _)| *id == it.producer.id);
@@ -130,7 +143,7 @@ impl CopyHistory {
             .gaps
             .iter()
             .map(|gap| gap.offsets.end)
-            .fold(copied.start.max(reader.log_start()), Offset::max);
+            .fold(copied.start.max(self.restarted_at).max(reader.log_start()), Offset::max);
         let end = stored
             .promotion_offset
             .filter(|_| !mirror.is_forced && stored.aborted.is_empty())
@@ -163,7 +176,11 @@ impl CopyHistory {
                 }
                 (None, None) => false,
             };
-            ensure!(is_right, "a committed read lacks {record:?}");
+            ensure!(
+                is_right,
+                "a committed read of {offsets:?} lacks {record:?}; the source starts at {}: {stored:?}",
+                source.start
+            );
         }
         ensure!(read.is_empty(), "a committed read has {read:?}, unlike the source's");
         Ok(())

@@ -219,6 +219,7 @@ fn context<'a>(now: Now, topic: &'a Topic, handle: &PartitionHandle) -> CopyCont
     CopyContext {
         now: now.time,
         wall: now.timestamp,
+        is_wall_trusted: now.is_trusted,
         topic: &topic.name,
         config: &topic.config,
         mirror,
