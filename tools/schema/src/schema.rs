@@ -79,6 +79,14 @@ pub struct Decoded {
     pub json: String,
     /// The full name of a Protobuf message.
     pub message: Option<String>,
+    /// The other value that the bytes hold if a certain writer produced them.
+    pub ambiguity: Option<String>,
+}
+
+impl Decoded {
+    fn plain(json: String) -> Decoded {
+        Decoded { json, message: None, ambiguity: None }
+    }
 }
 
 /// A parsed schema with its references. Clones share it.
@@ -160,16 +168,22 @@ impl Schema {
     /// Decodes a payload that has no prefix.
     pub fn decode(&self, payload: &[u8]) -> Result<Decoded, DataError> {
         match &self.0 {
-            Codec::Avro(avro) => Ok(Decoded { json: avro.decode(payload)?, message: None }),
+            Codec::Avro(avro) => avro.decode(payload).map(Decoded::plain),
             Codec::Protobuf(protobuf) => protobuf.decode(payload),
-            Codec::Json(_) => Ok(Decoded { json: json_schema::decode(payload)?, message: None }),
+            Codec::Json(_) => json_schema::decode(payload).map(Decoded::plain),
         }
     }
 
     /// Decodes a key or value that names this schema.
     pub fn decode_framed(&self, framed: &Framed<'_>) -> Result<Decoded, DataError> {
         match &self.0 {
-            Codec::Avro(avro) => Ok(Decoded { json: avro.decode_framed(framed.body)?, message: None }),
+            Codec::Avro(avro) => {
+                let json = avro.decode_framed(framed.body)?;
+                let ambiguity = avro.decimal_with_length(framed.body).filter(|other| *other != json).map(|other| {
+format!("it is {other} instead of {json} if Quire 0.1.3 wrote it, because that release put a length before a decimal")
+});
+                Ok(Decoded { json, message: None, ambiguity })
+            }
             Codec::Protobuf(protobuf) => protobuf.decode_framed(framed),
             Codec::Json(_) => self.decode(framed.body),
         }

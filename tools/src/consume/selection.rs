@@ -19,6 +19,7 @@ pub(crate) struct RecordSelection {
     undecoded: AtomicU64,
     was_registry_unavailable: AtomicBool,
     has_hinted: AtomicBool,
+    ambiguous: AtomicU64,
 }
 
 impl RecordSelection {
@@ -55,6 +56,16 @@ impl RecordSelection {
         let decoded = self.decoder.decode(record).await;
         let mut has_failed = false;
         for (part, decoding) in [("value", &decoded.value), ("key", &decoded.key)] {
+            if let Some(ambiguity) = decoding.ambiguity()
+                && self.ambiguous.fetch_add(1, Relaxed) == 0
+            {
+                output::note(&format!(
+                    "warning: the {part} at offset {} of partition {} has two readings: {}",
+                    record.offset,
+                    record.partition,
+                    one_line(ambiguity)
+                ));
+            }
             has_failed |= matches!(decoding, Decoding::Failed { .. });
             let (level, is_reported) = match decoding {
                 Decoding::Plain | Decoding::Json(_) => continue,
@@ -84,6 +95,12 @@ impl RecordSelection {
             let effect =
                 if self.has_filter() { "the filter saw only the bytes" } else { "--json has each reason" };
             output::note(&format!("{} not decoded; {effect}", counted(undecoded, "record")));
+        }
+        if let ambiguous @ 2.. = self.ambiguous.load(Relaxed) {
+            output::note(&format!(
+                "{} keys or values have two readings; --json marks each",
+                output::thousands(ambiguous)
+            ));
         }
         if exit == Exit::Done && self.was_registry_unavailable() { Exit::Failed } else { exit }
     }

@@ -66,6 +66,9 @@ fn registered(path: &str) -> Option<Value> {
         "subjects/%3A.all%3Asize/versions/1?deleted=true" => {
             json!({ "schema": r#"{"type":"enum","name":"Size","symbols":["S","L"]}"# })
         }
+        "contexts" => json!([".", ".eu"]),
+        "schemas/ids/11?subject=%3A.eu%3A" => json!({ "subject": ":.eu:counts", "schema": "\"string\"" }),
+        "schemas/ids/11" => json!({ "subject": "totals", "schema": "\"long\"" }),
         "schemas/ids/10" => {
             json!({ "schema": r#"{"type":"bytes","logicalType":"decimal","precision":9,"scale":2}"# })
         }
@@ -106,7 +109,11 @@ fn registered_records_are_written_found_and_copied() {
     );
     requests.try_iter().for_each(drop);
     assert_eq!(run("consume t -f %I%k%i%s"), format!("8\"a\"7{ANN}8\"42\"7{BOB}"));
-    assert_eq!(requests.try_iter().count(), 4, "one failed address, two schemas and one reference");
+    assert_eq!(
+        requests.try_iter().count(),
+        7,
+        "one failed address, the contexts, two schemas in both, and one reference"
+    );
     for line in ["consume t --key 42", "get t 42 --key-schema id:8", "replay t -n 1 --field user.name=bob"] {
         assert_eq!(run(line), format!("{BOB}\n"), "{line}");
     }
@@ -144,6 +151,22 @@ fn an_id_and_its_references_are_found_in_the_context_of_the_topic() {
     dev.home.stdout(&words("produce eu 5.50 --value-schema id:10"));
     assert_eq!(dev.home.stdout(&words("consume eu --from 2")), "\"5.50\"\n");
     assert_eq!(dev.home.stdout(&words("consume eu --from 2 --value-schema none")), "\0\0\0\0\n\x02\x26\n");
+}
+
+#[test]
+fn values_with_two_readings_get_a_warning() {
+    let (url, _requests) = start_registry();
+    let dev = start_with_orders(&url);
+    for (value, id, warning) in
+        [("0", "id:11", "/contexts/.eu"), ("5.50", "id:10", "\"0.38\" instead of \"5.50\"")]
+    {
+        dev.home.stdout(&["produce", "t", value, "--value-schema", id]);
+        let (_, stderr) = dev.home.output(&words("consume t --from -1"), 0);
+        assert!(stderr.contains("has two readings") && stderr.contains(warning), "{stderr}");
+    }
+    let records = dev.home.json(&words("consume t --json"));
+    let is_marked = Vec::from_iter(records.iter().map(|record| record.get("value_warning").is_some()));
+    assert_eq!(is_marked, [false, false, true, true]);
 }
 
 #[test]

@@ -18,7 +18,14 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(15);
 /// How long a record waits for a registry that was down. The request then continues in the background.
 const RETRY_WAIT_MAX: Duration = Duration::from_millis(500);
 
-type Fetched = Result<Schema, RegistryError>;
+type Fetched = Result<CachedSchema, RegistryError>;
+
+#[derive(Debug, Clone)]
+pub(super) struct CachedSchema {
+    pub schema: Schema,
+    /// A context of the registry in which the id names another schema that the record may have.
+    pub other_context: Option<String>,
+}
 
 /// The same id can name different schemas in two topics, whose subjects are in different contexts of the registry.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -85,7 +92,13 @@ impl SchemaCache {
         let registered = self.registry.fetch(&SchemaLookup::Id(key.id), Some(&subject)).await;
         let text_bytes =
             registered.as_ref().map_or_else(|error| error.to_string().len(), |found| found.text_bytes);
-        let fetched = registered.map(|found| found.schema);
+        let fetched = match registered {
+            Ok(found) => {
+                let other_context = self.registry.find_other_context(&found, &subject).await;
+                Ok(CachedSchema { schema: found.schema, other_context })
+            }
+            Err(error) => Err(error),
+        };
         self.state().insert(key, CacheEntry { fetched: fetched.clone(), text_bytes, at: Instant::now() });
         fetched
     }
@@ -154,11 +167,8 @@ mod tests {
     }
 
     fn schema(text_bytes: usize, at: Instant) -> CacheEntry {
-        CacheEntry {
-            fetched: Ok(Schema::parse(Format::Avro, "\"long\"", &[]).expect("a schema")),
-            text_bytes,
-            at,
-        }
+        let schema = Schema::parse(Format::Avro, "\"long\"", &[]).expect("a schema");
+        CacheEntry { fetched: Ok(CachedSchema { schema, other_context: None }), text_bytes, at }
     }
 
     fn failure(kind: fn(String) -> RegistryError, at: Instant) -> CacheEntry {

@@ -8,7 +8,7 @@ use serde::ser::{Error, Serialize, SerializeMap, Serializer};
 use serde_json::value::RawValue;
 
 use super::RecordPart;
-use super::cache::{CacheKey, SchemaCache};
+use super::cache::{CacheKey, CachedSchema, SchemaCache};
 use super::registry::RegistryError;
 
 /// Decodes records. Clones share their cached schemas. The default decodes nothing.
@@ -69,6 +69,8 @@ pub struct DecodedJson {
     pub id: Option<SchemaId>,
     /// The name of the record type or message.
     pub name: Option<String>,
+    /// Why the bytes may hold another value.
+    pub ambiguity: Option<String>,
 }
 
 impl Decoder {
@@ -125,6 +127,7 @@ impl PartDecoder {
                     format: primitive.name().to_owned(),
                     id: None,
                     name: None,
+                    ambiguity: None,
                 }),
                 Err(error) => Decoding::failed(error.to_string()),
             },
@@ -149,7 +152,18 @@ async fn decode_registered(
         Err(error) => return Decoding::failed(error.to_string()),
     };
     match cache.schema(key(framed.id)).await {
-        Ok(schema) => Decoding::new(&schema, Some(framed.id), schema.decode_framed(&framed)),
+        Ok(CachedSchema { schema, other_context }) => {
+            let decoded = schema.decode_framed(&framed).map(|decoded| {
+                let in_context = other_context.map(|context| {
+                    format!(
+                        "schema {} is another one in the registry's context {context}; to use that, end the address with /contexts/{context}",
+                        framed.id
+                    )
+                });
+                Decoded { ambiguity: in_context.or(decoded.ambiguity), ..decoded }
+            });
+            Decoding::new(&schema, Some(framed.id), decoded)
+        }
         // Every small int64 starts like this.
         Err(RegistryError::NoSchema(_)) if header.is_none() && framed.id == SchemaId::Id(0) => {
             Decoding::Plain
@@ -173,6 +187,11 @@ impl Decoding {
         if let Decoding::Json(decoded) = self { decoded.id } else { None }
     }
 
+    /// Returns why the decoded JSON may not be the value that was written.
+    pub fn ambiguity(&self) -> Option<&str> {
+        if let Decoding::Json(decoded) = self { decoded.ambiguity.as_deref() } else { None }
+    }
+
     /// Returns why it is shown as bytes although it has a schema.
     pub fn notice(&self) -> Option<String> {
         match self {
@@ -187,9 +206,13 @@ impl Decoding {
     fn new(schema: &Schema, id: Option<SchemaId>, decoded: Result<Decoded, DataError>) -> Decoding {
         let format = schema.format().to_string();
         match (decoded, id) {
-            (Ok(Decoded { json, message }), _) => {
-                Decoding::Json(DecodedJson { json, format, id, name: message.or_else(|| schema.name()) })
-            }
+            (Ok(Decoded { json, message, ambiguity }), _) => Decoding::Json(DecodedJson {
+                json,
+                format,
+                id,
+                name: message.or_else(|| schema.name()),
+                ambiguity,
+            }),
             (Err(error), Some(id)) => {
                 Decoding::failed(format!("it does not fit schema {id} ({format}): {error}"))
             }
@@ -212,9 +235,9 @@ impl DecodedRecord {
 impl Serialize for DecodedRecord {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut map = serializer.serialize_map(None)?;
-        for (decoding, [decoded, schema_id, error]) in [
-            (&self.key, ["key_decoded", "key_schema_id", "key_error"]),
-            (&self.value, ["value_decoded", "value_schema_id", "value_error"]),
+        for (decoding, [decoded, schema_id, error, warning]) in [
+            (&self.key, ["key_decoded", "key_schema_id", "key_error", "key_warning"]),
+            (&self.value, ["value_decoded", "value_schema_id", "value_error", "value_warning"]),
         ] {
             if let Some(json) = decoding.json() {
                 map.serialize_entry(
@@ -227,6 +250,9 @@ impl Serialize for DecodedRecord {
                 (_, Some(guid)) => map.serialize_entry(schema_id, &guid.to_string())?,
                 (Decoding::Failed { reason, .. }, None) => map.serialize_entry(error, reason)?,
                 _ => {}
+            }
+            if let Some(ambiguity) = decoding.ambiguity() {
+                map.serialize_entry(warning, ambiguity)?;
             }
         }
         map.end()

@@ -12,7 +12,8 @@ use quire_base::http::Url;
 use quire_base::tls::ClientConfig;
 use quire_schema::{Format, Reference, Schema, SchemaId, limits};
 use serde::Deserialize;
-use serde::de::IgnoredAny;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use tokio::sync::OnceCell;
 
 use super::RegistrySettings;
 use crate::failure::{Failure, describe_io};
@@ -22,6 +23,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// A schema's text is escaped in the response.
 const RESPONSE_BYTES_MAX: usize = 2 * limits::SCHEMA_BYTES_MAX;
 const CONTEXT_BYTES_MAX: usize = 255;
+/// The most contexts that are searched for another schema with the same id.
+const CONTEXTS_MAX: usize = 16;
 
 #[derive(Debug)]
 pub(super) struct Registry {
@@ -30,6 +33,8 @@ pub(super) struct Registry {
     /// The index of the address that responded last.
     preferred: AtomicUsize,
     tls: Option<Arc<ClientConfig>>,
+    /// Empty if the registry does not list them.
+    contexts: OnceCell<Vec<String>>,
 }
 
 /// A schema's name in a registry.
@@ -51,6 +56,9 @@ pub(super) struct RegisteredSchema {
     pub has_rules: bool,
     /// The length of its text, with references.
     pub text_bytes: usize,
+    pub text: String,
+    /// With its context, if the registry names one.
+    pub subject: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -105,7 +113,7 @@ impl Registry {
                 "warning: the login to the schema registry is sent without encryption; use https://",
             );
         }
-        Ok(Registry { settings, urls, preferred: AtomicUsize::new(0), tls })
+        Ok(Registry { settings, urls, preferred: AtomicUsize::new(0), tls, contexts: OnceCell::new() })
     }
 
     /// Each context of a registry has its own ids. `topic_subject` lets the registry choose the context of an id.
@@ -167,7 +175,41 @@ impl Registry {
             guid: root.guid.and_then(|guid| guid.parse().ok()),
             has_rules,
             text_bytes,
+            text: root.schema,
+            subject: root.subject,
         })
+    }
+
+    /// Returns a context that has another schema with this id, unless the topic's subject tells the two apart.
+    pub(super) async fn find_other_context(
+        &self,
+        found: &RegisteredSchema,
+        topic_subject: &str,
+    ) -> Option<String> {
+        let lookup = SchemaLookup::Id(found.id);
+        let has_context = self.urls.iter().any(|url| url.target.contains("/contexts/"));
+        if has_context || !matches!(found.id, SchemaId::Id(_)) {
+            return None;
+        }
+        let list = || async { self.request_path("contexts", &lookup).await.unwrap_or_default() };
+        let contexts = self.contexts.get_or_init(list).await;
+        let is_topics = |subject: &Option<String>| {
+            subject.as_deref().is_some_and(|it| it[context_of(it).map_or(0, str::len)..] == *topic_subject)
+        };
+        let used = found.subject.as_deref().and_then(context_of).map_or(".", |it| it.trim_matches(':'));
+        for context in contexts.iter().filter(|it| *it != used).take(CONTEXTS_MAX) {
+            match self.request(&lookup, Some(&format!(":{context}:"))).await {
+                Ok(other)
+                    if other.schema != found.text
+                        && (is_topics(&other.subject) || !is_topics(&found.subject)) =>
+                {
+                    return Some(context.clone());
+                }
+                Err(RegistryError::Outage(_)) => break,
+                _ => {}
+            }
+        }
+        None
     }
 
     /// Returns false too if the registry fails.
@@ -175,19 +217,26 @@ impl Registry {
         self.request(&SchemaLookup::Subject { name, version: None }, None).await.is_ok()
     }
 
-    /// Tries each address once.
     async fn request(
         &self,
         lookup: &SchemaLookup,
         topic_subject: Option<&str>,
     ) -> Result<SchemaResponse, RegistryError> {
         let query = topic_subject.map(|subject| format!("?subject={}", percent_encode(subject)));
-        let path = lookup.path() + &query.unwrap_or_default();
+        self.request_path(&(lookup.path() + &query.unwrap_or_default()), lookup).await
+    }
+
+    /// Tries each address once. Errors name `lookup`.
+    async fn request_path<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        lookup: &SchemaLookup,
+    ) -> Result<T, RegistryError> {
         let mut outages = Vec::new();
         let first = self.preferred.load(Ordering::Relaxed);
         for index in (first..self.urls.len()).chain(0..first) {
             let mut url = self.urls[index].clone();
-            url.append_path(&path);
+            url.append_path(path);
             match self.request_at(url, lookup).await {
                 Err(RegistryError::Outage(why)) => outages.push(why),
                 response => {
@@ -199,7 +248,11 @@ impl Registry {
         Err(RegistryError::Outage(outages.join("; ")))
     }
 
-    async fn request_at(&self, url: Url, lookup: &SchemaLookup) -> Result<SchemaResponse, RegistryError> {
+    async fn request_at<T: DeserializeOwned>(
+        &self,
+        url: Url,
+        lookup: &SchemaLookup,
+    ) -> Result<T, RegistryError> {
         let registry = format!("the schema registry at {}", url.authority);
         let outage = |what: &str| RegistryError::Outage(format!("{registry} {what}"));
         let mut request = url

@@ -37,6 +37,11 @@ impl Avro {
         put_bytes(&mut with_length, payload, None)?;
         self.decode(&with_length)
     }
+
+    /// Returns the decimal that such a payload holds if its first byte is a length.
+    pub fn decimal_with_length(&self, payload: &[u8]) -> Option<String> {
+        (self.is_logical_bytes() && payload.len() > 1).then(|| self.decode(payload).ok())?
+    }
 }
 
 struct Decoder<'a> {

@@ -16,7 +16,7 @@ use crate::{DataError, Decoded};
 pub(super) fn decode(message: &MessageDescriptor, payload: &[u8]) -> Result<Decoded, DataError> {
     let mut decoder = Decoder { out: Output::for_input(payload), nesting: 0 };
     decoder.message(message, &[Occurrence { bits: 0, bytes: payload }])?;
-    Ok(Decoded { json: decoder.out.finish(), message: Some(message.full_name().to_owned()) })
+    Ok(Decoded { json: decoder.out.finish(), message: Some(message.full_name().to_owned()), ambiguity: None })
 }
 
 /// One level of a message, by field number.

@@ -92,7 +92,17 @@ impl Protobuf {
         if self.origin == Origin::FileWithMessage {
             return self.decode(payload);
         }
-        decode::decode(&self.message_at(&indexes)?, payload)
+        let message = self.message_at(&indexes)?;
+        let counting_maps = MessageOrder::default().message_at(&self.message.parent_file(), &indexes);
+        let ambiguity = counting_maps.filter(|other| *other != message).map(|other| {
+            format!(
+                "it is a {} instead of a {} if its writer counts maps, as Quire 0.1.3 does, and Confluent's Python serializer \
+                 with use.latest.version",
+                other.full_name(),
+                message.full_name()
+            )
+        });
+        Ok(Decoded { ambiguity, ..decode::decode(&message, payload)? })
     }
 
     pub fn encode(&self, text: &str) -> Result<Vec<u8>, DataError> {

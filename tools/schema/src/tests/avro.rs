@@ -72,6 +72,10 @@ fn a_whole_value_of_the_type_bytes_has_no_length_after_an_id() {
         }
     }
     let money = avro(MONEY);
+    let ambiguity =
+        |payload| money.decode_local(payload, Some(b"\0\0\0\0\x01")).expect("a decimal").ambiguity;
+    assert!(ambiguity(b"\x02\x26").is_some_and(|it| it.starts_with("it is \"0.38\" instead of \"5.50\"")));
+    assert_eq!(ambiguity(b"\x03\x26"), None);
     // With a large id, these eight bytes could also be a payload without an id.
     assert_eq!(money.decode_local(b"\0\0\x01\x86\xa1\x01\0\0", None).expect("framed").json, "\"655.36\"");
     assert_fails(money.decode_local(b"", Some(b"\0\0\0\0\x01")), "at least one byte");

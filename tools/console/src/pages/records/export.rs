@@ -144,7 +144,7 @@ fn cells(bytes: Option<&[u8]>, decoding: &Decoding) -> [String; 4] {
             None => (text_cell(&BASE64.encode(bytes)), "base64", None),
         },
     };
-    let error = decoding.notice().as_deref().map(text_cell);
+    let error = decoding.notice().as_deref().or(decoding.ambiguity()).map(text_cell);
     [content, format.to_owned(), id.map(|id| id.to_string()).unwrap_or_default(), error.unwrap_or_default()]
 }
 

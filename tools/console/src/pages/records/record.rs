@@ -231,6 +231,9 @@ fn content_panel(title: &str, stored: Option<&[u8]>, decoding: &Decoding, downlo
             @if let Some(reason) = decoding.notice() {
                 p.notice.warning { "Not decoded: " (view::line(reason.as_bytes(), REASON_CHARS_MAX)) }
             }
+            @if let Some(ambiguity) = decoding.ambiguity() {
+                p.notice.warning { "Two readings: " (view::line(ambiguity.as_bytes(), REASON_CHARS_MAX)) }
+            }
             .padded { @if let Some((content, _)) = &content { (content.html) } @else { p { (preview(data, 0)) } } }
         }
     }
