@@ -2,12 +2,13 @@
 //!
 //! A busy log finds that out with its next append. This is for the others.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quire_engine::Time;
 use quire_protocol::TopicPartition;
 use quire_storage::{Journal, LogOptions, WriteBack};
+use rustc_hash::FxHashMap;
 
 use super::Shard;
 use super::core::log_options;
@@ -22,7 +23,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) struct JournaledLogs {
     journal: Option<Journal>,
     /// The journal's position at which each log syncs its segments.
-    deadlines: BTreeMap<TopicPartition, u64>,
+    deadlines: FxHashMap<TopicPartition, u64>,
     /// The logs that were not woken for their deadline yet.
     waiting: BTreeSet<(u64, TopicPartition)>,
     checked_at: Time,

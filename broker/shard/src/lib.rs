@@ -68,6 +68,7 @@ mod router;
 mod run;
 mod salvage;
 mod scrubbing;
+mod slots;
 mod task;
 mod task_queue;
 #[cfg(test)]
@@ -145,7 +146,7 @@ pub struct Shard {
     broker: BrokerId,
     store: Store,
     limits: Limits,
-    slots: BTreeMap<TopicPartition, Slot>,
+    slots: slots::Slots,
     replication: FollowedLeaders,
     /// Partitions to process at the end of this round.
     touched: Vec<TopicPartition>,
@@ -227,7 +228,7 @@ impl Shard {
             broker,
             store,
             limits,
-            slots: BTreeMap::new(),
+            slots: slots::Slots::default(),
             replication: FollowedLeaders::new(limits.fetch_bytes),
             touched: Vec::new(),
             deadlines: BTreeSet::new(),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use quire_protocol::replicate::{Follow, FollowerMessage, LeaderMessage};
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, TopicPartition, limits};
+use rustc_hash::FxHashMap;
 
 use super::core::Outbound;
 use super::event::{Event, FetchedFrames, Outgoing};
@@ -17,7 +18,7 @@ use crate::clock::Now;
 pub(super) struct FollowedLeaders {
     leaders: BTreeMap<BrokerId, FollowedLeader>,
     /// The following partitions, by the slot of their latest request.
-    slots: BTreeMap<u32, TopicPartition>,
+    slots: FxHashMap<u32, TopicPartition>,
     /// The reverse of `slots`, because a partition forgets its slot when it is rejected or disconnected.
     last_slots: BTreeMap<TopicPartition, u32>,
     next_slot: u32,
@@ -37,7 +38,7 @@ impl FollowedLeaders {
     pub(super) fn new(fetch_bytes: usize) -> FollowedLeaders {
         FollowedLeaders {
             leaders: BTreeMap::new(),
-            slots: BTreeMap::new(),
+            slots: FxHashMap::default(),
             last_slots: BTreeMap::new(),
             next_slot: 0,
             fetch_bytes,

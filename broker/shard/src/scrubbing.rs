@@ -94,10 +94,11 @@ impl Shard {
             return None;
         }
         let from = scrubbing.at.map(|(partition, _)| partition);
-        let found = self.slots.range(from.unwrap_or(LOWEST_PARTITION)..).find_map(|(id, slot)| match slot {
-            Slot::Open { partition, end: None } => Some((*id, partition.scrub_reader()?)),
-            _ => None,
-        });
+        let found =
+            self.slots.iter_from(from.unwrap_or(LOWEST_PARTITION)).find_map(|(id, slot)| match slot {
+                Slot::Open { partition, end: None } => Some((*id, partition.scrub_reader()?)),
+                _ => None,
+            });
         let Some((partition, reader)) = found else {
             scrubbing.on_pass_done(now.time);
             return None;

@@ -96,14 +96,15 @@ enum Task {
     Journal(JournalWork, Checkpoint),
     /// One piece of a large sync.
     WriteBack(JobContext, Arc<dyn DiskFile>, Range<u64>),
-    Maintenance(JobContext, MaintenanceWork),
+    /// Rare work is boxed, because every small sync moves a whole task and its outcome several times.
+    Maintenance(JobContext, Box<MaintenanceWork>),
     Compact(Box<Compaction>),
     Cancel(Box<Compaction>),
     /// Deletes the segments that a compaction replaced, or the output of a cancelled one.
     Remove(JobContext, Vec<SegmentName>),
     IndexKeys(KeyIndexStep),
     DeleteKeyIndex(Arc<SharedLog>),
-    Repair(RepairStep),
+    Repair(Box<RepairStep>),
 }
 
 #[derive(Debug)]
@@ -111,11 +112,11 @@ pub(crate) enum Outcome {
     Synced { point: Checkpoint, bytes: u64, result: io::Result<()> },
     Journaled { point: Checkpoint, bytes: u64, deadline: Option<u64> },
     WrittenBack { result: io::Result<()> },
-    Maintenance { result: Result<MaintenanceDone, Failure> },
-    Compacted { result: Result<StepOutcome, StepError> },
+    Maintenance { result: Result<Box<MaintenanceDone>, Failure> },
+    Compacted { result: Box<Result<StepOutcome, StepError>> },
     KeysIndexed { step: KeyIndexStep, result: Result<Backlog, KeyIndexError> },
     KeyIndexDeleted { result: io::Result<()> },
-    Repair { result: io::Result<RepairOutcome> },
+    Repair { result: io::Result<Box<RepairOutcome>> },
 }
 
 #[derive(Debug)]
@@ -159,6 +160,25 @@ pub(crate) enum MaintenanceWork {
     MarkTransactional(Manifest, TransactionSnapshot),
     /// Stores a manifest whose only change is to allow copied frames.
     MarkCopied(Manifest),
+}
+
+impl MaintenanceWork {
+    fn kind(&self) -> JobKind {
+        match self {
+            MaintenanceWork::Open(_) => JobKind::Open,
+            MaintenanceWork::Grow(_) => JobKind::Grow,
+            MaintenanceWork::Roll(_) => JobKind::Roll,
+            MaintenanceWork::Retain(_) | MaintenanceWork::DeleteAside(_) => JobKind::Retain,
+            MaintenanceWork::Checkpoint(_) => JobKind::Checkpoint,
+            MaintenanceWork::Cut(_) | MaintenanceWork::CutNothing => JobKind::Cut,
+            MaintenanceWork::UpdateSuspicion(_) => JobKind::UpdateSuspicion,
+            MaintenanceWork::Swap(_) => JobKind::Swap,
+            MaintenanceWork::InstallRepair(_) => JobKind::InstallRepair,
+            MaintenanceWork::MarkCompacted(..)
+            | MaintenanceWork::MarkTransactional(..)
+            | MaintenanceWork::MarkCopied(_) => JobKind::MarkCompacted,
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -308,7 +328,7 @@ impl Job {
     }
 
     pub(crate) fn maintenance(context: JobContext, work: MaintenanceWork) -> Job {
-        Job { task: Task::Maintenance(context, work) }
+        Job { task: Task::Maintenance(context, Box::new(work)) }
     }
 
     pub(crate) fn compact(compaction: Box<Compaction>) -> Job {
@@ -332,31 +352,15 @@ impl Job {
     }
 
     pub(crate) fn repair(step: RepairStep) -> Job {
-        Job { task: Task::Repair(step) }
+        Job { task: Task::Repair(Box::new(step)) }
     }
 
     /// Returns what the job does.
     pub fn kind(&self) -> JobKind {
         match &self.task {
             Task::Sync(_) | Task::Journal(..) | Task::WriteBack(..) => JobKind::Sync,
-            Task::Maintenance(_, MaintenanceWork::Open(_)) => JobKind::Open,
-            Task::Maintenance(_, MaintenanceWork::Grow(_)) => JobKind::Grow,
-            Task::Maintenance(_, MaintenanceWork::Roll(_)) => JobKind::Roll,
-            Task::Maintenance(_, MaintenanceWork::Retain(_) | MaintenanceWork::DeleteAside(_)) => {
-                JobKind::Retain
-            }
-            Task::Maintenance(_, MaintenanceWork::Checkpoint(_)) => JobKind::Checkpoint,
-            Task::Maintenance(_, MaintenanceWork::Cut(_) | MaintenanceWork::CutNothing) => JobKind::Cut,
-            Task::Maintenance(_, MaintenanceWork::UpdateSuspicion(_)) => JobKind::UpdateSuspicion,
-            Task::Maintenance(_, MaintenanceWork::Swap(_)) => JobKind::Swap,
-            Task::Maintenance(_, MaintenanceWork::InstallRepair(_)) => JobKind::InstallRepair,
+            Task::Maintenance(_, work) => work.kind(),
             Task::Repair(_) => JobKind::Repair,
-            Task::Maintenance(
-                _,
-                MaintenanceWork::MarkCompacted(..)
-                | MaintenanceWork::MarkTransactional(..)
-                | MaintenanceWork::MarkCopied(_),
-            ) => JobKind::MarkCompacted,
             Task::Compact(_) | Task::Cancel(_) | Task::Remove(..) => JobKind::Compact,
             Task::IndexKeys(step) if step.kind == StepKind::Build => JobKind::BuildKeyIndex,
             Task::IndexKeys(_) | Task::DeleteKeyIndex(_) => JobKind::IndexKeys,
@@ -372,7 +376,7 @@ impl Job {
     pub fn is_reset(&self) -> bool {
         matches!(
             &self.task,
-            Task::Maintenance(_, MaintenanceWork::Cut(TruncateWork { to: TruncateTarget::Reset(_), .. }))
+            Task::Maintenance(_, work) if matches!(**work, MaintenanceWork::Cut(TruncateWork { to: TruncateTarget::Reset(_), .. }))
         )
     }
 
@@ -451,23 +455,23 @@ impl Job {
                 Outcome::WrittenBack { result }
             }
             Task::Maintenance(context, work) => {
-                let result = context.run(work);
+                let result = context.run(*work).map(Box::new);
                 if result.as_ref().is_err_and(|failure| failure.kind == FailureKind::Fatal) {
                     Suspicion::LOST_WRITES.add_if_possible(&*context.disk, &context.dir);
                 }
                 Outcome::Maintenance { result }
             }
-            Task::Compact(compaction) => Outcome::Compacted { result: compaction.step() },
+            Task::Compact(compaction) => Outcome::Compacted { result: Box::new(compaction.step()) },
             Task::Cancel(compaction) => {
                 compaction.discard();
-                Outcome::Compacted { result: Ok(StepOutcome::Finished) }
+                Outcome::Compacted { result: Box::new(Ok(StepOutcome::Finished)) }
             }
             Task::Remove(context, names) => {
                 names.iter().for_each(|name| recovery::remove_segment(&*context.disk, &context.dir, *name));
-                Outcome::Compacted { result: Ok(StepOutcome::Finished) }
+                Outcome::Compacted { result: Box::new(Ok(StepOutcome::Finished)) }
             }
             Task::IndexKeys(step) => Outcome::KeysIndexed { result: step.run(), step },
-            Task::Repair(step) => Outcome::Repair { result: step.run() },
+            Task::Repair(step) => Outcome::Repair { result: step.run().map(Box::new) },
             Task::DeleteKeyIndex(shared) => {
                 let _files = shared.lock_key_index_files();
                 Outcome::KeyIndexDeleted {

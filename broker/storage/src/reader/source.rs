@@ -41,10 +41,12 @@ impl FrameSource for SegmentView<'_> {
 
     fn bytes(&self, range: Range<u64>) -> Result<Bytes> {
         let map = self.map.as_ref();
-        if let Some(bytes) = map.and_then(|map| map.resident_slice(range.clone())) {
+        let is_recent = range.start >= self.recent_from;
+        // A few recent pages are read whether they are resident or not, so asking would only add a system call.
+        let is_small_tail = is_recent && range.end - range.start <= SEEK_CHUNK_BYTES;
+        if !is_small_tail && let Some(bytes) = map.and_then(|map| map.resident_slice(range.clone())) {
             return Ok(bytes);
         }
-        let is_recent = range.start >= self.recent_from;
         if !is_recent && self.residency == Residency::Resident {
             return Err(ReadError::NotResident);
         }

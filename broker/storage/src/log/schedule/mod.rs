@@ -174,14 +174,14 @@ impl Log {
             Outcome::Synced { point, bytes, result } => self.on_sync_result(point, bytes, result),
             Outcome::Journaled { point, bytes, deadline } => self.on_journal_result(point, bytes, deadline),
             Outcome::WrittenBack { result } => self.end_sync(result).unwrap_or_default(),
-            Outcome::Maintenance { result } => self.on_maintenance_result(result),
-            Outcome::Compacted { result } => self.on_compaction_step(result),
+            Outcome::Maintenance { result } => self.on_maintenance_result(result.map(|done| *done)),
+            Outcome::Compacted { result } => self.on_compaction_step(*result),
             Outcome::KeysIndexed { step, result } => {
                 self.on_key_index_step(&step, result);
                 JobEffects::default()
             }
             Outcome::Repair { result } => {
-                self.on_repair_step(result);
+                self.on_repair_step(result.map(|outcome| *outcome));
                 JobEffects::default()
             }
             Outcome::KeyIndexDeleted { result } => {
