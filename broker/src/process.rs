@@ -27,6 +27,12 @@ pub(crate) fn memory() -> Option<Memory> {
     parse_memory(&std::fs::read_to_string("/proc/self/status").ok()?)
 }
 
+/// Returns the bytes that this process has caused to be written to devices; `None` on systems that do not count them.
+pub(crate) fn written_bytes() -> Option<u64> {
+    let counts = std::fs::read_to_string("/proc/self/io").ok()?;
+    counts.lines().find_map(|line| line.strip_prefix("write_bytes:"))?.trim().parse().ok()
+}
+
 /// Returns the size and free space of the file system of `dir`; `None` if it reports no size. Blocking.
 pub(crate) fn disk_space(dir: &Path) -> Option<DiskSpace> {
     let stat = rustix::fs::statvfs(dir).ok().filter(|stat| stat.f_blocks > 0)?;

@@ -13,7 +13,7 @@ use super::heartbeat::HeartbeatHandle;
 use super::isolation::Isolation;
 use super::lease::LeaseStatus;
 use crate::findings::{Finding, Findings, HealthCheck, RoundedDuration};
-use crate::peers::Peers;
+use crate::peers::{PeerPath, Peers};
 use crate::raft::RaftMetadata;
 use crate::raft::progress::{ProgressError, QuorumProgress};
 
@@ -106,6 +106,10 @@ impl ClusterView {
 
     pub(crate) fn round_trips(&self) -> BTreeMap<BrokerId, Duration> {
         self.peers.round_trips()
+    }
+
+    pub(crate) fn peer_paths(&self) -> BTreeMap<BrokerId, PeerPath> {
+        self.peers.paths()
     }
 
     /// Reports round trips that exceed `limit` in two checks in a row.

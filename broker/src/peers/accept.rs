@@ -16,6 +16,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::lane::Lane;
+use super::paths::PathSample;
 use super::{PeersInner, failure, message};
 use crate::net::endpoint::close_code;
 use crate::tls::peers::PeerIdentity;
@@ -57,6 +58,13 @@ impl InboundConnections {
                 );
             }
         }
+    }
+
+    pub(super) fn path_samples(&self) -> Vec<PathSample> {
+        self.lock()
+            .values()
+            .map(|(identity, connection)| PathSample::of(identity.broker, connection))
+            .collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, (PeerIdentity, Connection)>> {

@@ -188,9 +188,15 @@ impl Link {
         }
     }
 
-    pub(super) fn round_trip(&self) -> Option<Duration> {
+    pub(super) fn broker(&self) -> BrokerId {
+        self.broker
+    }
+
+    pub(super) fn open_connection(&self) -> Option<Connection> {
         match &*self.phase.borrow() {
-            LinkState::Connected(connection) if connection.close_reason().is_none() => Some(connection.rtt()),
+            LinkState::Connected(connection) if connection.close_reason().is_none() => {
+                Some(connection.clone())
+            }
             _ => None,
         }
     }

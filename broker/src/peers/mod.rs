@@ -18,6 +18,7 @@ mod lane;
 mod link;
 mod lookup;
 mod message;
+mod paths;
 pub(crate) mod port;
 mod probe;
 mod routes;
@@ -55,6 +56,8 @@ use accept::InboundConnections;
 use lane::Lane;
 use link::Link;
 pub(crate) use message::transfer_time;
+pub(crate) use paths::PeerPath;
+use paths::{PathSample, PathTotals};
 use routes::Routes;
 pub(crate) use routes::{RequestKind, failure, request_kind};
 
@@ -134,6 +137,7 @@ struct PeersInner {
     address: SocketAddr,
     /// False on a simulated network, whose addresses the operating system cannot probe.
     has_system_sockets: bool,
+    paths: Mutex<PathTotals>,
     control: Handle,
     data: Handle,
     listening: Endpoint,
@@ -195,6 +199,7 @@ impl Peers {
             tls,
             links: Mutex::default(),
             accepted: InboundConnections::new(),
+            paths: Mutex::default(),
             handshake_log: LogThrottle::default(),
             routes: Mutex::default(),
         };
@@ -234,7 +239,22 @@ impl Peers {
     pub(crate) fn round_trips(&self) -> BTreeMap<BrokerId, Duration> {
         let links = self.shared.links();
         let control = links.links.iter().filter(|((_, lane, _), _)| *lane == Lane::Control);
-        control.filter_map(|((broker, ..), link)| Some((*broker, link.round_trip()?))).collect()
+        control.filter_map(|((broker, ..), link)| Some((*broker, link.open_connection()?.rtt()))).collect()
+    }
+
+    /// The datagram size and the packet counts of the path to each broker that this one has been connected with.
+    pub(crate) fn paths(&self) -> BTreeMap<BrokerId, PeerPath> {
+        // The lock is taken first, so that concurrent scrapes add their samples in order.
+        let mut totals = lock(&self.shared.paths);
+        let mut samples = self.shared.accepted.path_samples();
+        samples.extend(
+            self.shared
+                .links()
+                .links
+                .values()
+                .filter_map(|link| Some(PathSample::of(link.broker(), &link.open_connection()?))),
+        );
+        totals.update(samples)
     }
 
     /// The brokers that this one currently fails to connect to, each with the reason.

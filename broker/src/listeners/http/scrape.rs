@@ -36,6 +36,7 @@ pub(super) async fn scrape(context: Arc<Context>) -> Page {
         update_gauges(&context);
         let mut page = Page::appending_to(context.metrics.render());
         write_broker_metrics(&mut page, &context);
+        write_path_metrics(&mut page, &context);
         write_resource_metrics(&mut page, &context);
         write_traffic_metrics(&mut page, &context, &image);
         write_quota_metrics(&mut page, &context);
@@ -128,6 +129,21 @@ fn write_broker_metrics(page: &mut Page, context: &Context) {
     }
 }
 
+fn write_path_metrics(page: &mut Page, context: &Context) {
+    let paths = context.cluster.peer_paths();
+    let help =
+        "The largest UDP payload that reaches another broker: the path's MTU less 28 bytes, or 48 with IPv6.";
+    let mut family = page.add_family("quire_peer_mtu_bytes", help);
+    for (peer, path) in &paths {
+        path.datagram_bytes.into_iter().for_each(|bytes| family.add(&[("peer", peer)], bytes));
+    }
+    let mut family = page.add_family("quire_peer_sent_packets_total", "Packets sent to another broker.");
+    paths.iter().for_each(|(peer, path)| family.add(&[("peer", peer)], path.sent_packets));
+    let help = "Packets to another broker that were lost, in the network or in a full socket buffer.";
+    let mut family = page.add_family("quire_peer_lost_packets_total", help);
+    paths.iter().for_each(|(peer, path)| family.add(&[("peer", peer)], path.lost_packets));
+}
+
 fn write_resource_metrics(page: &mut Page, context: &Context) {
     if let Some(disk) = process::disk_space(&context.settings.broker.data_dir) {
         page.add_scalar(
@@ -151,6 +167,10 @@ fn write_resource_metrics(page: &mut Page, context: &Context) {
     }
     let help = "Processor time of the broker's process since its start, user and system.";
     page.add_scalar("quire_process_cpu_seconds_total", help, process::cpu_seconds());
+    if let Some(bytes) = process::written_bytes() {
+        let help = "Bytes that the broker's process has caused to be written to devices, in whole pages.";
+        page.add_scalar("quire_process_written_bytes_total", help, bytes);
+    }
     let mut family = page.add_family("quire_shard_cpu_seconds_total", "Processor time of a shard's thread.");
     for (shard, seconds) in process::thread_cpu_seconds("shard-") {
         family.add(&[("shard", &shard)], seconds);
