@@ -8,7 +8,7 @@ use quire::bench::args::{LoadArgs, Plan};
 use quire::bench::measure::Clock;
 use quire::bench::payload::RecordContents;
 use quire::bench::progress::{ProgressLine, RunLength};
-use quire::bench::run::{Bench, PreparedTopic};
+use quire::bench::run::{Bench, PreparedTopics};
 
 pub use quire::bench::report::{Latency, LatencyKind, Run, Scenario};
 
@@ -20,7 +20,7 @@ pub struct PreparedLoad {
     plan: Plan,
     contents: Arc<RecordContents>,
     clock: Clock,
-    prepared: PreparedTopic,
+    prepared: PreparedTopics,
 }
 
 #[derive(Parser)]
@@ -41,7 +41,7 @@ impl PreparedLoad {
         let (contents, clock) = (Arc::new(RecordContents::new(&plan.contents)), Clock::start());
         let bench =
             Bench { plan: &plan, target: &broker.bench_target()?, contents: Arc::clone(&contents), clock };
-        let prepared = bench.prepare(TOPIC, &progress_line(&plan)).await?;
+        let prepared = bench.prepare(bench.topics(TOPIC), &progress_line(&plan)).await?;
         Ok(PreparedLoad { plan, contents, clock, prepared })
     }
 

@@ -20,6 +20,7 @@ use super::warm_up;
 
 /// Limit on producers and on consumers, because each has its own socket.
 const CLIENTS_MAX: i64 = 10_000;
+const TOPICS_MAX: i64 = 10_000;
 /// Limit on distinct keys, because they are kept in memory.
 const KEYS_MAX: u64 = 1_000_000;
 /// From the smallest MTU of IPv6 to the default of Linux's loopback.
@@ -38,6 +39,9 @@ pub struct LoadArgs {
     /// Consumers, each with a connection of its own; they share out the partitions [default: 1; produce: none]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=CLIENTS_MAX), help_heading = "Load")]
     consumers: Option<u32>,
+    /// Consumer groups of --consumers members; each reads every record and commits (end-to-end, mixed) [default: none]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=CLIENTS_MAX), help_heading = "Load")]
+    groups: Option<u32>,
     /// Size of a value: 1KiB, from..to (100..2000), or weighted (100:9,10000:1)
     #[arg(long, value_name = "SIZE", default_value = "1KiB", help_heading = "Load")]
     record_size: Vec<RecordSizes>,
@@ -62,10 +66,15 @@ pub struct LoadArgs {
     /// What an acknowledgement waits for
     #[arg(long, value_enum, default_value_t = AcksArg::All, help_heading = "Load")]
     acks: AcksArg,
-    /// Records written before consumers begin (consume, mixed) [default: --count, or what fills 1 GiB]
+    /// Records written before the load: a backlog (consume, mixed), or enough to reach a retention that --config sets
+    /// [default for a backlog: --count, or what fills 1 GiB]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..), help_heading = "Load")]
     prefill: Option<u64>,
-    /// The topic's partitions
+    /// Topics, which the producers and the consumers share out
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=TOPICS_MAX), help_heading = "Topic and connections")]
+    topics: u32,
+    /// Partitions of each topic
     #[arg(long, value_name = "N", default_value_t = 1)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(limits::TOPIC_PARTITIONS_MAX)))]
     #[arg(help_heading = "Topic and connections")]
@@ -127,9 +136,9 @@ pub struct LoadArgs {
     /// Load the running broker of --profile in place of one started for the benchmark
     #[arg(long, help_heading = "Broker")]
     pub(super) cluster: bool,
-    /// The running broker's admin address, for its processor time, memory and syncs: http://HOST:9644
+    /// A running broker's admin address, for its processor time, memory and disk load: http://HOST:9644; repeat it for each
     #[arg(long, value_name = "URL", requires = "cluster", help_heading = "Broker")]
-    pub(super) admin: Option<AdminUrl>,
+    pub(super) admin: Vec<AdminUrl>,
     /// Keep the data of the benchmark's own brokers in a temporary folder in DIR: the disk to measure
     #[arg(long, value_name = "DIR", conflicts_with = "cluster", help_heading = "Broker", value_parser = path_parser())]
     pub(super) data: Option<PathBuf>,
@@ -275,8 +284,17 @@ impl LoadArgs {
                 .hint("use 'quire bench end-to-end' or 'quire bench mixed' to read meanwhile"));
         }
         let consumers = self.consumers(scenario);
-        if consumers > self.partitions {
-            let hint = format!("use --partitions {consumers} or fewer consumers");
+        if self.groups.is_some() && !matches!(scenario, Scenario::EndToEnd | Scenario::Mixed) {
+            return Err(Failure::usage("--groups applies to consumers that keep reading")
+                .hint("use 'quire bench end-to-end' or 'quire bench mixed'"));
+        }
+        if i64::from(consumers) * i64::from(self.groups.unwrap_or(1)) > CLIENTS_MAX {
+            return Err(Failure::usage(format!(
+                "--groups and --consumers give more than {CLIENTS_MAX} consumers"
+            )));
+        }
+        if consumers > self.topics * self.partitions {
+            let hint = format!("use --partitions {} or fewer consumers", consumers.div_ceil(self.topics));
             return Err(Failure::usage(
                 "each partition has one consumer, and there are more consumers than partitions",
             )
@@ -286,10 +304,15 @@ impl LoadArgs {
             return Err(Failure::usage("--rate applies to producing, and consume only reads")
                 .hint("use 'quire bench mixed' to produce at a rate meanwhile"));
         }
-        if !matches!(scenario, Scenario::Consume | Scenario::Mixed) && self.prefill.is_some() {
+        let has_retention = self.config.iter().any(|(key, _)| key.starts_with("retention."));
+        if !matches!(scenario, Scenario::Consume | Scenario::Mixed)
+            && self.prefill.is_some()
+            && !has_retention
+        {
             return Err(Failure::usage(
                 "--prefill is for consume and mixed, which read what was written before",
-            ));
+            )
+            .hint("to measure while old records are deleted, add --config retention.bytes=SIZE"));
         }
         if scenario == Scenario::Consume && self.count.is_some() && self.prefill.is_some() {
             return Err(Failure::usage("--count and --prefill: consume reads what was written, once")
@@ -339,7 +362,7 @@ impl LoadArgs {
         let fills = (PREFILL_BYTES as f64 / cell.size.mean()).ceil() as u64;
         let prefill = match scenario {
             Scenario::Consume | Scenario::Mixed => self.prefill.or(self.count).unwrap_or(fills),
-            Scenario::Produce | Scenario::EndToEnd => 0,
+            Scenario::Produce | Scenario::EndToEnd => self.prefill.unwrap_or(0),
         };
         let is_embedded = broker.is_none();
         let settings = Settings {
@@ -349,6 +372,8 @@ impl LoadArgs {
             mtu: self.mtu,
             producers: self.producers,
             consumers: self.consumers(scenario),
+            groups: self.groups.unwrap_or(0),
+            topics: self.topics,
             partitions: self.partitions,
             replicas: cell.replicas,
             topic_config: self.config.iter().cloned().collect(),
@@ -378,7 +403,7 @@ impl LoadArgs {
             keys: self.keys,
             compression,
             batch_bytes: self.batch_bytes as usize,
-            partitions: self.partitions,
+            partitions: self.partitions * self.topics.div_ceil(self.producers),
         };
         Plan { settings, contents, cipher, acks, linger: self.linger, duration, warm_up, prefill }
     }

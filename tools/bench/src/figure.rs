@@ -266,6 +266,20 @@ pub const FIGURES: &[Figure] = &[
         better: Better::Lower,
         of_run: |run| run.syncs_per_batch,
     },
+    Figure {
+        key: "disk_syncs_per_second",
+        label: "Syncs a second, busiest broker",
+        unit: Unit::Count,
+        better: Better::Lower,
+        of_run: |run| run.disks.iter().filter_map(|disk| disk.syncs_per_second).reduce(f64::max),
+    },
+    Figure {
+        key: "disk_written_bytes_per_second",
+        label: "Written to the disk, busiest broker",
+        unit: Unit::BytesPerSecond,
+        better: Better::Lower,
+        of_run: |run| run.disks.iter().filter_map(|disk| disk.written_bytes_per_second).reduce(f64::max),
+    },
 ];
 
 const fn latency_figure(key: &'static str, label: &'static str, of_run: fn(&Run) -> Option<f64>) -> Figure {

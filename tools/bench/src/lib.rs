@@ -53,12 +53,13 @@ use quire_command::time;
 
 use args::{LoadArgs, Plan};
 use broker::{ServeArgs, Target};
+use load::layout::Topics;
 use measure::Clock;
 use payload::RecordContents;
-use probe::{BrokerProbe, Probe};
+use probe::{AdminUrl, BrokerProbe, Probe};
 use progress::{ProgressLine, RunLength};
 use report::{FORMAT_VERSION, Network, Report, Scenario, Settings};
-use run::{Bench, PreparedTopic};
+use run::{Bench, PreparedTopics};
 use warm_up::HoldArgs;
 
 const EXAMPLES: &str = "\
@@ -74,6 +75,8 @@ Examples:
   quire bench consume --partitions 8 --consumers 8
   # on a cluster of three brokers
   quire bench produce --replicas 3
+  # many topics and keyed producers, read by two groups
+  quire bench end-to-end --topics 100 --producers 16 --keys 10000 --groups 2 --consumers 4 --rate 5000
   # with packets of Ethernet's size (Linux)
   quire bench produce --mtu 1500
   quire bench produce --matrix --sync always,interval --record-size 100,64KiB
@@ -181,7 +184,7 @@ struct Session<'a> {
     /// The only transport to use with the benchmark's own brokers.
     transport: Option<Transport>,
     target: Option<Target>,
-    topic: Option<String>,
+    topics: Option<Topics>,
     reports: Vec<Report>,
     missing: Vec<FailedCombination>,
 }
@@ -190,7 +193,7 @@ impl<'a> Session<'a> {
     fn new(args: &'a LoadArgs, profile: Option<Profile>, transport: Option<Transport>) -> Session<'a> {
         let reports = Vec::new();
         let missing = Vec::new();
-        Session { args, profile, transport, target: None, topic: None, reports, missing }
+        Session { args, profile, transport, target: None, topics: None, reports, missing }
     }
 
     /// Runs every plan. In a matrix, a failed plan stops the others only if its error would affect them too.
@@ -254,8 +257,10 @@ impl<'a> Session<'a> {
     async fn run_plan(&mut self, plan: &Plan) -> Result<Report, Failure> {
         let target = match &self.profile {
             Some(profile) => {
-                let broker = BrokerProbe { process: None, admin: self.args.admin.clone() };
-                Target::existing(profile.clone(), Probe::new(vec![broker]))
+                let probe = |admin: &AdminUrl| BrokerProbe { process: None, admin: Some(admin.clone()) };
+                let mut brokers: Vec<_> = self.args.admin.iter().map(probe).collect();
+                brokers.resize_with(brokers.len().max(1), BrokerProbe::default);
+                Target::existing(profile.clone(), Probe::new(brokers))
             }
             None => {
                 let mut target = Target::start(self.args.data.as_deref(), plan.settings.replicas).await?;
@@ -274,7 +279,7 @@ impl<'a> Session<'a> {
         let bench = Bench { plan, target, contents, clock: Clock::start() };
         let started_at = time::now().0;
         let machine = machine::describe(target.data.as_deref(), is_loopback);
-        let runs = run_repetitions(&bench, &mut self.topic).await?;
+        let runs = run_repetitions(&bench, &mut self.topics).await?;
         Ok(Report {
             format: FORMAT_VERSION,
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -291,10 +296,10 @@ impl<'a> Session<'a> {
     /// Stops the benchmark's own brokers, or deletes its topic from the running cluster.
     async fn clean_up(&mut self, plan: &Plan) {
         let Some(target) = self.target.take() else { return };
-        if let Some(topic) = self.topic.take().filter(|_| !target.is_embedded()) {
+        if let Some(topics) = self.topics.take().filter(|_| !target.is_embedded()) {
             let contents = Arc::new(RecordContents::new(&plan.contents));
             let bench = Bench { plan, target: &target, contents, clock: Clock::start() };
-            bench.delete_topic(&topic).await;
+            bench.delete_topics(&topics).await;
         }
         target.stop_brokers().await;
     }
@@ -306,11 +311,14 @@ impl<'a> Session<'a> {
     }
 }
 
-/// Runs every repetition, each on a new topic unless it only consumes. `topic` tracks it for cleanup.
-async fn run_repetitions(bench: &Bench<'_>, topic: &mut Option<String>) -> Result<Vec<report::Run>, Failure> {
+/// Runs every repetition, each on new topics unless it only consumes. `topics` tracks them for cleanup.
+async fn run_repetitions(
+    bench: &Bench<'_>,
+    topics: &mut Option<Topics>,
+) -> Result<Vec<report::Run>, Failure> {
     let settings = &bench.plan.settings;
     let mut runs = Vec::with_capacity(settings.repeat as usize);
-    let mut prepared: Option<PreparedTopic> = None;
+    let mut prepared: Option<PreparedTopics> = None;
     for number in 1..=settings.repeat as usize {
         let line = ProgressLine::new(&format!("{number:>3}/{}", settings.repeat), progress_goal(bench.plan));
         let _memory = match settings.page_cache_warm_up_bytes {
@@ -323,8 +331,9 @@ async fn run_repetitions(bench: &Bench<'_>, topic: &mut Option<String>) -> Resul
         let mut current = match prepared.take() {
             Some(prepared) => prepared,
             None => {
-                let name = topic.insert(format!("quire-bench-{:x}-{number}", time::now().0));
-                bench.prepare(name, &line).await?
+                let created =
+                    topics.insert(bench.topics(&format!("quire-bench-{:x}-{number}", time::now().0)));
+                bench.prepare(created.clone(), &line).await?
             }
         };
         let run = bench.run_repetition(&mut current, &line).await?;
@@ -335,7 +344,7 @@ async fn run_repetitions(bench: &Bench<'_>, topic: &mut Option<String>) -> Resul
             prepared = Some(current);
         } else {
             bench.tear_down(current).await;
-            *topic = None;
+            *topics = None;
         }
     }
     Ok(runs)

@@ -32,7 +32,7 @@ impl FromStr for AdminUrl {
     }
 }
 
-/// Resource usage at one instant, summed over the brokers. Unknown values are `None`.
+/// Resource usage at one instant, of one broker or of all. Unknown values are `None`.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct BrokerSample {
     /// CPU seconds so far.
@@ -45,9 +45,16 @@ pub struct BrokerSample {
     pub syncs: Option<u64>,
     /// Batches acknowledged so far.
     pub batches: Option<u64>,
+    /// Bytes written to devices so far.
+    pub written_bytes: Option<u64>,
 }
 
 impl BrokerSample {
+    /// Returns the usage of all brokers together.
+    pub fn sum(brokers: &[BrokerSample]) -> BrokerSample {
+        brokers.iter().copied().reduce(BrokerSample::plus).unwrap_or_default()
+    }
+
     /// Adds two samples. A value that either lacks is unknown in the sum.
     fn plus(self, other: BrokerSample) -> BrokerSample {
         fn sum<T: std::ops::Add<Output = T>>(one: Option<T>, other: Option<T>) -> Option<T> {
@@ -59,6 +66,7 @@ impl BrokerSample {
             anonymous_bytes: sum(self.anonymous_bytes, other.anonymous_bytes),
             syncs: sum(self.syncs, other.syncs),
             batches: sum(self.batches, other.batches),
+            written_bytes: sum(self.written_bytes, other.written_bytes),
         }
     }
 }
@@ -76,9 +84,8 @@ impl Probe {
     }
 
     /// Samples every broker. Blocks until they respond, so it must not be called on an async runtime.
-    pub fn sample(&self) -> BrokerSample {
-        let samples = self.brokers.iter().map(BrokerProbe::sample);
-        samples.reduce(BrokerSample::plus).unwrap_or_default()
+    pub fn sample(&self) -> Vec<BrokerSample> {
+        self.brokers.iter().map(BrokerProbe::sample).collect()
     }
 
     /// Returns the summed usage of the brokers' processes, if all of them have a known local process.
@@ -111,6 +118,7 @@ impl BrokerProbe {
         let metric = |name| page.as_deref().and_then(|page| parse_metric(page, name));
         let count = |name| metric(name).map(|value| value as u64);
         let (syncs, batches) = (count("quire_log_syncs_total"), count("quire_produce_batches_total"));
+        let written_bytes = count("quire_process_written_bytes_total");
         match self.process.and_then(process::usage_of_process) {
             Some(usage) => BrokerSample {
                 cpu_seconds: Some(usage.cpu_seconds),
@@ -118,6 +126,7 @@ impl BrokerProbe {
                 anonymous_bytes: usage.anonymous_bytes,
                 syncs,
                 batches,
+                written_bytes,
             },
             None => BrokerSample {
                 cpu_seconds: metric("quire_process_cpu_seconds"),
@@ -125,6 +134,7 @@ impl BrokerProbe {
                 anonymous_bytes: count("quire_process_anonymous_memory_bytes"),
                 syncs,
                 batches,
+                written_bytes,
             },
         }
     }
@@ -168,7 +178,7 @@ mod tests {
         let other = BrokerSample { cpu_seconds: Some(0.5), batches: Some(7), ..BrokerSample::default() };
         let both = BrokerSample { cpu_seconds: Some(2.0), ..BrokerSample::default() };
         assert_eq!(one.plus(other), both);
-        assert_eq!(Probe::default().sample(), BrokerSample::default());
+        assert_eq!(BrokerSample::sum(&Probe::default().sample()), BrokerSample::default());
     }
 
     #[test]

@@ -23,6 +23,7 @@ pub fn warnings_for(reports: &[Report]) -> Vec<String> {
         missed_rate_warning(reports),
         unsteady_rate_warning(reports),
         queueing_warning(reports),
+        backlog_warning(reports),
     ];
     warnings.into_iter().flatten().collect()
 }
@@ -53,6 +54,14 @@ fn loopback_warning(reports: &[Report]) -> Option<String> {
         }
     };
     Some(warning.to_owned())
+}
+
+fn backlog_warning(reports: &[Report]) -> Option<String> {
+    let mixed = reports.iter().filter(|report| report.settings.scenario == Scenario::Mixed);
+    // Reports of earlier releases have neither disks nor this figure.
+    let is_left = |run: &Run| !run.disks.is_empty() && run.backlog_drained_seconds.is_none();
+    let warning = "the consumers had not read the backlog when the load ended: raise --duration, or lower --prefill or --rate";
+    mixed.flat_map(|report| &report.runs).any(is_left).then(|| warning.to_owned())
 }
 
 fn acks_none_warning(reports: &[Report]) -> Option<String> {

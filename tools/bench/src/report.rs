@@ -60,9 +60,15 @@ pub struct Settings {
     pub mtu: Option<u32>,
     /// Producers, each with its own connection and task.
     pub producers: u32,
-    /// Consumers, each with its own connection and task.
+    /// Consumers, each with its own connection and task. With groups, each group has so many.
     pub consumers: u32,
-    /// Partitions of the topic.
+    /// Consumer groups, each of which reads every record; 0 for consumers with fixed partitions.
+    #[serde(default)]
+    pub groups: u32,
+    /// Topics.
+    #[serde(default = "one")]
+    pub topics: u32,
+    /// Partitions of each topic.
     pub partitions: u32,
     /// Replicas of each partition.
     pub replicas: u32,
@@ -108,6 +114,17 @@ pub struct Settings {
     pub repeat: u32,
     /// The seed of record contents, keys and sizes.
     pub seed: u64,
+}
+
+impl Settings {
+    /// Returns how often each record is consumed, if there are consumers.
+    pub fn readers(&self) -> u64 {
+        self.groups.max(1).into()
+    }
+}
+
+fn one() -> u32 {
+    1
 }
 
 /// The machine that a benchmark ran on.
@@ -161,10 +178,24 @@ pub struct Run {
     pub syncs_per_record: Option<f64>,
     /// Syncs per acknowledged batch.
     pub syncs_per_batch: Option<f64>,
+    /// Each broker's load on its disk.
+    #[serde(default)]
+    pub disks: Vec<DiskLoad>,
+    /// When the consumers of a mixed load had caught up (seconds, rounded up to an entry of the timeline); `None` if they never did.
+    pub backlog_drained_seconds: Option<f64>,
     /// Records that were rejected or timed out.
     pub failed: u64,
     /// The result of `--verify`.
     pub verification: Option<Verification>,
+}
+
+/// What one broker asks of its volume. Unknown values are `None`.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub struct DiskLoad {
+    /// Syncs of logs and of the journal.
+    pub syncs_per_second: Option<f64>,
+    /// Bytes written to the device, as the kernel counts them for the process. The file system's own journal is not included.
+    pub written_bytes_per_second: Option<f64>,
 }
 
 /// Totals and throughput of a repetition.

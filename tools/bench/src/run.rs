@@ -3,16 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_client::{Client, ClientConfig, NewTopic};
+use quire_client::{Client, ClientConfig, NewTopic, Position};
 use quire_command::failure::Failure;
-use quire_command::output;
 use quire_command::schedule::Schedule;
+use quire_command::{output, time};
 use quire_protocol::limits;
 use tokio::task::JoinSet;
 
 use super::args::Plan;
 use super::broker::Target;
-use super::load::consume::{ArrivalCounter, CountedRecords, LoadConsumer, partitions_of};
+use super::load::consume::{ArrivalCounter, CountedRecords, LoadConsumer, Subscription};
+use super::load::groups::wait_until_stable;
+use super::load::layout::Topics;
 use super::load::produce::{
     LoadProducer, LoadProducerParts, Pace, PhaseLimit, PhasePlan, count_due_before, records_for_producer,
 };
@@ -20,9 +22,10 @@ use super::load::reading::ConsumerTasks;
 use super::measure::{Clock, Meter, nanos, summarize_latency};
 use super::pacer::{DueSignal, Pacer};
 use super::payload::{Phase, RecordContents, RecordGenerator};
+use super::probe::BrokerSample;
 use super::progress::ProgressLine;
-use super::report::{LatencyKind, ProcessUsage, Run, Scenario};
-use super::timeline::{PeakMemory, Sampler, SamplerInputs, Samples};
+use super::report::{DiskLoad, LatencyKind, ProcessUsage, Run, Scenario};
+use super::timeline::{PeakMemory, Sampler, SamplerInputs, Samples, drained_after};
 use super::verify::{self, SentRecords};
 
 /// The state that all repetitions of a plan share.
@@ -38,19 +41,12 @@ pub struct Bench<'a> {
     pub clock: Clock,
 }
 
-/// A created and prefilled topic, with its connected producers.
+/// The created and prefilled topics, with their connected producers.
 #[derive(Debug)]
-pub struct PreparedTopic {
-    topic: Arc<str>,
+pub struct PreparedTopics {
+    topics: Topics,
     /// The producers that prefilled the topic. Their sequence numbers continue.
     producers: Vec<LoadProducer>,
-}
-
-impl PreparedTopic {
-    /// The topic's name.
-    pub fn topic(&self) -> &str {
-        &self.topic
-    }
 }
 
 impl Bench<'_> {
@@ -58,21 +54,26 @@ impl Bench<'_> {
     ///
     /// # Errors
     /// If the broker is unreachable, or rejects the topic or a record.
-    pub async fn prepare(&self, topic: &str, progress: &ProgressLine) -> Result<PreparedTopic, Failure> {
+    pub async fn prepare(&self, topics: Topics, progress: &ProgressLine) -> Result<PreparedTopics, Failure> {
         let client = self.connect().await?;
-        let created = client.admin().create_topic(self.new_topic(topic)).await;
+        let created = async {
+            for name in topics.names.iter() {
+                client.admin().create_topic(self.new_topic(name)).await?;
+            }
+            Ok::<_, Failure>(())
+        };
+        let created = created.await;
         client.close().await;
         created?;
-        let topic: Arc<str> = topic.into();
         let mut producers = Vec::with_capacity(self.plan.settings.producers as usize);
         for number in 0..self.plan.settings.producers {
-            producers.push(self.connect_producer(number, &topic).await?);
+            producers.push(self.connect_producer(number, &topics).await?);
         }
         if self.plan.prefill > 0 {
             progress.set_status("prefilling the topic");
             producers = self.prefill(producers).await?;
         }
-        Ok(PreparedTopic { topic, producers })
+        Ok(PreparedTopics { topics, producers })
     }
 
     /// Runs one repetition. The topic can be used again afterwards.
@@ -81,21 +82,22 @@ impl Bench<'_> {
     /// If the broker cannot be reached or read.
     pub async fn run_repetition(
         &self,
-        prepared: &mut PreparedTopic,
+        prepared: &mut PreparedTopics,
         progress: &ProgressLine,
     ) -> Result<Run, Failure> {
         let producers = std::mem::take(&mut prepared.producers);
         let measured = match self.plan.settings.scenario {
-            Scenario::Consume => self.consume(&prepared.topic, producers, progress).await?,
-            _ => self.produce(&prepared.topic, producers, progress).await?,
+            Scenario::Consume => self.consume(&prepared.topics, producers, progress).await?,
+            _ => self.produce(&prepared.topics, producers, progress).await?,
         };
         prepared.producers = measured.producers;
         let mut run = self.build_run_report(measured.samples, measured.seconds, measured.failed);
+        run.backlog_drained_seconds = measured.drained_seconds;
         if self.plan.settings.verify {
             progress.set_status("reading everything back");
             let client = self.connect().await?;
             let sent = SentRecords::of(&prepared.producers);
-            let found = verify::read_back(&client, &prepared.topic, &self.contents, &sent).await;
+            let found = verify::read_back(&client, &prepared.topics, &self.contents, &sent).await;
             client.close().await;
             run.verification = Some(found?);
         }
@@ -103,24 +105,41 @@ impl Bench<'_> {
     }
 
     /// Closes the producers and deletes the topic.
-    pub async fn tear_down(&self, prepared: PreparedTopic) {
+    pub async fn tear_down(&self, prepared: PreparedTopics) {
         for producer in prepared.producers {
             producer.close().await;
         }
-        self.delete_topic(&prepared.topic).await;
+        self.delete_topics(&prepared.topics).await;
     }
 
-    /// Deletes a topic. A failure is only logged.
-    pub async fn delete_topic(&self, topic: &str) {
-        let deleted = async {
-            let client = self.connect().await?;
-            let deleted = client.admin().delete_topic(topic).await;
-            client.close().await;
-            deleted
+    /// Returns the topics of a repetition whose names start with `prefix`.
+    pub fn topics(&self, prefix: &str) -> Topics {
+        Topics::new(prefix, self.plan.settings.topics, self.plan.settings.partitions)
+    }
+
+    /// Deletes the topics and their groups. A failure is only logged.
+    pub async fn delete_topics(&self, topics: &Topics) {
+        let client = match self.connect().await {
+            Ok(client) => client,
+            Err(error) => return tracing::warn!(%error, "the benchmark's topics could not be deleted"),
         };
-        if let Err(error) = deleted.await {
-            tracing::warn!(%error, topic, "the benchmark's topic could not be deleted");
+        for group in self.group_names(topics) {
+            // A group that remains has no offsets without its topics, and expires.
+            let _ = client.admin().delete_group(&group).await;
         }
+        for topic in topics.names.iter() {
+            if let Err(error) = client.admin().delete_topic(topic).await {
+                tracing::warn!(%error, topic = &**topic, "the benchmark's topic could not be deleted");
+                if error.is_retriable() {
+                    break;
+                }
+            }
+        }
+        client.close().await;
+    }
+
+    fn group_names(&self, topics: &Topics) -> Vec<String> {
+        (0..self.plan.settings.groups).map(|number| format!("{}-group-{number}", topics.names[0])).collect()
     }
 
     async fn connect(&self) -> Result<Client, quire_client::Error> {
@@ -154,7 +173,7 @@ impl Bench<'_> {
             .config("max.message.bytes", message_bytes.to_string())
     }
 
-    async fn connect_producer(&self, number: u32, topic: &Arc<str>) -> Result<LoadProducer, Failure> {
+    async fn connect_producer(&self, number: u32, topics: &Topics) -> Result<LoadProducer, Failure> {
         let client = self.connect_for_load().await?;
         let producer = client
             .producer()
@@ -167,7 +186,8 @@ impl Bench<'_> {
             number,
             client,
             producer,
-            topic: Arc::clone(topic),
+            topics: topics.clone(),
+            own_topics: topics.of_producer(number, self.plan.settings.producers),
             generator: RecordGenerator::new(Arc::clone(&self.contents)),
             in_flight_max: self.plan.settings.in_flight.map_or(usize::MAX, |records| records as usize),
             clock: self.clock,
@@ -177,16 +197,31 @@ impl Bench<'_> {
 
     async fn connect_consumers(
         &self,
-        topic: &Arc<str>,
+        topics: &Topics,
         arrivals: &Arc<ArrivalCounter>,
     ) -> Result<Vec<LoadConsumer>, Failure> {
         let settings = &self.plan.settings;
-        let mut consumers = Vec::with_capacity(settings.consumers as usize);
-        for number in 0..settings.consumers {
+        let members = |name: String| {
+            std::iter::repeat_n(
+                Subscription::Group { name, topics: topics.clone() },
+                settings.consumers as usize,
+            )
+        };
+        let subscriptions: Vec<_> = match settings.groups {
+            0 => (0..settings.consumers)
+                .map(|number| Subscription::Partitions(topics.of_consumer(number, settings.consumers)))
+                .collect(),
+            _ => self.group_names(topics).into_iter().flat_map(members).collect(),
+        };
+        // These consumers wait for new records, and the prefill only fills the log up to its retention.
+        let skips_prefill = settings.scenario == Scenario::EndToEnd && self.plan.prefill > 0;
+        let from = if skips_prefill { Position::Timestamp(time::now()) } else { Position::Beginning };
+        let mut consumers = Vec::with_capacity(subscriptions.len());
+        for subscription in subscriptions {
             consumers.push(LoadConsumer {
                 client: self.connect_for_load().await?,
-                topic: Arc::clone(topic),
-                partitions: partitions_of(number, settings.consumers, settings.partitions),
+                subscription,
+                from,
                 clock: self.clock,
                 meter: Arc::new(Meter::default()),
                 arrivals: Arc::clone(arrivals),
@@ -265,7 +300,7 @@ impl Bench<'_> {
     /// Measures the produce, end-to-end and mixed scenarios.
     async fn produce(
         &self,
-        topic: &Arc<str>,
+        topics: &Topics,
         producers: Vec<LoadProducer>,
         progress: &ProgressLine,
     ) -> Result<Measurement, Failure> {
@@ -273,11 +308,19 @@ impl Bench<'_> {
         let arrivals = Arc::new(ArrivalCounter::default());
         let consumers = match scenario {
             Scenario::Produce => Vec::new(),
-            _ => self.connect_consumers(topic, &arrivals).await?,
+            _ => self.connect_consumers(topics, &arrivals).await?,
         };
         let mut reading = ConsumerTasks::default();
         if scenario == Scenario::EndToEnd {
             reading.start_tailing(&consumers, CountedRecords::Measured).await?;
+            for group in self.group_names(topics) {
+                progress.set_status("waiting for the groups");
+                let members = self.plan.settings.consumers as usize;
+                tokio::select! {
+                    stable = wait_until_stable(&consumers[0].client, &group, members, topics.lanes()) => stable?,
+                    failed = reading.wait_for_failure() => return Err(failed),
+                }
+            }
         }
         let producers = self.warm_up(producers, progress).await?;
         let sampler = self.start_sampler(&producers, &consumers, progress)?;
@@ -294,7 +337,7 @@ impl Bench<'_> {
         let mut failed = after.failed - before.failed;
         if scenario == Scenario::EndToEnd {
             let acknowledged = after.enqueued - before.enqueued - failed;
-            failed += reading.await_arrivals(&arrivals, acknowledged).await?;
+            failed += reading.await_arrivals(&arrivals, acknowledged * self.plan.settings.readers()).await?;
         }
         let end_ns = after.last_ns.max(if scenario == Scenario::EndToEnd { arrivals.last_ns() } else { 0 });
         reading.end().await?;
@@ -302,17 +345,20 @@ impl Bench<'_> {
         let samples = sampler.finish(self.clock.to_instant(end_ns));
         print_first_failure(&producers);
         close_consumers(consumers).await;
-        Ok(Measurement { samples, seconds: seconds(end_ns - start_ns), failed, producers })
+        let backlog = (scenario == Scenario::Mixed).then_some(before.enqueued - before.failed);
+        let drained_seconds =
+            backlog.and_then(|it| drained_after(&samples.seconds, it, self.plan.settings.readers()));
+        Ok(Measurement { samples, seconds: seconds(end_ns - start_ns), failed, drained_seconds, producers })
     }
 
     async fn consume(
         &self,
-        topic: &Arc<str>,
+        topics: &Topics,
         producers: Vec<LoadProducer>,
         progress: &ProgressLine,
     ) -> Result<Measurement, Failure> {
         let arrivals = Arc::new(ArrivalCounter::default());
-        let consumers = self.connect_consumers(topic, &arrivals).await?;
+        let consumers = self.connect_consumers(topics, &arrivals).await?;
         if !self.plan.warm_up.is_zero() {
             progress.set_status("warming up");
             let mut reading = ConsumerTasks::default();
@@ -337,7 +383,13 @@ impl Bench<'_> {
         let end_ns = arrivals.last_ns().max(start_ns + 1);
         let samples = sampler.finish(self.clock.to_instant(end_ns));
         close_consumers(consumers).await;
-        Ok(Measurement { samples, seconds: seconds(end_ns - start_ns), failed, producers })
+        Ok(Measurement {
+            samples,
+            seconds: seconds(end_ns - start_ns),
+            failed,
+            drained_seconds: None,
+            producers,
+        })
     }
 
     fn start_sampler(
@@ -365,7 +417,8 @@ impl Bench<'_> {
             summarize_latency(LatencyKind::EndToEnd, is_corrected, &samples.consumed.latencies),
         ];
         let moved = samples.produced.bytes + samples.consumed.bytes;
-        let (before, after) = (samples.broker_before, samples.broker_after);
+        let (before, after) =
+            (BrokerSample::sum(&samples.brokers_before), BrokerSample::sum(&samples.brokers_after));
         let difference = |after: Option<u64>, before: Option<u64>| Some(after?.saturating_sub(before?));
         let syncs = difference(after.syncs, before.syncs);
         let batches = difference(after.batches, before.batches);
@@ -374,8 +427,16 @@ impl Bench<'_> {
             _ => None,
         };
         let broker_cpu = after.cpu_seconds.zip(before.cpu_seconds).map(|(after, before)| after - before);
+        let per_second = |after, before| difference(after, before).map(|count| count as f64 / seconds);
+        let disks =
+            samples.brokers_after.iter().zip(&samples.brokers_before).map(|(after, before)| DiskLoad {
+                syncs_per_second: per_second(after.syncs, before.syncs),
+                written_bytes_per_second: per_second(after.written_bytes, before.written_bytes),
+            });
         Run {
             seconds,
+            disks: disks.collect(),
+            backlog_drained_seconds: None,
             produced,
             consumed,
             latencies: latencies.into_iter().flatten().collect(),
@@ -395,6 +456,7 @@ struct Measurement {
     samples: Samples,
     seconds: f64,
     failed: u64,
+    drained_seconds: Option<f64>,
     producers: Vec<LoadProducer>,
 }
 

@@ -14,6 +14,8 @@ pub fn settings() -> Settings {
         mtu: None,
         producers: 1,
         consumers: 0,
+        groups: 0,
+        topics: 1,
         partitions: 8,
         replicas: 1,
         topic_config: std::collections::BTreeMap::new(),
@@ -85,6 +87,8 @@ pub fn run(rate: f64) -> Run {
         syncs: Some(300),
         syncs_per_record: Some(0.01),
         syncs_per_batch: Some(0.9),
+        disks: Vec::new(),
+        backlog_drained_seconds: None,
         failed: 0,
         verification: Some(Verification { records: 1, is_clean: true, ..Verification::default() }),
     }

@@ -25,6 +25,8 @@ pub fn setting_rows(report: &Report) -> Vec<Row> {
         ("Path", of_network(network::format_path)),
         ("Producers", settings.producers.to_string()),
         ("Consumers", settings.consumers.to_string()),
+        ("Groups", if settings.groups == 0 { "none".to_owned() } else { settings.groups.to_string() }),
+        ("Topics", settings.topics.to_string()),
         ("Partitions", settings.partitions.to_string()),
         ("Replicas", settings.replicas.to_string()),
         ("Topic settings", topic_settings(settings)),
@@ -90,6 +92,12 @@ pub fn repro_command(settings: &Settings) -> String {
     flag("producers", &settings.producers);
     if settings.scenario != Scenario::Produce {
         flag("consumers", &settings.consumers);
+    }
+    if settings.groups > 0 {
+        flag("groups", &settings.groups);
+    }
+    if settings.topics > 1 {
+        flag("topics", &settings.topics);
     }
     flag("partitions", &settings.partitions);
     flag("replicas", &settings.replicas);
@@ -278,6 +286,7 @@ mod tests {
             "consume --count 500 --mtu 1500 --no-page-cache-warm-up",
             "consume --prefill 500 --duration 2m --no-page-cache-warm-up",
             "end-to-end --rate 10000 --verify --cipher aes-256-gcm --no-page-cache-warm-up",
+            "end-to-end --topics 9 --groups 2 --consumers 3 --prefill 50 --config retention.bytes=1 --no-page-cache-warm-up",
             "mixed --prefill 3000 --count 2000 --no-page-cache-warm-up",
             "mixed --cluster --replicas 3 --config retention.bytes=1000 --duration 7",
         ] {

@@ -6,6 +6,7 @@ use quire_command::output::{Align, Palette, Table, bytes, counted, thousands};
 
 use super::quantity::{self, LATENCY_UNITS};
 use super::report::{LatencyKind, Report, Run, Settings, Spread, Summary, Verification};
+use super::summary::spread;
 use super::{FailedCombination, network, remark, title};
 
 /// Formats a repetition as one line.
@@ -81,6 +82,17 @@ pub fn summary(report: &Report, palette: Palette) -> String {
     row("memory, broker", "", summary.broker_memory_bytes_max, &|value| bytes(value.round() as u64));
     row("syncs", "per batch", summary.syncs_per_batch, &format_small_value);
     row("", "per record", summary.syncs_per_record, &format_small_value);
+    let every = |figure: &dyn Fn(&Run) -> Option<f64>| {
+        spread(&report.runs.iter().map(figure).collect::<Option<Vec<_>>>()?)
+    };
+    for index in 0..report.runs.first().map_or(0, |run| run.disks.len()) {
+        let syncs = every(&|run| run.disks.get(index)?.syncs_per_second);
+        row(&format!("disk of broker {}", index + 1), "syncs/s", syncs, &whole);
+        row("", "MB/s", every(&|run| run.disks.get(index)?.written_bytes_per_second), &megabytes);
+    }
+    row("backlog read within", "s", every(&|run| run.backlog_drained_seconds), &|seconds| {
+        format!("{seconds:.1}")
+    });
     format!("{}{}", table.render(palette), format_warnings(report, palette))
 }
 

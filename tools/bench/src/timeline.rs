@@ -57,10 +57,10 @@ pub struct Samples {
     pub client_cpu_seconds: f64,
     /// Peak memory of this process.
     pub client_memory: PeakMemory,
-    /// The brokers' counters at the start.
-    pub broker_before: BrokerSample,
-    /// The brokers' counters at the end.
-    pub broker_after: BrokerSample,
+    /// Each broker's counters at the start.
+    pub brokers_before: Vec<BrokerSample>,
+    /// Each broker's counters at the end.
+    pub brokers_after: Vec<BrokerSample>,
     /// Peak memory of the brokers.
     pub broker_memory: PeakMemory,
 }
@@ -132,7 +132,8 @@ struct SamplerState {
 
 impl SamplerState {
     fn start(sources: SamplerInputs) -> SamplerState {
-        let broker = sources.probe.sample();
+        let brokers = sources.probe.sample();
+        let broker = BrokerSample::sum(&brokers);
         let client = process::usage_of_self();
         let samples = Samples {
             produced: Tally::default(),
@@ -140,8 +141,8 @@ impl SamplerState {
             seconds: Vec::new(),
             client_cpu_seconds: 0.0,
             client_memory: PeakMemory::default(),
-            broker_before: broker,
-            broker_after: broker,
+            brokers_before: brokers.clone(),
+            brokers_after: brokers,
             broker_memory: PeakMemory::default(),
         };
         SamplerState {
@@ -189,7 +190,6 @@ impl SamplerState {
         }
         let client = |usage: Option<Usage>| usage.map_or(0.0, |usage| usage.cpu_seconds);
         self.samples.client_cpu_seconds = client(self.client_then) - client(self.client_before);
-        self.samples.broker_after = self.broker_then;
         self.samples
     }
 
@@ -224,7 +224,9 @@ impl SamplerState {
     }
 
     fn end_second(&mut self, elapsed: Duration) {
-        let (client, broker) = (process::usage_of_self(), self.sources.probe.sample());
+        let client = process::usage_of_self();
+        self.samples.brokers_after = self.sources.probe.sample();
+        let broker = BrokerSample::sum(&self.samples.brokers_after);
         self.samples.broker_memory.observe(broker.memory_bytes, broker.anonymous_bytes);
         let (produced, consumed) = (std::mem::take(&mut self.produced), std::mem::take(&mut self.consumed));
         let client_cpu = client.zip(self.client_then).map(|(now, then)| now.cpu_seconds - then.cpu_seconds);
@@ -250,6 +252,18 @@ impl SamplerState {
     }
 }
 
+/// Returns the end of the first second in which the consumers have read the `backlog`, and every record from before that second.
+/// `readers` is how often each record is read.
+pub fn drained_after(seconds: &[Second], backlog: u64, readers: u64) -> Option<f64> {
+    let (mut written, mut read) = (backlog, 0);
+    seconds.iter().find_map(|second| {
+        read += second.consumed_records;
+        let is_drained = read >= written * readers;
+        written += second.produced_records;
+        is_drained.then_some(second.at)
+    })
+}
+
 /// Merges the last entry into the previous one, which keeps its own latency percentiles.
 fn merge_last_two(seconds: &mut Vec<Second>) {
     let Some(sliver) = seconds.pop() else { return };
@@ -267,6 +281,16 @@ fn merge_last_two(seconds: &mut Vec<Second>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn backlog_is_drained_once_every_reader_has_the_earlier_records() {
+        let second =
+            |at, consumed_records| Second { at, produced_records: 10, consumed_records, ..Second::default() };
+        let seconds = [second(1.0, 60), second(2.0, 49), second(3.0, 11)];
+        assert_eq!(drained_after(&seconds, 100, 1), Some(3.0));
+        assert_eq!(drained_after(&seconds, 30, 2), Some(1.0));
+        assert_eq!(drained_after(&seconds, 100, 2), None);
+    }
 
     #[test]
     fn short_last_interval_is_merged() {

@@ -18,7 +18,14 @@ pub fn format_title(settings: &Settings) -> String {
     let mut parts = Vec::new();
     parts.extend(is_produced.then(|| counted(u64::from(settings.producers), "producer")));
     parts.extend((settings.consumers > 0).then(|| counted(u64::from(settings.consumers), "consumer")));
-    parts.push(counted(u64::from(settings.partitions), "partition"));
+    parts.extend(
+        (settings.groups > 0).then(|| format!("in each of {}", counted(settings.groups.into(), "group"))),
+    );
+    let partitions = counted(u64::from(settings.partitions), "partition");
+    parts.push(match settings.topics {
+        1 => partitions,
+        topics => format!("{} of {partitions}", counted(topics.into(), "topic")),
+    });
     parts.extend((settings.replicas > 1).then(|| format!("{} replicas", settings.replicas)));
     parts.push(format!("{} records", format_size(&settings.record_size)));
     parts.extend((settings.keys > 0).then(|| counted(settings.keys, "key")));

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use quire_client::{Chain, Client, Offset, Position};
 use quire_command::failure::Failure;
 
+use super::load::layout::Topics;
 use super::load::produce::LoadProducer;
 use super::payload::{RecordContents, RecordStamp};
 use super::report::Verification;
@@ -101,30 +102,33 @@ impl<'a> Checker<'a> {
     }
 }
 
-/// Reads and checks the whole topic.
+/// Reads and checks all topics.
 ///
 /// # Errors
-/// If it cannot be read to its end, which includes a checksum or hash chain mismatch.
+/// If one cannot be read to its end, which includes a checksum or hash chain mismatch.
 pub async fn read_back(
     client: &Client,
-    topic: &str,
+    topics: &Topics,
     contents: &RecordContents,
     sent: &SentRecords,
 ) -> Result<Verification, Failure> {
-    let mut consumer =
-        client.consumer().topic(topic).from(Position::Beginning).until(Position::End).build().await?;
     let mut checker = Checker::new(contents, sent);
-    while let Some(record) = consumer.next().await {
-        let record = record.map_err(|error| Failure::from(error).context("reading everything back"))?;
-        let value = record.value.as_deref().unwrap_or_default();
-        checker.observe(record.partition.0, record.key.as_deref(), value);
+    let mut chains = Vec::new();
+    for (topic, name) in (0..).zip(topics.names.iter()) {
+        let consumer = client.consumer().topic(&**name).from(Position::Beginning).until(Position::End);
+        let mut consumer = consumer.build().await?;
+        while let Some(record) = consumer.next().await {
+            let record = record.map_err(|error| Failure::from(error).context("reading everything back"))?;
+            let value = record.value.as_deref().unwrap_or_default();
+            checker.observe(topics.lane(topic, record.partition), record.key.as_deref(), value);
+        }
+        chains.extend(consumer.chains().into_iter().map(|read| (topics.lane(topic, read.partition), read)));
     }
     let mut found = checker.finish();
-    for read in consumer.chains() {
+    for (lane, read) in chains {
         found.chain_links += read.links;
-        let acknowledged = sent.chains.get(&read.partition.0);
         // A batch that failed for its producer may still have been appended after the last acknowledged one.
-        let ends_there = acknowledged.filter(|(offset, _)| offset.0 + 1 == read.next_offset.0);
+        let ends_there = sent.chains.get(&lane).filter(|(offset, _)| offset.0 + 1 == read.next_offset.0);
         found.is_clean &= ends_there.is_none_or(|(_, chain)| read.chain == Some(*chain));
     }
     Ok(found)

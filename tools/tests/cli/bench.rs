@@ -127,6 +127,31 @@ fn mixed_produces_while_reading_prefill() {
 }
 
 #[test]
+fn every_group_reads_every_record_of_many_topics() {
+    let layout = ["--topics", "5", "--partitions", "2", "--producers", "2", "--keys", "99"];
+    let flags = ["end-to-end", "--groups", "2", "--consumers", "3", "--verify"];
+    let report = bench(&Home::new(), &[&flags[..], &layout].concat());
+    let run = &report["runs"][0];
+    assert_eq!((&run["produced"]["records"], &run["consumed"]["records"]), (&2000.into(), &4000.into()));
+    assert_eq!(
+        (&run["verification"]["records"], &run["verification"]["is_clean"]),
+        (&2000.into(), &true.into())
+    );
+    assert!(number(&run["disks"][0]["syncs_per_second"]) > 0.0, "{run}");
+    assert!(
+        report["title"].to_string().contains("3 consumers, in each of 2 groups, 5 topics of 2 partitions")
+    );
+}
+
+#[test]
+fn consumers_share_out_topics_and_skip_the_records_that_fill_the_retention() {
+    let flags = ["end-to-end", "--topics", "3", "--consumers", "2", "--prefill", "500"];
+    let report = bench(&Home::new(), &[&flags[..], &["--config", "retention.bytes=1000000000"]].concat());
+    let run = &report["runs"][0];
+    assert_eq!((&report["settings"]["prefill"], &run["consumed"]["records"]), (&500.into(), &2000.into()));
+}
+
+#[test]
 fn several_producers_keys_sizes_and_a_compression_are_all_checked() {
     for cipher in ["aes-256-gcm", "chacha20-poly1305"] {
         let flags =
@@ -251,6 +276,8 @@ fn conflicting_flags_are_rejected_with_hint() {
         (&["produce", "--cluster", "--mtu", "1500"], "leave out --mtu"),
         (&["produce", "--profile", "dev"], "add --cluster"),
         (&["produce", "--verify", "--record-size", "10"], "--record-size 24 or more"),
+        (&["consume", "--groups", "2"], "quire bench end-to-end"),
+        (&["produce", "--prefill", "9"], "retention.bytes"),
         (&["consume", "--rate", "5"], "quire bench mixed"),
         (&["produce", "--record-size", "many"], "write 100, 64KiB or 2GB"),
         (&["produce", "--linger", "5"], "5ms"),

@@ -3,14 +3,35 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use futures_util::FutureExt;
-use quire_client::{Client, ConsumeError, ConsumedRecord, Consumer, PartitionIndex, Position};
+use futures_util::stream::{BoxStream, select_all};
+use futures_util::{FutureExt, StreamExt};
+use quire_client::{Client, ConsumeError, ConsumedRecord, PartitionIndex, Position};
+use quire_protocol::limits;
 use tokio::sync::{Notify, watch};
 
+use super::layout::Topics;
 use crate::measure::{Clock, Meter, Tally};
 use crate::payload::{Phase, RecordStamp};
 
 const RECORDS_PER_STOP_CHECK: usize = 256;
+/// The topics of a consumer share its memory, and each gets at least this much.
+const TOPIC_MEMORY_BYTES_MIN: usize = 1024 * 1024;
+
+type RecordStream = BoxStream<'static, Result<ConsumedRecord, ConsumeError>>;
+
+/// How a consumer gets its partitions.
+#[derive(Debug, Clone)]
+pub enum Subscription {
+    /// These partitions of these topics, which no other consumer reads.
+    Partitions(Vec<(Arc<str>, Vec<PartitionIndex>)>),
+    /// From a consumer group, to which it commits its offsets.
+    Group {
+        /// The group's name.
+        name: String,
+        /// The group's topics.
+        topics: Topics,
+    },
+}
 
 /// Which records a consumer counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,10 +96,10 @@ impl ArrivalCounter {
 pub struct LoadConsumer {
     /// The consumer's connection.
     pub client: Client,
-    /// The topic to read.
-    pub topic: Arc<str>,
-    /// The consumer's partitions, which no other consumer reads.
-    pub partitions: Vec<PartitionIndex>,
+    /// The records that it reads.
+    pub subscription: Subscription,
+    /// Where it starts.
+    pub from: Position,
     /// The clock for latencies.
     pub clock: Clock,
     /// This consumer's counters.
@@ -88,10 +109,25 @@ pub struct LoadConsumer {
 }
 
 impl LoadConsumer {
-    /// Opens a consumer at the log start. With `follow` it waits for new records at the end.
-    pub async fn open(&self, follow: bool) -> Result<Consumer, ConsumeError> {
-        let consumer = self.client.consumer().topic(&*self.topic).partitions(self.partitions.iter().copied());
-        consumer.from(Position::Beginning).follow(follow).build().await
+    /// Starts reading. With `follow` the consumer waits for new records at the end, as a group's member always does.
+    pub async fn open(&self, follow: bool) -> Result<RecordStream, ConsumeError> {
+        let shares = match &self.subscription {
+            Subscription::Group { name, topics } => {
+                let member =
+                    self.client.consumer().group(name).topics(topics.names.iter().map(ToString::to_string));
+                return Ok(member.from(self.from).start().await?.boxed());
+            }
+            Subscription::Partitions(shares) => shares,
+        };
+        let memory_bytes = (limits::CONSUMER_MEMORY_BYTES_DEFAULT / shares.len()).max(TOPIC_MEMORY_BYTES_MIN);
+        let mut streams = Vec::with_capacity(shares.len());
+        for (topic, partitions) in shares {
+            let consumer = self.client.consumer().topic(&**topic).partitions(partitions.iter().copied());
+            streams.push(
+                consumer.from(self.from).follow(follow).memory_bytes(memory_bytes).build().await?.boxed(),
+            );
+        }
+        Ok(if streams.len() == 1 { streams.remove(0) } else { select_all(streams).boxed() })
     }
 
     /// Consumes until the consumer ends or `is_over` is set.
@@ -100,7 +136,7 @@ impl LoadConsumer {
     /// If a partition cannot be read any further.
     pub async fn run(
         &self,
-        mut consumer: Consumer,
+        mut consumer: RecordStream,
         counting: CountedRecords,
         is_over: &mut watch::Receiver<bool>,
     ) -> Result<(), ConsumeError> {
@@ -124,7 +160,7 @@ impl LoadConsumer {
     fn count_buffered(
         &self,
         first: ConsumedRecord,
-        consumer: &mut Consumer,
+        consumer: &mut RecordStream,
         counting: CountedRecords,
     ) -> Result<(), ConsumeError> {
         let mut tally = self.meter.tally();
@@ -155,24 +191,9 @@ impl LoadConsumer {
     }
 }
 
-/// Returns the partitions of one consumer. Every partition has exactly one.
-pub fn partitions_of(consumer: u32, consumers: u32, partitions: u32) -> Vec<PartitionIndex> {
-    (consumer..partitions).step_by(consumers as usize).map(PartitionIndex).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn every_partition_has_one_reader() {
-        for (consumers, partitions) in [(1, 1), (2, 8), (3, 8), (8, 8)] {
-            let mut all: Vec<_> =
-                (0..consumers).flat_map(|consumer| partitions_of(consumer, consumers, partitions)).collect();
-            all.sort_unstable();
-            assert_eq!(all, (0..partitions).map(PartitionIndex).collect::<Vec<_>>());
-        }
-    }
 
     #[tokio::test]
     async fn last_arrival_wakes_the_waiter() {

@@ -18,6 +18,8 @@ use crate::measure::{Clock, Meter};
 pub struct Sent {
     /// Resolves to the record's acknowledgement or error.
     pub delivery: Delivery,
+    /// The number of the record's partition among those of all topics.
+    pub lane: u32,
     /// The record's sequence number within its producer.
     pub sequence: u64,
     /// Bytes of the record's key and value.
@@ -72,7 +74,7 @@ impl Outstanding {
 
     /// Adds a record as the newest of its partition.
     pub fn push(&mut self, sent: Sent) {
-        let lane = sent.delivery.partition().0 as usize;
+        let lane = sent.lane as usize;
         if lane >= self.lanes.len() {
             self.lanes.resize_with(lane + 1, VecDeque::new);
             self.has_front.resize(lane + 1, false);

@@ -6,6 +6,7 @@ use std::time::Duration;
 use quire_client::{Client, Producer};
 use quire_command::schedule::Schedule;
 
+use super::layout::Topics;
 use super::outstanding::{Outcomes, Outstanding, Sent};
 use crate::measure::{Clock, Meter, nanos};
 use crate::pacer::DueSignal;
@@ -57,7 +58,8 @@ pub struct LoadProducer {
     number: u32,
     client: Client,
     producer: Producer,
-    topic: Arc<str>,
+    topics: Topics,
+    own_topics: Vec<u32>,
     generator: RecordGenerator,
     next_sequence: u64,
     in_flight_max: usize,
@@ -78,8 +80,10 @@ pub struct LoadProducerParts {
     pub client: Client,
     /// The client's producer.
     pub producer: Producer,
-    /// The topic to write to.
-    pub topic: Arc<str>,
+    /// The benchmark's topics.
+    pub topics: Topics,
+    /// The numbers of the topics that this producer writes to in turn.
+    pub own_topics: Vec<u32>,
     /// Generates the producer's records.
     pub generator: RecordGenerator,
     /// Limit on unacknowledged records.
@@ -93,13 +97,23 @@ pub struct LoadProducerParts {
 impl LoadProducer {
     /// Creates a producer that starts at sequence 0.
     pub fn new(parts: LoadProducerParts) -> LoadProducer {
-        let LoadProducerParts { number, client, producer, topic, generator, in_flight_max, clock, meter } =
-            parts;
+        let LoadProducerParts {
+            number,
+            client,
+            producer,
+            topics,
+            own_topics,
+            generator,
+            in_flight_max,
+            clock,
+            meter,
+        } = parts;
         LoadProducer {
             number,
             client,
             producer,
-            topic,
+            topics,
+            own_topics,
             generator,
             next_sequence: 0,
             in_flight_max,
@@ -183,8 +197,10 @@ impl LoadProducer {
         self.next_sequence += 1;
         let stamp = RecordStamp { producer: self.number, phase, sequence, time_ns: since_ns };
         let (record, bytes) = self.generator.generate(stamp);
+        let topic = self.own_topics[(sequence % self.own_topics.len() as u64) as usize];
         let enqueued = {
-            let mut enqueue = std::pin::pin!(self.producer.enqueue(&self.topic, record));
+            let mut enqueue =
+                std::pin::pin!(self.producer.enqueue(&self.topics.names[topic as usize], record));
             loop {
                 tokio::select! {
                     biased;
@@ -194,7 +210,10 @@ impl LoadProducer {
             }
         };
         match enqueued {
-            Ok(delivery) => self.outstanding.push(Sent { delivery, sequence, bytes, since_ns }),
+            Ok(delivery) => {
+                let lane = self.topics.lane(topic, delivery.partition());
+                self.outstanding.push(Sent { delivery, lane, sequence, bytes, since_ns });
+            }
             Err(error) => self.outcomes.fail(sequence, error),
         }
         self.work += 1 + bytes / BYTES_PER_WORK;

@@ -29,7 +29,7 @@ impl Default for ConsumerTasks {
 }
 
 impl ConsumerTasks {
-    /// Starts consumers that read from the log start and then wait for new records.
+    /// Starts consumers that read from their start position and then wait for new records.
     pub async fn start_tailing(
         &mut self,
         consumers: &[LoadConsumer],
