@@ -5,7 +5,7 @@ The README shows the image, and an image cannot run the script that draws the co
 from html import escape
 
 from .results import SIDE_NAMES, Results, format_number, format_ratio, measured_sides
-from .summary import CLUSTERS, ROWS, Line, lines, medians
+from .summary import CLUSTERS, ROWS, Line, lines, medians, row_notes
 
 MARGIN, COLUMN_WIDTH, COLUMN_GAP = 20, 380, 40
 # The space behind the longest bar, for its number and the ratio, and for each letter of the first side's name.
@@ -86,13 +86,17 @@ def conditions(results: Results) -> list[str]:
     syncing = ["Quire syncs every record before it acknowledges it."] * any(side.startswith("quire") for side in sides)
     if "kafka" in sides:
         syncing.append(f"Apache Kafka {results['versions']['kafka']} does not sync{' unless marked' * ('kafka-synced' in sides)}.")
-    small = " (200 for the services)" * any(row.waiting_seconds for row in rows)
+    sizes = ["200 for the services"] * any(row.waiting_seconds and not row.is_steady for row in rows)
+    sizes += ["500 with many partitions"] * any(row.is_steady for row in rows)
+    small = f" ({', '.join(sizes)})" * bool(sizes)
     load = f"Records of {settings['record_bytes']:,} bytes{small}"
     plain = any(row.client == "franz-go" and row.replicas > 1 for row in rows)
     counts = {len(one["rounds"]) for row in results["figures"].values() for by_side in row.values() for one in by_side.values()}
     rounds = "One round" if counts == {1} else f"Medians of {' or '.join(map(str, sorted(counts)))} rounds"
     return [
         " ".join([*syncing, "Each load has its own scale."]),
-        f"{load}, acks=all.{' With franz-go, Quire replicates with TLS and Kafka in plain text.' * plain}",
+        f"{load}, acks=all.",
+        *["With franz-go, Quire replicates with TLS and Kafka in plain text."] * plain,
         f"{rounds} on loopback with an MTU of {settings['mtu']:,}. Clients and brokers share {results['machine']['cores']} cores.",
+        *row_notes(results),
     ]

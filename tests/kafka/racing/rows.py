@@ -4,6 +4,8 @@ from typing import Literal, NamedTuple
 RECORD_BYTES = 1024
 BATCH_BYTES = 256 * 1024
 LATENCY_RATE = 10_000
+# The rate of the action `steady` in clients/go/load.
+STEADY_RATE = 5_000
 # Memory for the processes of a measurement, beyond that for its records.
 HEADROOM_BYTES = 512 * 2**20
 
@@ -30,6 +32,8 @@ class Row(NamedTuple):
     consumes: bool = False
     waiting_seconds: int = 0
     transacts: bool = False
+    # Whether the clients of `waiting_seconds` send on a schedule, and not when the record before is acknowledged.
+    is_steady: bool = False
 
     def setup(self) -> Setup:
         return Setup(self.replicas, self.client == "own" and self.replicas > 1, self.transacts)
@@ -61,6 +65,7 @@ def all_rows(records: int, seconds: int) -> list[Row]:
     return [
         Row("franz-replicated", "franz-go", replicas=3, partitions=6, records=third, consumes=True),
         Row("waiting-replicated", "franz-go", replicas=3, partitions=6, waiting_seconds=seconds),
+        Row("many-partitions", "franz-go", replicas=3, partitions=300, waiting_seconds=seconds, is_steady=True),
         Row("replicated", "own", replicas=3, partitions=6, records=third),
         Row("latency", "own", replicas=3, partitions=1, records=seconds * LATENCY_RATE, rate=LATENCY_RATE),
         Row("franz-standalone", "franz-go", replicas=1, partitions=1, records=third, consumes=True),

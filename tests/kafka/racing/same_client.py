@@ -42,7 +42,9 @@ def bulk(brokers: Brokers, row: Row) -> Figures:
 
 def waiting(brokers: Brokers, row: Row) -> Figures:
     with brokers.topic(row) as topic:
-        usage = load(brokers, row, "wait", topic)
+        idle_before, all_before = machine_ticks()
+        usage = load(brokers, row, "steady" if row.is_steady else "wait", topic)
+        idle_after, all_after = machine_ticks()
     records, seconds, p50, p99 = map(float, usage.output.split())
     return {
         "produce_per_second": records / seconds,
@@ -50,7 +52,15 @@ def waiting(brokers: Brokers, row: Row) -> Figures:
         "p99_ms": p99 * 1e3,
         "produce_cpu_us_per_record": usage.cpu_seconds * 1e6 / records,
         "produce_memory_mib": usage.memory_mib,
+        "machine_busy_percent": 100 - 100 * (idle_after - idle_before) / (all_after - all_before),
     }
+
+
+def machine_ticks() -> tuple[int, int]:
+    """The idle time and the whole time of all cores."""
+    ticks = list(map(int, Path("/proc/stat").read_text().split()[1:9]))
+    idle, waiting_for_disk = ticks[3:5]
+    return idle + waiting_for_disk, sum(ticks)
 
 
 def transactions(brokers: Brokers, row: Row) -> Figures:

@@ -2,9 +2,11 @@
 from typing import NamedTuple
 
 from .results import SIDE_NAMES, Results, format_markdown, format_number, format_ratio, measured_sides
-from .rows import LATENCY_RATE, RECORD_BYTES, all_rows
+from .rows import LATENCY_RATE, RECORD_BYTES, STEADY_RATE, all_rows
 
 ROWS = {row.name: row for row in all_rows(1, 1)}
+# With the cores this busy, a side's figures show how it shares them, and not what it can do with enough.
+SATURATED_PERCENT = 85
 CLUSTERS = {3: "three replicas", 1: "one broker"}
 COLUMNS = {
     "quire": "Quire, synced", "quire-tcp": "Quire, TCP", "quire-quic": "Quire, QUIC",
@@ -27,7 +29,11 @@ class Line(NamedTuple):
 def lines(results: Results) -> list[Line]:
     found = []
     for name, row in ROWS.items():
-        if row.waiting_seconds:
+        if row.is_steady:
+            load = f"{row.partitions} partitions at {STEADY_RATE:,} records/s"
+            found.append(Line(name, "p50_ms", f"{load}, median", "produce"))
+            found.append(Line(name, "p99_ms", f"{load}, p99"))
+        elif row.waiting_seconds:
             found.append(Line(name, "produce_per_second", "64 services that wait for each record", "produce"))
             found.append(Line(name, "p99_ms", "their wait, p99", is_drawn=False))
         elif row.rate:
@@ -47,6 +53,23 @@ def medians(results: Results, row: str, figure: str) -> dict[str, float]:
     """By side. It is empty if the figure was not measured."""
     by_side = results["figures"].get(row, {}).get(figure, {})
     return {side: by_side[side]["median"] for side in measured_sides(results) if side in by_side}
+
+
+def row_notes(results: Results) -> list[str]:
+    """Says which rows come from another run, and where a side ran out of processor time."""
+    notes = []
+    for name in results["figures"]:
+        parts = []
+        if origin := results["settings"]["rows"][name].get("measured_with"):
+            parts.append(f"measured apart, with Quire {origin['quire'].split()[0]} on {origin['cpu']}")
+        busy = medians(results, name, "machine_busy_percent")
+        saturated = [f"{SIDE_NAMES[side]} ({busy[side]:.0f} % busy)" for side in busy if busy[side] >= SATURATED_PERCENT]
+        if saturated:
+            parts.append(f"the cores limit {' and '.join(saturated)}")
+        if parts:
+            label = next(line.label for line in lines(results) if line.row == name).removesuffix(", median")
+            notes.append(f"{label.capitalize()}: {'; '.join(parts)}.")
+    return notes
 
 
 def format_summary(results: Results) -> str:

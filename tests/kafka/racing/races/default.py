@@ -23,6 +23,7 @@ from racing.quire_side import QuireSide
 from racing.results import SIDE_NAMES, Results, describe_machine, format_table, measured_sides, read_results, save_results
 from racing.rounds import Rounds, log, log_figures
 from racing.rows import BATCH_BYTES, RECORD_BYTES, Figures, Row, all_rows
+from racing.summary import row_notes
 
 # Kafka is warm when its compilers take less of its JVMs' processor time than this.
 WARM_COMPILING_PERCENT = 5
@@ -47,6 +48,8 @@ def main(parser: argparse.ArgumentParser, arguments: list[str]) -> None:
         for side, compiling in figures.get("compiling_percent", {}).items():
             if compiling["median"] >= WARM_COMPILING_PERCENT:
                 log(f"warning: in {name}, {side} spent {compiling['median']:.0f} % of its time compiling; raise --warm-up")
+    for note in row_notes(results):
+        log(note)
     log(f"the results are in {file}, and the chart is {file.with_suffix('.svg')}")
     if options.publish:
         if results["machine"]["file_system"] == "tmpfs":
@@ -70,7 +73,7 @@ def parse_options(parser: argparse.ArgumentParser, arguments: list[str]) -> argp
     parser.add_argument("--no-namespace", action="store_true", help="use the machine's own loopback, and ignore --mtu")
     add_option(parser, "--data", Path, installs.TARGET / "kafka", "the folder in which both sides store their logs")
     add_option(parser, "--out", Path, installs.TARGET / "kafka/race.json", "the file for the results")
-    parser.add_argument("--add", action="store_true", help="keep the other rows that this file has")
+    parser.add_argument("--add", action="store_true", help="keep the file's other rows; the chart marks rows of another binary or machine")
     parser.add_argument("--draw", type=Path, metavar="FILE", help="measure nothing, and draw the results in this file")
     parser.add_argument("--publish", action="store_true", help="also replace the manual's results, chart and table")
     options = parser.parse_args(arguments)
@@ -95,6 +98,7 @@ def install(options: argparse.Namespace, rows: list[Row]) -> None:
 def race(options: argparse.Namespace, rows: list[Row], folder: Path) -> None:
     """A failure ends only the rows that share its brokers."""
     results = empty_results(options, folder)
+    measured_with = origin(results)
     unfinished = [row.name for row in rows]
     if options.add:
         results = earlier_results(options.out, results)
@@ -107,6 +111,9 @@ def race(options: argparse.Namespace, rows: list[Row], folder: Path) -> None:
                 kafka = KafkaSide(folder / f"kafka-{number}", setup, stack) if options.has_kafka else None
                 for row in group:
                     race_row(options, row, quire, kafka, results)
+                    if measured_with != origin(results):
+                        results["settings"]["rows"][row.name]["measured_with"] = measured_with
+                        save_results(results, options.out)
                     unfinished.remove(row.name)
         except (AssertionError, OSError, subprocess.TimeoutExpired):
             traceback.print_exc()
@@ -146,14 +153,14 @@ def warm_up_kafka(kafka: KafkaSide, side: str, row: Row, rounds: int | None) -> 
 
 
 def earlier_results(file: Path, new: Results) -> Results:
-    def conditions(results: Results) -> list[object]:
-        machine = [results["machine"][name] for name in ("cpu", "cores", "file_system")]
-        return [results["versions"], results["settings"]["mtu"], *machine]
-
     earlier = read_results(file)
-    if conditions(earlier) != conditions(new):
-        sys.exit(f"cannot add to {file}: its versions, MTU and machine are {conditions(earlier)}, not {conditions(new)}")
+    if (mtu := earlier["settings"]["mtu"]) != new["settings"]["mtu"]:
+        sys.exit(f"cannot add to {file}: its MTU is {mtu}")
     return earlier
+
+
+def origin(results: Results) -> dict[str, object]:
+    return {**results["versions"], **{name: results["machine"][name] for name in ("cpu", "cores", "file_system")}}
 
 
 def empty_results(options: argparse.Namespace, folder: Path) -> Results:

@@ -2,6 +2,7 @@
 //
 //	produce, consume  prints the seconds that COUNT records took
 //	wait              runs the services for COUNT seconds, and prints their records, the seconds, and p50 and p99 in seconds
+//	steady            offers keyed records on a schedule for COUNT seconds, and prints the same
 package main
 
 import (
@@ -23,6 +24,12 @@ const (
 	recordBytes = 1024
 	eventBytes  = 200
 	services    = 64
+
+	steadyRate      = 5000
+	steadyBytes     = 500
+	steadyProducers = 4
+	// So many keys reach nearly all of some hundred partitions.
+	openingKeys = 2000
 )
 
 var (
@@ -31,9 +38,9 @@ var (
 )
 
 func main() {
-	actions := map[string]func(int){"produce": produce, "consume": consume, "wait": wait}
+	actions := map[string]func(int){"produce": produce, "consume": consume, "wait": wait, "steady": steady}
 	if len(os.Args) != 5 || actions[os.Args[1]] == nil {
-		log.Fatal("usage: load produce|consume|wait BROKERS TOPIC COUNT")
+		log.Fatal("usage: load produce|consume|wait|steady BROKERS TOPIC COUNT")
 	}
 	count, err := strconv.Atoi(os.Args[4])
 	check(err)
@@ -87,10 +94,43 @@ func wait(seconds int) {
 		})
 	}
 	group.Wait()
-	elapsed := time.Since(start)
-	all := slices.Concat(latencies[:]...)
-	slices.Sort(all)
-	fmt.Println(len(all), elapsed.Seconds(), all[len(all)/2].Seconds(), all[len(all)*99/100].Seconds())
+	report(slices.Concat(latencies[:]...), time.Since(start))
+}
+
+// A record's latency counts from the moment that it was due, so a stalled broker cannot slow the schedule down.
+func steady(seconds int) {
+	var clients [steadyProducers]*kgo.Client
+	send := func(number, key int, done func()) {
+		record := kgo.Record{Key: []byte(strconv.Itoa(key)), Value: value[:steadyBytes]}
+		clients[number%steadyProducers].Produce(ctx, &record, func(_ *kgo.Record, err error) { check(err); done() })
+	}
+	flush := func() {
+		for _, client := range clients {
+			check(client.Flush(ctx))
+		}
+	}
+	for number := range clients {
+		clients[number] = newClient(kgo.ProducerLinger(5 * time.Millisecond))
+		for key := range openingKeys {
+			send(number, key, func() {})
+		}
+	}
+	flush()
+	latencies := make([]time.Duration, seconds*steadyRate)
+	start := time.Now()
+	for number := range latencies {
+		due := start.Add(time.Second * time.Duration(number) / steadyRate)
+		time.Sleep(time.Until(due))
+		send(number, number, func() { latencies[number] = time.Since(due) })
+	}
+	flush()
+	report(latencies, time.Since(start))
+}
+
+func report(latencies []time.Duration, elapsed time.Duration) {
+	slices.Sort(latencies)
+	count := len(latencies)
+	fmt.Println(count, elapsed.Seconds(), latencies[count/2].Seconds(), latencies[count*99/100].Seconds())
 }
 
 // The keys spread the records over the partitions.
