@@ -58,7 +58,7 @@ impl Catalog {
 
     /// Returns the topic's partition count, or 0 if it was deleted.
     pub fn partitions(&self, id: TopicId) -> u32 {
-        self.image.topic(id).map_or(0, |topic| topic.partitions.len() as u32)
+        self.image.replicated_topic(id).map_or(0, |topic| topic.partitions.len() as u32)
     }
 
     /// Returns the id of the topic that currently has this name.
@@ -74,7 +74,7 @@ impl Catalog {
     /// Returns the name of a topic, even one that is being deleted.
     pub fn topic(&self, id: TopicId) -> Option<&str> {
         let deleted = || self.image.deleted_topic(id).map(|topic| &*topic.name);
-        self.image.topic(id).map(|topic| &*topic.name).or_else(deleted)
+        self.image.replicated_topic(id).map(|topic| &*topic.name).or_else(deleted)
     }
 
     /// Returns whether this partition's directory belongs to no topic.
@@ -91,7 +91,7 @@ impl Catalog {
     /// Returns the partitions whose logs must be on disk.
     pub fn held(&self) -> impl Iterator<Item = TopicPartition> + '_ {
         let broker = self.broker();
-        self.image.topics().flat_map(move |topic| {
+        self.image.replicated_topics().flat_map(move |topic| {
             let is_ours = move |index| broker.is_some_and(|broker| topic.expects_log_on_disk(index, broker));
             topic
                 .partitions

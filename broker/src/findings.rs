@@ -24,6 +24,7 @@ pub(crate) struct Finding {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum HealthCheck {
     ArchiveUploads,
+    ArchiveUsers,
     Cuts,
     Links,
     Mirrors,
@@ -57,6 +58,10 @@ impl Findings {
             }
         }
         *before = now;
+    }
+
+    pub(crate) fn of(&self, check: HealthCheck) -> Vec<Finding> {
+        lock(&self.0).get(&check).cloned().unwrap_or_default()
     }
 
     pub(crate) fn all(&self) -> Vec<Finding> {

@@ -162,7 +162,7 @@ pub mod acl {
 pub mod archive {
     pub use crate::admin::archive::{ArchiveStatus, ArchivedPartition, ArchivedTopic};
     pub use crate::admin::checkpoint::ArchiveCheckpoint;
-    pub use crate::admin::restore::RestoreReport;
+    pub use crate::admin::restore::{RestoreOptions, RestoreReport};
 }
 
 /// Topics that follow another cluster, for [`Admin::start_mirrors`], [`Admin::describe_mirrors`] and [`Admin::promote_mirrors`].
@@ -193,7 +193,7 @@ pub use admin::{
     TransactionDescription, TransactionFilter, TransactionState, Transactions, UnwritableBroker, User,
     WrongClock,
 };
-pub use admin::{HeldRecord, ShareGroupReport, ShareProgress};
+pub use admin::{DeletedTopic, DeletedTopics, HeldRecord, ShareGroupReport, ShareProgress};
 pub use client::Client;
 pub use client_builder::ClientBuilder;
 pub use clock::now;

@@ -497,3 +497,37 @@ tests:
             exp_annotations:
               summary: two cannot use the archive's bucket, or its uploads are late.
               runbook: docs/monitoring.md#quirearchivestalled
+
+  - interval: 1m
+    input_series:
+      - series: 'quire_archive_restore_point_overdue_seconds{job="quire",instance="one"}'
+        values: 600x59 1000x60
+      - series: 'quire_archive_blocked_partitions{job="quire",instance="one",cause="damaged"}'
+        values: 0x59 1x60
+      - series: 'quire_archive_other_clusters{job="quire",instance="one"}'
+        values: 0x59 1x60
+    alert_rule_test:
+      - {alertname: QuireRestorePointOld, eval_time: 60m}
+      - {alertname: QuireArchiveDamaged, eval_time: 60m}
+      - {alertname: QuireArchiveShared, eval_time: 60m}
+      - alertname: QuireRestorePointOld
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: {job: quire, severity: warning, instance: one}
+            exp_annotations:
+              summary: A topic's restore point is late, so a restore would lose more records.
+              runbook: docs/monitoring.md#quirerestorepointold
+      - alertname: QuireArchiveDamaged
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: {job: quire, severity: critical, instance: one, cause: damaged}
+            exp_annotations:
+              summary: The bucket lacks objects that one cannot upload again.
+              runbook: docs/monitoring.md#quirearchivedamaged
+      - alertname: QuireArchiveShared
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: {job: quire, severity: warning, instance: one}
+            exp_annotations:
+              summary: Another cluster uses this cluster's archive, so no objects are deleted.
+              runbook: docs/monitoring.md#quirearchiveshared

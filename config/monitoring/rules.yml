@@ -268,6 +268,30 @@ groups:
           summary: "{{ $labels.instance }} cannot use the archive's bucket, or its uploads are late."
           runbook: docs/monitoring.md#quirearchivestalled
 
+      - alert: QuireRestorePointOld
+        expr: quire_archive_restore_point_overdue_seconds > 900
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A topic's restore point is late, so a restore would lose more records."
+          runbook: docs/monitoring.md#quirerestorepointold
+
+      - alert: QuireArchiveDamaged
+        expr: quire_archive_blocked_partitions{cause="damaged"} > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The bucket lacks objects that {{ $labels.instance }} cannot upload again."
+          runbook: docs/monitoring.md#quirearchivedamaged
+
+      - alert: QuireArchiveShared
+        expr: quire_archive_other_clusters > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Another cluster uses this cluster's archive, so no objects are deleted."
+          runbook: docs/monitoring.md#quirearchiveshared
+
       - alert: QuireMirrorHalted
         expr: sum by (job, source) (quire_mirror_halted_partitions) > 0
         for: 1m

@@ -1,10 +1,11 @@
 //! The head of a partition's archive: the entry in the metadata that decides which objects in the bucket count.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::frame::Chain;
 use crate::rpc::metadata as stored;
-use crate::{LeaderEpoch, Offset};
+use crate::{LeaderEpoch, Offset, Timestamp};
 
 /// Names an object and its content.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -32,6 +33,17 @@ pub struct ArchiveHead {
     pub chain: Option<Chain>,
     /// The leader epoch of the last archived frame.
     pub leader_epoch: LeaderEpoch,
+}
+
+/// The content of the object by which an active controller shows that it is running.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Renewal {
+    /// When the object was written.
+    pub at: Timestamp,
+    /// The longest time until the next renewal.
+    pub interval: Duration,
+    /// Whether the cluster may write catalogs. One that runs on older copies of its data directories only reads.
+    pub is_writing: bool,
 }
 
 impl ArchiveHead {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::archive::ArchiveHead;
 use crate::ids::{Offset, Timestamp};
 
-/// The sizes and times of uploads. Only tests and the simulator change them.
+/// The sizes and times of uploads. A broker takes `grace` and `interval_min` from its configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UploadLimits {
     /// The frames in one object (bytes). An upload starts when this many wait.
@@ -19,7 +19,9 @@ pub struct UploadLimits {
     pub page_entries: usize,
     /// How long an object stays after the last manifest that references it is superseded.
     pub grace: Duration,
-    /// How often an idle partition is searched for orphans.
+    /// The floor under every topic's `archive.interval.ms`.
+    pub interval_min: Duration,
+    /// How often an idle partition is searched for orphans and missing objects.
     pub orphan_interval: Duration,
     /// The delay after a first failure. It doubles with each further one.
     pub retry_delay_min: Duration,
@@ -35,6 +37,7 @@ impl Default for UploadLimits {
             objects_at_once: 4,
             page_entries: 1024,
             grace: Duration::from_secs(24 * 3600),
+            interval_min: Duration::ZERO,
             orphan_interval: Duration::from_secs(7 * 24 * 3600),
             retry_delay_min: Duration::from_millis(250),
             retry_delay_max: Duration::from_secs(15),
@@ -61,6 +64,8 @@ pub struct LocalLog {
     pub compacted_to: Offset,
     /// The log may lack tombstones and markers below this offset.
     pub removed_to: Offset,
+    /// Local retention waits to delete the records below this offset, until a check has found their objects.
+    pub awaits_check: Option<Offset>,
 }
 
 /// One piece of work on a partition's archive.
@@ -86,7 +91,14 @@ pub enum ArchiveJob {
         /// The topic's `retention.bytes`.
         keep_bytes: Option<u64>,
     },
-    /// Deletes orphans. It changes no manifest, so it can run beside another job.
+    /// Looks for objects in the bucket, and uploads the missing ones again.
+    Check {
+        /// Checks only the records that are on disk below this offset, and then permits their local deletion.
+        below: Option<Offset>,
+        /// The arguments of [`ArchiveJob::Replace`], if the log has everything that the archive must have.
+        replacement: Option<(UploadRange, Offset)>,
+    },
+    /// Deletes orphans, and notices missing objects. It changes no manifest, so it can run beside another job.
     Sweep {
         /// Also deletes the objects that the manifest of this generation had left behind.
         generation: Option<u64>,
@@ -100,7 +112,7 @@ pub struct UploadRange {
     pub below: Offset,
     /// The longest span of append times in one object, because retention drops only whole objects.
     pub span_max: Option<Duration>,
-    /// Whether the topic is compacted. The archive of any other is never replaced, because its log may have lost records.
+    /// Whether the topic is compacted. The archive of any other is replaced only after damage, because its log may have lost records.
     pub is_compacted: bool,
 }
 
@@ -111,6 +123,8 @@ pub struct JobReport {
     pub head: Option<ArchiveHead>,
     /// Describes that head, or else the one that the job started from. A sweep leaves it empty.
     pub summary: ManifestSummary,
+    /// Whether a sweep has found that the manifest names a missing object.
+    pub lacks_objects: bool,
 }
 
 /// The facts about a manifest that decide the next job. A leader keeps only these in memory.
@@ -152,6 +166,8 @@ pub enum UploadCause {
     Controller(String),
     /// The transaction that starts at this offset is still open.
     OpenTransaction(Offset),
+    /// A sweep cannot run, because another cluster may use this one's objects.
+    DeletionPaused,
 }
 
 impl UploadCause {
@@ -163,6 +179,7 @@ impl UploadCause {
             UploadCause::Log(_) => "log",
             UploadCause::Controller(_) => "controller",
             UploadCause::OpenTransaction(_) => "transaction",
+            UploadCause::DeletionPaused => "paused",
         }
     }
 }
@@ -172,6 +189,9 @@ impl fmt::Display for UploadCause {
         match self {
             UploadCause::Bucket(why) | UploadCause::Damaged(why) | UploadCause::Log(why) => f.write_str(why),
             UploadCause::Controller(why) => write!(f, "the controller has not stored the upload: {why}"),
+            UploadCause::DeletionPaused => {
+                f.write_str("another cluster may use this cluster's folder in the bucket")
+            }
             UploadCause::OpenTransaction(offset) => {
                 write!(f, "the transaction that starts at offset {offset} is still open")
             }

@@ -1,8 +1,8 @@
-//! A cut: the end of every archived partition, and the groups' offsets, at one moment.
+//! A cut: the end of every archived partition, and the groups' offsets. Topics that share transactions are cut at one moment.
 //!
 //! A transaction has either all of its commit markers below the ends and its offsets in the groups, or none.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::batch::ProducerIdentity;
@@ -13,12 +13,45 @@ use crate::transaction::OpenTransaction;
 /// The moment to which a cluster is restored.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Cut {
-    /// When the cut began. It has every record that was committed before.
+    /// When the cut of the oldest topic began. The cut has every record that was committed before.
     pub time: Timestamp,
     /// The partitions that were archived at that time.
     pub partitions: BTreeMap<TopicPartition, PartitionCut>,
     /// The groups with offsets for those partitions.
     pub groups: BTreeMap<Arc<str>, GroupCut>,
+    /// The topics that were cut after `time`.
+    pub later: BTreeMap<TopicId, Timestamp>,
+    /// Topics that share transactions, and so must have the same time in the next cut.
+    pub links: Vec<BTreeSet<TopicId>>,
+}
+
+/// The topics and groups of a transaction.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct Participants {
+    /// The topics that it writes to.
+    pub topics: BTreeSet<TopicId>,
+    /// The groups whose offsets it commits.
+    pub groups: BTreeSet<Arc<str>>,
+}
+
+/// A transaction coordinator's report for a cut.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct TransactionLinks {
+    /// The participants of recent commits.
+    pub committed: Vec<Participants>,
+    /// The participants that still lacked a commit marker when the cut began.
+    pub unsettled: Participants,
+    /// `committed` may lack commits up to this time.
+    pub complete_after: Timestamp,
+}
+
+/// A broker's part of a cut.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct CutNotes {
+    /// The partitions and groups that it leads.
+    pub cut: Cut,
+    /// The reports of its transaction coordinators.
+    pub links: Vec<TransactionLinks>,
 }
 
 /// One partition at a cut.
@@ -60,6 +93,43 @@ impl Cut {
             group.offsets.retain(|id, _| self.partitions.contains_key(id));
             !group.offsets.is_empty()
         });
+        if !self.later.is_empty() {
+            let topics = self.topics();
+            self.later.retain(|id, _| topics.contains(id));
+        }
+    }
+
+    /// Returns the topics that have partitions in the cut.
+    pub fn topics(&self) -> BTreeSet<TopicId> {
+        self.partitions.keys().map(|id| id.topic).collect()
+    }
+
+    /// Returns when the cut of one of its topics began.
+    pub fn time_of(&self, topic: TopicId) -> Timestamp {
+        self.later.get(&topic).copied().unwrap_or(self.time)
+    }
+
+    /// Returns when the cut of the newest topic began.
+    pub fn newest_time(&self) -> Timestamp {
+        self.later.values().copied().fold(self.time, Timestamp::max)
+    }
+
+    /// Replaces the links and the topics that `newer` has, with the groups' offsets for them.
+    pub fn merge(&mut self, newer: Cut) {
+        let replaced = newer.topics();
+        self.retain(|id, _| !replaced.contains(&id.topic));
+        let kept = self.topics().into_iter().map(|id| (id, self.time_of(id)));
+        let mut times = BTreeMap::from_iter(kept.chain(replaced.iter().map(|id| (*id, newer.time_of(*id)))));
+        self.time = times.values().copied().min().unwrap_or(newer.time);
+        times.retain(|_, time| *time > self.time);
+        (self.later, self.links) = (times, newer.links);
+        self.partitions.extend(newer.partitions);
+        for (name, mut group) in newer.groups {
+            // A group of another type has replaced the earlier one.
+            let earlier = self.groups.remove(&name).filter(|earlier| earlier.is_share == group.is_share);
+            group.offsets.extend(earlier.into_iter().flat_map(|earlier| earlier.offsets));
+            self.groups.insert(name, group);
+        }
     }
 
     /// Returns the message that is stored and sent.
@@ -89,7 +159,18 @@ impl Cut {
             is_share: it.is_share,
             offsets: it.offsets.iter().map(offset).collect(),
         });
-        stored::Cut { time: self.time.0, partitions: partitions.collect(), groups: groups.collect() }
+        let later =
+            self.later.iter().map(|(id, time)| stored::TopicTime { topic_id: id.0.to_vec(), time: time.0 });
+        let link =
+            |topics: &BTreeSet<TopicId>| Participants { topics: topics.clone(), ..Participants::default() };
+        stored::Cut {
+            time: self.time.0,
+            partitions: partitions.collect(),
+            groups: groups.collect(),
+            later: later.collect(),
+            links: self.links.iter().map(|topics| link(topics).to_stored()).collect(),
+            reported_links: Vec::new(),
+        }
     }
 
     /// Reads the result of [`Cut::to_stored`]; `None` if a field is out of range.
@@ -124,11 +205,60 @@ impl Cut {
             let group = GroupCut { owner: it.owner.map(Arc::from), is_share: it.is_share, offsets };
             Some((Arc::from(it.group), group))
         });
+        let later = cut.later.iter().map(|it| Some((TopicId::from_slice(&it.topic_id)?, Timestamp(it.time))));
+        let links = cut.links.into_iter().map(|it| Some(Participants::from_stored(it)?.topics));
         Some(Cut {
             time: Timestamp(cut.time),
+            later: later.collect::<Option<_>>()?,
+            links: links.collect::<Option<_>>()?,
             partitions: partitions.collect::<Option<_>>()?,
             groups: groups.collect::<Option<_>>()?,
         })
+    }
+}
+
+impl Participants {
+    /// Counts the topics and groups.
+    pub fn count(&self) -> usize {
+        self.topics.len() + self.groups.len()
+    }
+
+    fn to_stored(&self) -> stored::Participants {
+        stored::Participants {
+            topic_ids: self.topics.iter().map(|id| id.0.to_vec()).collect(),
+            groups: self.groups.iter().map(ToString::to_string).collect(),
+        }
+    }
+
+    fn from_stored(stored: stored::Participants) -> Option<Participants> {
+        Some(Participants {
+            topics: stored.topic_ids.iter().map(|id| TopicId::from_slice(id)).collect::<Option<_>>()?,
+            groups: stored.groups.into_iter().map(Arc::from).collect(),
+        })
+    }
+}
+
+impl CutNotes {
+    /// Returns the message that is sent.
+    pub fn to_stored(&self) -> stored::Cut {
+        let links = self.links.iter().map(|it| stored::TransactionLinks {
+            committed: it.committed.iter().map(Participants::to_stored).collect(),
+            unsettled: Some(it.unsettled.to_stored()),
+            complete_after: it.complete_after.0,
+        });
+        stored::Cut { reported_links: links.collect(), ..self.cut.to_stored() }
+    }
+
+    /// Reads the result of [`CutNotes::to_stored`]; `None` if a field is out of range.
+    pub fn from_stored(mut cut: stored::Cut) -> Option<CutNotes> {
+        let links = std::mem::take(&mut cut.reported_links).into_iter().map(|it| {
+            Some(TransactionLinks {
+                committed: it.committed.into_iter().map(Participants::from_stored).collect::<Option<_>>()?,
+                unsettled: Participants::from_stored(it.unsettled?)?,
+                complete_after: Timestamp(it.complete_after),
+            })
+        });
+        Some(CutNotes { links: links.collect::<Option<_>>()?, cut: Cut::from_stored(cut)? })
     }
 }
 

@@ -112,6 +112,10 @@ pub const TOPIC_PARTITIONS_MAX: u32 = 10_000;
 pub const REPLICAS_MAX: usize = 16;
 /// Most partitions on one broker.
 pub const BROKER_PARTITIONS_MAX: u32 = 20_000;
+/// The most deleted topics that can be undeleted.
+pub const SOFT_DELETED_TOPICS_MAX: usize = 1000;
+/// The most partitions that those topics have together, unless a single one has more.
+pub const SOFT_DELETED_PARTITIONS_MAX: usize = 10_000;
 /// Most series of one metric on one broker.
 pub const METRIC_SERIES_MAX: usize = 4096;
 

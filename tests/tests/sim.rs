@@ -213,6 +213,7 @@ fn a_rule_of_the_archive_left_out_is_noticed() {
         (Mutant::OrphansRemoved, 0x0),
         (Mutant::RemoveAfterCatalog, 0x7),
         (Mutant::CommitsHeldForCut, 0x10),
+        (Mutant::LinkedTopicsCutTogether, 0x0),
         (Mutant::CompactBelowCut, 0x6),
     ];
     for (mutant, first) in rules {
@@ -312,6 +313,10 @@ fn seeds_that_failed_once_are_clean() {
         0x750_1f7a,
         // A trim overtook an upload, and a sweep then removed a manifest that the newest catalog needed.
         0x4_0000_003a,
+        // Catalogs that were further apart than the restore window held back the removal of objects forever.
+        0x4_2004_93e6,
+        // A mirror began again at a later log start before its first report, and aborted an open transaction. The check allowed no marker.
+        0x3_2004_93f3,
     ];
     for seed in seeds {
         run_seed(seed);

@@ -8,9 +8,11 @@ use prost::Message;
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::cut::Cut;
 use quire_protocol::rpc::catalog as stored;
-use quire_protocol::{LeaderEpoch, Offset, Timestamp, TopicId};
+use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
 use crate::codec::{self, Stored};
+use crate::jobs::remove_objects;
+use crate::points::RestorePoint;
 use crate::{ArchiveError, Bucket, BucketError, BucketErrorKind, names};
 
 const MAGIC: [u8; 4] = *b"QACA";
@@ -36,6 +38,16 @@ pub struct Catalog {
     pub next_producer_id: u64,
     /// The newest cut that the heads have reached; `None` if there has been none. A head may start beyond it.
     pub cut: Option<Cut>,
+    /// The time of the restore point: it has no record and no change of a topic from later.
+    pub time: Timestamp,
+    /// Whether an operator asked for the cut.
+    pub is_checkpoint: bool,
+    /// The earlier catalogs that are kept, oldest first.
+    pub earlier: Vec<RestorePoint>,
+    /// The names of the users. A restore cannot bring them back, because the bucket has no credentials.
+    pub users: Vec<Arc<str>>,
+    /// Whether a controller of 0.1.3 wrote it. Such a controller does not show in the bucket that it runs.
+    pub is_from_older_release: bool,
 }
 
 /// An archived topic.
@@ -91,38 +103,75 @@ pub async fn clusters(bucket: &dyn Bucket) -> Result<Vec<String>, ArchiveError> 
 pub async fn load_newest(bucket: &dyn Bucket, cluster: &str) -> Result<Option<Catalog>, ArchiveError> {
     for _ in 0..LOAD_ATTEMPTS {
         let Some(index) = list(bucket, cluster).await?.pop() else { return Ok(None) };
-        let name = names::catalog(cluster, index);
-        let bytes = match bucket.get(&name, None).await {
-            Err(error) if error.kind == BucketErrorKind::NotFound => continue,
-            result => result?,
-        };
-        let damaged = |why: String| ArchiveError::damaged(&name, Offset::ZERO..Offset::ZERO, why);
-        let catalog = Catalog::decode(&bytes).map_err(damaged)?;
-        if catalog.name() != name {
-            return Err(damaged("it was written under another name".to_owned()));
+        if let Some(catalog) = load(bucket, cluster, index).await? {
+            return Ok(Some(catalog));
         }
-        return Ok(Some(catalog));
     }
     let message = format!("the bucket lists a catalog of cluster {cluster} that it does not have");
     Err(BucketError::new(BucketErrorKind::Unavailable, message).into())
 }
 
-/// Stores a catalog and removes the older ones, because their objects may be removed from then on. It can be repeated.
+/// Loads one catalog; `None` if it was removed.
+///
+/// # Errors
+/// If the bucket fails, or the catalog is damaged.
+pub async fn load(bucket: &dyn Bucket, cluster: &str, index: u64) -> Result<Option<Catalog>, ArchiveError> {
+    let name = names::catalog(cluster, index);
+    let bytes = match bucket.get(&name, None).await {
+        Err(error) if error.kind == BucketErrorKind::NotFound => return Ok(None),
+        result => result?,
+    };
+    let damaged = |why: String| ArchiveError::damaged(&name, Offset::ZERO..Offset::ZERO, why);
+    let catalog = Catalog::decode(&bytes).map_err(damaged)?;
+    if catalog.name() != name {
+        return Err(damaged("it was written under another name".to_owned()));
+    }
+    Ok(Some(catalog))
+}
+
+/// Loads the newest catalog that is not damaged and has an index below `below`.
+///
+/// # Errors
+/// If the bucket fails.
+pub async fn load_intact(
+    bucket: &dyn Bucket,
+    cluster: &str,
+    below: u64,
+) -> Result<Option<Catalog>, BucketError> {
+    for index in list(bucket, cluster).await?.into_iter().rev().filter(|index| *index < below) {
+        match load(bucket, cluster, index).await {
+            Ok(None) | Err(ArchiveError::Damaged { .. }) => {}
+            Ok(found) => return Ok(found),
+            Err(ArchiveError::Bucket(error)) => return Err(error),
+        }
+    }
+    Ok(None)
+}
+
+/// Stores a catalog. It can be repeated.
 ///
 /// # Errors
 /// If the bucket fails.
 pub async fn store(bucket: &dyn Bucket, catalog: &Catalog) -> Result<(), BucketError> {
-    bucket.put(&catalog.name(), vec![catalog.encode()]).await?;
-    for name in bucket.list(&names::catalog_prefix(&catalog.cluster_id)).await? {
-        if index_of(&catalog.cluster_id, names::completed(&name)).is_some_and(|index| index < catalog.index) {
-            bucket.delete(&name).await?;
-        }
-    }
-    Ok(())
+    bucket.put(&catalog.name(), vec![catalog.encode()]).await
+}
+
+/// Removes the older catalogs that a stored one does not keep.
+///
+/// # Errors
+/// If the bucket fails.
+pub async fn remove_others(bucket: &dyn Bucket, catalog: &Catalog) -> Result<(), BucketError> {
+    let mut listed = bucket.list(&names::catalog_prefix(&catalog.cluster_id)).await?;
+    listed.retain(|name| {
+        let object = names::completed(name);
+        let is_kept = |index| object == name && catalog.earlier.iter().any(|point| point.index == index);
+        index_of(&catalog.cluster_id, object).is_some_and(|index| index < catalog.index && !is_kept(index))
+    });
+    remove_objects(bucket, &listed).await
 }
 
 /// Returns the indexes of a cluster's catalogs, oldest first.
-async fn list(bucket: &dyn Bucket, cluster: &str) -> Result<Vec<u64>, BucketError> {
+pub(crate) async fn list(bucket: &dyn Bucket, cluster: &str) -> Result<Vec<u64>, BucketError> {
     let listed = bucket.list(&names::catalog_prefix(cluster)).await?;
     Ok(listed.iter().filter_map(|name| index_of(cluster, name)).collect())
 }
@@ -135,6 +184,23 @@ impl Catalog {
     /// Returns the name of the catalog's object.
     pub fn name(&self) -> String {
         names::catalog(&self.cluster_id, self.index)
+    }
+
+    /// Reduces the catalog to one topic with its groups' offsets. Returns whether it has that topic.
+    pub fn keep_only(&mut self, name: &str) -> bool {
+        self.topics.retain(|topic| *topic.name == *name);
+        (self.unarchived, self.users) = (Vec::new(), Vec::new());
+        let Some(topic) = self.topics.first() else { return false };
+        if let Some(cut) = &mut self.cut {
+            cut.retain(|id, _| id.topic == topic.id);
+            cut.time = cut.later.remove(&topic.id).unwrap_or(cut.time);
+        }
+        true
+    }
+
+    /// Returns every partition that has a head.
+    pub fn heads(&self) -> impl Iterator<Item = (TopicPartition, &ArchiveHead)> {
+        self.topics.iter().flat_map(CatalogTopic::heads).filter_map(|(id, head)| Some((id, head?)))
     }
 
     fn encode(&self) -> Bytes {
@@ -157,6 +223,10 @@ impl Stored for Catalog {
             records: self.records.clone(),
             next_producer_id: self.next_producer_id,
             cut: self.cut.as_ref().map(Cut::to_stored),
+            time: (!self.is_from_older_release).then_some(self.time.0),
+            is_checkpoint: self.is_checkpoint,
+            earlier: self.earlier.iter().map(RestorePoint::to_stored).collect(),
+            users: self.users.iter().map(ToString::to_string).collect(),
         };
         catalog.encode(out).expect("a vector grows");
     }
@@ -171,6 +241,11 @@ impl Stored for Catalog {
             unarchived: catalog.unarchived_topics.into_iter().map(Arc::from).collect(),
             records: catalog.records,
             next_producer_id: catalog.next_producer_id,
+            time: Timestamp(catalog.time.unwrap_or(catalog.written_at)),
+            is_from_older_release: catalog.time.is_none(),
+            is_checkpoint: catalog.is_checkpoint,
+            earlier: catalog.earlier.into_iter().map(RestorePoint::from_stored).collect::<Option<_>>()?,
+            users: catalog.users.into_iter().map(Arc::from).collect(),
             cut: match catalog.cut {
                 Some(cut) => Some(Cut::from_stored(cut)?),
                 None => None,
@@ -180,6 +255,12 @@ impl Stored for Catalog {
 }
 
 impl CatalogTopic {
+    /// Returns each partition's id with its head.
+    pub fn heads(&self) -> impl Iterator<Item = (TopicPartition, Option<&ArchiveHead>)> {
+        let ids = (0..).map(|index| TopicPartition { topic: self.id, partition: PartitionIndex(index) });
+        ids.zip(self.partitions.iter().map(|partition| partition.head.as_ref()))
+    }
+
     fn to_stored(&self) -> stored::Topic {
         let partitions = self.partitions.iter().map(|it| stored::Partition {
             leader_epoch: it.leader_epoch.0,
@@ -227,7 +308,7 @@ mod tests {
     use quire_protocol::cut::{CutOffset, GroupCut, PartitionCut};
     use quire_protocol::rng::SplitMix64;
     use quire_protocol::transaction::OpenTransaction;
-    use quire_protocol::{PartitionIndex, ProducerEpoch, ProducerId, TopicPartition};
+    use quire_protocol::{ProducerEpoch, ProducerId};
 
     use super::*;
     use crate::MemoryBucket;
@@ -270,7 +351,20 @@ mod tests {
                     GroupCut { owner: Some("bills".into()), is_share: true, offsets },
                 )]
                 .into(),
+                later: [(id.topic, Timestamp(14))].into(),
+                links: vec![[id.topic, TopicId([8; 16])].into()],
             }),
+            time: Timestamp(14),
+            is_checkpoint: true,
+            earlier: vec![RestorePoint {
+                index: 2,
+                next_change: "a was deleted".into(),
+                held_revision: Some(3),
+                dropped: vec![(TopicId([9; 16]), "a".into())],
+                ..RestorePoint::default()
+            }],
+            users: vec!["shop".into()],
+            is_from_older_release: false,
         }
     }
 
@@ -282,7 +376,11 @@ mod tests {
             assert_eq!(ready(load_newest(&bucket, "c")), Ok(None));
             ready(store(&bucket, &sample(9))).expect("stored");
             bucket.fail_after(requests, BucketErrorKind::Unavailable);
-            assert!(ready(store(&bucket, &sample(10))).is_err());
+            assert!(
+                ready(store(&bucket, &sample(10)))
+                    .and_then(|()| ready(remove_others(&bucket, &sample(10))))
+                    .is_err()
+            );
             bucket.heal();
             ready(store(&bucket, &sample(8))).expect("a deposed controller's put succeeds");
             assert_eq!(
@@ -292,9 +390,11 @@ mod tests {
             let [crashed, running] = [9, 11].map(|index| names::temporary(&names::catalog("c", index), 7));
             bucket.set(&crashed, Some(Bytes::new()));
             bucket.set(&running, Some(Bytes::new()));
+            ready(store(&bucket, &sample(2))).expect("stored");
             ready(store(&bucket, &sample(10))).expect("it can be repeated");
-            assert_eq!(ready(bucket.list("c/")), Ok(vec![sample(10).name(), running]));
-            assert_eq!(ready(list(&bucket, "c")), Ok(vec![10]));
+            ready(remove_others(&bucket, &sample(10))).expect("removed");
+            assert_eq!(ready(bucket.list("c/")), Ok(vec![sample(2).name(), sample(10).name(), running]));
+            assert_eq!(ready(list(&bucket, "c")), Ok(vec![2, 10]));
             assert_eq!(ready(clusters(&bucket)), Ok(vec!["c".to_owned()]));
         }
     }

@@ -12,21 +12,29 @@
 
 mod bucket;
 pub mod catalog;
+pub mod clusters;
 mod codec;
+pub mod copy;
 mod error;
+pub mod inventory;
 pub mod jobs;
 mod manifest;
 #[cfg(feature = "mutants")]
 pub mod mutant;
 pub mod names;
 mod object;
+pub mod points;
+pub mod prune;
 pub mod read;
 pub mod restore;
+pub mod salvage;
+pub mod select;
+pub mod users;
 pub mod verify;
 
 pub use bucket::{
     Bucket, BucketError, BucketErrorKind, BucketFuture, BucketUrl, DirectoryBucket, InvalidBucketUrl,
-    MemoryBucket, RequestCounts, S3Credentials, S3Options,
+    MemoryBucket, OverlayBucket, RequestCounts, S3Credentials, S3Encryption, S3Options,
 };
 pub use error::ArchiveError;
 pub use manifest::{

@@ -107,6 +107,31 @@ pub fn origin(cluster: &str) -> String {
     format!("{cluster}/origin")
 }
 
+/// Returns the prefix of the objects by which clusters show that they use `cluster`'s folder.
+pub fn users_prefix(cluster: &str) -> String {
+    format!("{cluster}/users/")
+}
+
+/// Returns the name of the object that the active controller of `term` renews.
+pub fn presence(cluster: &str, term: u64, random: u64) -> String {
+    format!("{cluster}/users/{term}-{random:016x}.running")
+}
+
+/// Returns the controller's term in the name of a [`presence`]; `None` for any other name.
+pub fn presence_term(name: &str) -> Option<u64> {
+    name.rsplit('/').next()?.strip_suffix(".running")?.split_once('-')?.0.parse().ok()
+}
+
+/// Returns the name of the object by which the cluster `restored` claims the folder of `cluster`.
+pub fn claim(cluster: &str, restored: &str) -> String {
+    format!("{cluster}/users/{restored}.claim")
+}
+
+/// Returns the restored cluster in the name of a [`claim`]; `None` for any other name.
+pub fn claimant(name: &str) -> Option<&str> {
+    name.rsplit('/').next()?.strip_suffix(".claim")
+}
+
 /// Returns the name under which a directory holds an object until it is complete.
 pub(crate) fn temporary(name: &str, random: u128) -> String {
     format!("{name}.{random:x}.tmp")

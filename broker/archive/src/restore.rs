@@ -13,35 +13,22 @@ use std::ops::Range;
 use bytes::Bytes;
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::batch::{BatchHeader, Marker};
-use quire_protocol::cut::PartitionCut;
+use quire_protocol::cut::{Cut, PartitionCut};
 use quire_protocol::frame::{FrameHeader, FrameSeed, Placement};
 use quire_protocol::topic_config::archive::{COPY_DISABLE, is_on};
 use quire_protocol::transaction::{
     AbortedTransaction, OpenTransaction, TransactionNumber, TransactionOutcome,
 };
-use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicPartition};
+use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
 use quire_storage::Slice;
 
-use crate::catalog::{self, Catalog, CatalogTopic};
+use crate::catalog::{Catalog, CatalogTopic};
 use crate::names::{self, ObjectKind, ObjectName};
+use crate::points::show_time;
 use crate::{
     ArchiveError, BLOCK_BYTES, Bucket, Footer, Manifest, ObjectBuilder, ObjectEntry, load_blocks,
     load_footer, load_manifest, load_page, store_manifest,
 };
-
-/// No catalog could be chosen.
-#[derive(Debug, thiserror::Error)]
-pub enum SelectError {
-    /// The bucket failed, or the catalog is damaged.
-    #[error(transparent)]
-    Archive(#[from] ArchiveError),
-    /// The bucket holds no cluster.
-    #[error("the archive has no catalog of a cluster to restore: check its URL")]
-    Empty,
-    /// None of the bucket's clusters was named.
-    #[error("choose one of the archive's clusters with --cluster; from the newest to the oldest: {}", .0.join(", "))]
-    Choose(Vec<String>),
-}
 
 /// The part of a partition that a restore keeps.
 #[derive(Debug)]
@@ -50,8 +37,8 @@ pub struct PartitionPlan {
     pub offsets: Range<Offset>,
     /// The transactions that are aborted.
     pub open: Vec<OpenTransaction>,
-    id: TopicPartition,
-    leader_epoch: LeaderEpoch,
+    pub(crate) id: TopicPartition,
+    pub(crate) leader_epoch: LeaderEpoch,
     /// `None` if no record is restored.
     tail: Option<Tail>,
 }
@@ -83,16 +70,25 @@ impl PartitionPlan {
         let (id, partition) =
             (TopicPartition { topic: topic.id, partition: index }, &topic.partitions[index.0 as usize]);
         let head = partition.head.clone().unwrap_or_default();
-        let PartitionCut { end, mut open } =
-            match catalog.cut.as_ref().and_then(|cut| cut.partitions.get(&id)) {
-                Some(cut) => cut.clone(),
-                None if catalog.cut.is_none() => PartitionCut { end: head.end, open: Vec::new() },
-                None => PartitionCut::default(),
-            };
-        let tail = Tail::load(bucket, id, &head, end.min(head.end)).await?;
+        let cut = match catalog.cut.as_ref().and_then(|cut| cut.partitions.get(&id)) {
+            Some(cut) => cut.clone(),
+            None if catalog.cut.is_none() => PartitionCut { end: head.end, open: Vec::new() },
+            None => PartitionCut::default(),
+        };
+        let plan = PartitionPlan::load_until(bucket, id, &head, cut).await?;
+        Ok(PartitionPlan { leader_epoch: partition.leader_epoch, ..plan })
+    }
+
+    pub(crate) async fn load_until(
+        bucket: &dyn Bucket,
+        id: TopicPartition,
+        head: &ArchiveHead,
+        PartitionCut { end, mut open }: PartitionCut,
+    ) -> Result<PartitionPlan, ArchiveError> {
+        let tail = Tail::load(bucket, id, head, end.min(head.end)).await?;
         open.retain(|_| tail.is_some());
         let offsets = head.start..tail.as_ref().map_or(head.start, |tail| tail.last.next_offset());
-        Ok(PartitionPlan { offsets, open, id, leader_epoch: partition.leader_epoch, tail })
+        Ok(PartitionPlan { offsets, open, id, leader_epoch: head.leader_epoch, tail })
     }
 
     /// Returns when the last restored frame was appended.
@@ -215,34 +211,6 @@ impl Tail {
     }
 }
 
-/// Loads the newest catalog of the `wanted` cluster, or of the only one. The cluster `own` does not count.
-pub async fn select_catalog(
-    bucket: &dyn Bucket,
-    wanted: Option<&str>,
-    own: Option<&str>,
-) -> Result<Catalog, SelectError> {
-    let mut clusters = catalog::clusters(bucket).await?;
-    clusters.retain(|id| Some(id.as_str()) != own);
-    let chosen =
-        clusters.iter().find(|id| wanted.map_or(clusters.len() == 1, |wanted| wanted == id.as_str()));
-    if let Some(id) = chosen {
-        return catalog::load_newest(bucket, id).await?.ok_or(SelectError::Empty);
-    }
-    let mut by_age = BTreeSet::new();
-    for id in clusters {
-        let written_at = match catalog::load_newest(bucket, &id).await {
-            Err(ArchiveError::Damaged { .. }) => None,
-            loaded => loaded?.map(|it| it.written_at),
-        };
-        by_age.insert((written_at, if written_at.is_some() { id } else { format!("{id} (unreadable)") }));
-    }
-    Err(if by_age.is_empty() {
-        SelectError::Empty
-    } else {
-        SelectError::Choose(by_age.into_iter().rev().map(|(_, id)| id).collect())
-    })
-}
-
 /// Describes how a restore from this catalog differs from the lost cluster at the cut.
 pub fn list_warnings(catalog: &Catalog) -> Vec<String> {
     const NO_CUT: &str = "the archive has no cut, so topics are restored up to the last upload: \
@@ -252,7 +220,8 @@ pub fn list_warnings(catalog: &Catalog) -> Vec<String> {
         let is_outside = !cut.partitions.contains_key(&first_partition(topic));
         let why = match () {
             () if is_outside && topic.created_at < cut.time => {
-                "was not yet archived at the cut: it is restored empty, without its part of any transaction"
+                "was deleted or not yet archived at the cut: it is restored empty, without its part of any transaction; \
+                 --at takes an earlier restore point"
                     .to_owned()
             }
             () if is_outside => "was created after the cut, and is restored empty".to_owned(),
@@ -264,6 +233,7 @@ pub fn list_warnings(catalog: &Catalog) -> Vec<String> {
         warnings.push(format!("topic \"{}\" {why}", topic.name));
     }
     let topics = BTreeMap::from_iter(catalog.topics.iter().map(|topic| (topic.id, topic)));
+    warnings.extend(catalog.cut.as_ref().and_then(|cut| describe_times(cut, &topics)));
     for (name, group) in catalog.cut.iter().flat_map(|cut| &cut.groups) {
         let behind = group.offsets.iter().filter_map(|(id, committed)| {
             let topic = topics.get(&id.topic)?;
@@ -280,6 +250,31 @@ pub fn list_warnings(catalog: &Catalog) -> Vec<String> {
         |name| format!("topic \"{name}\" was not archived: it is lost, with its part of any transaction");
     warnings.extend(catalog.unarchived.iter().map(lost));
     warnings
+}
+
+/// Names the topics that are furthest behind, if the topics have different times.
+fn describe_times(cut: &Cut, topics: &BTreeMap<TopicId, &CatalogTopic>) -> Option<String> {
+    let mut oldest = cut.topics().into_iter().filter(|id| !cut.later.contains_key(id));
+    let first = topics.get(&oldest.next().filter(|_| !cut.later.is_empty())?)?;
+    let others = Some(oldest.count()).filter(|count| *count > 0).map(|count| format!(" and {count} more"));
+    Some(format!(
+        "the topics have different times, from {} (\"{}\"{}) to {}: transactions are whole, but a job that writes to an older topic \
+         without transactions skips output",
+        show_time(cut.time),
+        first.name,
+        others.unwrap_or_default(),
+        show_time(cut.newest_time())
+    ))
+}
+
+/// Names the users for which `exists` is false, with the command that creates each.
+pub fn list_lost_users(catalog: &Catalog, exists: impl Fn(&str) -> bool) -> Vec<String> {
+    let lost = catalog.users.iter().filter(|name| !exists(name));
+    let advice = "its permissions are restored; create it again, with --password if it had one";
+    lost.map(|name| {
+        format!("user {name:?} cannot log in; {advice}: quire user create {name} -o {name}.profile")
+    })
+    .collect()
 }
 
 fn first_partition(topic: &CatalogTopic) -> TopicPartition {
@@ -303,18 +298,17 @@ fn abort_marker(id: TopicPartition, previous: &FrameHeader, open: &OpenTransacti
     (frame, [&frame.encode()[..], &batch[..]].concat().into())
 }
 
-fn slice_of(frames: Vec<Bytes>, next_offset: Offset) -> Slice {
+pub(crate) fn slice_of(frames: Vec<Bytes>, next_offset: Offset) -> Slice {
     Slice { bytes: frames.iter().map(Bytes::len).sum(), frames, next_offset }
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use futures_util::FutureExt;
     use quire_protocol::batch::{self, BatchBuilder, Compression, ProducerIdentity, Record};
-    use quire_protocol::cut::Cut;
     use quire_protocol::frame::{Chain, Digest};
     use quire_protocol::transaction::IsolationLevel;
-    use quire_protocol::{ProducerEpoch, ProducerId, Sequence, TopicId};
+    use quire_protocol::{ProducerEpoch, ProducerId, Sequence};
 
     use super::*;
     use crate::catalog::CatalogPartition;
@@ -322,16 +316,18 @@ mod tests {
     use crate::verify::verify_partition;
     use crate::{MemoryBucket, Page, store_page};
 
-    const ID: TopicPartition = TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(0) };
-    const PRODUCER: ProducerIdentity = ProducerIdentity { id: ProducerId(9), epoch: ProducerEpoch(2) };
+    pub(crate) const ID: TopicPartition =
+        TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(0) };
+    pub(crate) const PRODUCER: ProducerIdentity =
+        ProducerIdentity { id: ProducerId(9), epoch: ProducerEpoch(2) };
     const END: u64 = 20;
 
-    fn done<T, E: std::fmt::Debug>(future: impl Future<Output = Result<T, E>>) -> T {
+    pub(crate) fn done<T, E: std::fmt::Debug>(future: impl Future<Output = Result<T, E>>) -> T {
         future.now_or_never().expect("the bucket responds at once").expect("it succeeds")
     }
 
     /// Archives four objects of three blocks, the first two in a page. The odd offsets belong to one transaction.
-    fn archive(bucket: &MemoryBucket) -> Catalog {
+    pub(crate) fn archive(bucket: &MemoryBucket) -> Catalog {
         let (mut manifest, mut chain) = (Manifest::default(), Chain::START);
         for from in (0..END).step_by(5) {
             let (mut object, leader_epoch) =
@@ -388,11 +384,28 @@ mod tests {
         Catalog { topics: vec![topic], ..Catalog::default() }
     }
 
-    fn restore(bucket: &MemoryBucket, catalog: &Catalog) -> ArchiveHead {
+    pub(crate) fn restore(bucket: &MemoryBucket, catalog: &Catalog) -> ArchiveHead {
         let plan = done(PartitionPlan::load(bucket, catalog, &catalog.topics[0], ID.partition));
         let head = done(plan.store(bucket, "new", Timestamp(9), 0));
         assert_eq!(done(verify_partition(bucket, ID, &head)).damage, []);
         head
+    }
+
+    pub(crate) fn committed_offsets(
+        bucket: &MemoryBucket,
+        id: TopicPartition,
+        head: &ArchiveHead,
+    ) -> Vec<u64> {
+        let (mut next, mut committed) = (head.start, Vec::new());
+        while next < head.end {
+            let slice = done(read_frames(bucket, id, head, next, IsolationLevel::ReadCommitted));
+            let batches = slice.batches().map(|(_, batch)| BatchHeader::parse(batch).expect("it is valid"));
+            committed.extend(
+                batches.filter(|it| it.record_count > 0 && !it.is_control).map(|it| it.base_offset.0),
+            );
+            next = slice.next_offset;
+        }
+        committed
     }
 
     #[test]
@@ -409,18 +422,8 @@ mod tests {
                 &Catalog { cut: Some(Cut { partitions, ..Cut::default() }), ..archive(&bucket) },
             );
             assert_eq!(head.start.0..head.end.0, 2..if end > 2 { end + u64::from(is_open) } else { 2 });
-            let (mut next, mut committed) = (head.start, Vec::new());
-            while next < head.end {
-                let slice = done(read_frames(&bucket, ID, &head, next, IsolationLevel::ReadCommitted));
-                let batches =
-                    slice.batches().map(|(_, batch)| BatchHeader::parse(batch).expect("it is valid"));
-                committed.extend(
-                    batches.filter(|it| it.record_count > 0 && !it.is_control).map(|it| it.base_offset.0),
-                );
-                next = slice.next_offset;
-            }
             assert_eq!(
-                committed,
+                committed_offsets(&bucket, ID, &head),
                 Vec::from_iter((2..end).filter(|offset| !is_open || offset % 2 == 0)),
                 "cut at {end}"
             );

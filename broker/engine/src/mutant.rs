@@ -175,6 +175,8 @@ pub enum Mutant {
     RemoveAfterCatalog,
     /// No commit marker is written while a cut is taken.
     CommitsHeldForCut,
+    /// Topics that share transactions are cut together.
+    LinkedTopicsCutTogether,
     /// Compaction stops at the head's end and at the stored cut.
     CompactBelowCut,
     /// A share group's acknowledgement succeeds only once its state is committed.
@@ -265,6 +267,7 @@ impl Mutant {
         Mutant::OrphansRemoved,
         Mutant::RemoveAfterCatalog,
         Mutant::CommitsHeldForCut,
+        Mutant::LinkedTopicsCutTogether,
         Mutant::CompactBelowCut,
     ];
 

@@ -124,7 +124,7 @@ impl PartitionCore {
         let since = if now.is_trusted { now.timestamp.0.saturating_sub(hold_ms) } else { i64::MIN };
         let end = self.producers.first_offset_since(Timestamp(since)).map_or(end, |first| first.min(end));
         let retention = archive.policy.local_retention.filter(|_| now.is_trusted);
-        self.log.retain_below(end, retention_clocks(now), retention, archive.policy.local_retention_bytes);
+        self.log.retain_copied(end, retention_clocks(now), retention, archive.policy.local_retention_bytes);
         true
     }
 }

@@ -139,8 +139,10 @@ impl Assigner {
         let mut opened = Vec::new();
         for id in due.iter().copied() {
             consume_budget().await;
-            let known =
-                now.image.topic(id.topic).and_then(|topic| Some((topic, topic.partition(id.partition)?)));
+            let known = now
+                .image
+                .replicated_topic(id.topic)
+                .and_then(|topic| Some((topic, topic.partition(id.partition)?)));
             let Some((topic, partition)) = known.filter(|_| !leaving.removing.contains(&id)) else {
                 held.remove(&id);
                 continue;
@@ -149,7 +151,7 @@ impl Assigner {
             if let Some(shared) = held.get(&id) {
                 let assignment = self.build_assignment(now, topic, partition);
                 let has_new_config =
-                    before.topic(id.topic).is_some_and(|before| before.config != topic.config);
+                    before.replicated_topic(id.topic).is_some_and(|before| before.config != topic.config);
                 if has_new_config || *shared.sent_assignment() != assignment {
                     self.configure(shared, topic, assignment);
                 }
@@ -177,7 +179,7 @@ impl Assigner {
     /// Starts the report of a new replica's log, or the grace period of a replica that has moved away.
     fn start_replica_tasks(self: &Arc<Self>, image: &Image, id: TopicPartition, work: &mut StartedWork) {
         let StartedWork { tasks, leaving, reported } = work;
-        let Some(topic) = image.topic(id.topic) else {
+        let Some(topic) = image.replicated_topic(id.topic) else {
             reported.remove(&id.topic);
             leaving.found.remove(&id);
             return;
@@ -402,7 +404,7 @@ impl Assigner {
         let image = self.metadata.image();
         let found = spawn_blocking(move || {
             let mut found = Vec::new();
-            for topic in image.topics() {
+            for topic in image.replicated_topics() {
                 // If the directory is missing or unreadable, nothing is removed.
                 let names = self.store.disk.list(&self.store.topic_dir(topic.id)).unwrap_or_default();
                 let numbers = names.iter().filter_map(|name| name.parse().ok().map(PartitionIndex));

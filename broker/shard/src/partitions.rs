@@ -147,8 +147,8 @@ impl Partitions {
     }
 
     /// Returns the state of every replica on this broker, open or not.
-    pub fn states(&self) -> Vec<Arc<PartitionState>> {
-        self.held.load().values().map(|shared| shared.state()).collect()
+    pub fn states(&self) -> Vec<(TopicPartition, Arc<PartitionState>)> {
+        self.held.load().values().map(|shared| (shared.id, shared.state())).collect()
     }
 
     /// Returns the replicas that are known to be suspect: they may lack acknowledged records.
@@ -165,7 +165,7 @@ impl Partitions {
     /// Waits until each of the topic's replicas on this broker has opened or failed to open.
     pub async fn wait_topic_open(&self, topic: TopicId) {
         let image = self.metadata.image();
-        for partition in image.topic(topic).iter().flat_map(|topic| &topic.partitions) {
+        for partition in image.replicated_topic(topic).iter().flat_map(|topic| &topic.partitions) {
             if partition.replicas.contains(&self.broker) {
                 self.wait_while_opening(TopicPartition { topic, partition: partition.index }).await;
             }
@@ -218,7 +218,7 @@ impl Partitions {
     /// Waits until every replica on this broker has opened or failed to open.
     pub async fn wait_all_open(&self) {
         let image = self.metadata.image();
-        for topic in image.topics() {
+        for topic in image.replicated_topics() {
             self.wait_topic_open(topic.id).await;
         }
     }

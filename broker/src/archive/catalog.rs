@@ -1,24 +1,31 @@
 //! Keeps the catalog in the bucket current, during one term of the active controller.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use quire_archive::catalog::{self, Catalog, CatalogPartition, CatalogTopic};
 use quire_archive::{ArchiveError, Bucket, names};
 use quire_engine::archive::cut::{archived_start, carry_forward};
 use quire_engine::controller::archive::OUTDATED_CUT_TIME;
+use quire_engine::controller::image::Topic;
 use quire_engine::controller::recovery::EPOCHS_SKIPPED;
 use quire_engine::controller::{Image, Record, Request};
 use quire_protocol::archive::ArchiveHead;
+use quire_protocol::archive_job::UploadLimits;
 use quire_protocol::cut::Cut;
-use quire_protocol::{Offset, PartitionIndex, Timestamp, TopicPartition, is_internal_topic, limits};
+use quire_protocol::{Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, is_internal_topic, limits};
 use quire_shard::clock::Clock;
 use quire_shard::metadata_log::Metadata;
 
 use super::Archive;
+use crate::tls::certificates::ADMINISTRATOR;
 
 pub(super) const OUTDATED: &str = "this cluster runs on older copies of its data directories, and keeps the bucket's newer catalog; \
     stop it, and run 'quire archive restore' in a new cluster, or 'quire cluster recover' to go on with this one";
+
+/// A catalog whose heads were outdated for longer than this holds back the removal of all objects while it is kept.
+const CATALOG_LAG_MAX: Duration = Duration::from_secs(30 * 60);
 
 /// The controller that writes the catalog. The simulator has its own.
 pub trait CatalogHost {
@@ -30,6 +37,8 @@ pub trait CatalogHost {
     fn metadata(&self) -> (u64, Arc<Image>);
     /// Returns the time that an append would get.
     fn now(&self) -> Timestamp;
+    /// Returns how long earlier restore points are kept; `None` while the clock cannot be trusted with that.
+    fn restore_window(&self) -> Option<Duration>;
     /// Fails unless this is still the controller of `term`.
     fn confirm_controller(&self, term: u64) -> impl Future<Output = Result<(), String>> + Send;
     /// Changes the metadata.
@@ -39,42 +48,70 @@ pub trait CatalogHost {
 /// Writes the catalogs of one term.
 pub struct CatalogWriter {
     term: u64,
-    /// The newest catalog in the bucket.
+    /// The newest intact catalog in the bucket.
     pub(super) stored: Option<Catalog>,
     /// The highest index that a catalog has had; 0 if there has been none.
     last_index: u64,
     /// A catalog whose put has failed. It is repeated unchanged, because that put may still take effect.
     unconfirmed: Option<Catalog>,
-    /// The newest cut that is wholly uploaded.
+    /// Each topic's newest cut that is wholly uploaded.
+    latest: Option<Cut>,
+    /// The same cut with the times of its last change, so that an idle cluster writes nothing.
     cut: Option<Cut>,
+    /// Whether an operator has asked for that cut, and no catalog has it yet.
+    is_checkpoint: bool,
     /// The newest heads that still have all records of that cut. Catalogs keep them, so that a restore undoes later trims.
-    heads: BTreeMap<TopicPartition, ArchiveHead>,
-    /// None of those heads was replaced up to this revision. Reporting a later one would allow the removal of their objects.
-    revision: u64,
+    heads: BTreeMap<TopicPartition, KeptHead>,
+    /// Until when the stored catalog had only current heads.
+    currency: Currency,
+    /// The image that was last compared, and when an archived topic last changed.
+    topics: (Arc<Image>, Timestamp),
     /// Whether the loaded catalog is ahead of the metadata. It is then the better backup, and is not replaced.
     pub(super) is_outdated: bool,
+}
+
+struct KeptHead {
+    head: ArchiveHead,
+    currency: Currency,
+}
+
+/// Until when heads were current. Reporting a later revision allows the removal of their objects.
+#[derive(Clone, Copy)]
+struct Currency {
+    revision: u64,
+    at: Timestamp,
+}
+
+/// Returns how long a leader keeps the objects of a replaced manifest. The last restore point that names them is replaced a little later
+/// than the manifest.
+pub(super) fn object_grace(window: Duration) -> Duration {
+    window.max(UploadLimits::default().grace) + 2 * CATALOG_LAG_MAX
 }
 
 impl CatalogWriter {
     /// Continues from the catalog of the previous controller.
     pub async fn load(host: &impl CatalogHost, term: u64) -> Result<CatalogWriter, String> {
         host.confirm_controller(term).await?;
-        let (last_index, stored) = match catalog::load_newest(host.bucket()?, host.cluster_id()).await {
+        let (bucket, cluster) = (host.bucket()?, host.cluster_id());
+        let (last_index, stored) = match catalog::load_newest(bucket, cluster).await {
             Ok(newest) => (newest.as_ref().map_or(0, |it| it.index), newest),
             Err(ArchiveError::Bucket(error)) => return Err(error.message),
             Err(ArchiveError::Damaged { name, why, .. }) => {
                 tracing::warn!(%name, why, "the archive's catalog is damaged; the next cut replaces it");
-                (names::catalog_index(&name).unwrap_or_default(), None)
+                let index = names::catalog_index(&name).unwrap_or_default();
+                (index, catalog::load_intact(bucket, cluster, index).await.map_err(|error| error.message)?)
             }
         };
         let (_, image) = host.metadata();
+        let newest = stored.as_ref().filter(|it| it.index == last_index);
         // A stale list shows an earlier catalog. Its cut must not replace the one that the metadata reports.
         let reported = image.archive().and_then(|state| state.cut_time);
-        let cut = stored.as_ref().and_then(|it| it.cut.clone()).filter(|cut| Some(cut.time) >= reported);
+        let cut = newest.and_then(|it| it.cut.clone()).filter(|cut| Some(cut.newest_time()) >= reported);
         let revision = image.archive().map_or(0, |state| state.catalog_index);
-        let heads = stored.as_ref().map(heads_in_cut).unwrap_or_default();
-        let is_outdated =
-            image.is_behind_archive() || stored.as_ref().is_some_and(|stored| is_ahead(stored, &image));
+        let currency = Currency { revision, at: stored.as_ref().map_or(host.now(), |it| it.written_at) };
+        let heads = newest.into_iter().flat_map(Catalog::heads);
+        let heads = heads.map(|(id, head)| (id, KeptHead { head: head.clone(), currency })).collect();
+        let is_outdated = image.is_behind_archive() || newest.is_some_and(|stored| is_ahead(stored, &image));
         if is_outdated {
             // The catalog may be that of this controller's successor.
             host.confirm_controller(term).await?;
@@ -86,27 +123,76 @@ impl CatalogWriter {
             })
             .await?;
         }
-        Ok(CatalogWriter { term, stored, last_index, unconfirmed: None, cut, heads, revision, is_outdated })
-    }
-
-    /// Takes an uploaded cut. Unless it `is_requested`, one that differs only in its time is dropped, so an idle cluster writes nothing.
-    pub fn set_cut(&mut self, cut: Cut, image: &Image, is_requested: bool) {
-        if is_requested
-            || self.heads.iter().any(|(id, head)| head.start < archived_start(image, *id))
-            || self.cut.as_ref().is_none_or(|it| it.partitions != cut.partitions || it.groups != cut.groups)
-        {
-            let catalog = build_catalog(image, Some(cut));
-            (self.heads, self.cut) = (heads_in_cut(&catalog), catalog.cut);
-            self.revision = image.archive().map_or(0, |state| state.revision);
-        }
-    }
-
-    /// Whether a topic existed at the cut, and was archived only later.
-    pub(super) fn lacks_topic(&self, image: &Image) -> bool {
-        self.cut.as_ref().is_some_and(|cut| {
-            let older = image.archived_topics().filter(|topic| topic.created_at < cut.time);
-            older.filter_map(|topic| topic.partition_ids().next()).any(|id| !cut.partitions.contains_key(&id))
+        Ok(CatalogWriter {
+            term,
+            stored,
+            last_index,
+            unconfirmed: None,
+            latest: cut.clone(),
+            cut,
+            is_checkpoint: false,
+            heads,
+            currency,
+            topics: (image, host.now()),
+            is_outdated,
         })
+    }
+
+    /// Returns each topic's newest uploaded cut. After [`CatalogWriter::update`], the bucket restores the same records.
+    pub fn latest_cut(&self) -> Option<&Cut> {
+        self.latest.as_ref()
+    }
+
+    /// Takes the uploaded cut of some topics. Unless it `is_checkpoint`, one that differs only in its times causes no catalog.
+    pub fn add_cut(&mut self, part: Cut, host: &impl CatalogHost, is_checkpoint: bool) {
+        let (_, image) = host.metadata();
+        let currency =
+            Currency { revision: image.archive().map_or(0, |state| state.revision), at: host.now() };
+        let mut has_later_start = false;
+        for id in part.partitions.keys() {
+            has_later_start |=
+                self.heads.remove(id).is_some_and(|kept| kept.head.start < archived_start(&image, *id));
+            self.heads.extend(
+                image.archive_head(*id).map(|head| (*id, KeptHead { head: (**head).clone(), currency })),
+            );
+        }
+        let latest = self.latest.get_or_insert_default();
+        carry_forward(latest, &image);
+        latest.merge(part);
+        let is_same = |cut: &Cut| (&cut.partitions, &cut.groups) == (&latest.partitions, &latest.groups);
+        if is_checkpoint || has_later_start || !self.cut.as_ref().is_some_and(is_same) {
+            self.cut = Some(latest.clone());
+        }
+        self.is_checkpoint |= is_checkpoint;
+    }
+
+    /// Notes when an archived topic was deleted or got other settings. Returns whether one was since the last call.
+    pub(super) fn observe_topics(&mut self, host: &impl CatalogHost) -> bool {
+        let (_, image) = host.metadata();
+        let before = std::mem::replace(&mut self.topics.0, image.clone());
+        let definition = |topic: &Topic| {
+            (topic.name.clone(), topic.overrides.clone(), topic.notes.clone(), topic.soft_deletion)
+        };
+        let has_changed = image.topic_changes(&before).any(|change| {
+            let old = change.before.filter(|topic| before.is_archived(topic));
+            old.is_some_and(|old| change.after.is_none_or(|new| definition(old) != definition(new)))
+        });
+        if has_changed {
+            self.topics.1 = host.now();
+        }
+        has_changed
+    }
+
+    /// Returns the dropped topics that no catalog needs. It is valid after a successful [`CatalogWriter::update`].
+    pub(super) fn removable_topics(&self) -> BTreeSet<TopicId> {
+        let image = &self.topics.0;
+        let newest = BTreeSet::from_iter(self.stored.iter().flat_map(|it| &it.topics).map(|topic| topic.id));
+        let earlier =
+            BTreeSet::from_iter(self.stored.iter().flat_map(Catalog::dropped_topics).map(|(id, _)| *id));
+        let is_needed = |id: &TopicId| {
+            newest.contains(id) || (earlier.contains(id) && image.keeps_for_restore_points(*id))
+        };
+        image.archive_removals().filter(|id| !is_needed(id)).collect()
     }
 
     /// Stores a catalog if anything in it has changed, and then allows the removal of the objects that only older ones needed.
@@ -115,13 +201,14 @@ impl CatalogWriter {
             return Err(OUTDATED.to_owned());
         }
         self.put(host).await?;
+        self.observe_topics(host);
         let (index, image) = host.metadata();
         check_ready(&image)?;
         let Some(state) = image.archive() else { return Ok(()) };
         let mut next = build_catalog(&image, self.cut.take());
         self.cut.clone_from(&next.cut);
-        self.undo_trims(&mut next, state.revision);
-        let revision = self.revision.max(state.catalog_index);
+        self.latest.iter_mut().for_each(|latest| carry_forward(latest, &image));
+        let currency = self.undo_trims(&mut next, Currency { revision: state.revision, at: host.now() });
         // After a damaged catalog or a stale list, this controller has no cut, or one that compaction may have passed.
         let is_lost = state.cut_time.is_some() && next.cut.is_none();
         let is_behind = |id| {
@@ -133,16 +220,18 @@ impl CatalogWriter {
             return Err("the bucket lacks the last cut, so the catalog waits for a new one".to_owned());
         }
         let cuts = risen_cuts(&image, &next);
-        let cut_time = next.cut.as_ref().map(|cut| cut.time);
-        if let Some(stored) = &self.stored {
-            (next.index, next.written_at) = (stored.index, stored.written_at);
-        }
+        let cut_time = next.cut.as_ref().map(Cut::newest_time);
         // A cluster that waits for a restore must not look like one that can be restored.
-        if self.stored.as_ref() != Some(&next) && (self.last_index > 0 || !next.topics.is_empty()) {
+        let is_due = self.must_replace(&mut next, host) && (self.last_index > 0 || !next.topics.is_empty());
+        if is_due {
             self.last_index = index.max(self.last_index.saturating_add(1));
-            self.unconfirmed = Some(Catalog { index: self.last_index, written_at: host.now(), ..next });
+            self.unconfirmed = Some(self.succeed(next, host));
             self.put(host).await?;
-        } else if cuts.is_empty() && state.catalog_index == revision && state.cut_time >= cut_time {
+        }
+        self.currency = currency;
+        let held = self.stored.iter().flat_map(|it| &it.earlier).filter_map(|point| point.held_revision);
+        let revision = held.fold(currency.revision, Ord::min).max(state.catalog_index);
+        if !is_due && cuts.is_empty() && state.catalog_index == revision && state.cut_time >= cut_time {
             return Ok(());
         }
         // The put has then ended before the next controller's term, which therefore starts from this catalog.
@@ -154,26 +243,60 @@ impl CatalogWriter {
         Ok(())
     }
 
-    /// Replaces the heads that have lost records since the cut. `next` is the catalog of `revision`.
-    fn undo_trims(&mut self, next: &mut Catalog, mut revision: u64) {
+    /// Whether `next` has other contents than the stored catalog, or one of that catalog's points has expired.
+    fn must_replace(&self, next: &mut Catalog, host: &impl CatalogHost) -> bool {
+        let Some(stored) = self.stored.as_ref().filter(|it| it.index == self.last_index) else { return true };
+        (next.index, next.written_at, next.time) = (stored.index, stored.written_at, stored.time);
+        (next.is_checkpoint, next.earlier) = (stored.is_checkpoint, stored.earlier.clone());
+        let oldest = stored.earlier.first().zip(host.restore_window());
+        next != stored || oldest.is_some_and(|(point, window)| point.has_expired(host.now(), window))
+    }
+
+    /// Completes the catalog that replaces the stored one.
+    fn succeed(&mut self, next: Catalog, host: &impl CatalogHost) -> Catalog {
+        let is_checkpoint = std::mem::take(&mut self.is_checkpoint);
+        let mut next = Catalog {
+            index: self.last_index,
+            written_at: host.now(),
+            is_checkpoint,
+            earlier: Vec::new(),
+            ..next
+        };
+        let window = host.restore_window();
+        let lag = Duration::from_millis(next.written_at.0.saturating_sub(self.currency.at.0).max(0) as u64);
+        let held_revision =
+            (lag > CATALOG_LAG_MAX.min(window.unwrap_or_default())).then_some(self.currency.revision);
+        next.succeed(self.stored.as_ref(), self.topics.1, held_revision);
+        window.into_iter().for_each(|window| next.thin_points(window));
+        next
+    }
+
+    /// Replaces the heads that have lost records since their cut. The heads of `next` are `current`; returns until when all were.
+    fn undo_trims(&mut self, next: &mut Catalog, current: Currency) -> Currency {
         self.heads.retain(|id, _| next.cut.as_ref().is_some_and(|cut| cut.partitions.contains_key(id)));
+        let mut all = current;
         for topic in &mut next.topics {
             for (partition, it) in (0..).map(PartitionIndex).zip(&mut topic.partitions) {
                 match (self.heads.get_mut(&TopicPartition { topic: topic.id, partition }), &mut it.head) {
-                    (Some(kept), Some(head)) if kept.start < head.start => {
-                        (*head, revision) = (kept.clone(), self.revision)
+                    (Some(kept), Some(head)) if kept.head.start < head.start => {
+                        head.clone_from(&kept.head);
+                        all.revision = all.revision.min(kept.currency.revision);
+                        all.at = all.at.min(kept.currency.at);
                     }
-                    (Some(kept), Some(head)) => kept.clone_from(head),
+                    (Some(kept), Some(head)) => *kept = KeptHead { head: head.clone(), currency: current },
                     _ => {}
                 }
             }
         }
-        self.revision = revision;
+        all
     }
 
     async fn put(&mut self, host: &impl CatalogHost) -> Result<(), String> {
         let Some(next) = &self.unconfirmed else { return Ok(()) };
         catalog::store(host.bucket()?, next).await.map_err(|error| error.message)?;
+        if let Err(error) = catalog::remove_others(host.bucket()?, next).await {
+            tracing::debug!(%error, "old catalogs stay until the next one is stored");
+        }
         self.stored = self.unconfirmed.take();
         Ok(())
     }
@@ -195,6 +318,10 @@ impl CatalogHost for Archive {
 
     fn now(&self) -> Timestamp {
         self.clock.now().timestamp
+    }
+
+    fn restore_window(&self) -> Option<Duration> {
+        self.clock.now().is_trusted.then_some(self.restore_window)
     }
 
     async fn confirm_controller(&self, term: u64) -> Result<(), String> {
@@ -257,19 +384,15 @@ pub fn build_catalog(image: &Image, mut cut: Option<Cut>) -> Catalog {
             .map(|record| record.encode())
             .collect(),
         next_producer_id: image.next_producer_id(),
+        users: image
+            .logins()
+            .users()
+            .map(|user| Arc::from(&*user.name))
+            .filter(|name: &Arc<str>| **name != *ADMINISTRATOR)
+            .collect(),
         cut,
         ..Catalog::default()
     }
-}
-
-/// Returns the heads of the cut's partitions.
-fn heads_in_cut(catalog: &Catalog) -> BTreeMap<TopicPartition, ArchiveHead> {
-    let topics = BTreeMap::from_iter(catalog.topics.iter().map(|topic| (topic.id, topic)));
-    let ids = catalog.cut.iter().flat_map(|cut| cut.partitions.keys());
-    ids.filter_map(|id| {
-        Some((*id, topics.get(&id.topic)?.partitions.get(id.partition.0 as usize)?.head.clone()?))
-    })
-    .collect()
 }
 
 /// Fails while the metadata does not describe the whole archive.
@@ -291,7 +414,7 @@ pub(super) fn is_ahead(catalog: &Catalog, image: &Image) -> bool {
         >= u64::from(skipped) * limits::PRODUCER_ID_BLOCK;
     // A stale list can show an earlier catalog, with topics that have been removed since.
     let cut_order =
-        catalog.cut.as_ref().map(|cut| cut.time).cmp(&image.archive().and_then(|state| state.cut_time));
+        catalog.cut.as_ref().map(Cut::newest_time).cmp(&image.archive().and_then(|state| state.cut_time));
     let mut has_unknown_head = false;
     for topic in catalog.topics.iter().filter(|topic| !image.awaits_archive_removal(topic.id)) {
         for (index, partition) in (0..).map(PartitionIndex).zip(&topic.partitions) {

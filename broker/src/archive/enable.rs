@@ -1,4 +1,4 @@
-//! Enables the archive, after every broker has read and written a probe that this broker put in the bucket.
+//! Enables the archive, after every broker has read a probe that this broker put in the bucket, and has written its own.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -92,7 +92,10 @@ impl Archive {
         let name = names::probe(&self.cluster_id, probe);
         let why = "it lacks an object that another broker has just written; all brokers need the same bucket, or one shared directory";
         let content = self.find(bucket, &name).await?.ok_or_else(|| self.unusable(why))?;
-        self.attempt(bucket.put(&name, vec![content])).await
+        // Some servers take only one write a second to each name.
+        let own = names::probe(&self.cluster_id, u64::from_le_bytes(random()));
+        self.attempt(bucket.put(&own, vec![content])).await?;
+        self.attempt(bucket.delete(&own)).await
     }
 
     async fn find(&self, bucket: &dyn Bucket, name: &str) -> Result<Option<Bytes>> {
@@ -111,7 +114,7 @@ impl Archive {
         result.map_err(|error| self.unusable(error))
     }
 
-    fn unguarded_bucket(&self) -> Result<&dyn Bucket> {
+    pub(super) fn unguarded_bucket(&self) -> Result<&dyn Bucket> {
         Ok(&*self.watched.as_ref().map_err(|_| self.missing_bucket())?.unguarded)
     }
 

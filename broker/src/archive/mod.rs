@@ -3,6 +3,8 @@
 pub(crate) mod catalog;
 mod cuts;
 mod enable;
+pub(crate) mod lost_markers;
+mod presence;
 pub(crate) mod reader;
 mod refill;
 pub(crate) mod restore;
@@ -11,10 +13,12 @@ mod uploader;
 mod watched;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quire_archive::Bucket;
 use quire_base::tasks::spawn;
 use quire_protocol::ErrorCode;
+use quire_protocol::archive_job::UploadLimits;
 use quire_shard::Partitions;
 use quire_shard::clock::SystemClock;
 use quire_shard::error::{RequestError, Result};
@@ -44,6 +48,11 @@ pub(crate) struct Archive {
     /// The same bucket, or why there is none. A broker starts without it, because producers do not need it.
     watched: Result<Arc<WatchedBucket>, String>,
     uploads: uploader::Uploads,
+    upload_limits: UploadLimits,
+    restore_window: Duration,
+    /// Whether the bucket is only read, and a local directory takes the writes.
+    is_rehearsal: bool,
+    presence: presence::Presence,
 }
 
 /// The parts of the broker that the archive uses.
@@ -86,12 +95,21 @@ pub(crate) fn start(options: ArchiveOptions<'_>, stopping: &Stopping) -> Arc<Arc
         bucket,
         watched,
         uploads: uploader::Uploads::default(),
+        upload_limits: UploadLimits {
+            grace: catalog::object_grace(settings.archive.restore_window),
+            interval_min: settings.archive.interval_min,
+            ..UploadLimits::default()
+        },
+        restore_window: settings.archive.restore_window,
+        is_rehearsal: settings.archive.rehearsal_dir.is_some(),
+        presence: presence::Presence::default(),
     });
     archive.serve_probes();
     restore::serve(&archive);
     quire_base::threads::spawn_task("archive-refill", refill::run(archive.clone(), stopping.clone()));
     quire_base::threads::spawn_task("archive-upload", uploader::run(archive.clone(), stopping.clone()));
     status::start(&archive, stopping.clone());
+    presence::start(&archive, stopping.clone());
     cuts::start(&archive, stopping);
     let reader = archive.reader.clone();
     let mut stopping = stopping.clone();

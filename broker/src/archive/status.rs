@@ -10,7 +10,7 @@ use quire_engine::controller::Image;
 use quire_protocol::rpc::peer::{
     ArchiveProgress, ArchiveStatusRequest, ArchiveStatusResponse, request, response,
 };
-use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, TopicId, TopicPartition, limits};
+use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, Timestamp, TopicId, TopicPartition, limits};
 use quire_shard::clock::Clock;
 use quire_shard::metadata_log::Metadata;
 use tokio::time::{sleep, timeout};
@@ -37,6 +37,8 @@ const BUCKET_FAILED: &str = "cannot use the bucket";
 pub(crate) struct BrokerReports {
     pub(crate) partitions: BTreeMap<TopicPartition, ArchiveProgress>,
     pub(crate) problems: Vec<String>,
+    /// From the controller: the time of the restore point's oldest topic.
+    pub(crate) restore_time: Option<Timestamp>,
 }
 
 /// This broker's bucket, and the archived partitions that it leads.
@@ -49,6 +51,10 @@ pub(crate) struct ArchiveSummary {
     pub(crate) overdue: Duration,
     /// The partitions whose archive does not advance, by cause.
     pub(crate) blocked: BTreeMap<&'static str, usize>,
+    /// On the controller: the age of the restore point's oldest topic, and the most by which an age exceeds its topic's interval.
+    pub(crate) point_age: Option<(Duration, Duration)>,
+    /// On the controller: the other clusters that use this cluster's folder.
+    pub(crate) other_users: usize,
 }
 
 pub(super) fn start(archive: &Arc<Archive>, mut stopping: Stopping) {
@@ -95,6 +101,7 @@ impl Archive {
         for (led, response) in led.into_values().zip(responses) {
             reports.partitions.extend(led.into_iter().zip(response.partitions));
             reports.problems.extend(response.problem);
+            reports.restore_time = reports.restore_time.or(response.restore_time.map(Timestamp));
         }
         reports
     }
@@ -102,7 +109,12 @@ impl Archive {
     /// Returns `None` until the archive is enabled.
     pub(crate) fn summarize(&self, image: &Image) -> Option<ArchiveSummary> {
         image.archive()?;
-        let mut summary = ArchiveSummary { bucket: self.bucket_state(), ..ArchiveSummary::default() };
+        let mut summary = ArchiveSummary {
+            bucket: self.bucket_state(),
+            point_age: self.restore_point_age(image),
+            other_users: self.presence.other_users(),
+            ..ArchiveSummary::default()
+        };
         for (id, progress) in self.uploads.progress() {
             let Some(policy) = image.topic(id.topic).and_then(|topic| image.archive_policy(topic)) else {
                 continue;
@@ -149,7 +161,7 @@ impl Archive {
             Ok(_) => format!("broker {broker} sent an unexpected response"),
             Err(error) => error.to_string(),
         };
-        ArchiveStatusResponse { partitions: Vec::new(), problem: Some(problem) }
+        ArchiveStatusResponse { problem: Some(problem), ..ArchiveStatusResponse::default() }
     }
 
     fn own_status(&self, request: &ArchiveStatusRequest) -> ArchiveStatusResponse {
@@ -172,10 +184,17 @@ impl Archive {
             },
         );
         let problem = |why| shortened(&format!("broker {} {BUCKET_FAILED}: {why}", self.cluster.broker));
-        let damage = || self.damage_finding().map(|it| format!("{}: {}", it.summary, it.detail));
+        let findings =
+            [HealthCheck::ArchiveUsers, HealthCheck::Cuts].map(|check| self.cluster.findings.of(check));
+        let finding = findings.into_iter().flatten().chain(self.damage_finding()).next();
         ArchiveStatusResponse {
             partitions: partitions.map(Option::unwrap_or_default).collect(),
-            problem: self.bucket_state().failure.map(problem).or_else(damage),
+            problem: self
+                .bucket_state()
+                .failure
+                .map(problem)
+                .or(finding.map(|it| format!("{}: {}", it.summary, it.detail))),
+            restore_time: self.cuts.restore_time().map(|time| time.0),
         }
     }
 
@@ -218,6 +237,7 @@ impl ArchiveSummary {
     /// A finding names neither a topic nor the bucket, because users who are not administrators can read it.
     fn finding(&self, broker: BrokerId) -> Option<Finding> {
         let is_late = self.overdue >= LATE_AFTER;
+        let is_damaged = self.blocked.contains_key(UploadCause::Damaged(String::new()).label());
         let lag = self.lag_records;
         let causes = String::from_iter(
             self.blocked.iter().map(|(cause, count)| format!("; {cause}: {count} of its partitions")),
@@ -231,12 +251,17 @@ impl ArchiveSummary {
                 format!("the archive lags on broker {broker}"),
                 format!("{lag} offsets wait on its disk{causes}"),
             ),
+            None if is_damaged => (
+                format!("the bucket lacks objects of partitions that broker {broker} leads"),
+                "the broker cannot upload them again, and keeps those partitions' records on its disk"
+                    .to_owned(),
+            ),
             None => return None,
         };
         Some(Finding {
             summary,
             detail: format!("{detail}; see 'quire archive status'"),
-            needs_action: is_late && !causes.is_empty(),
+            needs_action: is_damaged || (is_late && !causes.is_empty()),
         })
     }
 }

@@ -5,6 +5,9 @@
 //!
 //! A cluster that starts from older copies of its data directories would take the newer objects for orphans. So a broker changes the
 //! bucket only while its metadata has the heads of the catalog.
+//!
+//! A copy of this cluster, or a cluster that was restored from it, reads the same objects. So a broker deletes nothing while the folder
+//! shows another user.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,7 +15,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quire_archive::{ArchiveError, Bucket, BucketError, BucketErrorKind, BucketFuture, catalog, names};
+use quire_archive::{
+    ArchiveError, Bucket, BucketError, BucketErrorKind, BucketFuture, catalog, names, users,
+};
+use quire_protocol::archive_job::UploadCause;
 use quire_protocol::sync::lock;
 use quire_shard::metadata_log::Metadata;
 
@@ -22,6 +28,8 @@ use super::catalog::{OUTDATED, is_ahead};
 const FAILURE_TIME: Duration = Duration::from_secs(120);
 /// A comparison with the catalog expires, because a copy can fall behind an original that still runs.
 const COMPARISON_TIME: Duration = Duration::from_secs(600);
+/// Deletions within this time share one list of the folder's users.
+const USERS_TIME: Duration = Duration::from_secs(20);
 
 #[derive(Debug)]
 pub(super) struct WatchedBucket {
@@ -30,6 +38,8 @@ pub(super) struct WatchedBucket {
     marker: String,
     /// When the metadata last had the heads of the catalog.
     compared_at: tokio::sync::Mutex<Option<Instant>>,
+    /// When the folder was last listed, and whether it had no other user.
+    sole_user: tokio::sync::Mutex<Option<(Instant, bool)>>,
     state: Mutex<BucketState>,
 }
 
@@ -43,6 +53,8 @@ pub(crate) struct BucketState {
     pub(super) failed: Option<(&'static str, Instant)>,
     /// Whether the marker was seen since the last failure.
     pub(super) is_verified: bool,
+    /// The name of this broker's presence, while it is the active controller.
+    pub(super) presence: Option<String>,
 }
 
 impl WatchedBucket {
@@ -56,6 +68,7 @@ impl WatchedBucket {
             metadata,
             marker: names::marker(cluster_id),
             compared_at: Default::default(),
+            sole_user: Default::default(),
             state: Mutex::default(),
         }
     }
@@ -80,6 +93,31 @@ impl WatchedBucket {
         let mut state = self.state();
         state.is_verified = state.failure.is_none();
         Ok(())
+    }
+
+    /// Whether the folder has no claim, and no presence except that of this cluster's controller.
+    pub(super) async fn may_delete(&self) -> Result<bool, BucketError> {
+        let mut known = self.sole_user.lock().await;
+        if let Some((_, is_sole)) = known.filter(|(at, _)| at.elapsed() < USERS_TIME) {
+            return Ok(is_sole);
+        }
+        let users = users::list(self, self.metadata.image().cluster_id().unwrap_or_default()).await?;
+        let quorum = self.metadata.quorum();
+        let is_own = match &users.presences[..] {
+            presences if quorum.is_leader() => {
+                self.state().presence.as_slice() == presences && !presences.is_empty()
+            }
+            // An older controller has no presence.
+            [] => true,
+            [only] => names::presence_term(only) == Some(quorum.term),
+            _ => false,
+        };
+        Ok(known.insert((Instant::now(), is_own && users.claimants.is_empty())).1)
+    }
+
+    /// Makes the next deletion list the folder's users again.
+    pub(super) async fn forget_users(&self) {
+        *self.sole_user.lock().await = None;
     }
 
     /// Fails if the catalog is ahead of this broker. It may merely lag, so only the controller gives the lasting verdict.
@@ -117,7 +155,11 @@ impl WatchedBucket {
         })
     }
 
-    fn record<T>(&self, operation: &'static str, result: Result<T, BucketError>) -> Result<T, BucketError> {
+    pub(super) fn record<T>(
+        &self,
+        operation: &'static str,
+        result: Result<T, BucketError>,
+    ) -> Result<T, BucketError> {
         self.state().record(operation, result.as_ref().err(), Instant::now());
         result
     }
@@ -169,6 +211,12 @@ impl Bucket for WatchedBucket {
     fn delete<'a>(&'a self, name: &'a str) -> BucketFuture<'a, ()> {
         Box::pin(async move {
             self.check_current().await?;
+            if !self.may_delete().await? {
+                return Err(BucketError::new(
+                    BucketErrorKind::Unavailable,
+                    UploadCause::DeletionPaused.to_string(),
+                ));
+            }
             self.guarded("delete", move || self.unguarded.delete(name)).await
         })
     }

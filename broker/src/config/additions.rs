@@ -21,6 +21,8 @@ pub struct Additions {
     pub sockets: Sockets,
     /// How long the committed offsets of a group without members are kept; `None`: as long as their topics.
     pub offsets_retention: Option<Duration>,
+    /// How long a deleted topic can be undeleted; `None`: a day, or [`Config::deletion_grace`] if that is not the default.
+    pub undelete_time: Option<Duration>,
     /// The largest tolerated difference between brokers' wall clocks.
     pub clock_offset_max: Duration,
     /// Certificates from an external certificate authority.
@@ -97,11 +99,15 @@ pub struct KafkaListen {
 /// At 5 MB/s of small appends, each partition then syncs its own file about every 6 s.
 pub(super) const JOURNAL_BYTES_DEFAULT: u64 = 64 * 1024 * 1024;
 
+pub(super) const DELETION_GRACE_DEFAULT: Duration = Duration::from_secs(60);
+pub(super) const UNDELETE_TIME_DEFAULT: Duration = Duration::from_secs(24 * 3600);
+
 impl Default for Additions {
     fn default() -> Additions {
         Additions {
             sockets: Sockets::default(),
             offsets_retention: None,
+            undelete_time: None,
             external_tls: ExternalTls::default(),
             clock_offset_max: limits::CLOCK_OFFSET_MAX_DEFAULT,
             kafka: KafkaConfig::default(),

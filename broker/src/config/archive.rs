@@ -2,9 +2,12 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 pub use quire_archive::BucketUrl;
-use quire_archive::{Bucket, DirectoryBucket, InvalidBucketUrl, S3Credentials, S3Options};
+use quire_archive::{
+    Bucket, DirectoryBucket, InvalidBucketUrl, OverlayBucket, S3Credentials, S3Encryption, S3Options,
+};
 use quire_base::http::Url;
 use quire_base::tls::system_roots;
 use quire_base::whole_file;
@@ -23,6 +26,10 @@ use super::raw::{MEMORY_BYTES_MAX, check_range, invalid_value};
 pub(super) const CACHE_BYTES_DEFAULT: usize = 256 * 1024 * 1024;
 pub(super) const CACHE_BYTES_MIN: usize = 16 * 1024 * 1024;
 
+const DAY_MS: u64 = 24 * 3_600_000;
+/// The least value of `archive.interval.ms`.
+const INTERVAL_MS_MIN: u64 = 100;
+
 const ENDPOINT_FORM: &str = "https://HOST[:PORT] or http://HOST[:PORT], without a login";
 
 /// The checked options of the archive. [`Config::parse`](super::Config::parse) builds one for S3.
@@ -32,15 +39,24 @@ pub struct ArchiveConfig {
     pub url: Option<BucketUrl>,
     /// The memory for downloaded blocks.
     pub cache_bytes: u64,
+    /// How long earlier restore points are kept.
+    pub restore_window: Duration,
+    /// The floor under every topic's `archive.interval.ms`.
+    pub interval_min: Duration,
+    /// The directory that takes all writes, so that the bucket is only read.
+    pub rehearsal_dir: Option<PathBuf>,
     endpoint: Option<String>,
     region: Option<String>,
     access_key_id: Option<String>,
     secret_access_key_file: Option<PathBuf>,
     uses_instance_role: bool,
     ca_file: Option<PathBuf>,
+    is_virtual_hosted: bool,
+    sends_checksum: bool,
+    encryption: Option<S3Encryption>,
 }
 
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Archive {
     url: String,
@@ -50,11 +66,40 @@ pub(super) struct Archive {
     access_key_id: String,
     secret_access_key_file: String,
     ca_file: String,
+    virtual_hosted: bool,
+    checksum_header: bool,
+    encryption: String,
+    kms_key_id: String,
     cache_bytes: usize,
+    restore_window_ms: u64,
+    min_interval_ms: u64,
+    rehearsal_dir: String,
 }
 
 /// Looks up an environment variable that is not empty.
 type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
+
+impl Default for Archive {
+    fn default() -> Archive {
+        Archive {
+            url: String::new(),
+            endpoint: String::new(),
+            region: String::new(),
+            credentials: String::new(),
+            access_key_id: String::new(),
+            secret_access_key_file: String::new(),
+            ca_file: String::new(),
+            virtual_hosted: false,
+            checksum_header: true,
+            encryption: String::new(),
+            kms_key_id: String::new(),
+            cache_bytes: 0,
+            restore_window_ms: DAY_MS,
+            min_interval_ms: INTERVAL_MS_MIN,
+            rehearsal_dir: String::new(),
+        }
+    }
+}
 
 impl Default for ArchiveConfig {
     fn default() -> ArchiveConfig {
@@ -72,16 +117,18 @@ impl ArchiveConfig {
     /// Reads the credentials and creates the bucket's client, without a request. AWS's variables stand in for empty options.
     #[doc(hidden)]
     pub fn open(&self) -> Result<Option<Arc<dyn Bucket>>, String> {
-        match &self.url {
-            None => Ok(None),
-            Some(BucketUrl::Directory(root)) => {
-                Ok(Some(Arc::new(DirectoryBucket::new(Arc::new(OsDisk), root.clone()))))
+        let directory = |root: &PathBuf| Arc::new(DirectoryBucket::new(Arc::new(OsDisk), root.clone()));
+        let bucket: Arc<dyn Bucket> = match &self.url {
+            None => return Ok(None),
+            Some(BucketUrl::Directory(root)) => directory(root),
+            Some(BucketUrl::S3 { bucket, prefix }) => {
+                self.s3_options(bucket, prefix, &|name| non_empty(&std::env::var(name).ok()?))?.open()?
             }
-            Some(BucketUrl::S3 { bucket, prefix }) => self
-                .s3_options(bucket, prefix, &|name| non_empty(&std::env::var(name).ok()?))?
-                .open()
-                .map(Some),
-        }
+        };
+        Ok(Some(match &self.rehearsal_dir {
+            Some(dir) => Arc::new(OverlayBucket::new(directory(dir), bucket)),
+            None => bucket,
+        }))
     }
 
     fn s3_options(
@@ -113,6 +160,9 @@ impl ArchiveConfig {
             region,
             credentials,
             authorities,
+            is_virtual_hosted: self.is_virtual_hosted,
+            sends_checksum: self.sends_checksum,
+            encryption: self.encryption.clone(),
         };
         if options.authorities.is_empty() && !options.is_plaintext() {
             return Err("this system has no certificate authorities: set archive.ca_file".to_owned());
@@ -217,8 +267,43 @@ impl Archive {
             0 => cache_bytes_default,
             bytes => check_range("archive.cache_bytes", bytes, CACHE_BYTES_MIN, MEMORY_BYTES_MAX)?,
         };
+        let encryption = match (self.encryption.trim(), non_empty(&self.kms_key_id)) {
+            ("", None) => None,
+            ("AES256", None) => Some(S3Encryption::Aes256),
+            ("aws:kms", key) => Some(S3Encryption::Kms(key)),
+            (other, None) => {
+                return Err(invalid_value("archive.encryption", other, "\"AES256\", \"aws:kms\" or \"\""));
+            }
+            (other, Some(_)) => {
+                return Err(invalid_value(
+                    "archive.encryption",
+                    other,
+                    "\"aws:kms\", because archive.kms_key_id is set",
+                ));
+            }
+        };
+        let rehearsal_dir = non_empty(&self.rehearsal_dir).map(|dir| from_home(dir.into()));
+        let rehearsal_dir = rehearsal_dir.map(|dir| std::path::absolute(&dir).unwrap_or(dir));
+        if let (Some(BucketUrl::Directory(root)), Some(dir)) = (&url, &rehearsal_dir)
+            && dir.starts_with(root)
+        {
+            return Err(invalid_value(
+                "archive.rehearsal_dir",
+                &self.rehearsal_dir,
+                "a directory outside archive.url",
+            ));
+        }
+        let window_ms = check_range("archive.restore_window_ms", self.restore_window_ms, 0, 365 * DAY_MS)?;
+        let interval_ms =
+            check_range("archive.min_interval_ms", self.min_interval_ms, INTERVAL_MS_MIN, DAY_MS)?;
         Ok(ArchiveConfig {
             url,
+            restore_window: Duration::from_millis(window_ms),
+            interval_min: Duration::from_millis(interval_ms),
+            rehearsal_dir,
+            is_virtual_hosted: self.virtual_hosted,
+            sends_checksum: self.checksum_header,
+            encryption,
             cache_bytes: cache_bytes as u64,
             endpoint,
             region: non_empty(&self.region),
@@ -304,6 +389,9 @@ mod tests {
             ("access_key_id = 'id'", "no secret key"),
             ("", "no credentials"),
             ("region = 'EU (Ireland)'", "such as eu-west-1"),
+            ("encryption = 'kms'", "\"AES256\", \"aws:kms\""),
+            ("kms_key_id = 'key'", "because archive.kms_key_id is set"),
+            ("url = '/srv/a'\nrehearsal_dir = '/srv/a/b'", "outside archive.url"),
             ("cache_bytes = 256", "archive.cache_bytes"),
         ] {
             let error = resolve(section, &[]).unwrap_err();

@@ -51,6 +51,8 @@ pub(super) struct Broker {
     pub(super) rack: String,
     pub(super) drain_ms: u64,
     pub(super) deletion_grace_ms: u64,
+    /// -1 derives it from the grace period.
+    pub(super) undelete_ms: i64,
     pub(super) offsets_retention_ms: u64,
     pub(super) journal_bytes: u64,
     pub(super) scrub_bytes_per_second: u64,
@@ -130,7 +132,8 @@ impl Default for Broker {
             shards: 0,
             rack: String::new(),
             drain_ms: 9000,
-            deletion_grace_ms: 60_000,
+            deletion_grace_ms: super::additions::DELETION_GRACE_DEFAULT.as_millis() as u64,
+            undelete_ms: -1,
             offsets_retention_ms: 0,
             journal_bytes: super::additions::JOURNAL_BYTES_DEFAULT,
             scrub_bytes_per_second: 4 * 1024 * 1024,
@@ -220,8 +223,11 @@ impl Config {
             limit => Some(check_range("memory.limit_bytes", limit, MEMORY_LIMIT_BYTES_MIN, usize::MAX)?),
         };
         let budgets = Budgets::for_memory_limit(memory_limit_bytes);
+        let undelete_ms =
+            check_range("broker.undelete_ms", broker.undelete_ms, -1, DELETION_GRACE_MS_MAX as i64)?;
         let additions = Additions {
             memory_limit_bytes,
+            undelete_time: u64::try_from(undelete_ms).ok().map(Duration::from_millis),
             journal_bytes: match broker.journal_bytes {
                 0 => 0,
                 bytes => check_range("broker.journal_bytes", bytes, JOURNAL_BYTES_MIN, JOURNAL_BYTES_MAX)?,

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use quire_protocol::{BrokerId, limits};
 
+use super::additions::{DELETION_GRACE_DEFAULT, UNDELETE_TIME_DEFAULT};
 use super::{
     Additions, ArchiveConfig, Budgets, Config, ExternalTls, FirstStart, HostPort, KafkaConfig, Members,
     OAuthConfig, PEER_LISTEN_DEFAULT, Passphrase, ScrubConfig, SourceSettings, listen_address,
@@ -38,6 +39,7 @@ pub(crate) struct BrokerSettings {
     pub(crate) rack: String,
     pub(crate) drain: Duration,
     pub(crate) deletion_grace: Duration,
+    pub(crate) undelete_time: Duration,
     pub(crate) offsets_retention: Option<Duration>,
     pub(crate) scrub: ScrubConfig,
     pub(crate) journal_bytes: u64,
@@ -92,6 +94,7 @@ impl Settings {
         let Additions {
             sockets,
             offsets_retention,
+            undelete_time,
             clock_offset_max,
             external_tls,
             kafka,
@@ -121,6 +124,11 @@ impl Settings {
                 rack,
                 drain,
                 deletion_grace,
+                // An operator who has chosen a grace period expects the files to go after it.
+                undelete_time: undelete_time.unwrap_or(match deletion_grace {
+                    DELETION_GRACE_DEFAULT => UNDELETE_TIME_DEFAULT,
+                    chosen => chosen,
+                }),
                 offsets_retention,
                 scrub,
                 journal_bytes,

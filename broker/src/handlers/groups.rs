@@ -116,7 +116,12 @@ impl<'a> AuthorizedGroup<'a> {
 
     async fn description(&self) -> Result<Box<GroupDescription>> {
         match self.send(Request::Describe { group: self.name.into() }).await? {
-            Response::Description(description) => Ok(description),
+            Response::Description(mut description) => {
+                let image = self.caller.image();
+                description.offsets.retain(|(id, _)| !image.is_soft_deleted(id.topic));
+                description.shares.retain(|(id, _)| !image.is_soft_deleted(id.topic));
+                Ok(description)
+            }
             _ => Err(unexpected_response()),
         }
     }
@@ -345,8 +350,10 @@ pub(super) fn check_partitions(
     partitions: impl IntoIterator<Item = TopicPartition>,
 ) -> Result<()> {
     let mut seen = BTreeSet::new();
+    let image = caller.image();
     for id in partitions {
-        if seen.insert(id.topic) {
+        // The coordinator treats a soft-deleted topic as unknown, without failing the request's other topics.
+        if seen.insert(id.topic) && !image.is_soft_deleted(id.topic) {
             access::check_partition(caller, operation, id)?;
         }
     }
@@ -361,7 +368,8 @@ fn check_may_describe(caller: &Caller, image: &Image, group: &GroupDescription) 
 }
 
 fn may_describe_id(caller: &Caller, image: &Image, topic: TopicId) -> bool {
-    image.topic(topic).is_none_or(|topic| access::may_describe(image, caller.requester(), &topic.name))
+    !image.is_soft_deleted(topic)
+        && image.topic(topic).is_none_or(|topic| access::may_describe(image, caller.requester(), &topic.name))
 }
 
 pub(super) fn unexpected_response() -> RequestError {

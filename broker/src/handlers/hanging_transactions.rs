@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use super::access::{self, Operation, Resource};
 use super::audit::PendingChange;
 use super::caller::Caller;
+use crate::archive::lost_markers::head_with_outcome;
 use crate::audit::Event;
 
 /// Fails unless the caller is an administrator.
@@ -63,6 +64,11 @@ async fn plan_marker(
     if known.last_ended.zip(last_ended).is_some_and(|(current, seen)| current.is_after(seen)) {
         let message = format!("producer {} has ended another transaction since; describe it again", known.id);
         return Err(RequestError::of_transaction(TransactionErrorKind::InvalidState, message));
+    }
+    if known.open_since.is_some_and(|first| head_with_outcome(partition, first).is_some()) {
+        let message = "the archive has this transaction's outcome, and the leader applies it as soon as it can read the bucket; \
+            see 'quire archive status'";
+        return Err(RequestError::new(ErrorCode::NotPossible, message));
     }
     // The open transaction has at least this number. So the marker takes no number from a later transaction, and it is a duplicate if the
     // coordinator's marker arrives first.

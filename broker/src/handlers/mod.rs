@@ -14,6 +14,7 @@ pub(crate) mod cluster;
 pub(crate) mod consumer_group;
 pub(crate) mod context;
 pub(crate) mod defaults;
+pub(crate) mod deletion;
 pub(crate) mod describe;
 pub(crate) mod elections;
 pub(crate) mod features;

@@ -191,7 +191,7 @@ fn check_topic_exists(caller: &Caller, topic: TopicId) -> Result<()> {
         Some(known) => {
             access::authorize_in(caller, &image, Operation::Describe, Resource::Topic(&known.name))
         }
-        None => Ok(()),
+        None => access::check_not_deleted(&image, topic),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Restores a lost cluster from the archive, for administrators.
+//! Restores a lost cluster or one topic from the archive, for administrators.
 
 use quire_engine::controller::Request;
 use quire_protocol::ErrorCode;
@@ -15,6 +15,10 @@ use crate::config::BucketUrl;
 /// Starts the restore, or returns its progress. `url` is only compared, so no request points the broker at a new address.
 pub(crate) async fn restore(caller: &Caller, url: &str, options: RestoreOptions) -> Result<RestoreProgress> {
     access::authorize(caller, Operation::Alter, Resource::Cluster)?;
+    if let (Some(topic), Some(_)) = (&options.topic, &options.new_name) {
+        // The permissions on the new name give access to the records.
+        access::authorize(caller, Operation::Read, Resource::Topic(topic))?;
+    }
     let archive = &caller.context.features.archive;
     let own = caller.context.settings.archive.url.as_ref();
     if let Some(own) = own.filter(|own| url.parse::<BucketUrl>().as_ref() != Ok(*own)) {
@@ -29,6 +33,9 @@ pub(crate) async fn restore(caller: &Caller, url: &str, options: RestoreOptions)
             Event::change("archive.restore")
                 .with_detail("cluster", options.cluster.as_deref())
                 .with_detail("replicas", options.replicas)
+                .with_detail("at", options.at.map(|time| time.0))
+                .with_detail("topic", options.topic.as_deref())
+                .with_detail("as", options.new_name.as_deref())
         });
         let started = async {
             topics::decide_on_copy(&caller.context, Request::EnableArchive)?;

@@ -1,4 +1,4 @@
-//! Creates, alters and deletes topics via the controller. Calls return once this broker applied the change.
+//! Creates and alters topics via the controller. Calls return once this broker applied the change.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -121,20 +121,6 @@ async fn propose_and_open(caller: &Caller, request: Request) -> Result<Arc<Topic
     Ok(topic)
 }
 
-/// Deletes a topic. Its records are unreadable when this returns; its files are removed later.
-pub(crate) async fn delete(caller: &Caller, name: &str) -> Result<(), RequestError> {
-    access::authorize(caller, Operation::Delete, Resource::Topic(name))?;
-    internal_topics::check(caller, name, TopicChange::Delete)?;
-    let response = propose(caller, Request::DeleteTopic { name: name.to_owned() }).await?;
-    match response {
-        Response::TopicDeleted { id } => {
-            tracing::info!(topic = name, %id, principal = caller.principal, "topic deleted");
-            Ok(())
-        }
-        other => Err(unexpected_response(&other)),
-    }
-}
-
 /// Runs a request on a copy of the metadata: an older controller would ignore a dry-run flag and apply it.
 pub(super) fn decide_on_copy(context: &Context, request: Request) -> Result<Response, RequestError> {
     let decided = Controller::with_image(context.metadata.image()).decide(
@@ -165,7 +151,7 @@ pub(super) async fn propose(caller: &Caller, request: Request) -> Result<Respons
     change.finish(context.topic_changes.propose(&*context.metadata, request).await)
 }
 
-async fn propose_topic(caller: &Caller, request: Request) -> Result<Arc<Topic>, RequestError> {
+pub(super) async fn propose_topic(caller: &Caller, request: Request) -> Result<Arc<Topic>, RequestError> {
     match propose(caller, request).await? {
         Response::Topic(topic) => Ok(topic),
         other => Err(unexpected_response(&other)),

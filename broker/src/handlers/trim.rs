@@ -51,6 +51,7 @@ pub(crate) async fn trim(caller: &Caller, request: TrimRequest) -> Result<Vec<Re
     access::authorize(caller, Operation::Delete, Resource::Topic(&known.name))?;
     internal_topics::check(caller, &known.name, TopicChange::Trim)?;
     mirrors::check_writable(known)?;
+    known.check_trim().map_err(ProposeError::Refused)?;
     reject_duplicates(&request.before)?;
     if !request.validate_only {
         let partitions = request.before.len();

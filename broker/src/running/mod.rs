@@ -4,6 +4,7 @@
 //! damaged certificate is reported before any log is opened.
 
 mod credentials;
+mod deleted_topics;
 mod error;
 mod features;
 mod journal;
@@ -149,6 +150,7 @@ impl Running {
             admin.attach(Arc::clone(&context));
         }
         spawn(maintenance::run(Arc::clone(&context)));
+        spawn(deleted_topics::run(Arc::clone(&context)));
         spawn(thread_delay::run(
             context.metrics.network_threads_held_seconds.clone(),
             context.stopping.clone(),
@@ -262,6 +264,7 @@ impl Running {
         if let Some(audit) = writers.audit {
             audit.finish(budget).await;
         }
+        context.features.archive.wait_until_left().await;
         let ClosedLogs { partitions, is_clean: clean, socket_for_brokers, directory } =
             logs.close(budget).await;
         if let Some(admin) = admin {

@@ -2,7 +2,8 @@
 
 use quire_base::tasks::join_all;
 use quire_engine::archive::cut::CutId;
-use quire_engine::transaction::request::Request;
+use quire_engine::transaction::request::{Request, Response};
+use quire_protocol::cut::TransactionLinks;
 use quire_protocol::{LeaderEpoch, TopicPartition};
 use quire_shard::error::Result;
 
@@ -14,27 +15,34 @@ impl Transactions {
         &self,
         cut: CutId,
         coordinators: &[(TopicPartition, LeaderEpoch)],
+        is_by_set: bool,
     ) -> Result<()> {
         self.runners.inspect_each(coordinators, |_| ()).await?;
-        self.send_to_each(coordinators, Request::HoldCommits(cut)).await
+        let request = if is_by_set { Request::HoldCommitsBySet(cut) } else { Request::HoldCommits(cut) };
+        self.send_to_each(coordinators, request).await.map(drop)
     }
 
-    /// Fails unless every hold has lasted until now.
+    /// Fails unless every hold has lasted until now. Returns the coordinators' links, if the hold was by set.
     pub(crate) async fn release_commits(
         &self,
         cut: CutId,
         coordinators: &[(TopicPartition, LeaderEpoch)],
-    ) -> Result<()> {
-        self.send_to_each(coordinators, Request::ReleaseCommits(cut)).await
+    ) -> Result<Vec<TransactionLinks>> {
+        let responses = self.send_to_each(coordinators, Request::ReleaseCommits(cut)).await?;
+        let links = responses.into_iter().filter_map(|response| match response {
+            Response::Links(links) => Some(links),
+            _ => None,
+        });
+        Ok(links.collect())
     }
 
     async fn send_to_each(
         &self,
         coordinators: &[(TopicPartition, LeaderEpoch)],
         request: Request,
-    ) -> Result<()> {
+    ) -> Result<Vec<Response>> {
         let sent: Vec<_> =
             coordinators.iter().map(|(id, _)| self.runners.send_to("", *id, request.clone())).collect();
-        Ok(join_all(sent).await.into_iter().try_for_each(|result| result.map(drop))?)
+        Ok(join_all(sent).await.into_iter().collect::<Result<_, _>>()?)
     }
 }

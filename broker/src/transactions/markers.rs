@@ -115,11 +115,16 @@ impl Transactions {
 
     fn destination(&self, participant: &Participant) -> Destination {
         let leader = match participant {
-            Participant::Partition(id) => match self.runners.metadata.image().partition(*id) {
-                Some(partition) => partition.leader,
-                // A partition is added to a transaction only if the coordinator's metadata has it.
-                None => return Destination::Deleted,
-            },
+            Participant::Partition(id) => {
+                let image = self.runners.metadata.image();
+                match image.partition(*id).map(|partition| partition.leader) {
+                    // Users delete a topic to get rid of its offline partition, so the producer must go on.
+                    Some(None) if image.is_soft_deleted(id.topic) => return Destination::Deleted,
+                    Some(leader) => leader,
+                    // A partition is added to a transaction only if the coordinator's metadata has it.
+                    None => return Destination::Deleted,
+                }
+            }
             Participant::Group(group) => self.local.groups.locate(group).ok().map(|location| location.leader),
         };
         leader.map_or(Destination::NoLeader, Destination::Broker)

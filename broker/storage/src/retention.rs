@@ -4,6 +4,7 @@ use std::fmt;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use quire_protocol::ids::{Offset, Timestamp};
@@ -11,6 +12,7 @@ use quire_protocol::ids::{Offset, Timestamp};
 use crate::disk::Disk;
 use crate::log::Log;
 use crate::manifest;
+use crate::reader::LogReader;
 use crate::segment::Segment;
 
 /// The clocks that retention uses to compute the age of records.
@@ -76,6 +78,27 @@ impl fmt::Display for RetentionReason {
     }
 }
 
+/// The offsets that [`Log::retain_copied`] exchanges with the owner of the records' copy.
+#[derive(Debug, Default)]
+pub(crate) struct DeletionGate {
+    wanted: AtomicU64,
+    permitted: AtomicU64,
+}
+
+impl LogReader {
+    /// Returns the offset below which [`Log::retain_copied`] waits to delete records.
+    pub fn awaited_permission(&self) -> Option<Offset> {
+        let gate = &self.shared().deletion_gate;
+        let permitted = Offset(gate.permitted.load(Ordering::Acquire)).max(self.log_start());
+        Some(Offset(gate.wanted.load(Ordering::Acquire))).filter(|wanted| *wanted > permitted)
+    }
+
+    /// Lets [`Log::retain_copied`] delete the records below `end`.
+    pub fn permit_deletion(&self, end: Offset) {
+        self.shared().deletion_gate.permitted.fetch_max(end.0, Ordering::AcqRel);
+    }
+}
+
 impl Log {
     /// Schedules the deletion of sealed segments: those wholly older than `retention`, the oldest while the
     /// log exceeds `retention_bytes`, and all before the log start. Nothing at or above the last stable offset is
@@ -86,17 +109,36 @@ impl Log {
         retention: Option<Duration>,
         retention_bytes: Option<u64>,
     ) {
-        self.retain_below(Offset::MAX, now.into(), retention, retention_bytes);
+        self.retain_below(Offset::MAX, Offset::MAX, now.into(), retention, retention_bytes);
     }
 
-    /// Like [`Log::retain`], but the log start does not move beyond `end`.
-    pub fn retain_below(
+    /// Like [`Log::retain`], for records that have a copy elsewhere up to `end`. It deletes a segment only after
+    /// [`LogReader::permit_deletion`] has confirmed that copy, and asks for that through [`LogReader::awaited_permission`].
+    pub fn retain_copied(
         &mut self,
         end: Offset,
         now: RetentionClocks,
         retention: Option<Duration>,
         retention_bytes: Option<u64>,
     ) {
+        let reader = self.reader();
+        let gate = &reader.shared().deletion_gate;
+        let permitted = Offset(gate.permitted.load(Ordering::Acquire));
+        let wanted = self.retain_below(end, permitted, now, retention, retention_bytes);
+        gate.wanted.store(wanted.0, Ordering::Release);
+        // A permission that was not used expires, because the copy may be lost before retention needs it again.
+        gate.permitted.fetch_min(wanted.0, Ordering::AcqRel);
+    }
+
+    /// Returns the offset to which the log start would move if everything was `permitted`.
+    fn retain_below(
+        &mut self,
+        end: Offset,
+        permitted: Offset,
+        now: RetentionClocks,
+        retention: Option<Duration>,
+        retention_bytes: Option<u64>,
+    ) -> Offset {
         self.record_segment_growth(now, true);
         if retention.is_some() {
             self.fix_active_append_time(now);
@@ -118,6 +160,7 @@ impl Log {
         }
         let mut excess = retention_bytes.map_or(0, |most| self.size_bytes().saturating_sub(most));
         let (mut keep_from, mut is_for_time, mut is_for_size) = (None, false, false);
+        let mut wanted = log_start;
         // The last segment stays, because the log continues from it.
         for (at, segment) in segments.iter().enumerate().take(segments.len().saturating_sub(1)) {
             let len = segment.position();
@@ -127,10 +170,13 @@ impl Log {
             {
                 break;
             }
-            is_for_size |= is_over_size && len > 0;
-            is_for_time |= !is_over_size && segment.end() > log_start;
             excess = excess.saturating_sub(len);
-            keep_from = Some(segment.end());
+            wanted = wanted.max(segment.end());
+            if segment.end() <= permitted.max(log_start) {
+                is_for_size |= is_over_size && len > 0;
+                is_for_time |= !is_over_size && segment.end() > log_start;
+                keep_from = Some(segment.end());
+            }
         }
         if let Some(offset) = keep_from {
             let reason = match (is_for_time, is_for_size) {
@@ -140,6 +186,7 @@ impl Log {
             };
             self.delete_to_boundary(offset, reason);
         }
+        wanted
     }
 
     /// Records when segments grew, by the monotonic clock. A follower, which may lead later, calls this

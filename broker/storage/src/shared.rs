@@ -17,6 +17,7 @@ use crate::epochs::EpochCache;
 use crate::key_index::KeyIndex;
 use crate::recency::WriteRecency;
 use crate::removals::CompactionBounds;
+use crate::retention::DeletionGate;
 use crate::segment::Segment;
 use crate::transactions::{SharedTransactions, Transactions};
 
@@ -49,6 +50,7 @@ pub(crate) struct SharedLog {
     key_index: ArcSwapOption<KeyIndex>,
     key_index_files: Mutex<()>,
     pub(crate) transactions: SharedTransactions,
+    pub(crate) deletion_gate: DeletionGate,
 }
 
 impl SharedLog {
@@ -71,6 +73,7 @@ impl SharedLog {
             unsynced_from: AtomicU64::new(bounds.end.0),
             size_bytes: AtomicU64::new(size_bytes),
             epochs: ArcSwap::default(),
+            deletion_gate: DeletionGate::default(),
             written: AtomicU64::new(0),
             recency: WriteRecency::default(),
             opened: Mutex::default(),

@@ -134,7 +134,7 @@ impl Admin {
         all
     }
 
-    async fn fetch_ages(&self, leader: BrokerId, records: BTreeSet<RecordId>) -> Lookups {
+    pub(super) async fn fetch_ages(&self, leader: BrokerId, records: BTreeSet<RecordId>) -> Lookups {
         let records = Vec::from_iter(records);
         let by_topic = records.chunk_by(|a, b| a.0.topic == b.0.topic);
         let chunks: Vec<_> = by_topic.flat_map(|records| records.chunks(POSITIONS_PER_REQUEST)).collect();

@@ -12,23 +12,32 @@ macro_rules! ask {
 }
 
 /// Like `ask!`, but names the cause if the broker is too old for the feature.
-macro_rules! ask_about {
+macro_rules! ask_about_with_connection {
     ($admin:expr, $feature:expr, $what:literal, $kind:ident, $request:expr) => {{
         let connection = $admin.client.brokers().any_connection().await?;
         match connection.rpc($what, request::Body::$kind($request)).await {
-            Ok(response::Body::$kind(answer)) => answer,
+            Ok(response::Body::$kind(answer)) => (answer, connection),
             Ok(_) => return Err(unexpected_response(&connection, $what)),
             Err(error) => return Err(explain_unsupported(error, &connection, $feature)),
         }
     }};
 }
 
+/// Like `ask_about_with_connection!`, but returns only the response.
+macro_rules! ask_about {
+    ($admin:expr, $feature:expr, $what:literal, $kind:ident, $request:expr) => {
+        ask_about_with_connection!($admin, $feature, $what, $kind, $request).0
+    };
+}
+
 mod acls;
+mod ages;
 mod all_groups;
 pub(crate) mod archive;
 pub(crate) mod checkpoint;
 mod cluster;
 mod defaults;
+mod deleted_topics;
 mod each_broker;
 mod elections;
 mod group_config;
@@ -72,6 +81,7 @@ pub use transactions::{
 pub use users::{Authority, User};
 
 pub use defaults::TopicDefaults;
+pub use deleted_topics::{DeletedTopic, DeletedTopics};
 pub use elections::{ElectionCandidate, ElectionPlan};
 pub use groups::{
     GroupDescription, GroupMember, GroupOffset, GroupProgress, GroupReport, GroupState, GroupSummary, Groups,
@@ -431,7 +441,7 @@ impl Admin {
         decode_topic(&connection, answer.topic)
     }
 
-    /// Deletes a topic with all its records.
+    /// Deletes a topic with all its records. [`Admin::undelete_topic`] brings it back, by default for a day.
     ///
     /// # Errors
     /// If there is no such topic, or the request fails.

@@ -1,11 +1,30 @@
-//! Restores a lost cluster from its archive.
+//! Restores a lost cluster, or one topic, from the archive.
 
 use quire_protocol::Timestamp;
 use quire_protocol::rpc::control::{self, request, response};
 
+use super::acls::explain_unsupported;
 use super::archive::explained;
 use super::{Admin, unexpected_response};
 use crate::error::Error;
+
+/// The options of [`Admin::restore_archive_with`]. The default is the newest restore point of the archive's only cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct RestoreOptions {
+    /// The id of the cluster whose archive is read. With `topic`, the default is this cluster.
+    pub cluster_id: Option<String>,
+    /// Replaces each topic's replica count.
+    pub replicas: Option<u32>,
+    /// Takes the last restore point up to this time.
+    pub at: Option<Timestamp>,
+    /// Copies only this topic, into a cluster that may have others.
+    pub topic: Option<String>,
+    /// The name of that copy.
+    pub new_name: Option<String>,
+    /// Restores the intact part of each damaged partition, and adds a warning for each gap.
+    pub skips_damage: bool,
+}
 
 /// The result of a restore. The totals include the topics of an earlier attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,18 +64,51 @@ impl Admin {
         url: &str,
         cluster_id: Option<&str>,
         replicas: Option<u32>,
+        on_progress: impl FnMut(&str),
+    ) -> Result<RestoreReport, Error> {
+        let options = RestoreOptions {
+            cluster_id: cluster_id.map(str::to_owned),
+            replicas,
+            ..RestoreOptions::default()
+        };
+        self.restore_archive_with(url, options, on_progress).await
+    }
+
+    /// As [`Admin::restore_archive`], from an earlier restore point, from a damaged archive, or for one topic.
+    ///
+    /// # Errors
+    /// As [`Admin::restore_archive`]. Also if no restore point is that old, the topic's name is taken, or the broker is too old.
+    pub async fn restore_archive_with(
+        &self,
+        url: &str,
+        options: RestoreOptions,
         mut on_progress: impl FnMut(&str),
     ) -> Result<RestoreReport, Error> {
         const WHAT: &str = "restore the archive";
+        let RestoreOptions { cluster_id, replicas, at, topic, new_name, skips_damage } = options;
+        // An older broker would ignore these fields, and restore something else.
+        let needs_points = at.is_some() || topic.is_some() || new_name.is_some() || skips_damage;
+        let at = at.map(|time| time.0);
         let request = control::RestoreArchiveRequest {
             url: url.to_owned(),
-            cluster_id: cluster_id.map(str::to_owned),
+            cluster_id,
             replicas,
+            at,
+            topic,
+            new_name,
+            skips_damage,
         };
         // Only the broker that runs the restore has its progress.
         let connection = self.client.brokers().any_connection().await?;
         let sent = loop {
-            match explained(connection.rpc(WHAT, request::Body::RestoreArchive(request.clone()))).await? {
+            let response = match needs_points {
+                true => (connection.rpc(WHAT, request::Body::RestorePoint(request.clone())).await)
+                    .map_err(|error| explain_unsupported(error, &connection, "restore points")),
+                false => {
+                    explained(connection.rpc(WHAT, request::Body::RestoreArchive(request.clone()))).await
+                }
+            };
+            match response? {
                 response::Body::RestoreArchive(control::RestoreArchiveResponse {
                     waiting_for: Some(step),
                     ..

@@ -2,10 +2,11 @@
 //! read back, so they are validated, stored and described.
 //!
 //! The two lists of throttled replicas are stored with them, and have an effect only while a broker has a throttle rate.
-//! So are the settings of the [`archive`], which have an effect only once that is enabled, and [`dead_letter::TOPIC_SETTING`].
+//! So are the settings of the [`archive`], which have an effect only once that is enabled, [`DELETION_PROTECTION`], and
+//! [`dead_letter::TOPIC_SETTING`].
 
 use super::values::Values;
-use super::{TopicConfigError, archive};
+use super::{DELETION_PROTECTION, TopicConfigError, archive};
 use crate::dead_letter;
 use crate::quantity::Unit;
 
@@ -49,6 +50,7 @@ pub const KEYS: &[InertKey] = &[
         Values::OneOf(&["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"]),
     ),
     inert_key("compression.zstd.level", "3", Values::Int(-131_072, 22)),
+    inert_key(DELETION_PROTECTION, "false", Values::Flag),
     inert_key(dead_letter::TOPIC_SETTING, "false", Values::Flag),
     inert_key("file.delete.delay.ms", "60000", Values::Long(0)),
     inert_key("flush.messages", LONG_MAX, Values::Long(1)),

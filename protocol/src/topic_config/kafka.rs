@@ -29,7 +29,7 @@ pub fn values(name: &str) -> Option<Values> {
         "retention.ms" => Values::Long(-1),
         "segment.bytes" => Values::Int(14, i32::MAX),
         "unclean.leader.election.enable" => Values::Flag,
-        super::archive::INTERVAL_MS => return None,
+        super::archive::INTERVAL_MS | super::DELETION_PROTECTION => return None,
         _ => inert::find(name)?.values,
     })
 }

@@ -14,6 +14,12 @@ use crate::quantity::{self, Unit};
 
 /// The setting that turns the key index on. Brokers and clients of 0.1.1 and earlier cannot parse it.
 pub const KEY_INDEX: &str = "key.index.enable";
+/// The setting with which a topic refuses deletion, trims and lower retention. Kafka does not have it. It is stored with the [`inert`]
+/// settings, because released clients reject an unknown key among a topic's overrides.
+pub const DELETION_PROTECTION: &str = "deletion.protection.enable";
+/// The effect of [`DELETION_PROTECTION`], for users.
+pub const DELETION_PROTECTION_DOC: &str =
+    "true: the topic refuses deletion, trims, and settings that would delete its records.";
 
 const MILLION: u32 = 1_000_000;
 const MESSAGE_BYTES_MIN: u64 = 1024;

@@ -5,7 +5,7 @@ from typing import NamedTuple
 from harness.quire import Cluster, Dev, Quire
 from moving import afternoon, halts, judging, standby, way_back
 from moving.mirrors import MirrorCluster
-from programs import builds, capturing, counting, describing, invoicing, mirroring, permitting, quotas, throttling
+from programs import builds, capturing, counting, describing, invoicing, mirroring, permitting, quotas, throttling, undoing
 from programs.exactly_once import connect, flink, streams
 from programs.schemas import envelope, serializers, team
 from sharing import commands, faults, workers
@@ -27,6 +27,7 @@ class Program(NamedTuple):
 
 COUNTS = "counts by a new key, and restores the counts from its changelog"
 INVOICES = "lists all topics, creates one, copies records to it in a group, and restarts with an offset out of range"
+RESTORES = "holds an archive, from which one topic returns to an earlier restore point, and a killed cluster is restored"
 TOKENS = "produces and consumes with client credentials, while tokens expire and the issuer changes its key"
 
 PROGRAMS = [
@@ -161,6 +162,15 @@ PROGRAMS = [
         commands.install,
         commands.confluent,
     ),
+    Program(
+        "undelete",
+        "kafka-topics of Kafka 4.4.0, and confluent-kafka 2.16.1",
+        "deletes a topic under load; after `quire topic undelete`, the producer and groups of both protocols continue at their next record",
+        undoing.install,
+        undoing.undelete,
+    ),
+    Program("archive-minio", "MinIO of 2025-01-20", RESTORES, list, undoing.restore, undoing.MinioDev),
+    Program("archive-seaweedfs", "SeaweedFS 4.18", RESTORES, list, undoing.restore, undoing.SeaweedDev),
     Program(
         "mirror-maker",
         "MirrorMaker 2 of Kafka 4.3.1",

@@ -131,4 +131,5 @@ def features(quire: Quire) -> None:
     printed = tool(quire, f"{PACKAGE}.FeatureCommand")("describe")
     assert_shows(printed, r"group.version\s.*SupportedMaxVersion: 1\s+FinalizedVersionLevel: 1\s", r"quire.feature.level\s")
     assert_shows(printed, r"transaction.version\s.*SupportedMaxVersion: 2\s+FinalizedVersionLevel: 2\s")
-    assert_equal(len(printed.splitlines()), 3)
+    assert_shows(printed, r"share.version\s.*SupportedMaxVersion: [1-9]\s+FinalizedVersionLevel: [1-9]\s")
+    assert_equal(len(printed.splitlines()), 4)

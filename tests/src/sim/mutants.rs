@@ -76,7 +76,9 @@ fn can_matter(mutant: Mutant, options: &Options) -> bool {
     match mutant {
         Mutant::WitnessFirst => options.allows_hidden_rollback(),
         Mutant::LeaderContinuesArchive => options.has_disasters(),
-        Mutant::AbortedInFooter | Mutant::CommitsHeldForCut => options.has_transactions(),
+        Mutant::AbortedInFooter | Mutant::CommitsHeldForCut | Mutant::LinkedTopicsCutTogether => {
+            options.has_transactions()
+        }
         Mutant::ConvertWithOwners => options.mixes_protocols(),
         Mutant::RepairFromAnyReplica => options.repairs_holes(),
         Mutant::NoStateAcrossHole => options.repairs_holes() && options.has_transactions(),

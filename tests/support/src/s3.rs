@@ -89,6 +89,9 @@ impl S3Server {
                 session_token: None,
             },
             authorities: Vec::new(),
+            is_virtual_hosted: false,
+            sends_checksum: true,
+            encryption: None,
         }
     }
 

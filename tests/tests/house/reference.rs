@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use quire_protocol::topic_config::{KEYS, TopicConfig, TopicConfigError, archive, inert};
+use quire_protocol::topic_config::{
+    DELETION_PROTECTION, KEYS, TopicConfig, TopicConfigError, archive, inert,
+};
 use quire_protocol::{ErrorCode, dead_letter};
 use quire_tests::repository::shipped_files;
 
@@ -29,7 +31,8 @@ fn the_manual_has_each_topic_setting() {
     );
     let inert: Vec<_> = inert::KEYS
         .iter()
-        .filter(|key| !archive::is_setting(key.name) && key.name != dead_letter::TOPIC_SETTING)
+        .filter(|key| !archive::is_setting(key.name))
+        .filter(|key| ![dead_letter::TOPIC_SETTING, DELETION_PROTECTION].contains(&key.name))
         .map(|key| format!("`{}`", key.name))
         .collect();
     assert_generated("docs/topic-settings.md", "settings without effect", &(inert.join(",\n") + ".\n"));

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use quire_client::Position;
 use quire_protocol::{Timestamp, quantity};
 
 pub use quire_client::moment::{parse_time as parse, show};
@@ -10,6 +11,11 @@ pub use quire_client::moment::{parse_time as parse, show};
 pub fn now() -> Timestamp {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Timestamp(i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX))
+}
+
+/// Formats a time without its milliseconds.
+pub fn show_seconds(time: Timestamp) -> String {
+    show(Timestamp(time.0 - time.0.rem_euclid(1000)))
 }
 
 /// Formats an elapsed time: `61 ms`, `0.21 s` or `3 m 12 s`; from an hour on like [`format_duration`].
@@ -72,6 +78,20 @@ pub fn format_relative(moment: Timestamp) -> String {
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     quantity::duration(text, None)
         .ok_or_else(|| "write a time with its unit: 5ms, 10s, 2m (minutes), 1h30m or 7d".to_owned())
+}
+
+/// Parses a time, or an age such as `2h`, as a position does.
+///
+/// # Errors
+/// If the text is neither.
+pub fn parse_time_or_age(text: &str) -> Result<Timestamp, String> {
+    match Position::parse(text, now()) {
+        Ok(Position::Timestamp(time)) => Ok(time),
+        _ => {
+            Err("write a time (2013-06-13T08:00Z; UTC unless it says otherwise) or an age (2h, \"90m ago\")"
+                .to_owned())
+        }
+    }
 }
 
 /// Like [`parse_duration`], but also accepts a bare number of seconds.

@@ -15,7 +15,7 @@ use crate::waiting::Waiting;
 /// How long to wait for the checkpoint.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-The cluster also takes one in every archive.interval.ms, and each replaces the one before.
+The cluster also stores a restore point in every archive.interval.ms. 'quire archive points' lists them.
 Transactions that are open in archived topics must end first.
 
 Examples:

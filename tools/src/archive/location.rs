@@ -6,6 +6,7 @@ use std::sync::Arc;
 use quire_archive::{Bucket, BucketUrl};
 use quire_broker::config::ArchiveConfig;
 use quire_command::failure::Failure;
+use quire_command::output::one_line;
 
 /// The endpoint and the credentials come from a broker's configuration file and the environment.
 pub(super) fn open_bucket(url: &BucketUrl, config: Option<&Path>) -> Result<Arc<dyn Bucket>, Failure> {
@@ -19,4 +20,9 @@ pub(super) fn open_bucket(url: &BucketUrl, config: Option<&Path>) -> Result<Arc<
         None => Failure::usage(why).hint("name a broker's configuration file with --config FILE"),
     })?;
     Ok(bucket.expect("the URL is set"))
+}
+
+/// Converts an error of the bucket, or of what it holds.
+pub(super) fn archive_failure(error: impl ToString) -> Failure {
+    Failure::failed(one_line(&error.to_string()))
 }

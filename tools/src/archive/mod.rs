@@ -3,6 +3,8 @@
 mod checkpoint;
 mod enable;
 mod location;
+mod points;
+mod prune;
 mod restore;
 mod status;
 mod verify;
@@ -19,14 +21,18 @@ pub(crate) use status::ArchiveJson;
 pub enum ArchiveCommand {
     /// check the brokers' bucket, and start archiving the topics with remote.storage.enable
     Enable(enable::EnableArgs),
-    /// store the present moment in the bucket, so that a restore reaches it
+    /// store a restore point of the present moment
     Checkpoint(checkpoint::CheckpointArgs),
     /// show what is archived, what waits, and why
     Status(status::StatusArgs),
     /// download and check every archived record, without a broker
     Verify(verify::VerifyArgs),
-    /// bring a lost cluster's archived topics into this new cluster
+    /// list the restore points, without a broker
+    Points(points::PointsArgs),
+    /// bring back one topic, or a lost cluster's topics into this new cluster
     Restore(restore::RestoreArgs),
+    /// remove what no cluster needs from a lost cluster's folder, without a broker
+    Prune(prune::PruneArgs),
 }
 
 /// Runs an `archive` subcommand.
@@ -36,6 +42,8 @@ pub enum ArchiveCommand {
 pub async fn run(choice: &ClusterChoice, command: &ArchiveCommand) -> Result<Exit, Failure> {
     match command {
         ArchiveCommand::Verify(args) => verify::run(args).await,
+        ArchiveCommand::Points(args) => points::run(choice, args).await,
+        ArchiveCommand::Prune(args) => prune::run(args).await,
         ArchiveCommand::Enable(args) => {
             connect::with_client(choice, async |client| enable::run(client, args).await).await
         }

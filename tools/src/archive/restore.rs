@@ -1,13 +1,16 @@
-//! `quire archive restore`: brings a lost cluster's archived topics into a new cluster.
+//! `quire archive restore`: brings one topic into a running cluster, or a lost cluster's topics into a new one.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
 use futures_util::{StreamExt, stream};
-use quire_archive::restore::{PartitionPlan, list_warnings, select_catalog};
-use quire_archive::{ArchiveError, BucketUrl};
-use quire_client::archive::RestoreReport;
+use quire_archive::catalog::Catalog;
+use quire_archive::restore::{PartitionPlan, list_lost_users, list_warnings};
+use quire_archive::salvage::skip_damage;
+use quire_archive::select::{find_whole_point, select_cluster, select_point};
+use quire_archive::{ArchiveError, Bucket, BucketUrl};
+use quire_client::archive::{RestoreOptions, RestoreReport};
 use quire_client::{Client, PartitionIndex};
 use quire_command::choice::ClusterChoice;
 use quire_command::failure::{Exit, Failure};
@@ -17,7 +20,7 @@ use quire_command::{connect, time};
 use quire_protocol::{Timestamp, limits};
 use serde_json::json;
 
-use super::location::open_bucket;
+use super::location::{archive_failure, open_bucket};
 use crate::waiting::Waiting;
 
 const PARTITIONS_AT_ONCE: usize = 16;
@@ -27,10 +30,11 @@ const CHECKPOINT_TIME_MAX: Duration = Duration::from_secs(60);
 /// Which archive to restore.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Start a new cluster with the same [archive] settings first. The lost cluster must never run again.
+Without --topic, start a new cluster with the same [archive] settings first. The lost cluster must never run again.
 The command can be repeated after an interruption.
 
 Examples:
+  quire archive restore s3://backups/quire --topic orders --at 2h --as orders-before
   quire archive restore s3://backups/quire --dry-run
   quire archive restore s3://backups/quire
   quire archive restore /mnt/archive --replicas 1")]
@@ -40,6 +44,18 @@ pub struct RestoreArgs {
     /// The lost cluster's id, if the archive holds several
     #[arg(long, value_name = "ID")]
     cluster: Option<String>,
+    /// Take the last restore point up to this time (2013-06-13T08:00Z) or age (2h) [default: the newest]
+    #[arg(long, value_name = "TIME", value_parser = time::parse_time_or_age)]
+    at: Option<Timestamp>,
+    /// Copy only this topic, into the running cluster
+    #[arg(long, value_name = "NAME")]
+    topic: Option<String>,
+    /// The name of that copy, if the topic still exists
+    #[arg(long = "as", value_name = "NAME", requires = "topic")]
+    new_name: Option<String>,
+    /// Restore the intact records of damaged partitions, and name each gap
+    #[arg(long)]
+    skip_damaged: bool,
     /// Give every topic this many replicas [default: as many as it had]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=limits::REPLICAS_MAX as i64))]
     replicas: Option<u32>,
@@ -62,14 +78,18 @@ pub(super) async fn run(choice: &ClusterChoice, args: &RestoreArgs) -> Result<Ex
 
 async fn restore(client: &Client, args: &RestoreArgs) -> Result<Exit, Failure> {
     let (admin, url, mut waiting) = (client.admin(), args.url.to_string(), Waiting::new(None));
-    let restored =
-        admin.restore_archive(&url, args.cluster.as_deref(), args.replicas, |step| waiting.show(step)).await;
+    let mut options = RestoreOptions::default();
+    (options.cluster_id, options.replicas, options.at) = (args.cluster.clone(), args.replicas, args.at);
+    (options.topic, options.new_name, options.skips_damage) =
+        (args.topic.clone(), args.new_name.clone(), args.skip_damaged);
+    let restored = admin.restore_archive_with(&url, options, |step| waiting.show(step)).await;
     let mut report = restored.map_err(|error| match error.is_retriable() {
         true => Failure::from(error).hint("repeat the command to continue the restore"),
         false => error.into(),
     })?;
     // A checkpoint shows that every partition serves, and lets this cluster be restored in turn.
     if report.topics > 0
+        && args.topic.is_none()
         && let Err(error) = admin.checkpoint_archive(CHECKPOINT_TIME_MAX, |reason| waiting.show(reason)).await
     {
         report.warnings.push(format!(
@@ -97,7 +117,7 @@ fn print_report(args: &RestoreArgs, report: &RestoreReport) -> Result<(), Failur
     }
     output::print(&format!(
         "restored {}\n {}   {}   {}   {}   {} aborted\n{}",
-        describe_moment(&report.cluster_id, report.moment),
+        describe_moment(args, &report.cluster_id, report.moment),
         counted(report.topics, "topic"),
         counted(report.partitions, "partition"),
         output::bytes(report.bytes),
@@ -105,22 +125,45 @@ fn print_report(args: &RestoreArgs, report: &RestoreReport) -> Result<(), Failur
         counted(report.aborted_transactions, "open transaction"),
         format_problems(&report.warnings, &report.errors)
     ))?;
-    output::note(&format!(
-        "keep {}/{}, and the folders of any clusters that it was restored from: this cluster reads its history from there",
-        args.url.to_string().trim_end_matches('/'),
-        one_line(&report.cluster_id)
-    ));
-    output::note(
-        "next: create the users again, and restart the applications; permissions and quotas are restored",
-    );
+    if args.topic.is_none() {
+        output::note(&format!(
+            "keep {}/{}: this cluster reads its history from there; 'quire archive prune' removes what it does not need",
+            args.url.to_string().trim_end_matches('/'),
+            one_line(&report.cluster_id)
+        ));
+        output::note(
+            "next: create the users again, and restart the applications; permissions and quotas are restored",
+        );
+    }
     Ok(())
+}
+
+/// Returns the catalog as a restore would use it, and the warnings about that choice.
+async fn choose_catalog(bucket: &dyn Bucket, args: &RestoreArgs) -> Result<(Catalog, Vec<String>), Failure> {
+    let cluster = select_cluster(bucket, args.cluster.as_deref(), None).await.map_err(archive_failure)?;
+    let mut catalog = select_point(bucket, &cluster, args.at).await.map_err(archive_failure)?;
+    if let Some(name) = args.topic.as_ref().filter(|name| !catalog.keep_only(name)) {
+        let (time, name) = (time::show(catalog.time), one_line(name));
+        return Err(Failure::failed(format!("the restore point of {time} has no topic \"{name}\""))
+            .hint("'quire archive points' lists the others, and --at takes one"));
+    }
+    if args.skip_damaged {
+        let warnings = skip_damage(bucket, &mut catalog).await.map_err(archive_failure)?;
+        return Ok((catalog, warnings));
+    }
+    if args.at.is_none()
+        && args.topic.is_none()
+        && let Some((whole, warning)) = find_whole_point(bucket, &catalog).await.map_err(archive_failure)?
+    {
+        return Ok((whole, vec![warning]));
+    }
+    Ok((catalog, Vec::new()))
 }
 
 async fn preview(args: &RestoreArgs) -> Result<Exit, Failure> {
     let bucket = open_bucket(&args.url, args.config.as_deref())?;
-    let selected = select_catalog(&*bucket, args.cluster.as_deref(), None).await;
-    let (bucket, catalog) =
-        (&*bucket, &selected.map_err(|error| Failure::failed(one_line(&error.to_string())))?);
+    let (catalog, mut warnings) = choose_catalog(&*bucket, args).await?;
+    let (bucket, catalog) = (&*bucket, &catalog);
     let mut loads = Vec::new();
     for topic in &catalog.topics {
         for index in 0..topic.partitions.len() as u32 {
@@ -143,7 +186,7 @@ async fn preview(args: &RestoreArgs) -> Result<Exit, Failure> {
             Ok(plan) => plan,
             Err(ArchiveError::Bucket(error)) => return Err(Failure::failed(error.message)),
             Err(error) => {
-                errors.push(format!("topic \"{topic}\" cannot be restored: {error}"));
+                errors.push(format!("topic \"{topic}\" cannot be restored: {error}; --skip-damaged restores its intact records"));
                 continue;
             }
         };
@@ -162,7 +205,8 @@ async fn preview(args: &RestoreArgs) -> Result<Exit, Failure> {
             .map(|it| it.unwrap_or_else(|| "-".to_owned()));
         table.row(vec![one_line(topic), index.to_string(), first, last, appended, open.to_string()]);
     }
-    let (moment, warnings) = (catalog.cut.as_ref().map(|cut| cut.time), list_warnings(catalog));
+    let moment = catalog.cut.as_ref().map(|cut| cut.time);
+    warnings.extend(list_warnings(catalog).into_iter().chain(list_lost_users(catalog, |_| false)));
     if args.output.json {
         output::print_json(&json!({
             "cluster_id": &*catalog.cluster_id,
@@ -175,15 +219,20 @@ async fn preview(args: &RestoreArgs) -> Result<Exit, Failure> {
         let (table, problems) = (table.render(Palette::stdout()), format_problems(&warnings, &errors));
         output::print(&format!(
             "would restore {}\n{table}{problems}",
-            describe_moment(&catalog.cluster_id, moment)
+            describe_moment(args, &catalog.cluster_id, moment)
         ))?;
     }
     Ok(exit_for(&errors))
 }
 
-fn describe_moment(cluster: &str, moment: Option<Timestamp>) -> String {
+fn describe_moment(args: &RestoreArgs, cluster: &str, moment: Option<Timestamp>) -> String {
     let when = moment.map_or_else(|| "its last uploads".to_owned(), time::show);
-    format!("cluster {} as of {when}; its later records are not restored", one_line(cluster))
+    let what = match (&args.topic, &args.new_name) {
+        (Some(topic), Some(name)) => format!("topic {topic} under the name {name},"),
+        (Some(topic), None) => format!("topic {topic}"),
+        (None, _) => format!("cluster {cluster}"),
+    };
+    format!("{} as of {when}; its later records are not restored", one_line(&what))
 }
 
 fn format_problems(warnings: &[String], errors: &[String]) -> String {

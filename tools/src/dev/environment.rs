@@ -33,6 +33,9 @@ const IGNORED_VARIABLES: &[(&str, &str)] = &[
     ("QUIRE_CA_PASSPHRASE", USE_BROKER_HINT),
 ];
 
+/// The archive's options that also apply to the folder of `--archive`.
+const DIRECTORY_OPTIONS: [&str; 4] = ["CACHE_BYTES", "RESTORE_WINDOW_MS", "MIN_INTERVAL_MS", "REHEARSAL_DIR"];
+
 /// The variables that apply, and the limits of this process.
 pub(super) struct Environment {
     variables: Vec<(String, String)>,
@@ -61,7 +64,7 @@ impl Environment {
         }
         if let Some(folder) = &args.archive {
             variables.retain(|(name, _)| {
-                !name.starts_with("QUIRE_ARCHIVE_") || name == "QUIRE_ARCHIVE_CACHE_BYTES"
+                name.strip_prefix("QUIRE_ARCHIVE_").is_none_or(|option| DIRECTORY_OPTIONS.contains(&option))
             });
             variables.push(("QUIRE_ARCHIVE_URL".to_owned(), super::archive::create_folder(folder)?));
         }

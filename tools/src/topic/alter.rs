@@ -5,12 +5,14 @@ use quire_client::{Client, TopicAlteration};
 use quire_command::failure::Failure;
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, Palette};
+use quire_command::topic::record_loss::{self, NewSettings};
 use quire_command::topic::replicas::ReplicaPlan;
-use quire_command::topic::settings::{key_index_warning, setting_of};
+use quire_command::topic::settings::{check_value, format_value, key_index_warning, setting_of};
 use quire_command::{archive, connect};
 use quire_protocol::topic_config::archive as archive_config;
 
 use super::{TopicJson, format_headline, parse_key_value};
+use crate::question;
 use crate::retry::retry_if_outcome_unknown;
 
 /// Changes to a topic.
@@ -32,6 +34,9 @@ pub struct AlterArgs {
     /// A setting to return to its default; may be repeated
     #[arg(long, alias = "delete-config", value_name = "KEY")]
     unset: Vec<String>,
+    /// Do not ask before a change that deletes records (there is no question without a terminal)
+    #[arg(short, long)]
+    yes: bool,
     #[command(flatten)]
     output: JsonArg,
 }
@@ -50,6 +55,7 @@ pub(super) async fn run(client: &Client, args: &AlterArgs) -> Result<(), Failure
     let has_settings = args.partitions.is_some() || !args.config.is_empty() || !args.unset.is_empty();
     let about = |error| connect::topic_failure(&args.topic, error);
     if has_settings {
+        confirm_record_loss(client, args).await?;
         let admin = client.admin();
         retry_if_outcome_unknown(|| admin.alter_topic(alteration.clone())).await.map_err(about)?;
     }
@@ -69,4 +75,28 @@ pub(super) async fn run(client: &Client, args: &AlterArgs) -> Result<(), Failure
         return output::print_json(&TopicJson::from(&altered));
     }
     output::print(&format!("altered {}\n", format_headline(&altered, Palette::stdout())))
+}
+
+/// Warns of the records that the new settings delete, and asks at a terminal.
+async fn confirm_record_loss(client: &Client, args: &AlterArgs) -> Result<(), Failure> {
+    let admin = client.admin();
+    // The alteration reports a missing topic or permission, and an invalid value.
+    let Ok(topic) = admin.describe_topic_metadata(&args.topic).await else { return Ok(()) };
+    let mut new = NewSettings::new();
+    for (key, value) in &args.config {
+        new.extend(check_value(&topic, key, value).ok().map(|value| (key.clone(), Some(value))));
+    }
+    for key in &args.unset {
+        new.insert(key.clone(), record_loss::value_after_reset(&admin, &topic, key).await);
+    }
+    let Some(loss) = record_loss::describe(&admin, &topic, &new).await else { return Ok(()) };
+    output::note(&format!("{} {loss}", Palette::stderr().warning("warning:")));
+    let values = Vec::from_iter(new.iter().map(|(key, value)| match value {
+        Some(value) => format!("{key} to {}", format_value(key, value).as_ref().unwrap_or(value)),
+        None => format!("{key} to its default"),
+    }));
+    match args.yes || question::is_confirmed(&format!("set {}?", values.join(", "))) {
+        true => Ok(()),
+        false => Err(Failure::failed("nothing changed: not confirmed")),
+    }
 }

@@ -29,6 +29,9 @@ pub struct ListArgs {
     /// Include internal topics (--json always has them)
     #[arg(short, long)]
     all: bool,
+    /// List the deleted topics that 'quire topic undelete' can bring back
+    #[arg(long, conflicts_with = "all")]
+    deleted: bool,
     #[command(flatten)]
     output: JsonArg,
 }
@@ -57,6 +60,9 @@ impl ListedTopic {
 }
 
 pub(super) async fn run(client: &Client, args: &ListArgs) -> Result<(), Failure> {
+    if args.deleted {
+        return super::undelete::list(client, &args.output).await;
+    }
     let mut topics = client.admin().list_topics().await?;
     if !args.all && !args.output.json {
         topics.retain(|topic| !is_internal_topic(&topic.name));

@@ -1,13 +1,15 @@
-//! `quire topic`: create, list, describe, alter, trim, delete, reassign.
+//! `quire topic`: create, list, describe, alter, trim, delete, undelete, reassign.
 
 mod alter;
+mod delete;
 mod list;
 mod trim;
+mod undelete;
 
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
-use quire_client::{Client, Error, ErrorCode, NewTopic, PartitionDescription, TopicDescription};
+use quire_client::{Client, ErrorCode, NewTopic, PartitionDescription, TopicDescription};
 use quire_command::archive;
 use quire_command::choice::ClusterChoice;
 use quire_command::connect;
@@ -52,7 +54,9 @@ pub enum TopicCommand {
     /// Delete the oldest records of a topic
     Trim(trim::TrimArgs),
     /// Delete topics and all their records
-    Delete(DeleteArgs),
+    Delete(delete::DeleteArgs),
+    /// Bring a deleted topic back, with its records, settings and groups' offsets
+    Undelete(undelete::UndeleteArgs),
     /// Give a partition other replicas
     #[command(override_usage = "quire topic reassign [OPTIONS] <TOPIC> <PARTITION>")]
     Reassign(ReassignArgs),
@@ -95,22 +99,6 @@ pub struct DescribeArgs {
     /// Also show every setting with its effective value (--json always has them)
     #[arg(long)]
     settings: bool,
-    #[command(flatten)]
-    output: JsonArg,
-}
-
-/// Topics to delete.
-#[derive(Debug, Args)]
-pub struct DeleteArgs {
-    /// Their names
-    #[arg(required = true, value_name = "TOPIC")]
-    topics: Vec<String>,
-    /// Succeed if a topic is not there
-    #[arg(long)]
-    if_exists: bool,
-    /// Do not ask (there is no question without a terminal)
-    #[arg(short, long)]
-    yes: bool,
     #[command(flatten)]
     output: JsonArg,
 }
@@ -163,7 +151,8 @@ pub async fn run(choice: &ClusterChoice, command: &TopicCommand) -> Result<Exit,
         TopicCommand::Trim(args) => trim::run(client, args).await,
         TopicCommand::Describe(args) => describe(client, args).await,
         TopicCommand::Alter(args) => alter::run(client, args).await,
-        TopicCommand::Delete(args) => delete(client, args).await,
+        TopicCommand::Delete(args) => delete::run(client, args).await,
+        TopicCommand::Undelete(args) => undelete::run(client, args).await,
         TopicCommand::Reassign(args) => reassign(client, args).await,
         TopicCommand::Elect(args) => elect(client, args).await,
     };
@@ -274,56 +263,6 @@ async fn describe(client: &Client, args: &DescribeArgs) -> Result<(), Failure> {
         }
     }
     Ok(())
-}
-
-async fn delete(client: &Client, args: &DeleteArgs) -> Result<(), Failure> {
-    let is_asked = !args.yes && question::is_interactive();
-    // Check all names first, so that a typo in one deletes nothing.
-    if is_asked || args.topics.len() > 1 {
-        let mut found = Vec::new();
-        for name in &args.topics {
-            match client.admin().describe_topic_at_leaders(name).await {
-                Ok(topic) => found.push(format!("{} ({})", topic.name, record_count(&topic))),
-                Err(error) if args.if_exists && is_unknown_topic(&error) => {}
-                Err(error) => return Err(connect::existing_topic_failure(name, error)),
-            }
-        }
-        if is_asked && !found.is_empty() && !question::ask_yes_no(&format!("delete {}?", found.join(", "))) {
-            return Err(Failure::failed("nothing deleted: not confirmed"));
-        }
-    }
-    let mut deleted = false;
-    for name in &args.topics {
-        deleted |= delete_one(client, args, name).await?;
-    }
-    if deleted && !args.output.json {
-        output::note("its files are removed after the broker's grace period, 60 s by default");
-    }
-    Ok(())
-}
-
-/// Deletes a topic, and returns whether it existed.
-async fn delete_one(client: &Client, args: &DeleteArgs, name: &str) -> Result<bool, Failure> {
-    let deleted = match client.admin().delete_topic(name).await {
-        Ok(()) => true,
-        Err(error) if args.if_exists && is_unknown_topic(&error) => false,
-        // The error of a describe request suggests the nearest name.
-        Err(error) if is_unknown_topic(&error) => {
-            let described = client.admin().describe_topic_metadata(name).await;
-            return Err(connect::existing_topic_failure(name, described.err().unwrap_or(error)));
-        }
-        Err(error) => return Err(error.into()),
-    };
-    match (args.output.json, deleted) {
-        (true, _) => output::print_json(&DeletedJson { name, deleted })?,
-        (false, true) => output::print(&format!("deleted {name}\n"))?,
-        (false, false) => output::note(&format!("there is no topic \"{}\"", output::one_line(name))),
-    }
-    Ok(deleted)
-}
-
-fn is_unknown_topic(error: &Error) -> bool {
-    error.code() == Some(ErrorCode::UnknownTopic)
 }
 
 async fn reassign(client: &Client, args: &ReassignArgs) -> Result<(), Failure> {
@@ -481,12 +420,6 @@ fn partition_row(partition: &PartitionDescription, palette: Palette) -> Vec<Stri
 }
 
 #[derive(Serialize)]
-struct DeletedJson<'a> {
-    name: &'a str,
-    deleted: bool,
-}
-
-#[derive(Serialize)]
 struct ElectedJson<'a> {
     name: &'a str,
     elected: u32,
@@ -597,7 +530,7 @@ pub(crate) mod tests {
     use std::time::Duration;
 
     use super::*;
-    use quire_client::ReplicaLog;
+    use quire_client::{Error, ReplicaLog};
     use quire_command::topic::partitions::offset_count_cell;
     use quire_protocol::topic_config::TopicConfig;
     use quire_protocol::{LeaderEpoch, Offset, TopicId};

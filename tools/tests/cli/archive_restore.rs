@@ -9,19 +9,19 @@ use serde_json::{Value, json};
 
 use crate::support::{Dev, Home, numbered, path, words};
 
-fn start(bucket: &Home) -> Dev {
+pub fn start(bucket: &Home) -> Dev {
     Dev::start_in(Home::new(), &["--ephemeral", "--archive", path(bucket.path())])
 }
 
-fn restore<'a>(bucket: &'a Home, flags: &[&'a str]) -> Vec<&'a str> {
+pub fn restore<'a>(bucket: &'a Home, flags: &[&'a str]) -> Vec<&'a str> {
     [&["archive", "restore", path(bucket.path())], flags].concat()
 }
 
-fn cluster_id(dev: &Dev) -> String {
+pub fn cluster_id(dev: &Dev) -> String {
     dev.home.status(&[])["cluster_id"].as_str().expect("an id").to_owned()
 }
 
-fn files(folder: &Path) -> BTreeSet<PathBuf> {
+pub fn files(folder: &Path) -> BTreeSet<PathBuf> {
     let entries = fs::read_dir(folder).expect("a folder").map(|entry| entry.expect("an entry").path());
     entries.flat_map(|path| if path.is_dir() { files(&path) } else { [path].into() }).collect()
 }
@@ -141,7 +141,12 @@ fn a_restore_can_be_repeated_and_its_cluster_restored_again() {
 
     let third = start(&bucket);
     let home = &third.home;
-    assert!(home.expect_failure(&restore(&bucket, &[]), 1).contains(&format!("{second_id}, {first_id}")));
+    let choice = home.expect_failure(&restore(&bucket, &[]), 1);
+    for cluster in
+        [format!("{second_id} (restored from {first_id}, last"), format!("{first_id} (an original, last")]
+    {
+        assert!(choice.contains(&cluster), "{choice}");
+    }
     home.stdout(&restore(&bucket, &["--cluster", &second_id]));
     assert_eq!(home.stdout(&words("consume t")), numbered(0..7));
     assert_eq!(home.stdout(&words("consume t --group g -n 2")), numbered(5..7));

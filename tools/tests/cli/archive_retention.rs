@@ -44,7 +44,7 @@ fn records_stay_without_copying_until_retention_or_deletion() {
     run("topic create other --partitions 1");
     dev.home.run_with_stdin(&words("produce other"), numbered(0..1));
     run("archive checkpoint");
-    run("topic delete other --yes");
+    run("topic delete other --purge");
     run("topic alter t --config remote.storage.enable=false --config remote.log.delete.on.disable=true");
     block_until("the objects of both topics are removed", || !has_frames(bucket.path()));
     assert_eq!(run("consume t"), numbered(5..8));

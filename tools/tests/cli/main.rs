@@ -50,6 +50,7 @@ mod three;
 mod topics;
 mod transactions;
 mod transports;
+mod undo;
 mod unreadable;
 mod user_input;
 mod users;

@@ -268,6 +268,10 @@ impl Dev {
 
     /// Starts a broker in an existing home.
     pub fn spawn(home: &Home, flags: &[&str]) -> (ChildProcess, Value) {
+        Dev::spawn_with(home, flags, &[])
+    }
+
+    pub fn spawn_with(home: &Home, flags: &[&str], environment: &[(&str, &Path)]) -> (ChildProcess, Value) {
         let mut args = vec!["dev", "--json"];
         args.extend(
             ["--listen", "--admin", "--kafka", "--console"]
@@ -275,7 +279,7 @@ impl Dev {
                 .flat_map(|option| [option, "127.0.0.1:0"]),
         );
         args.extend(flags);
-        let mut broker = home.spawn(&args);
+        let mut broker = home.spawn_with(&args, environment);
         let line = broker.line();
         match serde_json::from_str(&line) {
             Ok(ready) => (broker, ready),

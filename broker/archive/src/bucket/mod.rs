@@ -2,6 +2,7 @@
 
 mod directory;
 mod memory;
+mod overlay;
 #[cfg(feature = "s3")]
 mod s3;
 mod url;
@@ -15,6 +16,7 @@ use futures_util::future::BoxFuture;
 
 pub use directory::DirectoryBucket;
 pub use memory::{MemoryBucket, RequestCounts};
+pub use overlay::OverlayBucket;
 pub use url::{BucketUrl, InvalidBucketUrl};
 
 /// A request to a bucket.
@@ -76,6 +78,21 @@ pub struct S3Options {
     pub credentials: S3Credentials,
     /// All trusted certificate authorities (DER).
     pub authorities: Vec<Vec<u8>>,
+    /// Whether the bucket's name goes in front of the endpoint's host, instead of into the path.
+    pub is_virtual_hosted: bool,
+    /// Whether uploads have a checksum header, which a bucket with Object Lock requires.
+    pub sends_checksum: bool,
+    /// The encryption that uploads ask for; `None` leaves it to the bucket.
+    pub encryption: Option<S3Encryption>,
+}
+
+/// The server-side encryption of uploads.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum S3Encryption {
+    /// With keys that the server manages.
+    Aes256,
+    /// With this key of the key management service, or else the account's default key.
+    Kms(Option<String>),
 }
 
 /// The source of the keys that sign requests.

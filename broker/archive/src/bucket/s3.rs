@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::path::Path;
 use object_store::{
     Certificate, ClientOptions, GetOptions, HeaderValue, ObjectStore, ObjectStoreExt, RetryConfig, RetryError,
@@ -15,7 +15,7 @@ use object_store::{
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
-use super::{Bucket, BucketError, BucketErrorKind, BucketFuture, S3Credentials, S3Options};
+use super::{Bucket, BucketError, BucketErrorKind, BucketFuture, S3Credentials, S3Encryption, S3Options};
 
 /// The longest wait for a response, or for the next part of one.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
@@ -194,9 +194,27 @@ fn build_store(options: S3Options) -> object_store::Result<AmazonS3> {
         .with_bucket_name(&options.bucket)
         .with_region(options.region);
     builder = match options.endpoint {
+        Some(endpoint) if options.is_virtual_hosted => builder
+            .with_endpoint(endpoint.trim_end_matches('/').replacen(
+                "://",
+                &format!("://{}.", options.bucket),
+                1,
+            ))
+            .with_virtual_hosted_style_request(true),
         Some(endpoint) => builder.with_endpoint(endpoint),
         // AWS's certificates do not cover a bucket's host name if the bucket has a dot.
         None => builder.with_virtual_hosted_style_request(!options.bucket.contains('.')),
+    };
+    if options.sends_checksum {
+        builder = builder.with_checksum_algorithm(Checksum::SHA256);
+    }
+    // The library names this option only by its text.
+    let encryption_key = "aws_server_side_encryption".parse()?;
+    builder = match options.encryption {
+        None => builder,
+        Some(S3Encryption::Aes256) => builder.with_config(encryption_key, "AES256"),
+        Some(S3Encryption::Kms(None)) => builder.with_config(encryption_key, "aws:kms"),
+        Some(S3Encryption::Kms(Some(key))) => builder.with_sse_kms_encryption(key),
     };
     match options.credentials {
         S3Credentials::Keys { id, secret, session_token } => {

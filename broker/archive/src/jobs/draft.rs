@@ -28,9 +28,13 @@ pub(super) struct Draft<'a> {
 }
 
 impl<'a> Draft<'a> {
+    pub(super) fn empty(context: JobContext<'a>) -> Draft<'a> {
+        Draft { context, manifest: Manifest::default(), base: None, named: 0 }
+    }
+
     pub(super) async fn load(context: JobContext<'a>) -> Result<Draft<'a>> {
         let head = context.head;
-        let empty = Draft { context, manifest: Manifest::default(), base: None, named: 0 };
+        let empty = Draft::empty(context);
         let Some(stored) = &head.manifest else { return Ok(empty) };
         match load_manifest(context.bucket, stored, head.start..head.end).await {
             Ok(manifest) => {
@@ -124,7 +128,10 @@ impl<'a> Draft<'a> {
                 .and_then(|slice| slice.batches().next())
                 .map(|(frame, _)| frame.append_time),
         };
-        Ok(JobOutput { report: JobReport { head, summary }, manifest: base.map(|_| manifest) })
+        Ok(JobOutput {
+            report: JobReport { head, summary, lacks_objects: false },
+            manifest: base.map(|_| manifest),
+        })
     }
 
     async fn oldest_object(&self) -> Result<Option<OldestObject>> {

@@ -3,6 +3,7 @@
 //! A job can be dropped at any point: it writes only new names, and they count only once the controller has stored the head.
 
 mod adopt;
+mod check;
 mod draft;
 mod expire;
 mod sweep;
@@ -110,6 +111,7 @@ pub fn observe_log(log: &LogReader, archived_end: Offset) -> LocalLog {
         ready_bytes: unarchived_bytes.saturating_sub(log.estimate_bytes_from(stable_end)),
         compacted_to: bounds.compacted_to,
         removed_to: bounds.removed_to,
+        awaits_check: log.awaited_permission(),
     }
 }
 
@@ -122,6 +124,7 @@ pub async fn run(job: ArchiveJob, context: &JobContext<'_>) -> Result<JobOutput>
         ArchiveJob::Upload(range) => upload::extend(draft.await?, range).await,
         ArchiveJob::Replace { range, stored_cut } => upload::replace(draft.await?, range, stored_cut).await,
         ArchiveJob::Expire { before, keep_bytes } => expire::expire(draft.await?, before, keep_bytes).await,
+        ArchiveJob::Check { below, replacement } => check::check(*context, below, replacement).await,
         ArchiveJob::Sweep { generation } => sweep::sweep(draft.await?, generation).await,
     }
 }

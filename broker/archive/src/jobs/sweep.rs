@@ -9,9 +9,11 @@
 use std::collections::BTreeSet;
 
 use futures_util::future::try_join_all;
+use quire_protocol::archive_job::JobReport;
 
 use super::draft::Draft;
 use super::{JobContext, JobOutput, Result};
+use crate::inventory::Inventory;
 use crate::names::{ObjectName, completed};
 use crate::{ArchiveError, Bucket, BucketError, ObjectEntry, Retired, load_manifest, load_page};
 
@@ -23,7 +25,9 @@ pub(super) async fn sweep(draft: Draft<'_>, generation: Option<u64>) -> Result<J
         draft.manifest.retired.iter().chain(&draft.base).find(|it| Some(it.generation) == generation);
     let (mut unused, mut earlier) = (Vec::new(), BTreeSet::new());
     let prefix = draft.context.prefix();
-    for name in bucket.list(&prefix).await? {
+    let listed = bucket.list(&prefix).await?;
+    let mut inventory = Inventory::with_folder(bucket, &prefix, &listed);
+    for name in listed {
         // No manifest references the temporary file that a crash leaves, so the same rules remove it.
         let object = completed(&name);
         match ObjectName::parse(object).filter(|it| *it.under(&prefix) == *object) {
@@ -47,7 +51,9 @@ pub(super) async fn sweep(draft: Draft<'_>, generation: Option<u64>) -> Result<J
         }
     }
     remove_objects(bucket, &unused).await?;
-    Ok(JobOutput::default())
+    // The list is there already, so this check of older objects costs few requests.
+    let lacks_objects = !inventory.find_damage(&draft.manifest, head.start).await?.is_empty();
+    Ok(JobOutput { report: JobReport { lacks_objects, ..JobReport::default() }, manifest: None })
 }
 
 /// Deletes objects, several at a time.

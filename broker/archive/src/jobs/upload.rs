@@ -76,7 +76,11 @@ async fn put_objects(draft: &mut Draft<'_>, range: UploadRange, count: usize) ->
 }
 
 /// Reads the frames of one object. It ends with a frame, never with a gap, because the head needs that frame's chain.
-fn read_object(context: &JobContext<'_>, from: Offset, range: UploadRange) -> Result<ObjectBuilder> {
+pub(super) fn read_object(
+    context: &JobContext<'_>,
+    from: Offset,
+    range: UploadRange,
+) -> Result<ObjectBuilder> {
     let JobContext { log, limits, .. } = context;
     let mut object = ObjectBuilder::new(from, limits.block_bytes);
     let (mut below, mut first_time) = (range.below, None);

@@ -1,22 +1,22 @@
-//! Decides the cuts that the active controller takes.
+//! The steps of one cut. [`super::schedule`] decides which topics it has.
 //!
 //! ```text
-//!  CutPlan ── each CutStep on all brokers ──► PendingCut ── the heads reach its ends ──► Cut
+//!  CutPlan ── each CutStep on all brokers ──► a PendingCut for each set of topics ── the heads reach its ends ──► Cut
 //! ```
 //! A step begins only after every broker has finished the one before. No commit marker is written from the end of the first step until
 //! the release, so each transaction is committed everywhere or nowhere. Offsets are noted before ends, so the records that a group has
 //! consumed, and those that it produced before its commit, lie below the ends.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quire_protocol::cut::{Cut, PartitionCut};
+use quire_protocol::cut::{Cut, PartitionCut, TransactionLinks};
 use quire_protocol::{
-    BrokerId, LeaderEpoch, OFFSETS_TOPIC, Offset, TRANSACTIONS_TOPIC, Timestamp, TopicPartition,
+    BrokerId, LeaderEpoch, OFFSETS_TOPIC, Offset, TRANSACTIONS_TOPIC, TopicId, TopicPartition,
 };
 
-use crate::controller::Image;
 use crate::controller::image::Topic;
+use crate::controller::{Feature, Image};
 
 /// Longest time from the hold to the release, if it delays no commit.
 pub const CUT_TIME_MAX: Duration = Duration::from_secs(5);
@@ -49,12 +49,14 @@ pub struct CutPlan {
     transactions: Leaderships,
     groups: Leaderships,
     partitions: Leaderships,
+    pub(super) topics: BTreeSet<TopicId>,
+    is_by_set: bool,
 }
 
 /// A cut whose records are still being uploaded.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PendingCut {
-    cut: Cut,
+pub(super) struct PendingCut {
+    pub(super) cut: Cut,
     /// The partitions whose heads have not reached the cut, and the leader epochs in which their ends were noted.
     awaited: BTreeMap<TopicPartition, LeaderEpoch>,
 }
@@ -68,6 +70,17 @@ pub enum CutError {
     /// The notes may be those of a deposed leader, or a new leader may have other records below the end.
     #[error("a leader or an archived topic changed during the cut")]
     Changed,
+    /// Holds the partition's name.
+    #[error("the leader of {0} is not ready")]
+    NotReady(String),
+    /// Holds the topic's name.
+    #[error(
+        "a committed transaction still lacks markers for topic \"{0}\"; 'quire transaction list' shows it"
+    )]
+    Unsettled(String),
+    /// A restore would lack records that a group had yet to read.
+    #[error("a trim or retention deleted unread records during the cut")]
+    Overtaken,
 }
 
 impl CutStep {
@@ -77,17 +90,20 @@ impl CutStep {
 }
 
 impl CutPlan {
-    /// Plans a cut of the topics that are being uploaded.
-    ///
-    /// # Errors
-    /// If one of their partitions, or a coordinator's, has no leader.
-    pub fn new(image: &Image) -> Result<CutPlan, CutError> {
-        let internal = |name| leaderships(image, image.topic_named(name).into_iter().map(|topic| &**topic));
+    /// Plans a cut of these archived topics. Fails if one of their partitions, or a coordinator's, has no leader.
+    pub(super) fn new(image: &Image, topics: BTreeSet<TopicId>) -> Result<CutPlan, CutError> {
         Ok(CutPlan {
-            transactions: internal(TRANSACTIONS_TOPIC)?,
-            groups: internal(OFFSETS_TOPIC)?,
-            partitions: leaderships(image, archived(image).filter(|topic| is_copying(image, topic)))?,
+            transactions: coordinators(image, TRANSACTIONS_TOPIC)?,
+            groups: coordinators(image, OFFSETS_TOPIC)?,
+            partitions: uploading_leaders(image, &topics)?,
+            topics,
+            is_by_set: image.supports(Feature::TopicSets),
         })
+    }
+
+    /// Whether the coordinators report their links. Otherwise all topics form one set.
+    pub fn is_by_set(&self) -> bool {
+        self.is_by_set
     }
 
     /// Returns the brokers that get a step, and the partitions that it concerns.
@@ -99,50 +115,70 @@ impl CutPlan {
             }
             CutStep::NoteEnds => self.partitions.clone(),
             CutStep::Collect => {
-                self.groups.keys().chain(self.partitions.keys()).map(|id| (*id, Vec::new())).collect()
+                let brokers =
+                    self.groups.keys().chain(self.partitions.keys()).chain(self.transactions.keys());
+                brokers.map(|id| (*id, Vec::new())).collect()
             }
         }
     }
 
-    /// Merges the brokers' notes of a cut that began at `time`. `image` must have every change from before the release.
-    ///
-    /// # Errors
-    /// If the plan no longer fits the image, or the notes lack a partition.
-    pub fn finish(self, image: &Image, time: Timestamp, notes: Vec<Cut>) -> Result<PendingCut, CutError> {
-        if CutPlan::new(image)? != self {
-            return Err(CutError::Changed);
+    /// Fails if a coordinator's notes may be those of a deposed leader, or are incomplete.
+    pub(super) fn check_coordinators(
+        &self,
+        image: &Image,
+        reports: &[TransactionLinks],
+    ) -> Result<(), CutError> {
+        // The topics of those offsets are unknown.
+        if reports.iter().any(|report| !report.unsettled.groups.is_empty()) {
+            return Err(CutError::Unsettled(OFFSETS_TOPIC.to_owned()));
         }
-        let mut cut = Cut { time, ..Cut::default() };
-        for note in notes {
-            cut.partitions.extend(note.partitions);
-            cut.groups.extend(note.groups);
-        }
-        let awaited: BTreeMap<_, _> = self.partitions.into_values().flatten().collect();
-        if !awaited.keys().eq(cut.partitions.keys()) {
-            return Err(CutError::Changed);
+        let is_unchanged = coordinators(image, TRANSACTIONS_TOPIC)? == self.transactions
+            && coordinators(image, OFFSETS_TOPIC)? == self.groups
+            && (!self.is_by_set || reports.len() == self.transactions.values().map(Vec::len).sum::<usize>());
+        is_unchanged.then_some(()).ok_or(CutError::Changed)
+    }
+
+    /// Returns the leader epochs in which the ends were noted.
+    pub(super) fn leader_epochs(&self) -> BTreeMap<TopicPartition, LeaderEpoch> {
+        self.partitions.values().flatten().copied().collect()
+    }
+}
+
+impl PendingCut {
+    /// Takes a set of topics from the notes, whose groups have only offsets for these topics. `image` must have every change from before
+    /// the release.
+    pub(super) fn new(
+        image: &Image,
+        topics: &BTreeSet<TopicId>,
+        mut cut: Cut,
+        noted_in: &BTreeMap<TopicPartition, LeaderEpoch>,
+    ) -> Result<PendingCut, CutError> {
+        let awaited = BTreeMap::from_iter(uploading_leaders(image, topics)?.into_values().flatten());
+        for (id, epoch) in &awaited {
+            if noted_in.get(id) != Some(epoch) {
+                return Err(CutError::Changed);
+            }
+            if !cut.partitions.contains_key(id) {
+                return Err(CutError::NotReady(image.partition_name(*id)));
+            }
         }
         // A topic whose uploads are turned off ends with its archive, and so do the groups that read it.
-        for topic in archived(image).filter(|topic| !is_copying(image, topic)) {
-            for partition in topic.partitions.iter() {
-                let id = TopicPartition { topic: topic.id, partition: partition.index };
-                cut.partitions.insert(id, PartitionCut { end: archived_end(image, id), open: Vec::new() });
-            }
+        let stopped = topics.iter().filter_map(|id| image.topic(*id)).filter(|it| !is_copying(image, it));
+        for id in stopped.flat_map(|topic| topic.partition_ids()) {
+            cut.partitions.insert(id, PartitionCut { end: archived_end(image, id), open: Vec::new() });
         }
         for (id, committed) in cut.groups.values_mut().flat_map(|group| &mut group.offsets) {
             if !awaited.contains_key(id) {
                 committed.offset = committed.offset.min(archived_end(image, *id));
             }
         }
+        cut.retain(|_, _| true);
         Ok(PendingCut { cut, awaited })
     }
-}
 
-impl PendingCut {
-    /// Returns a partition whose head has not reached the cut, or `None` once the cut is wholly uploaded.
-    ///
-    /// # Errors
-    /// If such a partition has a new leader epoch, or is no longer uploaded.
-    pub fn check(&mut self, image: &Image) -> Result<Option<(TopicPartition, &PartitionCut)>, CutError> {
+    /// Describes a partition whose head has not reached the cut; `None` once the cut is wholly uploaded. Fails if such a partition has a
+    /// new leader epoch, or is no longer uploaded.
+    pub(super) fn check(&mut self, image: &Image) -> Result<Option<String>, CutError> {
         let is_unchanged = |(id, epoch): (&TopicPartition, &LeaderEpoch)| {
             image.partition(*id).is_some_and(|partition| partition.leader_epoch == *epoch)
                 && image.topic(id.topic).is_some_and(|topic| is_copying(image, topic))
@@ -151,19 +187,8 @@ impl PendingCut {
             return Err(CutError::Changed);
         }
         self.awaited.retain(|id, _| archived_end(image, *id) < self.cut.partitions[id].end);
-        Ok(self.awaited.keys().next().map(|id| (*id, &self.cut.partitions[id])))
+        Ok(self.awaited.keys().next().map(|id| describe_wait(image, *id, &self.cut.partitions[id])))
     }
-
-    /// Returns the cut, without the groups' offsets for other partitions.
-    pub fn into_cut(mut self) -> Cut {
-        self.cut.retain(|_, _| true);
-        self.cut
-    }
-}
-
-/// Returns the time between two cuts: the shortest interval of an archived topic. `None` without such a topic.
-pub fn cut_interval(image: &Image) -> Option<Duration> {
-    archived(image).filter_map(|topic| Some(image.archive_policy(topic)?.interval)).min()
 }
 
 /// Removes the partitions whose archives were deleted after the cut.
@@ -189,11 +214,28 @@ pub fn archived_start(image: &Image, id: TopicPartition) -> Offset {
     image.archive_head(id).map_or(Offset::ZERO, |head| head.start)
 }
 
-fn archived(image: &Image) -> impl Iterator<Item = &Topic> {
-    image.archived_topics().map(|topic| &**topic)
+/// Returns the leaders of those topics that are being uploaded.
+pub(super) fn uploading_leaders(image: &Image, topics: &BTreeSet<TopicId>) -> Result<Leaderships, CutError> {
+    let topics = topics.iter().filter_map(|id| image.topic(*id)).filter(|topic| is_copying(image, topic));
+    leaderships(image, topics.map(|topic| &**topic))
 }
 
-fn is_copying(image: &Image, topic: &Topic) -> bool {
+fn coordinators(image: &Image, topic: &str) -> Result<Leaderships, CutError> {
+    leaderships(image, image.topic_named(topic).into_iter().map(|topic| &**topic))
+}
+
+fn describe_wait(image: &Image, id: TopicPartition, cut: &PartitionCut) -> String {
+    let archived = archived_end(image, id);
+    let cause = match cut.open.iter().find(|open| open.first_offset == archived) {
+        Some(open) => {
+            format!("a transaction of producer {} was open there, and must end first", open.producer.id)
+        }
+        None => "'quire archive status' shows the uploads".to_owned(),
+    };
+    format!("{} is archived up to offset {archived} of {}; {cause}", image.partition_name(id), cut.end)
+}
+
+pub(super) fn is_copying(image: &Image, topic: &Topic) -> bool {
     image.archive_policy(topic).is_some_and(|policy| policy.is_copying)
 }
 

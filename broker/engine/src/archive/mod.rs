@@ -1,6 +1,9 @@
 //! Decides the uploads to the archive, and the cuts from which a cluster is restored.
 
 pub mod cut;
+pub mod presence;
+pub mod schedule;
+mod topic_sets;
 mod upload;
 mod view;
 

@@ -21,6 +21,8 @@ use crate::mutant::{self, Mutant};
 
 /// An object spans at most this fraction of `retention.ms`, unless the interval is longer.
 const OBJECTS_PER_RETENTION: u32 = 8;
+/// The longest delay before a check that has found damage is repeated.
+const CHECK_DELAY_MAX: Duration = Duration::from_secs(3600);
 
 /// The uploads of a partition that this broker leads. Call [`PartitionUpload::observe`] before each decision.
 #[derive(Debug, Default)]
@@ -34,6 +36,8 @@ pub struct PartitionUpload {
     waiting: Option<Waiting>,
     /// Records below this offset do not wait for the interval.
     flush_to: Offset,
+    /// Whether an object may be missing, so that all must be checked.
+    is_check_due: bool,
     sweeps: Sweeps,
     retries: BTreeMap<Step, Retry>,
 }
@@ -101,6 +105,8 @@ enum Step {
     Load,
     Expire,
     Replace,
+    CheckLocal,
+    CheckAll,
     Sweep,
 }
 
@@ -121,6 +127,12 @@ impl PartitionUpload {
     /// Uploads the records below `to` without waiting for the interval.
     pub fn flush(&mut self, to: Offset) {
         self.flush_to = self.flush_to.max(to);
+    }
+
+    /// Looks for all objects in the bucket now.
+    pub fn request_check(&mut self) {
+        self.is_check_due = true;
+        self.hasten_checks();
     }
 
     /// Applies the current metadata, log and time.
@@ -184,19 +196,27 @@ impl PartitionUpload {
             _ => self.state = State::Idle,
         }
         match (job, result) {
-            (_, Err(cause)) => return self.postpone(step, now, Some(cause)),
-            (ArchiveJob::Sweep { generation }, Ok(_)) => {
+            // The controller reports the pause, once for all partitions.
+            (_, Err(UploadCause::DeletionPaused)) => return self.postpone(step, now, None),
+            (_, Err(cause)) => {
+                self.is_check_due |= matches!(cause, UploadCause::Damaged(_));
+                return self.postpone(step, now, Some(cause));
+            }
+            (ArchiveJob::Sweep { generation }, Ok(report)) => {
+                self.is_check_due |= report.lacks_objects;
                 self.sweeps.done = self.sweeps.done.max(*generation);
                 self.sweeps.orphans_due = Some(now + self.limits.orphan_interval);
             }
             // The controller has stored a proposal that was given up.
             _ if !is_current => {}
-            (_, Ok(JobReport { head: Some(head), summary })) => {
+            (_, Ok(JobReport { head: Some(head), summary, .. })) => {
                 self.state = State::Proposing(Box::new(Proposal { head, summary, delivery: Delivery::Due }));
             }
             (ArchiveJob::Load, Ok(report)) => self.summary = Some(report.summary),
+            (ArchiveJob::Check { .. }, Ok(_)) => {}
             (_, Ok(_)) => return self.postpone(step, now, None),
         }
+        self.is_check_due &= step != Step::CheckAll;
         self.retries.remove(&step);
     }
 
@@ -250,6 +270,10 @@ impl PartitionUpload {
         let before = std::mem::replace(&mut self.head, head.clone());
         let is_trim = before.manifest == head.manifest;
         self.retries.remove(&Step::Propose);
+        if before.start < head.start {
+            // The missing objects may no longer be needed.
+            self.hasten_checks();
+        }
         self.summary.take_if(|_| !is_trim || before.end != head.end);
         match &mut self.state {
             // An adoption has kept a damaged manifest.
@@ -292,15 +316,19 @@ impl PartitionUpload {
         self.waiting = (view.is_copying && view.log.high_watermark > offset).then_some(waiting);
     }
 
-    /// Returns the jobs that are due, most urgent first. Expiry and replacement precede the upload, which may always be due.
-    fn due_jobs(&self, view: &UploadView<'_>) -> [Option<ArchiveJob>; 4] {
+    /// Returns the jobs that are due, most urgent first. Other jobs precede the upload, which may always be due.
+    fn due_jobs(&self, view: &UploadView<'_>) -> [Option<ArchiveJob>; 6] {
+        let check = |below| ArchiveJob::Check { below, replacement: replacement(view) };
+        let check_all = self.is_check_due.then(|| check(None));
         match &self.summary {
-            _ if view.must_adopt => [Some(ArchiveJob::Adopt), None, None, None],
-            _ if !view.is_continuing => [None; 4],
-            None => [Some(ArchiveJob::Load), None, None, None],
+            _ if view.must_adopt => [Some(ArchiveJob::Adopt), None, None, None, None, None],
+            _ if !view.is_continuing => [None; 6],
+            None => [Some(ArchiveJob::Load), check_all, None, None, None, None],
             Some(summary) => [
                 due_expiry(view, summary),
                 self.due_replacement(view, summary),
+                view.log.awaits_check.map(|below| check(Some(below))),
+                check_all,
                 self.due_upload(view),
                 self.due_sweep(view, summary),
             ],
@@ -319,23 +347,19 @@ impl PartitionUpload {
     /// The append time counts too, so that frequent changes of the leader do not postpone an upload forever.
     fn has_waited(&self, view: &UploadView<'_>) -> bool {
         self.waiting.is_some_and(|waiting| {
-            view.now.time.since(waiting.seen_at).max(view.now.age_of(waiting.append_time)) >= view.interval
+            view.now.time.since(waiting.seen_at).max(view.now.age_of(waiting.append_time))
+                >= view.interval.max(self.limits.interval_min)
         })
     }
 
     fn due_replacement(&self, view: &UploadView<'_>, summary: &ManifestSummary) -> Option<ArchiveJob> {
         let head = view.head?;
-        let stored_cut = view.stored_cut?;
+        let (range, stored_cut) = replacement(view).filter(|_| view.stored_cut.is_some())?;
         let log = &view.log;
-        let is_possible = view.is_copying
-            && log.compacted_to <= stored_cut
-            && log.start <= head.start
-            && head.end <= log.stable_end;
         let is_bloated = head.bytes > log.bytes.saturating_mul(2) && log.compacted_to > head.start;
         let has_deleted_keys = log.removed_to > summary.removed_to.max(head.start)
             && view.now.age_of(summary.replaced_at) >= view.delete_retention.max(view.interval);
-        (is_possible && (is_bloated || has_deleted_keys))
-            .then(|| ArchiveJob::Replace { range: upload_range(view), stored_cut })
+        (is_bloated || has_deleted_keys).then_some(ArchiveJob::Replace { range, stored_cut })
     }
 
     fn due_sweep(&self, view: &UploadView<'_>, summary: &ManifestSummary) -> Option<ArchiveJob> {
@@ -351,6 +375,13 @@ impl PartitionUpload {
         is_due.then_some(ArchiveJob::Sweep { generation })
     }
 
+    /// Ends the delay of failed checks. Their cause stays until one succeeds.
+    fn hasten_checks(&mut self) {
+        for (_, retry) in self.retries.range_mut(Step::CheckLocal..=Step::CheckAll) {
+            retry.at = Time::ZERO;
+        }
+    }
+
     fn may_try(&self, step: Step, now: Time) -> bool {
         self.retries.get(&step).is_none_or(|retry| retry.at <= now)
     }
@@ -359,7 +390,11 @@ impl PartitionUpload {
         // A job that found nothing to do can stay due on an idle partition, where each attempt costs a request.
         // Each attempt at a replacement can leave a copy of the whole log in the bucket, and delays the uploads.
         let is_costly = step == Step::Replace || (cause.is_none() && step == Step::Expire);
-        let longest = if is_costly { self.limits.grace } else { self.limits.retry_delay_max };
+        let longest = match (step, &cause) {
+            _ if is_costly => self.limits.grace,
+            (Step::CheckLocal | Step::CheckAll, Some(UploadCause::Damaged(_))) => CHECK_DELAY_MAX,
+            _ => self.limits.retry_delay_max,
+        };
         let backoff = ExponentialBackoff { first: self.limits.retry_delay_min, longest };
         let delay = self.retries.get(&step).map_or(backoff.nth(0), |retry| backoff.after(retry.delay));
         self.retries.insert(step, Retry { at: now + delay, delay, cause });
@@ -374,6 +409,8 @@ impl Step {
             ArchiveJob::Upload(_) => Step::Upload,
             ArchiveJob::Replace { .. } => Step::Replace,
             ArchiveJob::Expire { .. } => Step::Expire,
+            ArchiveJob::Check { below: Some(_), .. } => Step::CheckLocal,
+            ArchiveJob::Check { below: None, .. } => Step::CheckAll,
             ArchiveJob::Sweep { .. } => Step::Sweep,
         }
     }
@@ -392,6 +429,20 @@ fn due_expiry(view: &UploadView<'_>, summary: &ManifestSummary) -> Option<Archiv
         || keep_bytes
             .is_some_and(|keep| head.bytes + view.log.unarchived_bytes >= keep.saturating_add(oldest.bytes));
     is_due.then_some(ArchiveJob::Expire { before, keep_bytes })
+}
+
+/// Returns the arguments of a job that replaces all objects, if the log has every record that a restore needs.
+fn replacement(view: &UploadView<'_>) -> Option<(UploadRange, Offset)> {
+    let (head, log) = (view.head?, &view.log);
+    let stored_cut = match view.stored_cut {
+        Some(stored_cut) => stored_cut,
+        None => (log.compacted_to.max(log.removed_to) <= head.start).then_some(head.start)?,
+    };
+    let is_possible = view.is_copying
+        && log.compacted_to <= stored_cut
+        && log.start <= head.start
+        && head.end <= log.stable_end;
+    is_possible.then(|| (upload_range(view), stored_cut))
 }
 
 fn upload_range(view: &UploadView<'_>) -> UploadRange {

@@ -52,7 +52,7 @@ impl Leader {
         };
         view.now.is_trusted = true;
         let mut leader = Leader { machine: PartitionUpload::default(), head: head(5, 10), view };
-        leader.run(ArchiveJob::Load, Ok(JobReport { head: None, summary }));
+        leader.run(ArchiveJob::Load, Ok(JobReport { head: None, summary, lacks_objects: false }));
         leader
     }
 
@@ -135,7 +135,7 @@ fn open_transaction_is_named_and_delays_a_flush() {
 
 #[test]
 fn failing_job_backs_off_and_does_not_stop_uploads() {
-    let (mut leader, cause) = (Leader::new(with_oldest()), UploadCause::Damaged("a page".to_owned()));
+    let (mut leader, cause) = (Leader::new(with_oldest()), UploadCause::Bucket("away".to_owned()));
     leader.head = leader.head.trimmed(Offset(2));
     for delay_ms in [250, 500, 1000, 2000, 4000, 8000, 15_000, 15_000] {
         leader.due_after(MS);
@@ -144,6 +144,18 @@ fn failing_job_backs_off_and_does_not_stop_uploads() {
     }
     assert_eq!(leader.machine.progress(&leader.view).cause, Some(cause));
     leader.upload_to(11);
+}
+
+#[test]
+fn damage_that_a_job_meets_starts_a_check_of_all_objects() {
+    let mut leader = Leader::new(with_oldest());
+    leader.head = leader.head.trimmed(Offset(2));
+    leader.due_after(MS);
+    leader.run(
+        ArchiveJob::Expire { before: None, keep_bytes: None },
+        Err(UploadCause::Damaged("a page".to_owned())),
+    );
+    assert!(matches!(leader.due_after(MS), Some(ArchiveJob::Check { below: None, .. })));
 }
 
 #[test]
@@ -230,7 +242,10 @@ fn catalog_of_a_trim_does_not_release_the_upload_that_it_overtook() {
     let mut leader = Leader::new(summary(5));
     leader.commit_to(20);
     leader.machine.flush(Offset(20));
-    leader.run(upload(20), Ok(JobReport { head: Some(head(6, 20)), summary: summary(6) }));
+    leader.run(
+        upload(20),
+        Ok(JobReport { head: Some(head(6, 20)), summary: summary(6), lacks_objects: false }),
+    );
     (leader.head, leader.view.head_index, leader.view.catalog_index) = (leader.head.trimmed(Offset(1)), 8, 8);
     (leader.head, leader.view.head_index) = (leader.proposal().unwrap(), 9);
     assert_eq!(leader.due_after(DAY), Some(ArchiveJob::Sweep { generation: None }));

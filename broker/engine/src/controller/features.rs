@@ -76,6 +76,13 @@ pub enum Feature {
     LeadershipOffers,
     /// Slow brokers stay out of ISRs. Older brokers ignore the flag, and their controller clears it, so the level is not raised.
     SlowBrokers,
+    /// Deleted topics that can be undeleted, and whose objects stay for the restore points. Older brokers stop at their records.
+    SoftDeletion,
+    /// The topic setting `deletion.protection.enable`. Older brokers would not enforce it.
+    DeletionProtection,
+    /// Transaction coordinators report the topics that share transactions, so that each set of topics has its own time in a restore
+    /// point. Older brokers can restore such a point, so the level is not raised.
+    TopicSets,
 }
 
 impl Level {
@@ -124,7 +131,12 @@ impl Feature {
             | Feature::GroupConfigs
             | Feature::ShareGroups
             | Feature::NegativeOffsets => Level(3),
-            Feature::MirrorTracking | Feature::LeadershipOffers | Feature::SlowBrokers => Level(4),
+            Feature::MirrorTracking
+            | Feature::LeadershipOffers
+            | Feature::SlowBrokers
+            | Feature::SoftDeletion
+            | Feature::DeletionProtection
+            | Feature::TopicSets => Level(4),
         }
     }
 }

@@ -191,7 +191,7 @@ pub(super) fn change_all_partitions(
         successors.choose_leaders(topic, &mut changed);
         partitions_record(topic.id, changed)
     };
-    image.topics().filter_map(of_topic).collect()
+    image.replicated_topics().filter_map(of_topic).collect()
 }
 
 pub(super) fn partitions_record(id: TopicId, partitions: Vec<Partition>) -> Option<Record> {

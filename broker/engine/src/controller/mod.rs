@@ -6,6 +6,7 @@
 //! - Requests, by subject: `topics`, `settings`, `brokers`, `in_sync`, `reassignment`, `producers`, `access`,
 //!   `users`, `features`, [`throttles`], [`quotas`], `group_configs`. `placement` assigns replicas, and `leadership` updates a
 //!   partition's leader and ISR after any change.
+//! - [`soft_deletion`] keeps deleted topics for a while, and `protection` refuses to delete the records of protected ones.
 //! - [`acls`] evaluates permissions, [`mirrors`] has the topics that follow another cluster, and [`archive`] the heads of archived ones.
 //! - [`proposals`] runs the controller on a Raft log.
 //! - On the active controller only: [`liveness`] (broker sessions), [`presence`] (duplicate processes),
@@ -36,6 +37,7 @@ pub mod preferred;
 pub mod presence;
 mod producers;
 pub mod proposals;
+mod protection;
 pub mod quotas;
 mod reassignment;
 pub mod rebalance;
@@ -49,6 +51,7 @@ pub mod restore;
 pub mod rolling;
 mod settings;
 pub mod slowness;
+pub mod soft_deletion;
 mod successors;
 pub mod throttles;
 mod topics;
@@ -71,6 +74,7 @@ pub use records::Record;
 pub use refusal::Refusal;
 pub use request::{AlterTopic, ChangeInSync, CreateTopic, Reassign, RegisterBroker, Request, Response};
 pub use settings::{ConfigNotes, TopicDefaults};
+use soft_deletion::{DeletionRequest, make_room_for};
 pub use topics::check_name as check_topic_name;
 pub use users::check_name as check_user_name;
 
@@ -234,21 +238,27 @@ impl Controller {
             }
             Request::CreateTopic(request) => {
                 let validate_only = request.validate_only;
-                let (id, records) = topics::create(image, now, random, request, None)?;
+                let (id, records) =
+                    make_room_for(image, |image| topics::create(image, now, random, request.clone(), None))?;
                 Ok(self.topic_decision(id, records, validate_only))
             }
             Request::AlterTopic(request) => {
-                let (id, records) = topics::alter(image, random, request, None)?;
+                let (id, records) =
+                    make_room_for(image, |image| topics::alter(image, random, request.clone(), None))?;
                 Ok(self.topic_decision(id, records, false))
             }
             Request::CreateTopicOn { topic, replicas } => {
                 let validate_only = topic.validate_only;
-                let (id, records) = topics::create(image, now, random, topic, Some(&replicas))?;
+                let (id, records) = make_room_for(image, |image| {
+                    topics::create(image, now, random, topic.clone(), Some(&replicas))
+                })?;
                 Ok(self.topic_decision(id, records, validate_only))
             }
             Request::AddPartitionsOn { name, partitions, replicas } => {
                 let request = AlterTopic { name, partitions: Some(partitions), ..AlterTopic::default() };
-                let (id, records) = topics::alter(image, random, request, Some(&replicas))?;
+                let (id, records) = make_room_for(image, |image| {
+                    topics::alter(image, random, request.clone(), Some(&replicas))
+                })?;
                 Ok(self.topic_decision(id, records, false))
             }
             Request::ChangeTopicDefaults { set, unset } => {
@@ -265,6 +275,20 @@ impl Controller {
             Request::DeleteTopic { name } => {
                 let (id, record) = topics::delete(image, now, &name)?;
                 Ok(Decision { records: vec![record], response: Response::TopicDeleted { id } })
+            }
+            Request::Deletion(DeletionRequest::SoftDelete { name, keep_for }) => {
+                let (id, records) = soft_deletion::soft_delete(image, now, &name, keep_for)?;
+                Ok(Decision { records, response: Response::TopicDeleted { id } })
+            }
+            Request::Deletion(DeletionRequest::Undelete { id, name }) => {
+                let records = soft_deletion::undelete(image, id, name)?;
+                Ok(self.topic_decision(id, records, false))
+            }
+            Request::Deletion(DeletionRequest::Expire(ids)) => {
+                empty_response(soft_deletion::expire(image, ids))
+            }
+            Request::Deletion(DeletionRequest::Purge(ids)) => {
+                empty_response(soft_deletion::purge(image, ids)?)
             }
             Request::ConfirmTopicDeletion { id, broker } => {
                 let records = topics::confirm_deletion(image, id, broker).into_iter().collect();

@@ -15,6 +15,7 @@ use super::archive::ArchiveChange;
 use super::image::{Acl, Broker, BrokerState, KafkaAddress, Partition, Role};
 use super::logins::LoginRecord;
 use super::mirrors::MirrorChange;
+use super::soft_deletion::SoftDeletion;
 use super::throttles::{self, Rates};
 use super::{ConfigNotes, Level, TopicDefaults, quotas};
 
@@ -136,6 +137,20 @@ pub enum Record {
     },
     /// The archive's state changed.
     Archive(ArchiveChange),
+    /// A topic was deleted, and can be undeleted until a [`Record::TopicDeleted`] follows.
+    TopicSoftDeleted {
+        /// The topic.
+        id: TopicId,
+        /// The times of the deletion.
+        deletion: SoftDeletion,
+    },
+    /// A soft-deleted topic is available again.
+    TopicUndeleted {
+        /// The topic.
+        id: TopicId,
+        /// The topic's name from here on.
+        name: Arc<str>,
+    },
     /// A topic was deleted. Brokers must remove its logs.
     TopicDeleted {
         /// The topic.
@@ -318,6 +333,14 @@ impl Record {
                     notes: notes.to_stored(),
                 })
             }
+            Record::TopicSoftDeleted { id, deletion } => Body::TopicSoftDeleted(stored::TopicSoftDeleted {
+                topic_id: id.0.to_vec(),
+                deletion: Some(deletion.to_stored()),
+            }),
+            Record::TopicUndeleted { id, name } => Body::TopicUndeleted(stored::TopicUndeleted {
+                topic_id: id.0.to_vec(),
+                name: name.to_string(),
+            }),
             Record::TopicDeleted { id, deleted_at } => {
                 Body::TopicDeleted(stored::TopicDeleted { topic_id: id.0.to_vec(), deleted_at: deleted_at.0 })
             }
@@ -411,6 +434,13 @@ impl Record {
                 config: record.config,
                 notes: ConfigNotes::from_stored(record.notes),
             },
+            Body::TopicSoftDeleted(record) => Record::TopicSoftDeleted {
+                id: decode_topic_id(&record.topic_id)?,
+                deletion: SoftDeletion::from_stored(record.deletion.ok_or(DecodeError::Field("deletion"))?),
+            },
+            Body::TopicUndeleted(record) => {
+                Record::TopicUndeleted { id: decode_topic_id(&record.topic_id)?, name: record.name.into() }
+            }
             Body::TopicDeleted(record) => Record::TopicDeleted {
                 id: decode_topic_id(&record.topic_id)?,
                 deleted_at: Timestamp(record.deleted_at),

@@ -69,10 +69,10 @@ pub fn recover_from_survivor(image: &Image, survivor: BrokerId) -> Option<Recove
         }
     }
     let mut topics = Vec::new();
-    for topic in image.topics() {
+    for topic in image.replicated_topics() {
         let (topic, report) = recover_topic(topic, survivor);
+        topics.extend(topic.soft_deletion.is_none().then_some(report));
         recovered.topics.insert(topic);
-        topics.push(report);
     }
     recovered.recover_archive();
     Some(Recovery { image: recovered, removed, topics })

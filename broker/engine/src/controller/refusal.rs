@@ -68,6 +68,17 @@ pub enum Refusal {
         /// The rest of the sentence.
         why: String,
     },
+    /// A request that would delete records of a protected topic.
+    #[error(
+        "topic \"{topic}\" is protected, and cannot {what}; to remove the protection: \
+         quire topic alter {topic} --config deletion.protection.enable=false"
+    )]
+    Protected {
+        /// The topic.
+        topic: Arc<str>,
+        /// The refused change.
+        what: &'static str,
+    },
     /// Settings that the topic's archive does not allow.
     #[error("topic \"{topic}\" {why}")]
     ArchiveSettings {
@@ -457,6 +468,7 @@ impl Refusal {
             | Refusal::UserExists { .. }
             | Refusal::OlderBroker { .. }
             | Refusal::Mirror { .. }
+            | Refusal::Protected { .. }
             | Refusal::Restore { .. }
             | Refusal::Rotating
             | Refusal::NotRotating

@@ -9,7 +9,7 @@ use super::image::{Image, Partition, Topic};
 use super::records::Record;
 use super::refusal::Result;
 use super::topics::{MIN_ISR_KEY, REPLICAS_FOR_DEFAULT_MIN_ISR};
-use super::{AlterTopic, Reassign, Refusal, reassignment, topics};
+use super::{AlterTopic, Reassign, Refusal, reassignment, soft_deletion, topics};
 use crate::Random;
 
 /// Whether a broker can be removed.
@@ -27,14 +27,14 @@ pub fn check_removable(image: &Image, broker: BrokerId) -> Result<()> {
     }
 }
 
-/// Removes the broker, and its spare replicas of internal topics.
+/// Removes the broker, its spare replicas of internal topics, and its replicas of soft-deleted ones.
 pub(super) fn remove_broker(image: &Image, random: &mut dyn Random, broker: BrokerId) -> Result<Vec<Record>> {
     if image.is_broker_removed(broker) {
         return Ok(Vec::new());
     }
     check_removable(image, broker)?;
     let is_small = image.brokers().len() as u32 - 1 < REPLICAS_FOR_DEFAULT_MIN_ISR;
-    let mut records = Vec::new();
+    let mut records = soft_deletion::vacate_broker(image, broker);
     for topic in image.topics().filter(|topic| partitions_on_broker(topic, broker).next().is_some()) {
         let unchanged = AlterTopic { name: topic.name.to_string(), ..AlterTopic::default() };
         // `min.insync.replicas` must first fit the smaller set. It is then unset, so that it can grow again.

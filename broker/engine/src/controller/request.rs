@@ -12,6 +12,7 @@ use super::group_configs::ChangeGroupConfig;
 use super::image::{Acl, KafkaAddress, Partition, Topic};
 use super::logins::LoginRequest;
 use super::mirrors::{MirrorReport, MirrorRequest};
+use super::soft_deletion::DeletionRequest;
 use super::throttles::ChangeThrottles;
 use super::{Level, Record};
 use crate::replication::Handover;
@@ -161,11 +162,13 @@ pub enum Request {
         /// The new feature level, which every registered broker must support.
         level: Level,
     },
-    /// Delete a topic and all its records.
+    /// Delete a topic and all its records, without a way to undelete it.
     DeleteTopic {
         /// The topic's name.
         name: String,
     },
+    /// Soft-deletes, undeletes or erases topics.
+    Deletion(DeletionRequest),
     /// Confirms that a broker has removed its logs of a deleted topic.
     ConfirmTopicDeletion {
         /// The topic.

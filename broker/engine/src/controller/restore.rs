@@ -10,7 +10,7 @@ use super::placement::new_partition;
 use super::recovery::EPOCHS_SKIPPED;
 use super::refusal::Result;
 use super::topics::{self, MIN_ISR_KEY};
-use super::{Record, Refusal, archive, settings};
+use super::{Record, Refusal, archive, protection, settings};
 use crate::Random;
 
 /// A restore skips this many producer ids. A broker drops a block that lies this far behind.
@@ -47,6 +47,11 @@ pub(super) fn decide(image: &Image, random: &mut dyn Random, given: Vec<Record>)
     let mut records = archive::enable(image)?;
     let mut after = image.with_records(&records);
     for record in given {
+        if let Record::TopicCreated { notes, .. } = &record {
+            let raised = protection::raise_level_for(&after, notes)?;
+            after = after.with_records(&raised);
+            records.extend(raised);
+        }
         if let Some(record) = adapt(image, &after, random, record)? {
             after.apply(&record).map_err(refusal)?;
             records.push(record);
@@ -69,7 +74,8 @@ fn adapt(
             if is_internal_topic(name) || image.topic_named(name).is_some() {
                 return Err(Refusal::TopicExists { name: name.to_string() });
             }
-            if image.deleted_topic(*id).is_some() || image.awaits_archive_removal(*id) {
+            let is_deleted = image.replicated_topic(*id).is_some() || image.deleted_topic(*id).is_some();
+            if is_deleted || image.awaits_archive_removal(*id) {
                 return Err(refusal(format!("topic \"{name}\" is being deleted")));
             }
             let count = partitions.len() as u32;

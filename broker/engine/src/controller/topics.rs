@@ -13,7 +13,7 @@ use super::placement::{Placement, new_partition};
 use super::records::Record;
 use super::refusal::Result;
 use super::settings::{self, ConfigNotes, SettingsBuilder};
-use super::{AlterTopic, CreateTopic, Feature, Refusal, archive, mirrors, quotas, throttles};
+use super::{AlterTopic, CreateTopic, Feature, Refusal, archive, mirrors, protection, quotas, throttles};
 use crate::Random;
 
 /// The default replication factor, if the cluster has enough brokers.
@@ -49,6 +49,7 @@ pub(super) fn create(
     let partitions = assign_replicas(image, random, None, 0..request.partitions, replicas, chosen)?;
     let name = request.name.into();
     let mut records = settings::raise_level_for(image, &config)?;
+    records.extend(protection::raise_level_for(image, &notes)?);
     records.push(Record::TopicCreated {
         id,
         name,
@@ -84,6 +85,9 @@ pub(super) fn alter(
     mirrors::check_alteration(topic, &config, request.partitions)?;
     let keeps_key_index = topic.config.has_key_index && config.contains_key(KEY_INDEX);
     let mut records = change_settings(image, topic, config, notes)?;
+    if topic.is_protected() {
+        protection::check_settings(topic, find_topic(&image.with_records(&records), &topic.name)?)?;
+    }
     let have = topic.partitions.len() as u32;
     if let Some(wanted) = request.partitions.filter(|wanted| *wanted != have) {
         check_partitions(wanted, have)?;
@@ -105,6 +109,7 @@ pub(super) fn change_settings(
     let mut records = Vec::new();
     if (&config, &notes) != (&topic.overrides, &topic.notes) {
         records.extend(settings::raise_level_for(image, &config)?);
+        records.extend(protection::raise_level_for(image, &notes)?);
         records.push(Record::TopicConfigChanged { id: topic.id, config, notes });
         let after = image.with_records(&records);
         records.extend(reconcile_topic(&after, topic.id));
@@ -131,8 +136,9 @@ pub(super) fn add_partitions(
 }
 
 pub(super) fn delete(image: &Image, now: Timestamp, name: &str) -> Result<(TopicId, Record)> {
-    let id = find_topic(image, name)?.id;
-    Ok((id, Record::TopicDeleted { id, deleted_at: now }))
+    let topic = find_topic(image, name)?;
+    protection::check_deletion(topic)?;
+    Ok((topic.id, Record::TopicDeleted { id: topic.id, deleted_at: now }))
 }
 
 /// Records that a broker has removed a deleted topic, unless that is already known.
@@ -149,7 +155,7 @@ pub(super) fn record_logs_on_disk(
     partitions: u32,
     missing: BTreeSet<PartitionIndex>,
 ) -> Option<Record> {
-    let known = image.topic(id)?.held.get(&broker).cloned().unwrap_or_default();
+    let known = image.replicated_topic(id)?.held.get(&broker).cloned().unwrap_or_default();
     (known.merge_report(partitions, &missing) != known).then_some(Record::TopicHeld {
         id,
         broker,
@@ -169,7 +175,7 @@ fn reconcile_topic(after: &Image, id: TopicId) -> Option<Record> {
 }
 
 pub(super) fn find_partition(image: &Image, id: TopicPartition) -> Result<(&Arc<Topic>, &Arc<Partition>)> {
-    let topic = image.topic(id.topic).ok_or(Refusal::UnknownTopicId(id.topic))?;
+    let topic = image.replicated_topic(id.topic).ok_or(Refusal::UnknownTopicId(id.topic))?;
     let partition = topic.partition(id.partition).ok_or_else(|| Refusal::UnknownPartition {
         topic: topic.name.clone(),
         last: topic.partitions.len().saturating_sub(1) as u32,
@@ -178,7 +184,7 @@ pub(super) fn find_partition(image: &Image, id: TopicPartition) -> Result<(&Arc<
     Ok((topic, partition))
 }
 
-fn find_topic<'a>(image: &'a Image, name: &str) -> Result<&'a Arc<Topic>> {
+pub(super) fn find_topic<'a>(image: &'a Image, name: &str) -> Result<&'a Arc<Topic>> {
     image.topic_named(name).ok_or_else(|| Refusal::UnknownTopic {
         name: name.chars().take(limits::TOPIC_NAME_BYTES_MAX).collect(),
         nearest: image.closest_topic_name(name),
@@ -282,7 +288,7 @@ fn random_topic_id(image: &Image, random: &mut dyn Random) -> TopicId {
     loop {
         let id = TopicId(random.next_id());
         let is_reserved = id.0[..8] == [0; 8];
-        if !is_reserved && image.topic(id).is_none() && image.deleted_topic(id).is_none() {
+        if !is_reserved && image.replicated_topic(id).is_none() && image.deleted_topic(id).is_none() {
             return id;
         }
     }

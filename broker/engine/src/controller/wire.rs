@@ -22,6 +22,7 @@ use super::mirrors::{MirrorReport, MirrorRequest};
 use super::records::{
     DecodeError, decode_acl_binding, decode_array, decode_creator, decode_id_or_zeros, decode_topic_id,
 };
+use super::soft_deletion::DeletionRequest;
 use super::throttles::ChangeThrottles;
 use super::{
     AlterTopic, ChangeInSync, CreateTopic, Level, Reassign, Record, Refusal, RegisterBroker, Request,
@@ -137,6 +138,7 @@ impl Request {
                 unset_config: request.unset_config,
             }),
             Request::DeleteTopic { name } => Body::DeleteTopic(name),
+            Request::Deletion(request) => Body::Deletion(request.into_wire()),
             Request::ConfirmTopicDeletion { id, broker } => {
                 Body::ConfirmTopicDeletion(sent::ConfirmTopicDeletion {
                     topic_id: id.0.to_vec(),
@@ -294,6 +296,7 @@ impl Request {
                 unset_config: sent.unset_config,
             }),
             Body::DeleteTopic(name) => Request::DeleteTopic { name },
+            Body::Deletion(sent) => Request::Deletion(DeletionRequest::from_wire(sent)?),
             Body::ConfirmTopicDeletion(sent) => Request::ConfirmTopicDeletion {
                 id: decode_topic_id(&sent.topic_id)?,
                 broker: BrokerId(sent.broker_id),

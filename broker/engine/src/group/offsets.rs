@@ -381,11 +381,11 @@ impl GroupUpdate<'_> {
         let is_over = |since: Timestamp, time: Duration| add_duration(since, time) <= now;
         // The metadata may have dropped a topic's deletion before this coordinator took over.
         self.remove_offsets_where(
-            |topic| topics.topic(topic).is_none(),
+            |topic| topics.is_unknown(topic),
             |committed| is_over(committed.committed_at, limits::GROUP_EMPTY_RETENTION),
         );
         self.remove_shares_where(|id, it| {
-            topics.topic(id.topic).is_none() && is_over(it.written_at, limits::GROUP_EMPTY_RETENTION)
+            topics.is_unknown(id.topic) && is_over(it.written_at, limits::GROUP_EMPTY_RETENTION)
         });
         if let Some(retention) = self.groups.settings.offsets_retention {
             self.renew_copied_offsets(|at| is_over(at, retention / 2));

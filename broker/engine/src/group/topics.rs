@@ -55,6 +55,8 @@ pub struct Topics {
     topics: SharedMap<TopicId, Arc<Topic>>,
     names: SharedMap<Arc<str>, TopicId>,
     deleted: SharedMap<TopicId, ()>,
+    /// Groups treat these topics as unknown, and keep their offsets.
+    soft_deleted: SharedMap<TopicId, ()>,
 }
 
 /// The topics that were created, changed or deleted between two versions of [`Topics`].
@@ -75,14 +77,16 @@ impl Topics {
     ) -> Topics {
         let topics: SharedMap<_, _> = topics.into_iter().map(|topic| (topic.id, Arc::new(topic))).collect();
         let names = topics.values().map(|topic| (topic.name.clone(), topic.id)).collect();
-        Topics { topics, names, deleted: deleted.into_iter().map(|id| (id, ())).collect() }
+        let deleted = deleted.into_iter().map(|id| (id, ())).collect();
+        Topics { topics, names, deleted, soft_deleted: SharedMap::default() }
     }
 
     /// Extracts the topics from a metadata image.
     pub fn from_image(image: &Image) -> Topics {
         let racks = broker_racks(image);
         let topics = image.topics().map(|topic| Topic::from_image(topic, &racks));
-        Topics::new(topics, image.deleted_topics().map(|topic| topic.id))
+        let soft_deleted = image.soft_deleted_topics().map(|topic| (topic.id, ())).collect();
+        Topics { soft_deleted, ..Topics::new(topics, image.deleted_topics().map(|topic| topic.id)) }
     }
 
     /// Turns the topics of `earlier` into those of `image`, at the cost of the difference.
@@ -93,7 +97,11 @@ impl Topics {
             return;
         }
         for change in image.topic_changes(earlier) {
-            match change.after {
+            match change.after.and_then(|topic| topic.soft_deletion) {
+                Some(_) => self.soft_deleted.insert(*change.key, ()),
+                None => self.soft_deleted.remove(change.key),
+            };
+            match change.after.filter(|topic| topic.soft_deletion.is_none()) {
                 Some(topic) => self.topics.insert(topic.id, Arc::new(Topic::from_image(topic, &racks))),
                 None => self.topics.remove(change.key),
             };
@@ -115,7 +123,9 @@ impl Topics {
                 .names
                 .extend(change.before.into_iter().chain(change.after).map(|topic| topic.name.clone()));
             let [had, has] = [change.before, change.after].map(|topic| topic.map_or(0, |it| it.partitions));
-            if had < has && !(had == 0 && change.after.is_some_and(|topic| topic.is_restored)) {
+            let is_back =
+                before.is_soft_deleted(*change.key) || change.after.is_some_and(|it| it.is_restored);
+            if had < has && !(had == 0 && is_back) {
                 changes.added.insert(*change.key, TopicGrowth { partitions: had..has, at });
             }
         }
@@ -159,6 +169,15 @@ impl Topics {
     /// Returns whether a topic is known to be deleted.
     pub fn is_deleted(&self, id: TopicId) -> bool {
         self.deleted.contains_key(&id)
+    }
+
+    pub(super) fn is_soft_deleted(&self, id: TopicId) -> bool {
+        self.soft_deleted.contains_key(&id)
+    }
+
+    /// Whether a topic neither exists nor can be undeleted.
+    pub(super) fn is_unknown(&self, id: TopicId) -> bool {
+        self.topic(id).is_none() && !self.is_soft_deleted(id)
     }
 
     /// Returns the racks of a partition's replicas.

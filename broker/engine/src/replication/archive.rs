@@ -62,7 +62,7 @@ impl ArchiveAssignment {
     pub fn of(image: &Image, id: TopicPartition) -> Option<Arc<ArchiveAssignment>> {
         image.archive()?;
         Some(Arc::new(ArchiveAssignment {
-            policy: image.archive_policy(image.topic(id.topic)?)?,
+            policy: image.archive_policy(image.replicated_topic(id.topic)?)?,
             head: image.archive_head(id).cloned(),
             stored_cut: image.stored_cut(id),
             must_adopt: image.must_adopt(id),

@@ -76,6 +76,11 @@ impl Ending {
         self.has_started() && self.missing.is_empty()
     }
 
+    /// Whether every missing marker has failed before.
+    pub(super) fn is_stuck(&self) -> bool {
+        self.missing.values().all(Option::is_some)
+    }
+
     pub(super) fn deadline(&self) -> Option<Time> {
         self.next_round.into_iter().chain(self.parked.front().map(|parked| parked.until)).min()
     }

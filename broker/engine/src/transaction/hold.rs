@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use quire_protocol::cut::Participants;
 use quire_protocol::limits;
 
 use super::ending::Ending;
@@ -21,11 +22,14 @@ pub(super) struct Hold {
     pub(super) waiting: Option<RequestId>,
     /// The transactional ids whose markers are held back.
     pub(super) held: BTreeSet<Arc<str>>,
+    /// The participants whose markers the hold did not wait for; `None` if it waits for all.
+    pub(super) unsettled: Option<Participants>,
 }
 
 impl Hold {
-    pub(super) fn new(now: Time, cut: CutId, request: RequestId) -> Hold {
-        Hold { cut, until: now + CUT_TIME_MAX, waiting: Some(request), held: BTreeSet::new() }
+    pub(super) fn new(now: Time, cut: CutId, request: RequestId, is_by_set: bool) -> Hold {
+        let unsettled = is_by_set.then(Participants::default);
+        Hold { cut, until: now + CUT_TIME_MAX, waiting: Some(request), held: BTreeSet::new(), unsettled }
     }
 
     /// Holds back a commit. The hold lapses before the producer gets its response, because the application may then commit its input.

@@ -18,6 +18,7 @@ use super::TransactionSettings;
 use super::ending::{Continuation, Ending, ParkedRequest};
 use super::error::TransactionError;
 use super::hold::Hold;
+use super::links::{RecentLinks, summarize_participants};
 use super::record::{self, DecodeError, EndCause, TransactionEnd, TransactionRecord};
 use super::request::{
     MarkerOutcome, Markers, Participant, Request, Response, TransactionDescription, TransactionFilter,
@@ -71,6 +72,7 @@ pub struct TransactionMachine {
     timers: Timers,
     next_expiry: Option<Time>,
     hold: Option<Hold>,
+    links: RecentLinks,
 }
 
 /// At most one timer for each id. By the id's state it is the timeout, the deadline of its ending, or the time to store its completion.
@@ -97,7 +99,11 @@ impl StateMachine for TransactionMachine {
     fn replay(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), DecodeError> {
         let id = record::decode_key(key)?;
         match value {
-            Some(value) => self.store.insert(id, TransactionRecord::decode(value)?),
+            Some(value) => {
+                let record = TransactionRecord::decode(value)?;
+                self.links.replay(&record, self.store.records().contains_key(&id));
+                self.store.insert(id, record);
+            }
             None => drop(self.store.remove(&id)),
         }
         Ok(())
@@ -157,6 +163,7 @@ impl StateMachine for TransactionMachine {
         if self.next_expiry.is_some_and(|at| at <= now.time) {
             self.next_expiry = Some(now.time + limits::OFFSETS_EXPIRY_INTERVAL);
             if now.is_trusted {
+                self.links.expire(now.wall);
                 let retention = i64::try_from(self.settings.id_retention.as_millis()).unwrap_or(i64::MAX);
                 for id in self.store.idle_since(Timestamp(now.wall.0.saturating_sub(retention))) {
                     self.delete(&id, output);
@@ -210,15 +217,18 @@ impl TransactionMachine {
                 self.on_marker_result(now, markers, result, output);
                 return output.respond_at_once(id, Ok(Response::Done));
             }
-            Request::HoldCommits(cut) => {
+            Request::HoldCommits(cut) | Request::HoldCommitsBySet(cut) => {
                 self.end_hold_if(now, output, |_| true);
-                self.hold = Some(Hold::new(now.time, *cut, id));
+                let is_by_set = matches!(request, Request::HoldCommitsBySet(_));
+                self.hold = Some(Hold::new(now.time, *cut, id, is_by_set));
                 return;
             }
             Request::ReleaseCommits(cut) => {
+                let unsettled = self.hold.as_ref().and_then(|hold| hold.unsettled.clone());
                 let has_lasted = self.end_hold_if(now, output, |hold| hold.cut == *cut);
+                let response = unsettled.map_or(Response::Done, |it| Response::Links(self.links.report(it)));
                 let result =
-                    has_lasted.then_some(Response::Done).ok_or(TransactionError::InvalidState(HOLD_LAPSED));
+                    has_lasted.then_some(response).ok_or(TransactionError::InvalidState(HOLD_LAPSED));
                 return output.respond_at_once(id, result);
             }
             Request::Init { transactional_id, .. }
@@ -354,6 +364,7 @@ impl TransactionMachine {
             }
             self.timers.set(id, ending.deadline());
             self.endings.insert(id.clone(), ending);
+            self.links.add(&record);
             decided = record.last_end;
         } else if record.state == TransactionState::Ongoing && !was_open {
             self.timers.set(id, Some(now.time + record.timeout));
@@ -399,9 +410,15 @@ impl TransactionMachine {
 
     /// Responds to the hold once no commit is writing markers. The controller checks later that this broker still led.
     fn confirm_hold(&mut self, output: &mut Output) {
-        let Some(hold) = &mut self.hold else { return };
-        let is_committing = |it: &Ending| it.has_started() && it.marker.outcome == TransactionOutcome::Commit;
-        if let Some(request) = hold.waiting.take_if(|_| !self.endings.values().any(is_committing)) {
+        let Some(hold) = self.hold.as_mut().filter(|hold| hold.waiting.is_some()) else { return };
+        let is_committing =
+            |it: &&Ending| it.has_started() && it.marker.outcome == TransactionOutcome::Commit;
+        let committing = || self.endings.values().filter(is_committing);
+        let skips_stuck = hold.unsettled.is_some();
+        if let Some(request) = hold.waiting.take_if(|_| committing().all(|it| skips_stuck && it.is_stuck())) {
+            if let Some(unsettled) = &mut hold.unsettled {
+                *unsettled = summarize_participants(committing().flat_map(|it| it.missing.keys()));
+            }
             output.respond_at_once(request, Ok(Response::Done));
         }
     }

@@ -12,6 +12,7 @@
 mod ending;
 mod error;
 mod hold;
+mod links;
 mod machine;
 pub mod record;
 pub mod request;

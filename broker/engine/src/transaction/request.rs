@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_protocol::batch::{Marker, ProducerIdentity};
+use quire_protocol::cut::TransactionLinks;
 use quire_protocol::transaction::{TransactionNumber, TransactionOutcome};
 use quire_protocol::{ProducerId, Timestamp, TopicPartition};
 
@@ -96,7 +97,10 @@ pub enum Request {
     List(TransactionFilter),
     /// Holds back the markers of new commits for a cut. The response is [`Response::Done`], once earlier commits have all their markers.
     HoldCommits(CutId),
-    /// Ends the hold. The response is [`Response::Done`] only if the hold has lasted until now.
+    /// Like [`Request::HoldCommits`], but does not wait for markers that have failed. The release reports their participants.
+    HoldCommitsBySet(CutId),
+    /// Ends the hold, and fails unless it has lasted until now. The response is [`Response::Links`] after a hold by set, and else
+    /// [`Response::Done`].
     ReleaseCommits(CutId),
     /// Reports on markers that the coordinator has asked for. The response is [`Response::Done`].
     MarkerResult {
@@ -150,6 +154,8 @@ pub enum Response {
     Enlisted(TransactionNumber),
     /// Descriptions, sorted by transactional id.
     Transactions(Vec<TransactionDescription>),
+    /// The topics and groups that share transactions.
+    Links(TransactionLinks),
     /// The request was carried out.
     Done,
 }

@@ -149,8 +149,13 @@ impl Rig {
             .collect()
     }
 
+    /// Stands in for the uploader, which finds every object in the bucket.
     fn run_retention(&mut self) {
-        (0..3).for_each(|_| self.advance_and_run(RETENTION_INTERVAL));
+        for _ in 0..4 {
+            self.advance_and_run(RETENTION_INTERVAL);
+            let reader = self.handle().reader().clone();
+            reader.awaited_permission().into_iter().for_each(|end| reader.permit_deletion(end));
+        }
     }
 }
 
@@ -304,6 +309,8 @@ fn local_deletion_stops_at_the_head_and_at_batches_that_may_be_retried() {
         assert_eq!(rig.bounds(), bounds);
     }
     rig.advance_and_run(limits::PRODUCER_IDLE_TIME);
+    assert_eq!(rig.bounds(), [1, 4, 8], "nothing has confirmed the copy in the bucket");
+    rig.run_retention();
     assert_eq!(rig.bounds(), [1, 6, 8]);
     // Once copying has stopped and the archive has expired, the topic's own retention applies.
     let mut stopped = tiered(&second.trimmed(second.end));

@@ -1,25 +1,34 @@
 //! Takes a cut for an operator. Its uploads may outlast a request, so the client waits with a ticket.
+//!
+//! A checkpoint is complete once the bucket has been found to hold every object that its catalog needs.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::{StreamExt, TryStreamExt, stream};
 use prost::Message;
 use quire_archive::catalog::Catalog;
+use quire_archive::inventory::Inventory;
 use quire_base::random::random;
+use quire_engine::archive::cut::Leaderships;
 use quire_protocol::rpc::peer::{CheckpointRequest, CheckpointResponse, request, response};
 use quire_protocol::{BrokerId, ErrorCode, limits};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Metadata;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
+use super::{BACKOFF, steps};
 use crate::archive::Archive;
 use crate::peers::{PeerError, failure};
 
 /// After this time, the response has a ticket.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 const TICKET_BYTES: usize = 16;
+/// A client that has not asked for this long has given up.
+const CLIENT_SILENCE_MAX: Duration = Duration::from_secs(5);
+const PARTITIONS_AT_ONCE: usize = 16;
 
 /// A stored checkpoint, or a ticket and the reason for the wait. Between brokers, it is encoded like the client's response.
 #[derive(Clone, Message)]
@@ -49,6 +58,10 @@ pub(super) struct Checkpoints {
     /// Begins every ticket, so that another controller's ticket counts as a new request.
     issuer: [u8; 8],
     pub(super) requested: watch::Sender<u64>,
+    /// The newest catalog with the last checkpoint that it covers, until its objects are checked.
+    unchecked: watch::Sender<Option<(u64, Arc<Catalog>)>>,
+    /// When a client last asked.
+    asked_at: watch::Sender<Option<Instant>>,
     progress: watch::Sender<Progress>,
 }
 
@@ -58,6 +71,8 @@ struct Progress {
     served: u64,
     response: CheckpointState,
     delay: String,
+    /// The result of the last check of objects, if it failed.
+    damage: Option<String>,
 }
 
 impl Default for Checkpoints {
@@ -65,6 +80,8 @@ impl Default for Checkpoints {
         Checkpoints {
             issuer: random(),
             requested: watch::Sender::default(),
+            unchecked: watch::Sender::default(),
+            asked_at: watch::Sender::default(),
             progress: watch::Sender::default(),
         }
     }
@@ -75,13 +92,25 @@ impl Checkpoints {
         self.progress.borrow().served
     }
 
+    /// Whether a client waits for a checkpoint.
+    pub(super) fn has_client(&self) -> bool {
+        is_recent(&self.asked_at.borrow())
+    }
+
     pub(super) fn set_delay(&self, why: String) {
         self.progress.send_modify(|progress| progress.delay = why);
     }
 
+    /// Begins the check of a catalog that covers the checkpoints up to `covered`.
+    pub(super) fn on_stored(&self, covered: u64, catalog: Option<&Catalog>) {
+        if let Some(catalog) = catalog.filter(|_| covered > self.served()) {
+            self.unchecked.send_replace(Some((covered, Arc::new(catalog.clone()))));
+        }
+    }
+
     /// Completes the checkpoints up to `served`.
-    pub(super) fn on_stored(&self, served: u64, catalog: Option<&Catalog>) {
-        let Some(catalog @ Catalog { cut: Some(cut), .. }) = catalog else { return };
+    fn on_checked(&self, served: u64, catalog: &Catalog) {
+        let Some(cut) = &catalog.cut else { return };
         let open = cut.partitions.values().flat_map(|it| &it.open).map(|it| it.producer.id);
         let response = CheckpointState {
             time_ms: cut.time.0,
@@ -93,7 +122,9 @@ impl Checkpoints {
             unarchived_topics: catalog.unarchived.len() as u32,
             ..CheckpointState::default()
         };
-        self.progress.send_modify(|progress| (progress.served, progress.response) = (served, response));
+        self.progress.send_modify(|progress| {
+            (progress.served, progress.response, progress.damage) = (served, response, None)
+        });
     }
 
     async fn wait(&self, ticket: &[u8]) -> CheckpointState {
@@ -107,11 +138,14 @@ impl Checkpoints {
             }
             is_new
         });
+        self.asked_at.send_replace(Some(Instant::now()));
         let mut changes = self.progress.subscribe();
         if let Ok(Ok(progress)) = timeout(WAIT_MAX, changes.wait_for(|it| it.served >= number)).await {
             return progress.response.clone();
         }
-        let delay = Some(self.progress.borrow().delay.clone()).filter(|why| !why.is_empty());
+        let progress = self.progress.borrow();
+        let delay =
+            Some(progress.delay.clone()).filter(|why| !why.is_empty()).or_else(|| progress.damage.clone());
         CheckpointState {
             ticket: [self.issuer, number.to_le_bytes()].concat(),
             delay: delay.unwrap_or_else(|| "the controller waits for the brokers or the bucket".to_owned()),
@@ -145,6 +179,63 @@ impl Archive {
     }
 }
 
+/// Checks the objects of stored checkpoints while a client waits. It runs beside the cuts, because a long history takes many lists.
+pub(super) async fn check_stored(archive: &Archive) {
+    let checkpoints = &archive.cuts.checkpoints;
+    let (mut catalogs, mut asked) = (checkpoints.unchecked.subscribe(), checkpoints.asked_at.subscribe());
+    let mut pause = BACKOFF.first;
+    loop {
+        let is_due =
+            |it: &Option<(u64, _)>| it.as_ref().is_some_and(|(covered, _)| *covered > checkpoints.served());
+        // The senders live as long as the archive.
+        let _ = catalogs.wait_for(is_due).await;
+        let _ = asked.wait_for(is_recent).await;
+        let Some((covered, catalog)) = catalogs.borrow().clone() else { continue };
+        match check_objects(archive, &catalog).await {
+            Ok(()) => {
+                checkpoints.on_checked(covered, &catalog);
+                checkpoints
+                    .unchecked
+                    .send_if_modified(|it| it.take_if(|(last, _)| *last <= covered).is_some());
+                pause = BACKOFF.first;
+            }
+            Err(why) => {
+                checkpoints.progress.send_modify(|progress| progress.damage = Some(why));
+                sleep(pause).await;
+                pause = BACKOFF.after(pause).min(CLIENT_SILENCE_MAX);
+            }
+        }
+    }
+}
+
+/// Fails with the first missing object, after asking the leaders to upload such objects again.
+async fn check_objects(archive: &Archive, catalog: &Catalog) -> Result<(), String> {
+    let bucket = &**archive.bucket().map_err(|error| error.message)?;
+    let mut checks = Vec::new();
+    for (id, head) in catalog.heads() {
+        checks.push(async move {
+            Inventory::new(bucket).check_head(head).await.map(|mut it| it.pop().map(|damage| (id, damage)))
+        });
+    }
+    let checked = stream::iter(checks).buffered(PARTITIONS_AT_ONCE).try_collect::<Vec<_>>().await;
+    let damaged = Vec::from_iter(checked.map_err(|error| error.message)?.into_iter().flatten());
+    let Some((first, damage)) = damaged.first() else { return Ok(()) };
+    let image = archive.cluster.metadata.image();
+    let mut leaders = Leaderships::new();
+    for (id, partition) in damaged.iter().filter_map(|(id, _)| Some((*id, image.partition(*id)?))) {
+        partition
+            .leader
+            .into_iter()
+            .for_each(|leader| leaders.entry(leader).or_default().push((id, partition.leader_epoch)));
+    }
+    // An older leader refuses the request, and the damage is the more useful cause.
+    let _ = steps::request_checks(archive, leaders).await;
+    Err(format!(
+        "{}: {damage}; the leader uploads it again if its disk has the records, or else put the object back or trim past it",
+        image.partition_name(*first)
+    ))
+}
+
 /// Serves the request that a broker has passed on.
 pub(super) async fn respond(
     archive: Arc<Archive>,
@@ -171,6 +262,10 @@ fn check_possible(archive: &Archive) -> Result<()> {
         ));
     }
     archive.bucket().map(|_| ())
+}
+
+fn is_recent(asked_at: &Option<Instant>) -> bool {
+    asked_at.is_some_and(|at| at.elapsed() < CLIENT_SILENCE_MAX)
 }
 
 fn no_controller() -> RequestError {

@@ -1,25 +1,31 @@
 //! The active controller's task that takes cuts, waits for their uploads, and writes the catalog.
 //!
-//! `quire_engine::archive::cut` explains a cut. `steps` carries it out between brokers, and `checkpoint` lets an operator ask for one.
+//! `quire_engine::archive::schedule` decides the cuts. `steps` carries one out between brokers, and `checkpoint` lets an operator ask for
+//! one.
 
 mod checkpoint;
 mod steps;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quire_base::threads;
-use quire_engine::archive::cut::{PendingCut, cut_interval, is_overtaken};
+use quire_engine::Time;
+use quire_engine::archive::schedule::CutSchedule;
 use quire_engine::controller::Image;
 use quire_protocol::backoff::ExponentialBackoff;
-use quire_protocol::cut::PartitionCut;
-use quire_protocol::{TopicPartition, limits};
+use quire_protocol::cut::Cut;
+use quire_protocol::sync::lock;
+use quire_protocol::{Timestamp, TopicId, limits};
+use quire_shard::clock::Clock;
 use quire_shard::metadata_log::Metadata;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Archive;
 use super::catalog::{CatalogWriter, OUTDATED, check_ready};
+use super::presence::{CONFLICT, Ownership};
 use crate::findings::{Finding, HealthCheck, RoundedDuration};
 use crate::peers::request_kind;
 use crate::shutdown::Stopping;
@@ -29,7 +35,6 @@ use checkpoint::Checkpoints;
 /// Longest time before a change reaches the catalog.
 const CATALOG_INTERVAL: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause after a failure doubles, because each attempt at a cut may delay commits.
 const BACKOFF: ExponentialBackoff =
     ExponentialBackoff { first: Duration::from_millis(50), longest: Duration::from_secs(30) };
 /// A cut or catalog that is this late is reported to operators.
@@ -38,8 +43,6 @@ const REPORT_AFTER: Duration = Duration::from_secs(120);
 const ACTION_AFTER: Duration = limits::TRANSACTION_TIMEOUT_MAX.saturating_mul(2);
 /// Trims wait this long after the start of a cut, because they could delete its records before their upload.
 const TRIM_HOLD_MAX: Duration = Duration::from_secs(8);
-/// After so many cuts in a row that a trim has overtaken, the next one counts, because a restore would otherwise lose ever more.
-const OVERTAKEN_MAX: u32 = 3;
 
 /// This broker's part in cuts.
 #[derive(Default)]
@@ -50,28 +53,38 @@ pub(super) struct Cuts {
     trims_held_until: watch::Sender<Option<Instant>>,
     /// One trim at a time waits at the controller, because markers use the same connection.
     trim_turn: tokio::sync::Mutex<()>,
+    stored: Mutex<StoredState>,
+}
+
+/// The state of the bucket after this controller's last update of the catalog.
+#[derive(Default)]
+struct StoredState {
+    /// The time of the catalog's oldest topic.
+    restore_time: Option<Timestamp>,
+    /// Up to which time the catalog has each topic. For an idle topic, that is later than the catalog says.
+    times: BTreeMap<TopicId, Timestamp>,
+    /// The dropped topics that no catalog needs.
+    removable: BTreeSet<TopicId>,
 }
 
 /// The state of one term as the active controller.
 #[derive(Default)]
 struct Term {
     term: u64,
-    writer: Option<CatalogWriter>,
-    /// The cut that is being uploaded, with the last requested checkpoint and the image from before it began.
-    pending: Option<(PendingCut, u64, Arc<Image>)>,
-    overtaken: u32,
+    loaded: Option<(CatalogWriter, CutSchedule)>,
+    /// The last checkpoint that the schedule has been given, and the number of its cut.
+    scheduled: (u64, u64),
     /// The last checkpoint that the writer's cut covers.
     covered: u64,
-    cuts: Schedule,
-    catalogs: Schedule,
+    catalogs: CatalogTimer,
 }
 
-/// When a recurring job is due, and why it is late.
+/// When the catalog is due, and why it is late.
 #[derive(Default)]
-struct Schedule {
-    last_done: Option<Instant>,
-    retry: Option<(Instant, Duration)>,
-    delay: Option<(Instant, String)>,
+struct CatalogTimer {
+    last_done: Option<Time>,
+    retry: Option<(Time, Duration)>,
+    delay: Option<(Time, String)>,
 }
 
 pub(super) fn start(archive: &Arc<Archive>, stopping: &Stopping) {
@@ -82,6 +95,7 @@ pub(super) fn start(archive: &Arc<Archive>, stopping: &Stopping) {
     threads::spawn_task("cuts", async move {
         tokio::select! {
             () = run(&archive) => {}
+            () = checkpoint::check_stored(&archive) => {}
             () = stopping.wait_for_stop() => {}
         }
     });
@@ -91,6 +105,7 @@ async fn run(archive: &Archive) {
     let metadata = &archive.cluster.metadata;
     let mut images = metadata.changes();
     let mut requests = archive.cuts.checkpoints.requested.subscribe();
+    let mut ownership = archive.presence.ownership.subscribe();
     if images.wait_for(|image| image.archive().is_some()).await.is_err() {
         return;
     }
@@ -100,100 +115,143 @@ async fn run(archive: &Archive) {
         if state.term != quorum.term || !quorum.is_leader() {
             state = Term { term: quorum.term, covered: archive.cuts.checkpoints.served(), ..Term::default() };
             archive.cuts.trims_held_until.send_replace(None);
+            *lock(&archive.cuts.stored) = StoredState::default();
         }
-        let interval = cut_interval(&images.borrow_and_update());
+        images.mark_unchanged();
+        let current = ownership.borrow_and_update().clone();
         if quorum.is_leader() {
-            state.advance(archive, interval).await;
+            state.advance(archive, current).await;
         }
         state.report(archive);
-        let pauses = [state.cuts.retry, state.catalogs.retry].into_iter().flatten().map(|(_, pause)| pause);
-        let pause = pauses.chain(interval).fold(POLL_INTERVAL, Duration::min);
+        let now = archive.clock.now().time;
+        let schedule = state.loaded.as_ref().map(|(_, schedule)| schedule);
+        let retry = state.catalogs.retry.map(|(at, _)| at).filter(|at| *at > now);
+        let deadlines = retry.into_iter().chain(schedule.and_then(|it| it.deadline(now)));
+        let pause = deadlines.map(|at| at.since(now)).fold(POLL_INTERVAL, Duration::min);
+        let has_pending = schedule.is_some_and(CutSchedule::has_pending);
         tokio::select! {
             requested = timeout(pause, requests.changed()) => if requested.is_ok() {
-                (state.cuts.retry, state.catalogs.retry) = (None, None);
+                state.catalogs.retry = None;
             },
+            _ = ownership.changed() => state.catalogs.retry = None,
             // Each check visits all awaited partitions, so several changes share one.
-            _ = images.changed(), if state.pending.is_some() => sleep(BACKOFF.first).await,
+            _ = images.changed(), if has_pending => sleep(BACKOFF.first).await,
         }
     }
 }
 
 impl Term {
-    async fn advance(&mut self, archive: &Archive, interval: Option<Duration>) {
-        if self.writer.is_none() && self.catalogs.is_due(Duration::ZERO) {
+    async fn advance(&mut self, archive: &Archive, ownership: Ownership) {
+        let now = || archive.clock.now().time;
+        let obstacle = match ownership {
+            Ownership::Sole { term } if term == self.term => None,
+            Ownership::Unknown(why) => Some(why),
+            Ownership::Sole { .. } => Some(String::new()),
+            Ownership::Contested => Some(CONFLICT.to_owned()),
+        };
+        if let Some(why) = obstacle {
+            // The other cluster may write catalogs, so the newest one is loaded again afterwards.
+            (self.loaded, self.scheduled) = (None, (0, 0));
+            return self.catalogs.on_delay(now(), why);
+        }
+        if self.loaded.is_none() && self.catalogs.may_try(now()) {
             match CatalogWriter::load(archive, self.term).await {
-                Ok(writer) => (self.writer, self.catalogs) = (Some(writer), Schedule::default()),
-                Err(why) => self.catalogs.on_failure(why),
+                Ok(writer) => {
+                    let schedule =
+                        CutSchedule::new(writer.latest_cut(), archive.upload_limits.interval_min, BACKOFF);
+                    lock(&archive.cuts.stored).note_times(&writer);
+                    (self.loaded, self.catalogs) = (Some((writer, schedule)), CatalogTimer::default());
+                }
+                Err(why) => self.catalogs.on_failure(now(), why),
             }
         }
-        if let Err(why) = self.advance_cut(archive, interval).await {
-            self.cuts.on_failure(why);
+        if self.loaded.as_mut().is_some_and(|(writer, _)| writer.observe_topics(archive)) {
+            self.catalogs.last_done = None;
         }
-        if self.pending.is_none() {
-            archive.cuts.trims_held_until.send_replace(None);
+        self.advance_cuts(archive).await;
+        let Some((writer, _)) = &mut self.loaded else { return };
+        let image = archive.cluster.metadata.image();
+        // A checkpoint that lacks objects waits for the catalog with their replacements, and a purge for one without its topic.
+        let is_awaited = (self.covered > archive.cuts.checkpoints.served()
+            && archive.cuts.checkpoints.has_client())
+            || !lock(&archive.cuts.stored).is_settled(&image);
+        if !self.catalogs.is_due(now(), if is_awaited { POLL_INTERVAL } else { CATALOG_INTERVAL }) {
+            return;
         }
-        let interval = interval.map_or(CATALOG_INTERVAL, |interval| interval.min(CATALOG_INTERVAL));
-        let Some(writer) = self.writer.as_mut().filter(|_| self.catalogs.is_due(interval)) else { return };
         match writer.update(archive).await {
             Ok(()) => {
-                self.catalogs = Schedule { last_done: Some(Instant::now()), ..Schedule::default() };
+                self.catalogs = CatalogTimer { last_done: Some(now()), ..CatalogTimer::default() };
+                let mut stored = lock(&archive.cuts.stored);
+                stored.note_times(writer);
+                stored.removable = writer.removable_topics();
                 archive.cuts.checkpoints.on_stored(self.covered, writer.stored.as_ref());
             }
-            Err(why) => self.catalogs.on_failure(why),
+            Err(why) => self.catalogs.on_failure(now(), why),
         }
     }
 
-    async fn advance_cut(&mut self, archive: &Archive, interval: Option<Duration>) -> Result<(), String> {
-        let (Some(writer), Some(interval)) = (self.writer.as_mut().filter(|it| !it.is_outdated), interval)
-        else {
-            (self.pending, self.cuts) = Default::default();
-            return Ok(());
+    async fn advance_cuts(&mut self, archive: &Archive) {
+        let Some((writer, schedule)) = self.loaded.as_mut().filter(|(writer, _)| !writer.is_outdated) else {
+            return;
         };
+        let metadata = &archive.cluster.metadata;
+        let before = metadata.image();
         let requested = *archive.cuts.checkpoints.requested.borrow();
-        let image = archive.cluster.metadata.image();
-        let is_urgent = requested > self.covered || writer.lacks_topic(&image);
-        let (mut pending, covers, before) = match self.pending.take() {
-            Some(pending) => pending,
-            None if self.cuts.is_due(if is_urgent { Duration::ZERO } else { interval }) => {
-                check_ready(&image)?;
-                archive.cuts.trims_held_until.send_replace(Some(Instant::now() + TRIM_HOLD_MAX));
-                self.cuts.last_done = Some(Instant::now());
-                (steps::take_cut(archive, self.term).await?, requested, image)
+        if requested > self.scheduled.0.max(self.covered) {
+            self.scheduled = (requested, schedule.request_all(&before));
+        }
+        let now = archive.clock.now();
+        // The update of the catalog reports why the metadata is not ready.
+        if let Some(plan) = check_ready(&before).ok().and_then(|()| schedule.plan(&before, now.time)) {
+            archive.cuts.trims_held_until.send_replace(Some(Instant::now() + TRIM_HOLD_MAX));
+            let notes = steps::take_cut(archive, self.term, &plan).await;
+            let ended_at = archive.clock.now().time;
+            match notes {
+                Ok(notes) => {
+                    schedule.finish(&plan, [&before, &metadata.image()], (ended_at, now.timestamp), notes)
+                }
+                Err(why) => {
+                    tracing::debug!(why, "the archive's cut is tried again");
+                    schedule.give_up(&plan, ended_at, &why);
+                }
             }
-            None => return Ok(()),
-        };
-        let image = archive.cluster.metadata.image();
-        if let Some((id, awaited)) = pending.check(&image).map_err(|error| error.to_string())? {
-            self.cuts.on_delay(describe_wait(&image, id, awaited));
-            self.pending = Some((pending, covers, before));
-            return Ok(());
         }
-        let cut = pending.into_cut();
-        if self.overtaken < OVERTAKEN_MAX && is_overtaken(&cut, &before, &image) {
-            self.overtaken += 1;
-            return Err("a trim or retention deleted unread records during the cut".to_owned());
+        let uploaded = schedule.take_uploaded(&metadata.image(), archive.clock.now().time);
+        let is_checkpoint = self.scheduled.0 > self.covered && schedule.has_reached(self.scheduled.1);
+        if is_checkpoint {
+            self.covered = self.scheduled.0;
         }
-        writer.set_cut(cut, &image, covers > self.covered);
-        (self.covered, self.overtaken) = (covers, 0);
-        (self.cuts.retry, self.cuts.delay, self.catalogs.last_done) = (None, None, None);
-        Ok(())
+        // A checkpoint can also become complete when a stalled topic is deleted.
+        let nothing = |latest: &Cut| Cut { links: latest.links.clone(), ..Cut::default() };
+        if let Some(cut) = uploaded.or_else(|| writer.latest_cut().filter(|_| is_checkpoint).map(nothing)) {
+            writer.add_cut(cut, archive, is_checkpoint);
+            self.catalogs.last_done = None;
+        }
+        if !schedule.is_uploading() {
+            archive.cuts.trims_held_until.send_replace(None);
+        }
     }
 
     fn report(&self, archive: &Archive) {
-        let delays = Vec::from_iter(self.catalogs.delay.iter().chain(&self.cuts.delay));
-        let why = Vec::from_iter(delays.iter().map(|(_, why)| why.as_str())).join("; ");
-        let late = delays.iter().map(|(since, _)| since.elapsed()).max().filter(|late| *late >= REPORT_AFTER);
+        let of_catalog = self.catalogs.delay.as_ref().map(|(since, why)| (*since, why.as_str()));
+        let of_cuts = self.loaded.as_ref().and_then(|(_, schedule)| schedule.longest_delay());
+        let delays = Vec::from_iter(of_catalog.into_iter().chain(of_cuts));
+        let why = Vec::from_iter(delays.iter().map(|(_, why)| *why)).join("; ");
+        let now = archive.clock.now().time;
+        let late =
+            delays.iter().map(|(since, _)| now.since(*since)).max().filter(|late| *late >= REPORT_AFTER);
         let finding = late.map(|late| Finding {
-            summary: "the archive's checkpoint is late".to_owned(),
+            summary: "the archive's restore point is late".to_owned(),
             // The cause names topics, which not every reader of the status may describe.
             detail: format!(
-                "for {}, the moment of a restore and the compaction of archived topics have not advanced; 'quire archive checkpoint' \
-                 shows the cause, and remote.log.copy.disable=true leaves a stalled topic out",
-                RoundedDuration(late)
+                "for {}, the restore point and the compaction of {} archived topics have not advanced; 'quire archive checkpoint' \
+                 shows the cause",
+                RoundedDuration(late),
+                if of_catalog.is_some() { "all" } else { "some" }
             ),
             needs_action: late >= ACTION_AFTER,
         });
-        let outdated = self.writer.as_ref().filter(|writer| writer.is_outdated).map(|_| Finding {
+        let outdated = self.loaded.as_ref().filter(|(writer, _)| writer.is_outdated).map(|_| Finding {
             summary: "the archive is newer than the cluster".to_owned(),
             detail: OUTDATED.to_owned(),
             needs_action: true,
@@ -203,22 +261,49 @@ impl Term {
     }
 }
 
-impl Schedule {
-    fn is_due(&self, interval: Duration) -> bool {
-        self.retry.is_none_or(|(at, pause)| at.elapsed() >= pause)
-            && self.last_done.is_none_or(|at| at.elapsed() >= interval)
+impl CatalogTimer {
+    fn may_try(&self, now: Time) -> bool {
+        self.retry.is_none_or(|(at, _)| at <= now)
     }
 
-    fn on_delay(&mut self, why: String) {
-        let since = self.delay.take().map_or_else(Instant::now, |(since, _)| since);
-        self.delay = Some((since, why));
+    fn is_due(&self, now: Time, interval: Duration) -> bool {
+        self.may_try(now) && self.last_done.is_none_or(|at| now.since(at) >= interval)
     }
 
-    fn on_failure(&mut self, why: String) {
-        tracing::debug!(why, "the archive's checkpoint is tried again");
+    fn on_delay(&mut self, now: Time, why: String) {
+        self.delay = Some((self.delay.take().map_or(now, |(since, _)| since), why));
+    }
+
+    fn on_failure(&mut self, now: Time, why: String) {
+        tracing::debug!(why, "the archive's catalog is tried again");
         let pause = self.retry.map_or(BACKOFF.first, |(_, pause)| BACKOFF.after(pause));
-        (self.last_done, self.retry) = (None, Some((Instant::now(), pause)));
-        self.on_delay(why);
+        (self.last_done, self.retry) = (None, Some((now + pause, pause)));
+        self.on_delay(now, why);
+    }
+}
+
+impl StoredState {
+    fn note_times(&mut self, writer: &CatalogWriter) {
+        let Some(latest) = writer.latest_cut() else { return };
+        self.restore_time = writer.stored.as_ref().and_then(|it| Some(it.cut.as_ref()?.time));
+        self.times = latest.topics().into_iter().map(|topic| (topic, latest.time_of(topic))).collect();
+    }
+
+    /// Whether every topic that must leave the bucket at once may do so.
+    fn is_settled(&self, image: &Image) -> bool {
+        image.archive_removals().all(|id| image.keeps_for_restore_points(id) || self.removable.contains(&id))
+    }
+}
+
+impl Cuts {
+    /// On the controller, returns the time of the newest restore point's oldest topic.
+    pub(super) fn restore_time(&self) -> Option<Timestamp> {
+        lock(&self.stored).restore_time
+    }
+
+    /// On the controller, returns the dropped topics that no catalog needs.
+    pub(super) fn removable_topics(&self) -> BTreeSet<TopicId> {
+        lock(&self.stored).removable.clone()
     }
 }
 
@@ -228,15 +313,17 @@ impl Archive {
         let is_confirmed = self.cluster.metadata.confirm_leadership(term).await;
         is_confirmed.then_some(()).ok_or_else(|| "no majority has confirmed the controller".to_owned())
     }
-}
 
-fn describe_wait(image: &Image, id: TopicPartition, cut: &PartitionCut) -> String {
-    let archived = image.archive_head(id).map(|head| head.end).unwrap_or_default();
-    let cause = match cut.open.iter().find(|open| open.first_offset == archived) {
-        Some(open) => {
-            format!("a transaction of producer {} was open there, and must end first", open.producer.id)
-        }
-        None => "'quire archive status' shows the uploads".to_owned(),
-    };
-    format!("{} is archived up to offset {archived} of {}; {cause}", image.partition_name(id), cut.end)
+    /// On the controller, returns how much a restore would lose of the oldest topic, and the most by which that exceeds a topic's interval.
+    pub(super) fn restore_point_age(&self, image: &Image) -> Option<(Duration, Duration)> {
+        self.cluster.is_controller().then_some(())?;
+        let (stored, now) = (lock(&self.cuts.stored), self.clock.now().timestamp);
+        let ages = image.archived_topics().filter_map(|topic| {
+            let policy = image.archive_policy(topic).filter(|policy| policy.is_copying)?;
+            let time = stored.times.get(&topic.id).copied().unwrap_or(topic.created_at);
+            let age = Duration::from_millis(now.0.saturating_sub(time.0).max(0) as u64);
+            Some((age, age.saturating_sub(policy.interval.max(self.upload_limits.interval_min))))
+        });
+        ages.reduce(|all, (age, overdue)| (all.0.max(age), all.1.max(overdue)))
+    }
 }

@@ -8,11 +8,10 @@ use futures_util::future::try_join_all;
 use prost::Message;
 use quire_base::random::random;
 use quire_base::tasks::join_all;
-use quire_engine::archive::cut::{CUT_TIME_MAX, CutId, CutPlan, CutStep, PendingCut};
-use quire_protocol::cut::{Cut, PartitionCut};
+use quire_engine::archive::cut::{CUT_TIME_MAX, CutId, CutPlan, CutStep, Leaderships};
+use quire_protocol::cut::{Cut, CutNotes, PartitionCut};
 use quire_protocol::rpc::peer::{CutLeadership, CutRequest, CutResponse, request, response};
 use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, TopicId, TopicPartition};
-use quire_shard::clock::Clock;
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Metadata;
 use tokio::time::{timeout, timeout_at};
@@ -24,12 +23,14 @@ use crate::peers::{PeerError, failure};
 const PIECE_BYTES: usize = 256 * 1024;
 /// A leader sends this in place of a step, and the controller responds once trims may go on.
 const AWAIT_CUT: u32 = 6;
+/// The controller sends this in place of a step, to a leader whose partitions lack objects.
+const CHECK_OBJECTS: u32 = 7;
 
 /// This broker's part of one cut.
 pub(super) struct Notes {
     id: CutId,
-    cut: Cut,
-    /// Replaces `cut` when the controller begins to collect it.
+    noted: CutNotes,
+    /// Replaces `noted` when the controller begins to collect it.
     encoded: Option<Bytes>,
 }
 
@@ -46,53 +47,61 @@ impl Archive {
     }
 }
 
-/// Takes a cut as the controller of `term`.
-pub(super) async fn take_cut(archive: &Archive, term: u64) -> Result<PendingCut, String> {
-    let metadata = &archive.cluster.metadata;
-    let plan = CutPlan::new(&metadata.image()).map_err(|error| error.to_string())?;
+/// Takes a cut as the controller of `term`, and returns the brokers' notes.
+pub(super) async fn take_cut(archive: &Archive, term: u64, plan: &CutPlan) -> Result<Vec<CutNotes>, String> {
     let id = CutId(u64::from_le_bytes(random()));
-    let time = archive.clock.now().timestamp;
     let noted = async {
-        send_step(archive, id, &plan, CutStep::Hold).await?;
-        send_step(archive, id, &plan, CutStep::NoteOffsets).await?;
-        send_step(archive, id, &plan, CutStep::NoteEnds).await
+        send_step(archive, id, plan, CutStep::Hold).await?;
+        send_step(archive, id, plan, CutStep::NoteOffsets).await?;
+        send_step(archive, id, plan, CutStep::NoteEnds).await
     };
     let noted = noted.await;
-    noted.and(send_step(archive, id, &plan, CutStep::Release).await)?;
+    noted.and(send_step(archive, id, plan, CutStep::Release).await)?;
     let brokers = plan.requests(CutStep::Collect).into_keys();
     let notes = try_join_all(brokers.map(|broker| collect(archive, id, broker))).await?;
     archive.confirm_controller(term).await?;
-    plan.finish(&metadata.image(), time, notes).map_err(|error| error.to_string())
+    Ok(notes)
 }
 
 /// Waits for every response, so that a release does not overtake a hold.
 async fn send_step(archive: &Archive, id: CutId, plan: &CutPlan, step: CutStep) -> Result<(), String> {
-    let calls = plan.requests(step).into_iter().map(|(broker, led)| {
+    let request =
+        CutRequest { cut_id: id.0, step: step as u32, is_by_set: plan.is_by_set(), ..CutRequest::default() };
+    send_to_leaders(archive, plan.requests(step), &request).await
+}
+
+/// Asks leaders to upload these partitions' missing objects again.
+pub(super) async fn request_checks(archive: &Archive, leaders: Leaderships) -> Result<(), String> {
+    send_to_leaders(archive, leaders, &CutRequest { step: CHECK_OBJECTS, ..CutRequest::default() }).await
+}
+
+async fn send_to_leaders(
+    archive: &Archive,
+    leaders: Leaderships,
+    request: &CutRequest,
+) -> Result<(), String> {
+    let calls = leaders.into_iter().map(|(broker, led)| {
         let partitions = led.into_iter().map(|(id, epoch)| CutLeadership {
             topic_id: Bytes::copy_from_slice(id.topic.as_bytes()),
             partition: id.partition.0,
             leader_epoch: epoch.0,
         });
-        call(
-            archive,
-            broker,
-            CutRequest { cut_id: id.0, step: step as u32, partitions: partitions.collect(), position: 0 },
-        )
+        call(archive, broker, CutRequest { partitions: partitions.collect(), ..request.clone() })
     });
     join_all(calls).await.into_iter().try_for_each(|result| result.map(drop))
 }
 
-async fn collect(archive: &Archive, id: CutId, broker: BrokerId) -> Result<Cut, String> {
+async fn collect(archive: &Archive, id: CutId, broker: BrokerId) -> Result<CutNotes, String> {
     let mut bytes = Vec::new();
     loop {
         let step = CutStep::Collect as u32;
         let position = bytes.len() as u64;
         let piece =
-            call(archive, broker, CutRequest { cut_id: id.0, step, partitions: Vec::new(), position })
+            call(archive, broker, CutRequest { cut_id: id.0, step, position, ..CutRequest::default() })
                 .await?;
         bytes.extend_from_slice(&piece.notes);
         if !piece.has_more {
-            let cut = Message::decode(bytes.as_slice()).ok().and_then(Cut::from_stored);
+            let cut = Message::decode(bytes.as_slice()).ok().and_then(CutNotes::from_stored);
             return cut.ok_or_else(|| format!("broker {broker} sent a malformed cut"));
         }
     }
@@ -127,30 +136,42 @@ async fn run_step(archive: &Archive, request: CutRequest) -> Result<CutResponse>
         return Ok(CutResponse::default());
     }
     let led: Option<Vec<_>> = request.partitions.iter().map(decode_leadership).collect();
+    if request.step == CHECK_OBJECTS {
+        archive.uploads.request_checks(led.into_iter().flatten().map(|(id, _)| id));
+        return Ok(CutResponse::default());
+    }
     let step = CutStep::ALL.into_iter().find(|step| *step as u32 == request.step);
     let (step, led) =
         step.zip(led).ok_or_else(|| RequestError::invalid("the step of the cut is malformed"))?;
     let id = CutId(request.cut_id);
     match step {
-        CutStep::Hold => archive.transactions.hold_commits(id, &led).await?,
+        CutStep::Hold => archive.transactions.hold_commits(id, &led, request.is_by_set).await?,
         CutStep::NoteOffsets => {
             let groups = archive.coordinators.offsets_for_cut(&led).await?;
             let cut = Cut { groups: groups.into_iter().collect(), ..Cut::default() };
-            *lock_notes(archive) = Some(Notes { id, cut, encoded: None });
+            *lock_notes(archive) =
+                Some(Notes { id, noted: CutNotes { cut, links: Vec::new() }, encoded: None });
         }
         CutStep::NoteEnds => {
             let ends = led
                 .into_iter()
                 .map(|(partition, epoch)| Ok((partition, note_end(archive, partition, epoch)?)));
-            let partitions = ends.collect::<Result<_>>()?;
+            let partitions = ends.filter(|end| end.is_ok() || !request.is_by_set).collect::<Result<_>>()?;
             lock_notes(archive)
                 .as_mut()
                 .filter(|notes| notes.id == id)
                 .ok_or_else(notes_lost)?
+                .noted
                 .cut
                 .partitions = partitions;
         }
-        CutStep::Release => archive.transactions.release_commits(id, &led).await?,
+        CutStep::Release => {
+            let links = archive.transactions.release_commits(id, &led).await?;
+            // After a failed step there are no notes, and the controller collects none.
+            if let Some(notes) = lock_notes(archive).as_mut().filter(|notes| notes.id == id) {
+                notes.noted.links = links;
+            }
+        }
         CutStep::Collect => return next_piece(archive, id, request.position),
     }
     Ok(CutResponse::default())
@@ -175,9 +196,9 @@ fn next_piece(archive: &Archive, id: CutId, position: u64) -> Result<CutResponse
     let mut slot = lock_notes(archive);
     let notes = slot.as_mut().filter(|notes| notes.id == id).ok_or_else(notes_lost)?;
     let encoded = notes.encoded.get_or_insert_with(|| {
-        let cut = std::mem::take(&mut notes.cut);
-        cut.partitions.iter().for_each(|(partition, it)| archive.uploads.flush(*partition, it.end));
-        cut.to_stored().encode_to_vec().into()
+        let noted = std::mem::take(&mut notes.noted);
+        noted.cut.partitions.iter().for_each(|(partition, it)| archive.uploads.flush(*partition, it.end));
+        noted.to_stored().encode_to_vec().into()
     });
     let rest = encoded.slice(position.min(encoded.len() as u64) as usize..);
     let has_more = rest.len() > PIECE_BYTES;

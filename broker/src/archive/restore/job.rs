@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use quire_archive::catalog::{Catalog, CatalogTopic};
-use quire_archive::restore::{PartitionPlan, list_warnings};
+use quire_archive::restore::{PartitionPlan, list_lost_users, list_warnings};
+use quire_archive::salvage::skip_damage;
+use quire_archive::select::find_whole_point;
 use quire_archive::{ArchiveError, names};
 use quire_base::random::random;
 use quire_engine::controller::archive::ArchiveChange;
@@ -20,7 +22,7 @@ use quire_shard::metadata_log::Metadata;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::{JobState, RestoreReport, not_possible, offsets};
+use super::{JobState, RestoreOptions, RestoreReport, not_possible, offsets};
 use crate::archive::Archive;
 
 /// Each partition may hold one object in memory.
@@ -30,21 +32,61 @@ const RETRY_PAUSE_MIN: Duration = Duration::from_millis(20);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
 const RETRY_TIME_MAX: Duration = Duration::from_secs(60);
 
-type Heads = Vec<(TopicPartition, ArchiveHead)>;
+pub(super) type Heads = Vec<(TopicPartition, ArchiveHead)>;
 
 pub(super) struct RestoreJob {
     pub(super) archive: Arc<Archive>,
     pub(super) catalog: Catalog,
-    pub(super) replicas: Option<u32>,
+    pub(super) options: RestoreOptions,
+    /// The warnings about the choice of the catalog, and about its damage.
+    pub(super) warnings: Vec<String>,
     pub(super) state: watch::Sender<JobState>,
 }
 
 impl RestoreJob {
-    pub(super) async fn run(&self) -> Result<RestoreReport> {
+    pub(super) async fn run(&mut self) -> Result<RestoreReport> {
+        self.archive.enable().await?;
+        if self.options.topic.is_none() {
+            Box::pin(self.begin()).await?;
+        }
+        if self.options.skips_damage {
+            self.state.send_replace(JobState::Running("the bucket is searched for damage".to_owned()));
+            let skipped = skip_damage(&**self.archive.bucket()?, &mut self.catalog).await;
+            self.warnings.extend(skipped.map_err(not_possible)?);
+        }
+        match self.options.topic {
+            Some(_) => Box::pin(self.copy_topic()).await,
+            None => Box::pin(self.restore_cluster()).await,
+        }
+    }
+
+    /// Settles the restore point, and claims the lost cluster's folder, so that the lost cluster deletes nothing if it ever runs again.
+    async fn begin(&mut self) -> Result<()> {
+        let Archive { cluster_id, is_rehearsal, .. } = &*self.archive;
+        let bucket = &**self.archive.bucket()?;
+        let lost = self.catalog.cluster_id.clone();
+        if !is_rehearsal {
+            bucket
+                .put(&names::claim(&lost, cluster_id), vec![cluster_id.to_string().into()])
+                .await
+                .map_err(not_possible)?;
+        }
+        if self.archive.load_origin().await?.is_some() {
+            return Ok(());
+        }
+        if self.options.at.is_none()
+            && !self.options.skips_damage
+            && let Some((whole, warning)) =
+                find_whole_point(bucket, &self.catalog).await.map_err(not_possible)?
+        {
+            self.catalog = whole;
+            self.warnings.push(warning);
+        }
+        bucket.put(&names::origin(cluster_id), vec![self.catalog.name().into()]).await.map_err(not_possible)
+    }
+
+    async fn restore_cluster(&self) -> Result<RestoreReport> {
         let RestoreJob { archive, catalog, .. } = self;
-        archive.enable().await?;
-        let origin = names::origin(&archive.cluster_id);
-        archive.bucket()?.put(&origin, vec![catalog.name().into()]).await.map_err(not_possible)?;
         let unmarked = archive.unmarked_topics(catalog).await?;
         let image = archive.cluster.metadata.image();
         let missing =
@@ -54,15 +96,16 @@ impl RestoreJob {
             self.restore_settings().await?;
         }
         let mut heads = self.store_partitions(&missing).await?;
-        let refused = self.restore_groups(&missing).await?;
+        let refused = self.restore_groups(catalog, &missing).await?;
         // The creation of an existing topic only adds its mark.
         let creations = unmarked
             .iter()
             .map(|topic| self.create_topic(topic, heads.remove(&topic.id).unwrap_or(Ok(Vec::new()))));
         let errors = self.run_all("topics", REQUESTS_AT_ONCE, creations.collect()).await?;
-        let mut report = self.count_restored();
+        let mut report = self.count_restored(catalog);
         report.errors = errors.into_iter().flatten().collect();
-        report.warnings = refused.into_iter().chain(list_warnings(catalog)).collect();
+        report.warnings.extend(refused.into_iter().chain(list_warnings(catalog)));
+        report.warnings.extend(list_lost_users(catalog, |name| image.logins().user(name).is_some()));
         let unmarked = BTreeSet::from_iter(unmarked.iter().map(|topic| topic.id));
         for topic in
             catalog.topics.iter().filter(|it| !unmarked.contains(&it.id) && image.topic(it.id).is_none())
@@ -130,15 +173,19 @@ impl RestoreJob {
         };
         match stored.await {
             Err(ArchiveError::Bucket(error)) => Err(RequestError::unavailable(&error.message)),
-            result => Ok(result.map_err(not_possible)),
+            result => Ok(result.map_err(damage_error)),
         }
     }
 
     /// Returns warnings about the groups that lack offsets.
-    async fn restore_groups(&self, topics: &[&CatalogTopic]) -> Result<BTreeSet<String>> {
+    pub(super) async fn restore_groups(
+        &self,
+        catalog: &Catalog,
+        topics: &[&CatalogTopic],
+    ) -> Result<BTreeSet<String>> {
         let topics =
             BTreeMap::from_iter(topics.iter().map(|topic| (topic.id, topic.partitions.len() as u32)));
-        let parts = self.catalog.cut.as_ref().map(|cut| offsets::split(cut, &topics)).unwrap_or_default();
+        let parts = catalog.cut.as_ref().map(|cut| offsets::split(cut, &topics)).unwrap_or_default();
         let mut sends = Vec::new();
         for (group, part) in &parts {
             sends.push(self.retry(move || offsets::send(&self.archive, group, part)));
@@ -154,20 +201,7 @@ impl RestoreJob {
 
     /// Returns the reason if this topic cannot be restored. The other topics do not depend on it.
     async fn create_topic(&self, topic: &CatalogTopic, heads: Result<Heads>) -> Result<Option<String>> {
-        let CatalogTopic { id, name, replicas, settings, inert, inherited, created_at, creator, partitions } =
-            topic.clone();
-        let creation = Record::TopicCreated {
-            id,
-            name,
-            replicas: self.replicas.unwrap_or(replicas),
-            partitions: unplaced_partitions(partitions.into_iter().map(|it| it.leader_epoch)),
-            config: settings,
-            notes: ConfigNotes { inert, inherited },
-            created_at,
-            creator,
-        };
-        let created =
-            async { self.propose(&[creation, Record::Archive(ArchiveChange::Heads(heads?))]).await };
+        let created = async { self.propose(&self.creation_records(topic, heads?)).await };
         match created.await {
             Err(error) if !error.code.is_retriable() => {
                 Ok(Some(format!("topic \"{}\" is not restored: {}", topic.name, error.message)))
@@ -177,17 +211,35 @@ impl RestoreJob {
         }
     }
 
+    pub(super) fn creation_records(&self, topic: &CatalogTopic, heads: Heads) -> [Record; 2] {
+        let CatalogTopic { id, name, replicas, settings, inert, inherited, created_at, creator, partitions } =
+            topic.clone();
+        let creation = Record::TopicCreated {
+            id,
+            name,
+            replicas: self.options.replicas.unwrap_or(replicas),
+            partitions: unplaced_partitions(partitions.into_iter().map(|it| it.leader_epoch)),
+            config: settings,
+            notes: ConfigNotes { inert, inherited },
+            created_at,
+            creator,
+        };
+        [creation, Record::Archive(ArchiveChange::Heads(heads))]
+    }
+
     async fn mark_restored(&self, topic: &CatalogTopic) -> Result<()> {
         let name = format!("{}{}", names::restored_prefix(&self.archive.cluster_id), topic.id);
         let stored = self.archive.bucket()?.put(&name, vec![topic.name.to_string().into()]).await;
         stored.map_err(|error| RequestError::unavailable(&error.message))
     }
 
-    fn count_restored(&self) -> RestoreReport {
-        let catalog = &self.catalog;
+    pub(super) fn count_restored(&self, catalog: &Catalog) -> RestoreReport {
         let image = self.archive.cluster.metadata.image();
-        let mut report =
-            RestoreReport { cluster_id: catalog.cluster_id.to_string(), ..RestoreReport::default() };
+        let mut report = RestoreReport {
+            cluster_id: catalog.cluster_id.to_string(),
+            warnings: self.warnings.clone(),
+            ..RestoreReport::default()
+        };
         for topic in catalog.topics.iter().filter_map(|topic| image.topic(topic.id)) {
             report.topics += 1;
             report.partitions += topic.partitions.len() as u64;
@@ -205,7 +257,7 @@ impl RestoreJob {
         report
     }
 
-    async fn propose(&self, records: &[Record]) -> Result<()> {
+    pub(super) async fn propose(&self, records: &[Record]) -> Result<()> {
         let metadata = &self.archive.cluster.metadata;
         self.retry(
             || async move { Ok(metadata.propose(Request::Restore(records.to_vec())).await.map(drop)?) },
@@ -231,7 +283,7 @@ impl RestoreJob {
         }
     }
 
-    async fn retry<T, F: Future<Output = Result<T>>>(&self, attempt: impl Fn() -> F) -> Result<T> {
+    pub(super) async fn retry<T, F: Future<Output = Result<T>>>(&self, attempt: impl Fn() -> F) -> Result<T> {
         let began = Instant::now();
         loop {
             match Box::pin(attempt()).await {
@@ -243,4 +295,10 @@ impl RestoreJob {
             sleep((began.elapsed() / 4).clamp(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX)).await;
         }
     }
+}
+
+pub(super) fn damage_error(damage: ArchiveError) -> RequestError {
+    not_possible(format!(
+        "{damage}; --skip-damaged restores the intact records, and --at an earlier restore point"
+    ))
 }

@@ -1,4 +1,4 @@
-//! Restores a lost cluster's archived topics into this one.
+//! Restores a lost cluster's archived topics into this one. `topic` copies one topic into a running cluster instead.
 //!
 //! The topics are created last, so no client reaches one before its permissions and its groups' offsets are back. Every step can be
 //! repeated, by any broker. The object `<cluster>/origin` names the catalog, so that a repetition continues with the same moment.
@@ -6,14 +6,16 @@
 
 mod job;
 mod offsets;
+mod topic;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quire_archive::catalog::{Catalog, CatalogTopic};
-use quire_archive::restore::select_catalog;
-use quire_archive::{BucketErrorKind, names};
+use quire_archive::points::show_time;
+use quire_archive::select::{select_cluster, select_point};
+use quire_archive::{catalog, clusters, names};
 use quire_base::threads;
 use quire_protocol::{ErrorCode, Timestamp, is_internal_topic, limits};
 use quire_shard::error::{RequestError, Result};
@@ -43,6 +45,10 @@ pub(super) struct Restores {
 pub(crate) struct RestoreOptions {
     pub(crate) cluster: Option<String>,
     pub(crate) replicas: Option<u32>,
+    pub(crate) at: Option<Timestamp>,
+    pub(crate) topic: Option<String>,
+    pub(crate) new_name: Option<String>,
+    pub(crate) skips_damage: bool,
 }
 
 pub(crate) enum RestoreProgress {
@@ -84,10 +90,22 @@ impl Archive {
         if current.as_ref().is_some_and(|(_, state)| matches!(*state.borrow(), JobState::Running(_))) {
             return Err(not_possible("another restore is running; repeat its command to wait for it"));
         }
-        let checked = timeout(CHECK_TIME_MAX, self.check_restore(&options)).await;
+        let check = async {
+            match &options.topic {
+                Some(name) => self.check_topic_restore(&options, name).await,
+                None => self.check_restore(&options).await,
+            }
+        };
+        let checked = timeout(CHECK_TIME_MAX, Box::pin(check)).await;
         let catalog = checked.map_err(|_| not_possible("the bucket does not respond"))??;
         let (state, receiver) = watch::channel(JobState::Running("the brokers check the bucket".to_owned()));
-        let job = RestoreJob { archive: self.clone(), catalog, replicas: options.replicas, state };
+        let mut job = RestoreJob {
+            archive: self.clone(),
+            catalog,
+            options: options.clone(),
+            warnings: Vec::new(),
+            state,
+        };
         let mut stopping = self.restores.stopping.clone();
         threads::spawn_task("restore", async move {
             let result = tokio::select! {
@@ -137,33 +155,62 @@ impl Archive {
         if let Some(topic) = image.topics().find(|topic| origin.is_none() && !is_internal_topic(&topic.name))
         {
             return Err(not_possible(format!(
-                "a restore needs a new cluster without topics, and this one has \"{}\"",
+                "a restore needs a new cluster without topics, and this one has \"{}\"; --topic restores one topic into a running cluster",
                 topic.name
             )));
         }
-        let begun = origin.as_deref().and_then(|name| name.split('/').next());
-        let selected =
-            select_catalog(bucket, options.cluster.as_deref().or(begun), Some(&self.cluster_id)).await;
-        let catalog = selected.map_err(not_possible)?;
-        if let Some(begun) = begun.filter(|_| origin != Some(catalog.name())) {
-            return Err(not_possible(match *begun == *catalog.cluster_id {
-                true => format!(
-                    "cluster {begun} has run since this restore began: stop it for good, and restore into a new cluster"
-                ),
-                false => {
-                    format!("this cluster is restored from {begun}; another restore needs a new cluster")
-                }
-            }));
-        }
-        let most = image.brokers().len().min(limits::REPLICAS_MAX) as u32;
+        let catalog = match &origin {
+            Some(origin) => self.continue_from(origin, options).await?,
+            None => {
+                let cluster =
+                    select_cluster(bucket, options.cluster.as_deref(), Some(&self.cluster_id)).await;
+                select_point(bucket, &cluster.map_err(not_possible)?, options.at)
+                    .await
+                    .map_err(not_possible)?
+            }
+        };
         let unmarked = self.unmarked_topics(&catalog).await?;
         let missing = unmarked.into_iter().filter(|topic| image.topic(topic.id).is_none());
-        let counts = BTreeSet::from_iter(missing.map(|topic| options.replicas.unwrap_or(topic.replicas)));
+        self.check_replicas(options, missing)?;
+        Ok(catalog)
+    }
+
+    /// Returns the catalog of an earlier attempt, unless the options name another.
+    async fn continue_from(&self, origin: &str, options: &RestoreOptions) -> Result<Catalog> {
+        let bucket = &**self.bucket()?;
+        let begun = origin.split('/').next().unwrap_or_default();
+        let another = |what: String| {
+            not_possible(format!("this cluster is restored from {what}; another restore needs a new cluster"))
+        };
+        if options.cluster.as_deref().is_some_and(|wanted| wanted != begun) {
+            return Err(another(begun.to_owned()));
+        }
+        let loaded = catalog::load(bucket, begun, names::catalog_index(origin).unwrap_or_default()).await;
+        let catalog = loaded.map_err(not_possible)?.ok_or_else(|| {
+            not_possible(format!(
+                "the bucket no longer has the restore point of cluster {begun} with which this restore began"
+            ))
+        })?;
+        if options.at.is_some()
+            && select_point(bucket, begun, options.at).await.map_err(not_possible)?.index != catalog.index
+        {
+            return Err(another(format!("the restore point of {}", show_time(catalog.time))));
+        }
+        Ok(catalog)
+    }
+
+    fn check_replicas<'a>(
+        &self,
+        options: &RestoreOptions,
+        topics: impl Iterator<Item = &'a CatalogTopic>,
+    ) -> Result<()> {
+        let most = self.cluster.metadata.image().brokers().len().min(limits::REPLICAS_MAX) as u32;
+        let counts = BTreeSet::from_iter(topics.map(|topic| options.replicas.unwrap_or(topic.replicas)));
         match counts.into_iter().rfind(|count| !(1..=most).contains(count)) {
             Some(count) => Err(not_possible(format!(
                 "topics cannot have {count} replicas in this cluster: let more brokers join first, or add --replicas {most}"
             ))),
-            None => Ok(catalog),
+            None => Ok(()),
         }
     }
 
@@ -176,11 +223,7 @@ impl Archive {
 
     /// Returns the name of the catalog that this cluster is restored from.
     async fn load_origin(&self) -> Result<Option<String>> {
-        match self.bucket()?.get(&names::origin(&self.cluster_id), None).await {
-            Ok(name) => Ok(Some(String::from_utf8_lossy(&name).into_owned())),
-            Err(error) if error.kind == BucketErrorKind::NotFound => Ok(None),
-            Err(error) => Err(not_possible(error)),
-        }
+        clusters::load_origin(&**self.bucket()?, &self.cluster_id).await.map_err(not_possible)
     }
 }
 

@@ -5,7 +5,7 @@
 mod partition;
 mod removal;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 
-use super::Archive;
+use super::{Archive, lost_markers};
 use crate::shutdown::Stopping;
 use partition::LedPartition;
 
@@ -42,6 +42,7 @@ const SWEEPS_MAX: usize = 2;
 #[derive(Debug, Default)]
 pub(crate) struct Uploads {
     flushes: Mutex<BTreeMap<TopicPartition, Offset>>,
+    checks: Mutex<BTreeSet<TopicPartition>>,
     flushed: Notify,
     progress: Mutex<BTreeMap<TopicPartition, UploadProgress>>,
 }
@@ -53,19 +54,29 @@ impl Uploads {
         self.flushed.notify_one();
     }
 
+    /// Looks for these partitions' objects in the bucket, and uploads the missing ones again.
+    pub(crate) fn request_checks(&self, partitions: impl IntoIterator<Item = TopicPartition>) {
+        lock(&self.checks).extend(partitions);
+        self.flushed.notify_one();
+    }
+
     /// Returns the state of the archived partitions that this broker leads, as of the last tick.
     pub(crate) fn progress(&self) -> BTreeMap<TopicPartition, UploadProgress> {
         lock(&self.progress).clone()
     }
 }
 
-/// Runs the uploads and the removal of deleted topics, from the moment at which the archive is enabled.
+/// Runs the uploads, the removal of deleted topics and the repair of lost markers, from the moment at which the archive is enabled.
 pub(super) async fn run(archive: Arc<Archive>, mut stopping: Stopping) {
     let work = async {
         let is_enabled =
             archive.cluster.metadata.changes().wait_for(|image| image.archive().is_some()).await.is_ok();
         if is_enabled {
-            tokio::join!(Uploader::new(archive.clone()).run(), removal::run(&archive));
+            tokio::join!(
+                Uploader::new(archive.clone()).run(),
+                removal::run(&archive),
+                lost_markers::run(&archive)
+            );
         }
     };
     tokio::select! {
@@ -134,12 +145,16 @@ impl Uploader {
 
     fn on_tick(&mut self) {
         let flushes = std::mem::take(&mut *lock(&self.archive.uploads.flushes));
+        let checks = std::mem::take(&mut *lock(&self.archive.uploads.checks));
         self.follow_leaderships();
         let image = self.archive.cluster.metadata.image();
         let now = self.archive.clock.now();
         let mut progress = BTreeMap::new();
         for (id, partition) in &mut self.partitions {
             partition.upload.flush(flushes.get(id).copied().unwrap_or_default());
+            if checks.contains(id) {
+                partition.upload.request_check();
+            }
             let Some((view, _)) = partition.observe(&image, now) else { continue };
             progress.insert(*id, partition.upload.progress(&view));
             if partition.upload.next_job(&view).is_some() {
@@ -166,7 +181,12 @@ impl Uploader {
                     self.leaderships += 1;
                     self.partitions.insert(
                         id,
-                        LedPartition::new(Leadership(id, self.leaderships), handle, partition.leader_epoch),
+                        LedPartition::new(
+                            Leadership(id, self.leaderships),
+                            handle,
+                            partition.leader_epoch,
+                            self.archive.upload_limits,
+                        ),
                     );
                 }
             }
@@ -244,6 +264,7 @@ impl Uploader {
                     return;
                 };
                 if let Err(cause) = &result
+                    && *cause != UploadCause::DeletionPaused
                     && let Some(suppressed) = self.failures.try_log()
                 {
                     tracing::warn!(partition = %partition.handle, %cause, suppressed, "the archive cannot be updated; retrying");

@@ -34,8 +34,9 @@ impl LedPartition {
         leadership: Leadership,
         handle: PartitionHandle,
         leader_epoch: LeaderEpoch,
+        limits: UploadLimits,
     ) -> LedPartition {
-        let upload = PartitionUpload::new(UploadLimits::default());
+        let upload = PartitionUpload::new(limits);
         LedPartition { leadership, handle, leader_epoch, upload, is_queued: false, jobs: Vec::new() }
     }
 
@@ -82,6 +83,11 @@ impl LedPartition {
         let leader_epoch = self.leader_epoch;
         let head = image.archive_head(handle.id()).cloned().unwrap_or_default();
         async move {
+            if let (ArchiveJob::Sweep { .. }, Ok(bucket)) = (job, &archive.watched)
+                && !bucket.may_delete().await.map_err(|error| UploadCause::Bucket(error.message))?
+            {
+                return Err(UploadCause::DeletionPaused);
+            }
             let context = JobContext {
                 bucket: &**archive.bucket().map_err(|error| UploadCause::Bucket(error.message))?,
                 cluster: &archive.cluster_id,
@@ -90,7 +96,7 @@ impl LedPartition {
                 head: &head,
                 log: handle.reader(),
                 contradicts: &|head: &ArchiveHead| handle.contradicts_archive(head),
-                limits: UploadLimits::default(),
+                limits: archive.upload_limits,
                 now: archive.clock.now().timestamp,
                 random: u64::from_le_bytes(random()),
             };

@@ -1,11 +1,14 @@
-//! The active controller removes the objects of topics that were deleted, or whose archive was turned off.
+//! The active controller removes the objects of topics that were deleted, or whose archive was turned off, once no catalog needs them.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quire_archive::catalog::{self, Catalog};
 use quire_archive::{Bucket, BucketError, jobs, names};
 use quire_base::log_throttle::LogThrottle;
 use quire_engine::controller::Request;
 use quire_protocol::TopicId;
+use quire_shard::error::RequestError;
 use quire_shard::metadata_log::Metadata;
 
 use crate::archive::Archive;
@@ -14,11 +17,14 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_DELAY: Duration = Duration::from_secs(15);
 
 pub(super) async fn run(archive: &Archive) {
-    let Ok(bucket) = archive.bucket() else { return };
+    let Ok(bucket) = &archive.watched else { return };
     let failures = LogThrottle::default();
     loop {
         let mut delay = INTERVAL;
         for topic in due_topics(archive) {
+            if bucket.may_delete().await == Ok(false) {
+                break;
+            }
             if let Err(error) = remove(archive, &**bucket, topic).await {
                 if let Some(suppressed) = failures.try_log() {
                     tracing::warn!(%topic, %error, suppressed, "the archive of a topic cannot be removed; retrying");
@@ -30,9 +36,35 @@ pub(super) async fn run(archive: &Archive) {
     }
 }
 
+impl Archive {
+    /// Returns the deleted topics of this name whose objects stay for the restore points. Only the catalog still has their names.
+    pub(crate) async fn find_retained_topics(&self, name: &str) -> Result<Vec<TopicId>, RequestError> {
+        let image = self.cluster.metadata.image();
+        let retained =
+            BTreeSet::from_iter(image.archive_removals().filter(|id| image.keeps_for_restore_points(*id)));
+        if retained.is_empty() {
+            return Ok(Vec::new());
+        }
+        let newest =
+            catalog::load_intact(&**self.bucket()?, &self.cluster_id, u64::MAX).await.map_err(|error| {
+                tracing::warn!(%error, "a purge cannot read the archive's catalog");
+                RequestError::unavailable(
+                    "the bucket may have earlier topics of this name, and cannot be read",
+                )
+            })?;
+        let current = newest.iter().flat_map(|it| &it.topics).map(|topic| (topic.id, &topic.name));
+        let dropped = newest.iter().flat_map(Catalog::dropped_topics).map(|(id, name)| (*id, name));
+        let named = current.chain(dropped).filter(|(id, known)| ***known == *name && retained.contains(id));
+        Ok(named.map(|(id, _)| id).collect())
+    }
+}
+
 fn due_topics(archive: &Archive) -> Vec<TopicId> {
+    let removable = archive.cuts.removable_topics();
     match archive.cluster.is_controller() {
-        true => archive.cluster.metadata.image().archive_removals().collect(),
+        true => {
+            archive.cluster.metadata.image().archive_removals().filter(|id| removable.contains(id)).collect()
+        }
         false => Vec::new(),
     }
 }

@@ -15,7 +15,7 @@ use quire_engine::controller::Image;
 use quire_engine::controller::acls::{Authorization, Role};
 use quire_engine::group::ShareRequest;
 use quire_engine::group::request::{Commit, Request};
-use quire_protocol::{ErrorCode, TopicPartition, is_internal_topic};
+use quire_protocol::{ErrorCode, TopicId, TopicPartition, is_internal_topic};
 use quire_shard::error::{RequestError, Result};
 use tokio::sync::watch;
 
@@ -185,7 +185,7 @@ pub(super) fn is_granted_by_join(caller: &Caller, operation: Operation, group: &
     matches!(found, Authorization::Allowed(entry) if entry.role() == Some(Role::Join))
 }
 
-/// Authorizes an operation on a partition's topic. An unknown topic id passes here and is rejected later.
+/// Authorizes an operation on a partition's topic. An unknown topic id passes here and is rejected later, because it has no log.
 pub(super) fn check_partition(caller: &Caller, operation: Operation, id: TopicPartition) -> Result<()> {
     let image = caller.image();
     match image.topic(id.topic) {
@@ -196,7 +196,15 @@ pub(super) fn check_partition(caller: &Caller, operation: Operation, id: TopicPa
         }
         Some(topic) => authorize_in(caller, &image, operation, Resource::Topic(&topic.name)),
         // A client that knows the id may learn that the topic was deleted.
-        None => Ok(()),
+        None => check_not_deleted(&image, id.topic),
+    }
+}
+
+/// Fails for a soft-deleted topic. Its logs are still open, and no permission is checked for an id without a topic.
+pub(super) fn check_not_deleted(image: &Image, topic: TopicId) -> Result<()> {
+    match image.is_soft_deleted(topic) {
+        true => Err(RequestError::new(ErrorCode::UnknownTopic, format!("no topic has the id {topic}"))),
+        false => Ok(()),
     }
 }
 

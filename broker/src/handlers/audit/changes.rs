@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use quire_engine::controller::acls::{Acl, AclChange, Role};
 use quire_engine::controller::logins::{LoginRequest, ScramMechanism, UserChange};
 use quire_engine::controller::mirrors::MirrorRequest;
+use quire_engine::controller::soft_deletion::DeletionRequest;
 use quire_engine::controller::throttles::ChangeThrottles;
 use quire_engine::controller::{AlterTopic, CreateTopic, Image, Reassign, Request, TopicDefaults};
 use quire_engine::group::ShareRequest;
@@ -53,7 +54,14 @@ pub(super) fn of_metadata(image: &Image, request: &Request) -> Vec<Event> {
             return topics.iter().filter_map(|(id, _)| Some(event(&*image.topic(*id)?.name))).collect();
         }
         Request::EnableArchive => Event::change("archive.enable"),
-        Request::DeleteTopic { name } => Event::change("topic.delete").on(name),
+        Request::DeleteTopic { name } | Request::Deletion(DeletionRequest::SoftDelete { name, .. }) => {
+            Event::change("topic.delete").on(name)
+        }
+        Request::Deletion(DeletionRequest::Undelete { id, name }) => Event::change("topic.undelete")
+            .on(name)
+            .with_detail("deleted_as", image.replicated_topic(*id).map(|topic| &*topic.name)),
+        // The handler records the name, which the metadata may no longer have.
+        Request::Deletion(DeletionRequest::Purge(_)) => return Vec::new(),
         Request::Reassign(Reassign { partition, replicas }) => match replicas {
             Some(replicas) => on_partition("topic.reassign", image, *partition)
                 .with_detail("replicas", encode_ids(replicas)),
@@ -112,6 +120,7 @@ pub(super) fn of_metadata(image: &Image, request: &Request) -> Vec<Event> {
         | Request::TrimArchive { .. }
         | Request::CatalogStored { .. }
         | Request::ArchiveRemoved { .. }
+        | Request::Deletion(DeletionRequest::Expire(_))
         | Request::ChangeInSync(_)
         | Request::Restore(_)
         | Request::ReportSuspect { .. }

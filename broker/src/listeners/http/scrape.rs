@@ -61,8 +61,13 @@ pub(super) async fn scrape(context: Arc<Context>) -> Page {
 /// Sets the gauges that are looked up rather than counted.
 fn update_gauges(context: &Context) {
     let partitions = context.partitions.open_handles();
-    let states = context.partitions.states();
-    let count = |is_meant: fn(&PartitionState) -> bool| states.iter().filter(|state| is_meant(state)).count();
+    // Deleting a damaged topic ends its alerts, although its replicas stay for a while.
+    let image = context.image();
+    let mut states = context.partitions.states();
+    states.retain(|(id, _)| !image.is_soft_deleted(id.topic));
+    let live = partitions.iter().filter(|partition| !image.is_soft_deleted(partition.id().topic));
+    let count =
+        |is_meant: fn(&PartitionState) -> bool| states.iter().filter(|(_, state)| is_meant(state)).count();
     let impaired = count(|state| !matches!(state, PartitionState::Online | PartitionState::Opening));
     let corrupt =
         count(|state| matches!(state, PartitionState::Corrupt { .. } | PartitionState::Lost { .. }));
@@ -71,9 +76,7 @@ fn update_gauges(context: &Context) {
     metrics.partitions.set(partitions.len() as f64);
     metrics.partitions_impaired.set(impaired as f64);
     metrics.partitions_corrupt.set(corrupt as f64);
-    metrics
-        .log_holes
-        .set(partitions.iter().map(|partition| partition.holes().offsets.len()).sum::<usize>() as f64);
+    metrics.log_holes.set(live.map(|partition| partition.holes().offsets.len()).sum::<usize>() as f64);
     metrics.log_bytes.set(bytes as f64);
     metrics.shard_queue_events.set(context.partitions.queued_requests() as f64);
     metrics.streams.set(context.streams.count() as f64);
@@ -327,6 +330,15 @@ fn write_archive_metrics(page: &mut Page, context: &Context, image: &Image) {
     page.add_scalar("quire_archive_overdue_seconds", help, summary.overdue.as_secs_f64());
     let help = "1 if this broker's requests to the bucket fail, or it has no archive.url.";
     page.add_scalar("quire_archive_bucket_failing", help, u8::from(summary.bucket.failure.is_some()));
+    let (age, overdue) = summary.point_age.unwrap_or_default();
+    let help =
+        "On the controller: the age of the oldest topic in the newest restore point. Other brokers report 0.";
+    page.add_scalar("quire_archive_restore_point_age_seconds", help, age.as_secs_f64());
+    let help =
+        "On the controller: the most by which a topic's restore point is older than its archive.interval.ms.";
+    page.add_scalar("quire_archive_restore_point_overdue_seconds", help, overdue.as_secs_f64());
+    let help = "On the controller: running copies of this cluster, and clusters restored from it. Nothing is deleted while there is one.";
+    page.add_scalar("quire_archive_other_clusters", help, summary.other_users);
     let help = "Partitions that this broker leads, and whose archive does not advance.";
     let mut blocked = page.add_family("quire_archive_blocked_partitions", help);
     for (cause, count) in summary.blocked {

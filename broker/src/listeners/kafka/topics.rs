@@ -29,7 +29,7 @@ use super::concurrently::concurrently;
 use super::configs;
 use super::errors::{self, Failure, reject_duplicates};
 use super::metadata::{str_bytes, topic_id, topic_uuid};
-use crate::handlers::{describe, topics};
+use crate::handlers::{deletion, describe, topics};
 
 /// From this version on topics to delete may be named by their id.
 const DELETE_BY_ID_VERSION: i16 = 6;
@@ -251,7 +251,7 @@ async fn delete_one(client: &Client, request: DeleteTopicState) -> Result<(Strin
         return Err(Failure::new(errors::UNKNOWN_TOPIC_OR_PARTITION, "no topic has this name"));
     }
     let id = image.topic_named(&name).map_or(request.topic_id, |topic| topic_uuid(topic.id));
-    match topics::delete(&client.caller, &name).await {
+    match deletion::delete(&client.caller, &name).await {
         Ok(()) => Ok((name, id)),
         Err(error) if request.name.is_none() && error.code == ErrorCode::UnknownTopic => Err(unknown_id()),
         // The error's message has the name.

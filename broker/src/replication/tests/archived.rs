@@ -64,6 +64,12 @@ async fn every_replica_frees_its_files_and_a_replacement_copies_only_the_local_p
     let (end, chain) =
         leader.reader().chain_at(Offset(4), Residency::Any).expect("intact").expect("a frame ends there");
     cluster.commit_head(&leader, end, chain);
+    // No uploader runs here, so the test confirms the copy.
+    cluster
+        .wait_until("retention asks for the copy", |_| leader.reader().awaited_permission() == Some(end))
+        .await;
+    assert_eq!(leader.reader().log_start(), Offset(0));
+    leader.reader().permit_deletion(end);
     cluster.wait_for_local_part(id, 4, 6).await;
     let replaced = cluster.leader(id).expect("there is a leader");
     cluster.crash(replaced).await;

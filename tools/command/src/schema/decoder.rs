@@ -156,7 +156,8 @@ async fn decode_registered(
             let decoded = schema.decode_framed(&framed).map(|decoded| {
                 let in_context = other_context.map(|context| {
                     format!(
-                        "schema {} is another one in the registry's context {context}; to use that, end the address with /contexts/{context}",
+                        "schema {} is another one in the registry's context {context}; \
+                         to use that, end the address with /contexts/{context}",
                         framed.id
                     )
                 });

@@ -8,7 +8,7 @@ use quire_protocol::dead_letter;
 use quire_protocol::quantity::Unit;
 use quire_protocol::topic_config::kafka::REQUESTED;
 use quire_protocol::topic_config::{
-    KEY_INDEX, KEYS, TopicConfig, TopicConfigError, archive, in_plain_numbers, inert,
+    DELETION_PROTECTION, KEY_INDEX, KEYS, TopicConfig, TopicConfigError, archive, in_plain_numbers, inert,
 };
 
 use crate::failure::Failure;
@@ -31,7 +31,7 @@ pub fn is_compacted(topic: &TopicDescription) -> bool {
 
 /// Says where a setting's value comes from, or why it has no effect. The note is empty for a default.
 pub fn setting_note(topic: &TopicDescription, key: &str) -> &'static str {
-    if topic.overrides.contains_key(key) || key == dead_letter::TOPIC_SETTING {
+    if topic.overrides.contains_key(key) || [dead_letter::TOPIC_SETTING, DELETION_PROTECTION].contains(&key) {
         "set for this topic"
     } else if key.ends_with(REQUESTED) {
         "the nearest possible value is in effect"

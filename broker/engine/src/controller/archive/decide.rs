@@ -65,8 +65,8 @@ pub(in crate::controller) fn store_catalog(
         return Ok(Vec::new());
     };
     cuts.retain(|(id, end)| {
-        topics::find_partition(image, *id)
-            .is_ok_and(|(topic, _)| image.is_archived(topic) && topic.config.cleanup.compacts())
+        image.topic(id.topic).is_some_and(|topic| image.is_archived(topic) && topic.config.cleanup.compacts())
+            && image.partition(*id).is_some()
             && image.stored_cut(*id) < Some(*end)
     });
     if cuts.len() > limits::ARCHIVE_CUTS_MAX {

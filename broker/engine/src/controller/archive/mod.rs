@@ -12,6 +12,7 @@ use std::sync::Arc;
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::{LeaderEpoch, Offset, Timestamp, TopicId, TopicPartition};
 
+use super::Feature;
 use super::image::{Image, Topic};
 use crate::shared_map::{Difference, SharedMap};
 pub(super) use decide::{commit_heads, confirm_removal, enable, store_catalog, trim};
@@ -38,6 +39,7 @@ pub struct ArchiveState {
     revisions: SharedMap<TopicPartition, u64>,
     /// The revision at which each topic was dropped.
     removals: SharedMap<TopicId, u64>,
+    purged: SharedMap<TopicId, ()>,
 }
 
 /// A leader's proposal of a partition's next head.
@@ -71,6 +73,8 @@ pub enum ArchiveChange {
     },
     /// A topic loses its heads, and its objects must be removed.
     Dropped(TopicId),
+    /// A dropped topic's objects must be removed even if a restore point needs them.
+    Purged(TopicId),
     /// A topic's objects are removed.
     Removed(TopicId),
 }
@@ -126,13 +130,17 @@ impl Image {
         self.archive.revisions.get(&id).copied().unwrap_or(0)
     }
 
-    /// The topics whose objects can be removed: they were deleted or their archive was turned off, and no stored catalog has them.
+    /// The topics whose objects must be removed once no catalog needs them: they were deleted, or their archive was turned off.
     pub fn archive_removals(&self) -> impl Iterator<Item = TopicId> {
-        self.archive
-            .removals
-            .iter()
-            .filter(|(_, revision)| **revision <= self.archive.catalog_index)
-            .map(|(id, _)| *id)
+        self.archive.removals.keys().copied()
+    }
+
+    /// Whether one of [`Image::archive_removals`] waits for the restore points that have the topic. A topic that still exists does not,
+    /// because it cannot be archived again until then. Nor does any topic while older brokers prevent a purge.
+    pub fn keeps_for_restore_points(&self, topic: TopicId) -> bool {
+        self.supports(Feature::SoftDeletion)
+            && self.replicated_topic(topic).is_none()
+            && !self.archive.purged.contains_key(&topic)
     }
 
     /// Whether the topic's objects still await their removal, which would also remove new ones.
@@ -164,21 +172,34 @@ impl Image {
             ArchiveChange::Dropped(topic) => {
                 state.revision += 1;
                 state.removals.insert(*topic, state.revision);
-                for id in self.topic(*topic).cloned().iter().flat_map(|topic| topic.partition_ids()) {
+                for id in
+                    self.replicated_topic(*topic).cloned().iter().flat_map(|topic| topic.partition_ids())
+                {
                     self.archive.heads.remove(&id);
                     self.archive.revisions.remove(&id);
                     self.archive.cuts.remove(&id);
                     self.archive.adopting.remove(&id);
                 }
             }
-            ArchiveChange::Removed(topic) => _ = state.removals.remove(topic),
+            ArchiveChange::Purged(topic) => _ = state.purged.insert(*topic, ()),
+            ArchiveChange::Removed(topic) => {
+                state.removals.remove(topic);
+                state.purged.remove(topic);
+            }
+        }
+    }
+
+    /// Stops the compaction of a soft-deleted topic, because the next catalogs have no cut for it.
+    pub(super) fn forget_stored_cuts(&mut self, topic: TopicId) {
+        for id in self.replicated_topic(topic).cloned().iter().flat_map(|topic| topic.partition_ids()) {
+            self.archive.cuts.remove(&id);
         }
     }
 
     /// Pauses uploads and deletion, because the lost controllers may have committed later heads and catalogs.
     pub(super) fn recover_archive(&mut self) {
-        self.archive.adopting =
-            self.archived_topics().flat_map(|topic| topic.partition_ids()).map(|id| (id, ())).collect();
+        let archived = self.replicated_topics().filter(|topic| self.is_archived(topic));
+        self.archive.adopting = archived.flat_map(|topic| topic.partition_ids()).map(|id| (id, ())).collect();
         self.archive.catalog_index = 0;
         self.archive.cut_time.take_if(|time| *time == OUTDATED_CUT_TIME);
     }

@@ -21,6 +21,7 @@ impl ArchiveChange {
                 Change::CatalogStored(encode_catalog(*index, cuts, *cut_time))
             }
             ArchiveChange::Dropped(topic) => Change::Dropped(topic.0.to_vec()),
+            ArchiveChange::Purged(topic) => Change::Purged(topic.0.to_vec()),
             ArchiveChange::Removed(topic) => Change::Removed(topic.0.to_vec()),
         };
         stored::ArchiveChanged { change: Some(change) }
@@ -38,6 +39,7 @@ impl ArchiveChange {
                 cut_time: it.cut_time.map(Timestamp),
             },
             Change::Dropped(topic) => ArchiveChange::Dropped(decode_topic_id(&topic)?),
+            Change::Purged(topic) => ArchiveChange::Purged(decode_topic_id(&topic)?),
             Change::Removed(topic) => ArchiveChange::Removed(decode_topic_id(&topic)?),
         })
     }
@@ -57,6 +59,7 @@ impl ArchiveState {
             heads: heads.collect(),
             adopting: self.adopting.keys().map(|id| encode_head(*id, None)).collect(),
             removals: self.removals.iter().map(|(id, revision)| (*revision, id.0.to_vec())).collect(),
+            purged: self.purged.keys().map(|id| id.0.to_vec()).collect(),
         }
     }
 
@@ -80,6 +83,9 @@ impl ArchiveState {
         }
         for (revision, id) in stored.removals {
             state.removals.insert(decode_topic_id(&id)?, revision);
+        }
+        for id in stored.purged {
+            state.purged.insert(decode_topic_id(&id)?, ());
         }
         Ok(state)
     }

@@ -47,6 +47,7 @@ impl Image {
                     creator: creator.clone(),
                     held: BTreeMap::new(),
                     mirror: None,
+                    soft_deletion: None,
                 };
                 topic.add_partitions(partitions)?;
                 return self.create_topic(topic);
@@ -72,6 +73,22 @@ impl Image {
                 });
             }
             Record::Archive(change) => self.apply_archive_change(change),
+            Record::TopicSoftDeleted { id, deletion } => {
+                self.change_topic(*id, |topic| {
+                    topic.soft_deletion = Some(*deletion);
+                    Ok(())
+                })?;
+                self.forget_stored_cuts(*id);
+            }
+            Record::TopicUndeleted { id, name } => {
+                if self.topic_named(name).is_some() {
+                    return Err(Conflict::TopicExists(name.clone()));
+                }
+                return self.change_topic(*id, |topic| {
+                    (topic.name, topic.soft_deletion) = (name.clone(), None);
+                    Ok(())
+                });
+            }
             Record::TopicDeleted { id, deleted_at } => return self.delete_topic(*id, *deleted_at),
             Record::TopicDeletionConfirmed { id, broker } => self.confirm_deletion(*id, *broker),
             Record::TopicHeld { id, broker, partitions, missing } => {
@@ -201,7 +218,7 @@ impl Image {
     }
 
     fn create_topic(&mut self, topic: Topic) -> Result<(), Conflict> {
-        let known_id = self.topic(topic.id).is_some() || self.deleted.contains_key(&topic.id);
+        let known_id = self.replicated_topic(topic.id).is_some() || self.deleted.contains_key(&topic.id);
         if known_id || self.topic_named(&topic.name).is_some() {
             return Err(Conflict::TopicExists(topic.name));
         }
@@ -214,7 +231,7 @@ impl Image {
         id: TopicId,
         change: impl FnOnce(&mut Topic) -> Result<(), Conflict>,
     ) -> Result<(), Conflict> {
-        let known = self.topic(id).ok_or(Conflict::NoSuchTopic(id))?;
+        let known = self.replicated_topic(id).ok_or(Conflict::NoSuchTopic(id))?;
         let mut topic = Topic::clone(known);
         change(&mut topic)?;
         self.topics.insert(topic);
@@ -222,7 +239,7 @@ impl Image {
     }
 
     fn delete_topic(&mut self, id: TopicId, deleted_at: Timestamp) -> Result<(), Conflict> {
-        if self.topic(id).is_some_and(|topic| self.is_archived(topic)) {
+        if self.replicated_topic(id).is_some_and(|topic| self.is_archived(topic)) {
             self.apply_archive_change(&ArchiveChange::Dropped(id));
         }
         let topic = self.topics.remove(id).ok_or(Conflict::NoSuchTopic(id))?;
@@ -244,7 +261,7 @@ impl Image {
         partitions: u32,
         missing: &BTreeSet<PartitionIndex>,
     ) {
-        let Some(mut topic) = self.topic(id).map(|known| Topic::clone(known)) else { return };
+        let Some(mut topic) = self.replicated_topic(id).map(|known| Topic::clone(known)) else { return };
         let held = topic.held.entry(broker).or_default();
         *held = held.merge_report(partitions, missing);
         self.topics.insert(topic);

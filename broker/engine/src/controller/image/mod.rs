@@ -21,6 +21,7 @@ use super::logins::Logins;
 use super::mirrors::TopicMirror;
 use super::quotas::Quotas;
 use super::records::Record;
+use super::soft_deletion::SoftDeletion;
 use super::throttles::Rates;
 use super::{ConfigNotes, Level, TopicDefaults};
 use crate::shared_map::{Difference, SharedMap};
@@ -139,6 +140,8 @@ pub struct Topic {
     pub held: BTreeMap<BrokerId, LogsOnDisk>,
     /// Set if the topic is or was copied from another cluster.
     pub mirror: Option<Arc<TopicMirror>>,
+    /// Set while the topic is deleted and can be undeleted.
+    pub soft_deletion: Option<SoftDeletion>,
 }
 
 /// The partition logs of a topic that a broker has, or once had, on disk.
@@ -409,9 +412,9 @@ impl Image {
         &self.topic_defaults
     }
 
-    /// One partition, if topic and partition exist.
+    /// One partition, if topic and partition exist. The topic may be soft-deleted.
     pub fn partition(&self, id: TopicPartition) -> Option<&Arc<Partition>> {
-        self.topic(id.topic)?.partition(id.partition)
+        self.replicated_topic(id.topic)?.partition(id.partition)
     }
 
     /// The deleted topics whose removal some broker has not confirmed.
@@ -434,7 +437,7 @@ impl Image {
 
     /// Returns a partition's display name, such as `orders-0`. Uses the topic id if the topic is unknown.
     pub fn partition_name(&self, id: TopicPartition) -> String {
-        match self.topic(id.topic) {
+        match self.replicated_topic(id.topic) {
             Some(topic) => format!("{}-{}", topic.name, id.partition),
             None => id.to_string(),
         }

@@ -17,6 +17,7 @@ use crate::controller::mirrors::TopicMirror;
 use crate::controller::records::{
     DecodeError, decode_acl_binding, decode_array, decode_creator, decode_topic_id,
 };
+use crate::controller::soft_deletion::SoftDeletion;
 use crate::controller::{ConfigNotes, Level, TopicDefaults, quotas, throttles};
 
 /// The lowest snapshot version. Once the cluster's feature level is raised, the version is that level, so
@@ -151,7 +152,8 @@ impl Image {
     }
 
     fn insert_topic(&mut self, topic: Topic) -> Result<(), SnapshotError> {
-        if self.topic(topic.id).or(self.topic_named(&topic.name)).is_some() {
+        let namesake = self.topic_named(&topic.name).filter(|_| topic.soft_deletion.is_none());
+        if self.replicated_topic(topic.id).or(namesake).is_some() {
             return Err(SnapshotError::Contradiction("topics"));
         }
         self.topics.insert(topic);
@@ -177,6 +179,7 @@ impl Topic {
             creator: self.creator.as_deref().unwrap_or_default().to_owned(),
             held: self.held.iter().map(held).collect(),
             mirror: self.mirror.as_deref().map(TopicMirror::to_stored),
+            soft_deletion: self.soft_deletion.map(SoftDeletion::to_stored),
         }
     }
 
@@ -205,6 +208,7 @@ impl Topic {
             creator: decode_creator(stored.creator),
             held: stored.held.into_iter().map(held).collect(),
             mirror: stored.mirror.map(TopicMirror::from_stored).transpose()?.map(Arc::new),
+            soft_deletion: stored.soft_deletion.map(SoftDeletion::from_stored),
         })
     }
 }

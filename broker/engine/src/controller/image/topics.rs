@@ -18,7 +18,7 @@ const INTERNAL_PREFIX: &str = "__";
 /// A broker's part of all topics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct BrokerTotals {
-    /// Its replicas, including those that reassignments add or remove.
+    /// Its replicas, including those that reassignments add or remove, and those of soft-deleted topics.
     pub replicas: u32,
     /// The partitions whose preferred leader it is.
     pub preferred: u32,
@@ -29,6 +29,8 @@ pub struct BrokerTotals {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(in crate::controller) struct TopicTable {
     by_id: SharedMap<TopicId, Arc<Topic>>,
+    soft_deleted: SharedMap<TopicId, ()>,
+    /// This index and the following ones leave out the soft-deleted topics, except for `replicas`.
     by_name: SharedMap<Arc<str>, Arc<Topic>>,
     ids: SharedMap<Arc<str>, TopicId>,
     replicas: Counts<BrokerId>,
@@ -50,9 +52,37 @@ pub(in crate::controller) struct TopicTable {
 type Counts<K> = SharedMap<K, u32>;
 
 impl Image {
-    /// The topic of this id.
+    /// The topic of this id, unless it is soft-deleted.
     pub fn topic(&self, id: TopicId) -> Option<&Arc<Topic>> {
+        self.replicated_topic(id).filter(|topic| topic.soft_deletion.is_none())
+    }
+
+    /// The topic of this id, even if it is soft-deleted. This is for the code that keeps its replicas.
+    pub fn replicated_topic(&self, id: TopicId) -> Option<&Arc<Topic>> {
         self.topics.by_id.get(&id)
+    }
+
+    /// Every topic by name, and then the soft-deleted ones.
+    pub fn replicated_topics(&self) -> impl Iterator<Item = &Arc<Topic>> {
+        self.topics().chain(self.soft_deleted_topics())
+    }
+
+    /// The topics that can be undeleted, by id.
+    pub fn soft_deleted_topics(&self) -> impl ExactSizeIterator<Item = &Arc<Topic>> {
+        self.topics
+            .soft_deleted
+            .iter()
+            .map(|(id, ())| self.replicated_topic(*id).expect("the index is in step"))
+    }
+
+    /// Whether the topic is deleted and can be undeleted.
+    pub fn is_soft_deleted(&self, id: TopicId) -> bool {
+        self.topics.soft_deleted.contains_key(&id)
+    }
+
+    /// Whether a topic was soft-deleted since `earlier`.
+    pub fn has_new_soft_deletion(&self, earlier: &Image) -> bool {
+        earlier.topics.soft_deleted.diff(&self.topics.soft_deleted).any(|it| it.after.is_some())
     }
 
     /// The topic of this name.
@@ -65,7 +95,7 @@ impl Image {
         &self.topics.ids
     }
 
-    /// Every topic, by name.
+    /// Every topic that is not soft-deleted, by name.
     pub fn topics(&self) -> impl ExactSizeIterator<Item = &Arc<Topic>> {
         self.topics.by_name.values()
     }
@@ -75,7 +105,7 @@ impl Image {
         self.topics.by_name.iter_from(first).map(|(_, topic)| topic)
     }
 
-    /// The topics that were created, changed or deleted since `earlier`, by id. Unchanged topics cost nothing.
+    /// The topics that were created, changed or deleted since `earlier`, by id, with the soft-deleted ones. Unchanged topics cost nothing.
     pub fn topic_changes<'a>(
         &'a self,
         earlier: &'a Image,
@@ -145,55 +175,75 @@ impl TopicTable {
         self.by_id.values()
     }
 
-    /// Adds a topic, or replaces the one with its id and name.
+    /// Adds a topic, or replaces the one with its id.
     pub fn insert(&mut self, topic: Topic) {
+        let is_same_kind = |before: &&Arc<Topic>| {
+            before.name == topic.name && before.soft_deletion.is_some() == topic.soft_deletion.is_some()
+        };
+        let before = self.by_id.get(&topic.id).filter(is_same_kind).cloned();
+        if before.is_none() {
+            self.remove(topic.id);
+            match topic.soft_deletion {
+                Some(_) => _ = self.soft_deleted.insert(topic.id, ()),
+                None => _ = self.ids.insert(Arc::clone(&topic.name), topic.id),
+            }
+        }
         let topic = Arc::new(topic);
-        self.by_name.insert(Arc::clone(&topic.name), Arc::clone(&topic));
+        self.by_id.insert(topic.id, Arc::clone(&topic));
+        if topic.soft_deletion.is_none() {
+            self.by_name.insert(Arc::clone(&topic.name), Arc::clone(&topic));
+        }
         self.count_topic(&topic, 1);
-        match self.by_id.insert(topic.id, Arc::clone(&topic)) {
+        match before {
             Some(before) => {
                 self.count_topic(&before, -1);
-                self.count_changes(&topic.name, &before.partitions, &topic.partitions);
+                self.count_changes(&topic, &before.partitions, &topic.partitions);
             }
-            None => {
-                self.ids.insert(Arc::clone(&topic.name), topic.id);
-                self.count_changes(&topic.name, &PartitionList::default(), &topic.partitions);
-            }
+            None => self.count_changes(&topic, &PartitionList::default(), &topic.partitions),
         }
     }
 
     pub fn remove(&mut self, id: TopicId) -> Option<Arc<Topic>> {
         let topic = self.by_id.remove(&id)?;
-        self.by_name.remove(&topic.name);
-        self.ids.remove(&topic.name);
+        // Another topic may have the name of a soft-deleted one.
+        if self.soft_deleted.remove(&id).is_none() {
+            self.by_name.remove(&topic.name);
+            self.ids.remove(&topic.name);
+        }
         self.count_topic(&topic, -1);
-        self.count_changes(&topic.name, &topic.partitions, &PartitionList::default());
+        self.count_changes(&topic, &topic.partitions, &PartitionList::default());
         Some(topic)
     }
 
     fn count_topic(&mut self, topic: &Topic, sign: i32) {
+        if topic.soft_deletion.is_some() {
+            return;
+        }
         add(&mut self.created, &topic.creator, sign * topic.partitions.len() as i32);
         add(&mut self.mirrored, topic.active_mirror().map(|_| &topic.name), sign);
         add(&mut self.archived, topic.requests_archive().then_some(&topic.name), sign);
         add(&mut self.capped, topic.pending_min_isr().map(|_| &topic.name), sign);
     }
 
-    fn count_changes(&mut self, name: &Arc<str>, before: &PartitionList, after: &PartitionList) {
+    fn count_changes(&mut self, topic: &Topic, before: &PartitionList, after: &PartitionList) {
         for change in before.diff(after) {
             for (partition, sign) in [(change.after, 1), (change.before, -1)] {
                 if let Some(partition) = partition {
-                    self.count_partition(name, partition, sign);
+                    self.count_partition(topic, partition, sign);
                 }
             }
         }
     }
 
-    fn count_partition(&mut self, name: &Arc<str>, partition: &Partition, sign: i32) {
-        let (preferred, leader) = (partition.replicas.first(), partition.leader.as_ref());
+    fn count_partition(&mut self, topic: &Topic, partition: &Partition, sign: i32) {
         add(&mut self.replicas, &partition.replicas, sign);
+        if topic.soft_deletion.is_some() {
+            return;
+        }
+        let (preferred, leader) = (partition.replicas.first(), partition.leader.as_ref());
         add(&mut self.preferred, preferred, sign);
         add(&mut self.led, leader, sign);
-        add(&mut self.displaced, (leader != preferred).then_some(name), sign);
+        add(&mut self.displaced, (leader != preferred).then_some(&topic.name), sign);
     }
 }
 

@@ -184,7 +184,7 @@ fn settings_that_would_lose_records_or_have_no_effect_are_refused() {
 }
 
 #[test]
-fn objects_are_removed_only_after_a_catalog_without_them() {
+fn objects_await_their_removal_and_those_of_a_deleted_topic_also_the_restore_points() {
     let turn_off = alter("remote.storage.enable=false remote.log.delete.on.disable=true");
     for (request, is_kept) in [(turn_off, true), (Request::DeleteTopic { name: "t".into() }, false)] {
         let mut it = Archived::with_head("cleanup.policy=compact");
@@ -196,11 +196,8 @@ fn objects_are_removed_only_after_a_catalog_without_them() {
         );
         assert_eq!(it.image().stored_cut(it.id), Some(Offset(7)));
         it.send(request);
-        assert_eq!(
-            (it.head(), it.image().stored_cut(it.id), it.image().archive_removals().count()),
-            (None, None, 0)
-        );
-        it.store_catalog(2, 0);
+        assert_eq!((it.head(), it.image().stored_cut(it.id)), (None, None));
+        assert_eq!(it.image().keeps_for_restore_points(it.id.topic), !is_kept);
         assert_eq!(Vec::from_iter(it.image().archive_removals()), [it.id.topic]);
         it.refuses(alter("remote.storage.enable=true"), if is_kept { "earlier archive" } else { "no topic" });
         it.send(Request::ArchiveRemoved { topic: it.id.topic });

@@ -1,69 +1,161 @@
-//! When a cut of the archive counts, and when it is given up.
+//! When a cut of the archive counts, when it is given up, and which topics it holds back.
 
-use quire_engine::archive::cut::{CutError, CutPlan, PendingCut, carry_forward, is_overtaken};
+use std::sync::Arc;
+use std::time::Duration;
+
+use quire_engine::Time;
+use quire_engine::archive::cut::{CutPlan, CutStep, carry_forward, is_overtaken};
+use quire_engine::archive::schedule::CutSchedule;
 use quire_engine::controller::Level;
-use quire_protocol::Offset;
-use quire_protocol::cut::{Cut, CutOffset, GroupCut, PartitionCut};
+use quire_protocol::backoff::ExponentialBackoff;
+use quire_protocol::cut::{Cut, CutNotes, CutOffset, GroupCut, Participants, PartitionCut, TransactionLinks};
+use quire_protocol::{Offset, TRANSACTIONS_TOPIC};
 
 use super::*;
 
-fn archiving() -> (Cluster, TopicPartition) {
-    let mut cluster = Cluster::empty(1);
-    let registration = RegisterBroker { level: Level::CURRENT, ..cluster.registration(0) };
-    cluster.request(Request::RegisterBroker(registration));
-    cluster.unfence(0);
-    cluster.request(Request::EnableArchive);
-    let id = cluster.create_topic(small_topic("flights"));
-    cluster.set_topic_config("remote.storage.enable", "true");
-    (cluster, id)
+const SECOND: Duration = Duration::from_secs(1);
+const CHANGED: &str = "a leader or an archived topic changed during the cut";
+
+/// A cluster with one broker, and its controller's schedule.
+struct Archiving {
+    cluster: Cluster,
+    schedule: CutSchedule,
+    now: Time,
+}
+
+impl Archiving {
+    fn new() -> (Archiving, TopicPartition) {
+        let mut cluster = Cluster::empty(1);
+        let registration = RegisterBroker { level: Level::CURRENT, ..cluster.registration(0) };
+        cluster.request(Request::RegisterBroker(registration));
+        cluster.unfence(0);
+        cluster.request(Request::EnableArchive);
+        let schedule = CutSchedule::new(None, SECOND, ExponentialBackoff { first: SECOND, longest: SECOND });
+        let mut archiving = Archiving { cluster, schedule, now: Time::ZERO };
+        let id = archiving.create("flights", "60000");
+        (archiving, id)
+    }
+
+    fn create(&mut self, name: &str, interval_ms: &str) -> TopicPartition {
+        let config = [("remote.storage.enable", "true"), ("archive.interval.ms", interval_ms)];
+        let config = config.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+        self.cluster.create_topic(CreateTopic { config, ..small_topic(name) })
+    }
+
+    fn plan_after(&mut self, wait: Duration) -> Option<CutPlan> {
+        self.now = self.now + wait;
+        self.schedule.plan(self.cluster.image(), self.now)
+    }
+
+    fn finish(&mut self, plan: &CutPlan, cut: Cut, links: Vec<TransactionLinks>) {
+        let image = Arc::new(self.cluster.image().clone());
+        self.schedule.finish(plan, [&image, &image], (self.now, NOW), vec![CutNotes { cut, links }]);
+    }
+
+    fn take(&mut self, notes: Cut) {
+        let plan = self.plan_after(60 * SECOND).expect("a topic is due");
+        self.finish(&plan, notes, Vec::new());
+    }
+
+    fn uploaded_after(&mut self, wait: Duration) -> Option<Cut> {
+        self.now = self.now + wait;
+        self.schedule.take_uploaded(self.cluster.image(), self.now)
+    }
+
+    fn delay(&self) -> Option<&str> {
+        self.schedule.longest_delay().map(|(_, why)| why)
+    }
+
+    fn move_head(&mut self, partition: TopicPartition, to: u64) {
+        let leader_epoch = self.cluster.partition(partition).leader_epoch;
+        self.cluster.request(Request::TrimArchive { partition, leader_epoch, to: Offset(to) });
+    }
+}
+
+fn ends_at(ids: &[TopicPartition], end: u64) -> Cut {
+    let partitions =
+        ids.iter().map(|id| (*id, PartitionCut { end: Offset(end), open: Vec::new() })).collect();
+    Cut { time: NOW, partitions, ..Cut::default() }
 }
 
 fn cut_at(id: TopicPartition, end: u64, committed: u64) -> Cut {
     let offsets = [(id, CutOffset { offset: Offset(committed), ..CutOffset::default() })].into();
     Cut {
-        time: NOW,
-        partitions: [(id, PartitionCut { end: Offset(end), open: Vec::new() })].into(),
         groups: [("billing".into(), GroupCut { offsets, ..GroupCut::default() })].into(),
+        ..ends_at(&[id], end)
     }
-}
-
-fn take(cluster: &Cluster, notes: Cut) -> Result<PendingCut, CutError> {
-    CutPlan::new(cluster.image())?.finish(cluster.image(), NOW, vec![notes])
-}
-
-fn move_head(cluster: &mut Cluster, partition: TopicPartition, to: u64) {
-    let leader_epoch = cluster.partition(partition).leader_epoch;
-    cluster.request(Request::TrimArchive { partition, leader_epoch, to: Offset(to) });
 }
 
 #[test]
 fn a_cut_counts_once_the_heads_reach_it_and_until_its_topic_is_deleted() {
-    let (mut cluster, id) = archiving();
-    let mut pending = take(&cluster, cut_at(id, 10, 7)).expect("nothing has changed");
-    for (end, awaited) in [(9, Some(id)), (10, None)] {
-        move_head(&mut cluster, id, end);
-        assert_eq!(pending.check(cluster.image()).map(|it| it.map(|(id, _)| id)), Ok(awaited));
-    }
-    let mut cut = pending.into_cut();
-    carry_forward(&mut cut, cluster.image());
-    assert_eq!(cut, cut_at(id, 10, 7));
-    cluster.request(Request::DeleteTopic { name: "flights".into() });
-    carry_forward(&mut cut, cluster.image());
+    let (mut it, id) = Archiving::new();
+    it.move_head(id, 9);
+    it.take(cut_at(id, 10, 10));
+    assert_eq!(it.uploaded_after(SECOND), None);
+    assert!(it.delay().is_some_and(|why| why.starts_with("flights-0 is archived up to offset 9 of 10")));
+    it.move_head(id, 10);
+    let mut cut = it.uploaded_after(SECOND).expect("the head has reached it");
+    carry_forward(&mut cut, it.cluster.image());
+    assert_eq!((&cut, it.delay()), (&cut_at(id, 10, 10), None));
+    it.cluster.request(Request::DeleteTopic { name: "flights".into() });
+    carry_forward(&mut cut, it.cluster.image());
     assert_eq!(cut, Cut { time: NOW, ..Cut::default() });
 }
 
 #[test]
 fn a_cut_is_given_up_if_a_leader_changes_before_its_upload() {
-    let (mut cluster, id) = archiving();
-    assert_eq!(take(&cluster, Cut::default()), Err(CutError::Changed), "the partition was not noted");
-    let plan = CutPlan::new(cluster.image()).expect("it has a leader");
-    let mut pending = take(&cluster, cut_at(id, 10, 7)).expect("nothing has changed");
-    cluster.fence(0);
-    assert_eq!(CutPlan::new(cluster.image()), Err(CutError::NoLeader("flights-0".to_owned())));
-    cluster.unfence(0);
-    move_head(&mut cluster, id, 10);
-    assert_eq!(plan.finish(cluster.image(), NOW, vec![cut_at(id, 10, 7)]), Err(CutError::Changed));
-    assert_eq!(pending.check(cluster.image()), Err(CutError::Changed));
+    let (mut it, id) = Archiving::new();
+    it.take(Cut::default());
+    assert_eq!(it.delay(), Some("the leader of flights-0 is not ready"));
+    for is_noted_first in [false, true] {
+        let plan = it.plan_after(SECOND).expect("it is repeated");
+        if is_noted_first {
+            it.finish(&plan, cut_at(id, 10, 7), Vec::new());
+        }
+        it.cluster.fence(0);
+        it.cluster.unfence(0);
+        it.move_head(id, 10);
+        if !is_noted_first {
+            it.finish(&plan, cut_at(id, 10, 7), Vec::new());
+        }
+        assert_eq!((it.uploaded_after(Duration::ZERO), it.delay()), (None, Some(CHANGED)));
+    }
+    it.cluster.fence(0);
+    assert_eq!((it.plan_after(SECOND), it.delay()), (None, Some("partition flights-0 has no leader")));
+}
+
+#[test]
+fn a_stalled_topic_holds_back_only_the_topics_that_share_transactions_with_it() {
+    let (mut it, stalled) = Archiving::new();
+    it.cluster.create_topic(small_topic(TRANSACTIONS_TOPIC));
+    let [linked, unrelated] = ["linked", "unrelated"].map(|name| it.create(name, "60000"));
+    [linked, unrelated].into_iter().for_each(|id| it.move_head(id, 10));
+    let plan = it.plan_after(SECOND).expect("all are due");
+    let committed =
+        vec![Participants { topics: [stalled.topic, linked.topic].into(), ..Participants::default() }];
+    it.finish(
+        &plan,
+        ends_at(&[stalled, linked, unrelated], 10),
+        vec![TransactionLinks { committed, ..TransactionLinks::default() }],
+    );
+    assert_eq!(it.uploaded_after(SECOND), None, "one time for all is worth a short wait");
+    let links = vec![[stalled.topic, linked.topic].into()];
+    assert_eq!(it.uploaded_after(10 * SECOND), Some(Cut { links, ..ends_at(&[unrelated], 10) }));
+    let next = it.plan_after(60 * SECOND).expect("the unrelated topic is due again");
+    let asked = next.requests(CutStep::NoteEnds).into_values().flatten();
+    assert_eq!(Vec::from_iter(asked.map(|(id, _)| id)), [unrelated]);
+}
+
+#[test]
+fn a_short_interval_makes_only_its_own_topic_due_and_has_a_floor() {
+    let (mut it, slow) = Archiving::new();
+    let quick = it.create("quick", "100");
+    it.take(ends_at(&[slow, quick], 0));
+    assert!(it.uploaded_after(Duration::ZERO).is_some());
+    assert_eq!(it.plan_after(SECOND / 2), None);
+    let plan = it.plan_after(SECOND / 2).expect("the floor has passed");
+    it.finish(&plan, ends_at(&[quick], 0), Vec::new());
+    assert_eq!(it.uploaded_after(Duration::ZERO), Some(ends_at(&[quick], 0)));
 }
 
 #[test]
@@ -77,12 +169,12 @@ fn a_trim_overtakes_a_cut_if_it_deletes_unread_records() {
         (2, 12, 10, false),
         (0, 1, 7, true),
     ] {
-        let (mut cluster, id) = archiving();
-        move_head(&mut cluster, id, from);
-        let before = cluster.image().clone();
-        move_head(&mut cluster, id, to);
+        let (mut it, id) = Archiving::new();
+        it.move_head(id, from);
+        let before = it.cluster.image().clone();
+        it.move_head(id, to);
         assert_eq!(
-            is_overtaken(&cut_at(id, 10, committed), &before, cluster.image()),
+            is_overtaken(&cut_at(id, 10, committed), &before, it.cluster.image()),
             expected,
             "{from} to {to}"
         );
@@ -91,11 +183,9 @@ fn a_trim_overtakes_a_cut_if_it_deletes_unread_records() {
 
 #[test]
 fn a_topic_without_uploads_and_its_groups_are_cut_at_the_head() {
-    let (mut cluster, id) = archiving();
-    move_head(&mut cluster, id, 4);
-    cluster.set_topic_config("remote.log.copy.disable", "true");
-    let mut pending =
-        take(&cluster, Cut { partitions: BTreeMap::new(), ..cut_at(id, 10, 7) }).expect("no end is noted");
-    assert_eq!(pending.check(cluster.image()), Ok(None));
-    assert_eq!(pending.into_cut(), cut_at(id, 4, 4));
+    let (mut it, id) = Archiving::new();
+    it.move_head(id, 4);
+    it.cluster.set_topic_config("remote.log.copy.disable", "true");
+    it.take(Cut { partitions: BTreeMap::new(), ..cut_at(id, 10, 7) });
+    assert_eq!(it.uploaded_after(SECOND), Some(cut_at(id, 4, 4)));
 }

@@ -4,6 +4,7 @@ mod acls;
 mod archive;
 mod copies;
 mod cuts;
+mod deleted_topics;
 mod election;
 mod features;
 mod group_configs;

@@ -76,3 +76,18 @@ fn a_release_fails_if_a_held_commit_has_gone_on() {
         assert!(rig.call(RELEASE).is_err());
     }
 }
+
+#[test]
+fn a_hold_by_set_reports_a_marker_that_has_failed_instead_of_waiting_for_it() {
+    let mut rig = open();
+    rig.send(end(identity(1, 0), Commit, V2));
+    rig.commit_all();
+    let (hold, markers) = (rig.send(Request::HoldCommitsBySet(CutId(1))), rig.markers.remove(0));
+    for (index, is_written) in [(0, true), (1, false)] {
+        assert!(!rig.replies.contains_key(&hold));
+        rig.report(Markers { participants: vec![partition(index)], ..markers.clone() }, is_written);
+    }
+    assert_eq!(rig.replies[&hold], Ok(Response::Done));
+    let Ok(Response::Links(links)) = rig.call(RELEASE) else { panic!("the release reports the links") };
+    assert_eq!(links.unsettled.topics.len(), 1);
+}

@@ -4,7 +4,7 @@ use quire_engine::controller::TopicDefaults;
 use quire_engine::controller::image::Topic;
 use quire_protocol::dead_letter;
 use quire_protocol::topic_config::values::Values;
-use quire_protocol::topic_config::{self, TopicConfig, archive, inert, kafka};
+use quire_protocol::topic_config::{self, DELETION_PROTECTION, TopicConfig, archive, inert, kafka};
 
 use crate::listeners::kafka::errors::{self, Failure};
 
@@ -23,6 +23,9 @@ pub(super) const SOURCE_FILE: i8 = 4;
 pub(super) const SOURCE_DEFAULT: i8 = 5;
 pub(super) const SOURCE_GROUP: i8 = 8;
 pub(super) const NO_EFFECT: &str = "Kept and shown; it has no effect.";
+/// Kafka does not describe these defaults, and tools may send every described setting to a Kafka cluster.
+const DESCRIBED_IF_SET: [&str; 3] =
+    [inert::INTERNAL_SEGMENT_BYTES, archive::INTERVAL_MS, DELETION_PROTECTION];
 
 pub(in crate::listeners::kafka) struct ConfigEntry {
     pub name: &'static str,
@@ -95,6 +98,7 @@ pub(in crate::listeners::kafka) fn topic_entries(topic: &Topic) -> Vec<ConfigEnt
             doc: match key.values {
                 Values::Replicas => "The replicas to which the brokers' throttle rates apply.",
                 _ if key.name == dead_letter::TOPIC_SETTING => "Share groups may write dead letters here.",
+                _ if key.name == DELETION_PROTECTION => topic_config::DELETION_PROTECTION_DOC,
                 _ => archive::doc(key.name).unwrap_or(NO_EFFECT),
             },
             overridden: None,
@@ -104,7 +108,7 @@ pub(in crate::listeners::kafka) fn topic_entries(topic: &Topic) -> Vec<ConfigEnt
                 entry.override_value(value.clone(), SOURCE_CLUSTER)
             }
             Some(value) => entry.override_value(kafka::describe(key.name, value), SOURCE_TOPIC),
-            None if [inert::INTERNAL_SEGMENT_BYTES, archive::INTERVAL_MS].contains(&key.name) => continue,
+            None if DESCRIBED_IF_SET.contains(&key.name) => continue,
             None => {}
         }
         entries.push(entry);

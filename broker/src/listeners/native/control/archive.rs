@@ -44,6 +44,7 @@ pub(super) async fn describe(
             .image
             .archive()
             .and_then(|state| state.cut_time)
+            .map(|newest| page.reports.restore_time.unwrap_or(newest))
             .filter(|_| !page.image.is_behind_archive())
             .map(|time| time.0),
         next_topic: page.next.and_then(|id| page.image.topic(id.topic)).map(|topic| topic.name.to_string()),

@@ -43,6 +43,9 @@ pub(super) async fn respond(session: &Session, request: Request) -> Result<Respo
             Response::TopicDefaults(topics::handle_topic_defaults(caller, request).await?)
         }
         Request::DeleteTopic(request) => Response::DeleteTopic(topics::delete(caller, request).await?),
+        Request::PurgeTopic(request) => Response::PurgeTopic(topics::purge(caller, request).await?),
+        Request::UndeleteTopic(request) => Response::UndeleteTopic(topics::undelete(caller, request).await?),
+        Request::ListDeletedTopics(_) => Response::ListDeletedTopics(topics::list_deleted(caller)),
         Request::TrimTopic(request) => Response::TrimTopic(offsets::trim_topic(caller, request).await?),
         Request::CreateJoinToken(request) => {
             Response::CreateJoinToken(cluster::create_join_token(caller, request).await?)
@@ -72,7 +75,7 @@ pub(super) async fn respond(session: &Session, request: Request) -> Result<Respo
         Request::DescribeMirrors(request) => {
             Response::DescribeMirrors(mirrors::describe(caller, request).await?)
         }
-        Request::RestoreArchive(request) => {
+        Request::RestoreArchive(request) | Request::RestorePoint(request) => {
             Response::RestoreArchive(restore::restore(caller, request).await?)
         }
         Request::PromoteMirrors(request) => {
@@ -178,6 +181,9 @@ pub(super) fn request_label(request: Option<&Request>) -> &'static str {
         Request::AlterTopic(_) => "alter_topic",
         Request::TopicDefaults(_) => "topic_defaults",
         Request::DeleteTopic(_) => "delete_topic",
+        Request::PurgeTopic(_) => "purge_topic",
+        Request::UndeleteTopic(_) => "undelete_topic",
+        Request::ListDeletedTopics(_) => "list_deleted_topics",
         Request::TrimTopic(_) => "trim_topic",
         Request::CreateJoinToken(_) => "create_join_token",
         Request::QuotaUsage(_) => "quota_usage",
@@ -195,7 +201,7 @@ pub(super) fn request_label(request: Option<&Request>) -> &'static str {
         Request::DescribeArchive(_) => "describe_archive",
         Request::StartMirrors(_) => "start_mirrors",
         Request::DescribeMirrors(_) => "describe_mirrors",
-        Request::RestoreArchive(_) => "restore_archive",
+        Request::RestoreArchive(_) | Request::RestorePoint(_) => "restore_archive",
         Request::PromoteMirrors(_) => "promote_mirrors",
         Request::PlanElection(_) => "plan_election",
         Request::ChangeAcl(_) => "change_acl",

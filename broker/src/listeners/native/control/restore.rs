@@ -1,5 +1,6 @@
 //! Translates the request for a restore.
 
+use quire_protocol::Timestamp;
 use quire_protocol::rpc::control::{RestoreArchiveRequest, RestoreArchiveResponse};
 use quire_shard::error::Result;
 
@@ -14,7 +15,14 @@ pub(super) async fn restore(
     caller: &Caller,
     request: RestoreArchiveRequest,
 ) -> Result<RestoreArchiveResponse> {
-    let options = RestoreOptions { cluster: request.cluster_id, replicas: request.replicas };
+    let options = RestoreOptions {
+        cluster: request.cluster_id,
+        replicas: request.replicas,
+        at: request.at.map(Timestamp),
+        topic: request.topic,
+        new_name: request.new_name,
+        skips_damage: request.skips_damage,
+    };
     Ok(match restore::restore(caller, &request.url, options).await? {
         RestoreProgress::WaitingFor(step) => {
             RestoreArchiveResponse { waiting_for: Some(step), ..Default::default() }

@@ -1,20 +1,20 @@
 //! Messages about topics.
 
 use quire_engine::controller::{AlterTopic, CreateTopic, image};
-use quire_protocol::TopicPartition;
 use quire_protocol::rpc::control::{
     self, AlterTopicRequest, AlterTopicResponse, CreateTopicRequest, CreateTopicResponse, DeleteTopicRequest,
     DeleteTopicResponse, DescribeTopicsRequest, DescribeTopicsResponse, ListTopicsResponse,
     TopicDefaultsRequest, TopicDefaultsResponse, TopicSummary,
 };
 use quire_protocol::topic_config::KEY_INDEX;
-use quire_shard::error::Result;
+use quire_protocol::{TopicId, TopicPartition};
+use quire_shard::error::{RequestError, Result};
 
 use super::values::encode_partition;
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
 use crate::handlers::describe::{self, TopicLookupError};
-use crate::handlers::{defaults, topics};
+use crate::handlers::{defaults, deletion, topics};
 
 pub(super) fn list(caller: &Caller) -> ListTopicsResponse {
     ListTopicsResponse {
@@ -77,7 +77,33 @@ pub(super) async fn handle_topic_defaults(
 }
 
 pub(super) async fn delete(caller: &Caller, request: DeleteTopicRequest) -> Result<DeleteTopicResponse> {
-    topics::delete(caller, &request.name).await.map(|()| DeleteTopicResponse {})
+    deletion::delete(caller, &request.name).await.map(|()| DeleteTopicResponse {})
+}
+
+pub(super) async fn purge(caller: &Caller, request: DeleteTopicRequest) -> Result<DeleteTopicResponse> {
+    deletion::purge(caller, &request.name).await.map(|()| DeleteTopicResponse {})
+}
+
+pub(super) async fn undelete(
+    caller: &Caller,
+    request: control::UndeleteTopicRequest,
+) -> Result<control::UndeleteTopicResponse> {
+    let id = TopicId::from_slice(&request.topic_id)
+        .ok_or_else(|| RequestError::invalid("a topic id has 16 bytes"))?;
+    let topic = deletion::undelete(caller, id, request.name).await?;
+    Ok(control::UndeleteTopicResponse { topic: Some(encode_topic(&topic, Some(&*caller.context))) })
+}
+
+pub(super) fn list_deleted(caller: &Caller) -> control::ListDeletedTopicsResponse {
+    let topics = deletion::list(caller).into_iter().map(|(topic, deletion)| control::DeletedTopic {
+        name: topic.name.to_string(),
+        id: topic.id.as_bytes().to_vec(),
+        partitions: topic.partitions.len() as u32,
+        deleted_at: deletion.deleted_at.0,
+        expires_at: deletion.expires_at.0,
+    });
+    let undelete_ms = deletion::undelete_time(&caller.context).as_millis() as u64;
+    control::ListDeletedTopicsResponse { topics: topics.collect(), undelete_ms }
 }
 
 fn encode_summary(topic: &image::Topic) -> TopicSummary {

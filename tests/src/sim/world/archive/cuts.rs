@@ -8,11 +8,13 @@ use futures_util::future::LocalBoxFuture;
 use quire_archive::Bucket;
 use quire_broker::simulation::{CatalogHost, CatalogWriter};
 use quire_engine::Time;
-use quire_engine::archive::cut::{CutId, CutPlan, CutStep, Leaderships, PendingCut};
+use quire_engine::archive::cut::{CutId, CutPlan, CutStep, Leaderships};
+use quire_engine::archive::schedule::CutSchedule;
 use quire_engine::controller::{Image, Request};
 use quire_engine::coordination::RequestId;
-use quire_engine::transaction::request::Request as TransactionRequest;
-use quire_protocol::cut::Cut;
+use quire_engine::transaction::request::{Request as TransactionRequest, Response};
+use quire_protocol::backoff::ExponentialBackoff;
+use quire_protocol::cut::{Cut, CutNotes, TransactionLinks};
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, Timestamp, TopicPartition};
 
 use super::super::clocks::START_TIMESTAMP;
@@ -24,6 +26,9 @@ use crate::sim::network::Node;
 /// A step fails after this time. It outlasts a hold that delays a commit.
 const STEP_TIME_MAX: Duration = Duration::from_millis(500);
 const CATALOG_INTERVAL_MS: i64 = 250;
+const RESTORE_WINDOW: Duration = Duration::from_millis(200);
+const BACKOFF: ExponentialBackoff =
+    ExponentialBackoff { first: Duration::from_millis(20), longest: Duration::from_millis(200) };
 
 /// One term of an active controller.
 pub(super) struct Term {
@@ -31,13 +36,17 @@ pub(super) struct Term {
     host: Arc<Host>,
     writer: LocalBoxFuture<'static, ()>,
     attempt: Option<Attempt>,
-    pending: Option<PendingCut>,
+    /// `None` until the writer has loaded the catalog.
+    schedule: Option<CutSchedule>,
 }
 
 struct Attempt {
     id: CutId,
     plan: CutPlan,
+    /// The image of the plan.
+    image: Arc<Image>,
     notes: Cut,
+    links: Vec<TransactionLinks>,
     /// The end of the committed records at the start, in the partitions that cannot lose any.
     committed: BTreeMap<TopicPartition, Offset>,
     step: CutStep,
@@ -61,7 +70,9 @@ struct HostState {
     now: Timestamp,
     /// Whether the controller leads the quorum, and has applied all committed entries.
     is_confirmed: bool,
-    uploaded: Option<Cut>,
+    /// The schedule that continues from the loaded catalog, until the world takes it.
+    schedule: Option<CutSchedule>,
+    uploaded: Vec<Cut>,
     proposals: Vec<Request>,
 }
 
@@ -76,13 +87,14 @@ impl Host {
                 break writer;
             }
         };
+        self.lock().schedule = Some(CutSchedule::new(writer.latest_cut(), Duration::ZERO, BACKOFF));
         loop {
-            let uploaded = self.lock().uploaded.take();
-            uploaded.into_iter().for_each(|cut| writer.set_cut(cut, &self.metadata().1, false));
+            let uploaded = std::mem::take(&mut self.lock().uploaded);
+            uploaded.into_iter().for_each(|cut| writer.add_cut(cut, &*self, false));
             // The next round repeats what has failed.
             let _ = writer.update(&*self).await;
             let due = Timestamp(self.now().0 + CATALOG_INTERVAL_MS);
-            wait_for(|| (self.now() >= due || self.lock().uploaded.is_some()).then_some(())).await;
+            wait_for(|| (self.now() >= due || !self.lock().uploaded.is_empty()).then_some(())).await;
         }
     }
 }
@@ -102,6 +114,10 @@ impl CatalogHost for Host {
 
     fn now(&self) -> Timestamp {
         self.lock().now
+    }
+
+    fn restore_window(&self) -> Option<Duration> {
+        Some(RESTORE_WINDOW)
     }
 
     async fn confirm_controller(&self, _: u64) -> Result<(), String> {
@@ -131,7 +147,7 @@ impl World {
                     writer: Box::pin(Arc::clone(&host).write_catalogs(number)),
                     host,
                     attempt: None,
-                    pending: None,
+                    schedule: None,
                 }
             });
             self.update_host(node, &mut term.host.lock());
@@ -143,9 +159,13 @@ impl World {
     }
 
     /// Notes a transaction coordinator's response, if a cut waits for it.
-    pub(in super::super) fn on_cut_response(&mut self, id: RequestId, is_ok: bool) {
+    pub(in super::super) fn on_cut_response(&mut self, id: RequestId, response: Option<&Response>) {
         for attempt in self.archive.terms.values_mut().filter_map(|term| term.attempt.as_mut()) {
-            attempt.has_failed |= attempt.awaited.take_if(|awaited| *awaited == id).is_some() && !is_ok;
+            match (attempt.awaited.take_if(|awaited| *awaited == id), response) {
+                (Some(_), None) => attempt.has_failed = true,
+                (Some(_), Some(Response::Links(links))) => attempt.links.push(links.clone()),
+                _ => {}
+            }
         }
     }
 
@@ -165,25 +185,28 @@ impl World {
 
     fn advance_cut(&mut self, term: &mut Term) -> Result<(), Violation> {
         let (_, image) = term.host.metadata();
-        if let Some(mut pending) = term.pending.take() {
-            match pending.check(&image).map(|awaited| awaited.is_some()) {
-                Ok(true) => term.pending = Some(pending),
-                Ok(false) => term.host.lock().uploaded = Some(pending.into_cut()),
-                Err(_) => {}
-            }
-            return Ok(());
+        let now = self.schedule.now();
+        term.schedule = term.schedule.take().or_else(|| term.host.lock().schedule.take());
+        let Some(cuts) = &mut term.schedule else { return Ok(()) };
+        if term.attempt.is_none() {
+            let uploaded = cuts.take_uploaded(&image, now);
+            term.host.lock().uploaded.extend(uploaded);
         }
-        let Some(mut attempt) = term.attempt.take().or_else(|| self.begin_cut(&image)) else { return Ok(()) };
+        let Some(mut attempt) = term.attempt.take().or_else(|| self.begin_cut(cuts, &image)) else {
+            return Ok(());
+        };
         self.deliver_steps(&mut attempt)?;
         let is_answered = attempt.undelivered.is_empty() && attempt.awaited.is_none();
         let is_over = is_answered || self.schedule.now() >= attempt.until;
         attempt.has_failed |= is_over && !is_answered;
         let next = match attempt.step {
             _ if !is_over => None,
-            CutStep::Release | CutStep::Collect if attempt.has_failed => return Ok(()),
-            CutStep::Collect if term.host.lock().is_confirmed => {
-                term.pending = self.finish_cut(attempt, &image)?;
+            CutStep::Release | CutStep::Collect if attempt.has_failed => {
+                cuts.give_up(&attempt.plan, now, "a step has failed");
                 return Ok(());
+            }
+            CutStep::Collect if term.host.lock().is_confirmed => {
+                return self.finish_cut(cuts, attempt, &image);
             }
             _ if attempt.has_failed => Some(CutStep::Release),
             step => CutStep::ALL.into_iter().skip_while(|other| *other != step).nth(1),
@@ -197,14 +220,15 @@ impl World {
         Ok(())
     }
 
-    fn begin_cut(&mut self, image: &Image) -> Option<Attempt> {
-        let is_due = self.archive.rng.chance(100) && image.archived_topics().next().is_some();
-        let plan = is_due.then(|| CutPlan::new(image).ok())??;
+    fn begin_cut(&mut self, cuts: &mut CutSchedule, image: &Arc<Image>) -> Option<Attempt> {
+        let plan = self.archive.rng.chance(300).then(|| cuts.plan(image, self.schedule.now()))??;
         let durable = self.archived_partitions().into_iter().filter(|id| self.has_one_history(*id));
         let committed = durable.map(|id| (id, Offset(self.invariants.max_high_watermark(id)))).collect();
         Some(Attempt {
             id: CutId(self.archive.rng.below(u64::MAX)),
             notes: Cut { time: self.true_time(), ..Cut::default() },
+            image: Arc::clone(image),
+            links: Vec::new(),
             committed,
             step: CutStep::Hold,
             undelivered: plan.requests(CutStep::Hold),
@@ -254,10 +278,12 @@ impl World {
                     .partition(id)
                     .filter(|it| it.role().leader_epoch == epoch && it.role().is_settled);
                 let cut = leader.filter(|it| it.is_continuing_archive()).and_then(|it| it.reader().cut());
-                return Ok(cut.map(|cut| attempt.notes.partitions.insert(id, cut)).is_some());
+                let is_noted = cut.map(|cut| attempt.notes.partitions.insert(id, cut)).is_some();
+                return Ok(is_noted || attempt.plan.is_by_set());
             }
             CutStep::Collect => return Ok(true),
             _ if !running.coordinates_transactions(id, epoch) => return Ok(false),
+            CutStep::Hold if attempt.plan.is_by_set() => TransactionRequest::HoldCommitsBySet(attempt.id),
             CutStep::Hold => TransactionRequest::HoldCommits(attempt.id),
             CutStep::Release => TransactionRequest::ReleaseCommits(attempt.id),
         };
@@ -271,20 +297,25 @@ impl World {
     }
 
     /// A cut must have every record that was committed before it began.
-    fn finish_cut(&mut self, attempt: Attempt, image: &Image) -> Result<Option<PendingCut>, Violation> {
-        let Attempt { plan, notes, committed, .. } = attempt;
-        let Ok(pending) = plan.finish(image, notes.time, vec![notes.clone()]) else { return Ok(None) };
+    fn finish_cut(
+        &mut self,
+        cuts: &mut CutSchedule,
+        attempt: Attempt,
+        image: &Arc<Image>,
+    ) -> Result<(), Violation> {
+        let Attempt { plan, image: before, notes, links, committed, .. } = attempt;
+        let sent = vec![CutNotes { cut: notes.clone(), links }];
+        cuts.finish(&plan, [&before, image], (self.schedule.now(), notes.time), sent);
         self.log(format_args!("the controller has taken {notes:?}"));
-        match notes
-            .partitions
-            .iter()
-            .find(|(id, cut)| self.has_one_history(**id) && committed.get(*id) > Some(&cut.end))
-        {
+        // The end of a deposed leader is not used.
+        let epoch = |image: &Image, id| image.partition(id).map(|partition| partition.leader_epoch);
+        let mut ends = notes.partitions.iter().filter(|(id, _)| epoch(&before, **id) == epoch(image, **id));
+        match ends.find(|(id, cut)| self.has_one_history(**id) && committed.get(*id) > Some(&cut.end)) {
             Some((id, cut)) => Err(violation(
                 *id,
                 format!("a cut ends at {}, after {} was committed", cut.end, committed[id]),
             )),
-            None => Ok(Some(pending)),
+            None => Ok(()),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quire_archive::catalog::Catalog;
 use quire_archive::names::{self, ObjectName};
 use quire_archive::verify::verify_partition;
 use quire_archive::{ArchiveError, Bucket, load_manifest};
@@ -11,7 +12,6 @@ use quire_protocol::{Offset, TopicPartition};
 
 use super::super::{HEALING_POLL_INTERVAL, HEALING_TIME_MAX};
 use super::bucket::{Service, at_once};
-use super::restores::heads_of;
 use super::{World, violation};
 use crate::sim::committed_view::CommittedView;
 use crate::sim::invariants::Violation;
@@ -69,7 +69,7 @@ impl World {
             .filter(|id| self.is_internal(*id) || self.archive.histories.contains_key(id));
         let can_cut = !needed.any(|id| self.needs_unclean_election(id));
         // A restore undoes the trims after its cut, so removals wait for the next cut.
-        let mut restorable = self.archive.catalog.iter().flat_map(heads_of);
+        let mut restorable = self.archive.catalog.iter().flat_map(Catalog::heads);
         let keeps_objects =
             !can_cut && restorable.any(|(id, head)| head.start < archived_start(self.image(), id));
         self.archived_partitions().into_iter().filter(|id| !self.needs_unclean_election(*id)).find_map(|id| {

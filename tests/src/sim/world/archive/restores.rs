@@ -31,7 +31,7 @@ impl World {
             self.coverage.objects_removed += 1;
             let histories = &self.archive.histories;
             let current = histories.iter().map(|(id, history)| (*id, &history.head));
-            let mut heads = current.chain(self.archive.catalog.iter().flat_map(heads_of));
+            let mut heads = current.chain(self.archive.catalog.iter().flat_map(Catalog::heads));
             if let Some((id, head)) =
                 heads.find(|(id, head)| histories[id].references(head).contains(name.as_str()))
             {
@@ -50,7 +50,7 @@ impl World {
             other => return wrong(format!("the newest catalog is {other:?}")),
         };
         let (time, reported) =
-            (catalog.cut.as_ref().map(|cut| cut.time), self.image().archive().and_then(|it| it.cut_time));
+            (catalog.cut.as_ref().map(Cut::newest_time), self.image().archive().and_then(|it| it.cut_time));
         if time < reported {
             return wrong(format!(
                 "catalog {} has the cut of {time:?}, after that of {reported:?} was stored",
@@ -59,9 +59,10 @@ impl World {
         }
         // Later heads change a restore too, but rarely.
         let has_new_cut = self.archive.catalog.as_ref().is_none_or(|before| before.cut != catalog.cut);
-        let earlier =
-            BTreeMap::from_iter(self.archive.catalog.iter().filter(|_| !has_new_cut).flat_map(heads_of));
-        for (id, head) in heads_of(&catalog) {
+        let earlier = BTreeMap::from_iter(
+            self.archive.catalog.iter().filter(|_| !has_new_cut).flat_map(Catalog::heads),
+        );
+        for (id, head) in catalog.heads() {
             let end = catalog
                 .cut
                 .as_ref()
@@ -147,12 +148,4 @@ impl World {
             .map_err(|error| error.to_string())?;
         history.check_records(head.start..cut.end, &CommittedView::of_archive(&read).records, is_compacted)
     }
-}
-
-pub(super) fn heads_of(catalog: &Catalog) -> impl Iterator<Item = (TopicPartition, &ArchiveHead)> {
-    catalog.topics.iter().flat_map(|topic| {
-        (0..)
-            .zip(&topic.partitions)
-            .filter_map(|(index, it)| Some((World::partition_id(topic.id, index), it.head.as_ref()?)))
-    })
 }

@@ -27,6 +27,7 @@ fn upload_limits() -> UploadLimits {
         objects_at_once: 3,
         page_entries: 6,
         grace: Duration::from_millis(600),
+        interval_min: Duration::ZERO,
         orphan_interval: Duration::from_secs(1),
         retry_delay_min: Duration::from_millis(20),
         retry_delay_max: Duration::from_millis(400),

@@ -84,12 +84,12 @@ impl CopyHistory {
             return Ok(());
         }
         let is_in_gap = |at: Offset| stored.gaps.iter().any(|gap| gap.offsets.contains(&at));
+        // Before its first report, a copy may begin at a later log start. It then equals a copy that was started later.
+        let is_unreported = stored.caught_up_at.is_none() && stored.gaps.is_empty();
+        if is_unreported && end <= source.start {
+            self.restarted_at = self.restarted_at.max(end);
+        }
         if header.is_bridge() {
-            // Before its first report, a copy may begin at a later log start. It then equals a copy that was started later.
-            let is_unreported = stored.caught_up_at.is_none() && stored.gaps.is_empty();
-            if is_unreported && end <= source.start {
-                self.restarted_at = self.restarted_at.max(end);
-            }
             let is_before_copy = end <= self.restarted_at
                 || end <= source.start && self.copied.as_ref().is_none_or(|it| end <= it.start);
             let kept =
@@ -98,7 +98,8 @@ impl CopyHistory {
                 kept.filter(|it| (at..end).contains(it)).find(|it| !is_before_copy && !is_in_gap(*it));
             ensure!(
                 missing.is_none(),
-                "the bridge {at}..{end} lacks the batch at {missing:?} without a recorded gap: the source starts at {}, and {:?} was copied",
+                "the bridge {at}..{end} lacks the batch at {missing:?} without a recorded gap: \
+                 the source starts at {}, and {:?} was copied",
                 source.start,
                 self.copied
             );
@@ -109,7 +110,10 @@ impl CopyHistory {
         let follows_gap =
             stored.gaps.iter().any(|gap| gap.kind == HaltKind::Compacted && gap.offsets.start <= at);
         ensure!(
-            abort.is_some_and(|it| is_in_gap(at) || follows_gap || is_reported(it)),
+            abort.is_some_and(|it| is_in_gap(at)
+                || end <= self.restarted_at
+                || follows_gap
+                || is_reported(it)),
             "the source never had {header:?}"
         );
         Ok(())

@@ -260,11 +260,11 @@ impl World {
                 reply.map(|ack| Success::Appended(ack.base_offset)).map_err(|error| error.code),
             ),
             TransactionEffect::Coordinator(Report::Respond(id, result)) => {
-                self.on_cut_response(id, result.is_ok());
+                self.on_cut_response(id, result.as_ref().ok());
                 let result = result.map_err(|error| error.code()).map(|response| match response {
                     Response::Producer(producer) => Success::Producer(producer),
                     Response::Enlisted(number) => Success::Enlisted(number),
-                    Response::Transactions(_) | Response::Done => Success::Done,
+                    Response::Transactions(_) | Response::Links(_) | Response::Done => Success::Done,
                 });
                 self.respond_to_call(broker, id.0, result)
             }

@@ -6,8 +6,8 @@ use maud::html;
 use quire_client::TopicAlteration;
 use quire_command::connect;
 use quire_command::failure::Failure;
+use quire_command::topic::record_loss;
 use quire_command::topic::settings::{self, key_index_warning, may_delete_records, meaning, setting_of};
-use quire_protocol::is_internal_topic;
 use serde::{Deserialize, Serialize};
 
 use super::lookup;
@@ -31,15 +31,6 @@ impl ChangeSetting {
     pub fn reset(topic: &str, key: &str) -> ChangeSetting {
         ChangeSetting { topic: topic.to_owned(), topic_id: String::new(), key: key.to_owned(), value: None }
     }
-
-    /// Returns the value that a reset gives, unless the cluster's defaults cannot be read.
-    async fn default_value(&self, context: &Context, replicas: u32) -> Option<String> {
-        let of_cluster = match is_internal_topic(&self.topic) {
-            true => None,
-            false => context.client.admin().topic_defaults().await.ok()?.overrides.remove(&self.key),
-        };
-        settings::value_after_reset(&self.key, of_cluster, replicas)
-    }
 }
 
 impl Change for ChangeSetting {
@@ -47,6 +38,7 @@ impl Change for ChangeSetting {
 
     async fn preview(&mut self, context: &Arc<Context>) -> Result<Preview, Failure> {
         let topic = lookup::describe(context, &self.topic).await?;
+        let admin = context.client.admin();
         self.topic_id = topic.id.to_string();
         self.value = self.value.as_deref().map(|value| value.trim().to_owned());
         let (key, old) = (self.key.as_str(), setting_of(&topic, &self.key));
@@ -56,11 +48,14 @@ impl Change for ChangeSetting {
                 let new = settings::check_value(&topic, key, value)?;
                 ("Change", command.option("--config", format!("{key}={value}")), Some(new))
             }
-            None => {
-                ("Reset", command.option("--unset", key), self.default_value(context, topic.replicas).await)
-            }
+            None => (
+                "Reset",
+                command.option("--unset", key),
+                record_loss::value_after_reset(&admin, &topic, key).await,
+            ),
         };
         let is_destructive = may_delete_records(key, old, new.as_deref());
+        let loss = record_loss::describe(&admin, &topic, &[(key.to_owned(), new.clone())].into()).await;
         let effect = html! {
             p {
                 "From " (value_with_unit(key, old)) " to "
@@ -72,8 +67,9 @@ impl Change for ChangeSetting {
             }
             @if is_destructive {
                 p.notice.warning {
-                    "The brokers may delete existing records because of this change. Those cannot be brought back."
+                    "The brokers may delete existing records because of this change. Only an archive can bring those back."
                 }
+                @if let Some(loss) = &loss { p { "As the topic is now, " (view::text(loss)) "." } }
             }
         };
         Ok(Preview {

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use maud::{Markup, html};
-use quire_command::connect;
 use quire_command::failure::Failure;
 use quire_command::output::counted;
 use quire_command::topic::partitions::record_count;
+use quire_command::{connect, time};
 use serde::{Deserialize, Serialize};
 
 use super::lookup;
@@ -39,12 +39,18 @@ impl Change for DeleteTopic {
         let topic = described.map_err(|error| connect::existing_topic_failure(&self.topic, error))?;
         self.topic_id = topic.id.to_string();
         let command = CommandLine::new(&context.options.choice, "topic delete").argument(&self.topic);
+        let kept_for = context.client.admin().list_deleted_topics().await.unwrap_or_default().undelete_time;
         Ok(Preview {
             title: format!("Delete topic {}?", self.topic),
             effect: html! {
                 p {
                     "This deletes " (counted(topic.partitions.len() as u64, "partition")) " and all records ("
-                    strong { (record_count(&topic)) } "). They cannot be brought back."
+                    strong { (record_count(&topic)) } "). "
+                    @if kept_for.is_zero() {
+                        "They cannot be brought back."
+                    } @else {
+                        "The topic can be undeleted for " (time::format_duration(kept_for)) ", unless a disk fills up."
+                    }
                 }
             },
             command: Some(command.flag("--yes", true)),

@@ -81,8 +81,10 @@ static LIST: List<TopicRow> = List {
 
 pub fn routes() -> Routes {
     let page = async |State(context): State<Arc<Context>>, Params(params): Params<ListParams>| {
-        let actions =
-            html! { @if context.allows_changes() { a.button.primary href="/new-topic" { "New topic" } } };
+        let actions = html! {
+            a.button href=(super::undelete::PATH) { "Deleted topics" }
+            @if context.allows_changes() { a.button.primary href="/new-topic" { "New topic" } }
+        };
         LIST.page(&context, &params, actions).await
     };
     let events = async |State(context): State<Arc<Context>>, Params(params): Params<ListParams>| {

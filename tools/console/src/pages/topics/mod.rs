@@ -11,6 +11,7 @@ mod produce;
 mod resize;
 mod settings;
 mod trim;
+mod undelete;
 
 use axum::routing::get;
 use maud::{Markup, html};
@@ -30,6 +31,7 @@ pub fn routes() -> Routes {
         .merge(list::routes())
         .merge(partitions::routes())
         .route("/new-topic", get(create::page))
+        .route(undelete::PATH, get(undelete::page))
         .route("/topics/{name}/settings", get(settings::page))
         .route("/topics/{name}/produce", get(produce::page))
         .merge(change::routes::<create::CreateTopic>())
@@ -38,6 +40,7 @@ pub fn routes() -> Routes {
         .merge(change::routes::<resize::ChangeReplicas>())
         .merge(change::routes::<trim::TrimTopic>())
         .merge(change::routes::<delete::DeleteTopic>())
+        .merge(change::routes::<undelete::UndeleteTopic>())
         .merge(change::routes::<produce::ProduceRecord>())
 }
 

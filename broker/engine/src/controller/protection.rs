@@ -1,0 +1,59 @@
+//! The setting `deletion.protection.enable`: a protected topic refuses the requests that would delete its records.
+
+use quire_protocol::topic_config::{DELETION_PROTECTION, archive};
+
+use super::image::{Image, Topic};
+use super::records::Record;
+use super::refusal::Result;
+use super::{ConfigNotes, Feature, Refusal, features};
+
+impl Topic {
+    /// Whether the topic refuses deletion, trims and lower retention.
+    pub fn is_protected(&self) -> bool {
+        self.soft_deletion.is_none() && archive::is_on(&self.notes.inert, DELETION_PROTECTION)
+    }
+
+    /// Checks a request that deletes records.
+    ///
+    /// # Errors
+    /// If the topic is protected.
+    pub fn check_trim(&self) -> Result<()> {
+        refuse_if(self, true, "be trimmed")
+    }
+}
+
+pub(super) fn check_deletion(topic: &Topic) -> Result<()> {
+    refuse_if(topic, true, "be deleted")
+}
+
+/// Refuses settings that keep fewer records. The protection must be removed by an earlier request, so that one mistake is not enough.
+pub(super) fn check_settings(before: &Topic, after: &Topic) -> Result<()> {
+    let (old, new) = (&before.config, &after.config);
+    let has_lower_limit = new.cleanup.deletes()
+        && (is_lower(new.retention, old.retention) || is_lower(new.retention_bytes, old.retention_bytes));
+    refuse_if(before, has_lower_limit, "get a lower retention")?;
+    let has_new_policy = (new.cleanup.deletes() && !old.cleanup.deletes())
+        || (new.cleanup.compacts() && !old.cleanup.compacts());
+    refuse_if(before, has_new_policy, "get a cleanup policy that deletes more")?;
+    refuse_if(before, before.requests_archive() && !after.requests_archive(), "lose its archive")
+}
+
+/// Returns the records that must precede the setting, because older brokers would not enforce it.
+pub(super) fn raise_level_for(image: &Image, notes: &ConfigNotes) -> Result<Vec<Record>> {
+    match archive::is_on(&notes.inert, DELETION_PROTECTION) {
+        true => features::raise_level(image, Feature::DeletionProtection.level()),
+        false => Ok(Vec::new()),
+    }
+}
+
+/// `None` is no limit.
+fn is_lower<T: Ord>(new: Option<T>, old: Option<T>) -> bool {
+    new.is_some_and(|new| old.is_none_or(|old| new < old))
+}
+
+fn refuse_if(topic: &Topic, deletes_records: bool, what: &'static str) -> Result<()> {
+    match deletes_records && topic.is_protected() {
+        true => Err(Refusal::Protected { topic: topic.name.clone(), what }),
+        false => Ok(()),
+    }
+}

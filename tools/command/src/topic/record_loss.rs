@@ -1,0 +1,128 @@
+//! Estimates which records a change of settings would delete, before it is made.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quire_client::{Admin, GroupReport, Offset, TopicDescription};
+use quire_protocol::is_internal_topic;
+
+use super::partitions::{is_count_known, record_count};
+use super::settings::{self, CLEANUP_POLICY_KEY, may_delete_records, setting_of};
+use crate::archive;
+use crate::output::{counted, one_line, thousands};
+
+const RETENTION_MS: &str = "retention.ms";
+const RETENTION_BYTES: &str = "retention.bytes";
+
+/// The new value of each changed setting, as it would be stored; `None` if that is unknown.
+pub type NewSettings = BTreeMap<String, Option<String>>;
+
+/// Returns the value that a reset gives, unless the cluster's defaults cannot be read.
+pub async fn value_after_reset(admin: &Admin, topic: &TopicDescription, key: &str) -> Option<String> {
+    let of_cluster = match is_internal_topic(&topic.name) {
+        true => None,
+        false => admin.topic_defaults().await.ok()?.overrides.remove(key),
+    };
+    settings::value_after_reset(key, of_cluster, topic.replicas)
+}
+
+/// Says how many records the settings would delete, and how many of those a group has not read. Returns `None` if they delete none.
+pub async fn describe(admin: &Admin, topic: &TopicDescription, new: &NewSettings) -> Option<String> {
+    let is_risky = |key: &str| {
+        new.get(key).is_some_and(|value| may_delete_records(key, setting_of(topic, key), value.as_deref()))
+    };
+    let risky = Vec::from_iter(new.keys().map(String::as_str).filter(|key| is_risky(key)));
+    if risky.is_empty() {
+        return None;
+    }
+    let uncounted = |topic: &TopicDescription| {
+        format!("this change may delete records of {} ({})", one_line(&topic.name), record_count(topic))
+    };
+    let Ok(topic) = admin.describe_topic_at_leaders(&topic.name).await else {
+        return Some(format!("this change may delete records of {}", one_line(&topic.name)));
+    };
+    let is_only_retention = risky.iter().all(|key| match *key {
+        CLEANUP_POLICY_KEY => settings::is_compacted(&topic) || effective(&topic, new, key) == Some("delete"),
+        key => [RETENTION_MS, RETENTION_BYTES].contains(&key),
+    });
+    let Some(starts) = find_new_starts(admin, &topic, new).await else { return Some(uncounted(&topic)) };
+    let records = count_below(&topic, &starts, |_| None);
+    if records == 0 {
+        let has_records = topic.partitions.iter().any(|it| it.log_start < it.high_watermark);
+        return (has_records && !is_only_retention).then(|| uncounted(&topic));
+    }
+    let groups = admin.all_group_reports().await.ok().filter(|all| all.unknown.is_empty());
+    let unread = groups.map_or("; the groups did not all respond".to_owned(), |all| {
+        describe_unread(&topic, &starts, &all.reports)
+    });
+    Some(format!(
+        "this change deletes about {} of {}{unread}",
+        counted(records, "record"),
+        one_line(&topic.name)
+    ))
+}
+
+fn effective<'a>(topic: &'a TopicDescription, new: &'a NewSettings, key: &str) -> Option<&'a str> {
+    new.get(key).map_or(Some(setting_of(topic, key)), Option::as_deref)
+}
+
+/// Returns each partition's log start under the new retention; `None` if that is unknown.
+async fn find_new_starts(admin: &Admin, topic: &TopicDescription, new: &NewSettings) -> Option<Vec<Offset>> {
+    let mut starts = Vec::from_iter(topic.partitions.iter().map(|partition| partition.log_start));
+    if !effective(topic, new, CLEANUP_POLICY_KEY)?.contains("delete") {
+        return Some(starts);
+    }
+    if !is_count_known(topic) {
+        return None;
+    }
+    // -1 is no limit.
+    if let Ok(millis) = effective(topic, new, RETENTION_MS)?.parse() {
+        starts = admin.first_offsets_within(topic, Duration::from_millis(millis)).await.ok()?;
+    }
+    if let Ok(limit) = effective(topic, new, RETENTION_BYTES)?.parse::<u64>() {
+        let archive = archive::find_topic(admin, topic).await;
+        let archived = archive.iter().flat_map(|status| &status.topics).flat_map(|topic| &topic.partitions);
+        let archived = BTreeMap::from_iter(archived.map(|it| (it.partition, it.bytes)));
+        for (partition, start) in topic.partitions.iter().zip(&mut starts) {
+            let size = archived
+                .get(&partition.partition)
+                .map_or(partition.size_bytes, |bytes| partition.size_bytes.max(*bytes));
+            let offsets = partition.high_watermark.0.saturating_sub(partition.log_start.0);
+            let deleted =
+                u128::from(offsets) * u128::from(size.saturating_sub(limit)) / u128::from(size.max(1));
+            *start = Offset(partition.log_start.0 + deleted as u64).max(*start);
+        }
+    }
+    Some(starts)
+}
+
+/// Counts the offsets below `starts`, from each partition's committed offset on if it has one.
+fn count_below(
+    topic: &TopicDescription,
+    starts: &[Offset],
+    committed: impl Fn(u32) -> Option<Offset>,
+) -> u64 {
+    let counts = topic.partitions.iter().zip(starts).map(|(partition, start)| {
+        let next = committed(partition.partition.0).unwrap_or_default().max(partition.log_start);
+        start.0.saturating_sub(next.0)
+    });
+    counts.sum()
+}
+
+fn describe_unread(topic: &TopicDescription, starts: &[Offset], groups: &[GroupReport]) -> String {
+    let mut unread = Vec::new();
+    for group in groups.iter().map(|report| &report.description) {
+        let offsets = group.offsets.iter().filter(|it| it.id.topic == topic.id);
+        let offsets = BTreeMap::from_iter(offsets.map(|it| (it.id.partition.0, it.offset)));
+        let count = count_below(topic, starts, |partition| offsets.get(&partition).copied());
+        if count > 0 && !offsets.is_empty() {
+            unread.push((count, &group.summary.name));
+        }
+    }
+    let Some((count, group)) = unread.iter().max() else { return "; no group has them unread".to_owned() };
+    let others = match unread.len() as u64 - 1 {
+        0 => String::new(),
+        more => format!(", and {} would lose unread records too", counted(more, "more group")),
+    };
+    format!("; group {} has not read {} of them{others}", one_line(group), thousands(*count))
+}

@@ -1,0 +1,138 @@
+//! `quire topic delete`: deletes topics, or erases them at once.
+
+use clap::Args;
+use quire_client::{Client, Error, ErrorCode};
+use quire_command::failure::Failure;
+use quire_command::flags::JsonArg;
+use quire_command::output::{self, one_line};
+use quire_command::topic::partitions::record_count;
+use quire_command::{archive, connect, time};
+use serde::Serialize;
+
+use crate::question;
+
+const BUCKET_NOTE: &str = "a bucket with versioning keeps old versions, \
+    and restored records stay in the lost cluster's folder until 'quire archive prune'";
+
+/// Topics to delete.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+'quire topic undelete' brings a topic back, by default for 24 hours.
+
+Examples:
+  quire topic delete flights
+  quire topic delete customers --purge --yes")]
+pub struct DeleteArgs {
+    /// Their names
+    #[arg(required = true, value_name = "TOPIC")]
+    topics: Vec<String>,
+    /// Succeed if a topic is not there
+    #[arg(long)]
+    if_exists: bool,
+    /// Erase them at once from the disks and the archive, with the topics that had these names before
+    #[arg(long)]
+    purge: bool,
+    /// Do not ask (there is no question without a terminal)
+    #[arg(short, long)]
+    yes: bool,
+    #[command(flatten)]
+    output: JsonArg,
+}
+
+#[derive(Serialize)]
+struct DeletedJson<'a> {
+    name: &'a str,
+    deleted: bool,
+}
+
+pub(super) async fn run(client: &Client, args: &DeleteArgs) -> Result<(), Failure> {
+    let is_asked = !args.yes && question::is_interactive();
+    // Check all names first, so that a typo in one deletes nothing.
+    if is_asked || args.topics.len() > 1 {
+        let found = describe_all(client, args).await?.join(", ");
+        let question =
+            if args.purge { format!("erase {found} permanently?") } else { format!("delete {found}?") };
+        if is_asked && !found.is_empty() && !question::ask_yes_no(&question) {
+            return Err(Failure::failed("nothing deleted: not confirmed"));
+        }
+    }
+    let mut last = None;
+    for name in &args.topics {
+        if delete_one(client, args, name).await? {
+            last = Some(name);
+        }
+    }
+    if let Some(name) = last.filter(|_| !args.output.json) {
+        list_notes(client, args, name).await.iter().for_each(|note| output::note(note));
+    }
+    Ok(())
+}
+
+async fn describe_all(client: &Client, args: &DeleteArgs) -> Result<Vec<String>, Failure> {
+    let mut found = Vec::new();
+    for name in &args.topics {
+        match client.admin().describe_topic_at_leaders(name).await {
+            Ok(topic) => found.push(format!("{} ({})", topic.name, record_count(&topic))),
+            // Only a broker can check whether a restore point still has the topic.
+            Err(error) if args.purge && is_unknown_topic(&error) => {
+                found.push(format!("{} (already deleted)", one_line(name)))
+            }
+            Err(error) if args.if_exists && is_unknown_topic(&error) => {}
+            Err(error) => return Err(connect::existing_topic_failure(name, error)),
+        }
+    }
+    Ok(found)
+}
+
+/// Deletes a topic, and returns whether it existed.
+async fn delete_one(client: &Client, args: &DeleteArgs, name: &str) -> Result<bool, Failure> {
+    let admin = client.admin();
+    let result = if args.purge { admin.purge_topic(name).await } else { admin.delete_topic(name).await };
+    let deleted = match result {
+        Ok(()) => true,
+        Err(error) if args.if_exists && is_unknown_topic(&error) => false,
+        // The error of a describe request suggests the nearest name.
+        Err(error) if is_unknown_topic(&error) => {
+            let described = admin.describe_topic_metadata(name).await;
+            return Err(connect::existing_topic_failure(name, described.err().unwrap_or(error)));
+        }
+        Err(error) => return Err(error.into()),
+    };
+    match (args.output.json, deleted) {
+        (true, _) => output::print_json(&DeletedJson { name, deleted })?,
+        (false, true) => {
+            output::print(&format!("{} {name}\n", if args.purge { "purged" } else { "deleted" }))?
+        }
+        (false, false) => output::note(&format!("there is no topic \"{}\"", one_line(name))),
+    }
+    Ok(deleted)
+}
+
+async fn list_notes(client: &Client, args: &DeleteArgs, name: &str) -> Vec<String> {
+    if args.purge {
+        let archive = archive::find_enabled(&client.admin()).await;
+        let bucket = archive.as_ref().map(|_| BUCKET_NOTE);
+        let problems = archive
+            .iter()
+            .flat_map(|status| &status.problems)
+            .map(|it| format!("the bucket's objects may stay: {}", one_line(it)));
+        let notes = ["a broker that is down removes its files when it returns"]
+            .into_iter()
+            .chain(bucket)
+            .map(str::to_owned);
+        return Vec::from_iter(notes.chain(problems));
+    }
+    let note = match client.admin().list_deleted_topics().await {
+        Ok(deleted) if !deleted.undelete_time.is_zero() => format!(
+            "to bring it back within {}: {}",
+            time::format_duration(deleted.undelete_time),
+            output::shell_command("quire topic undelete", name, "")
+        ),
+        _ => "its files are removed after the broker's grace period, 60 s by default".to_owned(),
+    };
+    vec![note]
+}
+
+fn is_unknown_topic(error: &Error) -> bool {
+    error.code() == Some(ErrorCode::UnknownTopic)
+}

@@ -1,0 +1,239 @@
+//! The ways back after a wrong command: undeletion, protection, warnings and restore points.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use quire_test_support::{block_until, copy_all};
+use serde_json::{Value, json};
+
+use crate::archive_restore::{cluster_id, files, restore, start};
+use crate::support::{Dev, Home, error_text, numbered, path, words};
+use crate::terminal::Terminal;
+
+/// Creates the topic `t` with ten records, of which the group `g` has read four.
+fn fill(dev: &Dev) {
+    dev.create_topic("t", "1");
+    dev.home.run_with_stdin(&words("produce t"), numbered(0..10));
+    dev.home.stdout(&words("group reset g --topic t --to 4 --yes"));
+}
+
+fn frames(bucket: &Home) -> Vec<PathBuf> {
+    files(bucket.path()).into_iter().filter(|file| path(file).ends_with(".frames")).collect()
+}
+
+fn checkpoint(dev: &Dev) -> String {
+    let time = dev.home.json(&words("archive checkpoint --json"))[0]["cut_time"].as_i64().expect("a time");
+    format!("@{time}")
+}
+
+fn has_log(data: &Path, id: &str) -> bool {
+    files(data).iter().any(|file| path(file).contains(&id[..8]))
+}
+
+#[test]
+fn a_deleted_topic_returns_after_a_restart_with_its_settings_and_groups() {
+    let data = Home::new();
+    let start = || Dev::start_in(Home::new(), &["--data", path(data.path())]);
+    let dev = start();
+    fill(&dev);
+    dev.home.stdout(&words("topic alter t --config retention.ms=30d"));
+    let id = dev.home.json(&words("topic describe t --json"))[0]["id"].as_str().expect("an id").to_owned();
+    assert!(dev.home.output(&words("topic delete t"), 0).1.contains("within 1 d: quire topic undelete t"));
+    assert!(dev.home.expect_failure(&words("consume t"), 1).contains("no topic"));
+    dev.create_topic("t", "1");
+    dev.stop();
+
+    let dev = start();
+    let home = &dev.home;
+    let listed = home.json(&words("topic list --deleted --json")).remove(0);
+    let kept_ms =
+        listed["expires_at"].as_i64().zip(listed["deleted_at"].as_i64()).map(|(until, from)| until - from);
+    assert_eq!((&listed["id"], kept_ms), (&json!(id), Some(86_400_000)));
+    assert!(home.expect_failure(&words("topic undelete t"), 1).contains("--as NAME"));
+    assert!(home.stdout(&words("topic undelete t --as old")).contains("retention 30d"));
+    assert_eq!(home.stdout(&words("consume old --group g -n 6")), numbered(4..10));
+    home.run_with_stdin(&words("produce old"), numbered(10..11));
+    assert_eq!(
+        (home.stdout(&words("consume old")), home.stdout(&words("consume t"))),
+        (numbered(0..11), String::new())
+    );
+
+    home.stdout(&words("topic delete old"));
+    assert!(has_log(data.path(), &id));
+    home.stdout(&words("topic delete old --purge"));
+    block_until("the files are erased", || !has_log(data.path(), &id));
+    assert!(home.expect_failure(&words("topic undelete old"), 1).contains("no deleted topic \"old\""));
+}
+
+#[test]
+fn a_protected_topic_keeps_its_records() {
+    let dev = Dev::start();
+    fill(&dev);
+    dev.home.stdout(&words("topic alter t --config deletion.protection.enable=true"));
+    for line in [
+        "topic delete t",
+        "topic delete t --purge",
+        "topic trim t --before end --yes",
+        "topic alter t --config retention.ms=7",
+    ] {
+        let output = dev.home.quire(&words(line)).output().expect("it runs");
+        let error = error_text(&output);
+        assert!(!output.status.success() && error.contains("deletion.protection.enable"), "{line}: {error}");
+    }
+    assert_eq!(dev.home.stdout(&words("consume t")), numbered(0..10));
+}
+
+#[test]
+fn a_lower_retention_names_the_records_that_it_deletes_and_asks_at_a_terminal() {
+    let dev = Dev::start();
+    fill(&dev);
+    // Retention counts from the append, whatever time the producer gave a record.
+    dev.home.run_with_stdin(
+        &words("produce t --input ndjson"),
+        "{\"value\":\"old\",\"timestamp\":1371081600000}\n".repeat(2),
+    );
+    assert_eq!(dev.home.output(&words("topic alter t --config retention.ms=1d"), 0).1, "");
+    let mut terminal = Terminal::start(&dev.home, &words("topic alter t --config retention.ms=7"));
+    terminal.wait_for_text("set retention.ms to 7ms?");
+    terminal.press(b"n\n");
+    assert_eq!(terminal.wait_for_exit(), Some(1));
+    assert!(dev.home.stdout(&words("topic describe t")).contains("retention 1d"));
+    let warning = dev.home.output(&words("topic alter t --config retention.ms=7"), 0).1;
+    assert!(warning.contains("deletes about 12 records of t; group g has not read 8 of them"), "{warning}");
+}
+
+#[test]
+fn a_topic_is_restored_to_before_a_mistake_in_the_running_cluster_and_in_a_new_one() {
+    let bucket = Home::new();
+    let dev = start(&bucket);
+    let home = &dev.home;
+    fill(&dev);
+    let before = checkpoint(&dev);
+    home.run_with_stdin(&words("produce t"), numbered(90..95));
+    home.stdout(&words("topic trim t --before 8 --yes"));
+    checkpoint(&dev);
+    let points = home.json(&words("archive points --json"));
+    assert!(
+        points.iter().any(|point| format!("@{}", point["time"]) == before && point["checkpoint"] == true),
+        "{points:?}"
+    );
+    assert!(home.expect_failure(&restore(&bucket, &words("--topic t")), 1).contains("--as"));
+    assert!(
+        home.expect_failure(&restore(&bucket, &words("--topic t --as u --at 2013-06-13")), 1)
+            .contains("no restore point is that old")
+    );
+    home.stdout(&restore(&bucket, &["--topic", "t", "--as", "before", "--at", &before]));
+    home.run_with_stdin(&words("produce before"), numbered(10..11));
+    assert_eq!(home.stdout(&words("consume before")), numbered(0..11));
+    home.stdout(&words("topic delete t"));
+    checkpoint(&dev);
+    home.stdout(&restore(&bucket, &["--topic", "t", "--at", &before]));
+    assert_eq!(home.stdout(&words("consume t --group g -n 6")), numbered(4..10));
+    checkpoint(&dev);
+    home.stdout(&["archive", "verify", path(bucket.path())]);
+    dev.stop();
+
+    let dev = start(&bucket);
+    dev.home.stdout(&restore(&bucket, &["--at", &before]));
+    assert_eq!(dev.home.stdout(&words("consume t")), numbered(0..10));
+}
+
+#[test]
+fn a_purge_erases_a_deleted_topic_from_the_bucket() {
+    let bucket = Home::new();
+    let dev = start(&bucket);
+    fill(&dev);
+    let before = checkpoint(&dev);
+    dev.home.stdout(&words("topic delete t"));
+    dev.home.stdout(&words("topic undelete t"));
+    dev.home.stdout(&words("topic delete t"));
+    assert_eq!(
+        dev.home.json(&restore(&bucket, &["--dry-run", "--json", "--at", &before]))[0]["plan"][0]["last_offset"],
+        9
+    );
+    dev.home.stdout(&words("topic delete t --purge"));
+    block_until("the objects are erased", || frames(&bucket).is_empty());
+}
+
+#[test]
+fn a_checkpoint_uploads_a_lost_object_again_and_a_restore_can_skip_one() {
+    let bucket = Home::new();
+    let dev = start(&bucket);
+    fill(&dev);
+    checkpoint(&dev);
+    fs::remove_file(&frames(&bucket)[0]).expect("it is removed");
+    checkpoint(&dev);
+    dev.home.stdout(&["archive", "verify", path(bucket.path())]);
+    let older = frames(&bucket);
+    dev.home.run_with_stdin(&words("produce t"), numbered(10..20));
+    checkpoint(&dev);
+    dev.stop();
+    frames(&bucket)
+        .iter()
+        .filter(|file| !older.contains(file))
+        .for_each(|file| fs::remove_file(file).expect("it is removed"));
+
+    let dev = start(&bucket);
+    assert!(dev.home.output(&restore(&bucket, &[]), 1).0.contains("--skip-damaged"));
+    assert!(
+        dev.home.stdout(&restore(&bucket, &["--skip-damaged"])).contains("t-0 lacks the offsets 10 to 19")
+    );
+    assert_eq!(dev.home.stdout(&words("consume t")), numbered(0..10));
+}
+
+#[test]
+fn a_copy_of_the_cluster_deletes_nothing_and_both_report_it() {
+    let [bucket, original, copy] = [(); 3].map(|()| Home::new());
+    let start = |data: &Home| {
+        Dev::start_in(Home::new(), &["--data", path(data.path()), "--archive", path(bucket.path())])
+    };
+    let dev = start(&original);
+    fill(&dev);
+    checkpoint(&dev);
+    dev.stop();
+    copy_all(original.path(), copy.path()).expect("it is copied");
+    let (production, staging, objects) = (start(&original), start(&copy), frames(&bucket));
+    staging.home.stdout(&words("topic delete t --purge"));
+    for dev in [&production, &staging] {
+        block_until("the other cluster is reported", || {
+            dev.home
+                .stdout_unchecked(&words("cluster status"))
+                .contains("a copy of this cluster uses the archive")
+        });
+    }
+    assert_eq!(frames(&bucket), objects);
+}
+
+#[test]
+fn a_rehearsal_only_reads_and_a_prune_keeps_what_a_restored_cluster_needs() {
+    let [bucket, scratch] = [(); 2].map(|()| Home::new());
+    let lost = start(&bucket);
+    fill(&lost);
+    checkpoint(&lost);
+    let lost_id = cluster_id(&lost);
+    let prune = |id| vec!["archive", "prune", path(bucket.path()), "--cluster", id, "--yes", "--json"];
+    assert!(bucket.expect_failure(&prune(&lost_id), 1).contains("may still run"));
+    lost.stop();
+
+    let before = files(bucket.path());
+    let (home, flags) = (Home::new(), ["--ephemeral", "--archive", path(bucket.path())]);
+    let (broker, ready) = Dev::spawn_with(&home, &flags, &[("QUIRE_ARCHIVE_REHEARSAL_DIR", scratch.path())]);
+    let rehearsal = Dev { home, broker, ready };
+    rehearsal.home.stdout(&restore(&bucket, &[]));
+    assert_eq!(rehearsal.home.stdout(&words("consume t")), numbered(0..10));
+    rehearsal.stop();
+    assert_eq!(files(bucket.path()), before);
+
+    let restored = start(&bucket);
+    restored.home.stdout(&restore(&bucket, &[]));
+    let restored_id = cluster_id(&restored);
+    let report: Value = bucket.json(&prune(&lost_id)).remove(0);
+    assert_eq!(report["needed_by"], json!([restored_id]));
+    assert_eq!(restored.home.stdout(&words("consume t")), numbered(0..10));
+    restored.home.stdout(&["archive", "verify", path(bucket.path())]);
+    restored.stop();
+    for id in [&restored_id, &lost_id] {
+        bucket.json(&prune(id));
+    }
+    assert_eq!(files(bucket.path()), [].into());
+}
