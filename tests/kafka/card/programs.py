@@ -165,7 +165,7 @@ PROGRAMS = [
     Program(
         "undelete",
         "kafka-topics of Kafka 4.4.0, and confluent-kafka 2.16.1",
-        "deletes a topic under load; after `quire topic undelete`, the producer and groups of both protocols continue at their next record",
+        "deletes a topic under load; after `quire topic undelete`, groups of both protocols continue at their next record",
         undoing.install,
         undoing.undelete,
     ),

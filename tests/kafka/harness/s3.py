@@ -71,12 +71,14 @@ def minio(folder: Path, address: str) -> Process:
 
 def seaweedfs(folder: Path, address: str) -> Process:
     need("weed")
-    identity = {"name": "quire", "credentials": [{"accessKey": KEY_ID, "secretKey": SECRET}], "actions": ["Admin", "Read", "Write", "List"]}
+    credentials = [{"accessKey": KEY_ID, "secretKey": SECRET}]
+    identity = {"name": "quire", "credentials": credentials, "actions": ["Admin", "Read", "Write", "List"]}
     (folder / "s3.json").write_text(json.dumps({"identities": [identity]}))
     ports = [f"{part}.port{kind}" for part in ("master", "volume", "filer", "s3") for kind in ("", ".grpc")]
     options = {name: (address if name == "s3.port" else reserve_address()).split(":")[1] for name in ports}
     options |= {"ip": "127.0.0.1", "dir": "data", "s3.config": "s3.json", "s3.port.iceberg": "0", "master.telemetry": "false"}
-    options |= {"master.volumeSizeLimitMB": "64", "volume.max": "32", "filer.localSocket": "filer.sock", "s3.localSocket": "s3.sock"}
+    options |= {"master.volumeSizeLimitMB": "64", "volume.max": "32"}
+    options |= {"filer.localSocket": "filer.sock", "s3.localSocket": "s3.sock"}
     command = ["weed", "server", "-s3", *(f"-{name}={value}" for name, value in options.items())]
     return start(command, folder / "server.log", env={"PATH": os.environ["PATH"], "HOME": str(folder)}, cwd=folder)
 
@@ -93,10 +95,13 @@ class S3:
         stack.callback(kill, self.process)
         self.relay = HttpRelay(delay_seconds)
         self.address = self.relay.add(address)
-        wait_for("the S3 server", self.create_bucket)
+        wait_for("the bucket", lambda: self.put("", b""))
+        # After its first object, SeaweedFS blocks for 20 s while it creates volumes.
+        for _ in range(2):
+            wait_for("an object", lambda: self.put("ready", bytes(4096)))
 
-    def create_bucket(self) -> bool:
-        with self.request("PUT", ""):
+    def put(self, key: str, body: bytes) -> bool:
+        with self.request("PUT", key, body=body):
             return True
 
     def variables(self, prefix: str) -> dict[str, str]:
@@ -123,7 +128,7 @@ class S3:
             return sum(iter(lambda: response.readinto(buffer), 0))
 
     @contextlib.contextmanager
-    def request(self, method: str, key: str, query: str = "") -> Iterator[http.client.HTTPResponse]:
+    def request(self, method: str, key: str, query: str = "", body: bytes | None = None) -> Iterator[http.client.HTTPResponse]:
         """Signs with AWS's Signature Version 4. The query must be sorted and encoded."""
         path = f"/{BUCKET}/{key}"
         now = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
@@ -136,7 +141,7 @@ class S3:
             signature = hmac.digest(signature, part.encode(), "sha256")
         headers["authorization"] = f"AWS4-HMAC-SHA256 Credential={KEY_ID}/{scope},SignedHeaders={names},Signature={signature.hex()}"
         with contextlib.closing(http.client.HTTPConnection(self.address, timeout=SECONDS_MAX)) as connection:
-            connection.request(method, f"{path}?{query}", headers=headers)
+            connection.request(method, f"{path}?{query}", body, headers)
             response = connection.getresponse()
             assert response.status == 200, f"{path}: {response.read()!r}"
             yield response

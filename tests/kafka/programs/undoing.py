@@ -2,6 +2,7 @@
 import contextlib
 import json
 import subprocess
+from itertools import zip_longest
 from typing import Any
 
 from harness import installs
@@ -26,7 +27,7 @@ def undelete(quire: Quire, command: list[object]) -> None:
 
     def wait_for_commits(what: str, least: list[int]) -> None:
         for group in GROUPS:
-            wait_for(f"{group} {what}", lambda: sum((it or 0) >= end for it, end in zip(quire.committed(group), least)) == len(least))
+            wait_for(f"{group} {what}", lambda: all((it or 0) >= end for it, end in zip_longest(quire.committed(group), least)))
 
     quire.create(TOPIC, 3)
     load = start([*command, quire.address, TOPIC], quire.folder / "load.log", stdout=subprocess.PIPE)
@@ -62,7 +63,7 @@ def assert_continues(group: str, events: list[list[Any]], ends: list[int]) -> No
         if kind == "commit":
             committed[partition] = offset
         else:
-            assert committed[partition] <= offset <= read[partition], f"{group} read {partition}:{offset} after {committed} and {read}"
+            assert committed[partition] <= offset <= read[partition], f"{group} read {partition}:{offset}, after {committed}"
             read[partition] = max(read[partition], offset + 1)
     assert_equal(read, ends)
 
@@ -74,7 +75,7 @@ class ArchivingDev(Dev):
 
     def start(self) -> None:
         self.stack = contextlib.ExitStack()
-        self.s3 = S3(self.folder / "s3", 0, self.stack, type(self).launcher)
+        self.s3 = S3(self.folder / "s3", 0, self.stack, self.launcher)
         self.env |= self.s3.variables("quire")
         super().start()
 
@@ -84,11 +85,11 @@ class ArchivingDev(Dev):
 
 
 class MinioDev(ArchivingDev):
-    launcher = minio
+    launcher = staticmethod(minio)
 
 
 class SeaweedDev(ArchivingDev):
-    launcher = seaweedfs
+    launcher = staticmethod(seaweedfs)
 
 
 def restore(quire: Quire, _command: list[object]) -> None:

@@ -73,7 +73,7 @@ def parse_options(parser: argparse.ArgumentParser, arguments: list[str]) -> argp
     parser.add_argument("--no-namespace", action="store_true", help="use the machine's own loopback, and ignore --mtu")
     add_option(parser, "--data", Path, installs.TARGET / "kafka", "the folder in which both sides store their logs")
     add_option(parser, "--out", Path, installs.TARGET / "kafka/race.json", "the file for the results")
-    parser.add_argument("--add", action="store_true", help="keep the file's other rows; the chart marks rows of another binary or machine")
+    parser.add_argument("--add", action="store_true", help="keep the file's other rows; the chart marks those of another run")
     parser.add_argument("--draw", type=Path, metavar="FILE", help="measure nothing, and draw the results in this file")
     parser.add_argument("--publish", action="store_true", help="also replace the manual's results, chart and table")
     options = parser.parse_args(arguments)
