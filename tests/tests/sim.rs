@@ -317,6 +317,10 @@ fn seeds_that_failed_once_are_clean() {
         0x4_2004_93e6,
         // A mirror began again at a later log start before its first report, and aborted an open transaction. The check allowed no marker.
         0x3_2004_93f3,
+        // A new controller kept the heads of a catalog that a stale list showed, although their objects were being removed.
+        0x4_2004_948c,
+        // A deposed controller's late put replaced its successor's catalog, which had the same index.
+        0x4_2004_94d3,
     ];
     for seed in seeds {
         run_seed(seed);

@@ -46,6 +46,8 @@ pub struct Catalog {
     pub earlier: Vec<RestorePoint>,
     /// The names of the users. A restore cannot bring them back, because the bucket has no credentials.
     pub users: Vec<Arc<str>>,
+    /// The revision of the metadata's heads up to which all of this catalog's heads were current; `None` from 0.1.3.
+    pub revision: Option<u64>,
     /// Whether a controller of 0.1.3 wrote it. Such a controller does not show in the bucket that it runs.
     pub is_from_older_release: bool,
 }
@@ -224,6 +226,7 @@ impl Stored for Catalog {
             next_producer_id: self.next_producer_id,
             cut: self.cut.as_ref().map(Cut::to_stored),
             time: (!self.is_from_older_release).then_some(self.time.0),
+            revision: self.revision,
             is_checkpoint: self.is_checkpoint,
             earlier: self.earlier.iter().map(RestorePoint::to_stored).collect(),
             users: self.users.iter().map(ToString::to_string).collect(),
@@ -242,6 +245,7 @@ impl Stored for Catalog {
             records: catalog.records,
             next_producer_id: catalog.next_producer_id,
             time: Timestamp(catalog.time.unwrap_or(catalog.written_at)),
+            revision: catalog.revision,
             is_from_older_release: catalog.time.is_none(),
             is_checkpoint: catalog.is_checkpoint,
             earlier: catalog.earlier.into_iter().map(RestorePoint::from_stored).collect::<Option<_>>()?,
@@ -364,6 +368,7 @@ mod tests {
                 ..RestorePoint::default()
             }],
             users: vec!["shop".into()],
+            revision: Some(4),
             is_from_older_release: false,
         }
     }

@@ -15,6 +15,7 @@ pub mod catalog;
 pub mod clusters;
 mod codec;
 pub mod copy;
+pub mod erased;
 mod error;
 pub mod inventory;
 pub mod jobs;

@@ -10,6 +10,7 @@ use quire_protocol::archive::ArchiveHead;
 
 use crate::catalog::{self, Catalog};
 use crate::clusters::load_origin;
+use crate::erased::drop_erased;
 use crate::inventory::objects_in;
 use crate::jobs::remove_objects;
 use crate::{ArchiveError, Bucket, BucketError, load_manifest, names, users};
@@ -38,7 +39,7 @@ pub enum PruneError {
     Archive(#[from] ArchiveError),
     /// Holds the id of a cluster whose needs are unknown.
     #[error(
-        "the restore of cluster {0} from this folder is not complete: finish it, or prune that cluster first"
+        "the restore of cluster {0} from this folder is not complete: repeat 'quire archive restore' there, or prune it first"
     )]
     Restoring(String),
 }
@@ -126,7 +127,8 @@ async fn is_restored(
     let lost = origin.split('/').next().unwrap_or_default();
     let index = names::catalog_index(origin).unwrap_or_default();
     // An earlier run has removed the catalog.
-    let Some(origin) = catalog::load(bucket, lost, index).await? else { return Ok(true) };
+    let Some(mut origin) = catalog::load(bucket, lost, index).await? else { return Ok(true) };
+    drop_erased(bucket, &mut origin).await?;
     let prefix = names::restored_prefix(cluster);
     let marks = BTreeSet::from_iter(bucket.list(&prefix).await?);
     let folders = BTreeSet::from_iter(bucket.list_folders(&format!("{cluster}/")).await?);

@@ -52,6 +52,8 @@ pub struct CatalogWriter {
     pub(super) stored: Option<Catalog>,
     /// The highest index that a catalog has had; 0 if there has been none.
     last_index: u64,
+    /// The previous controller's last put may still arrive, under an index below this one.
+    index_min: u64,
     /// A catalog whose put has failed. It is repeated unchanged, because that put may still take effect.
     unconfirmed: Option<Catalog>,
     /// Each topic's newest cut that is wholly uploaded.
@@ -102,14 +104,18 @@ impl CatalogWriter {
                 (index, catalog::load_intact(bucket, cluster, index).await.map_err(|error| error.message)?)
             }
         };
-        let (_, image) = host.metadata();
+        let (position, image) = host.metadata();
         let newest = stored.as_ref().filter(|it| it.index == last_index);
         // A stale list shows an earlier catalog. Its cut must not replace the one that the metadata reports.
         let reported = image.archive().and_then(|state| state.cut_time);
         let cut = newest.and_then(|it| it.cut.clone()).filter(|cut| Some(cut.newest_time()) >= reported);
         let revision = image.archive().map_or(0, |state| state.catalog_index);
         let currency = Currency { revision, at: stored.as_ref().map_or(host.now(), |it| it.written_at) };
-        let heads = newest.into_iter().flat_map(Catalog::heads);
+        // Leaders may already remove the objects of a stale catalog's heads.
+        let heads = newest
+            .filter(|it| it.revision.is_none_or(|it| it >= revision))
+            .into_iter()
+            .flat_map(Catalog::heads);
         let heads = heads.map(|(id, head)| (id, KeptHead { head: head.clone(), currency })).collect();
         let is_outdated = image.is_behind_archive() || newest.is_some_and(|stored| is_ahead(stored, &image));
         if is_outdated {
@@ -127,6 +133,7 @@ impl CatalogWriter {
             term,
             stored,
             last_index,
+            index_min: position.max(last_index.saturating_add(1)).saturating_add(1),
             unconfirmed: None,
             latest: cut.clone(),
             cut,
@@ -224,8 +231,10 @@ impl CatalogWriter {
         // A cluster that waits for a restore must not look like one that can be restored.
         let is_due = self.must_replace(&mut next, host) && (self.last_index > 0 || !next.topics.is_empty());
         if is_due {
-            self.last_index = index.max(self.last_index.saturating_add(1));
-            self.unconfirmed = Some(self.succeed(next, host));
+            host.confirm_controller(self.term).await?;
+            self.last_index = index.max(self.last_index.saturating_add(1)).max(self.index_min);
+            self.unconfirmed =
+                Some(self.succeed(Catalog { revision: Some(currency.revision), ..next }, host));
             self.put(host).await?;
         }
         self.currency = currency;
@@ -247,7 +256,8 @@ impl CatalogWriter {
     fn must_replace(&self, next: &mut Catalog, host: &impl CatalogHost) -> bool {
         let Some(stored) = self.stored.as_ref().filter(|it| it.index == self.last_index) else { return true };
         (next.index, next.written_at, next.time) = (stored.index, stored.written_at, stored.time);
-        (next.is_checkpoint, next.earlier) = (stored.is_checkpoint, stored.earlier.clone());
+        (next.is_checkpoint, next.earlier, next.revision) =
+            (stored.is_checkpoint, stored.earlier.clone(), stored.revision);
         let oldest = stored.earlier.first().zip(host.restore_window());
         next != stored || oldest.is_some_and(|(point, window)| point.has_expired(host.now(), window))
     }

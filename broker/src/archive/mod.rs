@@ -104,6 +104,9 @@ pub(crate) fn start(options: ArchiveOptions<'_>, stopping: &Stopping) -> Arc<Arc
         is_rehearsal: settings.archive.rehearsal_dir.is_some(),
         presence: presence::Presence::default(),
     });
+    if let Some(dir) = &settings.archive.rehearsal_dir {
+        tracing::warn!(dir = %dir.display(), "this is a rehearsal: the archive is written to this directory, and not to the bucket");
+    }
     archive.serve_probes();
     restore::serve(&archive);
     quire_base::threads::spawn_task("archive-refill", refill::run(archive.clone(), stopping.clone()));

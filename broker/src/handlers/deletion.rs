@@ -42,16 +42,21 @@ pub(crate) async fn delete(caller: &Caller, name: &str) -> Result<()> {
     }
 }
 
-/// Erases every topic that has or had this name, from the disks and the bucket.
+/// Erases every topic that has or had this name, from the disks and the bucket. A deleted topic's id selects only that one.
 pub(crate) async fn purge(caller: &Caller, name: &str) -> Result<()> {
     let image = caller.image();
     if !image.supports(Feature::SoftDeletion) {
         return delete(caller, name).await;
     }
+    let by_id = image.soft_deleted_topics().find(|topic| topic.id.to_string() == name);
+    let name = by_id.map_or(name, |topic| &topic.name);
     authorize_deletion(caller, name)?;
-    let deleted = image.soft_deleted_topics().filter(|topic| *topic.name == *name);
-    let mut ids = Vec::from_iter(deleted.chain(image.topic_named(name)).map(|topic| topic.id));
-    ids.extend(caller.context.features.archive.find_retained_topics(name).await?);
+    let mut ids = Vec::from_iter(by_id.map(|topic| topic.id));
+    if by_id.is_none() {
+        let deleted = image.soft_deleted_topics().filter(|topic| *topic.name == *name);
+        ids.extend(deleted.chain(image.topic_named(name)).map(|topic| topic.id));
+        ids.extend(caller.context.features.archive.find_retained_topics(name).await?);
+    }
     if ids.is_empty() {
         let name = name.chars().take(limits::TOPIC_NAME_BYTES_MAX).collect();
         return Err(ProposeError::Refused(Refusal::UnknownTopic { name, nearest: None }).into());

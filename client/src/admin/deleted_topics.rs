@@ -78,6 +78,7 @@ impl Admin {
     }
 
     /// Erases every topic that has or had this name, from the disks and the archive. Neither an undeletion nor a restore brings it back.
+    /// In place of a name, the id of a deleted topic selects only that one.
     ///
     /// # Errors
     /// If there is no such topic, it is protected, the broker is too old, or the request fails.

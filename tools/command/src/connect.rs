@@ -16,6 +16,7 @@ use crate::local::ADMIN_PORT;
 /// The data directory of a broker that runs as a service.
 const SERVICE_DATA_DIR: &str = "/var/lib/quire";
 const CLIENT_ID_VARIABLE: &str = "QUIRE_CLIENT_ID";
+const HINT_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(2);
 /// The usual TCP ports of Kafka's listeners.
 const KAFKA_PORTS: &[u16] = &[9092, 9093, 9094, 19092, 29092];
 
@@ -28,9 +29,34 @@ pub async fn with_client<T>(
     work: impl AsyncFnOnce(&Client) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
     let client = open(choice, &choice.load()?).await?;
-    let outcome = work(&client).await;
+    let outcome = match work(&client).await {
+        Err(failure) => Err(with_undeletion_hint(&client, failure).await),
+        done => done,
+    };
     client.close().await;
     outcome.map_err(|failure| with_profile_hint(choice, failure))
+}
+
+/// Replaces the advice for a missing topic if it can be undeleted, because a new topic would take its name.
+async fn with_undeletion_hint(client: &Client, mut failure: Failure) -> Failure {
+    let Failure::Error { what, hints, .. } = &mut failure else { return failure };
+    if !what.contains("no topic \"") {
+        return failure;
+    }
+    let Ok(Ok(deleted)) = tokio::time::timeout(HINT_TIME_MAX, client.admin().list_deleted_topics()).await
+    else {
+        return failure;
+    };
+    if let Some(topic) =
+        deleted.topics.iter().rfind(|topic| what.contains(&format!("no topic \"{}\"", topic.name)))
+    {
+        let command = crate::output::shell_command("quire topic undelete", &topic.name, "");
+        *hints = vec![format!(
+            "it was deleted at {}; to bring it back: {command}",
+            crate::time::show_seconds(topic.deleted_at)
+        )];
+    }
+    failure
 }
 
 /// Connects with an already loaded profile.

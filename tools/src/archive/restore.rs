@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use futures_util::{StreamExt, stream};
 use quire_archive::catalog::Catalog;
+use quire_archive::erased::drop_erased;
 use quire_archive::restore::{PartitionPlan, list_lost_users, list_warnings};
 use quire_archive::salvage::skip_damage;
 use quire_archive::select::{find_whole_point, select_cluster, select_point};
@@ -147,8 +148,9 @@ async fn choose_catalog(bucket: &dyn Bucket, args: &RestoreArgs) -> Result<(Cata
         return Err(Failure::failed(format!("the restore point of {time} has no topic \"{name}\""))
             .hint("'quire archive points' lists the others, and --at takes one"));
     }
+    let mut warnings = drop_erased(bucket, &mut catalog).await.map_err(archive_failure)?;
     if args.skip_damaged {
-        let warnings = skip_damage(bucket, &mut catalog).await.map_err(archive_failure)?;
+        warnings.extend(skip_damage(bucket, &mut catalog).await.map_err(archive_failure)?);
         return Ok((catalog, warnings));
     }
     if args.at.is_none()
@@ -157,7 +159,7 @@ async fn choose_catalog(bucket: &dyn Bucket, args: &RestoreArgs) -> Result<(Cata
     {
         return Ok((whole, vec![warning]));
     }
-    Ok((catalog, Vec::new()))
+    Ok((catalog, warnings))
 }
 
 async fn preview(args: &RestoreArgs) -> Result<Exit, Failure> {

@@ -1,7 +1,7 @@
 //! `quire topic delete`: deletes topics, or erases them at once.
 
 use clap::Args;
-use quire_client::{Client, Error, ErrorCode};
+use quire_client::{Client, DeletedTopic, Error, ErrorCode};
 use quire_command::failure::Failure;
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, one_line};
@@ -11,6 +11,8 @@ use serde::Serialize;
 
 use crate::question;
 
+const DISK_NOTE: &str = "a broker that is down removes its files when it returns, \
+    and a broker's journal keeps recent records until it overwrites them or stops cleanly";
 const BUCKET_NOTE: &str = "a bucket with versioning keeps old versions, \
     and restored records stay in the lost cluster's folder until 'quire archive prune'";
 
@@ -29,7 +31,7 @@ pub struct DeleteArgs {
     /// Succeed if a topic is not there
     #[arg(long)]
     if_exists: bool,
-    /// Erase them at once from the disks and the archive, with the topics that had these names before
+    /// Erase them at once from the disks and the archive, with the deleted topics of these names; a deleted topic's id erases only that one
     #[arg(long)]
     purge: bool,
     /// Do not ask (there is no question without a terminal)
@@ -47,25 +49,55 @@ struct DeletedJson<'a> {
 
 pub(super) async fn run(client: &Client, args: &DeleteArgs) -> Result<(), Failure> {
     let is_asked = !args.yes && question::is_interactive();
+    let earlier = find_purged_earlier(client, args).await;
     // Check all names first, so that a typo in one deletes nothing.
     if is_asked || args.topics.len() > 1 {
-        let found = describe_all(client, args).await?.join(", ");
+        let mut found = describe_all(client, args).await?;
+        found.extend(earlier.iter().map(describe_deleted));
+        let found = found.join(", ");
         let question =
             if args.purge { format!("erase {found} permanently?") } else { format!("delete {found}?") };
         if is_asked && !found.is_empty() && !question::ask_yes_no(&question) {
             return Err(Failure::failed("nothing deleted: not confirmed"));
         }
     }
-    let mut last = None;
+    let mut has_purged = false;
     for name in &args.topics {
-        if delete_one(client, args, name).await? {
-            last = Some(name);
+        if !delete_one(client, args, name).await? || args.output.json {
+            continue;
+        }
+        has_purged |= args.purge;
+        for topic in earlier.iter().filter(|topic| topic.name == *name) {
+            output::print(&format!("purged {}\n", describe_deleted(topic)))?;
+        }
+        if !args.purge {
+            output::note(&describe_way_back(client, name).await);
         }
     }
-    if let Some(name) = last.filter(|_| !args.output.json) {
-        list_notes(client, args, name).await.iter().for_each(|note| output::note(note));
+    if has_purged {
+        list_remains(client).await.iter().for_each(|note| output::note(note));
     }
     Ok(())
+}
+
+/// Returns the deleted topics that a purge takes with a live one of the same name.
+async fn find_purged_earlier(client: &Client, args: &DeleteArgs) -> Vec<DeletedTopic> {
+    if !args.purge {
+        return Vec::new();
+    }
+    let admin = client.admin();
+    let (deleted, live) = (
+        admin.list_deleted_topics().await.unwrap_or_default(),
+        admin.list_topics().await.unwrap_or_default(),
+    );
+    let is_taken = |topic: &DeletedTopic| {
+        args.topics.contains(&topic.name) && live.iter().any(|it| it.name == topic.name)
+    };
+    deleted.topics.into_iter().filter(is_taken).collect()
+}
+
+fn describe_deleted(topic: &DeletedTopic) -> String {
+    format!("the earlier {} that was deleted at {}", topic.name, time::show_seconds(topic.deleted_at))
 }
 
 async fn describe_all(client: &Client, args: &DeleteArgs) -> Result<Vec<String>, Failure> {
@@ -75,7 +107,7 @@ async fn describe_all(client: &Client, args: &DeleteArgs) -> Result<Vec<String>,
             Ok(topic) => found.push(format!("{} ({})", topic.name, record_count(&topic))),
             // Only a broker can check whether a restore point still has the topic.
             Err(error) if args.purge && is_unknown_topic(&error) => {
-                found.push(format!("{} (already deleted)", one_line(name)))
+                found.push(format!("the deleted topics of {}", one_line(name)))
             }
             Err(error) if args.if_exists && is_unknown_topic(&error) => {}
             Err(error) => return Err(connect::existing_topic_failure(name, error)),
@@ -108,29 +140,23 @@ async fn delete_one(client: &Client, args: &DeleteArgs, name: &str) -> Result<bo
     Ok(deleted)
 }
 
-async fn list_notes(client: &Client, args: &DeleteArgs, name: &str) -> Vec<String> {
-    if args.purge {
-        let archive = archive::find_enabled(&client.admin()).await;
-        let bucket = archive.as_ref().map(|_| BUCKET_NOTE);
-        let problems = archive
-            .iter()
-            .flat_map(|status| &status.problems)
-            .map(|it| format!("the bucket's objects may stay: {}", one_line(it)));
-        let notes = ["a broker that is down removes its files when it returns"]
-            .into_iter()
-            .chain(bucket)
-            .map(str::to_owned);
-        return Vec::from_iter(notes.chain(problems));
-    }
-    let note = match client.admin().list_deleted_topics().await {
+/// Says where purged records may remain.
+async fn list_remains(client: &Client) -> Vec<String> {
+    let archive = archive::find_enabled(&client.admin()).await;
+    let notes = [DISK_NOTE].into_iter().chain(archive.as_ref().map(|_| BUCKET_NOTE)).map(str::to_owned);
+    let problems = archive.iter().flat_map(|status| &status.problems);
+    notes.chain(problems.map(|it| format!("the bucket's objects may stay: {}", one_line(it)))).collect()
+}
+
+async fn describe_way_back(client: &Client, name: &str) -> String {
+    match client.admin().list_deleted_topics().await {
         Ok(deleted) if !deleted.undelete_time.is_zero() => format!(
             "to bring it back within {}: {}",
             time::format_duration(deleted.undelete_time),
             output::shell_command("quire topic undelete", name, "")
         ),
         _ => "its files are removed after the broker's grace period, 60 s by default".to_owned(),
-    };
-    vec![note]
+    }
 }
 
 fn is_unknown_topic(error: &Error) -> bool {

@@ -23,7 +23,7 @@ use quire_command::topic::partitions::{
     unresponsive_warning,
 };
 use quire_command::topic::settings::{
-    CLEANUP_POLICY_KEY, format_value, is_compacted, setting_note, setting_of, special_value,
+    CLEANUP_POLICY_KEY, format_value, is_compacted, is_protected, setting_note, setting_of, special_value,
 };
 use quire_protocol::topic_config::archive as archive_config;
 use quire_protocol::topic_config::kafka::REQUESTED;
@@ -335,6 +335,9 @@ fn format_headline(topic: &TopicDescription, palette: Palette) -> String {
     }
     if policy != "compact" {
         parts.push(format!("retention {}", retention_text(topic)));
+    }
+    if is_protected(topic) {
+        parts.push("protected".to_owned());
     }
     let shown = ["min.insync.replicas", "sync", "retention.ms", CLEANUP_POLICY_KEY];
     let others = topic.overrides.iter().filter(|(key, _)| !shown.contains(&key.as_str()));

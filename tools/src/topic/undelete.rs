@@ -50,7 +50,7 @@ pub(super) async fn run(client: &Client, args: &UndeleteArgs) -> Result<(), Fail
     let undeleted = undeleted.map_err(|error| match error.code() {
         Some(ErrorCode::TopicAlreadyExists) => {
             Failure::failed(format!("another topic has the name \"{}\" now", one_line(name)))
-                .hint("choose a name with --as NAME, or delete that topic first")
+                .hint("choose a name with --as NAME")
         }
         _ => error.into(),
     })?;

@@ -39,7 +39,11 @@ fn a_deleted_topic_returns_after_a_restart_with_its_settings_and_groups() {
     dev.home.stdout(&words("topic alter t --config retention.ms=30d"));
     let id = dev.home.json(&words("topic describe t --json"))[0]["id"].as_str().expect("an id").to_owned();
     assert!(dev.home.output(&words("topic delete t"), 0).1.contains("within 1 d: quire topic undelete t"));
-    assert!(dev.home.expect_failure(&words("consume t"), 1).contains("no topic"));
+    assert!(
+        dev.home
+            .expect_failure(&words("topic describe t"), 1)
+            .contains("to bring it back: quire topic undelete t")
+    );
     dev.create_topic("t", "1");
     dev.stop();
 
@@ -80,6 +84,11 @@ fn a_protected_topic_keeps_its_records() {
         let error = error_text(&output);
         assert!(!output.status.success() && error.contains("deletion.protection.enable"), "{line}: {error}");
     }
+    let file =
+        dev.home.file("topics.toml", "[[topics]]\nname = \"t\"\nconfig = { \"retention.ms\" = \"1h\" }\n");
+    let planned =
+        dev.home.quire(&["apply", path(&file), "--dry-run", "--allow-data-loss"]).output().expect("it runs");
+    assert!(!planned.status.success() && error_text(&planned).contains("it is protected"));
     assert_eq!(dev.home.stdout(&words("consume t")), numbered(0..10));
 }
 
@@ -152,7 +161,35 @@ fn a_purge_erases_a_deleted_topic_from_the_bucket() {
         9
     );
     dev.home.stdout(&words("topic delete t --purge"));
-    block_until("the objects are erased", || frames(&bucket).is_empty());
+    let is_manifest = |file: &PathBuf| path(file).ends_with(".manifest");
+    block_until("the objects are erased", || {
+        frames(&bucket).is_empty() && !files(bucket.path()).iter().any(is_manifest)
+    });
+    assert!(
+        dev.home
+            .expect_failure(&restore(&bucket, &["--topic", "t", "--at", &before]), 1)
+            .contains("it was purged")
+    );
+}
+
+#[test]
+fn a_purge_names_the_earlier_topics_that_it_takes_and_an_id_selects_one() {
+    let dev = Dev::start();
+    for _ in 0..2 {
+        dev.create_topic("t", "1");
+        dev.home.stdout(&words("topic delete t"));
+    }
+    dev.create_topic("t", "1");
+    let list = || dev.home.json(&words("topic list --deleted --json"));
+    let deleted = list();
+    dev.home.stdout(&["topic", "delete", deleted[0]["id"].as_str().expect("an id"), "--purge"]);
+    assert_eq!(list(), deleted[1..]);
+    assert!(
+        dev.home
+            .stdout(&words("topic delete t --purge"))
+            .contains("purged the earlier t that was deleted at")
+    );
+    assert!(list().is_empty());
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use quire_archive::catalog::{Catalog, CatalogTopic};
+use quire_archive::erased::drop_erased;
 use quire_archive::restore::{PartitionPlan, list_lost_users, list_warnings};
 use quire_archive::salvage::skip_damage;
 use quire_archive::select::find_whole_point;
@@ -48,6 +49,17 @@ impl RestoreJob {
         self.archive.enable().await?;
         if self.options.topic.is_none() {
             Box::pin(self.begin()).await?;
+        }
+        let erased = drop_erased(&**self.archive.bucket()?, &mut self.catalog).await.map_err(not_possible)?;
+        if let (Some(_), Some(why)) = (&self.options.topic, erased.first()) {
+            return Err(not_possible(why));
+        }
+        self.warnings.extend(erased);
+        if self.archive.is_rehearsal {
+            self.warnings.push(
+                "this is a rehearsal: the cluster writes to archive.rehearsal_dir, and not to the bucket"
+                    .to_owned(),
+            );
         }
         if self.options.skips_damage {
             self.state.send_replace(JobState::Running("the bucket is searched for damage".to_owned()));
@@ -299,6 +311,6 @@ impl RestoreJob {
 
 pub(super) fn damage_error(damage: ArchiveError) -> RequestError {
     not_possible(format!(
-        "{damage}; --skip-damaged restores the intact records, and --at an earlier restore point"
+        "{damage}; --skip-damaged restores the intact records; with --topic or in a new cluster, --at takes an earlier point"
     ))
 }

@@ -79,6 +79,11 @@ impl RestoreJob {
             }
         };
         let mut report = self.count_restored(&copy);
+        if report.bytes == 0 {
+            report
+                .warnings
+                .push("the topic has no records at this restore point; --at takes an earlier one".to_owned());
+        }
         report.warnings.extend(refused.into_iter().chain(list_warnings(&copy)));
         Ok(report)
     }

@@ -32,7 +32,9 @@ pub async fn describe(admin: &Admin, topic: &TopicDescription, new: &NewSettings
         new.get(key).is_some_and(|value| may_delete_records(key, setting_of(topic, key), value.as_deref()))
     };
     let risky = Vec::from_iter(new.keys().map(String::as_str).filter(|key| is_risky(key)));
-    if risky.is_empty() {
+    if risky.is_empty()
+        || new.iter().any(|(key, value)| settings::is_refused_by_protection(topic, key, value.as_deref()))
+    {
         return None;
     }
     let uncounted = |topic: &TopicDescription| {

@@ -132,6 +132,20 @@ pub fn may_delete_records(key: &str, old: &str, new: Option<&str>) -> bool {
     }
 }
 
+/// Whether the topic has [`DELETION_PROTECTION`].
+pub fn is_protected(topic: &TopicDescription) -> bool {
+    archive::is_on(&topic.config, DELETION_PROTECTION)
+}
+
+/// Whether the brokers refuse this value because the topic is protected.
+pub fn is_refused_by_protection(topic: &TopicDescription, key: &str, new: Option<&str>) -> bool {
+    let is_guarded = match key {
+        "retention.ms" | "retention.bytes" => setting_of(topic, CLEANUP_POLICY_KEY).contains("delete"),
+        key => [CLEANUP_POLICY_KEY, archive::ENABLE].contains(&key),
+    };
+    is_protected(topic) && is_guarded && may_delete_records(key, setting_of(topic, key), new)
+}
+
 fn value_in(config: &TopicConfig, key: &str) -> Option<String> {
     config.entries().find(|(name, _)| *name == key).map(|(_, value)| value)
 }

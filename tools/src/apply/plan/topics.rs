@@ -4,19 +4,21 @@ use std::collections::BTreeMap;
 
 use quire_client::{NewTopic, TopicAlteration, TopicDescription};
 use quire_command::output::counted;
-use quire_command::topic::settings::{MIN_IN_SYNC, key_index_warning, may_delete_records, meaning};
+use quire_command::topic::settings::{
+    MIN_IN_SYNC, is_protected, is_refused_by_protection, key_index_warning, may_delete_records, meaning,
+};
 use quire_protocol::limits;
-use quire_protocol::topic_config::TopicConfig;
 use quire_protocol::topic_config::inert::{self, THROTTLED_FOLLOWERS, THROTTLED_LEADERS};
 use quire_protocol::topic_config::kafka::REQUESTED;
+use quire_protocol::topic_config::{DELETION_PROTECTION, TopicConfig};
 
 use super::{Planner, Prune};
 use crate::apply::change::{Change, FieldChange, Request};
 use crate::apply::declaration::DeclaredTopic;
 use crate::apply::document::Problem;
 
-/// Brokers and reassignments set these, so a file that lacks them says nothing about them.
-const NEVER_RESET: [&str; 3] = [MIN_IN_SYNC, THROTTLED_FOLLOWERS, THROTTLED_LEADERS];
+/// Brokers and reassignments set these, so a file that lacks them says nothing about them. Protection ends only by an explicit change.
+const NEVER_RESET: [&str; 4] = [MIN_IN_SYNC, THROTTLED_FOLLOWERS, THROTTLED_LEADERS, DELETION_PROTECTION];
 
 impl Planner<'_> {
     pub(super) fn plan_topics(&mut self) {
@@ -61,7 +63,12 @@ impl Planner<'_> {
                 may_lose_data: true,
                 ..Change::new(name, Request::DeleteTopic, Vec::new())
             };
-            self.plan.changes.extend(extra.map(delete));
+            let (kept, deleted): (Vec<_>, Vec<_>) =
+                extra.partition(|name| is_protected(&cluster.topics[*name]));
+            self.plan.warnings.extend(
+                kept.iter().map(|name| format!("topic {name}: it is protected, so it is not pruned")),
+            );
+            self.plan.changes.extend(deleted.into_iter().map(delete));
         }
     }
 
@@ -102,6 +109,14 @@ impl Planner<'_> {
         for field in self.resets(topic, wanted) {
             alteration = alteration.unset(&field.key);
             fields.push(field);
+        }
+        if let Some(field) =
+            fields.iter().find(|it| is_refused_by_protection(topic, &it.key, it.to.as_deref()))
+        {
+            return Err(format!(
+                "it is protected; set {DELETION_PROTECTION} to false in an earlier run, and then change {}",
+                field.key
+            ));
         }
         let keeps_key_index = config_after(&topic.config, &fields)?.has_key_index
             && config_after(&topic.config, &[])?.has_key_index;

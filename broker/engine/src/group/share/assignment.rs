@@ -1,7 +1,7 @@
 //! Spreads the partitions of a share group over its members.
 //!
 //! A client fetches from all its brokers at once, so a member with many partitions holds records that it is too busy to process.
-//! Each member therefore gets as few as possible. As in Kafka, with equal subscriptions each partition has the same number of
+//! Each member therefore gets as few as possible, on few brokers. As in Kafka, with equal subscriptions each partition has the same number of
 //! members: members divided by partitions, rounded up. All assignments together have at most as many entries as the group has
 //! partitions, and two more for each member.
 
@@ -53,11 +53,15 @@ pub(in crate::group) fn assign(
     };
     let still_valid = members.iter().map(|(id, member)| {
         let before = previous.get(id).into_iter().flatten().copied();
-        before.filter(|it| member.topics.contains(&it.topic) && topics.has_partition(*it)).collect()
+        let mut valid = Vec::from_iter(
+            before.filter(|it| member.topics.contains(&it.topic) && topics.has_partition(*it)),
+        );
+        valid.sort_by_key(|it| topics.leader(*it));
+        valid
     });
     spread.keep(&subscriptions, still_valid.collect());
     for id in Vec::from_iter(spread.topics.keys().copied()) {
-        spread.fill(id);
+        spread.fill(id, topics);
     }
     subscriptions.iter().for_each(|subscription| spread.serve_idle(subscription));
     members.keys().cloned().zip(spread.assigned).collect()
@@ -99,14 +103,30 @@ impl Spread<'_> {
     }
 
     /// Gives a topic's vacant places to its subscribers with the fewest partitions.
-    fn fill(&mut self, id: TopicId) {
+    fn fill(&mut self, id: TopicId, topics: &Topics) {
         let shared = &self.topics[&id];
-        let vacant = Vec::from_iter(shared.topic.partitions().filter(|it| self.vacancies(*it) > 0));
+        let mut vacant = Vec::from_iter(shared.topic.partitions().filter(|it| self.vacancies(*it) > 0));
         if vacant.is_empty() {
             return;
         }
         let subscribers = shared.subscriptions.iter().flat_map(|subscription| &subscription.members);
         let mut by_load = BinaryHeap::from_iter(subscribers.map(|member| self.rank(*member)));
+        if shared.sharing() == 1 {
+            // Each member takes a run of the partitions in the order of their leaders.
+            let mut takers = Vec::new();
+            while takers.len() < vacant.len()
+                && let Some(Reverse((load, member))) = by_load.pop()
+            {
+                takers.push(member);
+                by_load.push(Reverse((load + 1, member)));
+            }
+            takers.sort_unstable();
+            vacant.sort_by_key(|it| topics.leader(*it));
+            return takers
+                .into_iter()
+                .zip(vacant)
+                .for_each(|(member, partition)| self.add(member, partition));
+        }
         for partition in vacant {
             let mut visited = Vec::new();
             while self.vacancies(partition) > 0
@@ -183,4 +203,41 @@ fn shared_topics<'a>(
         }
     }
     shared
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_protocol::BrokerId;
+
+    use super::*;
+
+    #[test]
+    fn two_members_each_fetch_from_two_of_three_brokers() {
+        let (id, leaders) = (TopicId([1; 16]), [1, 2, 3, 1, 2, 3].map(BrokerId).into());
+        let topic = Topic {
+            id,
+            name: "jobs".into(),
+            partitions: 6,
+            racks: Vec::new(),
+            leaders,
+            is_copying: false,
+            is_restored: false,
+        };
+        let everything = BTreeMap::from([(Arc::from("a"), topic.partitions().collect())]);
+        let (topics, subscribed) = (Topics::new([topic], []), Arc::new(BTreeSet::from([id])));
+        let members = ["a", "b"]
+            .map(|name| {
+                (
+                    Arc::from(name),
+                    Subscriber { order: name.into(), rack: None, topics: subscribed.clone(), reads_max: 1 },
+                )
+            })
+            .into();
+        for previous in [BTreeMap::new(), everything] {
+            for assigned in assign(&members, &topics, &previous).values() {
+                let brokers = BTreeSet::from_iter(assigned.iter().map(|it| topics.leader(*it)));
+                assert_eq!((assigned.len(), brokers.len()), (3, 2));
+            }
+        }
+    }
 }

@@ -1,12 +1,15 @@
 //! Lists the deleted topics, and brings one back.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::State;
 use maud::{Markup, html};
 use quire_client::DeletedTopic;
 use quire_command::failure::Failure;
 use quire_command::output::{counted, thousands};
+use quire_command::time;
 use serde::{Deserialize, Serialize};
 
 use crate::address;
@@ -18,13 +21,8 @@ use crate::view::{self, Page, PageError, Section};
 /// The path is not under `/topics`, where it would hide the page of a topic with the same name.
 pub const PATH: &str = "/deleted-topics";
 const TITLE: &str = "Deleted topics";
-const COLUMNS: [(&str, &str); 5] = [
-    ("Topic", "wide"),
-    ("Partitions", "number optional"),
-    ("Deleted", "optional"),
-    ("Kept until", ""),
-    ("Undelete as", ""),
-];
+const COLUMNS: [(&str, &str); 4] =
+    [("Topic", "wide"), ("Partitions", "number optional"), ("Deleted (UTC)", "optional"), ("Kept for", "")];
 
 #[derive(Serialize, Deserialize)]
 pub struct UndeleteTopic {
@@ -33,32 +31,41 @@ pub struct UndeleteTopic {
 }
 
 pub async fn page(State(context): State<Arc<Context>>) -> Result<Page, PageError> {
-    let deleted = context.client.admin().list_deleted_topics().await.map_err(Failure::from)?;
-    let columns = &COLUMNS[..COLUMNS.len() - usize::from(!context.allows_changes())];
+    let admin = context.client.admin();
+    let deleted = admin.list_deleted_topics().await.map_err(Failure::from)?;
+    let taken = BTreeSet::from_iter(
+        admin.list_topics().await.map_err(Failure::from)?.into_iter().map(|topic| topic.name),
+    );
+    let rows = html! { @for topic in deleted.topics.iter().rev() { (render_row(&context, topic, taken.contains(&topic.name))) } };
     let body = html! {
         (view::heading(TITLE, html! {}))
         @if deleted.topics.is_empty() {
             (view::empty_state("No deleted topic is kept, or none that you may see."))
         } @else {
-            .panel { (view::table(TITLE, columns, html! { @for topic in deleted.topics.iter().rev() { (render_row(&context, topic)) } })) }
+            .panel { (view::table(TITLE, &COLUMNS, rows)) }
             p.muted { "A topic is removed earlier if a disk fills up, or if many more are deleted." }
         }
     };
     Ok(Page::new(Section::Topics, TITLE, body))
 }
 
-fn render_row(context: &Context, topic: &DeletedTopic) -> Markup {
+fn render_row(context: &Context, topic: &DeletedTopic, is_name_taken: bool) -> Markup {
+    let left = Duration::from_millis(topic.expires_at.0.saturating_sub(time::now().0).max(0) as u64);
     let fields = html! {
         input type="hidden" name="topic_id" value=(topic.id);
-        .toolbar { input name="name" value=(topic.name) aria-label="Name" required autocomplete="off"; button { "Undelete" } }
+        @if is_name_taken {
+            (view::field("Its name is taken; new name", html! { input name="name" required autocomplete="off"; }))
+        } @else {
+            input type="hidden" name="name" value=(topic.name);
+        }
+        button { "Undelete" }
     };
     html! {
         tr {
-            td.wide { (view::text(&topic.name)) }
+            td.wide { (view::text(&topic.name)) (change::form::<UndeleteTopic>(context, fields)) }
             td.number.optional { (thousands(topic.partitions.into())) }
             td.optional { (view::timestamp(topic.deleted_at)) }
-            td { (view::timestamp(topic.expires_at)) }
-            @if context.allows_changes() { td { (change::form::<UndeleteTopic>(context, fields)) } }
+            td title={ "until " (time::show_seconds(topic.expires_at)) } { (time::format_duration(left)) }
         }
     }
 }
