@@ -321,6 +321,10 @@ fn seeds_that_failed_once_are_clean() {
         0x4_2004_948c,
         // A deposed controller's late put replaced its successor's catalog, which had the same index.
         0x4_2004_94d3,
+        // After a stale list, a new controller stored the old cut with heads that had lost its records.
+        0x4_2004_94f5,
+        // The model of a cut took an end from a broker whose metadata lacked the archive. The broker refuses that.
+        0x4_2004_949b,
     ];
     for seed in seeds {
         run_seed(seed);

@@ -106,16 +106,14 @@ impl CatalogWriter {
         };
         let (position, image) = host.metadata();
         let newest = stored.as_ref().filter(|it| it.index == last_index);
-        // A stale list shows an earlier catalog. Its cut must not replace the one that the metadata reports.
+        // A stale list shows an earlier catalog. Its cut must not replace the one that the metadata reports, and leaders may already
+        // remove the objects of its heads.
         let reported = image.archive().and_then(|state| state.cut_time);
-        let cut = newest.and_then(|it| it.cut.clone()).filter(|cut| Some(cut.newest_time()) >= reported);
         let revision = image.archive().map_or(0, |state| state.catalog_index);
+        let current = newest.filter(|it| it.revision.is_none_or(|it| it >= revision));
+        let cut = current.and_then(|it| it.cut.clone()).filter(|cut| Some(cut.newest_time()) >= reported);
         let currency = Currency { revision, at: stored.as_ref().map_or(host.now(), |it| it.written_at) };
-        // Leaders may already remove the objects of a stale catalog's heads.
-        let heads = newest
-            .filter(|it| it.revision.is_none_or(|it| it >= revision))
-            .into_iter()
-            .flat_map(Catalog::heads);
+        let heads = current.into_iter().flat_map(Catalog::heads);
         let heads = heads.map(|(id, head)| (id, KeptHead { head: head.clone(), currency })).collect();
         let is_outdated = image.is_behind_archive() || newest.is_some_and(|stored| is_ahead(stored, &image));
         if is_outdated {
@@ -216,6 +214,7 @@ impl CatalogWriter {
         self.cut.clone_from(&next.cut);
         self.latest.iter_mut().for_each(|latest| carry_forward(latest, &image));
         let currency = self.undo_trims(&mut next, Currency { revision: state.revision, at: host.now() });
+        next.revision = Some(currency.revision);
         // After a damaged catalog or a stale list, this controller has no cut, or one that compaction may have passed.
         let is_lost = state.cut_time.is_some() && next.cut.is_none();
         let is_behind = |id| {
@@ -233,8 +232,7 @@ impl CatalogWriter {
         if is_due {
             host.confirm_controller(self.term).await?;
             self.last_index = index.max(self.last_index.saturating_add(1)).max(self.index_min);
-            self.unconfirmed =
-                Some(self.succeed(Catalog { revision: Some(currency.revision), ..next }, host));
+            self.unconfirmed = Some(self.succeed(next, host));
             self.put(host).await?;
         }
         self.currency = currency;
@@ -256,8 +254,7 @@ impl CatalogWriter {
     fn must_replace(&self, next: &mut Catalog, host: &impl CatalogHost) -> bool {
         let Some(stored) = self.stored.as_ref().filter(|it| it.index == self.last_index) else { return true };
         (next.index, next.written_at, next.time) = (stored.index, stored.written_at, stored.time);
-        (next.is_checkpoint, next.earlier, next.revision) =
-            (stored.is_checkpoint, stored.earlier.clone(), stored.revision);
+        (next.is_checkpoint, next.earlier) = (stored.is_checkpoint, stored.earlier.clone());
         let oldest = stored.earlier.first().zip(host.restore_window());
         next != stored || oldest.is_some_and(|(point, window)| point.has_expired(host.now(), window))
     }

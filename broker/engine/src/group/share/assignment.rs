@@ -1,9 +1,9 @@
 //! Spreads the partitions of a share group over its members.
 //!
 //! A client fetches from all its brokers at once, so a member with many partitions holds records that it is too busy to process.
-//! Each member therefore gets as few as possible, on few brokers. As in Kafka, with equal subscriptions each partition has the same number of
-//! members: members divided by partitions, rounded up. All assignments together have at most as many entries as the group has
-//! partitions, and two more for each member.
+//! Each member therefore gets as few as possible, on few brokers. As in Kafka, with equal subscriptions each partition has the
+//! same number of members: members divided by partitions, rounded up. All assignments together have at most as many entries as the
+//! group has partitions, and two more for each member.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};

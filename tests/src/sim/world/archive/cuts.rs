@@ -277,7 +277,12 @@ impl World {
                 let leader = running
                     .partition(id)
                     .filter(|it| it.role().leader_epoch == epoch && it.role().is_settled);
-                let cut = leader.filter(|it| it.is_continuing_archive()).and_then(|it| it.reader().cut());
+                // A broker with older metadata may still compact beyond the cut.
+                let is_archived =
+                    running.image().topic(id.topic).is_some_and(|it| running.image().is_archived(it));
+                let cut = leader
+                    .filter(|it| is_archived && it.is_continuing_archive())
+                    .and_then(|it| it.reader().cut());
                 let is_noted = cut.map(|cut| attempt.notes.partitions.insert(id, cut)).is_some();
                 return Ok(is_noted || attempt.plan.is_by_set());
             }
