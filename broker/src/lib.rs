@@ -40,6 +40,7 @@ mod archive;
 mod audit;
 mod cluster;
 mod coordinator;
+mod cuts;
 mod descriptors;
 mod elections;
 mod findings;

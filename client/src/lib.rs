@@ -168,8 +168,8 @@ pub mod archive {
 /// Topics that follow another cluster, for [`Admin::start_mirrors`], [`Admin::describe_mirrors`] and [`Admin::promote_mirrors`].
 pub mod mirror {
     pub use crate::admin::mirrors::{
-        MirrorHalt, MirrorState, MirroredPartition, MirroredTopic, PromotionProgress, StartOptions,
-        StartedMirror, TopicSelection,
+        MirrorHalt, MirrorRestorePoint, MirrorState, MirroredPartition, MirroredTopic, PromotionProgress,
+        ReturningPartition, StartOptions, StartedMirror, TopicSelection,
     };
 }
 

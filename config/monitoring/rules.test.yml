@@ -464,6 +464,22 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: 'quire_mirror_failover_loss_seconds{job="quire",instance="one",source="primary"}'
+        values: 2x59 45x60
+      - series: 'quire_mirror_failover_loss_seconds{job="quire",instance="two",source="primary"}'
+        values: 0x120
+    alert_rule_test:
+      - {alertname: QuireFailoverLossHigh, eval_time: 60m}
+      - alertname: QuireFailoverLossHigh
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: {job: quire, severity: warning, source: "primary"}
+            exp_annotations:
+              summary: A failover from primary would lose more than 30 seconds.
+              runbook: docs/monitoring.md#quirefailoverlosshigh
+
+  - interval: 1m
+    input_series:
       - series: 'quire_mirror_group_offsets_age_seconds{job="quire",instance="one",source="kafka"}'
         values: 60x59 400x60
       - series: 'quire_mirror_group_offsets_age_seconds{job="quire",instance="two",source="kafka"}'

@@ -308,6 +308,14 @@ groups:
           summary: "The mirror of {{ $labels.source }} is more than a minute behind."
           runbook: docs/monitoring.md#quiremirrorlagging
 
+      - alert: QuireFailoverLossHigh
+        expr: max by (job, source) (quire_mirror_failover_loss_seconds) > 30
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A failover from {{ $labels.source }} would lose more than 30 seconds."
+          runbook: docs/monitoring.md#quirefailoverlosshigh
+
       - alert: QuireMirrorOffsetsStale
         expr: max by (job, source) (quire_mirror_group_offsets_age_seconds) > 300
         for: 5m

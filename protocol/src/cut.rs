@@ -1,4 +1,4 @@
-//! A cut: the end of every archived partition, and the groups' offsets. Topics that share transactions are cut at one moment.
+//! A cut: the ends of partitions and the groups' offsets, for the archive or a standby. Topics that share transactions share a moment.
 //!
 //! A transaction has either all of its commit markers below the ends and its offsets in the groups, or none.
 
@@ -15,7 +15,7 @@ use crate::transaction::OpenTransaction;
 pub struct Cut {
     /// When the cut of the oldest topic began. The cut has every record that was committed before.
     pub time: Timestamp,
-    /// The partitions that were archived at that time.
+    /// The partitions of its topics.
     pub partitions: BTreeMap<TopicPartition, PartitionCut>,
     /// The groups with offsets for those partitions.
     pub groups: BTreeMap<Arc<str>, GroupCut>,
@@ -52,6 +52,17 @@ pub struct CutNotes {
     pub cut: Cut,
     /// The reports of its transaction coordinators.
     pub links: Vec<TransactionLinks>,
+    /// The topics whose logs have transactions.
+    pub transactional: BTreeSet<TopicId>,
+}
+
+/// A restore point that a cluster serves to its standby.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct SourcePoint {
+    /// The notes of all brokers, with one report of links. A link lists the topics that its groups consume.
+    pub notes: CutNotes,
+    /// Why the point lacks some of the requested topics.
+    pub missing: BTreeMap<TopicId, String>,
 }
 
 /// One partition at a cut.
@@ -170,6 +181,7 @@ impl Cut {
             later: later.collect(),
             links: self.links.iter().map(|topics| link(topics).to_stored()).collect(),
             reported_links: Vec::new(),
+            transactional_topics: Vec::new(),
         }
     }
 
@@ -246,7 +258,8 @@ impl CutNotes {
             unsettled: Some(it.unsettled.to_stored()),
             complete_after: it.complete_after.0,
         });
-        stored::Cut { reported_links: links.collect(), ..self.cut.to_stored() }
+        let transactional_topics = self.transactional.iter().map(|id| id.0.to_vec()).collect();
+        stored::Cut { reported_links: links.collect(), transactional_topics, ..self.cut.to_stored() }
     }
 
     /// Reads the result of [`CutNotes::to_stored`]; `None` if a field is out of range.
@@ -258,7 +271,68 @@ impl CutNotes {
                 complete_after: Timestamp(it.complete_after),
             })
         });
-        Some(CutNotes { links: links.collect::<Option<_>>()?, cut: Cut::from_stored(cut)? })
+        let transactional = cut.transactional_topics.iter().map(|id| TopicId::from_slice(id));
+        let transactional = transactional.collect::<Option<_>>()?;
+        Some(CutNotes { links: links.collect::<Option<_>>()?, transactional, cut: Cut::from_stored(cut)? })
+    }
+}
+
+impl SourcePoint {
+    /// Returns the message that is sent.
+    pub fn to_stored(&self) -> stored::SourcePoint {
+        let missing = self
+            .missing
+            .iter()
+            .map(|(id, why)| stored::MissingTopic { topic_id: id.0.to_vec(), why: why.clone() });
+        stored::SourcePoint { notes: Some(self.notes.to_stored()), missing: missing.collect() }
+    }
+
+    /// Reads the result of [`SourcePoint::to_stored`]; `None` if a field is out of range.
+    pub fn from_stored(point: stored::SourcePoint) -> Option<SourcePoint> {
+        let missing = point.missing.into_iter().map(|it| Some((TopicId::from_slice(&it.topic_id)?, it.why)));
+        Some(SourcePoint {
+            notes: CutNotes::from_stored(point.notes?)?,
+            missing: missing.collect::<Option<_>>()?,
+        })
+    }
+
+    /// Keeps the topics for which `rename` returns an id, under that id.
+    pub fn select(&self, rename: impl Fn(TopicId) -> Option<TopicId>) -> SourcePoint {
+        let partition = |id: &TopicPartition| Some(TopicPartition { topic: rename(id.topic)?, ..*id });
+        let topics = |ids: &BTreeSet<TopicId>| BTreeSet::from_iter(ids.iter().filter_map(|id| rename(*id)));
+        let CutNotes { cut, links, transactional } = &self.notes;
+        let groups = cut.groups.iter().filter_map(|(name, group)| {
+            let offsets = group.offsets.iter().filter_map(|(id, it)| Some((partition(id)?, it.clone())));
+            let group = GroupCut { owner: None, is_share: group.is_share, offsets: offsets.collect() };
+            (!group.offsets.is_empty()).then(|| (name.clone(), group))
+        });
+        let partitions = cut.partitions.iter().filter_map(|(id, it)| Some((partition(id)?, it.clone())));
+        let cut = Cut {
+            time: cut.time,
+            partitions: partitions.collect(),
+            groups: groups.collect(),
+            ..Cut::default()
+        };
+        let links = links.iter().map(|report| {
+            let committed = report
+                .committed
+                .iter()
+                .map(|it| Participants { topics: topics(&it.topics), groups: it.groups.clone() });
+            let committed = committed.filter(|it| !it.topics.is_empty()).collect();
+            TransactionLinks { committed, unsettled: Participants::default(), ..*report }
+        });
+        SourcePoint {
+            notes: CutNotes { cut, links: links.collect(), transactional: topics(transactional) },
+            missing: self.missing.iter().filter_map(|(id, why)| Some((rename(*id)?, why.clone()))).collect(),
+        }
+    }
+
+    /// Keeps the selected groups. The links between their topics stay.
+    pub fn retain_groups(&mut self, keep: impl Fn(&str) -> bool) {
+        self.notes.cut.groups.retain(|name, _| keep(name));
+        for link in self.notes.links.iter_mut().flat_map(|report| &mut report.committed) {
+            link.groups.retain(|name| self.notes.cut.groups.contains_key(name));
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 
 /// A topic's unique id. A topic that is deleted and recreated under the same name gets a new one.
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct TopicId(pub [u8; 16]);
 
 /// Byte order, without a call to `memcmp`, because shards look up a partition for every event.
@@ -187,6 +187,14 @@ pub struct TopicPartition {
     pub topic: TopicId,
     /// The partition's number in it.
     pub partition: PartitionIndex,
+}
+
+impl TopicPartition {
+    /// Returns the range of a topic's partitions, for ordered maps.
+    pub fn all_of(topic: TopicId) -> std::ops::RangeInclusive<TopicPartition> {
+        let id = |index| TopicPartition { topic, partition: PartitionIndex(index) };
+        id(0)..=id(u32::MAX)
+    }
 }
 
 impl fmt::Display for TopicPartition {

@@ -418,6 +418,8 @@ pub const REVOKED_CERTIFICATES_MAX: usize = 65_536;
 pub const PRODUCER_ID_BLOCK: u64 = 1000;
 /// The reports about mirrored partitions in one request to the controller.
 pub const MIRROR_REPORTS_MAX: usize = 256;
+/// The restore points of mirrors in one request to the controller (bytes). Topics that share transactions need one request.
+pub const MIRROR_POINT_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// The archive heads in one request to the controller.
 pub const ARCHIVE_HEADS_MAX: usize = 1024;
 /// The partitions whose cut one request to the controller reports.

@@ -9,7 +9,7 @@ use quire_tests::sim::mutants;
 use quire_tests::sim::world::membership::{self, Change};
 use quire_tests::sim::world::{
     Coverage, FIRST_ARCHIVE_SEED, FIRST_COPIES_SEED, FIRST_EXTENDED_SEED, FIRST_MIRROR_SEED,
-    JOURNAL_SEED_BIT, LAST_RECORDS_SEED_BIT, Options, World, try_options, try_seed, years,
+    JOURNAL_SEED_BIT, LAST_RECORDS_SEED_BIT, Options, STANDBY_SEED_BIT, World, try_options, try_seed, years,
 };
 
 #[global_allocator]
@@ -175,6 +175,29 @@ fn a_rule_of_mirrors_left_out_is_noticed() {
         let first = FIRST_MIRROR_SEED + if mutant == Mutant::CopiesNotCompacted { 9 } else { 0 };
         assert!(
             mutants::find_killing_seed_from(mutant, first, 500).is_some(),
+            "{mutant:?} was not noticed in 500 seeds"
+        );
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_forced_promotion_keeps_transactions_whole_whatever_fails() {
+    let mut sum = Coverage::default();
+    (0..u64::from(rounds(12, 100)))
+        .for_each(|index| sum.add(&run_seed((FIRST_MIRROR_SEED | STANDBY_SEED_BIT) + index)));
+    assert!(
+        sum.truncated_by_promotion > 0 && sum.aborted_by_promotion > 0,
+        "a simulation of nothing: {sum:?}"
+    );
+}
+
+#[test]
+#[ignore = "slow; needs mutants"]
+fn a_rule_of_standbys_left_out_is_noticed() {
+    for mutant in Mutant::STANDBY_MUTANTS {
+        assert!(
+            mutants::find_killing_seed(*mutant, 500).is_some(),
             "{mutant:?} was not noticed in 500 seeds"
         );
     }

@@ -29,6 +29,7 @@ pub mod mirror;
 pub mod mutant;
 pub mod producer;
 pub mod replication;
+pub mod restore_point;
 pub mod share;
 pub mod shared_map;
 pub mod time;

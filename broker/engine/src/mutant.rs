@@ -66,6 +66,16 @@ pub enum Mutant {
     RememberedEpoch,
     /// The promotion of a mirror raises its leader epochs, which fences copying.
     PromotionRaisesEpoch,
+    /// A standby stores a restore point only when every partition of its topics has been copied to it.
+    PointWhollyCopied,
+    /// A restore point does not count if the source removed records after it, before they were copied.
+    PointAfterRemovals,
+    /// A standby's committed readers and its compaction stop at the restore point.
+    ReadersStopAtPoint,
+    /// A forced promotion truncates the logs to the restore point.
+    PromotionTruncates,
+    /// A forced promotion sets the offsets of the groups that commit in transactions.
+    PromotionSetsOffsets,
     /// A second process of a broker is rejected while the first is alive.
     OneProcess,
     /// A broker registration replaces only the earlier registration that the request names.
@@ -255,6 +265,15 @@ impl Mutant {
         Mutant::CopiedMarkersApplied,
         Mutant::CopiesOutsideProducerState,
         Mutant::CopiesNotCompacted,
+    ];
+
+    /// The rules of a standby's restore points.
+    pub const STANDBY_MUTANTS: &'static [Mutant] = &[
+        Mutant::PointWhollyCopied,
+        Mutant::PointAfterRemovals,
+        Mutant::ReadersStopAtPoint,
+        Mutant::PromotionTruncates,
+        Mutant::PromotionSetsOffsets,
     ];
 
     /// The rules of the archive.

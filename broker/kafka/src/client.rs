@@ -175,7 +175,7 @@ impl Client {
                 .with_request_api_key(Q::KEY)
                 .with_request_api_version(version)
                 .with_correlation_id(id)
-                .with_client_id(Some("quire".into()));
+                .with_client_id(Some(super::standby::CLIENT_ID.into()));
             bytes.put_u32(0);
             let encoded = header
                 .encode(&mut bytes, Q::header_version(version))

@@ -7,6 +7,7 @@
 //! | `login.rs`, `scram.rs`, `password.rs` | SASL |
 //! | `schema.rs` | checks untrusted bytes before they are decoded |
 //! | `responses.rs` | the versions that the client sends, and the schemas of their responses |
+//! | `standby.rs` | the request between Quire clusters |
 //!
 //! The crate is internal to the broker, and any release may change it.
 #![forbid(unsafe_code)]
@@ -21,6 +22,7 @@ pub mod password;
 mod responses;
 pub mod schema;
 pub mod scram;
+pub mod standby;
 mod stream;
 // This is no feature, because tests that turn one on would compile the broker again.
 pub mod testing;

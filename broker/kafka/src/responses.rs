@@ -15,6 +15,10 @@ use kafka_protocol::messages::{
         DescribeConfigsResourceResult, DescribeConfigsResult, DescribeConfigsSynonym,
     },
     describe_groups_response::{DescribedGroup, DescribedGroupMember},
+    describe_share_group_offsets_response::{
+        DescribeShareGroupOffsetsResponseGroup, DescribeShareGroupOffsetsResponsePartition,
+        DescribeShareGroupOffsetsResponseTopic,
+    },
     describe_user_scram_credentials_response::{CredentialInfo, DescribeUserScramCredentialsResult},
     fetch_response::{AbortedTransaction, FetchableTopicResponse, PartitionData},
     list_groups_response::ListedGroup,
@@ -68,6 +72,7 @@ calls! {
     ListGroupsRequest, "ListGroups", 2..=5, LIST_GROUPS, throttle_time_ms;
     DescribeGroupsRequest, "DescribeGroups", 2..=5, DESCRIBE_GROUPS, throttle_time_ms;
     ConsumerGroupDescribeRequest, "ConsumerGroupDescribe", 0..=0, CONSUMER_GROUP_DESCRIBE, throttle_time_ms;
+    DescribeShareGroupOffsetsRequest, "DescribeShareGroupOffsets", 0..=0, DESCRIBE_SHARE_GROUP_OFFSETS, throttle_time_ms;
     DescribeConfigsRequest, "DescribeConfigs", 1..=2, DESCRIBE_CONFIGS, throttle_time_ms;
     DescribeAclsRequest, "DescribeAcls", 1..=3, DESCRIBE_ACLS, throttle_time_ms;
     DescribeUserScramCredentialsRequest, "DescribeUserScramCredentials", 0..=0, DESCRIBE_USER_SCRAM_CREDENTIALS, throttle_time_ms;
@@ -297,6 +302,32 @@ static DESCRIBE_CONFIGS: Schema = Schema {
     fields: &[
         int32("throttle_time_ms"),
         list::<DescribeConfigsResult>("results", &Kind::Struct(DESCRIBE_CONFIGS_RESULT)),
+    ],
+};
+
+static SHARE_OFFSETS_PARTITION: &[Field] = &[
+    int32("partition_index"),
+    int64("start_offset"),
+    int32("leader_epoch"),
+    int16("error_code"),
+    text("error_message").nullable_from(0),
+];
+static SHARE_OFFSETS_TOPIC: &[Field] = &[
+    text("topic_name"),
+    uuid("topic_id"),
+    list::<DescribeShareGroupOffsetsResponsePartition>("partitions", &Kind::Struct(SHARE_OFFSETS_PARTITION)),
+];
+static SHARE_OFFSETS_GROUP: &[Field] = &[
+    text("group_id"),
+    list::<DescribeShareGroupOffsetsResponseTopic>("topics", &Kind::Struct(SHARE_OFFSETS_TOPIC)),
+    int16("error_code"),
+    text("error_message").nullable_from(0),
+];
+static DESCRIBE_SHARE_GROUP_OFFSETS: Schema = Schema {
+    flexible_from: 0,
+    fields: &[
+        int32("throttle_time_ms"),
+        list::<DescribeShareGroupOffsetsResponseGroup>("groups", &Kind::Struct(SHARE_OFFSETS_GROUP)),
     ],
 };
 

@@ -35,7 +35,7 @@ pub(super) fn mirror_error(core: &PartitionCore, header: &BatchHeader) -> Option
     match core.mirror {
         _ if header.is_control => None,
         MirrorState::Writable => None,
-        MirrorState::Copying => Some(RequestError::new(
+        MirrorState::Returning | MirrorState::Copying => Some(RequestError::new(
             ErrorCode::NotPossible,
             format!(
                 "topic {topic} is a read-only mirror; produce to its source, or run: quire mirror promote {topic}"
@@ -88,7 +88,9 @@ pub(super) fn admit(
             checked
         }
         // A mirror has refused the transaction's records. Refusing its marker too would keep the coordinator from ending it.
-        Some(ProducerBatch::Marker(_)) if core.mirror != MirrorState::Writable => {
+        Some(ProducerBatch::Marker(_))
+            if matches!(core.mirror, MirrorState::Copying | MirrorState::Promoting) =>
+        {
             return Err(NotAppended::DuplicateMarker);
         }
         Some(ProducerBatch::Marker(marker)) => {

@@ -14,8 +14,7 @@ use futures_util::stream::FuturesUnordered;
 use quire_base::tasks::spawn_blocking;
 use quire_engine::controller::image::{DeletedTopic, Partition, Topic};
 use quire_engine::controller::{Image, Request};
-use quire_engine::replication::ArchiveAssignment;
-use quire_protocol::{BrokerId, Offset, PartitionIndex, TopicId, TopicPartition};
+use quire_protocol::{BrokerId, PartitionIndex, TopicId, TopicPartition};
 use quire_storage::remove_log;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
@@ -268,20 +267,9 @@ impl Assigner {
     fn build_assignment(&self, now: &AppliedImage, topic: &Topic, partition: &Partition) -> Assignment {
         let id = TopicPartition { topic: topic.id, partition: partition.index };
         let assignment = Assignment::of(&now.image, partition, self.broker, now.registration);
-        // Up to a mirror's promotion offset, a follower's further records can be copies that the promotion gave up.
-        let offers_from = match &topic.mirror {
-            Some(mirror) => {
-                let promoted_at = mirror.partition(partition.index).promotion_offset;
-                assignment.offers_from.and(promoted_at).map(|at| Offset(at.0 + 1))
-            }
-            None => assignment.offers_from,
-        };
         Assignment {
-            offers_from,
             throttle: now.throttles.get(&id).copied(),
-            mirror: topic.mirror_state(),
-            archive: ArchiveAssignment::of(&now.image, id),
-            ..assignment
+            ..assignment.in_topic(&now.image, topic, partition.index)
         }
     }
 

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quire_engine::controller::image::{BrokerState, Partition};
-use quire_engine::controller::mirrors::MirrorState;
+use quire_engine::controller::image::{BrokerState, Partition, Topic};
+use quire_engine::controller::mirrors::{MirrorState, Truncation};
 use quire_engine::controller::{Feature, Image};
 use quire_engine::replication::{ArchiveAssignment, Membership, Replica};
-use quire_protocol::{BrokerId, LeaderEpoch, Offset};
+use quire_protocol::{BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicPartition};
 
 /// A partition's metadata, from the view of one replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,6 +39,10 @@ pub struct Assignment {
     pub offers_from: Option<Offset>,
     /// The state of the topic's mirror; writable if it has none.
     pub mirror: MirrorState,
+    /// Where a standby's restore point stops committed readers, trims and compaction, if the log has transactions.
+    pub stable_limit: Option<Offset>,
+    /// The committed offsets that a promotion or a return has dropped.
+    pub truncation: Option<Truncation>,
     /// The partition's archive, if the topic has one.
     pub archive: Option<Arc<ArchiveAssignment>>,
 }
@@ -68,6 +72,23 @@ impl Election {
 }
 
 impl Assignment {
+    /// Adds what the topic's mirror and archive require of the partition.
+    #[must_use]
+    pub fn in_topic(self, image: &Image, topic: &Topic, partition: PartitionIndex) -> Assignment {
+        let archive = ArchiveAssignment::of(image, TopicPartition { topic: topic.id, partition });
+        let Some(mirror) = &topic.mirror else { return Assignment { archive, ..self } };
+        let stored = mirror.partition(partition);
+        Assignment {
+            // Up to the promotion offset, a follower's further records can be copies that the promotion gave up.
+            offers_from: self.offers_from.and(stored.promotion_offset).map(|at| Offset(at.0 + 1)),
+            mirror: mirror.state,
+            stable_limit: mirror.stable_limit(partition),
+            truncation: stored.truncation.clone(),
+            archive,
+            ..self
+        }
+    }
+
     /// Creates the assignment of a partition with this broker as its only replica.
     pub fn alone(broker: BrokerId, leader_epoch: LeaderEpoch) -> Assignment {
         Assignment {
@@ -84,6 +105,8 @@ impl Assignment {
             offers_from: None,
             throttle: None,
             mirror: MirrorState::Writable,
+            stable_limit: None,
+            truncation: None,
             archive: None,
         }
     }
@@ -129,6 +152,8 @@ impl Assignment {
                 .then_some(Offset::ZERO),
             throttle: None,
             mirror: MirrorState::Writable,
+            stable_limit: None,
+            truncation: None,
             archive: None,
         }
     }

@@ -288,7 +288,9 @@ impl PartitionCore {
     /// Applies and publishes new topic settings and a new assignment.
     pub(super) fn configure(&mut self, now: Now, assignment: &Arc<Assignment>, config: Arc<TopicConfig>) {
         self.log.set_options(log_options(&config, assignment, &self.limits));
-        if self.config.cleanup.compacts() && !config.cleanup.compacts() {
+        self.offsets_changed |= self.log.limit_stable_offset(assignment.stable_limit);
+        let is_returning = assignment.mirror == MirrorState::Returning;
+        if is_returning || (self.config.cleanup.compacts() && !config.cleanup.compacts()) {
             self.log.cancel_compaction();
         }
         self.shared.configure(Arc::clone(assignment), config.clone());
@@ -481,7 +483,8 @@ impl PartitionCore {
     /// Starts a compaction or merge if one is due, and returns whether one is pending. None starts while the
     /// wall clock may be wrong, because tombstones and the records they delete must stay for a minimum time.
     pub(super) fn compact(&mut self, now: Now) -> bool {
-        if self.health.write_error().is_none() && now.is_trusted {
+        // A returning log is about to be truncated, which is not possible inside its compacted range.
+        if self.health.write_error().is_none() && now.is_trusted && self.mirror != MirrorState::Returning {
             let config = &self.config;
             let merging = self.limits.merging;
             if config.cleanup.compacts() {

@@ -667,7 +667,11 @@ impl FollowerRole {
 fn discardable_epoch_limit(core: &PartitionCore, assignment: &Assignment) -> LeaderEpoch {
     match core.config.is_unclean_election_enabled {
         true => LeaderEpoch(u32::MAX),
-        false => assignment.unclean_epoch.unwrap_or_default(),
+        // A log that could not be truncated is fetched again.
+        false => assignment
+            .unclean_epoch
+            .max(core.due_truncation(assignment).map(|it| it.leader_epoch))
+            .unwrap_or_default(),
     }
 }
 

@@ -65,7 +65,11 @@ fn changed_in_topic(broker: BrokerId, change: &Difference<'_, TopicId, Arc<Topic
                 && before.mirror_state() == after.mirror_state()
                 && (after.held.contains_key(&broker) || !before.held.contains_key(&broker)) =>
         {
-            before.partitions.diff(&after.partitions).map(|it| id(*it.key)).collect()
+            let limit =
+                |topic: &Topic, id: &TopicPartition| topic.mirror.as_ref()?.stable_limit(id.partition);
+            let mirrored = after.active_mirror().into_iter().flat_map(|_| after.partition_ids());
+            let limited = mirrored.filter(|id| limit(before, id) != limit(after, id));
+            before.partitions.diff(&after.partitions).map(|it| id(*it.key)).chain(limited).collect()
         }
         (before, after) => (0..after.or(before).map_or(0, |topic| topic.partitions.len())).map(id).collect(),
     }

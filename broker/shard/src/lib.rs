@@ -41,6 +41,7 @@ mod event;
 mod fair_queue;
 mod flush;
 mod following;
+mod going_back;
 mod handle;
 mod health;
 mod image_change;

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quire_engine::Time;
+use quire_engine::controller::mirrors::Truncation;
 use quire_engine::producer::{ProducerOwner, ProducerStates};
 use quire_engine::replication::{ArchiveCheck, Completeness, Health, WriteStatus};
 use quire_protocol::replicate::{Follow, LeaderMessage, Progress};
@@ -50,6 +51,10 @@ pub(super) struct Partition {
     assignment: Arc<Assignment>,
     /// `role` does not match `assignment` yet.
     is_role_pending: bool,
+    /// The replica is idle until its log has gone back to the assignment's truncation.
+    is_going_back: bool,
+    /// The log has refused the truncation of this leader epoch.
+    refused_truncation: Option<LeaderEpoch>,
     /// The role changed since the shard last checked.
     has_new_role: bool,
     #[cfg(feature = "mutants")]
@@ -107,6 +112,7 @@ impl Partition {
         let assignment = shared.assignment();
         // The settings may have changed while the log was being opened.
         log.set_options(log_options(&config, &assignment, &limits));
+        log.limit_stable_offset(assignment.stable_limit);
         // Recovery reads only the log's tail, so it misses damage that a reader found before the last stop.
         let marked = || log.is_corrupt().then(|| "the damage was found before the broker started".to_owned());
         let damage = log.corruption().map(ToString::to_string).or_else(marked);
@@ -132,6 +138,8 @@ impl Partition {
             repair: Repair::default(),
             assignment,
             is_role_pending: true,
+            is_going_back: false,
+            refused_truncation: None,
             has_new_role: false,
             #[cfg(feature = "mutants")]
             earlier: None,
@@ -273,18 +281,23 @@ impl Partition {
         match &self.role {
             Role::Following(following) if following.is_truncating() => return,
             Role::Resuming(_) if self.core.log.is_truncating() => return,
+            Role::Idle if self.is_going_back && self.core.log.is_truncating() => return,
             _ => {}
         }
-        self.is_role_pending = false;
         self.has_new_role = true;
         let assignment = Arc::clone(&self.assignment);
+        let truncation = self.core.due_truncation(&assignment);
+        if truncation.is_some_and(|truncation| self.go_back(truncation)) {
+            return;
+        }
+        self.is_role_pending = false;
         self.core.role_epoch = assignment.leader_epoch;
         self.core.on_metadata(&assignment);
         let is_elected = assignment.leader == Some(self.core.broker);
         if is_elected {
             self.core.on_elected(&assignment);
         }
-        let leads = is_elected && self.core.may_lead(&assignment);
+        let leads = is_elected && self.core.may_lead(&assignment) && truncation.is_none();
         if leads && !self.core.log.awaits_repair() && self.core.check_archive() != ArchiveCheck::Continues {
             return self.resume_archive();
         }
@@ -312,6 +325,23 @@ impl Partition {
             Some(_) | None => Role::Idle,
         };
         self.publish_role();
+    }
+
+    /// Ends the role and starts the truncation, unless the log cannot make it. The replica then does not lead, and refetches its log.
+    fn go_back(&mut self, truncation: &Truncation) -> bool {
+        self.end_role(false);
+        let may_try = self.refused_truncation != Some(self.assignment.leader_epoch) && !self.awaits_salvage();
+        self.is_going_back = may_try && self.core.start_truncation(truncation);
+        if self.is_going_back {
+            self.is_role_pending = true;
+            self.publish_role();
+        } else {
+            tracing::warn!(
+                partition = %self.core.shared, to = %truncation.offsets.start,
+                "the log cannot drop the records that the mirror has given up: this replica does not lead until it is fetched again"
+            );
+        }
+        self.is_going_back
     }
 
     /// Starts to bring the log to the head's end. A download of the same head continues across leader epochs.
@@ -345,6 +375,7 @@ impl Partition {
     /// Ends the role. If this broker leads again, returns the pending replies for the next leader epoch. They
     /// stay valid, because a log is truncated only under another leader.
     fn end_role(&mut self, leads_next: bool) -> PendingReplies {
+        self.is_going_back = false;
         match std::mem::replace(&mut self.role, Role::Idle) {
             Role::Leading(leading) => {
                 #[cfg(feature = "mutants")]
@@ -540,11 +571,18 @@ impl Partition {
                     self.apply_role(now);
                 }
             }
-            Role::Idle if completed.poisoned.is_some() => {
-                self.core.on_write_failure("a write or sync of its log failed");
-                self.report_suspect();
+            Role::Idle => {
+                if completed.poisoned.is_some() {
+                    self.core.on_write_failure("a write or sync of its log failed");
+                    self.report_suspect();
+                }
+                if self.is_going_back {
+                    self.refused_truncation =
+                        completed.is_cut_refused.then_some(self.assignment.leader_epoch);
+                    self.is_going_back = completed.poisoned.is_none();
+                    self.apply_role(now);
+                }
             }
-            Role::Idle => {}
         }
         if let Some(error) = self.core.log.take_compaction_error() {
             self.on_compaction_error(now, &error);

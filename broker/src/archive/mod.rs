@@ -27,7 +27,6 @@ use crate::cluster::ClusterView;
 use crate::config::Settings;
 use crate::coordinator::Coordinators;
 use crate::shutdown::Stopping;
-use crate::transactions::Transactions;
 pub(crate) use cuts::CheckpointState;
 use watched::WatchedBucket;
 
@@ -38,7 +37,7 @@ pub(crate) struct Archive {
     cluster_id: Arc<str>,
     partitions: Partitions,
     coordinators: Coordinators,
-    transactions: Arc<Transactions>,
+    cutter: Arc<crate::cuts::Cuts>,
     cuts: cuts::Cuts,
     pub(crate) reader: Arc<reader::ArchiveReader>,
     restores: restore::Restores,
@@ -62,14 +61,13 @@ pub(crate) struct ArchiveOptions<'a> {
     pub(crate) cluster_id: &'a str,
     pub(crate) partitions: Partitions,
     pub(crate) coordinators: Coordinators,
-    pub(crate) transactions: Arc<Transactions>,
+    pub(crate) cutter: Arc<crate::cuts::Cuts>,
     pub(crate) clock: SystemClock,
 }
 
 /// Starts the tasks. They use the bucket only once the archive is enabled.
 pub(crate) fn start(options: ArchiveOptions<'_>, stopping: &Stopping) -> Arc<Archive> {
-    let ArchiveOptions { settings, cluster, cluster_id, partitions, coordinators, transactions, clock } =
-        options;
+    let ArchiveOptions { settings, cluster, cluster_id, partitions, coordinators, cutter, clock } = options;
     let bucket = settings
         .archive
         .open()
@@ -83,7 +81,7 @@ pub(crate) fn start(options: ArchiveOptions<'_>, stopping: &Stopping) -> Arc<Arc
         cluster_id: cluster_id.into(),
         partitions,
         coordinators,
-        transactions,
+        cutter,
         cuts: cuts::Cuts::default(),
         restores: restore::Restores::new(stopping.clone()),
         reader: reader::ArchiveReader::new(

@@ -58,7 +58,7 @@ impl HostedCoordinator for GroupMachine {
                     offsets.iter().map(|offset| OFFSET_RECORD_BYTES + group.len() + offset.metadata.len());
                 Some(1 + bytes.sum::<usize>() / QUEUE_SLOT_BYTES)
             }
-            Request::CopyOffsets(CopyOffsets { group, offsets }) => {
+            Request::CopyOffsets(CopyOffsets { group, offsets, .. }) => {
                 let metadata = offsets.iter().flat_map(|(_, offset)| offset).map(|it| it.metadata.len());
                 Some(
                     1 + (offsets.len() * (OFFSET_RECORD_BYTES + group.len()) + metadata.sum::<usize>())

@@ -162,7 +162,7 @@ impl Coordinators {
         groups
     }
 
-    /// Returns all groups of these coordinators, for a cut of the archive.
+    /// Returns all groups of these coordinators, for a cut.
     pub(crate) async fn offsets_for_cut(
         &self,
         coordinators: &[(TopicPartition, LeaderEpoch)],

@@ -9,6 +9,7 @@ use crate::archive::Archive;
 use crate::audit::AuditLog;
 use crate::cluster::join::admit::JoinServer;
 use crate::coordinator::Coordinators;
+use crate::cuts::Cuts;
 use crate::mirror::admin::MirrorAdmin;
 use crate::producer_ids::ProducerIds;
 use crate::share::Shares;
@@ -26,6 +27,7 @@ pub(crate) struct Features {
     pub(crate) joins: Arc<JoinServer>,
     pub(crate) lag: LagMeter,
     pub(crate) logins: LoginState,
+    pub(crate) cuts: Arc<Cuts>,
     pub(crate) mirrors: Arc<MirrorAdmin>,
     pub(crate) producer_ids: Arc<ProducerIds>,
     pub(crate) quotas: QuotaUsage,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quire_base::tasks::join_all;
 use quire_engine::controller::image::Topic;
-use quire_engine::controller::mirrors::{MirrorRequest, MirrorState};
+use quire_engine::controller::mirrors::{MirrorRequest, MirrorState, StartMirror};
 use quire_engine::controller::{Feature, Request, check_topic_name};
 use quire_protocol::{ErrorCode, PartitionIndex};
 use quire_shard::error::{RequestError, Result};
@@ -16,7 +16,8 @@ use super::access::{self, Operation, Resource};
 use super::caller::Caller;
 use super::{audit, topics};
 use crate::mirror::admin::TopicSelection;
-use crate::mirror::promote::PromotionPlan;
+use crate::mirror::promote::{PromotionMode, PromotionPlan};
+use crate::mirror::returning::{ReturnStep, ReturningPartition};
 use crate::mirror::start::{PlannedStart, StartRequest};
 use crate::mirror::status::StatusPage;
 
@@ -35,6 +36,10 @@ pub(crate) struct StartedMirror {
     pub(crate) resumed: u32,
     pub(crate) notes: Vec<String>,
     pub(crate) error: Option<String>,
+    /// Why the step of a return must be repeated.
+    pub(crate) waiting_for: Option<String>,
+    /// Empty unless the topic is returning, or has just returned.
+    pub(crate) returning: Vec<ReturningPartition>,
 }
 
 /// Starts some of the selected topics, which fail independently. Also returns the first topic that is left.
@@ -52,9 +57,9 @@ pub(crate) async fn start(
     let mut started = Vec::new();
     for names in names.chunks(STARTS_AT_ONCE) {
         let plans = admin.plan_starts(&request, &metadata, names).await?;
-        for result in
-            join_all(names.iter().zip(plans).map(|(name, plan)| start_topic(caller, name, plan))).await
-        {
+        let starts =
+            names.iter().zip(plans).map(|(name, plan)| start_topic(caller, name, plan, request.return_step));
+        for result in join_all(starts).await {
             started.push(result?);
         }
         if started.len() >= STARTS_PER_REQUEST || began.elapsed() >= START_TIME {
@@ -76,6 +81,7 @@ pub(crate) async fn describe(
     if !is_administrator(caller) {
         // These texts name groups and other topics.
         page.source_warnings.clear();
+        page.topics.iter_mut().for_each(|topic| topic.point_delay = None);
         for status in page.group_offsets.values_mut() {
             status.warnings.clear();
             status.error = status.error.take().map(|_| "only administrators see the reason".to_owned());
@@ -88,7 +94,7 @@ pub(crate) async fn describe(
 pub(crate) async fn promote(
     caller: &Caller,
     selection: &TopicSelection,
-    is_forced: bool,
+    mode: PromotionMode,
 ) -> Result<PromotionPlan> {
     access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     let admin = &caller.context.features.mirrors;
@@ -99,13 +105,14 @@ pub(crate) async fn promote(
             "no mirror is selected; 'quire mirror status' lists them",
         ));
     }
+    let is_forced = mode != PromotionMode::Planned;
     let mut plan = if is_forced {
         admin.plan_forced_promotion(&topics).await
     } else {
         admin.plan_promotion(selection, &topics).await?
     };
     if plan.waiting_for.is_empty() {
-        for request in plan.take_requests(is_forced) {
+        for request in plan.take_requests(mode) {
             audit::propose(caller, Request::Mirror(request)).await?;
             tracing::info!(
                 topics = topics.len(),
@@ -125,7 +132,7 @@ pub(super) fn check_writable(topic: &Topic) -> Result<()> {
     let name = &topic.name;
     let source = &mirror.source;
     Err(match mirror.state {
-        MirrorState::Copying => RequestError::new(
+        MirrorState::Returning | MirrorState::Copying => RequestError::new(
             ErrorCode::NotPossible,
             format!(
                 "topic \"{name}\" is a mirror of \"{source}\", and read-only until 'quire mirror promote'"
@@ -139,6 +146,7 @@ async fn start_topic(
     caller: &Caller,
     name: &str,
     plan: Result<PlannedStart, String>,
+    return_step: Option<ReturnStep>,
 ) -> Result<StartedMirror> {
     let failed =
         |why| Ok(StartedMirror { topic: name.to_owned(), error: Some(why), ..StartedMirror::default() });
@@ -146,6 +154,11 @@ async fn start_topic(
         Ok(plan) => plan,
         Err(why) => return failed(why),
     };
+    let returning =
+        caller.image().topic_named(name).filter(|it| it.mirror_state() != MirrorState::Copying).cloned();
+    if let Some((step, topic)) = return_step.zip(returning) {
+        return return_topic(caller, &topic, request, step).await;
+    }
     let before = caller.image().topic_named(name).and_then(|topic| topic.mirror.clone());
     let (resumed, halted): (Vec<_>, Vec<_>) = before
         .iter()
@@ -158,6 +171,7 @@ async fn start_topic(
         resumed: resumed.len() as u32,
         notes: if before.is_none() { notes } else { Vec::new() },
         error: halted.first().map(|(index, halt)| format!("{name}-{index} stays halted: {}", halt.message)),
+        ..StartedMirror::default()
     };
     match topics::propose(caller, Request::Mirror(MirrorRequest::Start(request))).await {
         Ok(_) => {
@@ -172,6 +186,48 @@ async fn start_topic(
         Err(ProposeError::Refused(why)) => failed(why.to_string()),
         Err(error) => Err(error.into()),
     }
+}
+
+/// Makes a topic read-only and compares it with the source's, or drops the difference and begins the copy.
+async fn return_topic(
+    caller: &Caller,
+    topic: &Topic,
+    start: StartMirror,
+    step: ReturnStep,
+) -> Result<StartedMirror> {
+    let admin = &caller.context.features.mirrors;
+    let result = StartedMirror {
+        topic: topic.name.to_string(),
+        partitions: start.topic.partitions,
+        ..StartedMirror::default()
+    };
+    let propose = async |request| match topics::propose(caller, Request::Mirror(request)).await {
+        Ok(_) => Ok(None),
+        Err(ProposeError::Refused(why)) => Ok(Some(why.to_string())),
+        Err(error) => Err(RequestError::from(error)),
+    };
+    let promotion = match admin.find_promotion(topic, &start).await {
+        Ok(promotion) => promotion,
+        Err(why) => return Ok(StartedMirror { error: Some(why), ..result }),
+    };
+    if topic.mirror_state() != MirrorState::Returning {
+        let error = match step {
+            ReturnStep::Begin => propose(MirrorRequest::BeginReturn(start)).await?,
+            ReturnStep::Finish => Some("the topic is not returning".to_owned()),
+        };
+        let waiting_for = error.is_none().then(|| format!("{} is becoming read-only", topic.name));
+        return Ok(StartedMirror { error, waiting_for, ..result });
+    }
+    let returning = match admin.survey_return(topic, promotion).await {
+        Ok(returning) => returning,
+        Err(why) => return Ok(StartedMirror { waiting_for: Some(why), ..result }),
+    };
+    let dropped = returning.iter().map(|partition| partition.dropped.clone()).collect();
+    let error = match step {
+        ReturnStep::Begin => None,
+        ReturnStep::Finish => propose(MirrorRequest::FinishReturn { start, dropped }).await?,
+    };
+    Ok(StartedMirror { error, returning, ..result })
 }
 
 /// Returns the selected mirrors from the name `first` on, promoted ones included. Administrators see all, because they promote them.

@@ -39,6 +39,7 @@ pub(crate) mod reading;
 pub(crate) mod resources;
 pub(crate) mod restore;
 pub(crate) mod share;
+pub(crate) mod standby;
 pub(crate) mod status;
 pub(crate) mod throttle;
 pub(crate) mod topic_pattern;

@@ -58,6 +58,7 @@ impl MirrorAdmin {
             summaries: Default::default(),
         });
         admin.serve_status();
+        admin.serve_returns();
         let running = admin.clone();
         spawn_task("mirror monitor", async move {
             tokio::select! {

@@ -6,7 +6,9 @@ mod following;
 pub(crate) mod groups;
 pub(crate) mod monitor;
 mod peer;
+mod points;
 pub(crate) mod promote;
+pub(crate) mod returning;
 pub(crate) mod settings;
 pub(crate) mod source;
 pub(crate) mod start;
@@ -38,6 +40,7 @@ pub(crate) struct Mirrors {
     sources: BTreeMap<String, Arc<Source>>,
     /// The mirrored partitions that this broker leads.
     progress: Mutex<BTreeMap<TopicPartition, CopyProgress>>,
+    points: points::Points,
 }
 
 /// Starts the tasks. They connect to a source only while it has mirrors.
@@ -59,6 +62,7 @@ pub(crate) fn start(
         clock,
         sources: sources.collect(),
         progress: Mutex::default(),
+        points: Default::default(),
     });
     quire_base::threads::spawn_task("mirror-copier", copier::run(mirrors.clone(), stopping.clone()));
     let groups = GroupCopier::start(mirrors.clone(), coordinators, stopping);

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use quire_engine::controller::image::Topic;
 use quire_protocol::{BrokerId, TopicPartition};
+use quire_shard::clock::Clock;
 use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep};
 
@@ -28,6 +29,9 @@ pub(crate) struct SourceSummary {
     /// The highest lag of the partitions that have not halted.
     pub(crate) lag: Duration,
     pub(crate) group_offsets_age: Duration,
+    /// How much a forced promotion would lose: the highest lag, and on the controller the age of the oldest restore point.
+    pub(crate) failover_loss: Duration,
+    point_age: Duration,
     /// The partitions that may halt, or do not catch up.
     endangered: usize,
     /// The topics that lack partitions of the source.
@@ -82,11 +86,19 @@ impl MirrorAdmin {
             let next = progress.copied_to.max(progress.source_start.unwrap_or_default());
             let lag = progress.source_end.or(stored.source_end).map_or(0, |end| end.since(next));
             summary.lag_records = summary.lag_records.saturating_add(lag);
+            summary.failover_loss = summary.failover_loss.max(progress.lag);
             if stored.halt.is_none() {
                 summary.lag = summary.lag.max(progress.lag);
                 summary.endangered += usize::from(progress.warning.is_some());
             }
         }
+        let now = self.mirrors.clock.now().time;
+        let ages = topics.iter().filter(|_| self.mirrors.cluster.is_controller()).filter_map(|topic| {
+            let asked_at = self.mirrors.points.status(source, topic.id).and_then(|it| it.asked_at);
+            self.point_age(topic.mirror.as_ref()?, asked_at.map(|at| now.since(at)))
+        });
+        summary.point_age = ages.max().unwrap_or_default();
+        summary.failover_loss = summary.failover_loss.max(summary.lag).max(summary.point_age);
         summary
     }
 }
@@ -150,6 +162,10 @@ impl SourceSummary {
             (lag.0 >= LATE_AFTER).then(|| {
                 finding("lags", format!("it is {lag} and at least {lag_records} records behind"), false)
             }),
+            (self.point_age >= LATE_AFTER).then(|| {
+                let detail = format!("a failover would go back {}", RoundedDuration(self.point_age));
+                finding("has an old restore point", detail, false)
+            }),
             (age.0 >= LATE_AFTER).then(|| {
                 finding("has stale group offsets", format!("they have not been copied for {age}"), false)
             }),
@@ -176,6 +192,7 @@ mod tests {
             (SourceSummary { misconfigured: 1, ..well() }, "has other settings", true),
             (SourceSummary { unmirrored: 1, ..well() }, "lacks topics", true),
             (SourceSummary { lag: LATE_AFTER, ..well() }, "lags", false),
+            (SourceSummary { point_age: LATE_AFTER, ..well() }, "has an old restore point", false),
             (SourceSummary { group_offsets_age: LATE_AFTER, ..well() }, "has stale group offsets", false),
         ] {
             let found =

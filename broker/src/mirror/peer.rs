@@ -9,13 +9,14 @@ use quire_engine::controller::image::{Partition, Topic};
 use quire_engine::mirror::CopyProgress;
 use quire_engine::mirror::promotion::LocalCopy;
 use quire_protocol::rpc::peer::{
-    MirrorLeadership, MirrorProgress, MirrorSourceStatus, MirrorStatusRequest, MirrorStatusResponse, request,
-    response,
+    MirrorLeadership, MirrorPointStatus, MirrorProgress, MirrorSourceStatus, MirrorStatusRequest,
+    MirrorStatusResponse, request, response,
 };
 use quire_protocol::sync::lock;
 use quire_protocol::{
     BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition, limits,
 };
+use quire_shard::clock::Clock;
 use quire_shard::metadata_log::Metadata;
 
 use super::admin::{MirrorAdmin, missing_section};
@@ -33,6 +34,8 @@ pub(super) struct BrokerReports {
     pub(super) sources: BTreeMap<BrokerId, Result<BTreeMap<String, MirrorSourceStatus>, String>>,
     /// By topic name.
     pub(super) warnings: BTreeMap<String, String>,
+    /// From the active controller, by topic name.
+    pub(super) points: BTreeMap<String, MirrorPointStatus>,
     copies: BTreeMap<TopicPartition, LocalCopy>,
 }
 
@@ -74,6 +77,7 @@ impl MirrorAdmin {
                 let known = led.into_iter().zip(response.partitions).filter(|(_, sent)| sent.is_known);
                 reports.copies.extend(known.map(|((id, epoch), sent)| (id, decode_copy(epoch, sent))));
                 reports.warnings.extend(response.warnings);
+                reports.points.extend(response.points);
                 response.sources
             });
             reports.sources.insert(broker, sources);
@@ -113,6 +117,7 @@ impl MirrorAdmin {
             };
             whole.partitions.extend(response.partitions);
             whole.warnings.extend(response.warnings);
+            whole.points.extend(response.points);
             whole.sources = response.sources;
         }
         Ok(whole)
@@ -126,6 +131,16 @@ impl MirrorAdmin {
                 || self.changes.borrow().values().find_map(|it| it.settings.get(&topic.id).cloned());
             let of_partitions = self.warnings.borrow().get(&topic.id).cloned();
             Some((topic.name.to_string(), shortened(of_partitions.or_else(of_settings)?)))
+        });
+        let now = self.mirrors.clock.now().time;
+        let points = request.topic_ids.iter().take(ITEMS_AT_ONCE).filter_map(|id| {
+            let topic = image.topic(TopicId::from_slice(id)?)?;
+            let status = self.mirrors.points.status(&topic.mirror.as_ref()?.source, topic.id)?;
+            let status = MirrorPointStatus {
+                age_ms: status.asked_at.map(|at| now.since(at).as_millis() as u64),
+                delay: status.delay.map(|why| shortened(why.to_string())),
+            };
+            Some((topic.name.to_string(), status))
         });
         let sources = self.mirrors.sources.keys().map(|name| {
             let status = self.groups.status(name);
@@ -146,6 +161,7 @@ impl MirrorAdmin {
             partitions: partitions.collect(),
             sources: sources.collect(),
             warnings: warnings.collect(),
+            points: points.collect(),
         }
     }
 
@@ -220,6 +236,7 @@ fn decode_copy(leader_epoch: LeaderEpoch, sent: MirrorProgress) -> LocalCopy {
         source_start: sent.source_start.map(Offset),
         source_end: sent.source_end.map(Offset),
         copied_to: Offset(sent.copied_to),
+        unbroken_since: Default::default(),
         is_verified: sent.is_verified,
         has_caught_up: sent.has_caught_up,
         lag: Duration::from_millis(sent.lag_ms),

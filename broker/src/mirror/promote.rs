@@ -21,7 +21,7 @@ use super::admin::{MirrorAdmin, TopicSelection, copying_by_source, not_possible,
 use super::following::{mirrorable_topics, started_prefixes};
 use super::peer::first_sentences;
 use super::settings::copy_settings;
-use super::source::{OffsetSpec, ResponseError, Source, SourceError, SourceMetadata, explain};
+use super::source::{OffsetSpec, ResponseError, Source, SourceError, SourceGroup, SourceMetadata, explain};
 use super::status::partitions_of;
 
 /// How long the source's ends must stand still. A producer that pauses for longer is not noticed.
@@ -29,6 +29,17 @@ const QUIET_TIME: Duration = Duration::from_secs(2);
 /// These two leave time for the controller within a client's default request timeout.
 const CHECK_TIME_MAX: Duration = Duration::from_secs(22);
 const LEADERS_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// How a promotion ends the copies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PromotionMode {
+    /// At the source's ends.
+    Planned,
+    /// At the restore points, for topics that have one.
+    Forced,
+    /// Wherever they are.
+    ForcedKeepingAll,
+}
 
 /// The result of one attempt.
 #[derive(Default)]
@@ -56,6 +67,12 @@ impl MirrorAdmin {
         selection: &TopicSelection,
         topics: &[Arc<Topic>],
     ) -> Result<PromotionPlan> {
+        if let Some(topic) = topics.iter().find(|topic| topic.mirror_state() == MirrorState::Returning) {
+            return Err(not_possible(format!(
+                "\"{}\" is returning: repeat 'quire mirror return', or make it writable again with --force",
+                topic.name
+            )));
+        }
         let sources = copying_by_source(topics);
         let checks =
             try_join_all(sources.iter().map(|(source, topics)| self.check_source(source, selection, topics)));
@@ -117,7 +134,7 @@ impl MirrorAdmin {
         // The groups' offsets are limited to the copied records, so their last round must follow the complete copy.
         if first.waiting_for.is_empty() {
             let ids = Vec::from_iter(topics.iter().map(|topic| topic.id));
-            match self.groups.copy_final_offsets(name, &ids).await {
+            match self.groups.copy_final_offsets(name, &ids, false).await {
                 Ok(warnings) => first.warnings.extend(warnings),
                 Err(why) => first.waiting_for.push(format!("the groups' offsets are not copied yet: {why}")),
             }
@@ -199,21 +216,32 @@ impl MirrorAdmin {
 }
 
 impl PromotionPlan {
-    /// Returns as few requests as the controller's limit allows.
-    pub(crate) fn take_requests(&mut self, is_forced: bool) -> Vec<MirrorRequest> {
+    /// Returns as few requests as the controller's limit allows. Topics that share transactions stay together where that is possible,
+    /// because the others would get later restore points.
+    pub(crate) fn take_requests(&mut self, mode: PromotionMode) -> Vec<MirrorRequest> {
         let mut requests = Vec::<Vec<_>>::new();
         let mut room = 0;
-        for (topic, ends) in self.ready.drain(..) {
-            match requests.last_mut().filter(|_| topic.partitions.len() <= room) {
-                Some(last) => last.push((topic.id, ends)),
-                None => {
-                    requests.push(vec![(topic.id, ends)]);
-                    room = limits::TOPIC_PARTITIONS_MAX as usize;
-                }
+        self.ready.sort_by_key(|(topic, _)| set_of(topic));
+        for set in std::mem::take(&mut self.ready)
+            .chunk_by(|(a, _), (b, _)| set_of(a).is_some() && set_of(a) == set_of(b))
+        {
+            if set.iter().map(|(topic, _)| topic.partitions.len()).sum::<usize>() > room {
+                room = 0;
             }
-            room -= topic.partitions.len();
+            for (topic, ends) in set {
+                match requests.last_mut().filter(|_| topic.partitions.len() <= room) {
+                    Some(last) => last.push((topic.id, ends.clone())),
+                    None => {
+                        requests.push(vec![(topic.id, ends.clone())]);
+                        room = limits::TOPIC_PARTITIONS_MAX as usize;
+                    }
+                }
+                room -= topic.partitions.len();
+            }
         }
-        requests.into_iter().map(|topics| MirrorRequest::Promote { topics, is_forced }).collect()
+        let (is_forced, keeps_all) =
+            (mode != PromotionMode::Planned, mode == PromotionMode::ForcedKeepingAll);
+        requests.into_iter().map(|topics| MirrorRequest::Promote { topics, is_forced, keeps_all }).collect()
     }
 
     fn waiting(waiting_for: Vec<String>) -> PromotionPlan {
@@ -264,6 +292,10 @@ async fn survey(source: &Source, topics: &[Arc<Topic>]) -> Result<Survey> {
     })
 }
 
+fn set_of(topic: &Topic) -> Option<TopicId> {
+    Some(topic.mirror.as_ref()?.copied_point()?.set)
+}
+
 fn source_failure(error: SourceError) -> RequestError {
     not_possible(format!("{error}; if the source is lost, --force promotes the copy as it is"))
 }
@@ -294,8 +326,10 @@ async fn consuming_groups(
             Ok((_, None)) => unknown.push(group),
         }
     }
-    let committed = source.group_offsets(&unknown).await;
-    for (group, offsets) in unknown.into_iter().zip(committed) {
+    let (shared, unknown): (Vec<_>, Vec<_>) = unknown.into_iter().partition(SourceGroup::is_share);
+    let mut committed = source.group_offsets(&unknown).await;
+    committed.extend(source.share_starts(&shared).await);
+    for (group, offsets) in unknown.into_iter().chain(shared).zip(committed) {
         let offsets = offsets.or_else(|error| if is_hidden(&error) { Ok(Vec::new()) } else { Err(error) })?;
         subscribed.push((group.name, BTreeSet::from_iter(offsets.iter().map(|it| it.topic.to_string()))));
     }
@@ -309,8 +343,14 @@ async fn consuming_groups(
 fn missing_leader(image: &Image, id: TopicId) -> Option<String> {
     let topic = image.topic(id).filter(|topic| topic.mirror_state() != MirrorState::Writable)?;
     let mirror = topic.mirror.as_ref()?;
-    let partition =
-        topic.partitions.iter().find(|it| mirror.partition(it.index).promotion_offset.is_none())?;
+    let Some(partition) =
+        topic.partitions.iter().find(|it| mirror.partition(it.index).promotion_offset.is_none())
+    else {
+        return Some(format!(
+            "{}: the group coordinators have not set the restore point's offsets yet",
+            topic.name
+        ));
+    };
     let why = match partition.leader {
         Some(leader) if partition.in_sync.len() >= topic.config.min_insync_replicas as usize => {
             format!("broker {leader} has not reported the promotion offset yet")
@@ -333,7 +373,8 @@ mod tests {
         let metadata = SharedMetadata::with_current_broker();
         let ready = [("a", 9999), ("b", 1), ("c", 1)]
             .map(|(name, count)| (metadata.start_mirror(name, count), Vec::new()));
-        let requests = PromotionPlan { ready: ready.into(), ..PromotionPlan::default() }.take_requests(true);
+        let requests = PromotionPlan { ready: ready.into(), ..PromotionPlan::default() }
+            .take_requests(PromotionMode::Forced);
         assert_eq!(requests.len(), 2);
         for request in requests {
             metadata.apply_request(Request::Mirror(request)).expect("it is within the limit");

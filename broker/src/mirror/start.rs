@@ -7,6 +7,7 @@ use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Metadata;
 
 use super::admin::{MirrorAdmin, TopicSelection, not_possible};
+use super::returning::ReturnStep;
 use super::settings::copy_settings;
 use super::source::{ResponseError, SourceError, SourceMetadata, SourceTopic, explain};
 
@@ -18,6 +19,8 @@ pub(crate) struct StartRequest {
     pub(crate) first_topic: String,
     pub(crate) replicas: Option<u32>,
     pub(crate) accepts_gaps: bool,
+    /// `None` refuses the topics that exist here and are no mirrors.
+    pub(crate) return_step: Option<ReturnStep>,
 }
 
 /// The request to the controller for one topic.
@@ -69,7 +72,9 @@ impl MirrorAdmin {
                 metadata.topics.retain(|topic, _| {
                     let mirror = image.topic_named(topic).and_then(|topic| topic.mirror.as_ref());
                     !mirror.is_some_and(|it| {
-                        it.state != MirrorState::Copying && *it.cluster_id == metadata.cluster_id
+                        request.return_step.is_none()
+                            && it.state > MirrorState::Copying
+                            && *it.cluster_id == metadata.cluster_id
                     })
                 });
                 if metadata.topics.is_empty() {

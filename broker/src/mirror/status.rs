@@ -9,6 +9,7 @@ use quire_engine::controller::mirrors::{MirrorState, PartitionMirror, TopicMirro
 use quire_engine::mirror::promotion::LocalCopy;
 use quire_engine::mirror::settings::find_size_excess;
 use quire_protocol::{BrokerId, Offset, PartitionIndex};
+use quire_shard::clock::Clock;
 
 use super::admin::MirrorAdmin;
 use super::groups::GroupCopyStatus;
@@ -16,6 +17,8 @@ use super::peer::{BrokerReports, ITEMS_AT_ONCE, first_sentences};
 
 /// A copy that has been complete before counts as caught up with this lag, because a source with producers is always a little ahead.
 const CAUGHT_UP_LAG_MAX: Duration = Duration::from_secs(1);
+/// A restore point is usually at most two seconds old. The status says why one is older than this.
+const POINT_LATE_AFTER: Duration = Duration::from_secs(5);
 /// These aborted transactions take as much of a response as one partition's texts.
 const ABORTED_PER_ITEM: usize = 100;
 
@@ -37,6 +40,10 @@ pub(crate) struct TopicStatus {
     pub(crate) mirror: Arc<TopicMirror>,
     pub(crate) warning: Option<String>,
     pub(crate) partitions: Vec<PartitionStatus>,
+    /// How much a forced promotion would lose of these partitions.
+    pub(crate) failover_loss: Option<Duration>,
+    /// Why the topic has no newer restore point, if the one that it has is old.
+    pub(crate) point_delay: Option<String>,
 }
 
 /// The leader's report, with the metadata's values in place of those that it lacks.
@@ -83,10 +90,34 @@ impl MirrorAdmin {
             let partitions = Vec::from_iter(partitions);
             let of_size = || find_size_excess(topic, partitions.iter().filter_map(|it| it.copy.as_ref()));
             let warning = reports.warnings.get(&*topic.name).cloned().or_else(of_size);
-            page.topics.push(TopicStatus { name: topic.name.clone(), mirror, warning, partitions });
+            let reported = reports.points.get(&*topic.name);
+            let point_age =
+                self.point_age(&mirror, reported.and_then(|it| it.age_ms).map(Duration::from_millis));
+            let is_late =
+                point_age.is_some_and(|age| age >= POINT_LATE_AFTER) || mirror.copied_point().is_none();
+            let point_delay = reported.and_then(|it| it.delay.clone()).filter(|_| is_late);
+            let failover_loss = point_age.or_else(|| longest_lag(&partitions)).filter(|_| is_copying);
+            let name = topic.name.clone();
+            page.topics.push(TopicStatus { name, mirror, warning, partitions, failover_loss, point_delay });
         }
         page
     }
+
+    /// Returns the age of the restore point to which a forced promotion would go back; `None` if it would keep all records. `reported`
+    /// is the controller's figure, which also counts the points that were not stored because nothing had changed.
+    pub(super) fn point_age(&self, mirror: &TopicMirror, reported: Option<Duration>) -> Option<Duration> {
+        let time = mirror.point.as_ref().filter(|point| point.has_transactions)?.time?;
+        let stored = self.mirrors.clock.now().timestamp.0.saturating_sub(time.0).max(0);
+        Some(reported.unwrap_or(Duration::from_millis(stored as u64)))
+    }
+}
+
+/// A leader that has never caught up knows only a lower bound.
+fn longest_lag(partitions: &[PartitionStatus]) -> Option<Duration> {
+    let lags = partitions
+        .iter()
+        .map(|it| Some(it.copy.as_ref().filter(|it| it.progress.has_caught_up)?.progress.lag));
+    lags.collect::<Option<Vec<_>>>()?.into_iter().max()
 }
 
 impl PartitionStatus {
@@ -101,9 +132,7 @@ impl PartitionStatus {
             None => (None, None),
         };
         let progress = copy.as_ref().map(|copy| &copy.progress);
-        // The markers of the aborted transactions follow the copied records.
-        let promoted_at =
-            stored.promotion_offset.map(|it| Offset(it.0.saturating_sub(stored.aborted.len() as u64)));
+        let promoted_at = stored.copied_end();
         let is_close =
             progress.is_some_and(|it| it.is_verified && it.has_caught_up && it.lag <= CAUGHT_UP_LAG_MAX);
         PartitionStatus {

@@ -13,6 +13,7 @@ use crate::audit::{self, AuditLog, AuditWriter};
 use crate::cluster::{Cluster, ClusterOptions};
 use crate::config::Settings;
 use crate::coordinator::Coordinators;
+use crate::cuts::Cuts;
 use crate::handlers::features::Features;
 use crate::handlers::{group_lag, login};
 use crate::metrics::Metrics;
@@ -98,13 +99,14 @@ pub(super) fn start(
     );
     let transactions =
         Transactions::start(cluster, partitions.clone(), groups.clone(), clock.clone(), stopping.clone());
+    let cuts = Cuts::start(cluster, partitions.clone(), groups.clone(), transactions.clone(), clock.clone());
     let archive = ArchiveOptions {
         settings,
         cluster,
         cluster_id: &logs.directory.identity.cluster_id,
         partitions: partitions.clone(),
         coordinators: groups.clone(),
-        transactions: transactions.clone(),
+        cutter: cuts.clone(),
         clock: clock.clone(),
     };
     let archive = archive::start(archive, stopping);
@@ -119,6 +121,7 @@ pub(super) fn start(
     };
     let features = Features {
         archive,
+        cuts,
         shares: Shares::start(shares, stopping),
         coordinators: groups.clone(),
         mirrors: mirror::start(

@@ -1,7 +1,7 @@
-//! Holds back and releases the commits of this broker's coordinators, for a cut of the archive.
+//! Holds back and releases the commits of this broker's coordinators, for a cut.
 
 use quire_base::tasks::join_all;
-use quire_engine::archive::cut::CutId;
+use quire_engine::restore_point::CutId;
 use quire_engine::transaction::request::{Request, Response};
 use quire_protocol::cut::TransactionLinks;
 use quire_protocol::{LeaderEpoch, TopicPartition};

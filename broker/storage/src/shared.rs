@@ -34,6 +34,8 @@ pub(crate) struct SharedLog {
     segments: ArcSwap<Vec<Arc<Segment>>>,
     log_start: AtomicU64,
     high_watermark: AtomicU64,
+    /// The last stable offset of a log with transactions is at most this.
+    stable_limit: AtomicU64,
     end: AtomicU64,
     unsynced_from: AtomicU64,
     size_bytes: AtomicU64,
@@ -69,6 +71,7 @@ impl SharedLog {
             segments: ArcSwap::from_pointee(segments),
             log_start: AtomicU64::new(bounds.log_start.0),
             high_watermark: AtomicU64::new(bounds.high_watermark.0),
+            stable_limit: AtomicU64::new(u64::MAX),
             end: AtomicU64::new(bounds.end.0),
             unsynced_from: AtomicU64::new(bounds.end.0),
             size_bytes: AtomicU64::new(size_bytes),
@@ -98,6 +101,19 @@ impl SharedLog {
     }
 
     pub(crate) fn last_stable_offset(&self) -> Offset {
+        let decided_end = self.decided_end();
+        match self.transactions.is_used() {
+            true => Offset(self.stable_limit.load(Ordering::Acquire)).max(self.log_start()).min(decided_end),
+            false => decided_end,
+        }
+    }
+
+    /// Returns whether the limit has changed.
+    pub(crate) fn publish_stable_limit(&self, limit: Offset) -> bool {
+        self.stable_limit.swap(limit.0, Ordering::AcqRel) != limit.0
+    }
+
+    pub(crate) fn decided_end(&self) -> Offset {
         // The high watermark is loaded first, because a transaction is published before the high watermark enters it.
         let high_watermark = self.high_watermark();
         self.transactions.unstable_from().max(self.log_start()).min(high_watermark)

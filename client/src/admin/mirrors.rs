@@ -48,6 +48,20 @@ pub struct StartedMirror {
     pub notes: Vec<String>,
     /// Why the topic, or a partition of it, is not being copied.
     pub error: Option<String>,
+    /// Why [`Admin::begin_return`] or [`Admin::finish_return`] must be repeated.
+    pub waiting_for: Option<String>,
+    /// By partition, if the topic is returning or has just returned.
+    pub returning: Vec<ReturningPartition>,
+}
+
+/// How a partition differs from its former standby's.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct ReturningPartition {
+    /// The committed records at these offsets are missing or aborted there. Ascending.
+    pub unshared: Vec<Range<Offset>>,
+    /// The return keeps the log up to this offset, and copies the rest.
+    pub kept_to: Offset,
 }
 
 /// The state of a mirrored topic.
@@ -61,6 +75,8 @@ pub enum MirrorState {
     Promoting,
     /// The topic was promoted.
     Writable,
+    /// The topic is read-only after [`Admin::begin_return`], and copies nothing yet.
+    Returning,
 }
 
 /// A topic that is or was copied from another cluster.
@@ -93,6 +109,24 @@ pub struct MirroredTopic {
     pub warning: Option<String>,
     /// Every partition, in order.
     pub partitions: Vec<MirroredPartition>,
+    /// `None` if the source serves no restore points, or the promotion did not go back to one.
+    pub restore_point: Option<MirrorRestorePoint>,
+    /// How far back a forced promotion would go now; `None` if that is unknown, as during the first copy.
+    pub failover_loss: Option<Duration>,
+}
+
+/// The newest moment of the source that a mirror has wholly copied.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct MirrorRestorePoint {
+    /// `None` until the first one is copied.
+    pub time: Option<Timestamp>,
+    /// The same for all topics that share transactions.
+    pub set: TopicId,
+    /// Whether the topic takes part in transactions, with its records or as their input.
+    pub has_transactions: bool,
+    /// Why the point is old or missing. Only administrators receive it.
+    pub delay: Option<String>,
 }
 
 /// One partition of a mirrored topic. A number is `None` while it is not known.
@@ -129,6 +163,10 @@ pub struct MirroredPartition {
     pub promotion_offset: Option<Offset>,
     /// The first offset of each transaction that the promotion aborted, by producer id.
     pub aborted_transactions: BTreeMap<u64, Offset>,
+    /// The partition's end at the restore point.
+    pub restore_offset: Option<Offset>,
+    /// The copied offsets that the promotion dropped.
+    pub dropped: Option<Range<Offset>>,
 }
 
 /// Why a partition cannot be copied exactly.
@@ -173,6 +211,43 @@ impl Admin {
         topics: &TopicSelection,
         options: &StartOptions,
     ) -> Result<Vec<StartedMirror>, Error> {
+        self.start(source, topics, options, control::ReturnStep::None).await
+    }
+
+    /// Like [`Admin::start_mirrors`], on a cluster whose standby `source` was promoted. A topic that the standby had copied becomes
+    /// read-only, and [`StartedMirror::returning`] lists the records that only this cluster has. Save those.
+    ///
+    /// Repeat the call until no topic has [`StartedMirror::waiting_for`]. A forced promotion makes a returning topic writable again.
+    ///
+    /// # Errors
+    /// As [`Admin::start_mirrors`].
+    pub async fn begin_return(
+        &self,
+        source: &str,
+        topics: &TopicSelection,
+    ) -> Result<Vec<StartedMirror>, Error> {
+        self.start(source, topics, &StartOptions::default(), control::ReturnStep::Begin).await
+    }
+
+    /// Makes returning topics mirrors of `source`. **The records that only this cluster has are dropped.**
+    ///
+    /// # Errors
+    /// As [`Admin::start_mirrors`].
+    pub async fn finish_return(
+        &self,
+        source: &str,
+        topics: &TopicSelection,
+    ) -> Result<Vec<StartedMirror>, Error> {
+        self.start(source, topics, &StartOptions::default(), control::ReturnStep::Finish).await
+    }
+
+    async fn start(
+        &self,
+        source: &str,
+        topics: &TopicSelection,
+        options: &StartOptions,
+        return_step: control::ReturnStep,
+    ) -> Result<Vec<StartedMirror>, Error> {
         let Some((topics, prefix)) = topics.encode() else { return Ok(Vec::new()) };
         let (mut started, mut next) = (Vec::new(), Some(String::new()));
         while let Some(first_topic) = next {
@@ -183,11 +258,10 @@ impl Admin {
                 replicas: options.replicas,
                 accepts_gaps: options.accepts_gaps,
                 first_topic,
+                return_step: return_step.into(),
             };
             let page = explained(async { Ok(ask!(self, "start mirrors", StartMirrors, request).0) }).await?;
-            for control::StartedMirror { topic, partitions, is_new, resumed, notes, error } in page.topics {
-                started.push(StartedMirror { topic, partitions, is_new, resumed, notes, error });
-            }
+            started.extend(page.topics.into_iter().map(decode_started));
             next = page.next_topic;
         }
         Ok(started)
@@ -214,6 +288,8 @@ impl Admin {
                 match described.last_mut().filter(|last| last.name == topic.name) {
                     Some(last) => {
                         last.warning = last.warning.take().or(topic.warning);
+                        last.failover_loss =
+                            last.failover_loss.zip(topic.failover_loss).map(|(a, b)| a.max(b));
                         last.partitions.extend(topic.partitions);
                     }
                     None => described.push(topic),
@@ -232,21 +308,41 @@ impl Admin {
     /// # Errors
     /// With [`ErrorCode::NotPossible`] if an obstacle needs an operator; if the principal is not an administrator, or the request fails.
     pub async fn promote_mirrors(&self, topics: &TopicSelection) -> Result<PromotionProgress, Error> {
-        self.promote(topics, false).await
+        self.promote(topics, control::PromoteMirrorsRequest::default()).await
     }
 
-    /// Like [`Admin::promote_mirrors`], without asking the source. **Open transactions are aborted, and new records get the offsets of
-    /// those that were not copied.**
+    /// Like [`Admin::promote_mirrors`], without asking the source. **Topics with transactions go back to their restore points, open
+    /// transactions are aborted, and new records get the offsets of those that are missing.**
     ///
     /// # Errors
     /// If the principal is not an administrator, a named topic is not a mirror, or the request fails.
     pub async fn force_promote_mirrors(&self, topics: &TopicSelection) -> Result<PromotionProgress, Error> {
-        self.promote(topics, true).await
+        self.promote(topics, control::PromoteMirrorsRequest { is_forced: true, ..Default::default() }).await
     }
 
-    async fn promote(&self, topics: &TopicSelection, is_forced: bool) -> Result<PromotionProgress, Error> {
+    /// Like [`Admin::force_promote_mirrors`], but keeps the records after the restore points. **Transactions may be torn, and
+    /// exactly-once jobs may repeat their output.**
+    ///
+    /// # Errors
+    /// As [`Admin::force_promote_mirrors`].
+    pub async fn force_promote_mirrors_keeping_all(
+        &self,
+        topics: &TopicSelection,
+    ) -> Result<PromotionProgress, Error> {
+        self.promote(
+            topics,
+            control::PromoteMirrorsRequest { is_forced: true, keeps_all: true, ..Default::default() },
+        )
+        .await
+    }
+
+    async fn promote(
+        &self,
+        topics: &TopicSelection,
+        mode: control::PromoteMirrorsRequest,
+    ) -> Result<PromotionProgress, Error> {
         let Some((topics, prefix)) = topics.encode() else { return Ok(PromotionProgress::default()) };
-        let request = control::PromoteMirrorsRequest { topics, prefix, is_forced };
+        let request = control::PromoteMirrorsRequest { topics, prefix, ..mode };
         let sent = explained(async { Ok(ask!(self, "promote mirrors", PromoteMirrors, request).0) }).await?;
         Ok(PromotionProgress { waiting_for: sent.waiting_for, warnings: sent.warnings })
     }
@@ -275,6 +371,29 @@ async fn explained<T>(request: impl Future<Output = Result<T, Error>>) -> Result
     }
 }
 
+fn decode_started(sent: control::StartedMirror) -> StartedMirror {
+    let control::StartedMirror { topic, partitions, is_new, resumed, notes, error, waiting_for, returning } =
+        sent;
+    let returning = returning.into_iter().map(|it| ReturningPartition {
+        unshared: it.unshared.iter().map(decode_range).collect(),
+        kept_to: Offset(it.kept_to),
+    });
+    StartedMirror {
+        topic,
+        partitions,
+        is_new,
+        resumed,
+        notes,
+        error,
+        waiting_for,
+        returning: returning.collect(),
+    }
+}
+
+fn decode_range(sent: &control::OffsetRange) -> Range<Offset> {
+    Offset(sent.from)..Offset(sent.to)
+}
+
 fn decode_topic(
     sent: control::MirroredTopic,
     groups: &BTreeMap<String, control::CopiedGroupOffsets>,
@@ -288,6 +407,7 @@ fn decode_topic(
             control::MirrorState::Copying => MirrorState::Copying,
             control::MirrorState::Promoting => MirrorState::Promoting,
             control::MirrorState::Writable => MirrorState::Writable,
+            control::MirrorState::Returning => MirrorState::Returning,
         },
         name: sent.name,
         source: sent.source,
@@ -301,6 +421,13 @@ fn decode_topic(
         source_warnings: warnings.sentences,
         warning: sent.warning,
         partitions: sent.partitions.into_iter().map(decode_partition).collect(),
+        restore_point: sent.restore_point.map(|it| MirrorRestorePoint {
+            time: it.time.map(Timestamp),
+            set: TopicId::from_slice(&it.set).unwrap_or_default(),
+            has_transactions: it.has_transactions,
+            delay: it.delay,
+        }),
+        failover_loss: sent.failover_loss_ms.map(Duration::from_millis),
     }
 }
 
@@ -322,7 +449,9 @@ fn decode_partition(sent: control::MirroredPartition) -> MirroredPartition {
             offset: Offset(it.offset),
             message: it.message,
         }),
-        gaps: sent.gaps.iter().map(|gap| Offset(gap.from)..Offset(gap.to)).collect(),
+        gaps: sent.gaps.iter().map(decode_range).collect(),
+        restore_offset: sent.restore_offset.map(Offset),
+        dropped: sent.dropped.as_ref().map(decode_range),
         promotion_offset: sent.promotion_offset.map(Offset),
         aborted_transactions: sent.aborted.into_iter().map(|(id, first)| (id, Offset(first))).collect(),
     }

@@ -3,7 +3,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from harness.quire import Cluster, Dev, Quire
-from moving import afternoon, halts, judging, standby, way_back
+from moving import afternoon, halts, judging, queues, standby, way_back
 from moving.mirrors import MirrorCluster
 from programs import builds, capturing, counting, describing, invoicing, mirroring, permitting, quotas, throttling, undoing
 from programs.exactly_once import connect, flink, streams
@@ -99,9 +99,25 @@ PROGRAMS = [
     Program(
         "standby",
         "`quire mirror` from Quire, with 50 ms of delay each way",
-        "takes over from a lost cluster with `--force`; that cluster then follows the standby and takes over again",
+        "takes over from a lost cluster with `--force`; that cluster saves the lost records, follows, and takes over again",
         judging.reader,
         standby.fail_over,
+        MirrorCluster,
+    ),
+    Program(
+        "standby-streams",
+        "Kafka Streams 4.4.0 with state and `exactly_once_v2`",
+        "has exact totals after a forced failover under load, in which a broker of the standby is killed",
+        standby.install_streams,
+        standby.fail_over_streams,
+        MirrorCluster,
+    ),
+    Program(
+        "move-queue",
+        "`quire mirror` from one broker of Kafka 4.4.0",
+        "moves a share group with its settings, and its worker continues at Kafka's start offsets",
+        judging.reader,
+        queues.move_queue,
         MirrorCluster,
     ),
     Program(

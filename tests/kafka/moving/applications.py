@@ -1,7 +1,9 @@
 """Kafka Streams and Debezium run on the source, stop, and continue on Quire with only a new address."""
 import contextlib
 import json
+import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 from harness.processes import assert_equal, kill, wait_for
 from harness.records import Record
@@ -14,6 +16,10 @@ from tools.connect import worker
 from .side import Side, wait_until_equal
 
 FLIGHTS_A_STEP = 500
+
+
+def value_of(flight: bytes) -> bytes:
+    return json.dumps(json.loads(flight)["value"]).encode()
 
 
 class Counter:
@@ -34,9 +40,33 @@ class Counter:
     def feed(self, side: Side) -> None:
         flights = self.flights[self.fed : self.fed + FLIGHTS_A_STEP]
         assert flights, "the sample has too few flights"
-        values = (json.dumps(json.loads(flight)["value"]).encode() for flight in flights)
-        side.producer().send("flights", (Record(b"%d" % n, value, partition=n % 2) for n, value in enumerate(values)))
+        records = (Record(b"%d" % n, value_of(flight), partition=n % 2) for n, flight in enumerate(flights, self.fed))
+        side.producer().send("flights", records)
         self.fed += len(flights)
+
+    @contextlib.contextmanager
+    def feeding(self, side: Side) -> Iterator[None]:
+        """Sends 100 flights a second, without waiting for the brokers, which may be killed."""
+        producer, stop = side.producer({"linger.ms": 5}).client, threading.Event()
+
+        def feed() -> None:
+            while not stop.wait(0.01) and self.fed < len(self.flights) - FLIGHTS_A_STEP:
+                producer.produce("flights", value_of(self.flights[self.fed]), b"%d" % self.fed, partition=self.fed % 2)
+                self.fed += 1
+
+        with ThreadPoolExecutor(1) as pool:
+            fed = pool.submit(feed)
+            try:
+                yield
+            finally:
+                stop.set()
+        fed.result()
+        producer.purge()
+
+    def continue_from(self, side: Side) -> None:
+        """Forgets the flights that a failover has lost."""
+        kept = [self.flights[int(one.key or b"")] for one in side.read("flights")]
+        self.flights, self.fed = kept + self.flights[self.fed :], len(kept)
 
     def count_more(self, side: Side, program: Running) -> None:
         self.feed(side)

@@ -114,6 +114,7 @@ fn all_mutants() -> impl Iterator<Item = Mutant> {
         .chain(mutants::transaction_mutants())
         .chain(Mutant::REPAIR_MUTANTS.iter().copied())
         .chain(mutants::mirror_mutants())
+        .chain(Mutant::STANDBY_MUTANTS.iter().copied())
         .chain(Mutant::ARCHIVE_MUTANTS.iter().copied())
 }
 

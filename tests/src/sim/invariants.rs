@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use quire_broker::simulation::PartitionHandle;
 use quire_engine::Time;
+use quire_engine::controller::mirrors::Truncation;
 use quire_protocol::batch::{BatchHeader, Compression, Records};
 use quire_protocol::frame::{Chain, FrameHeader, HEADER_LEN};
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, ProducerId, TopicPartition};
@@ -187,6 +188,8 @@ struct History {
     seen_at: BTreeMap<u64, Time>,
     /// When a log first reached each end offset behind damage, which hides its frames.
     grown_unseen_at: BTreeMap<u64, Time>,
+    /// The committed frames that a mirror's promotion has given up.
+    truncation: Option<Truncation>,
     /// The shortest retention that the topic ever had.
     retention: Option<Duration>,
 }
@@ -232,6 +235,35 @@ impl Invariants {
     pub fn on_trim(&mut self, partition: TopicPartition, to: Offset) {
         let history = self.partitions.entry(partition).or_default();
         history.trimmed_to = history.trimmed_to.max(to);
+    }
+
+    /// Forgets the committed frames that a promotion has given up. Returns whether the truncation is new.
+    pub fn on_truncation(&mut self, partition: TopicPartition, truncation: &Truncation) -> bool {
+        let (history, to) = (self.partitions.entry(partition).or_default(), truncation.offsets.start.0);
+        let is_new = history.truncation.replace(truncation.clone()).is_none_or(|known| known != *truncation);
+        if is_new {
+            history.committed.retain(|end, _| *end <= to);
+            history
+                .exposed_by_epoch
+                .values_mut()
+                .chain([&mut history.exposed])
+                .for_each(|end| *end = to.min(*end));
+            history.logs.clear();
+        }
+        is_new
+    }
+
+    /// The offset at which a promotion truncated the partition; [`Offset::MAX`] if none did.
+    pub fn truncated_at(&self, partition: TopicPartition) -> Offset {
+        let truncation = self.partitions.get(&partition).and_then(|history| history.truncation.as_ref());
+        truncation.map_or(Offset::MAX, |it| it.offsets.start)
+    }
+
+    /// Whether a replica still has frames that a promotion has given up.
+    pub fn awaits_truncation(&self, handle: &PartitionHandle) -> bool {
+        let truncation = self.partitions.get(&handle.id()).and_then(|history| history.truncation.as_ref());
+        let (reader, latest) = (handle.reader(), handle.reader().epochs().latest().map(|it| it.epoch));
+        truncation.is_some_and(|it| latest < Some(it.leader_epoch) && it.offsets.start < reader.end_offset())
     }
 
     pub fn is_loss_accepted(&self, partition: TopicPartition) -> bool {
@@ -432,7 +464,7 @@ impl Invariants {
         retention: Option<Duration>,
     ) -> Result<bool, Violation> {
         let partition = handle.id();
-        if self.is_loss_accepted(partition) {
+        if self.is_loss_accepted(partition) || self.awaits_truncation(handle) {
             return Ok(false);
         }
         let history = self.partitions.entry(partition).or_default();

@@ -3,7 +3,8 @@
 use quire_engine::mutant::Mutant;
 
 use super::world::{
-    FIRST_ARCHIVE_SEED, FIRST_COPIES_SEED, FIRST_EXTENDED_SEED, FIRST_MIRROR_SEED, Options, try_options,
+    FIRST_ARCHIVE_SEED, FIRST_COPIES_SEED, FIRST_EXTENDED_SEED, FIRST_MIRROR_SEED, Options, STANDBY_SEED_BIT,
+    try_options,
 };
 
 /// A deliberately disabled safety rule (a mutant) that the simulation detected.
@@ -23,6 +24,7 @@ pub fn find_killing_seed(mutant: Mutant, seeds_max: u64) -> Option<KilledMutant>
         Mutant::EnlistedSinceLoad => FIRST_EXTENDED_SEED,
         _ if Mutant::REPAIR_MUTANTS.contains(&mutant) => FIRST_COPIES_SEED,
         _ if Mutant::COMPACTED_COPY_MUTANTS.contains(&mutant) => FIRST_COPIES_SEED,
+        _ if Mutant::STANDBY_MUTANTS.contains(&mutant) => FIRST_MIRROR_SEED | STANDBY_SEED_BIT,
         _ if mirror_mutants().any(|other| other == mutant) => FIRST_MIRROR_SEED,
         _ if Mutant::ARCHIVE_MUTANTS.contains(&mutant) => FIRST_ARCHIVE_SEED,
         _ => 0,

@@ -157,8 +157,9 @@ async fn a_cut_lasts_until_a_different_one_is_uploaded() -> Result<()> {
     let cut = archive.catalog().await?.cut;
     assert_eq!(archive.catalog_with(&client, "idle").await?.cut, cut);
 
-    // The open transaction keeps every later cut out of the bucket.
-    let mut producer = client.producer().transactional("slow").start().await?;
+    // The open transaction keeps every later cut out of the bucket. It must outlast the minute until the next catalog.
+    let mut producer =
+        client.producer().transactional("slow").timeout(Duration::from_secs(600)).start().await?;
     let transaction = producer.transaction().await?;
     transaction.send("t", Record::default()).await?;
     broker.shutdown().await;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quire_client::mirror::{MirrorState, MirroredPartition, MirroredTopic};
 use quire_command::failure::Failure;
-use quire_command::mirror::{CopyState, CopySummary};
+use quire_command::mirror::{CopyState, CopySummary, failover_loss};
 use quire_command::output;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -19,6 +19,7 @@ pub(crate) struct SummaryJson {
     lag_ms: Option<u64>,
     time_left_ms: Option<u64>,
     offsets_age_ms: Option<u64>,
+    failover_loss_ms: Option<u64>,
 }
 
 #[derive(Serialize)]
@@ -28,6 +29,7 @@ struct MirrorJson<'a> {
     forced: bool,
     #[serde(flatten)]
     summary: SummaryJson,
+    restore_point_ms: Option<i64>,
     offsets_error: Option<&'a str>,
     warnings: Vec<&'a String>,
     partitions: Vec<Value>,
@@ -44,6 +46,7 @@ impl SummaryJson {
             lag_ms: millis(summary.lag),
             time_left_ms: millis(summary.time_left),
             offsets_age_ms: millis(topics.iter().filter_map(|topic| topic.group_offsets_age).max()),
+            failover_loss_ms: millis(failover_loss(topics.iter().copied())),
         }
     }
 }
@@ -54,10 +57,12 @@ pub(super) fn print_topic(topic: &MirroredTopic, warnings: &[String]) -> Result<
         state: match topic.state {
             MirrorState::Writable => "writable",
             MirrorState::Promoting => "promoting",
+            MirrorState::Returning => "returning",
             _ => "copying",
         },
         forced: topic.is_forced,
         summary: SummaryJson::new(&[topic]),
+        restore_point_ms: topic.restore_point.as_ref().and_then(|point| point.time).map(|time| time.0),
         offsets_error: topic.group_offsets_error.as_deref(),
         warnings: topic.warning.iter().chain(&topic.source_warnings).chain(warnings).collect(),
         partitions: topic.partitions.iter().map(partition_json).collect(),
@@ -80,6 +85,7 @@ fn partition_json(partition: &MirroredPartition) -> Value {
         "warning": partition.warning,
         "gaps": Vec::from_iter(partition.gaps.iter().map(|gap| json!({ "from": gap.start.0, "to": gap.end.0 }))),
         "promotion_offset": partition.promotion_offset.map(|it| it.0),
+        "dropped": partition.dropped.as_ref().map(|it| json!({ "from": it.start.0, "to": it.end.0 })),
         "aborted_transactions": Vec::from_iter(aborted),
     })
 }

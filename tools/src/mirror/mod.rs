@@ -5,6 +5,7 @@ mod check;
 mod compare;
 mod json;
 mod promote;
+mod returning;
 mod sources;
 mod start;
 mod status;
@@ -37,6 +38,8 @@ pub enum MirrorCommand {
     Compare(compare::CompareArgs),
     /// stop copying, and make the topics writable
     Promote(promote::PromoteArgs),
+    /// after a failover, make this cluster the mirror of its former standby
+    Return(returning::ReturnArgs),
 }
 
 /// The topics that a command changes.
@@ -78,6 +81,9 @@ pub async fn run(choice: &ClusterChoice, command: &MirrorCommand) -> Result<Exit
         }
         MirrorCommand::Status(args) => {
             connect::with_client(choice, async |client| status::run(client, args).await).await
+        }
+        MirrorCommand::Return(args) => {
+            connect::with_client(choice, async |client| returning::run(client, args).await).await
         }
         MirrorCommand::Promote(args) => {
             connect::with_client(choice, async |client| promote::run(client, args).await).await

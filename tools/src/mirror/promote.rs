@@ -8,12 +8,12 @@ use quire_client::mirror::{MirrorState, MirroredTopic, TopicSelection};
 use quire_client::{Admin, Client};
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
-use quire_command::mirror::group_warnings;
-use quire_command::mirror::losses::{list_losses, list_risks};
+use quire_command::mirror::losses::{describe_split_sets, list_losses, list_restore_points, list_risks};
+use quire_command::mirror::{find_read_only, group_warnings};
 use quire_command::output::{self, Palette, counted, one_line};
 use quire_command::time;
 
-use super::{SelectionArgs, format_warnings, json};
+use super::{SelectionArgs, format_lines, format_warnings, json};
 use crate::question;
 use crate::waiting::Waiting;
 
@@ -22,6 +22,8 @@ use crate::waiting::Waiting;
 #[command(after_help = "\
 Stop the source's producers and consumers first. The command waits until their last records and offsets are copied.
 It can be repeated after an interruption. A promotion cannot be undone.
+
+With --force and a Quire source, topics with transactions go back to their newest restore point.
 
 Examples:
   quire mirror promote orders payments
@@ -33,6 +35,9 @@ pub struct PromoteArgs {
     /// Promote without the source, and give up the records that were not copied
     #[arg(long)]
     force: bool,
+    /// Keep the records after the restore points, although transactions may then be torn
+    #[arg(long, requires = "force")]
+    keep_all: bool,
     /// Do not ask; --force requires this without a terminal
     #[arg(short, long)]
     yes: bool,
@@ -57,7 +62,7 @@ pub(super) async fn run(client: &Client, args: &PromoteArgs) -> Result<Exit, Fai
     let read_only: BTreeSet<_> =
         before.iter().filter(|it| it.state != MirrorState::Writable).map(|it| it.name.clone()).collect();
     before.retain(|topic| topic.state != MirrorState::Writable && !topic.is_forced);
-    let mut warnings = if before.is_empty() { Vec::new() } else { confirm(args, &before)? };
+    let mut warnings = if before.is_empty() { Vec::new() } else { confirm(&admin, args, &before).await? };
     let shown = warnings.len();
     let promoted = promote(&admin, args, &selection, &mut warnings).await;
     note_warnings(&warnings[shown..]);
@@ -70,12 +75,15 @@ pub(super) async fn run(client: &Client, args: &PromoteArgs) -> Result<Exit, Fai
     topics.retain(|topic| read_only.is_empty() || read_only.contains(&topic.name));
     let verb = if read_only.is_empty() { "already promoted:" } else { "promoted" };
     output::print(&format!(
-        "{verb} {}\n{}",
+        "{verb} {}\n{}{}",
         name_topics(&topics),
+        format_lines(list_restore_points(&topics)),
         format_warnings(list_losses(&topics), Palette::stdout())
     ))?;
     if args.force {
-        output::note("keep the applications away from the source if it returns");
+        output::note(
+            "keep the applications away from the source if it comes back; a Quire source can then run: quire mirror return",
+        );
     } else {
         output::note(
             "a producer that has only paused can still write to the source: remove its permissions there; \
@@ -87,8 +95,17 @@ pub(super) async fn run(client: &Client, args: &PromoteArgs) -> Result<Exit, Fai
 }
 
 /// Shows the known consequences while the promotion can still be called off, and returns them.
-fn confirm(args: &PromoteArgs, topics: &[MirroredTopic]) -> Result<Vec<String>, Failure> {
-    let warnings = if args.force { list_risks(topics) } else { Vec::from_iter(group_warnings(topics)) };
+async fn confirm(
+    admin: &Admin,
+    args: &PromoteArgs,
+    topics: &[MirroredTopic],
+) -> Result<Vec<String>, Failure> {
+    let mut warnings =
+        if args.force { list_risks(topics, args.keep_all) } else { Vec::from_iter(group_warnings(topics)) };
+    let has_sets = topics.iter().flat_map(|topic| &topic.restore_point).any(|point| point.has_transactions);
+    if args.force && has_sets && !args.topics.all {
+        warnings.extend(describe_split_sets(topics, &find_read_only(admin, &TopicSelection::All).await));
+    }
     note_warnings(&warnings);
     if !args.yes && (args.force || !warnings.is_empty() && question::is_interactive()) {
         question::require_confirmation(
@@ -108,7 +125,9 @@ async fn promote(
 ) -> Result<(), Failure> {
     let mut waiting = Waiting::new(Some(args.timeout));
     let request = async || {
-        if args.force {
+        if args.keep_all {
+            admin.force_promote_mirrors_keeping_all(topics).await
+        } else if args.force {
             admin.force_promote_mirrors(topics).await
         } else {
             admin.promote_mirrors(topics).await

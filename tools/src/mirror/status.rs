@@ -9,9 +9,9 @@ use quire_client::mirror::{MirrorState, MirroredTopic, TopicSelection};
 use quire_client::{Client, Offset};
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
-use quire_command::mirror::losses::list_losses;
+use quire_command::mirror::losses::{list_losses, list_restore_points};
 use quire_command::mirror::{
-    CopyState, CopySummary, by_source, format_age, group_warnings, list_problems, source_text,
+    CopyState, CopySummary, by_source, failover_text, format_age, group_warnings, list_problems, source_text,
 };
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_command::time;
@@ -23,6 +23,7 @@ use crate::waiting::Waiting;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 LAG counts the offsets that are left to copy, and BEHIND is the time since the copy was last complete.
+With a Quire source, the first lines say how much a failover would lose.
 The command exits with 1 if a partition is halted.
 
 Examples:
@@ -77,12 +78,23 @@ async fn wait_caught_up(
         let topics = waiting.retry(async || client.admin().describe_mirrors(selection).await).await?;
         let summary = CopySummary::of(topics.iter().filter(|topic| topic.state != MirrorState::Writable));
         let reason = match summary.state {
-            CopyState::Promoted | CopyState::CaughtUp | CopyState::Halted => return Ok(topics),
+            CopyState::CaughtUp if topics.iter().any(awaits_point) => {
+                "the first restore point is being copied".to_owned()
+            }
+            CopyState::Promoted | CopyState::CaughtUp | CopyState::Halted | CopyState::Returning => {
+                return Ok(topics);
+            }
             CopyState::Retrying => list_problems(&topics).swap_remove(0),
             CopyState::Copying | CopyState::Promoting => summary.text(),
         };
         waiting.pause(&reason).await?;
     }
+}
+
+/// Until its first restore point, committed readers see no record of a topic with transactions, and a failover may tear them.
+fn awaits_point(topic: &MirroredTopic) -> bool {
+    topic.state == MirrorState::Copying
+        && topic.restore_point.as_ref().is_some_and(|point| point.time.is_none())
 }
 
 fn next_step(state: CopyState) -> Option<&'static str> {
@@ -92,6 +104,7 @@ fn next_step(state: CopyState) -> Option<&'static str> {
             Some("to switch over: quire mirror compare, stop the applications, then quire mirror promote")
         }
         CopyState::Copying | CopyState::Promoting => Some("to follow it: quire mirror status --wait"),
+        CopyState::Returning => Some("to finish the return, repeat: quire mirror return"),
         CopyState::Retrying => Some("to test the source: quire mirror check SOURCE"),
     }
 }
@@ -100,7 +113,10 @@ fn next_step(state: CopyState) -> Option<&'static str> {
 pub(crate) fn format_sources(topics: &[MirroredTopic]) -> String {
     by_source(topics)
         .iter()
-        .map(|(source, topics)| format!("mirror of {source}: {}\n", source_text(topics)))
+        .map(|(source, topics)| {
+            let failover = failover_text(topics).map(|text| format!(" {text}\n")).unwrap_or_default();
+            format!("mirror of {source}: {}\n{failover}", source_text(topics))
+        })
         .collect()
 }
 
@@ -110,7 +126,7 @@ fn format_problems(topics: &[MirroredTopic], palette: Palette) -> String {
     };
     let of_groups =
         BTreeSet::from_iter(topics.iter().filter_map(of_offsets)).into_iter().chain(group_warnings(topics));
-    [list_problems(topics), of_groups.collect(), list_losses(topics)]
+    [list_problems(topics), of_groups.collect(), list_restore_points(topics), list_losses(topics)]
         .map(|lines| format_warnings(lines, palette))
         .concat()
 }

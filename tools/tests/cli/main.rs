@@ -44,6 +44,8 @@ mod replay_terminal;
 mod replay_to_origin;
 mod schemas;
 mod signals;
+mod site;
+mod standby;
 mod support;
 mod terminal;
 mod three;

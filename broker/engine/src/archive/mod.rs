@@ -3,7 +3,6 @@
 pub mod cut;
 pub mod presence;
 pub mod schedule;
-mod topic_sets;
 mod upload;
 mod view;
 

@@ -14,10 +14,10 @@ use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::cut::{Cut, CutNotes, GroupCut};
 use quire_protocol::{Timestamp, TopicId};
 
-use super::cut::{CutError, CutPlan, PendingCut, is_copying, is_overtaken, uploading_leaders};
-use super::topic_sets::{TopicLinks, TopicSet};
+use super::cut::{PendingCut, is_copying, is_overtaken, uploading_leaders};
 use crate::Time;
 use crate::controller::{Feature, Image};
+use crate::restore_point::{CutError, CutPlan, TopicLinks, TopicSet};
 
 /// An uploaded set waits at most this long, or its interval, for the other sets of its cut.
 const PATIENCE_MAX: Duration = Duration::from_secs(10);
@@ -132,7 +132,8 @@ impl CutSchedule {
             return None;
         }
         let plan =
-            CutPlan::new(image, due.clone()).map_err(|error| self.note_delay(&due, now, &error.to_string()));
+            uploading_leaders(image, &due).and_then(|leaders| CutPlan::new(image, due.clone(), leaders));
+        let plan = plan.map_err(|error| self.note_delay(&due, now, &error.to_string()));
         self.last_number += u64::from(plan.is_ok());
         plan.ok()
     }
@@ -151,33 +152,27 @@ impl CutSchedule {
         (now, time): (Time, Timestamp),
         notes: Vec<CutNotes>,
     ) {
-        let (mut all, mut reports) = (Cut { time, ..Cut::default() }, Vec::new());
-        for CutNotes { cut, links } in notes {
-            all.partitions.extend(cut.partitions);
-            all.groups.extend(cut.groups);
-            reports.extend(links);
-        }
-        if let Err(error) = plan.check_coordinators(image, &reports) {
-            return self.give_up(plan, now, &error.to_string());
-        }
+        let all = match plan.join_notes(image, time, notes) {
+            Ok(all) => all,
+            Err(error) => return self.give_up(plan, now, &error.to_string()),
+        };
         self.follow_topics(image);
         self.last_time = Some(time);
         if plan.is_by_set() {
-            self.links.add(self.last_number, &reports, &all, self.topics.keys().copied().collect());
+            self.links.add(self.last_number, &all, self.topics.keys().copied().collect());
         }
-        let unsettled = TopicSet::from_iter(reports.iter().flat_map(|it| &it.unsettled.topics).copied());
         let mut sets =
             if plan.is_by_set() { self.sets(image) } else { vec![self.topics.keys().copied().collect()] };
         // A new link may add topics that were not noted. That set is still due, and the next plan has all of it.
         sets.retain(|set| !set.is_empty() && set.is_subset(&plan.topics));
-        let noted_in = plan.leader_epochs();
-        for (topics, cut) in sets.iter().zip(split(all, &sets)) {
-            let mut stuck = topics.intersection(&unsettled).filter_map(|id| image.topic(*id));
-            let pending = match stuck.find(|topic| is_copying(image, topic)) {
-                Some(topic) => Err(CutError::Unsettled(topic.name.to_string())),
-                None => PendingCut::new(image, topics, cut, &noted_in),
-            };
-            match pending {
+        let check = plan.topic_check(image, &all);
+        for (topics, cut) in sets.iter().zip(split(all.cut, &sets)) {
+            let mut uploading =
+                topics.iter().filter_map(|id| image.topic(*id)).filter(|it| is_copying(image, it));
+            match uploading
+                .try_for_each(|topic| check(topic))
+                .and_then(|()| PendingCut::new(image, topics, cut))
+            {
                 Ok(cut) => {
                     self.update(topics, |state| state.is_pending = true);
                     self.pending.push(PendingSet {

@@ -83,6 +83,8 @@ pub enum Feature {
     /// Transaction coordinators report the topics that share transactions, so that each set of topics has its own time in a restore
     /// point. Older brokers can restore such a point, so the level is not raised.
     TopicSets,
+    /// A standby's restore points and the return of a topic: their metadata, and the requests that take a cut for a standby.
+    StandbyPoints,
 }
 
 impl Level {
@@ -136,7 +138,8 @@ impl Feature {
             | Feature::SlowBrokers
             | Feature::SoftDeletion
             | Feature::DeletionProtection
-            | Feature::TopicSets => Level(4),
+            | Feature::TopicSets
+            | Feature::StandbyPoints => Level(4),
         }
     }
 }

@@ -59,6 +59,11 @@ impl Image {
         self.group_configs.iter().map(|(group, stored)| (&**group, &stored.overrides))
     }
 
+    /// Returns the user that had the group's records copied into dead letters.
+    pub fn copy_user(&self, group: &str) -> Option<&str> {
+        self.group_overrides(group).get(COPY_USER).map(String::as_str)
+    }
+
     /// Returns the user that had the group's records copied into dead letters, if that user may not read `topic`. Brokers copy
     /// with their own authority, so the user could otherwise read any topic of the group through a dead-letter topic.
     pub fn user_barring_copies(&self, group: &str, topic: &str) -> Option<&str> {

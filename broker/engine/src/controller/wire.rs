@@ -470,6 +470,7 @@ impl Response {
                 // The halts of a large topic can exceed a message.
                 if let Some(mirror) = &mut topic.mirror {
                     mirror.partitions.clear();
+                    mirror.point = None;
                 }
                 SentResponse::Topic(topic)
             }

@@ -6,11 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quire_protocol::{Timestamp, TopicPartition, group_name, limits};
+use quire_protocol::{Offset, Timestamp, TopicPartition, group_name, limits};
 
 use super::error::Result;
-use super::records::{CommittedOffset, Record};
+use super::records::{CommittedOffset, Record, ShareRecord};
 use super::request::{CopyOffsets, NotCopied, Response, SourceOffset};
+use super::share::STATE_BYTES_MIN;
 use super::{GroupUpdate, Groups};
 
 impl Groups {
@@ -22,6 +23,18 @@ impl Groups {
             (id.clone(), BTreeMap::from_iter(copied.map(|(id, it)| (*id, SourceOffset::of(it)))))
         });
         groups.filter(|(_, offsets)| !offsets.is_empty()).collect()
+    }
+
+    /// Like [`Groups::copied_offsets`], for the start offsets of share groups that have not read those partitions here.
+    pub fn copied_share_starts(&self) -> Vec<(Arc<str>, BTreeMap<TopicPartition, SourceOffset>)> {
+        let groups = self.groups.iter().map(|(id, state)| {
+            let unread =
+                state.shares.iter().filter(|(id, it)| self.topics.is_copying(id.topic) && is_unread(it));
+            let starts = unread
+                .map(|(id, it)| (*id, SourceOffset { offset: it.state.start, metadata: Arc::default() }));
+            (id.clone(), BTreeMap::from_iter(starts))
+        });
+        groups.filter(|(_, starts)| !starts.is_empty()).collect()
     }
 
     pub(super) fn follows_source(&self, partition: &TopicPartition, offset: &CommittedOffset) -> bool {
@@ -38,14 +51,24 @@ impl Groups {
         let subscribed: BTreeSet<_> = self.topics.ids(&names).collect();
         let mut change = GroupUpdate::of(self, &request.group, now);
         let refused = request.offsets.into_iter().filter_map(|(partition, offset)| {
-            Some((
-                partition,
-                change.copy_offset(partition, offset, subscribed.contains(&partition.topic)).err()?,
-            ))
+            let topics = &change.groups.topics;
+            let topic = topics.topic(partition.topic).filter(|_| topics.has_partition(partition));
+            let is_due = topic
+                .is_some_and(|it| if request.is_for_promotion { it.awaits_offsets } else { it.is_copying });
+            let is_subscribed = subscribed.contains(&partition.topic);
+            let copied = match (is_due, request.is_share) {
+                (false, _) => Err(NotCopied::NotCopying),
+                (true, false) => change.copy_offset(partition, offset, is_subscribed),
+                (true, true) => change.copy_share_start(partition, offset?.offset, is_subscribed),
+            };
+            Some((partition, copied.err()?))
         });
         let response = Response::OffsetsCopied { refused: refused.collect() };
         let state = change.state();
-        let is_unused = state.offsets.is_empty() && state.unused_since().is_some() && state.owner().is_none();
+        let is_unused = state.offsets.is_empty()
+            && state.shares.is_empty()
+            && state.unused_since().is_some()
+            && state.owner().is_none();
         if is_unused && !change.records.is_empty() {
             change.remove_group_record();
         }
@@ -73,14 +96,14 @@ impl GroupUpdate<'_> {
         is_subscribed: bool,
     ) -> std::result::Result<(), NotCopied> {
         let (state, topics) = (self.state(), &self.groups.topics);
-        if !topics.is_copying(partition.topic) || !topics.has_partition(partition) {
-            return Err(NotCopied::NotCopying);
-        }
         let known = state.offsets.get(&partition);
         if known.filter(|it| it.negative.is_none()).map(SourceOffset::of) == offset {
             return Ok(());
         }
-        let has_own = known.is_some_and(|known| !known.is_copied) || state.pending.has_partition(partition);
+        let is_own = |it: &CommittedOffset| {
+            !it.is_copied && !topics.is_before_return(partition.topic, it.committed_at)
+        };
+        let has_own = known.is_some_and(is_own) || state.pending.has_partition(partition);
         let offset = match offset {
             None if has_own || is_subscribed => return Ok(()),
             None => {
@@ -112,6 +135,37 @@ impl GroupUpdate<'_> {
         self.store_offset(partition, value);
         Ok(())
     }
+
+    fn copy_share_start(
+        &mut self,
+        partition: TopicPartition,
+        start: Offset,
+        is_subscribed: bool,
+    ) -> std::result::Result<(), NotCopied> {
+        let (state, topics) = (self.state(), &self.groups.topics);
+        match state.shares.get(&partition) {
+            Some(known) if is_unread(known) && known.state.start == start => return Ok(()),
+            Some(known)
+                if !is_unread(known) && !topics.is_before_return(partition.topic, known.written_at) =>
+            {
+                return Err(NotCopied::CommittedHere);
+            }
+            _ if is_subscribed => return Err(NotCopied::ConsumedHere),
+            None if !state.has_room_for(partition)
+                || !self.groups.copy_fits_quota(&self.id, STATE_BYTES_MIN) =>
+            {
+                return Err(NotCopied::TooMany);
+            }
+            _ => {}
+        }
+        self.store_share_start(partition, start);
+        Ok(())
+    }
+}
+
+/// Whether no leader has loaded the start offset.
+fn is_unread(share: &ShareRecord) -> bool {
+    share.token.is_none() && share.written_in.is_none()
 }
 
 impl SourceOffset {

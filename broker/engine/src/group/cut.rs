@@ -1,4 +1,4 @@
-//! The groups' part of a cut of the archive.
+//! The groups' part of a cut.
 
 use std::sync::Arc;
 

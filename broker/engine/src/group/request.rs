@@ -249,10 +249,15 @@ pub struct ResetOffsets {
 }
 
 /// A group's offsets at a mirror's source. The group is created if it does not exist.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CopyOffsets {
     /// The group.
     pub group: Arc<str>,
+    /// Whether it is a share group, whose offsets are start offsets.
+    pub is_share: bool,
+    /// Whether these are the offsets that a promotion sets. They count only during it, and all others only before it, so that no late
+    /// request undoes them.
+    pub is_for_promotion: bool,
     /// The offset for each local partition; `None` if the source no longer has one.
     pub offsets: Vec<(TopicPartition, Option<SourceOffset>)>,
 }

@@ -31,6 +31,10 @@ pub struct Topic {
     pub leaders: Vec<BrokerId>,
     /// Whether the topic is a mirror whose promotion has not begun.
     pub is_copying: bool,
+    /// Whether a promotion is setting the offsets of the topic's restore point.
+    pub awaits_offsets: bool,
+    /// When the topic became the mirror of its former standby. Earlier offsets refer to records that may have been dropped.
+    pub returned_at: Option<Timestamp>,
     /// Whether the topic is older than the cluster. Its partitions then are not new when it appears.
     pub is_restored: bool,
 }
@@ -166,6 +170,11 @@ impl Topics {
         self.topic(id).is_some_and(|topic| topic.is_copying)
     }
 
+    /// Whether an offset of this time is from before the topic's return.
+    pub(super) fn is_before_return(&self, id: TopicId, time: Timestamp) -> bool {
+        self.topic(id).is_some_and(|topic| Some(time) < topic.returned_at)
+    }
+
     /// Returns whether a topic is known to be deleted.
     pub fn is_deleted(&self, id: TopicId) -> bool {
         self.deleted.contains_key(&id)
@@ -205,6 +214,8 @@ impl Topic {
                 .collect(),
             leaders: replicas().filter_map(|all| all.first().copied()).collect(),
             is_copying: topic.mirror_state() == MirrorState::Copying,
+            awaits_offsets: topic.active_mirror().is_some_and(|mirror| mirror.awaits_offsets()),
+            returned_at: topic.active_mirror().filter(|it| it.has_returned).map(|mirror| mirror.started_at),
             is_restored: topic.is_restored(),
         }
     }

@@ -17,7 +17,8 @@ pub const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
 pub const RACK_TAGS: &str = "streams.rack.aware.assignment.tags";
 pub(super) const CONSUMER_HEARTBEAT: &str = "consumer.heartbeat.interval.ms";
 pub(super) const CONSUMER_SESSION: &str = "consumer.session.timeout.ms";
-pub(crate) const COPY_RECORD: &str = "errors.deadletterqueue.copy.record.enable";
+/// The setting by which dead letters have their records' keys and values.
+pub const COPY_RECORD: &str = "errors.deadletterqueue.copy.record.enable";
 pub(super) const DELIVERY_LIMIT: &str = "share.delivery.count.limit";
 pub(super) const ISOLATION: &str = "share.isolation.level";
 pub(super) const LOCK_DURATION: &str = "share.record.lock.duration.ms";

@@ -58,6 +58,8 @@ pub struct PartitionCopy {
     trim_to: Offset,
     /// The source has no record between the log end and this offset.
     gap_end: Offset,
+    /// When the copy last passed records that the source had removed, or else when it began.
+    unbroken_since: Time,
     empty_fetches: u32,
     /// Unknown again after each interruption, because the settings may have changed meanwhile.
     source_log: Option<SourceLog>,
@@ -104,6 +106,7 @@ impl PartitionCopy {
             ends: SourceEnds::new(inherited),
             trim_to: Offset::ZERO,
             gap_end: Offset::ZERO,
+            unbroken_since: context.now,
             empty_fetches: 0,
             source_log: None,
             awaits_source_log: false,
@@ -136,7 +139,7 @@ impl PartitionCopy {
 
     /// Returns the offset before which the log must be trimmed. This runs beside the steps.
     pub fn due_trim(&self, context: &CopyContext<'_>) -> Option<Offset> {
-        Some(self.trim_to.min(context.last_stable)).filter(|to| *to > context.log_start)
+        Some(self.trim_to.min(context.stable_limit)).filter(|to| *to > context.log_start)
     }
 
     /// Returns a report from which the next leader learns how old or how large its backlog is. This runs beside the steps.
@@ -257,6 +260,7 @@ impl PartitionCopy {
             source_start: self.source.map(|source| source.start),
             source_end: self.source.map(|source| source.end),
             copied_to,
+            unbroken_since: self.unbroken_since,
             is_verified: self.phase == Phase::Copying,
             has_caught_up: backlog == Some(0)
                 || (Offset(1)..=copied_to).contains(&self.ends.before(copied_to).end),
@@ -379,6 +383,7 @@ impl PartitionCopy {
                 None => return Ok(None),
                 Some(to) if to > self.end => {
                     (self.end, self.trim_to, self.last_batch, self.last_epoch) = (to, to, None, None);
+                    self.unbroken_since = context.now;
                     return Ok(Some(WriteContent::SkipTo(to)));
                 }
                 Some(_) => {}
@@ -420,6 +425,9 @@ impl PartitionCopy {
                 self.retry_at = context.now + RETRY_DELAY;
                 return Ok(None);
             }
+        }
+        if has_removal(self.end, batches.iter().map(|(header, _)| header)) || gap_end > self.gap_end {
+            self.unbroken_since = context.now;
         }
         self.has_begun |= from == self.end;
         (self.trim_to, self.gap_end) = (source.start, self.gap_end.max(gap_end));
@@ -510,6 +518,12 @@ impl PartitionCopy {
         }
         self.phase = Phase::Reporting(event);
     }
+}
+
+/// Whether batches that continue a log at `next` lack any of their offsets.
+fn has_removal<'a>(mut next: Offset, mut batches: impl Iterator<Item = &'a BatchHeader>) -> bool {
+    batches
+        .any(|header| header.base_offset > std::mem::replace(&mut next, end_of(header)) || !header.is_whole())
 }
 
 /// Dates the backlog that a new leader inherits, by the last report of its predecessors.

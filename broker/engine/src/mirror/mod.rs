@@ -5,6 +5,7 @@
 mod batches;
 mod copy;
 mod halts;
+mod points;
 mod progress;
 mod promoting;
 pub mod promotion;
@@ -15,8 +16,9 @@ mod steps;
 pub use batches::SourceBatches;
 pub use copy::PartitionCopy;
 pub use halts::{SourceIdentity, find_mismatch};
+pub use points::{CopiedEnd, PlannedPoints, PointStatus, PointTracker, follows_points};
 pub use progress::CopyProgress;
-pub use promoting::next_promotion_step;
+pub use promoting::{PromotedLog, next_promotion_step};
 pub use steps::{
     CopyContext, CopyStep, CopyWrite, SourceAnswer, SourceBounds, SourceLog, SourceQuery, WriteContent,
 };

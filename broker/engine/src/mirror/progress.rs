@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use quire_protocol::{LeaderEpoch, Offset};
 
+use crate::Time;
+
 /// A leader's view of one mirrored partition.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CopyProgress {
@@ -15,6 +17,8 @@ pub struct CopyProgress {
     pub source_end: Option<Offset>,
     /// Every batch that the source has before this offset is committed here. It passes the log end if the source ends in a gap.
     pub copied_to: Offset,
+    /// Since when this leader has passed no record that the source had removed. An earlier restore point may need such a record.
+    pub unbroken_since: Time,
     /// Whether the source's current leader is known to have the history that was copied.
     pub is_verified: bool,
     /// Whether the copy has reached an end that the source reported to this leader. Until then `lag` is only a lower bound.

@@ -30,8 +30,10 @@ pub struct CopyContext<'a> {
     pub log_start: Offset,
     /// The local high watermark.
     pub high_watermark: Offset,
-    /// The local last stable offset.
+    /// The first offset of the oldest transaction that is open at the high watermark, or else the high watermark.
     pub last_stable: Offset,
+    /// The local last stable offset, which a restore point can hold before `last_stable`.
+    pub stable_limit: Offset,
 }
 
 /// A leader's next action.
@@ -39,6 +41,8 @@ pub struct CopyContext<'a> {
 pub enum CopyStep {
     /// Read the log end and the header of the batch before it.
     ReadLogEnd,
+    /// Find the first frame of a transaction from this offset on.
+    FindTransaction(Offset),
     /// Send a request to the source's leader.
     Ask(SourceQuery),
     /// Append to the log.

@@ -44,6 +44,7 @@ impl Local {
             log_start: Offset::ZERO,
             high_watermark: self.end,
             last_stable: self.open_since.unwrap_or(self.end),
+            stable_limit: self.open_since.unwrap_or(self.end),
         }
     }
 }
@@ -245,8 +246,18 @@ fn shorter_log_is_excused_only_by_another_leader() {
 #[test]
 fn promotion_offset_waits_for_the_followers() {
     let local = Local { end: Offset(3), ..Local::default() };
-    let steps =
-        [false, true].map(|is_followed| next_promotion_step(&local.context(), is_followed, local.end, &[]));
+    let steps = [false, true].map(|is_followed| {
+        let (index, leader_epoch) = (Default::default(), LeaderEpoch(1));
+        let log = PromotedLog {
+            index,
+            leader_epoch,
+            is_followed,
+            end: local.end,
+            open: &[],
+            first_transaction: None,
+        };
+        next_promotion_step(&local.context(), log)
+    });
     assert_eq!(steps, [None, Some(CopyStep::Report(MirrorEvent::Promoted(Offset(3))))]);
 }
 

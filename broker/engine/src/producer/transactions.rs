@@ -162,7 +162,7 @@ impl ProducerStates {
     pub fn record(&mut self, batch: &ProducerBatch, frame: &FrameHeader) {
         // The producer of a copied frame belongs to another cluster, and a local one may have the same id.
         if frame.is_copied && !mutant::is_on(Mutant::CopiesOutsideProducerState) {
-            return;
+            return self.on_copied(batch, frame);
         }
         match batch {
             ProducerBatch::Plain(numbering) => self.on_appended(numbering, frame),
@@ -239,6 +239,14 @@ impl ProducerStates {
         }
         self.admitted_transactions += 1;
         Ok(())
+    }
+
+    /// A topic that has returned copies the markers of the transactions that were open where its own records end.
+    fn on_copied(&mut self, batch: &ProducerBatch, frame: &FrameHeader) {
+        let ProducerBatch::Marker(marker) = batch else { return };
+        let Some(known) = self.producers.get_mut(&marker.producer.id) else { return };
+        let ended = known.transactions.open_since.take_if(|first| *first < frame.base_offset);
+        self.open_transactions -= usize::from(ended.is_some());
     }
 
     fn on_transactional_batch(&mut self, batch: &Numbering, frame: &FrameHeader) {

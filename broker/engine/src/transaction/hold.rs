@@ -1,4 +1,4 @@
-//! Holds back commit markers while the archive takes a cut, so that every transaction has all of its commit markers or none.
+//! Holds back commit markers while a cut is taken, so that every transaction has all of its commit markers or none.
 //!
 //! Commits are still decided and stored. A restore has no coordinator's log, so only markers count for it.
 
@@ -10,8 +10,8 @@ use quire_protocol::limits;
 
 use super::ending::Ending;
 use crate::Time;
-use crate::archive::cut::{CUT_TIME_MAX, CutId};
 use crate::coordination::RequestId;
+use crate::restore_point::{CUT_TIME_MAX, CutId};
 
 #[derive(Debug)]
 pub(super) struct Hold {

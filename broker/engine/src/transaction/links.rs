@@ -1,4 +1,4 @@
-//! Remembers which topics and groups recent commits had in common, so that the archive cuts them together.
+//! Remembers which topics and groups recent commits had in common, so that they are cut together.
 //!
 //! Nothing new is stored: a coordinator finds the commits in its log. If compaction or a limit has removed some, the report says so.
 

@@ -9,7 +9,7 @@ use quire_protocol::cut::TransactionLinks;
 use quire_protocol::transaction::{TransactionNumber, TransactionOutcome};
 use quire_protocol::{ProducerId, Timestamp, TopicPartition};
 
-use crate::archive::cut::CutId;
+use crate::restore_point::CutId;
 
 /// A partition or group that gets a marker when the transaction ends.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

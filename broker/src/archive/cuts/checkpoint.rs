@@ -11,7 +11,7 @@ use prost::Message;
 use quire_archive::catalog::Catalog;
 use quire_archive::inventory::Inventory;
 use quire_base::random::random;
-use quire_engine::archive::cut::Leaderships;
+use quire_engine::restore_point::Leaderships;
 use quire_protocol::rpc::peer::{CheckpointRequest, CheckpointResponse, request, response};
 use quire_protocol::{BrokerId, ErrorCode, limits};
 use quire_shard::error::{RequestError, Result};
@@ -19,7 +19,7 @@ use quire_shard::metadata_log::Metadata;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{BACKOFF, steps};
+use super::BACKOFF;
 use crate::archive::Archive;
 use crate::peers::{PeerError, failure};
 
@@ -229,7 +229,7 @@ async fn check_objects(archive: &Archive, catalog: &Catalog) -> Result<(), Strin
             .for_each(|leader| leaders.entry(leader).or_default().push((id, partition.leader_epoch)));
     }
     // An older leader refuses the request, and the damage is the more useful cause.
-    let _ = steps::request_checks(archive, leaders).await;
+    let _ = archive.cutter.request_checks(leaders).await;
     Err(format!(
         "{}: {damage}; the leader uploads it again if its disk has the records, or else put the object back or trim past it",
         image.partition_name(*first)

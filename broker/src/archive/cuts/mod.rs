@@ -1,10 +1,8 @@
 //! The active controller's task that takes cuts, waits for their uploads, and writes the catalog.
 //!
-//! `quire_engine::archive::schedule` decides the cuts. `steps` carries one out between brokers, and `checkpoint` lets an operator ask for
-//! one.
+//! `quire_engine::archive::schedule` decides the cuts. `crate::cuts` takes them, and `checkpoint` lets an operator ask for one.
 
 mod checkpoint;
-mod steps;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -17,15 +15,15 @@ use quire_engine::controller::Image;
 use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::cut::Cut;
 use quire_protocol::sync::lock;
-use quire_protocol::{Timestamp, TopicId, limits};
+use quire_protocol::{Offset, Timestamp, TopicId, TopicPartition, limits};
 use quire_shard::clock::Clock;
 use quire_shard::metadata_log::Metadata;
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Archive;
 use super::catalog::{CatalogWriter, OUTDATED, check_ready};
 use super::presence::{CONFLICT, Ownership};
+use crate::cuts::{Purpose, Uploader};
 use crate::findings::{Finding, HealthCheck, RoundedDuration};
 use crate::peers::request_kind;
 use crate::shutdown::Stopping;
@@ -44,15 +42,10 @@ const ACTION_AFTER: Duration = limits::TRANSACTION_TIMEOUT_MAX.saturating_mul(2)
 /// Trims wait this long after the start of a cut, because they could delete its records before their upload.
 const TRIM_HOLD_MAX: Duration = Duration::from_secs(8);
 
-/// This broker's part in cuts.
+/// The controller's checkpoints, and what it has stored.
 #[derive(Default)]
 pub(super) struct Cuts {
-    notes: Mutex<Option<steps::Notes>>,
     checkpoints: Checkpoints,
-    /// Set while this controller has a cut under way.
-    trims_held_until: watch::Sender<Option<Instant>>,
-    /// One trim at a time waits at the controller, because markers use the same connection.
-    trim_turn: tokio::sync::Mutex<()>,
     stored: Mutex<StoredState>,
 }
 
@@ -88,7 +81,7 @@ struct CatalogTimer {
 }
 
 pub(super) fn start(archive: &Arc<Archive>, stopping: &Stopping) {
-    archive.cluster.peers.register(request_kind!(Cut), archive.clone(), steps::respond);
+    archive.cutter.set_uploader(Arc::<Archive>::downgrade(archive));
     archive.cluster.peers.register(request_kind!(Checkpoint), archive.clone(), checkpoint::respond);
     let archive = archive.clone();
     let mut stopping = stopping.clone();
@@ -114,7 +107,7 @@ async fn run(archive: &Archive) {
         let quorum = metadata.quorum();
         if state.term != quorum.term || !quorum.is_leader() {
             state = Term { term: quorum.term, covered: archive.cuts.checkpoints.served(), ..Term::default() };
-            archive.cuts.trims_held_until.send_replace(None);
+            archive.cutter.trims_held_until.send_replace(None);
             *lock(&archive.cuts.stored) = StoredState::default();
         }
         images.mark_unchanged();
@@ -203,8 +196,8 @@ impl Term {
         let now = archive.clock.now();
         // The update of the catalog reports why the metadata is not ready.
         if let Some(plan) = check_ready(&before).ok().and_then(|()| schedule.plan(&before, now.time)) {
-            archive.cuts.trims_held_until.send_replace(Some(Instant::now() + TRIM_HOLD_MAX));
-            let notes = steps::take_cut(archive, self.term, &plan).await;
+            archive.cutter.trims_held_until.send_replace(Some(Instant::now() + TRIM_HOLD_MAX));
+            let notes = archive.cutter.take(self.term, &plan, Purpose::Archive).await;
             let ended_at = archive.clock.now().time;
             match notes {
                 Ok(notes) => {
@@ -228,7 +221,7 @@ impl Term {
             self.catalogs.last_done = None;
         }
         if !schedule.is_uploading() {
-            archive.cuts.trims_held_until.send_replace(None);
+            archive.cutter.trims_held_until.send_replace(None);
         }
     }
 
@@ -307,11 +300,24 @@ impl Cuts {
     }
 }
 
+impl Uploader for Archive {
+    fn flush(&self, partition: TopicPartition, end: Offset) {
+        self.uploads.flush(partition, end);
+    }
+
+    fn check_objects(&self, partitions: Vec<TopicPartition>) {
+        self.uploads.request_checks(partitions);
+    }
+}
+
 impl Archive {
-    /// Fails unless this broker is still the controller of `term`. Its image then has every change from before the call.
+    /// Gives a cut that is under way some time to upload the records that a trim is about to delete.
+    pub(crate) async fn wait_for_cut(&self, time_max: Duration) {
+        self.cutter.wait_for_upload(time_max.min(TRIM_HOLD_MAX)).await;
+    }
+
     pub(super) async fn confirm_controller(&self, term: u64) -> Result<(), String> {
-        let is_confirmed = self.cluster.metadata.confirm_leadership(term).await;
-        is_confirmed.then_some(()).ok_or_else(|| "no majority has confirmed the controller".to_owned())
+        self.cutter.confirm_controller(term).await
     }
 
     /// On the controller, returns how much a restore would lose of the oldest topic, and the most by which that exceeds a topic's interval.

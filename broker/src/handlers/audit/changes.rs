@@ -49,8 +49,20 @@ pub(super) fn of_metadata(image: &Image, request: &Request) -> Vec<Event> {
             .with_detail("partitions", start.topic.partitions)
             .with_detail("replicas", start.topic.replicas)
             .with_detail("accept_gap", start.accepts_gaps),
-        Request::Mirror(MirrorRequest::Promote { topics, is_forced }) => {
-            let event = |name| Event::change("mirror.promote").on(name).with_detail("force", *is_forced);
+        Request::Mirror(MirrorRequest::BeginReturn(start) | MirrorRequest::FinishReturn { start, .. }) => {
+            Event::change("mirror.return")
+                .on(&start.topic.name)
+                .with_detail("source", &*start.source)
+                .with_detail(
+                    "truncate",
+                    matches!(request, Request::Mirror(MirrorRequest::FinishReturn { .. })),
+                )
+        }
+        Request::Mirror(MirrorRequest::Promote { topics, is_forced, keeps_all }) => {
+            let event = |name| {
+                let event = Event::change("mirror.promote").on(name).with_detail("force", *is_forced);
+                event.with_detail("keep_all", keeps_all.then_some(true))
+            };
             return topics.iter().filter_map(|(id, _)| Some(event(&*image.topic(*id)?.name))).collect();
         }
         Request::EnableArchive => Event::change("archive.enable"),
@@ -115,6 +127,7 @@ pub(super) fn of_metadata(image: &Image, request: &Request) -> Vec<Event> {
         | Request::RelieveBroker { .. }
         | Request::MarkSlow { .. }
         | Request::Mirror(MirrorRequest::AddPartitions { .. } | MirrorRequest::FollowSettings { .. })
+        | Request::Mirror(MirrorRequest::StorePoints(_) | MirrorRequest::OffsetsSet(_))
         | Request::ReportMirrors(_)
         | Request::CommitArchiveHeads(_)
         | Request::TrimArchive { .. }

@@ -7,7 +7,9 @@ use kafka_protocol::messages::InitProducerIdRequest;
 use kafka_protocol::protocol::{Decodable, Encodable};
 use quire_base::budget::Reservation;
 use quire_base::offload::offload;
+use quire_kafka::Call;
 use quire_kafka::schema::{self, Schema};
+use quire_kafka::standby::StandbyMessage;
 use quire_protocol::limits;
 use tokio::time::timeout;
 
@@ -18,8 +20,8 @@ use super::outcomes::{ErrorCodes, HasErrors};
 use super::{
     acls, classic_group, client_quotas, configs, consumer_group, delete_records, elections, epochs, fetch,
     group_admin, groups, isolation, markers, offset_commit, offsets, producers, quorum, reassignments,
-    replicas, sasl, schemas, share, topic_partitions, topics, transactions, txn_offset_commit, users,
-    versions,
+    replicas, sasl, schemas, share, standby, topic_partitions, topics, transactions, txn_offset_commit,
+    users, versions,
 };
 use crate::handlers::reading::ColdRead;
 
@@ -94,6 +96,7 @@ const SHARE_ACKNOWLEDGE: i16 = 79;
 const DESCRIBE_SHARE_GROUP_OFFSETS: i16 = 90;
 const ALTER_SHARE_GROUP_OFFSETS: i16 = 91;
 const DELETE_SHARE_GROUP_OFFSETS: i16 = 92;
+const QUIRE_STANDBY: i16 = <StandbyMessage as kafka_protocol::protocol::Request>::KEY;
 
 const fn api(key: i16, name: &'static str, since: i16, until: i16, schema: &'static Schema) -> Api {
     Api { key, name, advertised_from: since, since, until, schema }
@@ -193,8 +196,16 @@ pub(super) static APIS: &[Api] = &[
     api(DELETE_SHARE_GROUP_OFFSETS, "DeleteShareGroupOffsets", 0, 0, &schemas::DELETE_SHARE_GROUP_OFFSETS),
 ];
 
+/// Only Quire's own client finds this one in the list of versions.
+pub(super) static STANDBY: Api =
+    api(QUIRE_STANDBY, StandbyMessage::NAME, 0, 0, &quire_kafka::standby::SCHEMA);
+
+pub(super) fn served_apis() -> impl Iterator<Item = &'static Api> {
+    APIS.iter().chain([&STANDBY])
+}
+
 pub(super) fn find_api(key: i16) -> Option<&'static Api> {
-    APIS.iter().find(|api| api.key == key)
+    served_apis().find(|api| api.key == key)
 }
 
 impl Api {
@@ -365,6 +376,7 @@ async fn dispatch<'a>(client: &'a Client, request: &mut Request) -> Result<Encod
         ALTER_USER_SCRAM_CREDENTIALS => {
             head.encode(&users::alter_credentials(client, decode(request)?).await)
         }
+        QUIRE_STANDBY => head.encode(&standby::respond(client, decode(request)?).await),
         DESCRIBE_CLIENT_QUOTAS => head.encode(&client_quotas::describe(client, decode(request)?)),
         ALTER_CLIENT_QUOTAS => head.encode(&client_quotas::alter(client, decode(request)?).await),
         METADATA => head.encode(&isolation::metadata(client, decode(request)?, head.version).await),

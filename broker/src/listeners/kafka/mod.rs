@@ -61,6 +61,7 @@ mod sasl;
 mod schemas;
 mod scram;
 mod share;
+mod standby;
 mod throttle;
 mod topic_partitions;
 mod topics;
@@ -147,7 +148,7 @@ pub(crate) fn serve(
         descriptors::connections_max(context.settings.kafka.connections_max, listeners.len());
     let memory = || Budget::new(context.memory.budgets.rpc_bytes, limits::RPC_BYTES_MAX);
     for KafkaListener { listener: socket, listen, advertised } in listeners {
-        let metrics = api::APIS.iter().map(|api| (api.key, context.metrics.kafka_api(api.name))).collect();
+        let metrics = api::served_apis().map(|api| (api.key, context.metrics.kafka_api(api.name))).collect();
         let is_mutual = listen.security == KafkaSecurity::Mtls;
         let tls = listen
             .security

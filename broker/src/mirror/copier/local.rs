@@ -27,6 +27,15 @@ pub(super) async fn read_log_end(
     }
 }
 
+/// Returns the offset of the first frame of a transaction from `from` on, or else the log end.
+pub(super) async fn find_transaction(handle: PartitionHandle, from: Offset) -> Result<Offset, RequestError> {
+    let reader = handle.reader().clone();
+    match blocking(move || reader.find_transaction(from)).await {
+        Ok(offset) => Ok(offset),
+        Err(error) => Err(handle.read_failed(error).await),
+    }
+}
+
 /// Follows the source's log start.
 pub(super) async fn trim(
     handle: PartitionHandle,

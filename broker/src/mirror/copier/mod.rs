@@ -93,6 +93,7 @@ enum Event {
     SourceLogs(BTreeMap<String, SourceLog>),
     Round(Box<FinishedRound>),
     LogEnd(TopicPartition, RunningStep, Result<(Offset, Option<BatchHeader>), RequestError>),
+    FirstTransaction(TopicPartition, RunningStep, Option<Offset>),
     Written(TopicPartition, RunningStep, Result<(), RequestError>),
     Trimmed(TopicPartition),
     Reported {
@@ -275,6 +276,19 @@ impl Copier {
                         .boxed(),
                     );
                 }
+                Some(CopyStep::FindTransaction(from)) => {
+                    let search = local::find_transaction(handle.clone(), from);
+                    let turns = self.log_reads.clone();
+                    partition.running = Some(step);
+                    self.tasks.spawn(
+                        async move {
+                            let _turn = turns.reserve_briefly().await;
+                            // A search that fails is due again, and the shard repairs the damage.
+                            Event::FirstTransaction(id, step, search.await.ok())
+                        }
+                        .boxed(),
+                    );
+                }
                 Some(CopyStep::Write(write)) => writes.push((id, write)),
                 Some(CopyStep::Report(event)) if can_report => {
                     partition.running = Some(report_step);
@@ -341,6 +355,11 @@ impl Copier {
                 (Some(partition), Err(error)) => partition.copy.on_log_error(now.time, error.message),
                 (None, _) => {}
             },
+            Event::FirstTransaction(id, step, found) => {
+                if let Some(partition) = self.finish(id, step) {
+                    partition.first_transaction = found;
+                }
+            }
             Event::Written(id, step, result) => {
                 if let (Some(LedPartition { local, copy, .. }), Err(error)) = (self.finish(id, step), result)
                 {

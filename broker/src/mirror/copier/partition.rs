@@ -6,7 +6,7 @@ use quire_engine::Time;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::mirrors::MirrorState;
 use quire_engine::mirror::{
-    CopyContext, CopyStep, PartitionCopy, SourceIdentity, find_mismatch, next_promotion_step,
+    CopyContext, CopyStep, PartitionCopy, PromotedLog, SourceIdentity, find_mismatch, next_promotion_step,
 };
 use quire_protocol::{LeaderEpoch, Offset};
 use quire_shard::PartitionHandle;
@@ -22,6 +22,8 @@ pub(super) struct LedPartition {
     pub(super) running: Option<RunningStep>,
     pub(super) is_trimming: bool,
     pub(super) is_stalled: bool,
+    /// See [`PromotedLog::first_transaction`].
+    pub(super) first_transaction: Option<Offset>,
     /// Since when the copy has stood at an offset before the source's end.
     waiting_at: Option<(Offset, Time)>,
 }
@@ -53,7 +55,8 @@ impl LocalPartition {
             log_start: self.handle.log_start(),
             high_watermark: self.handle.reader().high_watermark(),
             // Read second, so that a lower one always means an open transaction.
-            last_stable: self.handle.reader().last_stable_offset(),
+            last_stable: self.handle.reader().decided_end(),
+            stable_limit: self.handle.reader().last_stable_offset(),
         }
     }
 
@@ -72,6 +75,7 @@ impl LedPartition {
             running: None,
             is_trimming: false,
             is_stalled: false,
+            first_transaction: None,
             waiting_at: None,
         }
     }
@@ -79,15 +83,22 @@ impl LedPartition {
     pub(super) fn next_step(&self, now: Now) -> Option<CopyStep> {
         let context = self.local.context(now);
         let reader = self.local.handle.reader();
-        match self.running {
-            Some(_) => None,
-            None if self.local.is_copying() => self.copy.next_step(&context),
-            None => next_promotion_step(
-                &context,
-                self.local.handle.role().is_followed,
-                reader.end_offset(),
-                &reader.open_transactions(),
-            ),
+        match context.mirror.state {
+            _ if self.running.is_some() => None,
+            MirrorState::Copying => self.copy.next_step(&context),
+            MirrorState::Promoting => {
+                let is_followed = self.local.handle.role().is_followed;
+                let log = PromotedLog {
+                    index: self.local.handle.id().partition,
+                    leader_epoch: self.local.leader_epoch,
+                    is_followed,
+                    end: reader.end_offset(),
+                    open: &reader.open_transactions(),
+                    first_transaction: self.first_transaction,
+                };
+                next_promotion_step(&context, log)
+            }
+            MirrorState::Returning | MirrorState::Writable => None,
         }
     }
 

@@ -27,7 +27,11 @@ pub(super) fn changed_offsets(
             let is_stored = offset.is_some() && offset.as_ref() == stored.and_then(|stored| stored.get(id));
             (!is_stored).then_some((*id, offset))
         });
-        let request = |offsets: &[_]| CopyOffsets { group: group.clone(), offsets: offsets.to_vec() };
+        let request = |offsets: &[_]| CopyOffsets {
+            group: group.clone(),
+            offsets: offsets.to_vec(),
+            ..CopyOffsets::default()
+        };
         requests.extend(Vec::from_iter(changed).chunks(OFFSETS_PER_REQUEST).map(request));
     }
     requests
@@ -54,8 +58,11 @@ mod tests {
             (None, None, None),
         ] {
             let source = [("billing".into(), [(id, source.map(at))].into())].into();
-            let expected =
-                expected.map(|it| CopyOffsets { group: "billing".into(), offsets: vec![(id, it.map(at))] });
+            let expected = expected.map(|it| CopyOffsets {
+                group: "billing".into(),
+                offsets: vec![(id, it.map(at))],
+                ..CopyOffsets::default()
+            });
             assert_eq!(changed_offsets(&source, &stored, |_| limit.map(Offset)), Vec::from_iter(expected));
         }
     }

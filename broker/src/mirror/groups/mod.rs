@@ -2,9 +2,12 @@
 //!
 //! A round reads the offsets, waits until the records that the source had by then are here too, and writes the changes. Without the
 //! wait, a forced promotion could leave a job's position ahead of its copied output, and that output would never be produced again.
+//! A topic with a restore point gets its offsets from the controller instead (`from_points`), which has waited in the same way.
 
 mod changes;
+mod from_points;
 mod peer;
+mod share_settings;
 mod snapshot;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,6 +20,7 @@ use quire_engine::controller::image::Topic;
 use quire_engine::controller::mirrors::MirrorState;
 use quire_engine::group::request::{CopyOffsets, NotCopied};
 use quire_engine::group::{Groups, Request, Response};
+use quire_protocol::sync::lock;
 use quire_protocol::{ErrorCode, Offset, TopicId, TopicPartition};
 use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -30,6 +34,7 @@ use changes::{OffsetsByGroup, changed_offsets};
 use snapshot::{Purpose, Snapshot};
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(5);
+const POINTS_ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// How long offsets wait for records. A first copy can take days, and must not stop the offsets of other topics.
 const RECORDS_WAIT_MAX: Duration = Duration::from_secs(30);
 const RECORDS_POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -42,10 +47,10 @@ type SourceEnds = BTreeMap<TopicPartition, Option<Offset>>;
 
 /// The handle of the tasks that copy group offsets.
 pub(crate) struct GroupCopier {
-    mirrors: Arc<Mirrors>,
+    pub(super) mirrors: Arc<Mirrors>,
     coordinators: Coordinators,
     /// By source, while it has mirrors.
-    rounds: Mutex<BTreeMap<String, LastRound>>,
+    rounds: Mutex<BTreeMap<(String, RoundKind), LastRound>>,
     /// When the offsets that were written last were read. Writers hold the lock, so an older round never follows a newer one.
     written: tokio::sync::Mutex<BTreeMap<TopicId, Instant>>,
 }
@@ -57,6 +62,16 @@ pub(crate) struct GroupCopyStatus {
     pub(crate) age: Option<Duration>,
     pub(crate) error: Option<String>,
     pub(crate) warnings: Vec<String>,
+}
+
+/// Each kind has its own loop, so that a lost source does not hold up the offsets of the restore points.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum RoundKind {
+    /// For the topics without a restore point.
+    Source,
+    /// For the other topics.
+    Points,
+    ShareSettings,
 }
 
 #[derive(Clone, Default)]
@@ -85,58 +100,91 @@ impl GroupCopier {
             let mut stopping = stopping.clone();
             threads::spawn_task("mirror-groups", async move {
                 tokio::select! {
-                    () = copier.run(&source) => {}
+                    () = copier.run(&source, RoundKind::Source) => {}
+                    () = copier.run(&source, RoundKind::Points) => {}
+                    () = copier.run(&source, RoundKind::ShareSettings) => {}
+                    () = super::points::follow(&copier, &source) => {}
                     () = stopping.wait_for_stop() => {}
                 }
             });
         }
+        let (running, mut stopping) = (copier.clone(), stopping.clone());
+        threads::spawn_task("mirror-promotions", async move {
+            tokio::select! {
+                () = super::points::set_promoted_offsets(&running) => {}
+                () = stopping.wait_for_stop() => {}
+            }
+        });
         copier
     }
 
     pub(crate) fn status(&self, source: &str) -> GroupCopyStatus {
-        let last =
-            self.rounds.lock().expect("the lock is not poisoned").get(source).cloned().unwrap_or_default();
+        let rounds = lock(&self.rounds);
+        let rounds = || rounds.iter().filter(|((name, _), _)| name == source);
+        let of_offsets = rounds().filter(|((_, kind), _)| *kind != RoundKind::ShareSettings);
         GroupCopyStatus {
-            age: last.complete_at.map(|at| at.elapsed()),
-            error: last.error,
-            warnings: last.warnings,
+            age: of_offsets.map(|(_, last)| last.complete_at).min().flatten().map(|at| at.elapsed()),
+            error: rounds().find_map(|(_, last)| last.error.clone()),
+            warnings: rounds().flat_map(|(_, last)| last.warnings.clone()).collect(),
         }
     }
 
-    async fn run(&self, source: &Source) {
+    async fn run(&self, source: &Source, kind: RoundKind) {
+        let key = (source.name().to_owned(), kind);
         let mut images = self.mirrors.cluster.metadata.changes();
         let mut missing = SourceEnds::new();
         loop {
-            if self.copying_topics(source).is_empty() {
-                self.rounds.lock().expect("the lock is not poisoned").remove(source.name());
+            let mut topics = self.copying_topics(source);
+            topics.retain(|topic| {
+                kind == RoundKind::ShareSettings || has_point(topic) == (kind == RoundKind::Points)
+            });
+            if topics.is_empty() {
+                lock(&self.rounds).remove(&key);
                 match images.changed().await {
                     Ok(()) => continue,
                     Err(_) => return,
                 }
             }
-            let next = Instant::now() + ROUND_INTERVAL;
-            self.record_round(source, self.copy_once(source, &mut missing).await);
+            lock(&self.rounds).entry(key.clone()).or_default();
+            let next = Instant::now()
+                + if kind == RoundKind::Points { POINTS_ROUND_INTERVAL } else { ROUND_INTERVAL };
+            let result = match kind {
+                RoundKind::Source => {
+                    self.copy_once(source, topics, &mut missing).await.map(Snapshot::into_round)
+                }
+                RoundKind::Points => self.copy_from_points(source.name(), topics).await,
+                RoundKind::ShareSettings => {
+                    let warnings = self.copy_share_settings(source, &topics).await;
+                    Ok(LastRound { warnings: warnings.unwrap_or_default(), ..LastRound::default() })
+                }
+            };
+            self.record_round(&key, result);
             sleep_until(next).await;
         }
     }
 
-    fn record_round(&self, source: &Source, result: Result<Snapshot, String>) {
-        let mut rounds = self.rounds.lock().expect("the lock is not poisoned");
-        let last = rounds.entry(source.name().to_owned()).or_default();
-        let error = result.map_or_else(Some, |snapshot| {
-            last.complete_at = snapshot.error.is_none().then_some(snapshot.read_at).or(last.complete_at);
-            last.warnings = shortened(snapshot.warnings);
-            snapshot.error
+    fn record_round(&self, key: &(String, RoundKind), result: Result<LastRound, String>) {
+        let mut rounds = lock(&self.rounds);
+        let last = rounds.entry(key.clone()).or_default();
+        let error = result.map_or_else(Some, |round| {
+            last.complete_at = round.complete_at.filter(|_| round.error.is_none()).or(last.complete_at);
+            last.warnings = shortened(round.warnings);
+            round.error
         });
         if let (Some(error), None) = (&error, &last.error) {
-            tracing::info!(source = source.name(), %error, "not all group offsets were copied; retrying");
+            tracing::info!(source = key.0, %error, "not all group offsets were copied; retrying");
         }
         last.error = error;
     }
 
     /// `missing` holds the records that the copy lacked when offsets were last written.
-    async fn copy_once(&self, source: &Source, missing: &mut SourceEnds) -> Result<Snapshot, String> {
-        let mut snapshot = self.read(source, self.copying_topics(source), Purpose::Follow).await?;
+    async fn copy_once(
+        &self,
+        source: &Source,
+        topics: Vec<Arc<Topic>>,
+        missing: &mut SourceEnds,
+    ) -> Result<Snapshot, String> {
+        let mut snapshot = self.read(source, topics, Purpose::Follow).await?;
         if changed_offsets(&snapshot.groups, &self.copied_offsets().await, |_| Some(Offset::MAX)).is_empty() {
             missing.retain(|id, _| snapshot.topics.contains_key(&id.topic));
             self.remove_reached(source, &snapshot, missing).await;
@@ -233,10 +281,14 @@ impl GroupCopier {
         let stored = match snapshot.purpose {
             Purpose::Follow => self.copied_offsets().await,
             // The coordinators' memory may hold uncommitted offsets, so a promotion sends all.
-            Purpose::Promote => OffsetsByGroup::new(),
+            Purpose::Promote | Purpose::GoBack => OffsetsByGroup::new(),
         };
         let limit = |id: TopicPartition| {
             let end = ends.get(&id).filter(|_| written[&id.topic] == snapshot.read_at)?;
+            // The topic has got a restore point during the round, and these offsets may be ahead of it.
+            if snapshot.purpose == Purpose::Follow && has_point(image.topic(id.topic)?) {
+                return None;
+            }
             // A planned promotion extends the log over a gap at the source's end.
             Some(Offset(if snapshot.purpose == Purpose::Promote {
                 end.copied_to.max(end.high_watermark)
@@ -249,6 +301,12 @@ impl GroupCopier {
     }
 
     async fn send(&self, requests: Vec<CopyOffsets>, snapshot: &mut Snapshot) {
+        let is_for_promotion = snapshot.purpose == Purpose::GoBack;
+        let requests = Vec::from_iter(requests.into_iter().map(|request| CopyOffsets {
+            is_share: snapshot.share_groups.contains(&request.group),
+            is_for_promotion,
+            ..request
+        }));
         let send = |request: CopyOffsets| async move {
             let group = request.group.clone();
             (self.coordinators.send("", &group, Request::CopyOffsets(request)).await, group)
@@ -258,12 +316,16 @@ impl GroupCopier {
         while let Some((response, group)) = responses.next().await {
             match response {
                 Ok(Response::OffsetsCopied { refused }) => {
+                    if is_for_promotion && refused.iter().any(|(_, why)| *why == NotCopied::NotCopying) {
+                        snapshot.error =
+                            Some("a coordinator's metadata do not have the promotion yet".to_owned());
+                    }
                     for (id, why) in refused.into_iter().filter(|(_, why)| *why != NotCopied::NotCopying) {
                         refusals.entry((group.clone(), why.to_string())).or_default().insert(id.topic);
                     }
                 }
                 Ok(other) => unreachable!("a coordinator responded to CopyOffsets with {other:?}"),
-                // A share group has the name here. No retry changes that, so it must not prevent a promotion.
+                // A group of the other type has the name here. No retry changes that, so it must not prevent a promotion.
                 Err(error) if error.code == ErrorCode::NotPossible => {
                     snapshot.warnings.push(format!("group {group:?} is not copied: {}", error.message));
                 }
@@ -287,8 +349,13 @@ impl GroupCopier {
     }
 
     async fn copied_offsets(&self) -> OffsetsByGroup {
-        self.coordinators.inspect_all(Groups::copied_offsets).await.into_iter().collect()
+        let read = |groups: &Groups| [groups.copied_offsets(), groups.copied_share_starts()].concat();
+        self.coordinators.inspect_all(read).await.into_iter().collect()
     }
+}
+
+fn has_point(topic: &Topic) -> bool {
+    topic.mirror.as_ref().is_some_and(|mirror| mirror.copied_point().is_some())
 }
 
 fn shortened(mut warnings: Vec<String>) -> Vec<String> {

@@ -1,4 +1,4 @@
-//! Both ends of two requests between brokers: for the ends of copies, and for the round of offsets before a promotion.
+//! The requests between brokers: for the ends of copies, for the offsets of restore points, and for the last round of a promotion.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,11 +12,13 @@ use quire_protocol::rpc::peer::{
     CopyEnd, CopyEndsRequest, CopyEndsResponse, CopyGroupsRequest, CopyGroupsResponse, LogPosition, request,
     response,
 };
+use quire_protocol::sync::lock;
 use quire_protocol::{BrokerId, ErrorCode, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPartition, limits};
+use quire_shard::clock::Clock;
 use quire_shard::metadata_log::Metadata;
 use tokio::time::timeout;
 
-use super::snapshot::{Purpose, keeps_history};
+use super::snapshot::{Purpose, Snapshot, keeps_history};
 use super::{GroupCopier, shortened};
 use crate::coordinator::topic::ensure_offsets_topic;
 use crate::mirror::admin::missing_section;
@@ -33,6 +35,12 @@ pub(super) fn serve(copier: &Arc<GroupCopier>) {
         let ends = request.partitions.iter().map(|it| copier.own_end(&image, it).unwrap_or_default());
         response::Body::CopyEnds(CopyEndsResponse { ends: ends.collect() })
     });
+    peers.register(request_kind!(PointOffsets), Arc::downgrade(copier), |copier, _, request| async move {
+        let released = copier.upgrade().and_then(|copier| copier.released_offsets(&request));
+        let not_ready =
+            || failure(ErrorCode::Unavailable, "the controller has not begun to follow the restore points");
+        released.map_or_else(not_ready, response::Body::PointOffsets)
+    });
     peers.register(request_kind!(CopyGroups), Arc::downgrade(copier), |copier, _, request| async move {
         let Some(copier) = copier.upgrade() else { return stopping() };
         let late =
@@ -47,12 +55,13 @@ pub(super) fn serve(copier: &Arc<GroupCopier>) {
 }
 
 impl GroupCopier {
-    /// Makes every coordinator read and commit the offsets for these topics, whose records must have been copied. Returns warnings
-    /// about the groups that did not get theirs. An error is a reason to try again.
+    /// Makes every coordinator commit the last offsets for these topics: the source's, once the records have been copied, or in a forced
+    /// promotion those of the restore points. Returns warnings about the groups that did not get theirs. An error is a reason to try again.
     pub(crate) async fn copy_final_offsets(
         &self,
         source: &str,
         topics: &[TopicId],
+        is_forced: bool,
     ) -> Result<Vec<String>, String> {
         let cluster = &self.mirrors.cluster;
         let mut by_leader = BTreeMap::<BrokerId, Vec<u32>>::new();
@@ -70,6 +79,7 @@ impl GroupCopier {
                 source: source.to_owned(),
                 topic_ids,
                 coordinators,
+                is_forced,
             });
             match cluster
                 .peers
@@ -87,17 +97,29 @@ impl GroupCopier {
     async fn sync(&self, request: CopyGroupsRequest) -> Result<Vec<String>, String> {
         let broker = self.mirrors.cluster.broker;
         let name = &request.source;
-        let source = self.mirrors.sources.get(name).ok_or_else(|| missing_section(broker, name))?;
         let ids: BTreeSet<_> = request.topic_ids.iter().filter_map(|id| TopicId::from_slice(id)).collect();
-        let topics =
-            self.copying_topics(source).into_iter().filter(|topic| ids.contains(&topic.id)).collect();
-        let mut snapshot = self.read(source, topics, Purpose::Promote).await?;
-        let leads_all =
-            request.coordinators.iter().all(|index| snapshot.led.contains_key(&PartitionIndex(*index)));
-        if !leads_all || snapshot.topics.len() < ids.len() {
-            return Err(format!("the metadata of broker {broker} is changing"));
-        }
-        self.write(&mut snapshot).await;
+        let image = self.mirrors.cluster.metadata.image();
+        let topics = ids.iter().filter_map(|id| image.topic(*id)).cloned();
+        let (promoting, mut copying): (Vec<_>, Vec<_>) =
+            topics.partition(|topic| topic.mirror.as_ref().is_some_and(|mirror| mirror.awaits_offsets()));
+        copying.retain(|topic| topic.mirror_state() == MirrorState::Copying);
+        let is_current = |snapshot: &Snapshot| {
+            let leads_all =
+                request.coordinators.iter().all(|index| snapshot.led.contains_key(&PartitionIndex(*index)));
+            let is_current = leads_all && snapshot.topics.len() == ids.len();
+            is_current.then_some(()).ok_or_else(|| format!("the metadata of broker {broker} is changing"))
+        };
+        let snapshot = if request.is_forced {
+            let snapshot = self.go_back(promoting).await;
+            is_current(&snapshot).map(|()| snapshot)?
+        } else {
+            let source = self.mirrors.sources.get(name).ok_or_else(|| missing_section(broker, name))?;
+            let mut snapshot = self.read(source, copying.clone(), Purpose::Promote).await?;
+            is_current(&snapshot)?;
+            self.write(&mut snapshot).await;
+            snapshot.warnings.extend(self.copy_share_settings(source, &copying).await?);
+            snapshot
+        };
         if let Some(error) = snapshot.error {
             return Err(error);
         }
@@ -108,8 +130,16 @@ impl GroupCopier {
         Ok(shortened(snapshot.warnings))
     }
 
-    /// Asks the partitions' leaders how far they have copied. Omits the partitions for which that is not known.
+    /// Like [`GroupCopier::reported_ends`], for the partitions whose source is known to have the copied history.
     pub(super) async fn copy_ends(
+        &self,
+        partitions: Vec<TopicPartition>,
+    ) -> BTreeMap<TopicPartition, CopyEnd> {
+        self.reported_ends(partitions).await.into_iter().filter(|(_, end)| end.is_known).collect()
+    }
+
+    /// Asks the partitions' leaders how far they have copied.
+    pub(in crate::mirror) async fn reported_ends(
         &self,
         partitions: Vec<TopicPartition>,
     ) -> BTreeMap<TopicPartition, CopyEnd> {
@@ -121,7 +151,7 @@ impl GroupCopier {
             }
         }
         let found = join_all(by_leader.into_iter().map(|(leader, ids)| self.copy_ends_at(leader, ids))).await;
-        found.into_iter().flatten().filter(|(_, end)| end.is_known).collect()
+        found.into_iter().flatten().collect()
     }
 
     async fn copy_ends_at(
@@ -158,20 +188,22 @@ impl GroupCopier {
         // This also stops a coordinator whose metadata does not show the promotion yet.
         let mirror = image.topic(id.topic)?.mirror.as_ref().filter(|it| it.state == MirrorState::Copying)?;
         let replica = self.mirrors.partitions.leader_replica(id).ok().filter(|it| it.role().is_settled)?;
+        let progress = lock(&self.mirrors.progress)
+            .get(&id)
+            .filter(|it| it.leader_epoch == replica.leader_epoch())
+            .cloned();
+        let high_watermark = replica.reader().high_watermark();
         let copied_to = match &mirror.partition(id.partition).halt {
-            Some(halt) => keeps_history(halt.kind).then_some(halt.offset)?,
-            None => {
-                let progress = self.mirrors.progress.lock().expect("the lock is not poisoned");
-                progress
-                    .get(&id)
-                    .filter(|it| it.is_verified && it.leader_epoch == replica.leader_epoch())?
-                    .copied_to
-            }
+            Some(halt) => Some(keeps_history(halt.kind).then_some(halt.offset)?),
+            None => progress.as_ref().filter(|it| it.is_verified).map(|it| it.copied_to),
         };
+        let now = self.mirrors.clock.now().time;
         Some(CopyEnd {
-            is_known: true,
-            high_watermark: replica.reader().high_watermark().0,
-            copied_to: copied_to.0,
+            is_known: copied_to.is_some(),
+            high_watermark: high_watermark.0,
+            copied_to: copied_to.unwrap_or_default().0,
+            committed_end: progress.as_ref().map(|it| it.copied_to.min(high_watermark).0),
+            unbroken_ms: progress.map_or(0, |it| now.since(it.unbroken_since).as_millis() as u64),
         })
     }
 }

@@ -6,14 +6,15 @@ use std::sync::Arc;
 use quire_engine::controller::Image;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::mirrors::HaltKind;
+use quire_engine::group::Groups;
 use quire_engine::group::request::SourceOffset;
 use quire_engine::mirror::{SourceIdentity, find_mismatch};
 use quire_protocol::{LeaderEpoch, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPartition, group_name};
 use quire_shard::metadata_log::Metadata;
 use tokio::time::Instant;
 
-use super::GroupCopier;
 use super::changes::OffsetsByGroup;
+use super::{GroupCopier, LastRound};
 use crate::coordinator::topic::{ensure_offsets_topic, partition_of};
 use crate::mirror::source::{
     GroupOffset, ResponseError, Source, SourceError, SourceGroup, SourceMetadata, explain,
@@ -29,6 +30,8 @@ pub(super) enum Purpose {
     Follow,
     /// No later round follows.
     Promote,
+    /// The offsets are those of the restore point to which a forced promotion goes back.
+    GoBack,
 }
 
 /// The offsets of one round.
@@ -42,6 +45,8 @@ pub(super) struct Snapshot {
     pub(super) partitions: BTreeSet<TopicPartition>,
     /// `None` removes an offset that was copied earlier.
     pub(super) groups: OffsetsByGroup<Option<SourceOffset>>,
+    /// Those of `groups` that are share groups.
+    pub(super) share_groups: BTreeSet<Arc<str>>,
     /// Why the round is incomplete. Its other offsets are still written.
     pub(super) error: Option<String>,
     /// The groups that no later round will copy either.
@@ -68,16 +73,16 @@ impl GroupCopier {
             topics.iter().map(|it| &*it.name).chain(offsets_topic).map(str::to_owned).collect();
         let before = source.metadata(Some(&names)).await.map_err(|error| error.to_string())?;
         let mut partitions = matching_partitions(&topics, &before);
-        let mut stored = self.copied_offsets().await;
+        // An operator may have set a share group's start offsets, so none of them is removed.
+        let mut stored =
+            OffsetsByGroup::from_iter(self.coordinators.inspect_all(Groups::copied_offsets).await);
         stored.retain(|_, offsets| offsets.keys().any(|id| partitions.contains(id)));
 
         let listed = source.groups(&before).await;
         let mut groups = with_unlisted(listed.groups, &stored, &before);
         groups.retain(|it| led.contains_key(&partition_of(&it.name, coordinator_count)));
-        let share_groups = groups.extract_if(.., |it| it.protocol_type == "share");
-        let warnings = Vec::from_iter(share_groups.filter(|_| purpose == Purpose::Promote).map(|it| {
-            format!("share group {:?} is not copied: if it reads these topics, reset it here, or it skips its backlog", it.name)
-        }));
+        let share_groups = Vec::from_iter(groups.extract_if(.., |it| it.is_share()));
+        let starts = source.share_starts(&share_groups).await;
         let fetched = if purpose == Purpose::Promote && groups.len() * partitions.len() <= NAMED_OFFSETS_MAX {
             let all =
                 topics.iter().flat_map(|topic| topic.partitions.iter().map(|it| (&topic.name, it.index.0)));
@@ -92,11 +97,11 @@ impl GroupCopier {
         partitions = &partitions & &matching_partitions(&topics, &after);
 
         let error = listed.failures.first().map(ToString::to_string).or_else(|| missing_coordinator(&before));
-        let topics = topics.into_iter().map(|topic| (topic.id, topic)).collect();
-        let mut snapshot =
-            Snapshot { purpose, read_at, led, topics, partitions, groups: BTreeMap::new(), error, warnings };
+        let mut snapshot = Snapshot { read_at, led, partitions, error, ..Snapshot::new(purpose, topics) };
         snapshot.check_topics();
         snapshot.add_groups(best_responses(groups, fetched), &stored);
+        snapshot.share_groups = share_groups.iter().map(|group| group.name.as_str().into()).collect();
+        snapshot.add_groups(best_responses(share_groups, starts), &OffsetsByGroup::new());
         Ok(snapshot)
     }
 
@@ -111,6 +116,25 @@ impl GroupCopier {
 }
 
 impl Snapshot {
+    /// Creates a snapshot without offsets.
+    pub(super) fn new(purpose: Purpose, topics: Vec<Arc<Topic>>) -> Snapshot {
+        Snapshot {
+            purpose,
+            read_at: Instant::now(),
+            led: BTreeMap::new(),
+            topics: topics.into_iter().map(|topic| (topic.id, topic)).collect(),
+            partitions: BTreeSet::new(),
+            groups: OffsetsByGroup::new(),
+            share_groups: BTreeSet::new(),
+            error: None,
+            warnings: Vec::new(),
+        }
+    }
+
+    pub(super) fn into_round(self) -> LastRound {
+        LastRound { complete_at: Some(self.read_at), error: self.error, warnings: self.warnings }
+    }
+
     /// Names the first of these topics, and counts the others.
     pub(super) fn name_topics(&self, ids: &BTreeSet<TopicId>) -> String {
         let first = ids.iter().map(|id| &*self.topics[id].name).min().unwrap_or_default();

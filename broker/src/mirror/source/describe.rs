@@ -16,9 +16,14 @@ use quire_protocol::limits;
 use super::{NO_VALID_RESULT, ResponseError, Source, SourceError, check_code, wire_name};
 
 const TOPIC_RESOURCE: i8 = 2;
+const GROUP_RESOURCE: i8 = 32;
+/// The source of a setting that was set for its group.
+const GROUP_OVERRIDE: i8 = 8;
 /// The value of each field of an ACL filter that matches everything.
 const ANY: i8 = 1;
 const TOPICS_AT_ONCE: usize = 500;
+
+type SettingsByName = BTreeMap<String, Result<BTreeMap<String, String>, ResponseError>>;
 
 /// An ACL, with the numbers of Kafka's protocol.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,16 +59,25 @@ impl Source {
         &self,
         topics: &[String],
     ) -> Result<BTreeMap<String, Result<BTreeMap<String, String>, ResponseError>>, SourceError> {
+        self.settings_of(TOPIC_RESOURCE, topics).await
+    }
+
+    /// Returns the settings that were set for each group.
+    pub(crate) async fn group_settings(&self, groups: &[String]) -> Result<SettingsByName, SourceError> {
+        self.settings_of(GROUP_RESOURCE, groups).await
+    }
+
+    async fn settings_of(&self, kind: i8, names: &[String]) -> Result<SettingsByName, SourceError> {
         let mut results: BTreeMap<_, _> =
-            topics.iter().map(|topic| (topic.clone(), Err(NO_VALID_RESULT))).collect();
-        let resource = DescribeConfigsResource::default()
-            .with_resource_type(TOPIC_RESOURCE)
-            .with_configuration_keys(None);
-        for chunk in topics.chunks(TOPICS_AT_ONCE) {
+            names.iter().map(|name| (name.clone(), Err(NO_VALID_RESULT))).collect();
+        let resource =
+            DescribeConfigsResource::default().with_resource_type(kind).with_configuration_keys(None);
+        for chunk in names.chunks(TOPICS_AT_ONCE) {
             let resources =
-                chunk.iter().map(|topic| resource.clone().with_resource_name(wire_name(topic))).collect();
+                chunk.iter().map(|name| resource.clone().with_resource_name(wire_name(name))).collect();
             let request = DescribeConfigsRequest::default().with_resources(resources);
-            for described in self.describe(&request, "read settings", |_| 0).await?.results {
+            for mut described in self.describe(&request, "read settings", |_| 0).await?.results {
+                described.configs.retain(|it| kind == TOPIC_RESOURCE || it.config_source == GROUP_OVERRIDE);
                 if let Some(result) = results.get_mut(described.resource_name.as_str()) {
                     *result = parse_settings(&described);
                 }

@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use kafka_protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup;
 use kafka_protocol::messages::offset_fetch_request::{
     OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchRequestTopics,
 };
 use kafka_protocol::messages::{
-    GroupId, ListGroupsRequest, OffsetFetchRequest, OffsetFetchResponse, TopicName,
+    DescribeShareGroupOffsetsRequest, GroupId, ListGroupsRequest, OffsetFetchRequest, OffsetFetchResponse,
+    TopicName,
 };
 use quire_kafka::printable;
 use quire_protocol::{Offset, limits};
@@ -49,6 +51,12 @@ pub struct SourceGroup {
     pub state: Option<String>,
     /// `classic`, `consumer`, `share` or `streams`, from Kafka 3.8 on.
     pub kind: Option<String>,
+}
+
+impl SourceGroup {
+    pub(crate) fn is_share(&self) -> bool {
+        self.protocol_type == "share"
+    }
 }
 
 /// A group's commit for one partition.
@@ -97,6 +105,14 @@ impl Source {
     /// Returns the commits of each group, in the groups' order, for all topics that the user may describe.
     pub async fn group_offsets(&self, groups: &[SourceGroup]) -> Vec<Result<Vec<GroupOffset>, SourceError>> {
         self.ask_coordinators(groups, GROUPS_AT_ONCE, |groups| self.fetch_offsets(groups, None)).await
+    }
+
+    /// Like [`Source::group_offsets`], for the start offsets of share groups.
+    pub(crate) async fn share_starts(
+        &self,
+        groups: &[SourceGroup],
+    ) -> Vec<Result<Vec<GroupOffset>, SourceError>> {
+        self.ask_coordinators(groups, GROUPS_AT_ONCE, |groups| self.fetch_share_starts(groups)).await
     }
 
     /// Like [`Source::group_offsets`], but names the partitions for each group. That costs more, but Kafka then also reports a
@@ -158,6 +174,39 @@ impl Source {
         result.map_err(|code| {
             self.broker(&group.coordinator).refusal(&format!("read group {}", printable(&group.name)), code)
         })
+    }
+
+    async fn fetch_share_starts(
+        &self,
+        groups: Vec<SourceGroup>,
+    ) -> Result<GroupResults<Vec<GroupOffset>>, SourceError> {
+        let asked = groups.iter().map(|group| {
+            DescribeShareGroupOffsetsRequestGroup::default()
+                .with_group_id(wire_name(&group.name))
+                .with_topics(None)
+        });
+        let request = DescribeShareGroupOffsetsRequest::default().with_groups(asked.collect());
+        let response = self.call(&groups[0].coordinator, &|_| request.clone()).await?;
+        let results = response.groups.iter().map(|group| {
+            let starts = group.topics.iter().flat_map(|topic| {
+                let name = Arc::<str>::from(printable(&topic.topic_name));
+                topic.partitions.iter().filter_map(move |it| {
+                    Some(GroupOffset {
+                        topic: Arc::clone(&name),
+                        index: it.partition_index.try_into().ok()?,
+                        offset: check_code(it.error_code)
+                            .map(|()| parse_offset(it.start_offset))
+                            .transpose()?,
+                        metadata: String::new(),
+                    })
+                })
+            });
+            (
+                group.group_id.to_string(),
+                check_code(group.error_code).and_then(|()| sort_commits(starts.collect())),
+            )
+        });
+        Ok(results.collect())
     }
 
     async fn fetch_offsets(

@@ -9,6 +9,7 @@
 //! | `pool.rs` | reuses connections, and finds a broker that responds |
 //! | `error.rs` | turns failures into sentences |
 //! | `fetch.rs`, `session.rs` | records, and the fetch session |
+//! | `standby.rs` | what only a Quire source can tell |
 //! | `metadata.rs`, `offsets.rs`, `groups.rs`, `subscriptions.rs`, `describe.rs` | the other requests |
 
 mod connection;
@@ -20,6 +21,7 @@ mod metadata;
 mod offsets;
 mod pool;
 mod session;
+mod standby;
 mod subscriptions;
 #[cfg(test)]
 mod tests;

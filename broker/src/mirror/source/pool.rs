@@ -13,8 +13,8 @@ use tokio::time::timeout;
 use super::{Connection, ResponseError, Source, SourceError, SourceMetadata};
 use crate::config::HostPort;
 
-/// Idle connections to one address: one for metadata, and one for group offsets.
-const IDLE_CONNECTIONS_MAX: usize = 2;
+/// Idle connections to one address: one for metadata, one for group offsets, and one for restore points.
+const IDLE_CONNECTIONS_MAX: usize = 3;
 /// A request that any broker can serve is also sent to the next one after this time.
 const NEXT_BROKER_DELAY: Duration = Duration::from_secs(1);
 /// The most addresses that such a request tries.

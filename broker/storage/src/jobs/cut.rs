@@ -54,6 +54,8 @@ pub(crate) struct TruncateWork {
     pub(crate) first_frame: Option<Bytes>,
     /// A reset neither sets segments aside nor makes the replica suspect.
     pub(crate) is_for_archive: bool,
+    /// No leader had compacted beyond the cut when this log copied its frames.
+    pub(crate) is_compaction_known: bool,
     pub(crate) index_interval: u64,
     /// The log syncs before it acknowledges.
     pub(crate) is_synced: bool,
@@ -210,7 +212,8 @@ impl JobContext {
     fn is_compacted_beyond(&self, work: &TruncateWork, to: Offset) -> bool {
         let compacted = work.manifest.segments.iter().rfind(|segment| segment.is_compacted);
         let compacted_end = compacted.and_then(|segment| segment.sealed).map(|sealed| sealed.end_offset);
-        if to < work.shared.high_watermark().max(compacted_end.unwrap_or(Offset::ZERO)) {
+        let may_be_compacted = to < work.shared.high_watermark() && !work.is_compaction_known;
+        if may_be_compacted || Some(to) < compacted_end {
             return true;
         }
         let segments = work.shared.segments();

@@ -147,6 +147,17 @@ impl Log {
     pub fn truncate(&mut self, to: Offset) {
         assert!(to >= self.start_offset(), "a log is cut within itself");
         self.maintenance.due.cut = Some(TruncateTarget::End(to));
+        self.maintenance.due.is_compaction_known = false;
+    }
+
+    /// Like [`Log::truncate`], for committed frames beyond [`Log::compacted_to`]. The owner must know that no replica whose frames this log
+    /// has copied was compacted beyond `to`.
+    ///
+    /// # Panics
+    /// If `to` is before the log start.
+    pub fn truncate_committed(&mut self, to: Offset) {
+        self.truncate(to);
+        self.maintenance.due.is_compaction_known = true;
     }
 
     /// Returns the offset of a [`Log::truncate`] that has not completed.
@@ -243,6 +254,7 @@ impl Log {
             to,
             first_frame: self.maintenance.due.first_frame.clone(),
             is_for_archive: self.maintenance.due.is_for_archive,
+            is_compaction_known: self.maintenance.due.is_compaction_known,
             index_interval: self.options.index_interval_bytes,
             is_synced: self.options.is_synced,
             may_have_key_index: self.key_indexing.may_have_files,

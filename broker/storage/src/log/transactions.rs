@@ -17,6 +17,12 @@ impl Log {
         self.shared.last_stable_offset()
     }
 
+    /// Keeps the last stable offset at or before `limit` once the log has transactions, because their outcomes may still be undone.
+    /// Returns whether the limit has changed. It is not stored.
+    pub fn limit_stable_offset(&mut self, limit: Option<Offset>) -> bool {
+        self.shared.publish_stable_limit(limit.unwrap_or(Offset(u64::MAX)))
+    }
+
     /// The log start does not move beyond this offset, so that a replica which starts there sees the whole of every open transaction.
     pub(crate) fn deletable_end(&self) -> Offset {
         #[cfg(feature = "mutants")]

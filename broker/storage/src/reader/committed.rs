@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use quire_protocol::batch::{self, BatchHeader, Marker, ProducerIdentity};
 use quire_protocol::cut::PartitionCut;
+use quire_protocol::frame;
 use quire_protocol::ids::{Offset, ProducerId};
 use quire_protocol::transaction::{AbortedTransaction, OpenTransaction};
 
@@ -16,9 +17,30 @@ use crate::small_file::LoadError;
 use crate::transactions::{AbortedEntry, Block};
 
 impl LogReader {
-    /// The high watermark, or the first offset of the oldest transaction whose marker is not below the high watermark.
+    /// The lower of [`LogReader::decided_end`] and the limit that the owner has set.
     pub fn last_stable_offset(&self) -> Offset {
         self.shared.last_stable_offset()
+    }
+
+    /// The high watermark, or the first offset of the oldest transaction whose marker is not below the high watermark.
+    pub fn decided_end(&self) -> Offset {
+        self.shared.decided_end()
+    }
+
+    /// Returns the offset of the first frame of a transaction from `from` on, or else the log end. Blocks on the disk.
+    ///
+    /// # Errors
+    /// As [`LogReader::read`].
+    pub fn find_transaction(&self, from: Offset) -> Result<Offset> {
+        if self.has_transactions() {
+            for found in self.frames_since(from) {
+                let (header, frame) = found?;
+                if batch::is_transactional(&frame[frame::HEADER_LEN..]) {
+                    return Ok(header.base_offset);
+                }
+            }
+        }
+        Ok(self.end_offset())
     }
 
     /// Whether the log may hold frames of transactions. If not, no record in it is aborted.

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use quire_broker::simulation::{Assignment, Event, RepairFrames, Store};
 use quire_engine::controller::Image;
 use quire_engine::controller::image::Partition;
-use quire_engine::replication::ArchiveAssignment;
 use quire_protocol::{Offset, TopicId, TopicPartition};
 
 use super::{Effect, RunningBroker, TOPICS_DIR};
@@ -15,14 +14,9 @@ impl RunningBroker {
     /// Returns a replica's assignment. Without repairs, the brokers act as they do beside one of an older release.
     pub(super) fn assignment(&self, image: &Image, topic: TopicId, partition: &Partition) -> Assignment {
         let assignment = Assignment::of(image, partition, self.id, self.registration);
-        let mirror = image.topic(topic).expect("it has this partition").mirror_state();
-        let archive = ArchiveAssignment::of(image, TopicPartition { topic, partition: partition.index });
-        Assignment {
-            mirror,
-            archive,
-            repairs_holes: assignment.repairs_holes && self.repairs_holes,
-            ..assignment
-        }
+        let assignment =
+            assignment.in_topic(image, image.topic(topic).expect("it has this partition"), partition.index);
+        Assignment { repairs_holes: assignment.repairs_holes && self.repairs_holes, ..assignment }
     }
 
     /// Serves another replica's request for frames; `None` if that fails.

@@ -159,6 +159,7 @@ impl World {
         if changed.is_empty() {
             return Ok(());
         }
+        self.note_truncations();
         changed.iter().try_for_each(|(handle, _)| self.check_archived_replica(id, handle))?;
         self.check_changed_replicas(id, &changed)?;
         self.check_conditions()?;
@@ -180,7 +181,7 @@ impl World {
         let (partition, has) = (handle.id(), handle.reader().end_offset());
         match running.closed.remove(&partition) {
             Some(had)
-                if has < had
+                if has < had.min(self.invariants.truncated_at(partition))
                     && !self.invariants.is_loss_accepted(partition)
                     && self.invariants.syncs_before_ack(partition)
                     && !running.is_suspect(partition) =>

@@ -175,6 +175,8 @@ pub struct Coverage {
     pub forced_promotions: u64,
     /// Transactions that a promotion aborted.
     pub aborted_by_promotion: u64,
+    /// Partitions that a promotion truncated.
+    pub truncated_by_promotion: u64,
     /// Log truncations.
     pub truncations: u64,
     /// Runs that ended with an offline partition.
@@ -226,7 +228,8 @@ impl Coverage {
             inputs_copied, unstable_offsets, transactions_blocked, transactions_unchecked, batches_behind_enlistment,
             pipelines_postponed, commits_stalled_over_load, trims_beyond_stable_offset, trims_inside_batch, trimmed_batches_copied,
             open_at_topic_deletion, ending_at_topic_deletion, trimmed_gaps, compacted_gaps, diverged_copies, planned_promotions,
-            forced_promotions, aborted_by_promotion, archive_heads, archives_expired, archives_replaced, objects_removed,
+            forced_promotions, aborted_by_promotion, truncated_by_promotion,
+            archive_heads, archives_expired, archives_replaced, objects_removed,
             leaders_restarted, refills, restores, aborted_by_restore, journal_commits, write_backs);
     }
 }

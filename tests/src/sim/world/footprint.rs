@@ -42,8 +42,14 @@ impl World {
             let of_logs = of_logs.map(|(name, fields)| fields * shard.matches(name).count() as u64);
             note("other values in a shard", count_debug_values(&shard) - of_logs.iter().sum::<u64>());
             // Every offset and topic has flags for mirrors and restores. Their other fields already count them.
-            let flags = [", is_copied: ", ", is_copying: ", ", is_restored: "]
-                .map(|it| coordinators.matches(it).count() as u64);
+            let flags = [
+                ", is_copied: ",
+                ", is_copying: ",
+                ", awaits_offsets: ",
+                ", returned_at: ",
+                ", is_restored: ",
+            ]
+            .map(|it| coordinators.matches(it).count() as u64);
             note("values in coordinators", count_debug_values(&coordinators) - flags.iter().sum::<u64>());
             note("links to leaders", shard.matches("Uplink").count() as u64);
             for (handle, _) in running.partitions() {

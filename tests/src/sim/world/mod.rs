@@ -65,7 +65,7 @@ pub use coverage::Coverage;
 use disks::{DiskFault, DiskFaults};
 use extra_faults::ExtraFault;
 use first_copies::FirstCopies;
-pub use mirrors::FIRST_MIRROR_SEED;
+pub use mirrors::{FIRST_MIRROR_SEED, STANDBY_SEED_BIT};
 use operators::Operator;
 use readers::ReadPositions;
 pub use transactions::FIRST_EXTENDED_SEED;

@@ -74,7 +74,10 @@ impl World {
             && self
                 .partition_handle(id, partition)
                 .is_some_and(|handle| handle.reader().high_watermark() == handle.reader().log_start());
-        if shares_nothing || self.suspicions.is_reset(id, partition) {
+        if shares_nothing
+            || self.suspicions.is_reset(id, partition)
+            || self.is_compacted_beyond_truncation(id, partition)
+        {
             self.suspicions.reported.insert((id, partition));
         }
     }

@@ -25,6 +25,8 @@ pub enum CopyState {
     CaughtUp,
     /// They are about to become writable.
     Promoting,
+    /// They are read-only until `quire mirror return` has finished.
+    Returning,
     /// They are behind the source.
     Copying,
     /// Copying has failed, and is tried again.
@@ -56,6 +58,7 @@ impl CopyState {
         match topic.state {
             MirrorState::Writable => CopyState::Promoted,
             MirrorState::Promoting => CopyState::Promoting,
+            MirrorState::Returning => CopyState::Returning,
             _ if partition.halt.is_some() => CopyState::Halted,
             _ if partition.error.is_some() => CopyState::Retrying,
             _ if partition.is_caught_up => CopyState::CaughtUp,
@@ -69,6 +72,7 @@ impl CopyState {
             CopyState::Promoted => "promoted",
             CopyState::CaughtUp => "caught up",
             CopyState::Promoting => "promoting",
+            CopyState::Returning => "returning",
             CopyState::Copying => "copying",
             CopyState::Retrying => "retrying",
             CopyState::Halted => "halted",
@@ -122,7 +126,8 @@ impl CopySummary {
     /// Formats the state and the lag.
     pub fn text(&self) -> String {
         let lag = match (self.state, self.lag_records, self.lag) {
-            (CopyState::Promoted | CopyState::Promoting, ..) | (CopyState::CaughtUp, Some(0), _) => {
+            (CopyState::Promoted | CopyState::Promoting | CopyState::Returning, ..)
+            | (CopyState::CaughtUp, Some(0), _) => {
                 return self.state_text();
             }
             (_, Some(records), Some(time)) => format!("{}, {}", counted(records, "record"), format_age(time)),
@@ -168,6 +173,26 @@ pub fn source_text(topics: &[&MirroredTopic]) -> String {
     )
 }
 
+/// Returns how far back a forced promotion of these topics would go; `None` if that is unknown for one of them.
+pub fn failover_loss<'a>(topics: impl IntoIterator<Item = &'a MirroredTopic>) -> Option<Duration> {
+    let copying = topics.into_iter().filter(|topic| topic.state == MirrorState::Copying);
+    copying.map(|topic| topic.failover_loss).collect::<Option<Vec<_>>>()?.into_iter().max()
+}
+
+/// Says how much a failover of one source's topics would lose, if the source serves restore points.
+pub fn failover_text(topics: &[&MirroredTopic]) -> Option<String> {
+    topics.iter().find(|topic| topic.state == MirrorState::Copying && topic.restore_point.is_some())?;
+    Some(match failover_loss(topics.iter().copied()) {
+        Some(loss) => format!("a failover now would lose {}", format_loss(loss)),
+        None => "how much a failover would lose is unknown until every topic has caught up".to_owned(),
+    })
+}
+
+/// Formats a time that a failover loses. It is rounded up, because it is a promise.
+pub fn format_loss(loss: Duration) -> String {
+    format_age(Duration::from_secs(loss.as_millis().div_ceil(1000) as u64))
+}
+
 /// Lists halts, then errors, then warnings. Partitions with the same problem share a line.
 pub fn list_problems(topics: &[MirroredTopic]) -> Vec<String> {
     let mut places = BTreeMap::<_, Vec<_>>::new();
@@ -202,7 +227,14 @@ fn topic_warnings(topics: &[MirroredTopic]) -> Vec<String> {
     let copying = topics.iter().filter(|topic| topic.state != MirrorState::Writable);
     let own = copying.filter_map(|it| Some(format!("{}: {}", it.name, it.warning.as_ref()?)));
     let of_sources = BTreeSet::from_iter(topics.iter().flat_map(|topic| &topic.source_warnings));
-    own.chain(of_sources.into_iter().cloned()).collect()
+    let delays = topics.iter().filter_map(|topic| {
+        let point = topic.restore_point.as_ref().filter(|point| point.has_transactions)?;
+        Some((point.delay.as_ref()?, &topic.name))
+    });
+    // The topics of a set have the same cause, and so have all while the source is down.
+    let delays = BTreeMap::from_iter(delays.rev()).into_iter();
+    let delays = delays.map(|(why, topic)| format!("the restore point of {topic} does not advance: {why}"));
+    own.chain(delays).chain(of_sources.into_iter().cloned()).collect()
 }
 
 /// Lists the warnings about groups, each once.

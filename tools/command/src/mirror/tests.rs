@@ -1,7 +1,7 @@
 //! The figures and sentences about mirrors.
 
-use quire_client::mirror::MirrorHalt;
-use quire_client::{Offset, PartitionIndex};
+use quire_client::mirror::{MirrorHalt, MirrorRestorePoint};
+use quire_client::{Offset, PartitionIndex, Timestamp};
 
 use super::*;
 
@@ -49,11 +49,39 @@ fn a_forced_promotion_names_the_missing_offsets() {
         "the copy lacks 50 offsets that \"kafka\" is known to have",
         "the newest records of \"kafka\" may be missing: the copy is at least 50 s behind",
     ];
-    assert_eq!(losses::list_risks(&topics)[..2], expected);
+    assert_eq!(losses::list_risks(&topics, false)[..2], expected);
     assert_eq!(losses::list_losses(&topics), [""; 0]);
     (topics[0].state, topics[0].is_forced) = (MirrorState::Writable, true);
     assert_eq!(
         losses::list_losses(&topics),
         ["orders partition 1: the promotion left out the source's offsets 150 to 199"]
     );
+}
+
+#[test]
+fn a_forced_promotion_says_whether_transactions_stay_whole() {
+    let may_tear = |topics: &[_], keeps_all| {
+        losses::list_risks(topics, keeps_all).iter().any(|it| it.contains("may be torn"))
+    };
+    let mut topics = [orders(&[200, 200]), orders(&[200])];
+    assert!(may_tear(&topics, false));
+    topics[1].name = "payments".into();
+    for (topic, loss) in topics.iter_mut().zip([1200, 300]) {
+        let mut point = MirrorRestorePoint::default();
+        (point.time, point.has_transactions) = (Some(Timestamp(0)), true);
+        (topic.restore_point, topic.failover_loss) = (Some(point), Some(Duration::from_millis(loss)));
+    }
+    assert_eq!((may_tear(&topics, false), may_tear(&topics, true)), (false, true));
+    assert_eq!(failover_text(&Vec::from_iter(&topics)).as_deref(), Some("a failover now would lose 2 s"));
+    assert_eq!(
+        losses::describe_split_sets(&topics[..1], &topics).as_deref(),
+        Some("transactions also span payments: promote them in the same command")
+    );
+    for topic in &mut topics {
+        (topic.state, topic.partitions[0].dropped) = (MirrorState::Writable, Some(Offset(190)..Offset(200)));
+    }
+    let time = crate::time::show_seconds(Timestamp(0));
+    let expected =
+        format!("orders, payments went back to {time}, which dropped 20 copied records, counting markers");
+    assert_eq!(losses::list_restore_points(&topics), [expected]);
 }

@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use quire_client::mirror::MirroredTopic;
 use quire_command::mirror::losses::list_losses;
 use quire_command::mirror::{
-    self, CopyState, CopySummary, by_source, format_age, list_problems, source_text,
+    self, CopyState, CopySummary, by_source, failover_text, format_age, list_problems, source_text,
 };
 use quire_command::output::{counted, thousands};
 
@@ -37,7 +37,10 @@ pub fn render_overview(topics: &[MirroredTopic]) -> Markup {
     html! {
         @for (source, topics) in by_source(topics) {
             (view::panel(html! { "Mirror of " (view::text(source)) }, html! {
-                p.padded { (source_text(&topics)) }
+                p.padded {
+                    (source_text(&topics))
+                    @if let Some(text) = failover_text(&topics) { "; " strong { (text) } }
+                }
                 (view::table(&format!("Topics from {source}"), &COLUMNS, render_rows(&topics)))
                 @if topics.len() > ROWS_MAX {
                     @let more = counted((topics.len() - ROWS_MAX) as u64, "more topic");
@@ -53,7 +56,10 @@ pub fn render_topic(topic: &MirroredTopic) -> Markup {
     let problems = [list_problems(topics), list_losses(topics)].concat();
     html! {
         .notice.health.(tone(summary.state).class()) {
-            p { strong { "Mirror of " (view::text(&topic.source)) ": " } (summary.text()) }
+            p {
+                strong { "Mirror of " (view::text(&topic.source)) ": " } (summary.text())
+                @if let Some(text) = failover_text(&[topic]) { "; " (text) }
+            }
             @if let (CopyState::Copying, Some(percent)) = (summary.state, summary.percent) {
                 progress max="100" value=(percent) aria-label="Copied" {}
             }
@@ -81,7 +87,7 @@ fn render_rows(topics: &[&MirroredTopic]) -> Markup {
 fn tone(state: CopyState) -> Tone {
     match state {
         CopyState::Halted => Tone::Bad,
-        CopyState::Retrying => Tone::Warning,
+        CopyState::Retrying | CopyState::Returning => Tone::Warning,
         CopyState::CaughtUp => Tone::Good,
         CopyState::Copying | CopyState::Promoting | CopyState::Promoted => Tone::Neutral,
     }

@@ -36,7 +36,9 @@ pub(super) async fn check_groups(source: &Source, metadata: &SourceMetadata, fin
     }
     let (share_groups, groups): (Vec<_>, Vec<_>) = listed.groups.into_iter().partition(is_share_group);
     for group in share_groups {
-        findings.add_for(&group.name, Level::Warning, Subject::Groups, "share groups do not carry over");
+        let message =
+            "share groups continue at their oldest unfinished record, so they may get finished ones again";
+        findings.add_for(&group.name, Level::Warning, Subject::Groups, message);
     }
     let mut copied = 0;
     for (group, offsets) in groups.iter().zip(source.group_offsets(&groups).await) {

@@ -1,13 +1,13 @@
 //! Decides requests and reports about mirrors. Each can be repeated, and then changes nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quire_protocol::topic_config::{Sync, TopicConfig};
 use quire_protocol::{BrokerId, Offset, PartitionIndex, Timestamp, TopicId, is_internal_topic, limits};
 
 use super::{
     DISTANT_PRODUCER_IDS, MirrorChange, MirrorEvent, MirrorReport, MirrorRequest, MirrorState, StartMirror,
-    TopicMirror, tracking,
+    TopicMirror, points, returning, tracking,
 };
 use crate::Random;
 use crate::controller::image::{Image, Topic};
@@ -47,7 +47,11 @@ pub(in crate::controller) fn decide(
             }
             Ok(vec![topics::add_partitions(image, random, topic, partitions, None)?])
         }
-        MirrorRequest::Promote { topics, is_forced } => {
+        MirrorRequest::StorePoints(points) => points::store(image, points),
+        MirrorRequest::OffsetsSet(topics) => Ok(points::finish_offsets(image, topics)),
+        MirrorRequest::BeginReturn(start) => returning::begin(image, now, random, start),
+        MirrorRequest::FinishReturn { start, dropped } => returning::finish(image, now, &start, dropped),
+        MirrorRequest::Promote { topics, is_forced, keeps_all } => {
             let (mut records, mut partitions) = (Vec::new(), 0);
             for (id, ends) in BTreeMap::from_iter(topics) {
                 let (topic, mirror) = find_mirror(image, id)?;
@@ -57,6 +61,10 @@ pub(in crate::controller) fn decide(
                     "partitions in one promotion",
                     limits::TOPIC_PARTITIONS_MAX as usize,
                 )?;
+                let goes_back = is_forced && !keeps_all && mirror.copied_point().is_some();
+                if mirror.state == MirrorState::Copying && mirror.point.is_some() && !goes_back {
+                    records.push(Record::MirrorChanged { id, change: MirrorChange::Point(None) });
+                }
                 records.extend(promote(topic, mirror, ends.into_iter().collect(), is_forced)?);
             }
             Ok(records)
@@ -64,7 +72,7 @@ pub(in crate::controller) fn decide(
     }
 }
 
-/// Stores the reports that are new. The last promotion offset of a topic makes it writable.
+/// Stores the reports that are new. The last promotion offset makes a topic writable, once its groups have their offsets.
 pub(in crate::controller) fn report(image: &Image, reports: Vec<MirrorReport>) -> Result<Vec<Record>> {
     check_count(reports.len(), "reports about mirrors from one request", limits::MIRROR_REPORTS_MAX)?;
     let mut by_topic = BTreeMap::<_, Vec<_>>::new();
@@ -87,8 +95,13 @@ pub(in crate::controller) fn report(image: &Image, reports: Vec<MirrorReport>) -
         if events.is_empty() {
             continue;
         }
+        let truncated = events.iter().filter(|(_, event)| matches!(event, MirrorEvent::Truncated(_)));
+        let fence =
+            raise_leader_epochs(topic, BTreeSet::from_iter(truncated.map(|(index, _)| *index)).into_iter());
         records.push(Record::MirrorChanged { id, change: MirrorChange::Reported(events) });
-        if topic.partitions.iter().all(|it| mirror.partition(it.index).promotion_offset.is_some()) {
+        records.extend(fence);
+        let awaits_offsets = mirror.awaits_offsets() && !mutant::is_on(Mutant::PromotionSetsOffsets);
+        if mirror.has_promotion_offsets(topic) && !awaits_offsets {
             records.push(Record::MirrorChanged { id, change: MirrorChange::Writable });
         }
     }
@@ -137,13 +150,17 @@ fn create(
     records.extend(created);
     let mirror = TopicMirror { source, cluster_id, topic_id, started_at: now, ..TopicMirror::default() };
     records.push(Record::MirrorChanged { id, change: MirrorChange::Started(mirror) });
-    let (first, end) = (DISTANT_PRODUCER_IDS.start, DISTANT_PRODUCER_IDS.end);
-    if image.next_producer_id() < first {
-        // The skipped ids are like a block whose response was lost.
-        let next = first + random.next_u64() % (end - first);
-        records.push(Record::ProducerIdsAllocated { broker: BrokerId::default(), next });
-    }
+    records.extend(skip_to_distant_producer_ids(image, random));
     Ok(records)
+}
+
+/// The skipped ids are like a block whose response was lost.
+pub(super) fn skip_to_distant_producer_ids(image: &Image, random: &mut dyn Random) -> Option<Record> {
+    let (first, end) = (DISTANT_PRODUCER_IDS.start, DISTANT_PRODUCER_IDS.end);
+    (image.next_producer_id() < first).then(|| Record::ProducerIdsAllocated {
+        broker: BrokerId::default(),
+        next: first + random.next_u64() % (end - first),
+    })
 }
 
 /// A resumed partition gets a new leader epoch, so that a late repetition of the report does not halt it again.
@@ -151,10 +168,16 @@ fn resume(topic: &Topic, request: &StartMirror) -> Result<Vec<Record>> {
     let refuse = |why: &str| {
         Err(refusal(
             &topic.name,
-            format!("{why}; a new copy needs it deleted, which loses the records that are only here"),
+            format!(
+                "{why}; a new copy needs it deleted, which loses the records that are only here. If the source was its standby, use \
+                 'quire mirror return'"
+            ),
         ))
     };
     let Some(mirror) = &topic.mirror else { return refuse("exists here already, and is not a mirror") };
+    if mirror.state == MirrorState::Returning {
+        return Err(refusal(&topic.name, "is returning: repeat 'quire mirror return'"));
+    }
     if mirror.state != MirrorState::Copying {
         return refuse("was promoted");
     }
@@ -183,6 +206,8 @@ fn promote(
     match mirror.state {
         MirrorState::Copying => ends.retain(|index, _| topic.partition(*index).is_some()),
         MirrorState::Promoting if is_forced && !mirror.is_forced => ends.clear(),
+        MirrorState::Returning if is_forced => ends.clear(),
+        MirrorState::Returning => return Err(refusal(&topic.name, "is returning, and has copied nothing")),
         MirrorState::Promoting | MirrorState::Writable => return Ok(Vec::new()),
     }
     if !is_forced {
@@ -213,20 +238,23 @@ fn is_new(mirror: &TopicMirror, index: PartitionIndex, event: &MirrorEvent) -> b
         (MirrorState::Copying, MirrorEvent::CaughtUp(at)) => known.caught_up_at < Some(*at),
         (MirrorState::Copying, MirrorEvent::SourceEnd(end)) => known.source_end < Some(*end),
         (MirrorState::Promoting, MirrorEvent::Aborting(open)) => known.aborted.is_empty() && !open.is_empty(),
+        (MirrorState::Promoting, MirrorEvent::Truncated(_)) => {
+            mirror.point.is_some() && known.aborted.is_empty() && known.promotion_offset.is_none()
+        }
         (MirrorState::Promoting, MirrorEvent::Promoted(_)) => known.promotion_offset.is_none(),
         _ => false,
     }
 }
 
-fn find_mirror(image: &Image, id: TopicId) -> Result<(&Topic, &TopicMirror)> {
+pub(super) fn find_mirror(image: &Image, id: TopicId) -> Result<(&Topic, &TopicMirror)> {
     let topic = image.topic(id).ok_or(Refusal::UnknownTopicId(id))?;
     Ok((topic, topic.mirror.as_deref().ok_or_else(|| refusal(&topic.name, "is not a mirror"))?))
 }
 
-fn check_count(count: usize, what: &'static str, max: usize) -> Result<()> {
+pub(super) fn check_count(count: usize, what: &'static str, max: usize) -> Result<()> {
     if count > max { Err(Refusal::TooMany { what, max }) } else { Ok(()) }
 }
 
-fn refusal(topic: &str, why: impl Into<String>) -> Refusal {
+pub(super) fn refusal(topic: &str, why: impl Into<String>) -> Refusal {
     Refusal::Mirror { topic: topic.into(), why: why.into() }
 }

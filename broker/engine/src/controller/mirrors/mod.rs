@@ -2,11 +2,15 @@
 //!
 //! ```text
 //! start ──► Copying ── promote ──► Promoting ── every leader has reported its promotion offset ──► Writable
+//!              ▲
+//!              └── the records that only this cluster has are saved ── Returning ◄── a topic whose mirror was promoted elsewhere
 //! ```
 //!
 //! A record holds a change and never a whole mirror, so its size does not depend on the halts and gaps that are stored.
 
 mod decide;
+mod points;
+mod returning;
 mod tracking;
 mod wire;
 
@@ -22,6 +26,7 @@ use super::CreateTopic;
 use super::image::Topic;
 use crate::shared_map::SharedMap;
 pub(super) use decide::{check_alteration, decide, report};
+pub use points::{MirrorPoint, PointEnd};
 pub use tracking::SourceTracking;
 
 /// Producer ids continue at a random point of this range once a cluster has a mirror, because its source also counts from 0.
@@ -44,17 +49,23 @@ pub struct TopicMirror {
     pub state: MirrorState,
     /// Whether the promotion was made without the source.
     pub is_forced: bool,
-    /// When the topic was created here.
+    /// When the topic was created here, or began to copy after its return.
     pub started_at: Timestamp,
     /// The partitions about which something is stored.
     pub partitions: SharedMap<PartitionIndex, Arc<PartitionMirror>>,
     /// `None` if the mirror was started before every broker had feature level 4.
     pub tracking: Option<Arc<SourceTracking>>,
+    /// `None` if the source serves no restore points, or the promotion did not go back to one.
+    pub point: Option<Arc<MirrorPoint>>,
+    /// Whether the topic was here before its mirror. Offsets that were committed before `started_at` then give way to the source's.
+    pub has_returned: bool,
 }
 
-/// The state of a mirrored topic. It only moves forwards.
+/// The state of a mirrored topic. It only moves forwards, until a return replaces the mirror.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum MirrorState {
+    /// The topic refuses producers, and waits to become the mirror of its former standby. Its open transactions still get their markers.
+    Returning,
     /// Leaders copy from the source, and refuse producers.
     #[default]
     Copying,
@@ -81,6 +92,19 @@ pub struct PartitionMirror {
     pub promotion_offset: Option<Offset>,
     /// The producers and first offsets of the transactions that the promotion aborted; at most [`limits::MIRROR_ABORTED_MAX`].
     pub aborted: Vec<(ProducerId, Offset)>,
+    /// The last truncation, by a promotion or a return. It stays, because a replica may come back at any time.
+    pub truncation: Option<Truncation>,
+}
+
+/// Committed offsets that every replica drops before it leads or follows.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Truncation {
+    /// Frames of this leader epoch and later ones were written afterwards, and stay.
+    pub leader_epoch: LeaderEpoch,
+    /// The offsets, up to the leader's log end.
+    pub offsets: Range<Offset>,
+    /// Whether this mirror's promotion made it.
+    pub is_by_promotion: bool,
 }
 
 /// Why a partition cannot be copied exactly.
@@ -148,6 +172,8 @@ pub enum MirrorEvent {
     SourceEnd(Offset),
     /// The leader is about to abort these transactions. The first report counts, because a later leader finds only the rest.
     Aborting(Vec<(ProducerId, Offset)>),
+    /// The log goes back. The controller then begins the truncation's leader epoch.
+    Truncated(Truncation),
     /// The log is committed up to this promotion offset.
     Promoted(Offset),
 }
@@ -177,6 +203,21 @@ pub enum MirrorRequest {
         topics: Vec<(TopicId, Vec<(PartitionIndex, Offset)>)>,
         /// Whether the source was not asked.
         is_forced: bool,
+        /// Whether a forced promotion keeps the records after the restore points. A planned one always does.
+        keeps_all: bool,
+    },
+    /// Replaces or removes restore points; all of them, or none. Each must have the next serial of its topic.
+    StorePoints(Vec<(TopicId, Option<Arc<MirrorPoint>>)>),
+    /// The groups have the offsets of these promoting topics' restore points.
+    OffsetsSet(Vec<TopicId>),
+    /// Makes an existing topic read-only, so that it can become a mirror.
+    BeginReturn(StartMirror),
+    /// Makes a returning topic a mirror.
+    FinishReturn {
+        /// The source and its settings.
+        start: StartMirror,
+        /// The offsets that each partition drops.
+        dropped: Vec<Range<Offset>>,
     },
 }
 
@@ -202,7 +243,7 @@ pub struct StartMirror {
 /// A committed change of one topic's mirror.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MirrorChange {
-    /// The topic is a mirror. It was created in the same decision.
+    /// The topic is a mirror. It was created in the same decision, or is returning.
     Started(TopicMirror),
     /// The halts of these partitions have ended. Those that leave a gap were accepted.
     Resumed(Vec<PartitionIndex>),
@@ -217,6 +258,10 @@ pub enum MirrorChange {
     Writable,
     /// The source's settings or the prefix have changed.
     Tracked(Arc<SourceTracking>),
+    /// The restore point was replaced or removed.
+    Point(Option<Arc<MirrorPoint>>),
+    /// The returning topic began to copy at this time.
+    Returned(Timestamp),
 }
 
 impl Topic {
@@ -242,6 +287,7 @@ impl TopicMirror {
             source_end: None,
             promotion_offset: None,
             aborted: Vec::new(),
+            truncation: None,
         };
         self.partitions.get(&index).map_or(&NOTHING, |partition| partition)
     }
@@ -249,6 +295,10 @@ impl TopicMirror {
     /// The halted partitions, in order.
     pub fn halts(&self) -> impl Iterator<Item = (PartitionIndex, &Halt)> {
         self.partitions.iter().filter_map(|(index, partition)| Some((*index, partition.halt.as_ref()?)))
+    }
+
+    fn has_promotion_offsets(&self, topic: &Topic) -> bool {
+        topic.partitions.iter().all(|it| self.partition(it.index).promotion_offset.is_some())
     }
 
     pub(super) fn apply(&mut self, change: &MirrorChange) {
@@ -269,6 +319,10 @@ impl TopicMirror {
             }
             MirrorChange::Writable => self.state = MirrorState::Writable,
             MirrorChange::Tracked(tracking) => self.tracking = Some(tracking.clone()),
+            MirrorChange::Point(point) => self.point.clone_from(point),
+            MirrorChange::Returned(at) => {
+                (self.state, self.started_at, self.has_returned) = (MirrorState::Copying, *at, true)
+            }
         }
     }
 
@@ -280,6 +334,17 @@ impl TopicMirror {
 }
 
 impl PartitionMirror {
+    /// After the promotion, returns an offset before which the log is a copy. It is the first other one, unless too many transactions were
+    /// aborted to list them.
+    pub fn copied_end(&self) -> Option<Offset> {
+        let promoted_at = self.promotion_offset?;
+        Some(match self.aborted.first().filter(|_| self.aborted.len() >= limits::MIRROR_ABORTED_MAX) {
+            Some((_, oldest)) => *oldest,
+            // Their markers follow the copied records.
+            None => Offset(promoted_at.0.saturating_sub(self.aborted.len() as u64)),
+        })
+    }
+
     fn resume(&mut self) {
         if let Some(halt) = self.halt.take().filter(|halt| halt.kind.leaves_gap()) {
             self.accepted_at = Some(halt.offset);
@@ -293,6 +358,7 @@ impl PartitionMirror {
             MirrorEvent::CaughtUp(at) => self.caught_up_at = Some(at),
             MirrorEvent::SourceEnd(end) => self.source_end = Some(end),
             MirrorEvent::Aborting(transactions) => self.aborted = transactions,
+            MirrorEvent::Truncated(truncation) => self.truncation = Some(truncation),
             MirrorEvent::Promoted(offset) => self.promotion_offset = Some(offset),
         }
     }

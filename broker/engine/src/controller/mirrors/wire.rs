@@ -7,17 +7,19 @@ use quire_protocol::rpc::metadata::{self as stored, mirror_changed::Change, mirr
 use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, ProducerId, Timestamp, TopicId, TopicPartition};
 
 use super::{
-    Gap, Halt, HaltKind, MirrorChange, MirrorEvent, MirrorReport, MirrorRequest, MirrorState,
-    PartitionMirror, SourceTracking, StartMirror, TopicMirror,
+    Gap, Halt, HaltKind, MirrorChange, MirrorEvent, MirrorPoint, MirrorReport, MirrorRequest, MirrorState,
+    PartitionMirror, PointEnd, SourceTracking, StartMirror, TopicMirror, Truncation,
 };
 use crate::controller::CreateTopic;
 use crate::controller::records::{DecodeError, decode_topic_id};
+use crate::group::request::SourceOffset;
 
 type Result<T> = std::result::Result<T, DecodeError>;
 
 impl TopicMirror {
     pub(in crate::controller) fn to_stored(&self) -> stored::TopicMirror {
         let state = match self.state {
+            MirrorState::Returning => stored::MirrorState::Returning,
             MirrorState::Copying => stored::MirrorState::Copying,
             MirrorState::Promoting => stored::MirrorState::Promoting,
             MirrorState::Writable => stored::MirrorState::Writable,
@@ -31,11 +33,14 @@ impl TopicMirror {
             started_at: self.started_at.0,
             partitions: self.partitions.iter().map(|(index, it)| (index.0, it.to_stored())).collect(),
             tracking: self.tracking.as_deref().map(SourceTracking::to_stored),
+            point: self.point.as_deref().map(MirrorPoint::to_stored),
+            has_returned: self.has_returned,
         }
     }
 
     pub(in crate::controller) fn from_stored(stored: stored::TopicMirror) -> Result<TopicMirror> {
         let state = match stored.state.try_into().map_err(|_| DecodeError::Field("mirror state"))? {
+            stored::MirrorState::Returning => MirrorState::Returning,
             stored::MirrorState::Copying => MirrorState::Copying,
             stored::MirrorState::Promoting => MirrorState::Promoting,
             stored::MirrorState::Writable => MirrorState::Writable,
@@ -51,6 +56,8 @@ impl TopicMirror {
             started_at: Timestamp(stored.started_at),
             partitions: stored.partitions.into_iter().map(partition).collect::<Result<_>>()?,
             tracking: stored.tracking.map(SourceTracking::from_stored),
+            point: stored.point.map(MirrorPoint::from_stored).transpose()?,
+            has_returned: stored.has_returned,
         })
     }
 }
@@ -65,6 +72,48 @@ impl SourceTracking {
     }
 }
 
+impl MirrorPoint {
+    fn to_stored(&self) -> stored::MirrorPoint {
+        let groups = self.groups.iter().map(|(group, offsets)| stored::MirrorPointGroup {
+            group: group.to_string(),
+            partitions: offsets.keys().map(|index| index.0).collect(),
+            offsets: offsets.values().map(|it| it.offset.0).collect(),
+            metadata: offsets.values().map(|it| it.metadata.to_string()).collect(),
+        });
+        stored::MirrorPoint {
+            serial: self.serial,
+            time: self.time.map(|time| time.0),
+            set: self.set.0.to_vec(),
+            has_transactions: self.has_transactions,
+            ends: self.ends.iter().map(|it| it.end.0).collect(),
+            unstable: self.ends.iter().map(|it| it.end.since(it.stable_end)).collect(),
+            groups: groups.collect(),
+        }
+    }
+
+    fn from_stored(stored: stored::MirrorPoint) -> Result<Arc<MirrorPoint>> {
+        let ends = stored.ends.into_iter().zip(stored.unstable);
+        let ends = ends.map(|(end, unstable)| PointEnd {
+            end: Offset(end),
+            stable_end: Offset(end.saturating_sub(unstable)),
+        });
+        let groups = stored.groups.into_iter().map(|it| {
+            let offsets = it.offsets.into_iter().zip(it.metadata);
+            let offsets = offsets
+                .map(|(offset, metadata)| SourceOffset { offset: Offset(offset), metadata: metadata.into() });
+            (it.group.into(), it.partitions.into_iter().map(PartitionIndex).zip(offsets).collect())
+        });
+        Ok(Arc::new(MirrorPoint {
+            serial: stored.serial,
+            time: stored.time.map(Timestamp),
+            set: decode_topic_id(&stored.set)?,
+            has_transactions: stored.has_transactions,
+            ends: ends.collect(),
+            groups: groups.collect(),
+        }))
+    }
+}
+
 impl PartitionMirror {
     fn to_stored(&self) -> stored::PartitionMirror {
         let others = [
@@ -72,6 +121,7 @@ impl PartitionMirror {
             self.caught_up_at.map(MirrorEvent::CaughtUp),
             self.source_end.map(MirrorEvent::SourceEnd),
             (!self.aborted.is_empty()).then(|| MirrorEvent::Aborting(self.aborted.clone())),
+            self.truncation.clone().map(MirrorEvent::Truncated),
             self.promotion_offset.map(MirrorEvent::Promoted),
         ];
         let events = self.gaps.iter().cloned().map(MirrorEvent::Gap).chain(others.into_iter().flatten());
@@ -107,6 +157,9 @@ impl MirrorChange {
             MirrorChange::Promoting { is_forced } => Change::Promoting(is_forced),
             MirrorChange::Writable => Change::Writable(true),
             MirrorChange::Tracked(tracking) => Change::Tracked(tracking.to_stored()),
+            MirrorChange::Point(Some(point)) => Change::Point(point.to_stored()),
+            MirrorChange::Point(None) => Change::PointRemoved(true),
+            MirrorChange::Returned(at) => Change::Returned(stored::MirrorReturned { at: at.0 }),
         };
         stored::MirrorChanged { topic_id: id.0.to_vec(), change: Some(change) }
     }
@@ -123,6 +176,9 @@ impl MirrorChange {
             Change::Promoting(is_forced) => MirrorChange::Promoting { is_forced },
             Change::Writable(_) => MirrorChange::Writable,
             Change::Tracked(tracking) => MirrorChange::Tracked(SourceTracking::from_stored(tracking)),
+            Change::Point(point) => MirrorChange::Point(Some(MirrorPoint::from_stored(point)?)),
+            Change::PointRemoved(_) => MirrorChange::Point(None),
+            Change::Returned(it) => MirrorChange::Returned(Timestamp(it.at)),
         })
     }
 }
@@ -130,14 +186,21 @@ impl MirrorChange {
 impl MirrorRequest {
     pub(in crate::controller) fn into_wire(self) -> sent::MirrorRequest {
         let body = match self {
-            MirrorRequest::Start(start) => SentBody::Start(sent::StartMirror {
-                topic: Some(start.topic.into_wire()),
-                source: start.source.to_string(),
-                cluster_id: start.cluster_id.to_string(),
-                topic_id: start.topic_id.map(|id| id.0.to_vec()),
-                accepts_gaps: start.accepts_gaps,
-                is_tracked: start.is_tracked,
-                prefix: start.prefix,
+            MirrorRequest::Start(start) => SentBody::Start(start.into_wire()),
+            MirrorRequest::BeginReturn(start) => SentBody::BeginReturn(start.into_wire()),
+            MirrorRequest::FinishReturn { start, dropped } => {
+                let (from, to) = dropped.iter().map(|it| (it.start.0, it.end.0)).unzip();
+                SentBody::FinishReturn(sent::FinishReturn { start: Some(start.into_wire()), from, to })
+            }
+            MirrorRequest::StorePoints(points) => {
+                let topics = points.iter().map(|(id, point)| sent::TopicPoint {
+                    topic_id: id.0.to_vec(),
+                    point: point.as_deref().map(MirrorPoint::to_stored),
+                });
+                SentBody::StorePoints(sent::StoreMirrorPoints { topics: topics.collect() })
+            }
+            MirrorRequest::OffsetsSet(ids) => SentBody::OffsetsSet(sent::MirrorTopics {
+                topic_ids: ids.iter().map(|id| id.0.to_vec()).collect(),
             }),
             MirrorRequest::FollowSettings { id, settings } => {
                 SentBody::FollowSettings(sent::FollowMirrorSettings { topic_id: id.0.to_vec(), settings })
@@ -145,12 +208,12 @@ impl MirrorRequest {
             MirrorRequest::AddPartitions { id, partitions } => {
                 SentBody::AddPartitions(sent::AddMirrorPartitions { topic_id: id.0.to_vec(), partitions })
             }
-            MirrorRequest::Promote { topics, is_forced } => {
+            MirrorRequest::Promote { topics, is_forced, keeps_all } => {
                 let topics = topics.iter().map(|(id, ends)| sent::PromotedTopic {
                     topic_id: id.0.to_vec(),
                     source_ends: ends.iter().map(|(index, end)| (index.0, end.0)).collect(),
                 });
-                SentBody::Promote(sent::PromoteMirrors { topics: topics.collect(), is_forced })
+                SentBody::Promote(sent::PromoteMirrors { topics: topics.collect(), is_forced, keeps_all })
             }
         };
         sent::MirrorRequest { body: Some(body) }
@@ -158,29 +221,61 @@ impl MirrorRequest {
 
     pub(in crate::controller) fn from_wire(sent: sent::MirrorRequest) -> Result<MirrorRequest> {
         Ok(match sent.body.ok_or(DecodeError::Unknown)? {
-            SentBody::Start(start) => MirrorRequest::Start(StartMirror {
-                topic: CreateTopic::from_wire(start.topic.ok_or(DecodeError::Field("topic"))?),
-                source: start.source.into(),
-                cluster_id: start.cluster_id.into(),
-                topic_id: start.topic_id.as_deref().map(decode_topic_id).transpose()?,
-                accepts_gaps: start.accepts_gaps,
-                is_tracked: start.is_tracked,
-                prefix: start.prefix,
-            }),
+            SentBody::Start(start) => MirrorRequest::Start(StartMirror::from_wire(start)?),
+            SentBody::BeginReturn(start) => MirrorRequest::BeginReturn(StartMirror::from_wire(start)?),
+            SentBody::FinishReturn(it) => MirrorRequest::FinishReturn {
+                start: StartMirror::from_wire(it.start.ok_or(DecodeError::Field("start"))?)?,
+                dropped: it.from.into_iter().zip(it.to).map(|(from, to)| Offset(from)..Offset(to)).collect(),
+            },
+            SentBody::StorePoints(it) => {
+                let points = it.topics.into_iter().map(|it| {
+                    Ok((decode_topic_id(&it.topic_id)?, it.point.map(MirrorPoint::from_stored).transpose()?))
+                });
+                MirrorRequest::StorePoints(points.collect::<Result<_>>()?)
+            }
+            SentBody::OffsetsSet(it) => MirrorRequest::OffsetsSet(
+                it.topic_ids.iter().map(|id| decode_topic_id(id)).collect::<Result<_>>()?,
+            ),
             SentBody::FollowSettings(it) => {
                 MirrorRequest::FollowSettings { id: decode_topic_id(&it.topic_id)?, settings: it.settings }
             }
             SentBody::AddPartitions(it) => {
                 MirrorRequest::AddPartitions { id: decode_topic_id(&it.topic_id)?, partitions: it.partitions }
             }
-            SentBody::Promote(sent::PromoteMirrors { topics, is_forced }) => {
+            SentBody::Promote(sent::PromoteMirrors { topics, is_forced, keeps_all }) => {
                 let topics = topics.into_iter().map(|it| {
                     let ends =
                         it.source_ends.into_iter().map(|(index, end)| (PartitionIndex(index), Offset(end)));
                     Ok((decode_topic_id(&it.topic_id)?, ends.collect()))
                 });
-                MirrorRequest::Promote { topics: topics.collect::<Result<_>>()?, is_forced }
+                MirrorRequest::Promote { topics: topics.collect::<Result<_>>()?, is_forced, keeps_all }
             }
+        })
+    }
+}
+
+impl StartMirror {
+    fn into_wire(self) -> sent::StartMirror {
+        sent::StartMirror {
+            topic: Some(self.topic.into_wire()),
+            source: self.source.to_string(),
+            cluster_id: self.cluster_id.to_string(),
+            topic_id: self.topic_id.map(|id| id.0.to_vec()),
+            accepts_gaps: self.accepts_gaps,
+            is_tracked: self.is_tracked,
+            prefix: self.prefix,
+        }
+    }
+
+    fn from_wire(sent: sent::StartMirror) -> Result<StartMirror> {
+        Ok(StartMirror {
+            topic: CreateTopic::from_wire(sent.topic.ok_or(DecodeError::Field("topic"))?),
+            source: sent.source.into(),
+            cluster_id: sent.cluster_id.into(),
+            topic_id: sent.topic_id.as_deref().map(decode_topic_id).transpose()?,
+            accepts_gaps: sent.accepts_gaps,
+            is_tracked: sent.is_tracked,
+            prefix: sent.prefix,
         })
     }
 }
@@ -215,6 +310,14 @@ fn encode_event((index, event): (PartitionIndex, MirrorEvent)) -> stored::Mirror
             let (producer_ids, first_offsets) = open.iter().map(|(id, first)| (id.0, first.0)).unzip();
             Event::Aborting(stored::MirrorAborting { producer_ids, first_offsets })
         }
+        MirrorEvent::Truncated(Truncation { leader_epoch, offsets, is_by_promotion }) => {
+            Event::Truncated(stored::MirrorTruncation {
+                leader_epoch: leader_epoch.0,
+                from: offsets.start.0,
+                to: offsets.end.0,
+                is_by_promotion,
+            })
+        }
         MirrorEvent::Promoted(offset) => Event::Promoted(offset.0),
     };
     stored::MirrorEvent { partition: index.0, event: Some(event) }
@@ -240,6 +343,11 @@ fn decode_event(stored: stored::MirrorEvent) -> Result<(PartitionIndex, MirrorEv
             let open = it.producer_ids.into_iter().zip(it.first_offsets);
             MirrorEvent::Aborting(open.map(|(id, first)| (ProducerId(id), Offset(first))).collect())
         }
+        Event::Truncated(it) => MirrorEvent::Truncated(Truncation {
+            leader_epoch: LeaderEpoch(it.leader_epoch),
+            offsets: Offset(it.from)..Offset(it.to),
+            is_by_promotion: it.is_by_promotion,
+        }),
         Event::Promoted(offset) => MirrorEvent::Promoted(Offset(offset)),
     };
     Ok((PartitionIndex(stored.partition), event))

@@ -221,6 +221,8 @@ mod tests {
             racks: Vec::new(),
             leaders,
             is_copying: false,
+            awaits_offsets: false,
+            returned_at: None,
             is_restored: false,
         };
         let everything = BTreeMap::from([(Arc::from("a"), topic.partitions().collect())]);

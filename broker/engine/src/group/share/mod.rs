@@ -69,12 +69,12 @@ impl Groups {
             Request::Share(
                 ShareRequest::Load { .. } | ShareRequest::Reset { .. } | ShareRequest::DeleteOffsets { .. },
             ) => true,
+            Request::CopyOffsets(copy) => copy.is_share,
             Request::Classic(_)
             | Request::Rematch(_)
             | Request::Commit(_)
             | Request::CommitInTransaction(_)
             | Request::ResetOffsets(_)
-            | Request::CopyOffsets(_)
             | Request::DeleteOffsets(_) => false,
             Request::Share(_)
             | Request::CheckMember { .. }

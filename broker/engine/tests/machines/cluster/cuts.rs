@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_engine::archive::cut::{CutPlan, CutStep, carry_forward, is_overtaken};
+use quire_engine::archive::cut::{carry_forward, is_overtaken};
 use quire_engine::archive::schedule::CutSchedule;
 use quire_engine::controller::Level;
+use quire_engine::restore_point::{CutPlan, CutStep};
 use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::cut::{Cut, CutNotes, CutOffset, GroupCut, Participants, PartitionCut, TransactionLinks};
 use quire_protocol::{Offset, TRANSACTIONS_TOPIC};
@@ -49,7 +50,12 @@ impl Archiving {
 
     fn finish(&mut self, plan: &CutPlan, cut: Cut, links: Vec<TransactionLinks>) {
         let image = Arc::new(self.cluster.image().clone());
-        self.schedule.finish(plan, [&image, &image], (self.now, NOW), vec![CutNotes { cut, links }]);
+        self.schedule.finish(
+            plan,
+            [&image, &image],
+            (self.now, NOW),
+            vec![CutNotes { cut, links, ..CutNotes::default() }],
+        );
     }
 
     fn take(&mut self, notes: Cut) {

@@ -95,7 +95,11 @@ impl Cluster {
 
     fn promotion(&self, ends: &[u64], is_forced: bool) -> Request {
         let ends = (0..).map(PartitionIndex).zip(ends.iter().copied().map(Offset)).collect();
-        Request::Mirror(MirrorRequest::Promote { topics: vec![(self.mirrored().id, ends)], is_forced })
+        Request::Mirror(MirrorRequest::Promote {
+            topics: vec![(self.mirrored().id, ends)],
+            is_forced,
+            keeps_all: false,
+        })
     }
 }
 

@@ -20,6 +20,7 @@ mod rolling;
 mod settings;
 mod slow;
 mod spreading;
+mod standby;
 mod throttles;
 mod unclean;
 mod users;

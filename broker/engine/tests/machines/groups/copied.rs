@@ -7,7 +7,7 @@ use quire_engine::group::coordinator::Input;
 use quire_engine::group::request::{Commit, CopyOffsets, FetchOffsets, NotCopied, SourceOffset};
 use quire_engine::group::topics::Topic;
 use quire_engine::group::{GroupSettings, Request, Response, Topics};
-use quire_protocol::{Offset, limits};
+use quire_protocol::{Offset, Timestamp, limits};
 
 use crate::groups::rig::{GROUP, Rig, commit_request, offset, partition, topic, topics, without_no_ops};
 
@@ -19,7 +19,11 @@ fn mirrored(partitions: u32) -> Arc<Topics> {
 fn copy_to(rig: &mut Rig, group: &str, index: u32, offset: Option<(u64, &str)>) -> Option<NotCopied> {
     let offset =
         offset.map(|(offset, metadata)| SourceOffset { offset: Offset(offset), metadata: metadata.into() });
-    let request = CopyOffsets { group: group.into(), offsets: vec![(partition("a", index), offset)] };
+    let request = CopyOffsets {
+        group: group.into(),
+        offsets: vec![(partition("a", index), offset)],
+        ..CopyOffsets::default()
+    };
     match rig.request(Request::CopyOffsets(request)) {
         Ok(Response::OffsetsCopied { refused }) => refused.first().map(|(_, why)| *why),
         other => panic!("{other:?}"),
@@ -92,4 +96,51 @@ fn copied_offsets_are_not_evicted_and_count_as_unused_only_after_the_promotion()
     assert_eq!(rig.coordinator().groups().committed_offsets(9)[0].offsets, [(partition("a", 0), Offset(5))]);
     rig.wait(2 * limits::OFFSETS_EXPIRY_INTERVAL);
     assert_eq!(rig.offsets(), [].into());
+}
+
+#[test]
+fn a_late_copy_does_not_undo_the_offsets_of_a_promotion() {
+    let mut rig = Rig::with_topics(mirrored(1));
+    let for_promotion = |rig: &mut Rig, offset| {
+        let offsets = vec![(partition("a", 0), Some(SourceOffset { offset, metadata: "".into() }))];
+        let request = CopyOffsets { group: GROUP.into(), is_for_promotion: true, offsets, is_share: false };
+        rig.request(Request::CopyOffsets(request)).expect("it is answered");
+        rig.offsets()[&partition("a", 0)]
+    };
+    copy(&mut rig, 0, 5);
+    assert_eq!(for_promotion(&mut rig, Offset(8)), 5, "the promotion has not begun");
+    rig.handle(Input::Topics(Arc::new(Topics::new([Topic { awaits_offsets: true, ..topic("a", 1) }], []))));
+    assert_eq!(for_promotion(&mut rig, Offset(8)), 8);
+    assert_eq!(copy(&mut rig, 0, 6), Some(NotCopied::NotCopying));
+    rig.handle(Input::Topics(topics(&[("a", 1)])));
+    assert_eq!(for_promotion(&mut rig, Offset(3)), 8, "the promotion has ended");
+}
+
+#[test]
+fn offsets_from_before_a_return_give_way_to_the_sources() {
+    let mut rig = Rig::with_topics(mirrored(1));
+    rig.request(Request::Commit(commit_request(GROUP, None, vec![offset(partition("a", 0), 40)])))
+        .expect("the group is empty");
+    assert_eq!(copy(&mut rig, 0, 30), Some(NotCopied::CommittedHere));
+    let returned = Topic { is_copying: true, returned_at: Some(Timestamp(i64::MAX)), ..topic("a", 1) };
+    rig.handle(Input::Topics(Arc::new(Topics::new([returned], []))));
+    assert_eq!(copy(&mut rig, 0, 30), None);
+    assert_eq!(rig.offsets(), [(partition("a", 0), 30)].into());
+}
+
+#[test]
+fn a_share_groups_start_follows_the_source_across_failovers() {
+    let mut rig = Rig::with_topics(mirrored(1));
+    for start in [7, 12, 3].map(Offset) {
+        let start = SourceOffset { offset: start, metadata: "".into() };
+        let offsets = vec![(partition("a", 0), Some(start.clone()))];
+        let request = CopyOffsets { group: GROUP.into(), is_share: true, offsets, is_for_promotion: false };
+        assert_eq!(
+            rig.request(Request::CopyOffsets(request)),
+            Ok(Response::OffsetsCopied { refused: vec![] })
+        );
+        rig.become_leader();
+        let starts = rig.coordinator().groups().copied_share_starts();
+        assert_eq!(starts, [(GROUP.into(), [(partition("a", 0), start)].into())]);
+    }
 }

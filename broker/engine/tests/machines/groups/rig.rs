@@ -47,6 +47,8 @@ pub fn topic(name: &str, partitions: u32) -> Topic {
         racks: Vec::new(),
         leaders: Vec::new(),
         is_copying: false,
+        awaits_offsets: false,
+        returned_at: None,
         is_restored: false,
     }
 }

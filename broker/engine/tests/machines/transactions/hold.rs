@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quire_engine::archive::cut::{CUT_TIME_MAX, CutId};
+use quire_engine::restore_point::{CUT_TIME_MAX, CutId};
 use quire_engine::transaction::request::TransactionProtocol::V2;
 use quire_engine::transaction::request::{Markers, Request, Response};
 use quire_protocol::limits;

@@ -1,15 +1,18 @@
 //! Translates the requests about mirrors.
 
+use std::ops::Range;
 use std::time::Duration;
 
-use quire_engine::controller::mirrors::{MirrorState, PartitionMirror};
-use quire_protocol::PartitionIndex;
+use quire_engine::controller::mirrors::{MirrorState, TopicMirror};
 use quire_protocol::rpc::control as sent;
+use quire_protocol::{Offset, PartitionIndex};
 use quire_shard::error::Result;
 
 use crate::handlers::caller::Caller;
 use crate::handlers::mirrors::{self, StartedMirror};
 use crate::mirror::admin::TopicSelection;
+use crate::mirror::promote::PromotionMode;
+use crate::mirror::returning::ReturnStep;
 use crate::mirror::start::StartRequest;
 use crate::mirror::status::{PartitionStatus, TopicStatus};
 
@@ -17,18 +20,33 @@ pub(super) async fn start(
     caller: &Caller,
     request: sent::StartMirrorsRequest,
 ) -> Result<sent::StartMirrorsResponse> {
-    let sent::StartMirrorsRequest { topics, prefix, source, replicas, accepts_gaps, first_topic } = request;
-    let request =
-        StartRequest { source, topics: selection(topics, prefix), first_topic, replicas, accepts_gaps };
-    let (started, next_topic) = mirrors::start(caller, request).await?;
-    let encode = |StartedMirror { topic, partitions, is_new, resumed, notes, error }| sent::StartedMirror {
-        topic,
-        partitions,
-        is_new,
-        resumed,
-        notes,
-        error,
+    let return_step = match request.return_step() {
+        sent::ReturnStep::None => None,
+        sent::ReturnStep::Begin => Some(ReturnStep::Begin),
+        sent::ReturnStep::Finish => Some(ReturnStep::Finish),
     };
+    let sent::StartMirrorsRequest { topics, prefix, source, replicas, accepts_gaps, first_topic, .. } =
+        request;
+    let topics = selection(topics, prefix);
+    let request = StartRequest { source, topics, first_topic, replicas, accepts_gaps, return_step };
+    let (started, next_topic) = mirrors::start(caller, request).await?;
+    let encode =
+        |StartedMirror { topic, partitions, is_new, resumed, notes, error, waiting_for, returning }| {
+            let returning = returning.iter().map(|it| sent::ReturningPartition {
+                unshared: it.unshared.iter().map(encode_range).collect(),
+                kept_to: it.dropped.start.0,
+            });
+            sent::StartedMirror {
+                topic,
+                partitions,
+                is_new,
+                resumed,
+                notes,
+                error,
+                waiting_for,
+                returning: returning.collect(),
+            }
+        };
     Ok(sent::StartMirrorsResponse { topics: started.into_iter().map(encode).collect(), next_topic })
 }
 
@@ -60,8 +78,12 @@ pub(super) async fn promote(
     caller: &Caller,
     request: sent::PromoteMirrorsRequest,
 ) -> Result<sent::PromoteMirrorsResponse> {
-    let plan =
-        mirrors::promote(caller, &selection(request.topics, request.prefix), request.is_forced).await?;
+    let mode = match (request.is_forced, request.keeps_all) {
+        (false, _) => PromotionMode::Planned,
+        (true, false) => PromotionMode::Forced,
+        (true, true) => PromotionMode::ForcedKeepingAll,
+    };
+    let plan = mirrors::promote(caller, &selection(request.topics, request.prefix), mode).await?;
     Ok(sent::PromoteMirrorsResponse { waiting_for: plan.waiting_for, warnings: plan.warnings })
 }
 
@@ -73,8 +95,10 @@ fn selection(names: Vec<String>, prefix: String) -> TopicSelection {
     }
 }
 
-fn encode_topic(TopicStatus { name, mirror, warning, partitions }: TopicStatus) -> sent::MirroredTopic {
+fn encode_topic(status: TopicStatus) -> sent::MirroredTopic {
+    let TopicStatus { name, mirror, warning, partitions, failover_loss, point_delay } = status;
     let state = match mirror.state {
+        MirrorState::Returning => sent::MirrorState::Returning,
         MirrorState::Copying => sent::MirrorState::Copying,
         MirrorState::Promoting => sent::MirrorState::Promoting,
         MirrorState::Writable => sent::MirrorState::Writable,
@@ -88,14 +112,19 @@ fn encode_topic(TopicStatus { name, mirror, warning, partitions }: TopicStatus) 
         is_forced: mirror.is_forced,
         started_at: mirror.started_at.0,
         warning,
-        partitions: partitions
-            .into_iter()
-            .map(|it| encode_partition(mirror.partition(it.index), it))
-            .collect(),
+        partitions: partitions.into_iter().map(|it| encode_partition(&mirror, it)).collect(),
+        restore_point: mirror.point.as_ref().map(|point| sent::MirrorRestorePoint {
+            time: point.time.map(|time| time.0),
+            set: point.set.0.to_vec(),
+            has_transactions: point.has_transactions,
+            delay: point_delay,
+        }),
+        failover_loss_ms: failover_loss.map(millis),
     }
 }
 
-fn encode_partition(stored: &PartitionMirror, status: PartitionStatus) -> sent::MirroredPartition {
+fn encode_partition(mirror: &TopicMirror, status: PartitionStatus) -> sent::MirroredPartition {
+    let stored = mirror.partition(status.index);
     let lag_ms = status.copy.as_ref().map(|copy| millis(copy.progress.lag));
     let copy = status.copy.unwrap_or_default();
     sent::MirroredPartition {
@@ -115,14 +144,16 @@ fn encode_partition(stored: &PartitionMirror, status: PartitionStatus) -> sent::
             offset: it.offset.0,
             message: it.message,
         }),
-        gaps: stored
-            .gaps
-            .iter()
-            .map(|it| sent::OffsetRange { from: it.offsets.start.0, to: it.offsets.end.0 })
-            .collect(),
+        gaps: stored.gaps.iter().map(|gap| encode_range(&gap.offsets)).collect(),
+        restore_offset: mirror.copied_point().map(|point| point.partition(status.index).end.0),
+        dropped: mirror.dropped_by_promotion(status.index).map(encode_range),
         promotion_offset: stored.promotion_offset.map(|offset| offset.0),
         aborted: stored.aborted.iter().map(|(producer, first)| (producer.0, first.0)).collect(),
     }
+}
+
+fn encode_range(offsets: &Range<Offset>) -> sent::OffsetRange {
+    sent::OffsetRange { from: offsets.start.0, to: offsets.end.0 }
 }
 
 fn millis(time: Duration) -> u64 {

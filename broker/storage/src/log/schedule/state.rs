@@ -48,6 +48,8 @@ pub(crate) struct DueJobs {
     pub(crate) first_frame: Option<bytes::Bytes>,
     /// Whether the reset drops only records that the archive has or overrules.
     pub(crate) is_for_archive: bool,
+    /// Whether the truncation may drop committed frames of a compacted log.
+    pub(crate) is_compaction_known: bool,
     pub(crate) suspicion_update: Option<SuspicionUpdate>,
     pub(crate) space: Option<SpaceJob>,
     pub(crate) deletion: Option<Deletion>,

@@ -8,10 +8,10 @@ use futures_util::future::LocalBoxFuture;
 use quire_archive::Bucket;
 use quire_broker::simulation::{CatalogHost, CatalogWriter};
 use quire_engine::Time;
-use quire_engine::archive::cut::{CutId, CutPlan, CutStep, Leaderships};
 use quire_engine::archive::schedule::CutSchedule;
 use quire_engine::controller::{Image, Request};
 use quire_engine::coordination::RequestId;
+use quire_engine::restore_point::{CutId, CutPlan, CutStep, Leaderships};
 use quire_engine::transaction::request::{Request as TransactionRequest, Response};
 use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::cut::{Cut, CutNotes, TransactionLinks};
@@ -309,7 +309,7 @@ impl World {
         image: &Arc<Image>,
     ) -> Result<(), Violation> {
         let Attempt { plan, image: before, notes, links, committed, .. } = attempt;
-        let sent = vec![CutNotes { cut: notes.clone(), links }];
+        let sent = vec![CutNotes { cut: notes.clone(), links, ..CutNotes::default() }];
         cuts.finish(&plan, [&before, image], (self.schedule.now(), notes.time), sent);
         self.log(format_args!("the controller has taken {notes:?}"));
         // The end of a deposed leader is not used.

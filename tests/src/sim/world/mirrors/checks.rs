@@ -128,6 +128,7 @@ impl CopyHistory {
     ) -> Result<(), String> {
         let (reader, mirror) = (handle.reader(), topic.mirror.as_ref().expect("a topic keeps its mirror"));
         let (stored, stable) = (mirror.partition(handle.id().partition), reader.last_stable_offset());
+        let decided = reader.decided_end();
         // Damage is detected and repaired elsewhere.
         let Ok(view) = CommittedView::read(reader, reader.log_start()) else { return Ok(()) };
         let mut read = BTreeMap::from_iter(view.records.iter().map(|it| (it.offset, it)));
@@ -139,8 +140,8 @@ impl CopyHistory {
         }
         let is_promoted = stored.promotion_offset.is_some_and(|at| at <= reader.high_watermark());
         ensure!(
-            !is_promoted || stable == reader.high_watermark(),
-            "the transaction at {stable} is open after the promotion"
+            !is_promoted || decided == reader.high_watermark(),
+            "the transaction at {decided} is open after the promotion"
         );
         let Some(copied) = &self.copied else { return Ok(()) };
         let from = stored
@@ -154,11 +155,11 @@ impl CopyHistory {
             .unwrap_or(copied.end);
         let (history, offsets) = (self.history(source), from..end.min(stable));
         if let Some((marker, _)) =
-            batch_at(history, stable).and_then(|it| it.ended).filter(|_| stable >= from)
+            batch_at(history, decided).and_then(|it| it.ended).filter(|_| decided >= from)
         {
             ensure!(
                 marker >= end.min(reader.high_watermark()),
-                "the transaction at {stable} is open after its marker at {marker}"
+                "the transaction at {decided} is open after its marker at {marker}"
             );
         }
         read.retain(|at, _| offsets.contains(at));

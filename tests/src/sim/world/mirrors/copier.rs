@@ -9,7 +9,8 @@ use quire_engine::controller::image::Topic;
 use quire_engine::controller::mirrors::{MirrorEvent, MirrorReport, MirrorState};
 use quire_engine::mirror::promotion::LocalCopy;
 use quire_engine::mirror::{
-    CopyContext, CopyStep, CopyWrite, PartitionCopy, SourceAnswer, WriteContent, next_promotion_step,
+    CopiedEnd, CopyContext, CopyStep, CopyWrite, PartitionCopy, PromotedLog, SourceAnswer, WriteContent,
+    next_promotion_step,
 };
 use quire_protocol::batch::BatchHeader;
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Timestamp, frame};
@@ -28,6 +29,7 @@ pub(super) struct Copier {
     /// The source's leader epoch in the last metadata.
     source_epoch: LeaderEpoch,
     running: Option<RunningStep>,
+    first_transaction: Option<Offset>,
     /// The output of a poll: events for the shard, and a report for the controller.
     pub(super) events: Vec<Event>,
     pub(super) report: Option<MirrorEvent>,
@@ -57,6 +59,7 @@ impl Copier {
             rng,
             source_epoch: LeaderEpoch(0),
             running: None,
+            first_transaction: None,
             events: Vec::new(),
             report: None,
         }
@@ -77,12 +80,17 @@ impl Copier {
         let step = match self.running {
             Some(_) => None,
             None if is_copying => self.machine.next_step(&context),
-            None => next_promotion_step(
-                &context,
-                self.handle.role().is_followed,
-                reader.end_offset(),
-                &reader.open_transactions(),
-            ),
+            None => {
+                let log = PromotedLog {
+                    index: self.handle.id().partition,
+                    leader_epoch: self.leader_epoch,
+                    is_followed: self.handle.role().is_followed,
+                    end: reader.end_offset(),
+                    open: &reader.open_transactions(),
+                    first_transaction: self.first_transaction,
+                };
+                next_promotion_step(&context, log)
+            }
         };
         if self.rng.chance(100) {
             self.report = self.machine.due_checkpoint(&context).filter(|_| now.is_trusted);
@@ -93,6 +101,13 @@ impl Copier {
         match step {
             None => {}
             Some(CopyStep::ReadLogEnd) => self.read_log_end(now.time),
+            Some(CopyStep::FindTransaction(from)) => match reader.find_transaction(from) {
+                Ok(found) => self.first_transaction = Some(found),
+                Err(error @ ReadError::Corrupt { .. }) => {
+                    self.events.push(Event::ReadFailed { partition: self.handle.id(), error })
+                }
+                Err(_) => {}
+            },
             Some(CopyStep::Ask(query)) => {
                 let answer = source
                     .filter(|it| it.advertised_epoch() == self.source_epoch)
@@ -131,6 +146,13 @@ impl Copier {
             open_transactions: reader.open_transactions().len() as u32,
             ..LocalCopy::default()
         }
+    }
+
+    pub(super) fn copied_end(&self, now: Now, topic: &Topic) -> Option<CopiedEnd> {
+        let context = context(now, topic, &self.handle);
+        let progress = self.machine.progress(&context);
+        let end = progress.copied_to.min(context.high_watermark);
+        self.handle.role().is_settled.then_some(CopiedEnd { end, unbroken_since: progress.unbroken_since })
     }
 
     fn continue_step(&mut self, context: &CopyContext<'_>, step: RunningStep) -> Option<RunningStep> {
@@ -226,6 +248,7 @@ fn context<'a>(now: Now, topic: &'a Topic, handle: &PartitionHandle) -> CopyCont
         stored: mirror.partition(handle.id().partition),
         log_start: handle.reader().log_start(),
         high_watermark: handle.reader().high_watermark(),
-        last_stable: handle.reader().last_stable_offset(),
+        last_stable: handle.reader().decided_end(),
+        stable_limit: handle.reader().last_stable_offset(),
     }
 }

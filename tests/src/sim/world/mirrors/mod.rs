@@ -3,6 +3,7 @@
 mod checks;
 mod copier;
 mod source;
+mod standby;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,9 +31,12 @@ use crate::sim::rng::Rng;
 use checks::CopyHistory;
 use copier::Copier;
 use source::{SourceLog, encode_batch};
+use standby::Standby;
 
 /// The seeds from this one on have a mirror, and few other clients.
 pub const FIRST_MIRROR_SEED: u64 = 3 << 32;
+/// The source of a mirror's seed with this bit serves restore points.
+pub const STANDBY_SEED_BIT: u64 = 1 << 28;
 
 const TOPIC: &str = "mirrored";
 const SOURCE: &str = "kafka";
@@ -59,6 +63,8 @@ pub(super) struct Mirror {
     unreachable_until: Time,
     /// The result of the operator's last check for a planned promotion.
     obstacle: Option<Obstacle>,
+    /// Set if the source serves restore points.
+    standby: Option<Standby>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,12 +91,14 @@ impl Mirror {
     /// Without `is_present` the mirror has no partitions.
     pub(super) fn new(seed: u64, is_present: bool) -> Mirror {
         let mut rng = Rng::new(seed ^ 0x3122_0e5d);
-        let partitions = (0..if is_present { rng.between(1, 2) } else { 0 }).map(|_| {
-            let mut source = SourceLog::new(rng.split());
-            (0..rng.below(3) * 30).for_each(|_| source.write());
-            let (history, copiers, checked_to, writes, used_ids) = Default::default();
-            MirroredPartition { source, history, copiers, checked_to, writes, used_ids }
-        });
+        let has_points = is_present && seed & STANDBY_SEED_BIT != 0;
+        let partitions =
+            (0..if is_present { rng.between(1, 2) + u64::from(has_points) } else { 0 }).map(|_| {
+                let mut source = SourceLog::new(rng.split());
+                (0..rng.below(3) * 30).for_each(|_| source.write());
+                let (history, copiers, checked_to, writes, used_ids) = Default::default();
+                MirroredPartition { source, history, copiers, checked_to, writes, used_ids }
+            });
         let partitions = partitions.collect();
         let delete_retention_ms =
             rng.chance(500).then(|| if rng.chance(700) { rng.between(200, 2000) } else { LONG_RETENTION_MS });
@@ -98,9 +106,13 @@ impl Mirror {
             partitions,
             delete_retention_ms,
             has_trims: rng.chance(500),
-            has_unclean_election: delete_retention_ms.is_none() && rng.chance(400),
-            ending: [Ending::Standby, Ending::Planned, Ending::Planned, Ending::Forced, Ending::Forced]
-                [rng.below(5) as usize],
+            has_unclean_election: delete_retention_ms.is_none() && rng.chance(400) && !has_points,
+            ending: match has_points {
+                true if rng.chance(800) => Ending::Forced,
+                _ => [Ending::Standby, Ending::Planned, Ending::Planned, Ending::Forced, Ending::Forced]
+                    [rng.below(5) as usize],
+            },
+            standby: has_points.then(Standby::default),
             ends_at: Time::ZERO + Duration::from_millis(rng.between(1500, 7000)),
             unreachable_until: Time::ZERO,
             obstacle: Some(Obstacle::Wait("the source is being written".to_owned())),
@@ -140,6 +152,9 @@ impl Mirror {
                 source.compact(Timestamp(wall), Timestamp(wall + (retention + CLEANER_DELAY_MS) as i64));
             }
         }
+        if self.standby.is_some() && self.rng.chance(400) {
+            self.run_job(is_written);
+        }
     }
 
     /// Creates the topic, or accepts its gaps.
@@ -166,7 +181,8 @@ impl Mirror {
             topic,
             source: SOURCE.into(),
             cluster_id: SOURCE.into(),
-            topic_id: None,
+            topic_id: self.standby.as_ref().map(|_| standby::SOURCE_TOPIC),
+            is_tracked: self.standby.is_some(),
             accepts_gaps: true,
             ..StartMirror::default()
         })
@@ -186,6 +202,8 @@ impl World {
         {
             self.submit(Request::Mirror(request));
         }
+        self.note_truncations();
+        self.follow_points();
         for partition in self.mirrored_partitions() {
             for id in Vec::from_iter(self.brokers.keys().copied()) {
                 if self.running_broker(id).is_some_and(|running| !running.is_paused) {
@@ -216,6 +234,9 @@ impl World {
         let (partition, reader) = (handle.id(), handle.reader());
         let topic = self.mirrored_topic().filter(|_| self.mirrored_partitions().contains(&partition));
         let Some(mirror) = topic.and_then(|topic| topic.mirror.clone()) else { return Ok(()) };
+        if self.invariants.awaits_truncation(handle) {
+            return Ok(());
+        }
         let process = self.process_id(broker);
         let MirroredPartition { source, history, checked_to, .. } = self.mirror.partition(partition);
         let from =
@@ -277,6 +298,7 @@ impl World {
         let Some(mirror) = self.mirrored_topic().and_then(|topic| topic.mirror.clone()) else {
             return Ok(());
         };
+        self.follow_points();
         for partition in self.mirrored_partitions() {
             let Some(known) = self
                 .image()
@@ -320,12 +342,18 @@ impl World {
             .partition_handle(broker, partition)
             .filter(|it| it.holes().offsets.is_empty() && it.state().error().is_none());
         let Some((topic, handle)) = self.mirrored_topic().zip(handle) else { return Ok(()) };
-        let MirroredPartition { source, history, .. } = self.mirror.partition(partition);
-        history.check_read(source, &topic, &handle).map_err(|what| Violation::Mirror {
-            broker,
-            partition,
-            what,
-        })
+        if self.invariants.awaits_truncation(&handle) {
+            return Ok(());
+        }
+        let known = self.running_broker(broker).and_then(|it| it.image().topic(topic.id)?.mirror.clone());
+        let knows_point = known.is_some_and(|mirror| mirror.copied_point().is_some());
+        let Mirror { partitions, standby, .. } = &mut self.mirror;
+        let MirroredPartition { source, history, .. } = &partitions[partition.partition.0 as usize];
+        let mut standby = standby.iter_mut();
+        let checked = history.check_read(source, &topic, &handle);
+        let checked = checked
+            .and_then(|()| standby.try_for_each(|it| it.check_read(source, (&topic, knows_point), &handle)));
+        checked.map_err(|what| Violation::Mirror { broker, partition, what })
     }
 
     /// Returns the operator's next request.
@@ -341,14 +369,22 @@ impl World {
         if self.mirror.ending == Ending::Forced
             && (now >= self.mirror.ends_at || self.has_follower_ahead(&topic))
         {
-            return Some(MirrorRequest::Promote { topics: vec![(topic.id, Vec::new())], is_forced: true });
+            return Some(MirrorRequest::Promote {
+                topics: vec![(topic.id, Vec::new())],
+                is_forced: true,
+                keeps_all: false,
+            });
         }
         let checked = (now >= self.mirror.ends_at + QUIET_TIME).then(|| self.check_planned_promotion(&topic));
         if let Some(checked) = &checked {
             self.mirror.obstacle = checked.clone().err();
         }
         match checked.and_then(Result::ok).filter(|_| self.mirror.ending == Ending::Planned) {
-            Some(ends) => Some(MirrorRequest::Promote { topics: vec![(topic.id, ends)], is_forced: false }),
+            Some(ends) => Some(MirrorRequest::Promote {
+                topics: vec![(topic.id, ends)],
+                is_forced: false,
+                keeps_all: false,
+            }),
             None => mirror.halts().next().map(|_| self.mirror.start_request()),
         }
     }
@@ -370,6 +406,8 @@ impl World {
     fn check_planned_promotion(&mut self, topic: &Topic) -> Result<Vec<(PartitionIndex, Offset)>, Obstacle> {
         let (mut survey, mut copies) =
             (TopicSurvey { cluster_id: SOURCE.to_owned(), ..TopicSurvey::default() }, Vec::new());
+        survey.settings =
+            topic.mirror.iter().flat_map(|it| &it.tracking).flat_map(|it| it.settings.clone()).collect();
         for known in &topic.partitions {
             let leader =
                 known.leader.filter(|id| self.running_broker(*id).is_some_and(|running| !running.is_paused));
@@ -434,7 +472,7 @@ impl World {
                 what,
             })?;
         }
-        let is_promoted = matches!(report, Some(MirrorEvent::Promoted(_)));
+        let is_promoted = matches!(report, Some(MirrorEvent::Promoted(_) | MirrorEvent::Truncated(_)));
         let request = report.map(|event| copier.request_for(event));
         copiers.insert(process, copier);
         self.invariants.on_trim(partition, source.start);
@@ -445,7 +483,7 @@ impl World {
                 running.call_controller(CallPurpose::Mirror(partition), request, effects)
             });
         })?;
-        // The next leader must agree with the promotion offset.
+        // The next leader must agree with the truncation and the promotion offset.
         if is_promoted && !self.is_healing && self.mirror.rng.chance(200) {
             self.crash(broker, Crash::Kill);
         }

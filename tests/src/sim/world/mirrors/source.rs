@@ -9,13 +9,16 @@ use quire_protocol::batch::{
     self, BatchBuilder, BatchHeader, Compactable, Compression, Marker, ProducerIdentity, Record, RecordKey,
     RecordView, Records,
 };
-use quire_protocol::transaction::{TransactionNumber, TransactionOutcome};
+use quire_protocol::cut::PartitionCut;
+use quire_protocol::transaction::{OpenTransaction, TransactionNumber, TransactionOutcome};
 use quire_protocol::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 
 use crate::sim::rng::Rng;
 
 /// The producers up to this id write transactions. Later ones are idempotent, and write a few batches each.
 const TRANSACTIONAL_PRODUCERS: u64 = 3;
+/// The producer of the job whose transactions span all partitions.
+pub(super) const JOB_PRODUCER: u64 = 1 << 30;
 /// Writes go to this many recent keys, so that older keys keep their last value or tombstone.
 const RECENT_KEYS: u64 = 10;
 
@@ -126,11 +129,41 @@ impl SourceLog {
 
     /// Ends the oldest transaction, and returns whether one was open.
     pub(super) fn end_transaction(&mut self) -> bool {
-        let Some(id) = self.batches.iter().find(|it| it.is_open()).map(|it| it.header.producer_id) else {
-            return false;
-        };
+        let mut open = self.batches.iter().filter(|it| it.is_open()).map(|it| it.header.producer_id);
+        let Some(id) = open.find(|id| *id != JOB_PRODUCER as i64) else { return false };
         let outcome =
             if self.rng.chance(650) { TransactionOutcome::Commit } else { TransactionOutcome::Abort };
+        self.write_marker(id, outcome);
+        true
+    }
+
+    /// Appends the job's output for an input record. Its key is unique, so compaction keeps it.
+    pub(super) fn write_for_job(&mut self, input: u64) {
+        let key = Bytes::from(format!("job {input}"));
+        let record = Record { key: Some(key), value: Some(input.to_string().into()), ..Record::default() };
+        let mut bytes =
+            encode_batch(&[record], Some((JOB_PRODUCER, input as u32)), Timestamp(self.writes as i64));
+        batch::mark_transactional(&mut bytes);
+        self.append(bytes);
+    }
+
+    /// Returns the end and the open transactions.
+    pub(super) fn cut(&self) -> PartitionCut {
+        let mut open = Vec::<OpenTransaction>::new();
+        for header in self.batches.iter().filter(|it| it.is_open()).map(|it| &it.header) {
+            let producer = producer(header.producer_id as u64);
+            if open.iter().all(|it| it.producer != producer) {
+                open.push(OpenTransaction {
+                    producer,
+                    first_offset: header.base_offset,
+                    started_at: Timestamp(0),
+                });
+            }
+        }
+        PartitionCut { end: self.end, open }
+    }
+
+    pub(super) fn write_marker(&mut self, id: i64, outcome: TransactionOutcome) {
         for batch in self.batches.iter_mut().filter(|it| it.is_open() && it.header.producer_id == id) {
             batch.ended = Some((self.end, outcome));
         }
@@ -138,7 +171,6 @@ impl SourceLog {
         // Kafka has its coordinator's epoch in place of the number.
         let marker = Marker { producer: producer(id as u64), number: TransactionNumber(7), outcome };
         self.append(marker.encode(Timestamp(self.writes as i64)));
-        true
     }
 
     /// Moves the log start, also into a batch or an open transaction. It stays before the offset of an unclean election.

@@ -1,11 +1,11 @@
-//! Groups the archived topics into sets that share transactions.
+//! Groups topics into sets that share transactions.
 //!
 //! A restore tears a transaction only if it was committed between the cuts of two of its topics. So a link lasts until all its topics have
 //! been cut after it was last reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quire_protocol::cut::{Cut, Participants, TransactionLinks};
+use quire_protocol::cut::{Cut, CutNotes, Participants, TransactionLinks};
 use quire_protocol::{Timestamp, TopicId};
 
 use crate::mutant::{self, Mutant};
@@ -13,10 +13,10 @@ use crate::mutant::{self, Mutant};
 /// Covers the difference between the clocks of a coordinator and the controller.
 const CLOCK_MARGIN_MS: i64 = 60_000;
 
-pub(super) type TopicSet = BTreeSet<TopicId>;
+pub(crate) type TopicSet = BTreeSet<TopicId>;
 
 #[derive(Debug, Default)]
-pub(super) struct TopicLinks {
+pub(crate) struct TopicLinks {
     /// The number of the last cut at which each link was reported.
     reported_at: BTreeMap<TopicSet, u64>,
     /// The links cover the commits up to this time; `None` before the first cut, when no topic can be behind another.
@@ -24,17 +24,18 @@ pub(super) struct TopicLinks {
 }
 
 impl TopicLinks {
-    /// Continues from the cut in the bucket.
-    pub(super) fn of(stored: &Cut) -> TopicLinks {
+    /// Continues from the stored cut.
+    pub(crate) fn of(stored: &Cut) -> TopicLinks {
         let reported_at = stored.links.iter().map(|link| (link.clone(), 0)).collect();
         TopicLinks { reported_at, covered_to: Some(stored.newest_time()) }
     }
 
-    /// Adds the coordinators' reports for the cut `number`. `notes` has all groups' offsets.
-    pub(super) fn add(&mut self, number: u64, reports: &[TransactionLinks], notes: &Cut, archived: TopicSet) {
+    /// Adds the coordinators' reports for the cut `number`. `copied` has all topics that have restore points.
+    pub(crate) fn add(&mut self, number: u64, notes: &CutNotes, copied: TopicSet) {
+        let (reports, notes) = (&notes.links, &notes.cut);
         let committed = BTreeSet::from_iter(reports.iter().flat_map(|report| &report.committed));
         for link in committed.into_iter().map(|participants| topics_of(participants, notes)) {
-            if link.len() > 1 && link.iter().any(|topic| archived.contains(topic)) {
+            if link.len() > 1 && link.iter().any(|topic| copied.contains(topic)) {
                 self.reported_at.insert(link, number);
             }
         }
@@ -43,20 +44,20 @@ impl TopicLinks {
         };
         if reports.iter().any(has_gap) {
             // Any topics may share the missing commits. This cut already covers them, so the link ends with it.
-            let reported_at = self.reported_at.entry(archived).or_default();
+            let reported_at = self.reported_at.entry(copied).or_default();
             *reported_at = (number - 1).max(*reported_at);
         }
         self.covered_to = Some(notes.time);
     }
 
-    /// Drops the links whose topics have all been cut since. `reached` returns the number of an archived topic's last cut.
-    pub(super) fn forget_passed(&mut self, reached: impl Fn(TopicId) -> Option<u64>) {
+    /// Drops the links whose topics have all been cut since. `reached` returns the number of a topic's last cut.
+    pub(crate) fn forget_passed(&mut self, reached: impl Fn(TopicId) -> Option<u64>) {
         self.reported_at
             .retain(|link, at| link.iter().filter_map(|topic| reached(*topic)).any(|it| it <= *at));
     }
 
     /// Divides `topics` into sets that no link connects.
-    pub(super) fn sets(&self, topics: impl Iterator<Item = TopicId>) -> Vec<TopicSet> {
+    pub(crate) fn sets(&self, topics: impl Iterator<Item = TopicId>) -> Vec<TopicSet> {
         let mut set_of = BTreeMap::from_iter(topics.zip(0usize..));
         let mut sets = Vec::from_iter(set_of.keys().map(|_| TopicSet::new()));
         set_of.iter().for_each(|(topic, at)| _ = sets[*at].insert(*topic));
@@ -77,7 +78,7 @@ impl TopicLinks {
 }
 
 /// A transaction that commits a group's offsets counts as a write to every topic for which the group has one.
-fn topics_of(participants: &Participants, notes: &Cut) -> TopicSet {
+pub(super) fn topics_of(participants: &Participants, notes: &Cut) -> TopicSet {
     let groups = participants.groups.iter().filter_map(|group| notes.groups.get(group));
     let consumed = groups.flat_map(|group| group.offsets.keys()).map(|id| id.topic);
     consumed.chain(participants.topics.iter().copied()).collect()

@@ -1,0 +1,124 @@
+//! Turns a topic into the mirror of the cluster that had mirrored and promoted it.
+//!
+//! The topic first becomes read-only, so that an operator can save the records that the other cluster lacks. Only then are they dropped.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use quire_protocol::topic_config::Sync;
+use quire_protocol::{LeaderEpoch, Offset, Timestamp};
+
+use super::decide::{refusal, skip_to_distant_producer_ids};
+use super::{
+    MirrorChange, MirrorEvent, MirrorState, PartitionMirror, SourceTracking, StartMirror, TopicMirror,
+    Truncation, tracking,
+};
+use crate::Random;
+use crate::controller::image::{Image, Topic};
+use crate::controller::leadership::raise_leader_epochs;
+use crate::controller::refusal::Result;
+use crate::controller::{Feature, Record, features};
+
+pub(super) fn begin(
+    image: &Image,
+    now: Timestamp,
+    random: &mut dyn Random,
+    start: StartMirror,
+) -> Result<Vec<Record>> {
+    let topic = find_topic(image, &start)?;
+    match topic.mirror_state() {
+        MirrorState::Writable => {}
+        MirrorState::Returning => return check_source(topic, &start).map(|()| Vec::new()),
+        MirrorState::Copying | MirrorState::Promoting => {
+            return Err(refusal(&topic.name, "is a mirror already"));
+        }
+    }
+    topic.check_trim()?;
+    let name = &topic.name;
+    if topic.config.sync != Sync::Always {
+        return Err(refusal(
+            name,
+            format!("needs sync=always as a mirror: quire topic alter {name} -c sync=always"),
+        ));
+    }
+    let earlier = topic.mirror.iter().flat_map(|mirror| mirror.partitions.iter());
+    let truncations = earlier.filter_map(|(index, it)| {
+        let truncation = Some(Truncation { is_by_promotion: false, ..it.truncation.clone()? });
+        Some((*index, Arc::new(PartitionMirror { truncation, ..PartitionMirror::default() })))
+    });
+    let mirror = TopicMirror {
+        source: start.source,
+        cluster_id: start.cluster_id,
+        topic_id: start.topic_id,
+        state: MirrorState::Returning,
+        started_at: now,
+        partitions: truncations.collect(),
+        ..TopicMirror::default()
+    };
+    let mut records = features::raise_level(image, Feature::StandbyPoints.level())?;
+    records.push(Record::MirrorChanged { id: topic.id, change: MirrorChange::Started(mirror) });
+    // A leader of the new epoch has refused every later batch.
+    records.extend(raise_leader_epochs(topic, topic.partitions.iter().map(|it| it.index)));
+    records.extend(skip_to_distant_producer_ids(image, random));
+    Ok(records)
+}
+
+pub(super) fn finish(
+    image: &Image,
+    now: Timestamp,
+    start: &StartMirror,
+    dropped: Vec<Range<Offset>>,
+) -> Result<Vec<Record>> {
+    let topic = find_topic(image, start)?;
+    check_source(topic, start)?;
+    let (id, name) = (topic.id, &topic.name);
+    if topic.mirror_state() == MirrorState::Copying {
+        return Ok(Vec::new());
+    }
+    if topic.mirror_state() != MirrorState::Returning || dropped.len() != topic.partitions.len() {
+        return Err(refusal(name, "is not returning"));
+    }
+    let is_archived =
+        |(id, dropped): (_, &Range<Offset>)| image.archive_head(id).is_some_and(|it| it.end > dropped.start);
+    if topic.partition_ids().zip(&dropped).any(is_archived) {
+        let source = &start.source;
+        return Err(refusal(
+            name,
+            format!(
+                "has archived records that \"{source}\" lacks, so it needs a whole new copy: quire topic delete {name}, and then \
+                 quire mirror start {source} {name}"
+            ),
+        ));
+    }
+    let events = topic.partitions.iter().zip(dropped).map(|(partition, offsets)| {
+        let leader_epoch = LeaderEpoch(partition.leader_epoch.0 + 1);
+        (
+            partition.index,
+            MirrorEvent::Truncated(Truncation { leader_epoch, offsets, is_by_promotion: false }),
+        )
+    });
+    // Without stored settings, all of the source's count as changed.
+    let tracking = Arc::new(SourceTracking { prefix: start.prefix.clone(), ..SourceTracking::default() });
+    let changes = [
+        MirrorChange::Reported(events.collect()),
+        MirrorChange::Returned(now),
+        MirrorChange::Tracked(tracking),
+    ];
+    let mut records = Vec::from(changes.map(|change| Record::MirrorChanged { id, change }));
+    records.extend(raise_leader_epochs(topic, topic.partitions.iter().map(|it| it.index)));
+    let after = image.with_records(&records);
+    records.extend(tracking::start(&after, after.topic(id).expect("it has not been deleted"), start)?);
+    Ok(records)
+}
+
+fn find_topic<'a>(image: &'a Image, start: &StartMirror) -> Result<&'a Topic> {
+    let name = &start.topic.name;
+    image.topic_named(name).map(|topic| &**topic).ok_or_else(|| refusal(name, "does not exist here"))
+}
+
+fn check_source(topic: &Topic, start: &StartMirror) -> Result<()> {
+    match topic.active_mirror().is_some_and(|it| it.source == start.source && it.topic_id == start.topic_id) {
+        true => Ok(()),
+        false => Err(refusal(&topic.name, format!("is not returning to this topic of \"{}\"", start.source))),
+    }
+}

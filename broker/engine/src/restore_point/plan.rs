@@ -1,0 +1,190 @@
+//! The steps of one cut.
+//!
+//! ```text
+//!  CutPlan ── each CutStep on all brokers ──► their CutNotes ──► the notes of the cluster
+//! ```
+//! A step begins only after every broker has finished the one before. No commit marker is written from the end of the first step until
+//! the release, so each transaction is committed everywhere or nowhere. Offsets are noted before ends, so the records that a group has
+//! consumed, and those that it produced before its commit, lie below the ends.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quire_protocol::cut::{Cut, CutNotes};
+use quire_protocol::{
+    BrokerId, LeaderEpoch, OFFSETS_TOPIC, TRANSACTIONS_TOPIC, Timestamp, TopicId, TopicPartition,
+};
+
+use crate::controller::image::Topic;
+use crate::controller::{Feature, Image};
+
+/// Longest time from the hold to the release, if it delays no commit.
+pub const CUT_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// Identifies one attempt at a cut. It is random.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CutId(pub u64);
+
+/// The steps of a cut, with their numbers on the wire.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CutStep {
+    /// Transaction coordinators finish the commits that have begun their markers, and hold back the others.
+    Hold = 1,
+    /// Every broker begins its notes, with the offsets of its group coordinators.
+    NoteOffsets = 2,
+    /// Leaders note their high watermarks and open transactions.
+    NoteEnds = 3,
+    /// Commits go on. It fails if a hold has lapsed, and is also sent after a step has failed.
+    Release = 4,
+    /// Brokers send their notes, and for the archive upload up to the ends. This comes last, so that no commit waits for large notes.
+    Collect = 5,
+}
+
+/// The partitions that each broker leads, and their leader epochs.
+pub type Leaderships = BTreeMap<BrokerId, Vec<(TopicPartition, LeaderEpoch)>>;
+
+/// The leaders that take part in a cut.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CutPlan {
+    transactions: Leaderships,
+    groups: Leaderships,
+    partitions: Leaderships,
+    pub(crate) topics: BTreeSet<TopicId>,
+    is_by_set: bool,
+}
+
+/// Why a cut is given up.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum CutError {
+    /// Holds the partition's name.
+    #[error("partition {0} has no leader")]
+    NoLeader(String),
+    /// The notes may be those of a deposed leader, or a new leader may have other records below the end.
+    #[error("a leader or a topic changed during the cut")]
+    Changed,
+    /// Holds the partition's name.
+    #[error("the leader of {0} is not ready")]
+    NotReady(String),
+    /// Holds the topic's name.
+    #[error(
+        "a committed transaction still lacks markers for topic \"{0}\"; 'quire transaction list' shows it"
+    )]
+    Unsettled(String),
+    /// A restore would lack records that a group had yet to read.
+    #[error("a trim or retention deleted unread records during the cut")]
+    Overtaken,
+}
+
+impl CutStep {
+    /// The steps in their order.
+    pub const ALL: [CutStep; 5] =
+        [CutStep::Hold, CutStep::NoteOffsets, CutStep::NoteEnds, CutStep::Release, CutStep::Collect];
+}
+
+impl CutPlan {
+    /// Plans a cut of these topics, in which the leaders of `partitions` note their ends. Fails if a coordinator's partition has no leader.
+    pub(crate) fn new(
+        image: &Image,
+        topics: BTreeSet<TopicId>,
+        partitions: Leaderships,
+    ) -> Result<CutPlan, CutError> {
+        Ok(CutPlan {
+            transactions: coordinators(image, TRANSACTIONS_TOPIC)?,
+            groups: coordinators(image, OFFSETS_TOPIC)?,
+            partitions,
+            topics,
+            is_by_set: image.supports(Feature::TopicSets),
+        })
+    }
+
+    /// Whether the coordinators report their links. Otherwise all topics form one set.
+    pub fn is_by_set(&self) -> bool {
+        self.is_by_set
+    }
+
+    /// Returns the brokers that get a step, and the partitions that it concerns.
+    pub fn requests(&self, step: CutStep) -> Leaderships {
+        match step {
+            CutStep::Hold | CutStep::Release => self.transactions.clone(),
+            CutStep::NoteOffsets => {
+                self.requests(CutStep::Collect).into_iter().chain(self.groups.clone()).collect()
+            }
+            CutStep::NoteEnds => self.partitions.clone(),
+            CutStep::Collect => {
+                let brokers =
+                    self.groups.keys().chain(self.partitions.keys()).chain(self.transactions.keys());
+                brokers.map(|id| (*id, Vec::new())).collect()
+            }
+        }
+    }
+
+    /// Joins the brokers' notes of a cut that began at `time`. Fails if a coordinator's are incomplete or may be a deposed leader's.
+    pub(crate) fn join_notes(
+        &self,
+        image: &Image,
+        time: Timestamp,
+        notes: Vec<CutNotes>,
+    ) -> Result<CutNotes, CutError> {
+        let mut all = CutNotes { cut: Cut { time, ..Cut::default() }, ..CutNotes::default() };
+        for CutNotes { cut, links, transactional } in notes {
+            all.cut.partitions.extend(cut.partitions);
+            all.cut.groups.extend(cut.groups);
+            all.links.extend(links);
+            all.transactional.extend(transactional);
+        }
+        // The topics of those offsets are unknown.
+        if all.links.iter().any(|report| !report.unsettled.groups.is_empty()) {
+            return Err(CutError::Unsettled(OFFSETS_TOPIC.to_owned()));
+        }
+        let is_unchanged = coordinators(image, TRANSACTIONS_TOPIC)? == self.transactions
+            && coordinators(image, OFFSETS_TOPIC)? == self.groups
+            && (!self.is_by_set
+                || all.links.len() == self.transactions.values().map(Vec::len).sum::<usize>());
+        is_unchanged.then_some(all).ok_or(CutError::Changed)
+    }
+
+    /// Returns the check that a topic's part of the joined notes counts. `image` must have every change from before the release.
+    pub(crate) fn topic_check<'a>(
+        &self,
+        image: &'a Image,
+        notes: &CutNotes,
+    ) -> impl Fn(&Topic) -> Result<(), CutError> + use<'a> {
+        let unsettled = BTreeSet::from_iter(notes.links.iter().flat_map(|it| &it.unsettled.topics).copied());
+        let planned = self.partitions.values().flatten();
+        let planned = planned.map(|(id, epoch)| (*id, (*epoch, notes.cut.partitions.contains_key(id))));
+        let planned = BTreeMap::from_iter(planned);
+        move |topic| {
+            if unsettled.contains(&topic.id) {
+                return Err(CutError::Unsettled(topic.name.to_string()));
+            }
+            for (id, epoch) in leaderships(image, [topic].into_iter())?.into_values().flatten() {
+                match planned.get(&id).filter(|(planned, _)| *planned == epoch) {
+                    Some((_, true)) => {}
+                    Some((_, false)) => return Err(CutError::NotReady(image.partition_name(id))),
+                    None => return Err(CutError::Changed),
+                }
+            }
+            Ok(())
+        }
+    }
+}
+
+fn coordinators(image: &Image, topic: &str) -> Result<Leaderships, CutError> {
+    leaderships(image, image.topic_named(topic).into_iter().map(|topic| &**topic))
+}
+
+/// Fails if a partition has no leader.
+pub(crate) fn leaderships<'a>(
+    image: &Image,
+    topics: impl Iterator<Item = &'a Topic>,
+) -> Result<Leaderships, CutError> {
+    let mut all = Leaderships::new();
+    for topic in topics {
+        for partition in topic.partitions.iter() {
+            let id = TopicPartition { topic: topic.id, partition: partition.index };
+            let leader = partition.leader.ok_or_else(|| CutError::NoLeader(image.partition_name(id)))?;
+            all.entry(leader).or_default().push((id, partition.leader_epoch));
+        }
+    }
+    Ok(all)
+}

@@ -1,0 +1,56 @@
+//! Makes the restore point that a source serves to its standby.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quire_protocol::cut::{CutNotes, Participants, SourcePoint, TransactionLinks};
+use quire_protocol::{Timestamp, TopicId};
+
+use super::topic_sets::topics_of;
+use super::{CutError, CutPlan, Leaderships, leaderships};
+use crate::controller::Image;
+
+/// Plans a cut of these topics. One with a leaderless partition is left out, so that it holds back no other.
+///
+/// # Errors
+/// If a coordinator's partition has no leader.
+pub fn plan_for_standby(image: &Image, topics: BTreeSet<TopicId>) -> Result<CutPlan, CutError> {
+    let mut all = Leaderships::new();
+    for topic in topics.iter().filter_map(|id| image.topic(*id)) {
+        for (broker, led) in leaderships(image, [&**topic].into_iter()).unwrap_or_default() {
+            all.entry(broker).or_default().extend(led);
+        }
+    }
+    CutPlan::new(image, topics, all)
+}
+
+/// Joins the brokers' notes of a cut that began at `time`. `image` must have every change from before the release.
+///
+/// # Errors
+/// If a coordinator's notes do not count.
+pub fn point_for_standby(
+    plan: &CutPlan,
+    image: &Image,
+    time: Timestamp,
+    notes: Vec<CutNotes>,
+) -> Result<SourcePoint, CutError> {
+    let mut notes = plan.join_notes(image, time, notes)?;
+    let check = plan.topic_check(image, &notes);
+    let missing = BTreeMap::from_iter(plan.topics.iter().filter_map(|id| {
+        let why = match image.topic(*id) {
+            Some(topic) => check(topic).err()?.to_string(),
+            None => "the topic was deleted".to_owned(),
+        };
+        Some((*id, why))
+    }));
+    // The standby may not see every group, and still needs the links through them.
+    let committed = notes.links.iter().flat_map(|report| &report.committed);
+    let committed =
+        committed.map(|it| Participants { topics: topics_of(it, &notes.cut), groups: it.groups.clone() });
+    notes.links = vec![TransactionLinks {
+        committed: Vec::from_iter(BTreeSet::from_iter(committed)),
+        unsettled: Participants::default(),
+        complete_after: notes.links.iter().map(|report| report.complete_after).max().unwrap_or_default(),
+    }];
+    notes.cut.retain(|id, _| !missing.contains_key(&id.topic));
+    Ok(SourcePoint { notes, missing })
+}

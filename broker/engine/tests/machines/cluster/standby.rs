@@ -1,0 +1,253 @@
+//! A standby's restore points: which are stored, when offsets are released, and what a promotion and a return do with them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quire_engine::Time;
+use quire_engine::controller::Level;
+use quire_engine::controller::mirrors::{
+    MirrorEvent, MirrorPoint, MirrorReport, MirrorRequest, MirrorState, StartMirror, TopicMirror, Truncation,
+};
+use quire_engine::mirror::{CopiedEnd, PointTracker};
+use quire_protocol::Offset;
+use quire_protocol::cut::{CutOffset, Participants, PartitionCut, SourcePoint, TransactionLinks};
+
+use super::*;
+
+/// The group `job` turns `in` into `out` with transactions. The group `audit` reads `logs`, which has none.
+const TOPICS: [&str; 3] = ["in", "out", "logs"];
+
+struct Standby {
+    cluster: Cluster,
+    tracker: PointTracker,
+}
+
+fn source_id(name: &str) -> TopicId {
+    TopicId([name.as_bytes()[0]; 16])
+}
+
+fn start(name: &str) -> StartMirror {
+    StartMirror {
+        topic: small_topic(name),
+        source: "primary".into(),
+        cluster_id: "p-1".into(),
+        topic_id: Some(source_id(name)),
+        is_tracked: true,
+        ..StartMirror::default()
+    }
+}
+
+fn at(second: u64) -> Time {
+    Time::after_origin(Duration::from_secs(second))
+}
+
+impl Standby {
+    fn empty() -> Standby {
+        let mut cluster = Cluster::empty(1);
+        let registration = RegisterBroker { level: Level::CURRENT, ..cluster.registration(0) };
+        cluster.request(Request::RegisterBroker(registration));
+        cluster.unfence(0);
+        Standby { tracker: PointTracker::new("primary".into(), cluster.image()), cluster }
+    }
+
+    fn new() -> Standby {
+        let mut standby = Standby::empty();
+        TOPICS.into_iter().for_each(|name| standby.send(MirrorRequest::Start(start(name))));
+        standby.send(standby.tracker.announce(standby.cluster.image()).expect("the mirrors are new"));
+        standby
+    }
+
+    /// Sends a request through its wire form, and checks the stored forms.
+    #[track_caller]
+    fn send(&mut self, request: MirrorRequest) {
+        self.cluster.request(Request::decode(&Request::Mirror(request).encode()).expect("it decodes"));
+        for record in &self.cluster.log {
+            assert_eq!(Record::decode(&record.encode()).as_ref(), Ok(record));
+        }
+        let image = self.cluster.image();
+        assert_eq!(Image::decode_snapshot(&image.encode_snapshot()).as_ref(), Ok(image));
+    }
+
+    fn refusal(&mut self, request: MirrorRequest) -> String {
+        self.cluster.try_request(Request::Mirror(request)).expect_err("it is refused").to_string()
+    }
+
+    fn id(&self, name: &str) -> TopicPartition {
+        let topic = self.cluster.image().topic_named(name).expect("it exists").id;
+        TopicPartition { topic, partition: PartitionIndex(0) }
+    }
+
+    fn mirror(&self, name: &str) -> &TopicMirror {
+        self.cluster.image().topic_named(name).and_then(|topic| topic.mirror.as_deref()).expect("a mirror")
+    }
+
+    /// Receives a point in which every partition and every offset is at `end`.
+    fn receive(&mut self, second: u64, end: u64) {
+        let id = |name| TopicPartition { topic: source_id(name), partition: PartitionIndex(0) };
+        let mut point = SourcePoint::default();
+        let cut = &mut point.notes.cut;
+        cut.partitions =
+            TOPICS.map(|it| (id(it), PartitionCut { end: Offset(end), open: Vec::new() })).into();
+        for (group, topic) in [("job", "in"), ("audit", "logs")] {
+            let offset = CutOffset { offset: Offset(end), ..CutOffset::default() };
+            cut.groups.entry(group.into()).or_default().offsets.insert(id(topic), offset);
+        }
+        let job = Participants { topics: ["in", "out"].map(source_id).into(), groups: ["job".into()].into() };
+        let complete_after = Timestamp(0);
+        point.notes.links =
+            vec![TransactionLinks { committed: vec![job], complete_after, ..Default::default() }];
+        let time = Timestamp(NOW.0 + 1000 * second as i64);
+        self.tracker.add([self.cluster.image(); 2], (at(second), time), &point);
+    }
+
+    /// Stores the points that these copies allow, and returns the stored ends.
+    fn copy(&mut self, second: u64, ends: [u64; 3]) -> [u64; 3] {
+        self.copy_unbroken_since(Time::ZERO, second, ends)
+    }
+
+    fn copy_unbroken_since(&mut self, unbroken_since: Time, second: u64, ends: [u64; 3]) -> [u64; 3] {
+        let copies = TOPICS.into_iter().zip(ends);
+        let copies =
+            copies.map(|(name, end)| (self.id(name), CopiedEnd { end: Offset(end), unbroken_since }));
+        let copies = BTreeMap::from_iter(copies);
+        for set in self.tracker.plan(self.cluster.image(), at(second), &copies) {
+            self.send(MirrorRequest::StorePoints(set.changed.clone()));
+            self.tracker.on_stored(&set);
+        }
+        self.tracker.release_offsets(at(second));
+        TOPICS.map(|name| self.point(name).partition(PartitionIndex(0)).end.0)
+    }
+
+    fn point(&self, name: &str) -> &MirrorPoint {
+        self.mirror(name).point.as_ref().expect("it was announced")
+    }
+
+    fn released(&self, group: &str) -> Option<u64> {
+        Some(self.tracker.offsets().0.groups.get(group)?.offsets.values().next()?.offset.0)
+    }
+
+    fn delay(&self, name: &str) -> String {
+        self.tracker
+            .status(self.id(name).topic)
+            .and_then(|it| it.delay.clone())
+            .unwrap_or_default()
+            .to_string()
+    }
+
+    fn promote(&mut self, name: &str, keeps_all: bool) {
+        let topics = vec![(self.id(name).topic, Vec::new())];
+        self.send(MirrorRequest::Promote { topics, is_forced: true, keeps_all });
+    }
+
+    fn report(&mut self, name: &str, event: MirrorEvent) {
+        let partition = self.id(name);
+        let leader_epoch = self.cluster.partition(partition).leader_epoch;
+        self.cluster.request(Request::ReportMirrors(vec![MirrorReport { partition, leader_epoch, event }]));
+    }
+}
+
+#[test]
+fn topics_that_share_transactions_advance_together_and_hold_back_no_other() {
+    let mut standby = Standby::new();
+    (1..=3).for_each(|second| standby.receive(second, 10 * second));
+    assert_eq!(standby.copy(3, [30, 9, 30]), [0, 0, 30]);
+    assert_eq!(standby.delay("in"), "out-0 is copied up to offset 9 of 30");
+    assert_eq!(standby.mirror("in").stable_limit(PartitionIndex(0)), Some(Offset::ZERO));
+    assert_eq!(standby.copy(3, [30, 25, 30]), [20, 20, 30]);
+    assert_eq!(standby.point("in").groups["job"][&PartitionIndex(0)].offset, Offset(20));
+    assert!(standby.point("logs").groups.is_empty() && !standby.point("logs").has_transactions);
+    assert_eq!(standby.copy(3, [30, 30, 30]), [30, 30, 30]);
+    assert_eq!(standby.delay("in"), "");
+}
+
+#[test]
+fn offsets_wait_for_the_records_of_all_topics_but_not_forever() {
+    let mut standby = Standby::new();
+    standby.receive(1, 10);
+    standby.copy(2, [10, 5, 10]);
+    assert_eq!(standby.released("audit"), None, "the group may write to the lagging topic");
+    standby.copy(31, [10, 5, 10]);
+    assert_eq!([standby.released("audit"), standby.released("job")], [Some(10), None]);
+    assert!(standby.tracker.offsets().1.contains(&standby.id("out").topic));
+    standby.copy(32, [10, 10, 10]);
+    assert_eq!(standby.released("job"), Some(10));
+}
+
+#[test]
+fn a_set_that_lags_for_an_hour_still_finds_a_close_point() {
+    let mut standby = Standby::new();
+    (1..=3600).for_each(|second| standby.receive(second, second));
+    let [stored, ..] = standby.copy(3600, [3600, 3000, 3600]);
+    assert!((2700..=3000).contains(&stored), "{stored}");
+}
+
+#[test]
+fn a_point_from_before_a_possible_removal_is_not_stored() {
+    let mut standby = Standby::new();
+    standby.receive(1, 10);
+    assert_eq!(standby.copy_unbroken_since(at(2), 3, [10; 3]), [0; 3]);
+    assert!(standby.delay("out").contains("may have removed records"));
+    standby.receive(3, 10);
+    assert_eq!(standby.copy_unbroken_since(at(2), 3, [10; 3]), [10; 3]);
+}
+
+#[test]
+fn a_deposed_controller_cannot_store_an_older_point() {
+    let mut standby = Standby::new();
+    standby.receive(1, 10);
+    let copies = TOPICS.map(|it| (standby.id(it), CopiedEnd { end: Offset(10), unbroken_since: Time::ZERO }));
+    let late = standby.tracker.plan(standby.cluster.image(), at(1), &copies.into()).remove(0);
+    standby.tracker = PointTracker::new("primary".into(), standby.cluster.image());
+    standby.receive(2, 20);
+    assert_eq!(standby.copy(2, [20; 3]), [20; 3]);
+    assert!(standby.refusal(MirrorRequest::StorePoints(late.changed)).contains("another restore point"));
+}
+
+#[test]
+fn a_forced_promotion_ends_only_after_the_groups_have_the_offsets_of_the_point() {
+    let mut standby = Standby::new();
+    standby.receive(1, 10);
+    standby.copy(1, [10; 3]);
+    standby.promote("in", false);
+    let epoch = standby.cluster.partition(standby.id("in")).leader_epoch;
+    let leader_epoch = LeaderEpoch(epoch.0 + 1);
+    let truncation = Truncation { leader_epoch, offsets: Offset(10)..Offset(14), is_by_promotion: true };
+    standby.report("in", MirrorEvent::Truncated(truncation));
+    assert_eq!(standby.cluster.partition(standby.id("in")).leader_epoch, leader_epoch);
+    standby.report("in", MirrorEvent::Promoted(Offset(10)));
+    assert_eq!(standby.mirror("in").state, MirrorState::Promoting);
+    standby.send(MirrorRequest::OffsetsSet(vec![standby.id("in").topic]));
+    assert_eq!(standby.mirror("in").state, MirrorState::Writable);
+    assert_eq!(standby.mirror("in").dropped_by_promotion(PartitionIndex(0)), Some(&(Offset(10)..Offset(14))));
+    assert_eq!(standby.mirror("in").stable_limit(PartitionIndex(0)), None);
+
+    standby.promote("out", true);
+    assert_eq!(standby.mirror("out").point, None::<Arc<_>>);
+}
+
+#[test]
+fn a_return_is_read_only_before_it_drops_records_and_can_be_called_off() {
+    let mut standby = Standby::empty();
+    for name in ["in", "out"] {
+        standby.cluster.create_topic(small_topic(name));
+        standby.send(MirrorRequest::BeginReturn(start(name)));
+        assert_eq!(standby.mirror(name).state, MirrorState::Returning);
+        assert_eq!(standby.mirror(name).partition(PartitionIndex(0)).truncation, None);
+    }
+    assert!(standby.refusal(MirrorRequest::Start(start("in"))).contains("repeat 'quire mirror return'"));
+    let finish =
+        |name| MirrorRequest::FinishReturn { start: start(name), dropped: vec![Offset(7)..Offset(9)] };
+    standby.send(finish("in"));
+    let (mirror, records) = (standby.mirror("in"), standby.cluster.log.len());
+    assert!(mirror.state == MirrorState::Copying && mirror.has_returned);
+    let truncation = mirror.partition(PartitionIndex(0)).truncation.clone().expect("it was stored");
+    assert_eq!(truncation.offsets, Offset(7)..Offset(9));
+    assert_eq!(truncation.leader_epoch, standby.cluster.partition(standby.id("in")).leader_epoch);
+    standby.send(finish("in"));
+    assert_eq!(standby.cluster.log.len(), records, "a repetition drops nothing");
+
+    standby.promote("out", false);
+    standby.report("out", MirrorEvent::Promoted(Offset(9)));
+    assert_eq!(standby.mirror("out").state, MirrorState::Writable);
+    assert!(standby.refusal(finish("out")).contains("is not returning"));
+}

@@ -1,0 +1,95 @@
+//! Takes the cuts from which restore points are made, for the archive and for standbys.
+//!
+//! `steps` carries a cut out between brokers, and `served` takes one whenever a standby asks.
+
+mod served;
+mod steps;
+
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+
+use quire_protocol::{Offset, TopicPartition};
+use quire_shard::Partitions;
+use quire_shard::clock::SystemClock;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::cluster::ClusterView;
+use crate::coordinator::Coordinators;
+use crate::peers::{failure, request_kind};
+use crate::transactions::Transactions;
+
+/// This broker's part in cuts.
+pub(crate) struct Cuts {
+    cluster: ClusterView,
+    partitions: Partitions,
+    coordinators: Coordinators,
+    transactions: Arc<Transactions>,
+    clock: SystemClock,
+    /// Held during a cut, because a second one would end the first one's holds and replace its notes.
+    turn: tokio::sync::Mutex<()>,
+    notes: Mutex<Option<steps::Notes>>,
+    served: served::ServedPoints,
+    /// Set while this controller's cut for the archive is being taken or uploaded.
+    pub(crate) trims_held_until: watch::Sender<Option<Instant>>,
+    /// One trim at a time waits at the controller, because markers use the same connection.
+    trim_turn: tokio::sync::Mutex<()>,
+    uploader: OnceLock<Weak<dyn Uploader>>,
+}
+
+/// Who gets a cut.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Archive,
+    Standby,
+}
+
+/// The archive's uploads on this broker.
+pub(crate) trait Uploader: Send + Sync {
+    /// Uploads a partition up to the end of a cut.
+    fn flush(&self, partition: TopicPartition, end: Offset);
+    /// Uploads these partitions' missing objects again.
+    fn check_objects(&self, partitions: Vec<TopicPartition>);
+}
+
+impl Cuts {
+    pub(crate) fn start(
+        cluster: &ClusterView,
+        partitions: Partitions,
+        coordinators: Coordinators,
+        transactions: Arc<Transactions>,
+        clock: SystemClock,
+    ) -> Arc<Cuts> {
+        let cuts = Arc::new(Cuts {
+            cluster: cluster.clone(),
+            partitions,
+            coordinators,
+            transactions,
+            clock,
+            turn: Default::default(),
+            notes: Mutex::default(),
+            served: Default::default(),
+            trims_held_until: Default::default(),
+            trim_turn: Default::default(),
+            uploader: OnceLock::new(),
+        });
+        cluster.peers.register(request_kind!(Cut), cuts.clone(), steps::respond);
+        cluster.peers.register(request_kind!(SourcePoint), cuts.clone(), |cuts, _, request| async move {
+            served::respond(cuts, request).await.unwrap_or_else(|error| failure(error.code, error.message))
+        });
+        cuts
+    }
+
+    pub(crate) fn set_uploader(&self, uploader: Weak<dyn Uploader>) {
+        self.uploader.get_or_init(|| uploader);
+    }
+
+    /// Fails unless this broker is still the controller of `term`. Its image then has every change from before the call.
+    pub(crate) async fn confirm_controller(&self, term: u64) -> Result<(), String> {
+        let is_confirmed = self.cluster.metadata.confirm_leadership(term).await;
+        is_confirmed.then_some(()).ok_or_else(|| "no majority has confirmed the controller".to_owned())
+    }
+
+    fn uploader(&self) -> Option<Arc<dyn Uploader>> {
+        self.uploader.get()?.upgrade()
+    }
+}

@@ -1,0 +1,113 @@
+//! Serves restore points to standbys. The active controller takes one only when a standby asks, and requests that wait share it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use prost::Message;
+use quire_base::tasks::spawn;
+use quire_engine::restore_point::{CUT_TIME_MAX, plan_for_standby, point_for_standby};
+use quire_protocol::cut::SourcePoint;
+use quire_protocol::rpc::peer::{SourcePointRequest, SourcePointResponse, request, response};
+use quire_protocol::sync::lock;
+use quire_protocol::{TopicId, limits};
+use quire_shard::clock::Clock;
+use quire_shard::error::{RequestError, Result};
+use quire_shard::metadata_log::Metadata;
+use tokio::time::{Instant, sleep_until};
+
+use super::{Cuts, Purpose};
+use crate::peers::PeerError;
+
+/// The shortest time between two cuts for standbys. Each holds commits back for a moment, and any reader may ask for one.
+const PAUSE_MIN: Duration = Duration::from_millis(400);
+/// A cut has the topics that were requested within this time.
+const WANTED_FOR: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+pub(super) struct ServedPoints {
+    /// When each topic was last requested.
+    wanted: Mutex<BTreeMap<TopicId, Instant>>,
+    last: tokio::sync::Mutex<Option<TakenPoint>>,
+}
+
+struct TakenPoint {
+    began_at: Instant,
+    ended_at: Instant,
+    result: Result<Arc<SourcePoint>, String>,
+}
+
+impl Cuts {
+    /// Returns a restore point of these topics, with all their groups. It begins after the call.
+    pub(crate) async fn source_point(&self, topics: &BTreeSet<TopicId>) -> Result<SourcePoint> {
+        let controller =
+            self.cluster.controller().ok_or_else(|| RequestError::unavailable("there is no controller"))?;
+        let request =
+            SourcePointRequest { topic_ids: topics.iter().map(|id| id.0.to_vec().into()).collect() };
+        match self
+            .cluster
+            .peers
+            .call_for_clients(controller, request::Body::SourcePoint(request), CUT_TIME_MAX)
+            .await
+        {
+            Ok(response::Body::SourcePoint(response)) => Message::decode(response.point)
+                .ok()
+                .and_then(SourcePoint::from_stored)
+                .ok_or_else(|| RequestError::invalid("the controller sent a malformed restore point")),
+            Ok(_) => Err(RequestError::invalid("the controller sent the response to another request")),
+            Err(PeerError::Failed { code, message, .. }) => Err(RequestError::new(code, message)),
+            Err(error) => Err(RequestError::unavailable(&error.to_string())),
+        }
+    }
+
+    async fn point_after(&self, asked_at: Instant) -> Result<Arc<SourcePoint>, String> {
+        let mut last = self.served.last.lock().await;
+        if let Some(taken) = &*last {
+            if taken.began_at > asked_at {
+                return taken.result.clone();
+            }
+            sleep_until(taken.ended_at + PAUSE_MIN).await;
+        }
+        let began_at = Instant::now();
+        let result = self.take_point(began_at).await.map(Arc::new);
+        *last = Some(TakenPoint { began_at, ended_at: Instant::now(), result: result.clone() });
+        result
+    }
+
+    async fn take_point(&self, now: Instant) -> Result<SourcePoint, String> {
+        let topics = {
+            let mut wanted = lock(&self.served.wanted);
+            wanted.retain(|_, at| now.saturating_duration_since(*at) < WANTED_FOR);
+            wanted.keys().copied().collect()
+        };
+        let metadata = &self.cluster.metadata;
+        let quorum = metadata.quorum();
+        if !quorum.is_leader() {
+            return Err("the controller has changed".to_owned());
+        }
+        let time = self.clock.now().timestamp;
+        let plan = plan_for_standby(&metadata.image(), topics).map_err(|error| error.to_string())?;
+        let notes = self.take(quorum.term, &plan, Purpose::Standby).await?;
+        point_for_standby(&plan, &metadata.image(), time, notes).map_err(|error| error.to_string())
+    }
+}
+
+pub(super) async fn respond(cuts: Arc<Cuts>, request: SourcePointRequest) -> Result<response::Body> {
+    let topics = BTreeSet::from_iter(request.topic_ids.iter().filter_map(|id| TopicId::from_slice(id)));
+    let now = Instant::now();
+    lock(&cuts.served.wanted).extend(topics.iter().map(|id| (*id, now)));
+    let asked_at = Instant::now();
+    // A request that is abandoned must not abandon the cut before its release.
+    let point = spawn(async move { cuts.point_after(asked_at).await })
+        .await
+        .map_err(|_| RequestError::shutting_down())?;
+    let point = point.map_err(|why| RequestError::unavailable(&why))?;
+    let point = point.select(|id| topics.contains(&id).then_some(id)).to_stored().encode_to_vec();
+    if point.len() >= limits::PEER_MESSAGE_BYTES_MAX - limits::HELLO_BYTES_MAX {
+        let limit = limits::PEER_MESSAGE_BYTES_MAX >> 20;
+        return Err(RequestError::invalid(format!(
+            "the groups' offsets for these topics take more than {limit} MiB"
+        )));
+    }
+    Ok(response::Body::SourcePoint(SourcePointResponse { point: point.into() }))
+}

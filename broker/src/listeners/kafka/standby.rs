@@ -1,0 +1,57 @@
+//! QuireStandby, the request of a Quire cluster that mirrors this one.
+
+use std::collections::BTreeSet;
+
+use prost::Message;
+use quire_kafka::standby::StandbyMessage;
+use quire_protocol::rpc::catalog::standby_request::Body;
+use quire_protocol::rpc::catalog::{StandbyRequest, StandbyResponse, TopicIds};
+use quire_protocol::{TopicId, limits};
+use quire_shard::error::{RequestError, Result};
+
+use super::client::Client;
+use super::outcomes::{ErrorCodes, HasErrors};
+use crate::handlers::standby;
+
+/// A decoded id takes more memory than its bytes, so the request's length limits their number.
+const REQUEST_BYTES_MAX: usize = limits::PEER_MESSAGE_BYTES_MAX / 4;
+
+pub(super) async fn respond(client: &Client, request: StandbyMessage) -> StandbyMessage {
+    let response = dispatch(client, request).await.unwrap_or_else(|error| StandbyResponse {
+        error: Some(error.code.number().into()),
+        message: error.message,
+        ..StandbyResponse::default()
+    });
+    StandbyMessage(response.encode_to_vec().into())
+}
+
+async fn dispatch(client: &Client, StandbyMessage(bytes): StandbyMessage) -> Result<StandbyResponse> {
+    let request =
+        Some(bytes).filter(|it| it.len() <= REQUEST_BYTES_MAX).and_then(|it| StandbyRequest::decode(it).ok());
+    let mut response = StandbyResponse::default();
+    match request
+        .and_then(|it| it.body)
+        .ok_or_else(|| RequestError::invalid("the request is malformed or too long"))?
+    {
+        Body::RestorePoint(topics) => {
+            response.restore_point =
+                Some(standby::restore_point(&client.caller, decode_ids(&topics)).await?.to_stored());
+        }
+        Body::Promotions(topics) => {
+            response.promotions = standby::promotions(&client.caller, decode_ids(&topics))
+        }
+        Body::CopyUser(group) => response.copy_user = standby::copy_user(&client.caller, &group)?,
+    }
+    Ok(response)
+}
+
+fn decode_ids(topics: &TopicIds) -> BTreeSet<TopicId> {
+    topics.ids.iter().filter_map(|id| TopicId::from_slice(id)).collect()
+}
+
+/// Its errors have Quire's codes, which the metrics of Kafka's do not count.
+impl HasErrors for StandbyMessage {
+    fn errors(&self) -> ErrorCodes {
+        ErrorCodes::default()
+    }
+}

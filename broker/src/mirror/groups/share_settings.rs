@@ -1,0 +1,80 @@
+//! Copies the settings of the share groups whose start offsets follow the source. A setting that the source lacks stays as it is here.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use quire_engine::controller::image::Topic;
+use quire_engine::controller::{ChangeGroupConfig, Request};
+use quire_engine::group::Groups;
+use quire_engine::group_config::keys;
+use quire_shard::metadata_log::{Metadata, ProposeError};
+
+use super::GroupCopier;
+use crate::mirror::source::{Source, explain};
+
+impl GroupCopier {
+    /// Returns warnings about the settings that no later round will copy either.
+    pub(super) async fn copy_share_settings(
+        &self,
+        source: &Source,
+        topics: &[Arc<Topic>],
+    ) -> Result<Vec<String>, String> {
+        let ids = BTreeSet::from_iter(topics.iter().map(|topic| topic.id));
+        let starts = self.coordinators.inspect_all(Groups::copied_share_starts).await;
+        let groups = starts.iter().filter(|(_, starts)| starts.keys().any(|id| ids.contains(&id.topic)));
+        let groups = Vec::from_iter(groups.map(|(group, _)| group.to_string()));
+        let mut warnings = Vec::new();
+        for (group, settings) in source.group_settings(&groups).await.map_err(|error| error.to_string())? {
+            let problems = match settings {
+                Ok(settings) => self.apply_settings(source, &group, settings).await?,
+                Err(error) => {
+                    vec![format!("the source's user needs DescribeConfigs on it: {}", explain(error))]
+                }
+            };
+            warnings.extend(
+                problems
+                    .iter()
+                    .map(|why| format!("share group {group:?} does not get all its settings: {why}")),
+            );
+        }
+        Ok(warnings)
+    }
+
+    async fn apply_settings(
+        &self,
+        source: &Source,
+        group: &str,
+        settings: BTreeMap<String, String>,
+    ) -> Result<Vec<String>, String> {
+        let metadata = &self.mirrors.cluster.metadata;
+        let image = metadata.image();
+        let mut problems = Vec::new();
+        let mut set = BTreeMap::new();
+        for (name, value) in settings {
+            match keys::find(&name).and_then(|key| key.normalize(&value)) {
+                Ok(value) => _ = set.insert(name, value),
+                Err(why) => problems.push(why),
+            }
+        }
+        // That user must be allowed to read the topics here too, or a failover would show it their records.
+        let principal = match set.contains_key(keys::COPY_RECORD) {
+            true => source.copy_user(group).await.map_err(|error| error.to_string())?,
+            false => String::new(),
+        };
+        let stored = image.group_overrides(group);
+        let has_other_user = !principal.is_empty() && image.copy_user(group) != Some(&principal);
+        if !has_other_user {
+            set.retain(|name, value| stored.get(name) != Some(value));
+        }
+        if !set.is_empty() {
+            let change =
+                ChangeGroupConfig { group: group.to_owned(), set, principal, ..ChangeGroupConfig::default() };
+            match metadata.propose(Request::ChangeGroupConfig(change)).await {
+                Ok(_) => {}
+                Err(ProposeError::Refused(why)) => problems.push(why.to_string()),
+                Err(error) => return Err(error.to_string()),
+            }
+        }
+        Ok(problems)
+    }
+}

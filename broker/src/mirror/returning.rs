@@ -1,0 +1,198 @@
+//! Plans the return of topics whose mirrors the source has promoted: finds the history that both clusters share.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use quire_base::tasks::blocking;
+use quire_engine::controller::image::Topic;
+use quire_engine::controller::mirrors::{MirrorState, StartMirror};
+use quire_protocol::batch::BatchHeader;
+use quire_protocol::rpc::catalog::{PromotedPartition, Promotion};
+use quire_protocol::rpc::peer::{LogPosition, ReturnSurveyRequest, ReturnSurveyResponse, request, response};
+use quire_protocol::{ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition, frame};
+use quire_shard::error::{RequestError, Result};
+use quire_storage::{LogReader, ReadError};
+
+use super::Mirrors;
+use super::admin::MirrorAdmin;
+use super::source::ResponseError;
+use crate::peers::{failure, request_kind};
+
+const SURVEYS_AT_ONCE: usize = 16;
+const SURVEY_TIME_MAX: Duration = Duration::from_secs(20);
+/// Beyond this many runs of aborted batches, the last one also covers the batches between them.
+const RUNS_MAX: usize = 256;
+
+/// A step of a return.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReturnStep {
+    Begin,
+    Finish,
+}
+
+/// How a returning partition differs from the source's.
+pub(crate) struct ReturningPartition {
+    /// The committed records at these offsets are missing or aborted at the source.
+    pub(crate) unshared: Vec<Range<Offset>>,
+    /// The offsets that the return drops.
+    pub(crate) dropped: Range<Offset>,
+}
+
+impl MirrorAdmin {
+    pub(super) fn serve_returns(&self) {
+        let mirrors = Arc::downgrade(&self.mirrors);
+        self.mirrors.cluster.peers.register(
+            request_kind!(ReturnSurvey),
+            mirrors,
+            |mirrors, _, request| async move {
+                let Some(mirrors) = mirrors.upgrade() else {
+                    return failure(ErrorCode::ShuttingDown, "the broker is stopping");
+                };
+                let surveyed = survey_log(&mirrors, request).await;
+                surveyed.map_or_else(|error| failure(error.code, error.message), response::Body::ReturnSurvey)
+            },
+        );
+    }
+
+    /// Returns the source's promotion of its copy of this topic, or why the topic cannot return.
+    pub(crate) async fn find_promotion(
+        &self,
+        topic: &Topic,
+        start: &StartMirror,
+    ) -> Result<Promotion, String> {
+        let (name, source) = (&topic.name, &start.source);
+        let new_copy = format!(
+            "for a whole new copy, save and delete the topic, and run: quire mirror start {source} {name}"
+        );
+        let asked =
+            self.source(source).map_err(|error| error.message)?.promotions(start.topic_id.as_slice()).await;
+        let promotions = asked.map_err(|error| match error.code() {
+            Some(ResponseError::UnsupportedVersion) => {
+                format!("\"{source}\" is not Quire 0.1.4 or later; {new_copy}")
+            }
+            _ => error.to_string(),
+        })?;
+        let promotion = promotions.into_iter().find(|it| it.source_topic_id == topic.id.0);
+        let promotion = promotion
+            .ok_or_else(|| format!("the topic of \"{source}\" was not copied from this one; {new_copy}"))?;
+        let own = topic
+            .mirror
+            .as_ref()
+            .filter(|it| it.state == MirrorState::Writable && it.topic_id == start.topic_id);
+        // A return that was called off has copied nothing.
+        let is_promoted_later =
+            own.is_some_and(|it| it.has_returned && it.started_at.0 > promotion.started_at);
+        if is_promoted_later {
+            Err(format!(
+                "the topic was promoted here after \"{source}\" had it: run the command on that cluster"
+            ))
+        } else if !promotion.is_writable {
+            Err(format!("the topic has not been promoted at \"{source}\""))
+        } else if promotion.has_diverged {
+            Err(format!("this cluster had lost records that \"{source}\" had copied; {new_copy}"))
+        } else if promotion.partitions.len() < topic.partitions.len() {
+            Err(format!("the topic has fewer partitions at \"{source}\": add them there"))
+        } else {
+            Ok(promotion)
+        }
+    }
+
+    /// Asks the leaders of a returning topic. An error says what to wait for.
+    pub(crate) async fn survey_return(
+        &self,
+        topic: &Topic,
+        promotion: Promotion,
+    ) -> Result<Vec<ReturningPartition>, String> {
+        let partitions = Vec::from_iter(topic.partitions.iter().map(|it| it.index).zip(promotion.partitions));
+        let surveys =
+            stream::iter(partitions).map(|(index, promoted)| self.survey_partition(topic, index, promoted));
+        surveys.buffered(SURVEYS_AT_ONCE).try_collect().await
+    }
+
+    async fn survey_partition(
+        &self,
+        topic: &Topic,
+        index: PartitionIndex,
+        promoted: PromotedPartition,
+    ) -> Result<ReturningPartition, String> {
+        let name = format!("{}-{index}", topic.name);
+        let leader =
+            topic.partition(index).and_then(|it| it.leader).ok_or_else(|| format!("{name} has no leader"))?;
+        let position = LogPosition {
+            topic_id: topic.id.0.to_vec().into(),
+            partition: index.0,
+            offset: promoted.copied_end,
+        };
+        let request = request::Body::ReturnSurvey(ReturnSurveyRequest {
+            common_end: Some(position),
+            aborted: promoted.aborted,
+        });
+        let log = match self.mirrors.cluster.peers.call_for_clients(leader, request, SURVEY_TIME_MAX).await {
+            Ok(response::Body::ReturnSurvey(log)) => log,
+            Ok(_) => return Err(format!("broker {leader} sent the response to another request")),
+            Err(error) => return Err(format!("{name}: {error}")),
+        };
+        if !log.is_settled {
+            return Err(format!(
+                "{name} has an open transaction or uncommitted records; 'quire transaction list' shows the former"
+            ));
+        }
+        let (common_end, end) = (Offset(promoted.copied_end), Offset(log.log_end));
+        let aborted = log.aborted_bounds.chunks_exact(2).map(|run| Offset(run[0])..Offset(run[1]));
+        let unshared = aborted.chain(Some(common_end..end).filter(|tail| !tail.is_empty())).collect();
+        // Compaction may have removed a shared record for one that is dropped, so such a log is copied whole.
+        let kept_to = if Offset(log.compacted_to) > common_end { Offset::ZERO } else { common_end };
+        Ok(ReturningPartition { unshared, dropped: kept_to..end.max(kept_to) })
+    }
+}
+
+async fn survey_log(mirrors: &Mirrors, request: ReturnSurveyRequest) -> Result<ReturnSurveyResponse> {
+    let malformed = || RequestError::invalid("the partition is malformed");
+    let position = request.common_end.ok_or_else(malformed)?;
+    let topic = TopicId::from_slice(&position.topic_id).ok_or_else(malformed)?;
+    let leader = mirrors
+        .partitions
+        .leader_replica(TopicPartition { topic, partition: PartitionIndex(position.partition) })?;
+    let is_read_only = leader.mirror_state() == MirrorState::Returning && leader.role().is_settled;
+    let reader = leader.reader().clone();
+    let log_end = reader.end_offset();
+    let is_settled = is_read_only && reader.decided_end() == log_end;
+    let compacted_to = reader.compaction_bounds().compacted_to.0;
+    let aborted = if is_settled { request.aborted } else { BTreeMap::new() };
+    match blocking(move || find_runs(&reader, &aborted, Offset(position.offset))).await {
+        Ok(runs) => {
+            let aborted_bounds = runs.into_iter().flat_map(|run| [run.start.0, run.end.0]).collect();
+            Ok(ReturnSurveyResponse { log_end: log_end.0, is_settled, compacted_to, aborted_bounds })
+        }
+        Err(error) => Err(leader.read_failed(error).await),
+    }
+}
+
+/// Returns the offsets of these transactions' batches before `end`. `first_offsets` has the start of each, by producer id.
+fn find_runs(
+    log: &LogReader,
+    first_offsets: &BTreeMap<u64, u64>,
+    end: Offset,
+) -> Result<Vec<Range<Offset>>, ReadError> {
+    let mut runs = Vec::<Range<Offset>>::new();
+    let Some(first) = first_offsets.values().min() else { return Ok(runs) };
+    for found in log.frames_since(Offset(*first)) {
+        let (header, bytes) = found?;
+        if header.base_offset >= end {
+            break;
+        }
+        let batch = BatchHeader::parse(&bytes[frame::HEADER_LEN..]).ok().filter(|it| it.is_transactional);
+        let first = batch.and_then(|it| first_offsets.get(&it.producer_id.try_into().ok()?));
+        if first.is_some_and(|first| *first <= header.base_offset.0) {
+            let is_full = runs.len() >= RUNS_MAX;
+            match runs.last_mut().filter(|run| is_full || run.end == header.base_offset) {
+                Some(run) => run.end = header.next_offset(),
+                None => runs.push(header.base_offset..header.next_offset()),
+            }
+        }
+    }
+    Ok(runs)
+}

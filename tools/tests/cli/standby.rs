@@ -1,0 +1,125 @@
+//! A standby that fails over to a restore point, and the return of the failed broker.
+
+use std::ops::Range;
+
+use quire_client::Record;
+use quire_test_support::block_until;
+use serde_json::{Value, json};
+use tokio::runtime::Runtime;
+
+use crate::site::{Site, assert_contains};
+use crate::support::numbered;
+
+/// Commits one transaction for each number, with a record in both `debits` and `credits`.
+fn transfer(site: &Site, numbers: Range<u32>) {
+    Runtime::new().expect("a runtime").block_on(async {
+        let client = site.connect().await;
+        let mut producer = client.producer().transactional("bank").start().await.expect("it starts");
+        for number in numbers {
+            let transaction = producer.transaction().await.expect("it begins");
+            for topic in ["debits", "credits"] {
+                transaction.send(topic, Record::new("k", number.to_string())).await.expect("it is sent");
+            }
+            transaction.commit().await.expect("it commits");
+        }
+    });
+}
+
+/// Returns a stopped primary and its standby. Of the transfers 3 and 4, the standby has only the debits.
+fn fail_with_one_topic_behind() -> (Site, Site) {
+    let (mut primary, standby) = Site::pair();
+    for topic in ["debits", "credits"] {
+        primary.run(&format!("topic create {topic} --partitions 1"));
+    }
+    transfer(&primary, 0..3);
+    standby.run("mirror start old --all");
+    standby.run("mirror status --wait");
+    block_until("the point is copied", || standby.run("consume debits") == numbered(0..3));
+    assert_contains(&standby.run("mirror status"), &["a failover now would lose"]);
+
+    primary.run("acl add anonymous read --topic credits --deny");
+    standby.await_output("mirror status credits", "lacks a permission");
+    transfer(&primary, 3..5);
+    primary.produce("t", 0..4);
+    standby.await_status("debits", "/0/copied_to", 10);
+    standby.await_status("t", "/0/copied_to", 4);
+    primary.broker = None;
+    (primary, standby)
+}
+
+#[test]
+fn failover_keeps_transactions_whole_and_the_return_saves_the_lost_ones() {
+    let (mut primary, mut standby) = fail_with_one_topic_behind();
+    standby.broker = None;
+    standby.resume();
+    assert_eq!(standby.run("consume debits"), numbered(0..3), "committed readers stop at the point");
+    let (report, warnings) = standby.output("mirror promote --all --force --yes", 0);
+    assert_contains(&report, &["credits, debits went back to 20", "dropped 4 copied records"]);
+    assert!(!warnings.contains("may be torn"), "{warnings}");
+    assert_eq!(standby.run("consume t"), numbered(0..4), "a topic without transactions keeps all");
+    transfer(&standby, 7..8);
+    let expected = numbered(0..3) + "7\n";
+    for topic in ["debits", "credits"] {
+        block_until("the marker is written", || standby.run(&format!("consume {topic}")) == expected);
+    }
+
+    standby.admit_mirrors();
+    standby.run("topic create new --partitions 1");
+    primary.configure(Some(&standby.kafka));
+    primary.resume();
+    assert_contains(&primary.output("mirror start old t", 1).1, &["quire mirror return"]);
+    assert_contains(&primary.output("mirror return old --all --save lost", 1).1, &["--yes"]);
+    let returned = primary.json("mirror return old --all --save lost --yes", 0);
+    let facts =
+        returned.iter().map(|it| json!([it["topic"], it["created"], it["saved_records"], it["kept_to"]]));
+    assert_eq!(
+        Value::from_iter(facts),
+        json!([
+            ["credits", false, 2, [6]],
+            ["debits", false, 2, [6]],
+            ["new", true, 0, []],
+            ["t", false, 0, [4]]
+        ])
+    );
+    let saved =
+        std::fs::read_to_string(primary.home.path().join("lost/debits.ndjson")).expect("it was saved");
+    let values = saved.lines().map(|line| serde_json::from_str::<Value>(line).expect(line)["value"].clone());
+    assert_eq!(Vec::from_iter(values), ["3", "4"]);
+    assert_contains(&primary.run("mirror return old --all --save lost --yes"), &["debits: already a mirror"]);
+    primary.run("mirror promote --all");
+    primary.run("mirror compare -c quire.toml");
+    assert_eq!(primary.run("consume credits"), expected);
+}
+
+#[test]
+fn keep_all_keeps_the_records_after_the_point_and_says_what_may_be_torn() {
+    let (_primary, standby) = fail_with_one_topic_behind();
+    let (_, warnings) = standby.output("mirror promote --all --force --keep-all --yes", 0);
+    assert_contains(&warnings, &["transactions may be torn"]);
+    assert_eq!([standby.run("consume debits"), standby.run("consume credits")], [0..5, 0..3].map(numbered));
+}
+
+#[test]
+fn a_share_group_continues_at_its_start_offset_with_its_settings() {
+    let (mut primary, standby) = Site::pair();
+    primary.run("acl add anonymous describe-configs --all-groups");
+    primary.produce("t", 0..10);
+    primary.run("group config mailers --set share.delivery.count.limit=3");
+    primary.run("group reset mailers --share --topic t --to 4");
+    standby.run("mirror start old t");
+    standby.await_output("group describe mailers", "delivery limit 3");
+    primary.broker = None;
+    standby.run("mirror promote t --force --yes");
+    assert_contains(&standby.run("group describe mailers"), &["protocol share", "lag 6 records"]);
+}
+
+#[test]
+fn a_topic_that_the_source_did_not_copy_from_here_cannot_return() {
+    let (_source, site) = Site::pair();
+    site.run("topic create t --partitions 1");
+    site.produce("t", 0..3);
+    let (report, error) = site.output("mirror return old t --save lost --yes", 1);
+    assert_contains(&(report + &error), &["was not copied from this one"]);
+    site.produce("t", 3..4);
+    assert_eq!(site.run("consume t"), numbered(0..4));
+}
