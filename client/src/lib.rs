@@ -194,6 +194,7 @@ pub use admin::{
     WrongClock,
 };
 pub use admin::{DeletedTopic, DeletedTopics, HeldRecord, ShareGroupReport, ShareProgress};
+pub use admin::{GroupChange, GroupPause, LastReset, LiveReset, PendingGroupChange, PreviousOffset};
 pub use client::Client;
 pub use client_builder::ClientBuilder;
 pub use clock::now;

@@ -270,6 +270,23 @@ tests:
               summary: Group billing has members but makes no progress in orders.
               runbook: docs/monitoring.md#quiregroupstalled
 
+  - interval: 1m
+    input_series:
+      - series: 'quire_group_lag_seconds{job="quire",instance="one",group="billing",topic="orders"}'
+        values: 0+60x60
+      - series: 'quire_group_paused{job="quire",instance="one",group="billing",principal="ada"}'
+        values: 1x60
+    alert_rule_test:
+      - {alertname: QuireGroupPaused, eval_time: 15m}
+      - {alertname: QuireGroupLagGrowing, eval_time: 1h}
+      - alertname: QuireGroupPaused
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {job: quire, severity: warning, group: "billing", topic: "orders", principal: "ada"}
+            exp_annotations:
+              summary: Group billing falls behind in orders, because ada has paused it.
+              runbook: docs/monitoring.md#quiregrouppaused
+
   # One job is open, and 1,500 later ones are finished.
   - interval: 1m
     input_series:

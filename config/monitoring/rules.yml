@@ -183,7 +183,8 @@ groups:
           count by (job, group, topic) (
           min_over_time(group_partition:quire_lag_records:max[10m]) > 0
           and changes(group_partition:quire_committed_offset:max[10m]) == 0
-          and on (job, group) quire_group_members > 0)
+          and on (job, group) quire_group_members > 0
+          unless on (job, group) quire_group_paused)
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -196,6 +197,7 @@ groups:
           group_topic:quire_lag_seconds:max > 300
           and min_over_time(group_topic:quire_lag_seconds:max[5m]) > min_over_time(group_topic:quire_lag_seconds:max[5m] offset 10m) + 10
           unless group_topic:quire_unattended_seconds:max > 600
+          unless on (job, group) quire_group_paused
         for: 15m
         labels: {severity: critical}
         annotations:
@@ -203,12 +205,23 @@ groups:
           runbook: docs/monitoring.md#quiregrouplaggrowing
 
       - alert: QuireGroupWithoutMembers
-        expr: group_topic:quire_unattended_seconds:max > 600
+        expr: group_topic:quire_unattended_seconds:max > 600 unless on (job, group) quire_group_paused
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "Group {{ $labels.group }} has a backlog in {{ $labels.topic }} and no members."
           runbook: docs/monitoring.md#quiregroupwithoutmembers
+
+      # It stands in for the three alerts above while a group is paused.
+      - alert: QuireGroupPaused
+        expr: >-
+          group_topic:quire_lag_seconds:max
+          * on (job, group) group_left (principal) topk by (job, group) (1, quire_group_paused) > 300
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Group {{ $labels.group }} falls behind in {{ $labels.topic }}, because {{ $labels.principal }} has paused it."
+          runbook: docs/monitoring.md#quiregrouppaused
 
       # The counter's first sample can already include the records, so its increase would miss them.
       - alert: QuireShareGroupGivingUp

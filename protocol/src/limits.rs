@@ -375,6 +375,8 @@ pub const SHARE_LOCKS_MAX: u32 = 10_000;
 pub const SHARE_DELIVERY_LIMIT_MAX: u16 = 25;
 /// Highest value of `share.record.lock.duration.ms`.
 pub const SHARE_LOCK_DURATION_MAX: Duration = Duration::from_secs(60 * 60);
+/// After this time without a fetch, a share partition's leader checks that the group was not reset.
+pub const SHARE_RECHECK_AFTER: Duration = Duration::from_secs(1);
 /// Most users of a cluster.
 pub const USERS_MAX: usize = 50_000;
 /// Most permissions, quota entries or users in one decision of the controller, and in one page of a native list. Below feature

@@ -149,3 +149,30 @@ test("the page of a group", async (t) => {
     assert.equal(await page.locator(".stats").count(), 0);
   });
 });
+
+test("a running group is paused, moved and resumed", async (t) => {
+  const cluster = await Cluster.start(t);
+  await cluster.quire("topic", "create", "orders", "--partitions", "1");
+  await cluster.shell("seq 10 | quire produce orders");
+  const consumer = cluster.background("quire", "consume", "orders", "--group", "billing", "--follow");
+  await once(consumer.stdout, "data");
+  consumer.stdout.resume();
+  const page = await signIn(t, (await cluster.console()).link);
+  const committed = async () => (await cluster.json("group", "describe", "billing"))[0].partitions[0].committed;
+  await page.goto(address("billing"));
+
+  await page.getByRole("button", { name: "Pause" }).click();
+  await confirm(page);
+  await page.locator(".group-facts").getByText("by admin since").waitFor();
+  await inspect(page, "group-paused");
+  for (const [to, fields, expected] of /** @type {const} */ ([["offset", { offset: "4" }, 4], ["undo", {}, 10]])) {
+    await page.getByLabel("While its members run").check();
+    await dryRun(page, to, fields);
+    assert.match(await shownCommand(page), /--live$/);
+    await confirm(page);
+    assert.equal(await committed(), expected);
+  }
+  await page.getByRole("button", { name: "Resume" }).click();
+  await confirm(page);
+  assert.equal((await cluster.json("group", "describe", "billing"))[0].paused, null);
+});

@@ -76,6 +76,14 @@ pub enum Mutant {
     PromotionTruncates,
     /// A forced promotion sets the offsets of the groups that commit in transactions.
     PromotionSetsOffsets,
+    /// A live reset writes its offsets only when no member has one of its partitions.
+    RevokeBeforeReset,
+    /// A live reset waits until each classic member has received an assignment without its partitions.
+    InformBeforeReset,
+    /// A live reset waits for the transactions that have offsets of its partitions.
+    StableBeforeReset,
+    /// After a live reset, a member commits a moved partition only once it has that partition again.
+    CommitAfterReset,
     /// A second process of a broker is rejected while the first is alive.
     OneProcess,
     /// A broker registration replaces only the earlier registration that the request names.
@@ -274,6 +282,14 @@ impl Mutant {
         Mutant::ReadersStopAtPoint,
         Mutant::PromotionTruncates,
         Mutant::PromotionSetsOffsets,
+    ];
+
+    /// The rules of pausing and moving a running group.
+    pub const HOLD_MUTANTS: &'static [Mutant] = &[
+        Mutant::RevokeBeforeReset,
+        Mutant::InformBeforeReset,
+        Mutant::StableBeforeReset,
+        Mutant::CommitAfterReset,
     ];
 
     /// The rules of the archive.

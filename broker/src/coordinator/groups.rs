@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 use quire_engine::coordination::Now;
 use quire_engine::group::classic::request::ClassicRequest;
 use quire_engine::group::coordinator::{GroupMachine, Notice};
-use quire_engine::group::request::{Commit, CopyOffsets, ResetOffsets, TransactionalCommit};
+use quire_engine::group::request::{
+    Commit, CopyOffsets, HoldAction, HoldRequest, ResetOffsets, TransactionalCommit,
+};
 use quire_engine::group::{EvictedGroup, GroupSettings, Request, ShareRequest};
 use quire_protocol::{OFFSETS_TOPIC, limits};
 use quire_shard::clock::SystemClock;
@@ -53,6 +55,7 @@ impl HostedCoordinator for GroupMachine {
                 commit: Commit { group, offsets, .. },
                 ..
             })
+            | Request::Hold(HoldRequest { group, action: HoldAction::Reset { offsets, .. }, .. })
             | Request::ResetOffsets(ResetOffsets { group, offsets, .. }) => {
                 let bytes =
                     offsets.iter().map(|offset| OFFSET_RECORD_BYTES + group.len() + offset.metadata.len());

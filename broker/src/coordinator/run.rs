@@ -182,6 +182,7 @@ impl<M: HostedCoordinator> Runner<M> {
             is_trusted: now.is_trusted,
             has_older_brokers,
             supports_mixed_groups,
+            remembers_resets: self.metadata.image().is_enabled(Feature::GroupHolds),
         };
         let had_failed = self.driver.coordinator().load_error().is_some();
         let mut next = Some(event);

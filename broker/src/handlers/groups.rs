@@ -11,8 +11,8 @@ use quire_engine::controller::{self, Feature, Image};
 use quire_engine::group::description::{GroupDescription, GroupSummary};
 use quire_engine::group::records::{CommittedOffset, Protocol};
 use quire_engine::group::request::{
-    Commit, CommitOutcome, FetchOffsets, Heartbeat, HeartbeatResponse, OffsetChange, Request, ResetOffsets,
-    Response, TransactionalCommit,
+    Commit, CommitOutcome, FetchOffsets, Heartbeat, HeartbeatResponse, HoldAction, HoldRequest, OffsetChange,
+    Request, ResetOffsets, Response, TransactionalCommit,
 };
 use quire_engine::group::{CoordinatorError, Generation, ShareRequest, ShareResponse};
 use quire_protocol::transaction::TransactionErrorKind;
@@ -64,6 +64,13 @@ impl<'a> AuthorizedGroup<'a> {
             &mut request
         {
             prepare_negative_offsets(self.caller, commit).await?;
+        }
+        let is_reset = match &request {
+            Request::Commit(commit) => commit.offsets.iter().any(|it| it.change == OffsetChange::Reset),
+            other => matches!(other, Request::Share(ShareRequest::Reset { .. })),
+        };
+        if is_reset {
+            prepare_undo(self.caller).await;
         }
         let Caller { context, principal, .. } = self.caller;
         let fetches_all = matches!(
@@ -250,8 +257,13 @@ pub(crate) async fn describe<'a>(
     let group = AuthorizedGroup::open(caller, GroupAction::Describe, group)?;
     let mut description = group.description().await?;
     let image = caller.image();
-    check_may_describe(caller, &image, &description)?;
+    check_topics(caller, &image, Operation::Describe, &description)?;
     description.pending.retain(|(id, ..)| may_describe_id(caller, &image, id.topic));
+    if let Some(reset) = &mut description.last_reset {
+        reset
+            .previous
+            .retain(|id, _| image.topic(id.topic).is_some() && may_describe_id(caller, &image, id.topic));
+    }
     Ok((group, description))
 }
 
@@ -259,7 +271,7 @@ pub(crate) async fn describe<'a>(
 pub(crate) async fn describe_members(caller: &Caller, group: &str) -> Result<Box<GroupDescription>> {
     let mut description = AuthorizedGroup::open(caller, GroupAction::Describe, group)?.description().await?;
     if access::is_granted_by_join(caller, Operation::Describe, group) {
-        check_may_describe(caller, &caller.image(), &description)?;
+        check_topics(caller, &caller.image(), Operation::Describe, &description)?;
     }
     description.offsets.clear();
     description.pending.clear();
@@ -278,6 +290,7 @@ pub(crate) async fn reset(caller: &Caller, reset: ResetOffsets, as_share_group: 
     check_partitions(caller, Operation::Read, moved.chain(reset.forget.iter().copied()))?;
     topic::ensure_offsets_topic(&*caller.context.metadata).await?;
     tracing::info!(%group, principal = caller.principal, "resetting a group's offsets");
+    prepare_undo(caller).await;
     let request = if as_share_group || authorized.is_share_group().await? {
         share::offsets::prepare_reset(caller, &group).await?;
         let ResetOffsets { group, offsets, forget, principal } = reset;
@@ -290,6 +303,44 @@ pub(crate) async fn reset(caller: &Caller, reset: ResetOffsets, as_share_group: 
     match authorized.send(request).await? {
         Response::Done | Response::Share(ShareResponse::Done) => Ok(()),
         _ => Err(unexpected_response()),
+    }
+}
+
+/// Pauses, resumes or resets a group that may have members. It needs the permissions of a reset of the same partitions.
+pub(crate) async fn hold(caller: &Caller, group: &str, action: HoldAction) -> Result<()> {
+    let authorized = AuthorizedGroup::open(caller, GroupAction::Reset, group)?;
+    let description = authorized.description().await?;
+    if let HoldAction::Reset { offsets, forget, .. } = &action {
+        if !forget.is_empty() {
+            access::check_group(caller, GroupAction::Delete, group)?;
+        }
+        check_partitions(
+            caller,
+            Operation::Read,
+            offsets.iter().map(|it| it.partition).chain(forget.iter().copied()),
+        )?;
+    } else {
+        check_topics(caller, &caller.image(), Operation::Read, &description)?;
+    }
+    if action != HoldAction::Resume && !caller.image().is_enabled(Feature::GroupHolds) {
+        audit::propose(caller, controller::Request::enable_feature(Feature::GroupHolds)).await?;
+    }
+    let request = HoldRequest { group: group.into(), principal: caller.principal.as_str().into(), action };
+    match authorized.send(Request::Hold(request)).await? {
+        Response::Done => Ok(()),
+        _ => Err(unexpected_response()),
+    }
+}
+
+/// Raises the feature level, so that the coordinator remembers the offsets before a reset. The reset works without that too.
+async fn prepare_undo(caller: &Caller) {
+    let feature = Feature::GroupHolds;
+    if caller.image().supports(feature)
+        && !caller.image().is_enabled(feature)
+        && let Err(error) =
+            Box::pin(audit::propose(caller, controller::Request::enable_feature(feature))).await
+    {
+        tracing::warn!(%error, "a group's reset cannot be undone, because the feature level was not raised");
     }
 }
 
@@ -360,11 +411,16 @@ pub(super) fn check_partitions(
     Ok(())
 }
 
-/// Fails unless the caller may describe every topic of the group.
-fn check_may_describe(caller: &Caller, image: &Image, group: &GroupDescription) -> Result<()> {
+/// Fails unless the caller has this permission on every topic of the group.
+fn check_topics(
+    caller: &Caller,
+    image: &Image,
+    operation: Operation,
+    group: &GroupDescription,
+) -> Result<()> {
     let committed = group.offsets.iter().filter_map(|(id, _)| image.topic(id.topic)).map(|topic| &topic.name);
     let mut names = group.summary.topics.iter().chain(committed);
-    names.try_for_each(|name| access::authorize_in(caller, image, Operation::Describe, Resource::Topic(name)))
+    names.try_for_each(|name| access::authorize_in(caller, image, operation, Resource::Topic(name)))
 }
 
 fn may_describe_id(caller: &Caller, image: &Image, topic: TopicId) -> bool {

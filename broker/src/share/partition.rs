@@ -15,7 +15,7 @@ use quire_engine::share::{
     SharePartition,
 };
 use quire_protocol::transaction::IsolationLevel;
-use quire_protocol::{LeaderEpoch, Offset};
+use quire_protocol::{LeaderEpoch, Offset, limits};
 use quire_shard::PartitionHandle;
 use quire_shard::clock::Clock;
 use quire_shard::error::{RequestError, Result};
@@ -54,6 +54,7 @@ pub(super) struct State {
     pub(super) token: TokenStatus,
     pub(super) commits: VecDeque<(Revision, oneshot::Sender<Result<()>>)>,
     pub(super) sessions: usize,
+    fetched_at: Option<Time>,
     pub(super) letter_error: Option<String>,
     closed_by: Option<RequestError>,
 }
@@ -120,6 +121,15 @@ impl LedShare {
     pub(crate) fn check_token(&self) {
         lock(&self.state).token = TokenStatus::Unchecked;
         self.store_due.notify_one();
+    }
+
+    /// Checks the token if no member has fetched lately. A live reset takes the partition from all members, and leaves their sessions.
+    pub(crate) fn on_fetch(&self) {
+        let now = self.shares.clock.now().time;
+        let last = lock(&self.state).fetched_at.replace(now);
+        if last.is_some_and(|last| now.since(last) >= limits::SHARE_RECHECK_AFTER) {
+            self.check_token();
+        }
     }
 
     pub(crate) fn closed_by(&self) -> Option<RequestError> {

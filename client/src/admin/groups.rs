@@ -17,6 +17,9 @@ use tokio::time::timeout;
 
 use super::acls::explain_unsupported;
 use super::each_broker::{PER_BROKER_TIMEOUT, with_broker_timeout};
+use super::running_groups::{
+    GroupPause, LastReset, PendingGroupChange, decode_last_reset, decode_pause, decode_pending_change,
+};
 use super::share_groups::{ShareGroupReport, decode_share_report};
 use super::{Admin, TopicDescription, unexpected_response};
 use crate::error::Error;
@@ -101,6 +104,12 @@ pub struct GroupReport {
     pub pending: Vec<PendingOffset>,
     /// `None` unless the group is a share group.
     pub share: Option<ShareGroupReport>,
+    /// Set while the group is paused.
+    pub pause: Option<GroupPause>,
+    /// Set until the members have followed a pause, a resumption or a live reset.
+    pub pending_change: Option<PendingGroupChange>,
+    /// The last reset, if the coordinator remembers one.
+    pub last_reset: Option<LastReset>,
 }
 
 /// An offset that takes effect if its transaction commits. Until then, no member starts reading the partition.
@@ -465,7 +474,7 @@ impl Admin {
         }
     }
 
-    fn call_coordinator<'a>(
+    pub(super) fn call_coordinator<'a>(
         &'a self,
         group: &'a str,
         what: &'static str,
@@ -660,7 +669,8 @@ fn decode_summary(group: control::GroupSummary) -> GroupSummary {
 }
 
 pub(super) fn decode_report(answer: control::DescribeGroupResponse) -> Result<GroupReport, Error> {
-    let group = answer.group.ok_or_else(|| wrong_response_error("describe group"))?;
+    let mut group = answer.group.ok_or_else(|| wrong_response_error("describe group"))?;
+    let pause = group.pause.take().map(decode_pause);
     let details = |member: &control::GroupMember| {
         // An older broker has only groups of one protocol.
         let protocol = if member.protocol.is_empty() { &answer.protocol } else { &member.protocol }.clone();
@@ -690,6 +700,9 @@ pub(super) fn decode_report(answer: control::DescribeGroupResponse) -> Result<Gr
         member_details,
         pending: answer.pending.into_iter().map(decode_pending_offset).collect(),
         share: answer.share.map(decode_share_report),
+        pause,
+        pending_change: answer.hold.and_then(decode_pending_change),
+        last_reset: answer.last_reset.map(decode_last_reset),
     })
 }
 

@@ -49,6 +49,7 @@ mod quota_usage;
 mod quotas;
 mod reports;
 pub(crate) mod restore;
+mod running_groups;
 mod share_groups;
 mod transactions;
 mod trim;
@@ -73,6 +74,7 @@ pub use open_transactions::OpenTransaction;
 pub use quota_usage::{QuotaMeter, QuotaUsage};
 pub use quotas::{AppliedQuota, AppliedQuotas, QuotaEntry};
 pub use reports::{BrokerDetails, BrokerLoad, FeatureLevel, Finding, InSyncCheck, RebalancePlan};
+pub use running_groups::{GroupChange, GroupPause, LastReset, LiveReset, PendingGroupChange, PreviousOffset};
 pub use share_groups::{HeldRecord, ShareGroupReport, ShareProgress};
 
 pub use transactions::{

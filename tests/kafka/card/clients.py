@@ -17,11 +17,15 @@ class Client(NamedTuple):
     in_flight: int = 1  # unanswered batches that its idempotent producer sends to one partition
     config_for: str = "python"  # the form of `quire kafka client-config` that its driver takes
     has_consumer_protocol: bool = False  # whether its driver takes the rows whose names start with consumer_
+    commit_modes: str = "manual transactional"  # the values of `commits` that its driver has, beside automatic
 
     def reason_to_omit(self, check: Callable[..., object]) -> str | None:
         if check.__name__.startswith("consumer_") and not self.has_consumer_protocol:
             return "uses only the classic protocol"
-        return next((why for names, why in self.lacks.items() if check.__name__ in names.split()), None)
+        mode = check.__name__.removeprefix("live_")
+        if mode in ("manual", "transactional") and mode not in self.commit_modes:
+            return "has no such job in its driver"
+        return next((why for names, why in self.lacks.items() if mode in names.split()), None)
 
 
 def python(script: str, packages: Callable[[], Path] = installs.python) -> Install:
@@ -65,6 +69,7 @@ CLIENTS = [
             "transactions transaction_offsets transaction_fencing transactions_killed": "has no commands for transactions",
         },
         config_for="librdkafka",
+        commit_modes="",
     ),
     Client(
         "confluent-kafka",
@@ -88,15 +93,21 @@ CLIENTS = [
         | KAFKA_PYTHON_LACKS
         | {"static": "has no static members", "acks": "holds back requests with acks=0, also from Apache Kafka"},
     ),
-    Client("aiokafka", "0.14.0", python("drive_aiokafka.py"), AIOKAFKA_LACKS),
-    Client("aiokafka-0.11", "0.11.0, of 2024", python("drive_aiokafka.py", installs.older_python), OLDER_AIOKAFKA_LACKS),
+    Client("aiokafka", "0.14.0", python("drive_aiokafka.py"), AIOKAFKA_LACKS, commit_modes=""),
+    Client(
+        "aiokafka-0.11",
+        "0.11.0, of 2024",
+        python("drive_aiokafka.py", installs.older_python),
+        OLDER_AIOKAFKA_LACKS,
+        commit_modes="",
+    ),
     Client("java", "Apache's kafka-clients 4.4.0", java, in_flight=5, config_for="java", has_consumer_protocol=True),
     Client("java-3.7", "Apache's kafka-clients 3.7.1, of 2024", older_java, in_flight=5, config_for="java"),
     Client("franz-go", "1.22.3", go("bin/franz"), has_consumer_protocol=True),
     Client("franz-go-1.17", "1.17.1, of 2024", go("older/franz"), OLDER_FRANZ_LACKS),
-    Client("sarama", "IBM's 1.62.0", go("bin/sarama"), SARAMA_LACKS),
-    Client("sarama-1.43", "IBM's 1.43.3, of 2024", go("older/sarama"), OLDER_SARAMA_LACKS),
-    Client("sarama-1.38", "Shopify's 1.38.1, of 2023", go("bin/shopify"), OLDER_SARAMA_LACKS),
+    Client("sarama", "IBM's 1.62.0", go("bin/sarama"), SARAMA_LACKS, commit_modes="manual"),
+    Client("sarama-1.43", "IBM's 1.43.3, of 2024", go("older/sarama"), OLDER_SARAMA_LACKS, commit_modes="manual"),
+    Client("sarama-1.38", "Shopify's 1.38.1, of 2023", go("bin/shopify"), OLDER_SARAMA_LACKS, commit_modes="manual"),
     Client(
         "kafkajs",
         "2.2.4, of 2023, its last release",
@@ -110,5 +121,11 @@ CLIENTS = [
         },
         config_for="kafkajs",
     ),
-    Client("rdkafka", "the crate, 0.33.2, on the system's librdkafka", lambda: [installs.rust() / "rdkafka-driver"], in_flight=5),
+    Client(
+        "rdkafka",
+        "the crate, 0.33.2, on the system's librdkafka",
+        lambda: [installs.rust() / "rdkafka-driver"],
+        in_flight=5,
+        commit_modes="",
+    ),
 ]

@@ -17,8 +17,9 @@ Both directions carry one JSON object a line, with the `id` of the job. Bytes ar
     consume         partitions, committed           reads from the start without a group, until the input ends
     join            cooperative, instance, commit,  reads in the group named as the topic, until the input ends; then
                     pattern, protocol,              commits its position, or the offset `commit` for partition 0. With a
-                    commit_revoked                  pattern, it reads the topics that match instead. `protocol` is
-                                                    classic or consumer. With `commit_revoked`, it commits before it revokes
+                    commit_revoked, commits         pattern, it reads the topics that match instead. `protocol` is
+                                                    classic or consumer. With `commit_revoked`, it commits before it revokes.
+                                                    `commits` is automatic, or else manual or transactional after each poll
     offset_at       time                            the first offset of partition 0 at or after that time
     create_topic    partitions, replicas, settings
     grow_topic      partitions
@@ -160,7 +161,7 @@ class Session:
 
     def member(self, **options: Any) -> Job:
         defaults = {"cooperative": False, "instance": None, "commit": None, "pattern": None, "protocol": "classic"}
-        return self.start("join", **defaults | options)
+        return self.start("join", **defaults | {"commits": "automatic"} | options)
 
     def produce(self, records: list[Record], **options: Any) -> list[Record]:
         with self.producer(**options) as producer:

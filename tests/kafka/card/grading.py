@@ -4,12 +4,12 @@ from concurrent.futures import ThreadPoolExecutor
 
 from harness.quire import Cluster
 
-from . import checks, consumer_protocol, conversion, transactions
+from . import checks, consumer_protocol, conversion, running, transactions
 from .driver import Driver, Session
 from .faults import KILLS, RELAYED
 from .security import SECURED, SecuredCluster
 
-CHECKS = checks.CHECKS + transactions.CHECKS + consumer_protocol.CHECKS + conversion.CHECKS
+CHECKS = checks.CHECKS + transactions.CHECKS + consumer_protocol.CHECKS + conversion.CHECKS + running.CHECKS
 ROWS = CHECKS + SECURED + RELAYED + KILLS
 # Checks mostly wait for the timers of clients.
 CHECKS_AT_ONCE = 10

@@ -36,6 +36,7 @@ CLIENTS_HEAD = """
 Each row runs against `quire dev` and a cluster of three; those from TLS on run against the cluster only.
 Java, confluent-kafka and rdkafka have five batches in flight when their leader is killed, the others one.
 The rows of `group.protocol=consumer` run with the newest Java, confluent-kafka and franz-go only.
+The drivers of kcat, aiokafka and rdkafka commit only automatically in a running group, and sarama's not in transactions.
 """
 
 

@@ -5,7 +5,19 @@ from typing import NamedTuple
 from harness.quire import Cluster, Dev, Quire
 from moving import afternoon, halts, judging, queues, standby, way_back
 from moving.mirrors import MirrorCluster
-from programs import builds, capturing, counting, describing, invoicing, mirroring, permitting, quotas, throttling, undoing
+from programs import (
+    builds,
+    capturing,
+    counting,
+    describing,
+    invoicing,
+    mirroring,
+    permitting,
+    quotas,
+    rewinding,
+    throttling,
+    undoing,
+)
 from programs.exactly_once import connect, flink, streams
 from programs.schemas import envelope, serializers, team
 from sharing import commands, faults, workers
@@ -177,6 +189,13 @@ PROGRAMS = [
         "accepts, releases and rejects records in five codecs, and skips an aborted transaction",
         commands.install,
         commands.confluent,
+    ),
+    Program(
+        "live-tools",
+        "the share consumers of Kafka 4.4.0 and confluent-kafka 2.16.1, and kafka-consumer-groups",
+        "are rewound, paused and skipped while they run; `quire group reset --undo` takes back the tool's reset",
+        commands.install,
+        rewinding.rewind,
     ),
     Program(
         "undelete",

@@ -219,6 +219,7 @@ impl<M: SimMachine> SimCoordinator<M> {
             is_trusted,
             has_older_brokers: false,
             supports_mixed_groups: true,
+            remembers_resets: true,
         };
         let deciding = self.driver.coordinator().active_epoch();
         for command in self.driver.handle(present, event, &mut self.random) {

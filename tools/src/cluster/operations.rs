@@ -1,5 +1,7 @@
 //! `quire cluster status`, `drain` and `remove`.
 
+use std::collections::BTreeMap;
+
 use clap::Args;
 use quire_client::mirror::TopicSelection;
 use quire_client::{BrokerStatus, Client, ClusterReport, ClusterStatus, FeatureLevel, SuspectReplica};
@@ -9,6 +11,7 @@ use quire_command::cluster::leaders::describe_imbalance;
 use quire_command::cluster::verdict::{HealthSummary, summarize_health};
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
+use quire_command::group::running::{describe_pause, find_paused};
 use quire_command::mirror::{by_source, find_read_only};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_protocol::BrokerId;
@@ -16,6 +19,7 @@ use serde::Serialize;
 
 use super::details::{self, DetailsJson, FindingJson};
 use crate::archive::ArchiveJson;
+use crate::group::PauseJson;
 use crate::mirror::{SummaryJson, format_sources};
 
 /// A broker to drain.
@@ -41,10 +45,11 @@ pub struct RemoveArgs {
 
 pub(super) async fn show_status(client: &Client, json: bool) -> Result<Exit, Failure> {
     let admin = client.admin();
-    let (report, mirrors, archive) = tokio::join!(
+    let (report, mirrors, archive, paused) = tokio::join!(
         admin.cluster_report(),
         find_read_only(&admin, &TopicSelection::All),
-        archive::find_enabled(&admin)
+        archive::find_enabled(&admin),
+        find_paused(&admin)
     );
     let report = report?;
     let verdict = summarize_health(&report);
@@ -54,6 +59,7 @@ pub(super) async fn show_status(client: &Client, json: bool) -> Result<Exit, Fai
             let mirrors = by_source(&mirrors).values().map(|topics| SummaryJson::new(topics)).collect();
             output::print_json(&StatusJson {
                 mirrors,
+                paused_groups: paused.iter().map(|(name, pause)| (name.as_str(), pause.into())).collect(),
                 archive: archive.as_ref().map(ArchiveJson::new),
                 ..StatusJson::new(&verdict, &report, imbalance)
             })?;
@@ -70,8 +76,12 @@ pub(super) async fn show_status(client: &Client, json: bool) -> Result<Exit, Fai
             let archive =
                 archive.map(|it| format!(" archive: {}\n", archive::cluster_text(&it))).unwrap_or_default();
             let mirrors: String = format_sources(&mirrors).lines().map(|line| format!(" {line}\n")).collect();
+            let paused = paused.iter().map(|(name, pause)| {
+                format!("  group {}: {}\n", output::one_line(name), describe_pause(pause))
+            });
+            let paused = String::from_iter(paused);
             output::print(&format!(
-                "{text}\n{}{imbalance}{mirrors}{archive}\n{details}",
+                "{text}\n{}{imbalance}{mirrors}{archive}{paused}\n{details}",
                 format_status(&report, palette)
             ))?;
         }
@@ -217,6 +227,7 @@ struct StatusJson<'a> {
     findings: Vec<FindingJson<'a>>,
     /// One entry for each source with read-only mirrors.
     mirrors: Vec<SummaryJson>,
+    paused_groups: BTreeMap<&'a str, PauseJson>,
     #[serde(skip_serializing_if = "Option::is_none")]
     archive: Option<ArchiveJson>,
     feature_level: Option<FeatureLevelJson<'a>>,
@@ -308,6 +319,7 @@ impl<'a> StatusJson<'a> {
             suspect_replicas: status.suspects.iter().map(suspect).collect(),
             not_asked: numbers(&status.unasked),
             mirrors: Vec::new(),
+            paused_groups: BTreeMap::new(),
             archive: None,
             findings: report.findings.iter().map(FindingJson::from).collect(),
             feature_level: report.feature_level.as_ref().map(|level| FeatureLevelJson {

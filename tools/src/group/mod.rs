@@ -1,21 +1,23 @@
-//! `quire group`: list, describe, explain, config, reset, delete.
+//! `quire group`: list, describe, explain, config, reset, pause, resume, delete.
 
 pub(crate) mod config;
+mod pause;
 mod reset;
 mod table;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use futures_util::{StreamExt, stream};
-use quire_client::{Client, GroupSummary, Groups};
+use quire_client::{Client, GroupPause, GroupSummary, Groups};
 use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::group::explain::{self, Finding, Severity, Snapshot};
-use quire_command::group::{compacted_topics, delete_failure, group_failure, snapshot, state_name};
+use quire_command::group::running::find_paused;
+use quire_command::group::{compacted_topics, delete_failure, group_failure, snapshot, state_name, stuck};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
@@ -41,8 +43,12 @@ pub enum GroupCommand {
     Explain(ExplainArgs),
     /// Show or change a group's settings
     Config(config::ConfigArgs),
-    /// Move a group that has no members to another position
+    /// Move a group to another position, or undo its last reset
     Reset(reset::ResetArgs),
+    /// Take all partitions from a group's members, which keep running
+    Pause(pause::PauseArgs),
+    /// End a group's pause, or call off its unfinished reset
+    Resume(pause::PauseArgs),
     /// Delete groups that have no members, and their committed offsets
     Delete(DeleteArgs),
 }
@@ -90,6 +96,8 @@ pub async fn run(choice: &ClusterChoice, command: &GroupCommand) -> Result<Exit,
         GroupCommand::Explain(args) => explain_group(client, args).await,
         GroupCommand::Config(args) => config::run(client, args).await,
         GroupCommand::Reset(args) => reset::run(client, args).await,
+        GroupCommand::Pause(args) => pause::pause(client, args).await,
+        GroupCommand::Resume(args) => pause::resume(client, args).await,
         GroupCommand::Delete(args) => delete(client, args).await,
     };
     connect::with_client(choice, work).await.map(|()| Exit::Done)
@@ -100,13 +108,12 @@ async fn list(client: &Client, json: bool) -> Result<(), Failure> {
     let (mut groups, share_groups) =
         retry_until_complete(|| admin.list_groups_with_types(), |(listed, _)| listed.unknown.is_empty())
             .await?;
-    fill_in_topics(client, &mut groups.groups).await;
+    let (paused, ()) = tokio::join!(find_paused(&admin), fill_in_topics(client, &mut groups.groups));
     match json {
-        true => groups
-            .groups
-            .iter()
-            .try_for_each(|group| output::print_json(&SummaryJson::new(group, &share_groups)))?,
-        false => print_list(&groups, &share_groups)?,
+        true => groups.groups.iter().try_for_each(|group| {
+            output::print_json(&SummaryJson::new(group, &share_groups, paused.get(&group.name)))
+        })?,
+        false => print_list(&groups, &share_groups, &paused)?,
     }
     if groups.unknown.is_empty() {
         return Ok(());
@@ -130,7 +137,11 @@ async fn fill_in_topics(client: &Client, groups: &mut [GroupSummary]) {
     stream::iter(describes).buffer_unordered(DESCRIBES_AT_ONCE).collect::<()>().await;
 }
 
-fn print_list(groups: &Groups, share_groups: &BTreeSet<String>) -> Result<(), Failure> {
+fn print_list(
+    groups: &Groups,
+    share_groups: &BTreeSet<String>,
+    paused: &BTreeMap<String, GroupPause>,
+) -> Result<(), Failure> {
     if groups.groups.is_empty() {
         if groups.unknown.is_empty() {
             output::note("no groups yet, or none that you may join   next: quire consume TOPIC --group NAME");
@@ -151,7 +162,10 @@ fn print_list(groups: &Groups, share_groups: &BTreeSet<String>) -> Result<(), Fa
     for group in &groups.groups {
         let mut cells = vec![
             output::one_line(&group.name),
-            state_name(group.state).to_owned(),
+            match paused.get(&group.name) {
+                Some(pause) => format!("paused by {}", output::one_line(&pause.by)),
+                None => state_name(group.state).to_owned(),
+            },
             thousands(group.members.into()),
             group.generation.to_string(),
             output::list(&group.topics),
@@ -193,7 +207,8 @@ async fn explain_group(client: &Client, args: &ExplainArgs) -> Result<(), Failur
         }
         false => earlier.clone(),
     };
-    let findings = explain::explain(&earlier, &now);
+    let mut findings = explain::explain(&earlier, &now);
+    findings.extend(stuck::find_records(client, &now).await);
     if args.output.json {
         return output::print_json(&ExplanationJson::new(&now, &findings));
     }
@@ -253,10 +268,27 @@ struct SummaryJson<'a> {
     members: u32,
     topics: &'a [String],
     r#type: &'static str,
+    paused: Option<PauseJson>,
+}
+
+#[derive(Serialize)]
+pub(crate) struct PauseJson {
+    by: String,
+    at_ms: i64,
+}
+
+impl From<&GroupPause> for PauseJson {
+    fn from(pause: &GroupPause) -> PauseJson {
+        PauseJson { by: pause.by.clone(), at_ms: pause.at.0 }
+    }
 }
 
 impl<'a> SummaryJson<'a> {
-    fn new(group: &'a GroupSummary, share_groups: &BTreeSet<String>) -> SummaryJson<'a> {
+    fn new(
+        group: &'a GroupSummary,
+        share_groups: &BTreeSet<String>,
+        pause: Option<&GroupPause>,
+    ) -> SummaryJson<'a> {
         SummaryJson {
             name: &group.name,
             state: state_name(group.state),
@@ -264,6 +296,7 @@ impl<'a> SummaryJson<'a> {
             members: group.members,
             topics: &group.topics,
             r#type: type_name(group, share_groups),
+            paused: pause.map(PauseJson::from),
         }
     }
 }

@@ -1,20 +1,21 @@
 //! `quire group reset`: changes a group's committed offsets.
 
 use clap::Args;
-use quire_client::Client;
+use quire_client::{Client, LiveReset};
 use quire_command::failure::Failure;
 use quire_command::flags::JsonArg;
-use quire_command::group::parse_group_name;
 use quire_command::group::reset::{self, Plan, Request, Target, parse_shift};
+use quire_command::group::{group_failure, parse_group_name};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_command::position::PositionArg;
 use serde::Serialize;
 
+use super::pause::WaitArg;
 use crate::question;
 
 /// Where a group is to go on.
 #[derive(Debug, Args)]
-#[group(id = "target", required = true, multiple = false, args = ["to", "shift"])]
+#[group(id = "target", required = true, multiple = false, args = ["to", "shift", "undo"])]
 #[command(after_help = "\
 Positions: beginning, end, an offset (18422), -100 (the last hundred records of each partition),
 a time (2013-06-13T08:00Z; UTC unless it says otherwise), a date (2013-06-13), an age (2h).
@@ -22,7 +23,10 @@ a time (2013-06-13T08:00Z; UTC unless it says otherwise), a date (2013-06-13), a
 Examples:
   quire group reset billing --to beginning --dry-run
   quire group reset billing --topic flights --to 2013-06-13
-  quire group reset billing --shift -1000")]
+  quire group reset billing --shift -1000
+  quire group reset billing --to 2h --live
+  quire group reset billing -t orders -p 3 --shift +1 --live
+  quire group reset billing --undo")]
 pub struct ResetArgs {
     /// Its name; a group that does not exist yet is made
     #[arg(value_parser = parse_group_name)]
@@ -39,6 +43,14 @@ pub struct ResetArgs {
     /// Move the committed offsets forward (+100) or back (-100), within the log
     #[arg(long, value_name = "±N", allow_hyphen_values = true, value_parser = parse_shift)]
     shift: Option<i64>,
+    /// Go back to the offsets from before the last reset
+    #[arg(long)]
+    undo: bool,
+    /// Move the group while its members run, and wait until they have the new offsets
+    #[arg(long)]
+    live: bool,
+    #[command(flatten)]
+    wait: WaitArg,
     /// Make a new group a share group; an existing one needs no flag
     #[arg(long)]
     share: bool,
@@ -53,8 +65,9 @@ pub struct ResetArgs {
 }
 
 pub(super) async fn run(client: &Client, args: &ResetArgs) -> Result<(), Failure> {
-    let target = args.to.map_or(Target::Shift(args.shift.unwrap_or_default()), |to| Target::To(to.0));
-    let request = Request::new(&args.group, target).only(args.topic.clone(), args.partition.clone());
+    let target = args.to.map(|to| Target::To(to.0)).or(args.shift.map(Target::Shift)).unwrap_or(Target::Undo);
+    let request =
+        Request::new(&args.group, target).only(args.topic.clone(), args.partition.clone()).live(args.live);
     let plan = reset::plan(client, &request).await?;
     if args.share && !plan.is_new_group && !plan.is_share_group {
         let what =
@@ -72,12 +85,24 @@ pub(super) async fn run(client: &Client, args: &ResetArgs) -> Result<(), Failure
     if !args.yes && !question::is_confirmed(&question) {
         return Err(Failure::failed("nothing changed: not confirmed"));
     }
-    match args.share {
-        true => client.admin().reset_share_group(&args.group, &plan.offsets()).await?,
-        false => reset::commit(client, &args.group, &plan.offsets()).await?,
+    let admin = client.admin();
+    if args.live && !plan.is_new_group {
+        let mut reset = LiveReset::to(plan.offsets());
+        (reset.forget, reset.is_skip) = (plan.forget.clone(), target.is_skip());
+        let change = admin.reset_running_group(&args.group, &reset).await;
+        args.wait
+            .for_members(&args.group, &change.map_err(|error| group_failure(&args.group, error))?)
+            .await?;
+    } else if args.share && !args.undo {
+        admin.reset_share_group(&args.group, &plan.offsets()).await?;
+    } else {
+        reset::commit(client, &args.group, &plan.offsets(), &plan.forget).await?;
     }
     let name = output::one_line(&args.group);
     output::note(&match plan.is_new_group {
+        false if plan.is_paused => {
+            format!("group {name} is paused, and continues from the new offsets when it is resumed")
+        }
         false => format!("group {name} continues from the new offsets"),
         true => format!("there was no group {name}: it was made, and begins there"),
     });
@@ -87,8 +112,10 @@ pub(super) async fn run(client: &Client, args: &ResetArgs) -> Result<(), Failure
 /// Returns the confirmation prompt, with the number of records that would be reread or skipped.
 fn confirmation_prompt(args: &ResetArgs, plan: &Plan) -> String {
     let costs = plan.costs().map(|costs| format!(" It {costs}.")).unwrap_or_default();
-    let (partitions, group) =
-        (counted(plan.changes.len() as u64, "partition"), output::one_line(&args.group));
+    let (partitions, group) = (
+        counted((plan.changes.len() + plan.forget.len()) as u64, "partition"),
+        output::one_line(&args.group),
+    );
     match plan.is_new_group {
         false => format!("move {partitions} of group {group}?{costs}"),
         true => format!("make group {group}, with {partitions}?"),

@@ -7,6 +7,7 @@ use quire_client::{GroupProgress, MemberPartition, ShareProgress};
 use quire_command::group::explain::{
     Snapshot, explain, is_beyond_end, member_name, share_problem, share_settings, short_member_id,
 };
+use quire_command::group::running::describe_pause;
 use quire_command::group::{offset_problem, state_name, total_lag};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_command::time;
@@ -17,7 +18,10 @@ pub(super) fn format_headline(snapshot: &Snapshot, palette: Palette) -> String {
     let group = &snapshot.group;
     let mut facts = vec![
         palette.bold(&output::one_line(&group.summary.name)).into_owned(),
-        state_name(group.summary.state).to_owned(),
+        match &snapshot.pause {
+            Some(pause) => palette.warning(&describe_pause(pause)).into_owned(),
+            None => state_name(group.summary.state).to_owned(),
+        },
         format!("generation {}", group.summary.generation),
         format!("coordinator broker {}", group.coordinator),
         output::one_line(&group.assignor),
@@ -166,6 +170,7 @@ fn format_coarse_duration(time: Duration) -> String {
 pub(super) struct GroupJson {
     name: String,
     state: &'static str,
+    paused: Option<super::PauseJson>,
     generation: u32,
     coordinator: u32,
     assignor: String,
@@ -247,6 +252,7 @@ pub(super) fn to_json(snapshot: &Snapshot) -> GroupJson {
     GroupJson {
         name: group.summary.name.clone(),
         state: state_name(group.summary.state),
+        paused: snapshot.pause.as_ref().map(Into::into),
         generation: group.summary.generation,
         coordinator: group.coordinator.0,
         assignor: group.assignor.clone(),

@@ -42,6 +42,7 @@ mod recover;
 mod replay;
 mod replay_terminal;
 mod replay_to_origin;
+mod running_groups;
 mod schemas;
 mod signals;
 mod site;

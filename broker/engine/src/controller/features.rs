@@ -85,6 +85,8 @@ pub enum Feature {
     TopicSets,
     /// A standby's restore points and the return of a topic: their metadata, and the requests that take a cut for a standby.
     StandbyPoints,
+    /// Pauses, live resets and the offsets before a reset. Older coordinators cannot load their records.
+    GroupHolds,
 }
 
 impl Level {
@@ -139,6 +141,7 @@ impl Feature {
             | Feature::SoftDeletion
             | Feature::DeletionProtection
             | Feature::TopicSets
+            | Feature::GroupHolds
             | Feature::StandbyPoints => Level(4),
         }
     }

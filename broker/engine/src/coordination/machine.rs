@@ -123,6 +123,8 @@ pub struct Now {
     pub has_older_brokers: bool,
     /// Whether every broker of the cluster can coordinate a group that has both classic and other members.
     pub supports_mixed_groups: bool,
+    /// Whether the feature level allows the record with the offsets that a reset has replaced.
+    pub remembers_resets: bool,
 }
 
 /// An input of a coordinator.

@@ -11,10 +11,11 @@ use quire_protocol::Offset;
 use super::classic::{ClassicTimers, TransitionOutput};
 use super::description::{GroupDescription, GroupState, MemberState};
 use super::expiry::ExpirySchedule;
+use super::hold_timers::{HoldStep, HoldTimers};
 use super::markers::RecentMarkers;
-use super::records::{DecodeError, Generation, NO_OP_KEY, Record};
+use super::records::{DecodeError, Generation, HoldPhase, MemberKind, NO_OP_KEY, Phase, Record};
 use super::refresh::{RecentGrowth, RefreshQueue};
-use super::request::{Heartbeat, Request};
+use super::request::{Heartbeat, HoldRequest, Request};
 use super::sessions::Sessions;
 use super::topics::TopicChanges;
 use super::{CoordinatorError, EvictedGroup, GroupSettings, Groups, RemovalReason, Response, Topics};
@@ -71,6 +72,7 @@ pub struct GroupMachine {
     sessions: Sessions,
     /// The timers and parked requests of classic members.
     classic: ClassicTimers,
+    holds: HoldTimers,
     markers: RecentMarkers,
     expiry: ExpirySchedule,
     /// Groups that started a generation during the current input.
@@ -112,6 +114,7 @@ impl StateMachine for GroupMachine {
         }
         self.sessions.clear();
         self.refreshes = RefreshQueue::default();
+        self.holds = HoldTimers::default();
         self.markers = RecentMarkers::default();
         self.expiry = ExpirySchedule::default();
     }
@@ -129,6 +132,7 @@ impl StateMachine for GroupMachine {
         self.sessions.clear();
         for (id, group) in &self.groups.groups {
             self.sessions.start(now.time, id, group);
+            self.holds.restart(now.time, id, Some(group));
         }
         let classic = self.groups.groups.iter().filter(|(_, group)| group.classic_protocol().is_some());
         let classic: Vec<Arc<str>> = classic.map(|(id, _)| id.clone()).collect();
@@ -171,12 +175,24 @@ impl StateMachine for GroupMachine {
             return output.respond(id, Err(error), false);
         }
         let principal = request.principal().cloned();
+        let before_reset =
+            now.remembers_resets.then(|| self.groups.positions_before_reset(&request)).flatten();
+        let share_epoch = match &request {
+            Request::Heartbeat(heartbeat) if heartbeat.kind == MemberKind::Share => Some(heartbeat.epoch),
+            _ => None,
+        };
         let (group, committer) = match request {
+            Request::Hold(request) => return self.decide_hold(now, id, request, output),
             Request::Classic(request) => {
                 let group = request.group().clone();
                 let outcome = self.classic.decide(&mut self.groups, now, random, id, request);
                 let may_convert_back = outcome.is_atomic && !outcome.records.is_empty();
+                let changes_phase = outcome.records.iter().any(|it| matches!(it, Record::Group { .. }));
                 self.emit_classic_output(now, &group, principal.as_ref(), outcome, output);
+                // Otherwise the leader could assign before the timer fires, which would cost another generation.
+                if changes_phase && self.holds.is_waiting(&group) {
+                    self.advance_hold(now, &group, output);
+                }
                 if may_convert_back {
                     let outcome = self.classic.convert_back(&mut self.groups, now, &group);
                     self.emit_classic_output(now, &group, None, outcome, output);
@@ -202,10 +218,13 @@ impl StateMachine for GroupMachine {
             }
             _ => (None, None),
         };
-        let (records, mut result) = match self.groups.decide(now.wall, random, request) {
+        let (mut records, mut result) = match self.groups.decide(now.wall, random, request) {
             Ok(decision) => (decision.records, Ok(decision.response)),
             Err(error) => (Vec::new(), Err(error)),
         };
+        if let (Some(previous), Some(first), Some(by)) = (before_reset, records.first(), &principal) {
+            records.extend(self.groups.remember_reset(now.wall, &first.group().clone(), by, previous));
+        }
         self.append(now, &records, output);
         if let Some((changed, principal)) = records.first().map(Record::group).zip(principal) {
             self.enforce_quota(now, changed, &principal, output);
@@ -220,6 +239,9 @@ impl StateMachine for GroupMachine {
             Ok(Response::Heartbeat(response)) => {
                 let group = group.expect("a heartbeat names its group");
                 self.sessions.keep_alive(now.time, &group, &response.member);
+                if share_epoch == Some(response.epoch) {
+                    self.holds.on_informed(&group, &response.member);
+                }
                 response.revoke_within =
                     self.sessions.revocation_time_left(now.time, &group, &response.member);
             }
@@ -230,10 +252,16 @@ impl StateMachine for GroupMachine {
     }
 
     fn deadline(&self) -> Option<Time> {
-        [self.refreshes.deadline(), self.sessions.deadline(), self.classic.deadline(), self.expiry.deadline()]
-            .into_iter()
-            .flatten()
-            .min()
+        [
+            self.refreshes.deadline(),
+            self.sessions.deadline(),
+            self.classic.deadline(),
+            self.holds.deadline(),
+            self.expiry.deadline(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     fn tick(&mut self, now: Now, output: &mut Output) {
@@ -265,6 +293,13 @@ impl StateMachine for GroupMachine {
             self.refresh_group(now, &group, output);
             let outcome = self.classic.expire(&mut self.groups, now, &group);
             self.emit_classic_output(now, &group, None, outcome, output);
+        }
+        while work < SLICE_BYTES
+            && let Some(group) = self.holds.overdue_group(now.time)
+        {
+            work += self.slice_bytes(&group);
+            self.refresh_group(now, &group, output);
+            self.advance_hold(now, &group, output);
         }
         for id in self.expiry.take_due(now.time, &self.groups).iter().filter(|_| now.is_trusted) {
             let records = self.groups.expire_offsets(now.wall, id);
@@ -312,6 +347,54 @@ impl GroupMachine {
         }
     }
 
+    fn decide_hold(&mut self, now: Now, id: RequestId, request: HoldRequest, output: &mut Output) {
+        let group = request.group.clone();
+        match self.groups.decide_hold(now.wall, request) {
+            Ok(records) if records.is_empty() => output.respond(id, Ok(Response::Done), false),
+            Ok(records) => {
+                self.append_with_rebalance(now, &group, records, output);
+                output.respond(id, Ok(Response::Done), true);
+            }
+            Err(error) => output.respond(id, Err(error), false),
+        }
+    }
+
+    fn advance_hold(&mut self, now: Now, group: &Arc<str>, output: &mut Output) {
+        let Some(state) = self.groups.group(group) else { return self.holds.restart(now.time, group, None) };
+        let is_stable =
+            state.is_classic() && state.classic_protocol().is_some_and(|it| it.phase == Phase::Stable);
+        let is_synced = is_stable && self.classic.awaited(group, state).next().is_none();
+        let records = match self.holds.next_step(now.time, (group, state), &self.groups.topics, is_synced) {
+            None => return,
+            Some(HoldStep::Rebalance) => return self.append_with_rebalance(now, group, Vec::new(), output),
+            Some(HoldStep::FinishRevoking) => self.groups.finish_revoking(now.wall, group),
+            Some(HoldStep::FinishAssigning) => self.groups.finish_assigning(now.wall, group),
+        };
+        match self.groups.group(group).and_then(|state| state.hold.as_ref()).map(|hold| hold.phase) {
+            Some(HoldPhase::Assigning) => self.append_with_rebalance(now, group, records, output),
+            _ => self.append(now, &records, output),
+        }
+    }
+
+    /// Both are one append, because a stable classic group would keep the assignment of the hold's previous phase.
+    fn append_with_rebalance(
+        &mut self,
+        now: Now,
+        group: &Arc<str>,
+        mut records: Vec<Record>,
+        output: &mut Output,
+    ) {
+        let mut outcome = self.classic.rebalance(&mut self.groups, now, group);
+        records.append(&mut outcome.records);
+        self.emit_classic_output(
+            now,
+            group,
+            None,
+            TransitionOutput { records, is_atomic: true, ..outcome },
+            output,
+        );
+    }
+
     /// Converts the group if this heartbeat joins a classic one.
     fn convert_for_join(
         &mut self,
@@ -339,6 +422,9 @@ impl GroupMachine {
         }) {
             let id = first.group().clone();
             self.sessions.update(now.time, &id, self.groups.group(&id), records);
+            if records.iter().any(|record| matches!(record, Record::Hold { .. })) {
+                self.holds.restart(now.time, &id, self.groups.group(&id));
+            }
             if records.iter().any(|record| matches!(record, Record::Group { value: Some(_), .. })) {
                 self.reassigned.insert(id);
             }
@@ -352,11 +438,16 @@ impl GroupMachine {
         now: Now,
         group: &Arc<str>,
         principal: Option<&Arc<str>>,
-        TransitionOutput { records, responses, removed, is_atomic, alive }: TransitionOutput,
+        TransitionOutput { records, responses, removed, is_atomic, alive, synced }: TransitionOutput,
         output: &mut Output,
     ) {
         // One by one where possible, because the records of all members together may not fit into one append.
         self.append_in_chunks(now, &records, if is_atomic { records.len() } else { 1 }, output);
+        if let Some(state) = self.groups.group(group).filter(|_| self.holds.is_waiting(group)) {
+            let informed =
+                synced.iter().filter(|member| !state.assigns_withheld(member, &self.groups.topics));
+            informed.for_each(|member| self.holds.on_informed(group, member));
+        }
         if let Some(member) = alive {
             self.sessions.keep_alive(now.time, group, &member);
         }
@@ -380,6 +471,13 @@ impl GroupMachine {
             .filter(|_| description.summary.state == GroupState::Rebalancing);
         description.rebalancing_for =
             self.sessions.rebalance_age(now, group).or(classic_since.map(|since| now.since(since)));
+        if let Some(state) = self.groups.group(group).filter(|_| self.holds.is_waiting(group)) {
+            // In a classic group all members wait for those that are late.
+            description.awaited = self.classic.awaited(group, state).cloned().collect();
+            if description.awaited.is_empty() {
+                description.awaited = self.holds.awaited(group, state, &self.groups.topics);
+            }
+        }
         for member in &mut description.members {
             member.silent_for = self
                 .sessions

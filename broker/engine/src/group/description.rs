@@ -11,8 +11,8 @@ use super::Groups;
 use super::assignment::Assignor;
 use super::classic::subscription::{self, TopicDecoder};
 use super::records::{
-    ClassicMember, ClassicProtocol, CommittedOffset, Generation, GivenUp, MemberKind, MemberRecord,
-    PendingOffset, Phase, Protocol, ShareRecord,
+    ClassicMember, ClassicProtocol, CommittedOffset, Generation, GivenUp, Hold, LastReset, MemberKind,
+    MemberRecord, Pause, PendingOffset, Phase, Protocol, ShareRecord,
 };
 use super::state::Group;
 use super::topics::{Partitions, TopicNames, Topics};
@@ -43,6 +43,8 @@ pub struct GroupSummary {
     pub members: usize,
     /// The names of the topics that the group's members subscribe to.
     pub topics: BTreeSet<Arc<str>>,
+    /// The group's pause, if it has one.
+    pub pause: Option<Pause>,
 }
 
 /// A group's committed offsets, for metrics.
@@ -52,6 +54,8 @@ pub struct GroupOffsets {
     pub group: Arc<str>,
     /// How many members the group has.
     pub members: usize,
+    /// The principal that has paused the group.
+    pub paused_by: Option<Arc<str>>,
     /// The group's committed offsets, or a share group's start offsets.
     pub offsets: Vec<(TopicPartition, Offset)>,
     /// How many records a share group has finished beyond each start offset.
@@ -87,6 +91,12 @@ pub struct GroupDescription {
     pub pending: Vec<(TopicPartition, ProducerId, PendingOffset)>,
     /// A share group's states, sorted by partition.
     pub shares: Vec<(TopicPartition, ShareRecord)>,
+    /// The group's pause or live reset.
+    pub hold: Option<Box<Hold>>,
+    /// The members for which the hold waits.
+    pub awaited: Vec<Arc<str>>,
+    /// The offsets that the last reset replaced.
+    pub last_reset: Option<Box<LastReset>>,
 }
 
 /// The description of a member.
@@ -195,6 +205,7 @@ impl Groups {
             GroupOffsets {
                 group: Arc::clone(id),
                 members: group.member_count(),
+                paused_by: group.pause().map(|pause| pause.by.clone()),
                 offsets,
                 finished,
                 given_up,
@@ -214,7 +225,12 @@ impl Group {
             protocol: self.record.as_ref().map_or(Protocol::Native, |record| record.protocol.clone()),
             members: self.member_count(),
             topics: self.subscribed_names(),
+            pause: self.pause().cloned(),
         }
+    }
+
+    fn pause(&self) -> Option<&Pause> {
+        self.hold.as_ref()?.pause.as_ref()
     }
 
     pub(super) fn group_state(&self) -> GroupState {
@@ -246,6 +262,9 @@ impl Group {
             rebalancing_for: None,
             offsets_retention: None,
             shares: Vec::new(),
+            hold: self.hold.clone(),
+            awaited: Vec::new(),
+            last_reset: self.last_reset.clone(),
             unassigned: Partitions::new(),
             members: native.chain(classic).collect(),
             offsets: self.offsets.iter().map(|(id, committed)| (*id, committed.clone())).collect(),

@@ -134,6 +134,14 @@ pub enum CoordinatorError {
         /// The reason, as a clause.
         why: String,
     },
+    /// The group's members cannot follow a pause or a live reset.
+    #[error("group \"{group}\" cannot be paused or moved while it runs: {why}")]
+    CannotHold {
+        /// The group.
+        group: Arc<str>,
+        /// The reason, as a clause.
+        why: &'static str,
+    },
     /// A broker of the cluster cannot coordinate classic groups, or mixed ones.
     #[error(
         "Kafka's consumers can join groups, and share them with other members, once every broker of the cluster has the new version"
@@ -237,6 +245,7 @@ impl CoordinatorError {
             CoordinatorError::NotSubscribed { .. } => ErrorCode::UnknownPartition,
             CoordinatorError::WrongType { .. }
             | CoordinatorError::OtherProtocol { .. }
+            | CoordinatorError::CannotHold { .. }
             | CoordinatorError::NotConvertible { .. } => ErrorCode::NotPossible,
             CoordinatorError::OlderBrokers => ErrorCode::Unavailable,
             CoordinatorError::GroupNotEmpty { .. } | CoordinatorError::PendingOffsets { .. } => {

@@ -415,6 +415,9 @@ impl GroupUpdate<'_> {
             true => share::assignment::assign(&subscribers, topics, &state.native().targets),
             false => assign(next.assignor, &subscribers, topics, &state.previous_targets(&subscribers)),
         };
+        if state.is_withholding() {
+            targets.values_mut().for_each(|target| target.retain(|id| !state.withholds(id)));
+        }
         targets.retain(|member, target| state.native().targets.get(member) != Some(target));
         let group = self.id.clone();
         self.add(Record::Group { group: group.clone(), value: Some(next) });

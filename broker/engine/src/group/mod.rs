@@ -13,6 +13,7 @@
 //!
 //! [`Groups`] is the replicated state. Membership is in `heartbeat`, offsets in `offsets`, those of open transactions in `pending`.
 //! [`assignment`] computes target assignments, and `member` reconciles towards them. [`coordinator`] adds the timers.
+//! `hold` pauses and moves running groups.
 //!
 //! Requests change the state at once, and responses wait for the commit, so there is no separate pending
 //! state. If an append fails or the leadership ends, the state is reloaded from the log.
@@ -28,6 +29,8 @@ pub mod description;
 mod error;
 mod expiry;
 mod heartbeat;
+mod hold;
+mod hold_timers;
 mod markers;
 mod member;
 mod member_ref;
@@ -45,6 +48,7 @@ mod subscribed;
 mod subscriber;
 mod subscription;
 pub mod topics;
+mod undo;
 mod used_topics;
 
 use std::collections::BTreeMap;
@@ -277,6 +281,7 @@ impl ReplicatedMachine for Groups {
                 (Vec::new(), Response::Groups(summaries.collect()))
             }
             Request::ResetOffsets(request) => (self.reset_offsets(now, request)?, Response::Done),
+            Request::Hold(request) => (self.decide_hold(now, request)?, Response::Done),
             Request::CopyOffsets(request) => self.copy_offsets(now, request)?,
             Request::RestoreOffsets { group, cut } => self.restore_offsets(now, &group, cut)?,
             Request::DeleteOffsets(request) => self.delete_offsets(now, &request)?,

@@ -52,6 +52,7 @@ impl Groups {
             None if is_kafka_transaction && has_members => {}
             None => self.check_empty_or_new(&request.group, &request.principal)?,
         }
+        self.check_not_moved(&request, transaction.is_some())?;
         // Kafka's members may commit any partition.
         let owner =
             request.sender.as_ref().filter(|_| !is_classic && !is_consumer).map(|sender| &sender.member);
@@ -74,8 +75,22 @@ impl Groups {
 
     pub(super) fn reset_offsets(&mut self, now: Timestamp, request: ResetOffsets) -> Result<Vec<Record>> {
         group_name::check(&request.group)?;
-        check_offset_count(request.offsets.len())?;
         self.check_empty_or_new(&request.group, &request.principal)?;
+        self.check_reset(&request)?;
+        let mut change = GroupUpdate::of(self, &request.group, now);
+        for partition in request.forget {
+            change.remove_offset(partition);
+        }
+        for offset in &request.offsets {
+            change.remove_pending_where(offset.partition, |_| true);
+            change.store_offset(offset.partition, offset.to_committed(now));
+        }
+        Ok(change.finish())
+    }
+
+    /// Checks a reset's offsets, and the limits that they count against.
+    pub(super) fn check_reset(&self, request: &ResetOffsets) -> Result<()> {
+        check_offset_count(request.offsets.len())?;
         for offset in &request.offsets {
             if !self.topics.has_partition(offset.partition) {
                 return Err(CoordinatorError::Invalid(
@@ -91,22 +106,13 @@ impl Groups {
             }
         }
         let kept = self.groups.get(&request.group).map(|state| &state.offsets);
-        self.check_count_after_reset(&request)?;
+        self.check_count_after_reset(request)?;
         let more = request.offsets.iter().map(|offset| {
             let known =
                 kept.and_then(|kept| kept.get(&offset.partition)).map_or(0, CommittedOffset::stored_bytes);
-            offset.to_committed(now).stored_bytes().saturating_sub(known)
+            offset.to_committed(Timestamp::NONE).stored_bytes().saturating_sub(known)
         });
-        self.check_quota(&request.group, &request.principal, more.sum())?;
-        let mut change = GroupUpdate::of(self, &request.group, now);
-        for partition in request.forget {
-            change.remove_offset(partition);
-        }
-        for offset in &request.offsets {
-            change.remove_pending_where(offset.partition, |_| true);
-            change.store_offset(offset.partition, offset.to_committed(now));
-        }
-        Ok(change.finish())
+        self.check_quota(&request.group, &request.principal, more.sum())
     }
 
     /// Checks the number of offsets that a reset leaves. It visits the pending offsets, but not the committed ones.
@@ -312,6 +318,12 @@ impl GroupUpdate<'_> {
     }
 
     pub(super) fn remove_group_record(&mut self) {
+        if self.state().hold.is_some() {
+            self.put_hold(None);
+        }
+        if self.state().last_reset.is_some() {
+            self.add(Record::LastReset { group: self.id.clone(), value: None });
+        }
         if self.state().record.is_some() {
             let group = self.id.clone();
             self.add(Record::Group { group, value: None });
@@ -348,14 +360,9 @@ impl GroupUpdate<'_> {
         let committed_at = state.unused_since().unwrap_or(self.now);
         for partition in new {
             let value = CommittedOffset {
-                offset: Offset::ZERO,
-                negative: None,
-                leader_epoch: None,
-                metadata: Arc::default(),
-                committed_at,
-                is_by_kafka_client: false,
                 // On a mirror, the source's offset must be able to replace this one.
                 is_copied: self.groups.topics.is_copying(partition.topic),
+                ..CommittedOffset::at(Offset::ZERO, committed_at)
             };
             let has_capacity = self.groups.additions_fit_quota(&self.id, value.stored_bytes());
             if has_capacity && self.state().has_room_for(partition) {
@@ -372,9 +379,9 @@ impl GroupUpdate<'_> {
     }
 
     /// Removes old offsets of topics that are not in the metadata, and offsets beyond the retention time.
-    /// Removes the group after its last offset. Nothing expires while the group has pending offsets.
+    /// Removes the group after its last offset. Nothing expires while the group has pending offsets or a hold.
     pub(super) fn remove_expired_offsets(&mut self) {
-        if !self.state().pending.is_empty() {
+        if !self.state().pending.is_empty() || self.state().hold.is_some() {
             return;
         }
         let (topics, now) = (self.groups.topics.clone(), self.now);

@@ -59,6 +59,8 @@ pub enum Request {
     List,
     /// Replaces the offsets of a group without members.
     ResetOffsets(ResetOffsets),
+    /// Pauses, resumes or resets a group that may have members. The response does not wait for them.
+    Hold(HoldRequest),
     /// Stores offsets of a mirror's source. Only the broker sends it. The response is [`Response::OffsetsCopied`].
     CopyOffsets(CopyOffsets),
     /// Stores offsets from the archive. Only the broker sends it. The response is [`Response::OffsetsCopied`].
@@ -212,6 +214,8 @@ pub struct OffsetToCommit {
 pub enum OffsetChange {
     /// Sets the committed offset.
     Set,
+    /// Sets it for an administrator's tool, so that it can be undone.
+    Reset,
     /// Sets it, even to a lower offset, if exactly this one is still committed. A member sends it when the
     /// committed position is no longer in the log.
     Replace {
@@ -246,6 +250,37 @@ pub struct ResetOffsets {
     pub forget: Vec<TopicPartition>,
     /// The principal that sends the request.
     pub principal: Arc<str>,
+}
+
+/// An operator's request for a running group.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HoldRequest {
+    /// The group, which must exist.
+    pub group: Arc<str>,
+    /// The principal that sends the request.
+    pub principal: Arc<str>,
+    /// The change.
+    pub action: HoldAction,
+}
+
+/// A change of a running group. Each can be repeated.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum HoldAction {
+    /// Takes all partitions from the members.
+    Pause,
+    /// Ends the pause. Without one, it calls off a reset whose offsets are not written yet.
+    Resume,
+    /// Sets offsets, or a share group's start offsets. It replaces a reset whose offsets are not written yet.
+    Reset {
+        /// A random number other than 0.
+        id: u64,
+        /// Whether an offset stays if the group commits a later one meanwhile.
+        is_skip: bool,
+        /// The new offsets.
+        offsets: Vec<OffsetToCommit>,
+        /// The offsets of these partitions are removed.
+        forget: Vec<TopicPartition>,
+    },
 }
 
 /// A group's offsets at a mirror's source. The group is created if it does not exist.
@@ -420,6 +455,7 @@ impl Request {
             | Request::FetchStableOffsets(FetchOffsets { group, .. })
             | Request::Describe { group }
             | Request::ResetOffsets(ResetOffsets { group, .. })
+            | Request::Hold(HoldRequest { group, .. })
             | Request::CopyOffsets(CopyOffsets { group, .. })
             | Request::RestoreOffsets { group, .. }
             | Request::DeleteOffsets(DeleteOffsets { group, .. })

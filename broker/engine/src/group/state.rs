@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use quire_protocol::{PartitionIndex, Timestamp, TopicId, TopicPartition, limits};
+use quire_protocol::{Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits};
 
 use super::assignment::{Assignor, Subscriber};
 use super::capacity;
 use super::classic::subscription::TopicDecoder;
 use super::pending::PendingOffsets;
 use super::records::{
-    ClassicMember, ClassicProtocol, CommittedOffset, CurrentAssignment, Generation, GroupRecord,
-    MemberRecord, PendingOffset, Protocol, Record, ShareRecord,
+    ClassicMember, ClassicProtocol, CommittedOffset, CurrentAssignment, Generation, GroupRecord, Hold,
+    LastReset, MemberRecord, PendingOffset, Positions, Protocol, Record, ShareRecord,
 };
 use super::subscribed::{SubscribedTopics, count_down, count_up};
 use super::subscriber::SubscriptionGraph;
@@ -50,6 +50,8 @@ pub(super) static EMPTY_GROUP: Group = Group {
     offsets: BTreeMap::new(),
     pending: PendingOffsets::new(),
     shares: BTreeMap::new(),
+    hold: None,
+    last_reset: None,
     commits: BTreeMap::new(),
     bytes: 0,
 };
@@ -69,6 +71,8 @@ pub(super) struct Group {
     pub(super) offsets: BTreeMap<TopicPartition, CommittedOffset>,
     pub(super) pending: PendingOffsets,
     pub(super) shares: BTreeMap<TopicPartition, ShareRecord>,
+    pub(super) hold: Option<Box<Hold>>,
+    pub(super) last_reset: Option<Box<LastReset>>,
     /// The number of offsets for each commit time.
     commits: BTreeMap<Timestamp, usize>,
     /// The estimated memory of the whole group.
@@ -218,6 +222,8 @@ impl Group {
             Record::Pending { partition, producer, value, .. } => {
                 self.pending.apply(*partition, *producer, value.as_ref())
             }
+            Record::Hold { value, .. } => self.hold.clone_from(value),
+            Record::LastReset { value, .. } => self.last_reset.clone_from(value),
         }
         self.bytes += self.stored_bytes(record);
     }
@@ -243,6 +249,12 @@ impl Group {
             Record::Share { partition, .. } => self.shares.get(partition).map(ShareRecord::stored_bytes),
             Record::Pending { partition, producer, .. } => {
                 self.pending.get(*partition, *producer).map(PendingOffset::stored_bytes)
+            }
+            Record::Hold { .. } => self.hold.as_ref().map(|hold| {
+                hold.reset.as_ref().map_or(RECORD_OVERHEAD_BYTES, |reset| positions_bytes(&reset.positions))
+            }),
+            Record::LastReset { .. } => {
+                self.last_reset.as_ref().map(|reset| positions_bytes(&reset.previous))
             }
         };
         bytes.unwrap_or(0)
@@ -315,11 +327,12 @@ impl Group {
     }
 
     /// Returns when the last member left or the last offset was committed, whichever is later. `None` if the
-    /// group has members, pending offsets or share states, or does not exist.
+    /// group has members, pending offsets, share states or a hold, or does not exist.
     pub(super) fn unused_since(&self) -> Option<Timestamp> {
         if self.member_count() > 0
             || !self.pending.is_empty()
             || !self.shares.is_empty()
+            || self.hold.is_some()
             || self.has_no_records()
         {
             return None;
@@ -385,6 +398,8 @@ impl Group {
             && self.offsets.is_empty()
             && self.pending.is_empty()
             && self.shares.is_empty()
+            && self.hold.is_none()
+            && self.last_reset.is_none()
     }
 
     /// Returns whether the group may have an offset for this partition. Each pending offset reserves room for a committed one.
@@ -499,7 +514,7 @@ impl Group {
     /// Returns the subscribed partitions that are in no member's target.
     pub(super) fn unassigned_partitions(&self, topics: &Topics) -> Partitions {
         let given: usize = self.native().targets.values().map(BTreeSet::len).sum();
-        if self.is_share() || given >= self.subscribed_partitions(topics) {
+        if self.is_share() || self.is_withholding() || given >= self.subscribed_partitions(topics) {
             return Partitions::new();
         }
         let all = self.native().subscribed.ids().filter_map(|id| topics.topic(id));
@@ -510,8 +525,8 @@ impl Group {
 
     /// Returns whether the targets give each subscribed partition one subscriber, as read limits allow.
     pub(super) fn has_current_targets(&self, topics: &Topics) -> bool {
-        if self.is_share() {
-            // An older coordinator gives each member all partitions, and leaves the targets as they were.
+        // An older coordinator gives each share member all partitions, and leaves the targets as they were. A hold leaves some out.
+        if self.is_share() || self.is_withholding() {
             return self.member_count() == 0;
         }
         let subscribers = self.subscribers();
@@ -615,6 +630,11 @@ impl PendingOffset {
     pub(super) fn stored_bytes(&self) -> usize {
         RECORD_OVERHEAD_BYTES + self.metadata_len()
     }
+}
+
+/// Returns an estimate of the memory that a record with these positions uses, in bytes.
+pub(super) fn positions_bytes(positions: &Positions) -> usize {
+    RECORD_OVERHEAD_BYTES + positions.len() * (PARTITION_BYTES + size_of::<Option<Offset>>())
 }
 
 fn insert_or_remove<K: Ord + Clone, V: Clone>(map: &mut BTreeMap<K, V>, key: &K, value: Option<&V>) {

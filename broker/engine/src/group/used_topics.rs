@@ -44,7 +44,11 @@ impl UsedTopics {
                 let exists = [group.pending.get(*partition, *producer).is_some(), value.is_some()];
                 self.replace(exists.map(|it| it.then_some(partition.topic)), std::iter::once);
             }
-            Record::Group { .. } | Record::Target { .. } | Record::Current { .. } => {}
+            Record::Group { .. }
+            | Record::Target { .. }
+            | Record::Current { .. }
+            | Record::Hold { .. }
+            | Record::LastReset { .. } => {}
         }
     }
 

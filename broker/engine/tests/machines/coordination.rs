@@ -78,6 +78,7 @@ fn counter_driver() -> impl FnMut(Event<SummingMachine>) -> Vec<Command<SummingM
         is_trusted: true,
         has_older_brokers: false,
         supports_mixed_groups: true,
+        remembers_resets: false,
     };
     let mut driver = Driver::new(SummingMachine(0));
     move |event| driver.handle(now, event, &mut SplitMix64::new(1))

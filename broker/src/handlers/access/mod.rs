@@ -97,9 +97,10 @@ impl GroupAction {
             | Request::CheckMember { .. }
             | Request::Describe { .. }
             | Request::List => GroupAction::Describe,
-            Request::ResetOffsets(_) | Request::CopyOffsets(_) | Request::RestoreOffsets { .. } => {
-                GroupAction::Reset
-            }
+            Request::ResetOffsets(_)
+            | Request::Hold(_)
+            | Request::CopyOffsets(_)
+            | Request::RestoreOffsets { .. } => GroupAction::Reset,
             Request::DeleteOffsets(_) | Request::DeleteGroup { .. } => GroupAction::Delete,
         }
     }

@@ -13,7 +13,8 @@ use quire_engine::controller::throttles::ChangeThrottles;
 use quire_engine::controller::{AlterTopic, CreateTopic, Image, Reassign, Request, TopicDefaults};
 use quire_engine::group::ShareRequest;
 use quire_engine::group::request::{
-    self as group, CommitOutcome, DeleteOutcome, OffsetChange, OffsetToCommit, TransactionalCommit,
+    self as group, CommitOutcome, DeleteOutcome, HoldAction, HoldRequest, OffsetChange, OffsetToCommit,
+    TransactionalCommit,
 };
 use quire_protocol::acl::AclBinding;
 use quire_protocol::quota::{CLIENT_KEYS_WITHOUT_EFFECT, IP_KEY, QuotaChange, QuotaKind};
@@ -160,6 +161,16 @@ pub(super) fn of_group(context: &Context, request: &group::Request) -> Option<Ev
             let event = with_offsets(Event::change("group.reset").on(&reset.group), &image, &reset.offsets);
             Some(event.with_list("deleted", reset.forget.iter().map(|id| image.partition_name(*id))))
         }
+        group::Request::Hold(HoldRequest { group, action, .. }) => Some(match action {
+            HoldAction::Pause => Event::change("group.pause").on(group),
+            HoldAction::Resume => Event::change("group.resume").on(group),
+            HoldAction::Reset { offsets, forget, .. } => {
+                let (event, image) =
+                    (Event::change("group.reset").on(group).with_detail("live", true), context.image());
+                with_offsets(event, &image, offsets)
+                    .with_list("deleted", forget.iter().map(|id| image.partition_name(*id)))
+            }
+        }),
         group::Request::DeleteOffsets(delete) => {
             let (event, image) = (Event::change("group.delete-offsets").on(&delete.group), context.image());
             Some(event.with_list("partitions", delete.partitions.iter().map(|id| image.partition_name(*id))))
@@ -255,7 +266,7 @@ fn known_setting(name: &str) -> Option<&str> {
 fn with_offsets(event: Event, image: &Image, offsets: &[OffsetToCommit]) -> Event {
     let described = offsets.iter().map(|it| {
         let offset = match it.change {
-            OffsetChange::Set | OffsetChange::Replace { .. } => json!(it.offset.0),
+            OffsetChange::Set | OffsetChange::Reset | OffsetChange::Replace { .. } => json!(it.offset.0),
             OffsetChange::SetNegative(number) => json!(number),
             OffsetChange::Remove => Value::Null,
         };

@@ -157,6 +157,7 @@ mod tests {
         let group = |name: &str, members, seconds_ago: i64, offsets: &[_]| GroupOffsets {
             group: name.into(),
             members,
+            paused_by: None,
             offsets: offsets.to_vec(),
             finished: BTreeMap::new(),
             given_up: BTreeMap::new(),

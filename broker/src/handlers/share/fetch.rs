@@ -199,6 +199,7 @@ impl ShareSession {
         }
         let (attachment, ahead) = self.open_partition(&log)?;
         let share = &attachment.share;
+        share.on_fetch();
         let has_turn = turn == Turn::Everywhere || turn == Turn::At(part.id) || !share.has_waiting_fetches();
         if !has_turn || response.records.records == 0 || share.next_read(1).is_none() {
             return Ok(());

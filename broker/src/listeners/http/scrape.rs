@@ -425,6 +425,11 @@ fn write_group_metrics(page: &mut Page, groups: &[GroupOffsets], image: &Image) 
         family.add(&[("group", group)], members);
     }
     let mut family =
+        page.add_family("quire_group_paused", "1 for a paused group, with the user who paused it.");
+    for GroupOffsets { group, paused_by, .. } in groups {
+        paused_by.iter().for_each(|principal| family.add(&[("group", group), ("principal", principal)], 1));
+    }
+    let mut family =
         page.add_family("quire_group_committed_offset", "The next offset that a group will process.");
     for GroupOffsets { group, offsets, .. } in groups {
         for (id, offset) in offsets {

@@ -417,6 +417,7 @@ async fn dispatch<'a>(client: &'a Client, request: &mut Request) -> Result<Encod
         }
         SHARE_GROUP_DESCRIBE => head.encode(&share::members::describe(client, decode(request)?).await),
         OFFSET_COMMIT => {
+            let client_id = std::mem::take(&mut request.client_id);
             let request = match head.version {
                 1 => decode_with(request, offset_commit::decode_v1)?,
                 TOPIC_ID_VERSION => decode_with(request, offset_codec::decode_commit)?,
@@ -425,7 +426,7 @@ async fn dispatch<'a>(client: &'a Client, request: &mut Request) -> Result<Encod
             // The response of version 1 is that of version 2.
             head.encode_as_version(
                 head.version.max(2),
-                &offset_commit::commit(client, request, head.version).await,
+                &offset_commit::commit(client, &client_id, request, head.version).await,
             )
         }
         TXN_OFFSET_COMMIT if head.version == TXN_TOPIC_ID_VERSION => {

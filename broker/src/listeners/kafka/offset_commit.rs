@@ -43,6 +43,8 @@ const TOP_LEVEL_ERROR_VERSION: i16 = 2;
 const MULTI_GROUP_VERSION: i16 = 8;
 /// The first OffsetCommit version whose clients handle GROUP_ID_NOT_FOUND.
 const GROUP_NOT_FOUND_VERSION: i16 = 9;
+/// The default client id of Java's `Admin`, which `kafka-consumer-groups` uses, begins with this.
+const ADMIN_CLIENT_PREFIX: &str = "adminclient-";
 
 /// A group's committed offsets. `None` stands for one that an open transaction can replace.
 type FetchedOffsets = BTreeMap<TopicPartition, Option<CommittedOffset>>;
@@ -50,6 +52,7 @@ type FetchedOffsets = BTreeMap<TopicPartition, Option<CommittedOffset>>;
 /// Commits offsets, one result each. An offset may move back, so that a consumer resumes where it seeked.
 pub(super) async fn commit(
     client: &Client,
+    client_id: &str,
     request: OffsetCommitRequest,
     version: i16,
 ) -> OffsetCommitResponse {
@@ -69,6 +72,12 @@ pub(super) async fn commit(
         topics.push((topic.name, topic.topic_id, results));
     }
     let is_memberless = request.generation_id_or_member_epoch < 0 && request.member_id.is_empty();
+    if is_memberless && client_id.starts_with(ADMIN_CLIENT_PREFIX) {
+        offsets
+            .iter_mut()
+            .filter(|it| it.change == OffsetChange::Set)
+            .for_each(|it| it.change = OffsetChange::Reset);
+    }
     let generation = request.generation_id_or_member_epoch;
     let member =
         || member_identity(client, &request.member_id, generation, request.group_instance_id.as_ref());

@@ -88,16 +88,38 @@ public class Driver {
         return new KafkaConsumer<>(config, new ByteArrayDeserializer(), new ByteArrayDeserializer());
     }
 
-    static void read(Job job, Consumer<byte[], byte[]> consumer) {
+    static void read(Job job, Consumer<byte[], byte[]> consumer, Committer committer) throws Exception {
         while (!job.hasEnded()) {
+            var offsets = new HashMap<TopicPartition, OffsetAndMetadata>();
             for (var record : consumer.poll(Duration.ofMillis(100))) {
+                offsets.put(new TopicPartition(record.topic(), record.partition()), new OffsetAndMetadata(record.offset() + 1));
                 var shown = Job.JSON.createObjectNode().put("key", hex(record.key())).put("value", hex(record.value()));
                 shown.put("partition", record.partition()).put("offset", record.offset()).put("timestamp", record.timestamp());
                 var headers = shown.putArray("headers");
                 record.headers().forEach(header -> headers.addArray().add(header.key()).add(hex(header.value())));
                 job.emit("record", shown);
             }
+            if (!offsets.isEmpty()) committer.commit(offsets);
         }
+    }
+
+    interface Committer {
+        void commit(Map<TopicPartition, OffsetAndMetadata> offsets);
+    }
+
+    static Committer committer(Job job, Consumer<byte[], byte[]> consumer) throws Exception {
+        var mode = job.get("commits").asText();
+        if (mode.equals("automatic")) return offsets -> {};
+        if (mode.equals("manual")) return consumer::commitSync;
+        var config = common(job);
+        config.put("transactional.id", job.topic() + "-" + job.get("id").asText());
+        var producer = new KafkaProducer<>(config, new ByteArraySerializer(), new ByteArraySerializer());
+        producer.initTransactions();
+        return offsets -> {
+            producer.beginTransaction();
+            producer.sendOffsetsToTransaction(offsets, consumer.groupMetadata());
+            producer.commitTransaction();
+        };
     }
 
     static Void consume(Job job) throws Exception {
@@ -106,7 +128,7 @@ public class Driver {
         try (var consumer = consumer(config)) {
             var partitions = IntStream.range(0, job.get("partitions").asInt());
             consumer.assign(partitions.mapToObj(partition -> new TopicPartition(job.topic(), partition)).toList());
-            read(job, consumer);
+            read(job, consumer, offsets -> {});
         }
         return null;
     }
@@ -116,7 +138,7 @@ public class Driver {
         boolean isClassic = job.get("protocol").asText().equals("classic");
         config.putAll(Map.of("group.id", job.topic(), "auto.commit.interval.ms", 1000));
         config.putAll(isClassic ? Map.of("heartbeat.interval.ms", 300) : Map.of("group.protocol", "consumer"));
-        config.put("enable.auto.commit", job.get("commit").isNull());
+        config.put("enable.auto.commit", job.get("commit").isNull() && job.get("commits").asText().equals("automatic"));
         if (job.get("instance").isTextual()) config.put("group.instance.id", job.get("instance").textValue());
         if (job.get("cooperative").asBoolean()) {
             config.put("partition.assignment.strategy", CooperativeStickyAssignor.class.getName());
@@ -141,7 +163,7 @@ public class Driver {
             if (pattern == null) consumer.subscribe(List.of(job.topic()), listener);
             else if (isClassic) consumer.subscribe(Pattern.compile(pattern), listener);
             else Version.subscribeOnBroker(consumer, pattern, listener);
-            read(job, consumer);
+            read(job, consumer, committer(job, consumer));
             if (!job.get("commit").isNull()) {
                 var offset = new OffsetAndMetadata(job.get("commit").asLong());
                 consumer.commitSync(Map.of(new TopicPartition(job.topic(), 0), offset));

@@ -60,7 +60,21 @@ function transact(kafka, { topic, source, input, emit }) {
   })
 }
 
-function join(kafka, { topic, pattern, commit, input, emit }, groupId = topic) {
+// Returns the function that commits after each record.
+async function committer(kafka, consumer, { id, topic, commits }) {
+  if (commits === 'manual') return (partition, offset) => consumer.commitOffsets([{ topic, partition, offset }])
+  if (commits !== 'transactional') return () => {}
+  const producer = kafka.producer({ transactionalId: `${topic}-${id}`, maxInFlightRequests: 1, idempotent: true })
+  await producer.connect()
+  return async (partition, offset) => {
+    const transaction = await producer.transaction()
+    await transaction.sendOffsets({ consumerGroupId: topic, topics: [{ topic, partitions: [{ partition, offset }] }] })
+    await transaction.commit()
+  }
+}
+
+function join(kafka, job, groupId = job.topic) {
+  const { topic, pattern, commit, commits = 'automatic', input, emit } = job
   return connected(kafka.consumer({ groupId, retry, heartbeatInterval: 300, maxWaitTimeInMs: 300 }), async consumer => {
     let owned = []
     consumer.on(consumer.events.GROUP_JOIN, ({ payload }) => {
@@ -69,13 +83,15 @@ function join(kafka, { topic, pattern, commit, input, emit }, groupId = topic) {
       emit('assigned', owned)
     })
     consumer.on(consumer.events.CRASH, ({ payload }) => payload.restart || emit('failed', String(payload.error)))
+    const commitRecord = await committer(kafka, consumer, job)
     const eachMessage = async ({ partition, message }) => {
       const headers = Object.entries(message.headers).flatMap(([name, all]) => [all].flat().map(data => [name, hex(data)]))
       const [offset, timestamp] = [message.offset, message.timestamp].map(Number)
       emit('record', { partition, offset, timestamp, key: hex(message.key), value: hex(message.value), headers })
+      await commitRecord(partition, String(offset + 1))
     }
     await consumer.subscribe({ topics: [pattern ? new RegExp(pattern) : topic], fromBeginning: true })
-    await consumer.run({ autoCommit: commit === null, eachMessage })
+    await consumer.run({ autoCommit: commit === null && commits === 'automatic', eachMessage })
     await input.toArray()
     if (commit !== null) await consumer.commitOffsets([{ topic, partition: 0, offset: String(commit) }])
   })

@@ -1,11 +1,13 @@
 """The driver for confluent-kafka."""
 import functools
 import threading
+from collections.abc import Callable
 from contextlib import closing
+from typing import Any
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewPartitions, NewTopic
-from jobs import serve
+from jobs import Job, serve
 
 
 def common(job):
@@ -46,11 +48,28 @@ def new_consumer(job, more):
     return closing(Consumer(common(job) | {"group.id": job.topic, "auto.offset.reset": "earliest"} | more))
 
 
-def read(job, consumer):
+def read(job, consumer, commit=lambda offsets: None):
     while not job.ended.is_set():
         if (one := consumer.poll(0.1)) is not None:
             assert not one.error(), one.error()
             job.emit_record(one.partition(), one.offset(), one.timestamp()[1], one.key(), one.value(), one.headers())
+            commit([TopicPartition(one.topic(), one.partition(), one.offset() + 1)])
+
+
+def committer(job: Job, consumer: Any) -> Callable[[list[Any]], object]:
+    if job.commits == "automatic":
+        return lambda offsets: None
+    if job.commits == "manual":
+        return lambda offsets: consumer.commit(offsets=offsets, asynchronous=False)
+    producer = Producer(common(job) | {"transactional.id": f"{job.topic}-{job.id}"})
+    producer.init_transactions()
+
+    def commit(offsets: list[Any]) -> None:
+        producer.begin_transaction()
+        producer.send_offsets_to_transaction(offsets, consumer.consumer_group_metadata())
+        producer.commit_transaction()
+
+    return commit
 
 
 def consume(job):
@@ -62,7 +81,7 @@ def consume(job):
 def join(job):
     given = {
         "auto.commit.interval.ms": 1000,
-        "enable.auto.commit": job.commit is None,
+        "enable.auto.commit": job.commit is None and job.commits == "automatic",
         "group.instance.id": job.instance,
     }
     if job.protocol == "classic":
@@ -78,7 +97,7 @@ def join(job):
             on_assign=lambda _, partitions: job.emit_partitions("assigned", partitions),
             on_revoke=lambda _, partitions: job.emit_partitions("revoked", partitions),
         )
-        read(job, consumer)
+        read(job, consumer, committer(job, consumer))
         if job.commit is not None:
             consumer.commit(offsets=[TopicPartition(job.topic, 0, job.commit)], asynchronous=False)
 

@@ -1,4 +1,5 @@
 """The driver for kafka-python 2 and 3."""
+from collections.abc import Callable
 from contextlib import closing
 from typing import Any
 
@@ -47,7 +48,7 @@ def produce(job):
             sent.add_errback(lambda error: job.emit("failed", repr(error)))
 
 
-def read(job, consumer, poll_ms=300):
+def read(job, consumer, poll_ms=300, commit=lambda offsets: None):
     while not job.ended.is_set():
         try:
             polled = consumer.poll(timeout_ms=poll_ms)
@@ -56,6 +57,24 @@ def read(job, consumer, poll_ms=300):
         for records in polled.values():
             for one in records:
                 job.emit_record(one.partition, one.offset, one.timestamp, one.key, one.value, one.headers)
+        if polled:
+            commit({place: OffsetAndMetadata(records[-1].offset + 1, "", -1) for place, records in polled.items()})
+
+
+def committer(job: Job, consumer: Any) -> Callable[[dict[Any, Any]], object]:
+    if job.commits == "automatic":
+        return lambda offsets: None
+    if job.commits == "manual":
+        return lambda offsets: consumer.commit(offsets)
+    producer = KafkaProducer(bootstrap_servers=job.brokers, transactional_id=f"{job.topic}-{job.id}")
+    producer.init_transactions()
+
+    def commit(offsets: dict[Any, Any]) -> None:
+        producer.begin_transaction()
+        producer.send_offsets_to_transaction(offsets, job.topic)
+        producer.commit_transaction()
+
+    return commit
 
 
 def consume(job):
@@ -68,7 +87,7 @@ def join(job):
     given = {
         "group_id": job.topic,
         "auto_offset_reset": "earliest",
-        "enable_auto_commit": job.commit is None,
+        "enable_auto_commit": job.commit is None and job.commits == "automatic",
         "auto_commit_interval_ms": 1000,
         "heartbeat_interval_ms": 300,
         "partition_assignment_strategy": [RangePartitionAssignor],
@@ -88,7 +107,7 @@ def join(job):
         # join, the client neither completes it nor sends heartbeats. It does the same with Apache Kafka.
         consumer.topics()
         # A new topic that matches the pattern starts such a join too, so those polls are long.
-        read(job, consumer, 10_000 if job.pattern else 300)
+        read(job, consumer, 10_000 if job.pattern else 300, committer(job, consumer))
         if job.commit is not None:
             consumer.commit({TopicPartition(job.topic, 0): OffsetAndMetadata(job.commit, "", -1)})
 

@@ -5,8 +5,10 @@ pub mod blocking;
 pub mod explain;
 pub mod mirrored;
 pub mod reset;
+pub mod running;
 #[doc(hidden)]
 pub mod sample;
+pub mod stuck;
 
 use std::collections::BTreeSet;
 use std::time::Duration;

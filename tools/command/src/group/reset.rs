@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quire_client::{
-    Client, ErrorCode, IsolationLevel, Offset, PartitionIndex, PartitionOffset, Position, TopicPartition,
+    Client, ErrorCode, GroupDescription, IsolationLevel, LastReset, Offset, PartitionIndex, PartitionOffset,
+    Position, TopicPartition,
 };
 
 use super::{away, group_failure};
@@ -11,6 +12,7 @@ use crate::connect;
 use crate::failure::Failure;
 use crate::output::{self, counted, thousands};
 use crate::position::reject_time_as_offset;
+use crate::time;
 
 /// The position that a reset moves a group to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,6 +22,8 @@ pub enum Target {
     To(Position),
     /// This many records after each committed offset, or before it if negative.
     Shift(i64),
+    /// The offsets from before the last reset.
+    Undo,
 }
 
 /// A reset as the user requested it.
@@ -29,18 +33,38 @@ pub struct Request {
     target: Target,
     topics: Vec<String>,
     partitions: Vec<u32>,
+    is_live: bool,
 }
 
 impl Request {
     /// Moves all partitions of the topics that the group has committed.
     pub fn new(group: &str, target: Target) -> Request {
-        Request { group: group.to_owned(), target, topics: Vec::new(), partitions: Vec::new() }
+        Request {
+            group: group.to_owned(),
+            target,
+            topics: Vec::new(),
+            partitions: Vec::new(),
+            is_live: false,
+        }
     }
 
     /// Limits the reset to these topics and partitions. An empty list sets no limit.
     #[must_use]
     pub fn only(self, topics: Vec<String>, partitions: Vec<u32>) -> Request {
         Request { topics, partitions, ..self }
+    }
+
+    /// Allows the group to have members.
+    #[must_use]
+    pub fn live(self, is_live: bool) -> Request {
+        Request { is_live, ..self }
+    }
+}
+
+impl Target {
+    /// Whether the reset is meant to pass records, so that it must not set a group back that has passed them by itself.
+    pub fn is_skip(self) -> bool {
+        matches!(self, Target::Shift(1..) | Target::To(Position::End))
     }
 }
 
@@ -50,12 +74,16 @@ impl Request {
 pub struct Plan {
     /// One change for each partition, ordered by topic.
     pub changes: Vec<OffsetChange>,
+    /// The partitions that lose their offsets, because they had none before the reset that is undone.
+    pub forget: BTreeSet<TopicPartition>,
     /// Sentences about partitions that the plan leaves out, open transactions, and a share group's records in flight.
     pub notes: Vec<String>,
     /// Whether the reset creates the group.
     pub is_new_group: bool,
     /// Whether the group exists as a share group.
     pub is_share_group: bool,
+    /// Whether the group is paused.
+    pub is_paused: bool,
 }
 
 impl Plan {
@@ -126,38 +154,33 @@ pub fn parse_shift(text: &str) -> Result<i64, String> {
 /// Works out the new offsets, and changes nothing.
 ///
 /// # Errors
-/// If the group has members, a topic or partition does not exist, or the request selects no partition.
+/// If the group has members and the request is not live, a topic or partition does not exist, or the request selects no partition.
 pub async fn plan(client: &Client, request: &Request) -> Result<Plan, Failure> {
-    let (group, share) = match client.admin().group_report(&request.group).await {
-        Ok(report) => (Some(report.description), report.share),
-        Err(error) if error.code() == Some(ErrorCode::UnknownGroup) => (None, None),
-        Err(error) => return Err(error.into()),
+    let may_be_new = request.target != Target::Undo;
+    let (group, share, last_reset, pause) = match client.admin().group_report(&request.group).await {
+        Ok(report) => (Some(report.description), report.share, report.last_reset, report.pause),
+        Err(error) if may_be_new && error.code() == Some(ErrorCode::UnknownGroup) => (None, None, None, None),
+        Err(error) => return Err(group_failure(&request.group, error)),
     };
-    if let Some(group) = group.as_ref().filter(|group| !group.members.is_empty()) {
-        return Err(away::not_empty_failure(group, "reset it"));
-    }
-    let committed: BTreeMap<TopicPartition, Offset> =
-        group.iter().flat_map(|group| &group.offsets).map(|offset| (offset.id, offset.offset)).collect();
-    let mut topics: BTreeSet<String> = request.topics.iter().cloned().collect();
-    if topics.is_empty() {
-        topics = group.iter().flat_map(|group| &group.offsets).map(|offset| offset.topic.clone()).collect();
-    }
-    if topics.is_empty() && group.is_none() {
-        return Err(Failure::usage(format!("no group \"{}\" (UNKNOWN_GROUP, not retriable)", request.group))
-            .hint("see what there is: quire group list   or create it: --topic TOPIC"));
-    }
-    if topics.is_empty() {
-        let what = format!("group \"{}\" has committed nothing yet", request.group);
-        return Err(Failure::usage(what).hint("name its topic: --topic TOPIC"));
+    if let Some(group) = group.as_ref().filter(|group| !group.members.is_empty() && !request.is_live) {
+        return Err(away::not_empty_failure(group, "reset it").hint("or move it while it runs: add --live"));
     }
     let mut plan = Plan {
         changes: Vec::new(),
+        forget: BTreeSet::new(),
         notes: Vec::new(),
         is_new_group: group.is_none(),
         is_share_group: share.is_some(),
+        is_paused: pause.is_some(),
     };
-    for topic in topics {
-        plan_topic(client, request, &topic, &committed, &mut plan).await?;
+    let committed: BTreeMap<TopicPartition, Offset> =
+        group.iter().flat_map(|group| &group.offsets).map(|offset| (offset.id, offset.offset)).collect();
+    if request.target == Target::Undo {
+        plan_undo(client, request, last_reset, &committed, &mut plan).await?;
+    } else {
+        for topic in select_topics(request, group.as_ref())? {
+            plan_topic(client, request, &topic, &committed, &mut plan).await?;
+        }
     }
     if let Target::To(to) = request.target {
         reject_time_as_offset(to, |asked| plan.changes.iter().any(|planned| planned.to >= asked))?;
@@ -180,7 +203,7 @@ pub async fn plan(client: &Client, request: &Request) -> Result<Plan, Failure> {
     Ok(plan)
 }
 
-/// Commits `offsets` for the group.
+/// Commits `offsets` for the group, and deletes those in `forget`.
 ///
 /// # Errors
 /// If the group has members, or its coordinator does not respond.
@@ -188,12 +211,87 @@ pub async fn commit(
     client: &Client,
     group: &str,
     offsets: &BTreeMap<TopicPartition, Offset>,
+    forget: &BTreeSet<TopicPartition>,
 ) -> Result<(), Failure> {
-    client
-        .admin()
-        .reset_group(group, offsets, &BTreeSet::new())
-        .await
-        .map_err(|error| group_failure(group, error))
+    client.admin().reset_group(group, offsets, forget).await.map_err(|error| group_failure(group, error))
+}
+
+fn select_topics(request: &Request, group: Option<&GroupDescription>) -> Result<BTreeSet<String>, Failure> {
+    if !request.topics.is_empty() {
+        return Ok(request.topics.iter().cloned().collect());
+    }
+    let Some(group) = group else {
+        return Err(Failure::usage(format!("no group \"{}\" (UNKNOWN_GROUP, not retriable)", request.group))
+            .hint("see what there is: quire group list   or create it: --topic TOPIC"));
+    };
+    let mut topics = BTreeSet::from_iter(group.offsets.iter().map(|offset| offset.topic.clone()));
+    if let Target::To(_) = request.target {
+        topics.extend(group.members.iter().flat_map(|member| &member.assigned).map(|it| it.topic.clone()));
+    }
+    if topics.is_empty() {
+        let what = format!("group \"{}\" has committed nothing yet", request.group);
+        return Err(Failure::usage(what).hint("name its topic: --topic TOPIC"));
+    }
+    Ok(topics)
+}
+
+async fn plan_undo(
+    client: &Client,
+    request: &Request,
+    last_reset: Option<LastReset>,
+    committed: &BTreeMap<TopicPartition, Offset>,
+    plan: &mut Plan,
+) -> Result<(), Failure> {
+    let group = output::one_line(&request.group);
+    let reset =
+        last_reset.ok_or_else(|| Failure::failed(format!("group \"{group}\" has no reset to undo")))?;
+    plan.notes.push(format!(
+        "the last reset was made by {} at {}",
+        output::one_line(&reset.by),
+        time::show_seconds(reset.at)
+    ));
+    let mut by_topic = BTreeMap::<_, BTreeMap<_, _>>::new();
+    for previous in reset.previous {
+        let is_selected = (request.topics.is_empty() || request.topics.contains(&previous.topic))
+            && (request.partitions.is_empty() || request.partitions.contains(&previous.id.partition.0));
+        match previous.offset {
+            _ if !is_selected => {}
+            Some(offset) => {
+                _ = by_topic
+                    .entry((previous.topic, previous.id.topic))
+                    .or_default()
+                    .insert(previous.id.partition, offset)
+            }
+            None => _ = plan.forget.insert(previous.id),
+        }
+    }
+    for ((topic, topic_id), offsets) in by_topic {
+        let found =
+            client.admin().list_offsets(&topic, offsets.keys().map(|index| (*index, Position::End))).await;
+        for found in found.map_err(|error| connect::existing_topic_failure(&topic, error))? {
+            let (id, asked) =
+                (TopicPartition { topic: topic_id, partition: found.partition }, offsets[&found.partition]);
+            let (from, to) = (committed.get(&id).copied(), clamp_offset(asked, &found));
+            plan.changes.push(OffsetChange {
+                topic: topic.clone(),
+                id,
+                from,
+                to,
+                asked: (asked != to).then_some(asked),
+            });
+        }
+    }
+    if !plan.forget.is_empty() {
+        plan.notes.push(format!(
+            "the group had no offset in {} before that reset, and loses it there: its consumers then start as in a new group",
+            counted(plan.forget.len() as u64, "partition")
+        ));
+    } else if plan.changes.is_empty() {
+        return Err(Failure::failed(format!(
+            "the last reset of group \"{group}\" moved none of these partitions"
+        )));
+    }
+    Ok(())
 }
 
 async fn plan_topic(
@@ -212,7 +310,7 @@ async fn plan_topic(
     };
     // An out-of-range offset is clamped, so that it does not fail the whole reset.
     let position = match request.target {
-        Target::To(Position::Offset(_)) | Target::Shift(_) => Position::End,
+        Target::To(Position::Offset(_)) | Target::Shift(_) | Target::Undo => Position::End,
         Target::To(position) => position,
     };
     // The end lies before open transactions, so that the group gets all of their records or none.
@@ -224,7 +322,7 @@ async fn plan_topic(
         let from = committed.get(&id).copied();
         let asked = match request.target {
             Target::To(Position::Offset(offset)) => Some(offset),
-            Target::To(_) => None,
+            Target::To(_) | Target::Undo => None,
             Target::Shift(shift) => Some(Offset(from?.0.saturating_add_signed(shift))),
         };
         let to = asked.map_or(found.offset, |asked| clamp_offset(asked, found));

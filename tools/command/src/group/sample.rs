@@ -93,6 +93,8 @@ pub fn snapshot(members: Vec<GroupMember>, progress: Vec<GroupProgress>) -> Snap
         rewound: Vec::new(),
         pending: Vec::new(),
         share: None,
+        pause: None,
+        pending_change: None,
         transactions: Vec::new(),
         progress,
         at: Timestamp(1_000_000),

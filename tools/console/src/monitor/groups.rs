@@ -43,6 +43,7 @@ pub struct GroupRow {
     pub is_mirrored: bool,
     /// The producer ids of the open transactions that hold the group up.
     pub blocking_producers: Vec<u64>,
+    pub paused_by: Option<String>,
     /// The worst finding that needs a person.
     pub finding: Option<Finding>,
 }
@@ -122,6 +123,7 @@ impl GroupHistory {
         GroupRow {
             is_mirrored: now.is_mirrored,
             is_share_group: now.share.is_some(),
+            paused_by: now.pause.as_ref().map(|pause| pause.by.clone()),
             topics: topics_of(&now.group).into_iter().cloned().collect(),
             name: summary.name,
             state: summary.state,

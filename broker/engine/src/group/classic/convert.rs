@@ -19,7 +19,7 @@ use quire_protocol::limits;
 
 use super::GroupTransition;
 use super::join::select_protocol;
-use super::subscription::{self, CONSUMER_PROTOCOL_TYPE, Subscription};
+use super::subscription::{self, CONSUMER_PROTOCOL_TYPE, STREAMS_ASSIGNOR, Subscription};
 use crate::group::error::Result;
 use crate::group::heartbeat::{check_text, too_many_error, validate_heartbeat};
 use crate::group::records::{
@@ -31,8 +31,6 @@ use crate::mutant::{self, Mutant};
 
 /// The assignors of Kafka's clients. Some put user data into assignments, but only to keep partitions with their owners.
 const STANDARD_ASSIGNORS: [&str; 4] = ["range", "roundrobin", "sticky", "cooperative-sticky"];
-/// The assignor of Kafka Streams, whose members cannot work without its user data.
-const STREAMS_ASSIGNOR: &str = "stream";
 
 /// A classic member's records in the converted group.
 struct ConvertedMember {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quire_protocol::{group_name, limits};
 
 use super::request::{ClassicResponse, JoinGroup, JoinResponse, JoinedMember};
-use super::subscription::{self, CONSUMER_PROTOCOL_TYPE};
+use super::subscription::{self, CONSUMER_PROTOCOL_TYPE, STREAMS_ASSIGNOR};
 use super::{GroupTransition, copy_bytes};
 use crate::Random;
 use crate::coordination::RequestId;
@@ -84,6 +84,11 @@ impl GroupTransition<'_> {
     fn check_group(&self, request: &JoinGroup) -> Result<()> {
         let state = self.change.state();
         let group = &request.group;
+        // These members would fail on an assignment that the coordinator has changed. They repeat the join until the hold ends.
+        let is_streams = request.protocols.iter().any(|protocol| *protocol.name == *STREAMS_ASSIGNOR);
+        if state.is_withholding() && (is_streams || *request.protocol_type != *CONSUMER_PROTOCOL_TYPE) {
+            return Err(CoordinatorError::Loading);
+        }
         let Some(protocol) = self.protocol() else {
             if self.now.has_older_brokers {
                 return Err(CoordinatorError::OlderBrokers);

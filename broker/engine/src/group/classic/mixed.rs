@@ -155,11 +155,13 @@ impl GroupTransition<'_> {
         if current.epoch != state.generation() && current.revoking.is_empty() {
             return Err(self.rebalancing_error());
         }
-        Ok(ClassicResponse::Synced(SyncResponse {
+        let response = SyncResponse {
             protocol_type: CONSUMER_PROTOCOL_TYPE.into(),
             protocol: protocol.clone(),
             assignment: classic.encode_assignment(&current.assigned, &self.change.groups.topics),
-        }))
+        };
+        self.outcome.synced.push(member.clone());
+        Ok(ClassicResponse::Synced(response))
     }
 
     /// Checks that a request comes from a classic member, in its epoch.

@@ -38,7 +38,7 @@ use quire_protocol::limits;
 
 use super::member_ref::MemberRef;
 use super::records::{ClassicMember, ClassicProtocol, Generation, GroupRecord, Phase, Protocol, Record};
-use super::state::ClassicMembers;
+use super::state::{ClassicMembers, Group};
 use super::{CoordinatorError, GroupUpdate, Groups, Heartbeat, RemovalReason};
 use crate::coordination::{Now, RequestId};
 use crate::group::error::Result;
@@ -59,6 +59,8 @@ pub(super) struct TransitionOutput {
     pub(super) is_atomic: bool,
     /// The member of a mixed group whose session the request extends.
     pub(super) alive: Option<Arc<str>>,
+    /// The members whose responses have their assignments.
+    pub(super) synced: Vec<Arc<str>>,
 }
 
 /// The timers and parked requests of one coordinator's classic groups. They are not in the log.
@@ -150,6 +152,26 @@ impl ClassicTimers {
         let mut transition = GroupTransition::of(self, groups, now, group);
         transition.convert_back_if_ready();
         transition.finish()
+    }
+
+    /// Starts a rebalance of a stable classic group, so that its leader assigns again.
+    pub(super) fn rebalance(&mut self, groups: &mut Groups, now: Now, group: &Arc<str>) -> TransitionOutput {
+        let mut transition = GroupTransition::of(self, groups, now, group);
+        let protocol =
+            transition.protocol().filter(|it| it.phase == Phase::Stable && !transition.members().is_empty());
+        if let Some(protocol_type) = protocol.map(|it| it.protocol_type.clone()) {
+            transition.start_rebalance(&protocol_type);
+        }
+        transition.finish()
+    }
+
+    /// Returns the members of a classic group that have not sent the request of its phase.
+    pub(super) fn awaited<'a>(&'a self, id: &str, group: &'a Group) -> impl Iterator<Item = &'a Arc<str>> {
+        let state = self.groups.get(id).zip(group.classic_protocol());
+        group
+            .classic()
+            .keys()
+            .filter(move |member| state.is_some_and(|(timers, it)| timers.awaits(member, it.phase)))
     }
 
     pub(super) fn keep_alive(&mut self, now: Time, group: &str, member: &str) {

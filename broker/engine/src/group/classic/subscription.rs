@@ -21,6 +21,9 @@ use crate::group::topics::{Partitions, TopicNames, Topics};
 /// The protocol type of consumers.
 pub const CONSUMER_PROTOCOL_TYPE: &str = "consumer";
 
+/// The assignor of Kafka Streams, whose members cannot work without its user data.
+pub(in crate::group) const STREAMS_ASSIGNOR: &str = "stream";
+
 /// The highest version of subscriptions and assignments that Kafka defines.
 const VERSION_MAX: i16 = 3;
 
@@ -72,6 +75,13 @@ pub fn decode_assignment(assignment: &[u8], known: &Topics) -> Option<Assignment
 
 /// Encodes an assignment without user data, skipping unknown topics.
 pub fn encode_assignment(version: i16, partitions: &Partitions, known: &Topics) -> Bytes {
+    let mut out = encode_partitions(version, partitions, known);
+    // The user data is empty, not null, because some clients decode it without checking.
+    out.extend(0_u32.to_be_bytes());
+    out.into()
+}
+
+fn encode_partitions(version: i16, partitions: &Partitions, known: &Topics) -> Vec<u8> {
     let partitions: Vec<&TopicPartition> = partitions.iter().collect();
     let by_topic = partitions.chunk_by(|one, next| one.topic == next.topic);
     let by_name: Vec<_> = by_topic.filter_map(|all| Some((&known.topic(all[0].topic)?.name, all))).collect();
@@ -83,9 +93,22 @@ pub fn encode_assignment(version: i16, partitions: &Partitions, known: &Topics) 
         out.extend((partitions.len() as u32).to_be_bytes());
         out.extend(partitions.iter().flat_map(|id| id.partition.0.to_be_bytes()));
     }
-    // The user data is empty, not null, because some clients decode it without checking.
-    out.extend(0_u32.to_be_bytes());
-    out.into()
+    out
+}
+
+/// Returns an assignment with only the partitions of known topics that `keep` selects. Its version and user data stay.
+pub(in crate::group) fn filter_assignment(
+    assignment: &[u8],
+    known: &Topics,
+    keep: impl Fn(&TopicPartition) -> bool,
+) -> Option<Bytes> {
+    let mut fields = FieldReader(assignment);
+    let version = fields.read_version()?;
+    let mut partitions = fields.read_partitions(known)?;
+    partitions.retain(keep);
+    let mut out = encode_partitions(version, &partitions, known);
+    out.extend(fields.0);
+    Some(out.into())
 }
 
 /// Decodes the topics of a member's metadata; `None` if it is not a subscription.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quire_protocol::limits;
 
 use super::request::{ClassicHeartbeat, ClassicResponse, LeaveGroup, LeavingMember, SyncGroup, SyncResponse};
-use super::{GroupTransition, copy_bytes};
+use super::{GroupTransition, copy_bytes, subscription};
 use crate::coordination::RequestId;
 use crate::group::error::Result;
 use crate::group::records::{ClassicMember, ClassicProtocol, Phase};
@@ -62,8 +62,7 @@ impl GroupTransition<'_> {
             .members()
             .iter()
             .map(|(id, member)| {
-                let assignment =
-                    Some(assignments.remove(id).map(|bytes| copy_bytes(&bytes)).unwrap_or_default());
+                let assignment = Some(self.without_withheld(&assignments.remove(id).unwrap_or_default()));
                 (id.clone(), ClassicMember { assignment, ..member.clone() })
             })
             .collect();
@@ -83,7 +82,17 @@ impl GroupTransition<'_> {
         Ok(())
     }
 
-    fn sync_response(&self, member: &str) -> ClassicResponse {
+    /// Copies a member's assignment, without the partitions that a hold withholds.
+    fn without_withheld(&self, assignment: &Bytes) -> Bytes {
+        let (state, topics) = (self.change.state(), &self.change.groups.topics);
+        if !state.is_withholding() {
+            return copy_bytes(assignment);
+        }
+        subscription::filter_assignment(assignment, topics, |id| !state.withholds(id)).unwrap_or_default()
+    }
+
+    fn sync_response(&mut self, member: &Arc<str>) -> ClassicResponse {
+        self.outcome.synced.push(member.clone());
         let ClassicProtocol { protocol_type, protocol, .. } =
             self.protocol().expect("a group with classic members is a classic one").clone();
         let assignment = self.members().get(member).and_then(|member| member.assignment.clone());

@@ -119,6 +119,16 @@ impl GroupTimers {
         self.members.values().all(|timers| timers.join.is_some())
     }
 
+    /// Returns whether the coordinator waits for this member's `JoinGroup` or `SyncGroup` in this phase.
+    pub(super) fn awaits(&self, member: &str, phase: Phase) -> bool {
+        match phase {
+            Phase::Joining => !self.has_joined(member),
+            Phase::Syncing | Phase::Stable => {
+                self.members.get(member).is_some_and(|it| it.syncs_since.is_some())
+            }
+        }
+    }
+
     pub(super) fn has_joined(&self, member: &str) -> bool {
         self.members.get(member).is_some_and(|timers| timers.join.is_some())
     }

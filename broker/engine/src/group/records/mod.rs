@@ -3,7 +3,7 @@
 //! ```text
 //! key    | v | kind | group | member             of kinds 2, 3, 4 and 6
 //!        | 1 | 1    | text  | text
-//!        | v | kind | group                      of kind 1
+//!        | v | kind | group                      of kinds 1, 9 and 10
 //!        | v | kind | group | topic | partition  of kinds 5 and 8
 //!        |   |      |       | 16    | u32
 //!        | v | kind | group | topic | partition | producer id (i64)  of kind 7
@@ -23,6 +23,7 @@
 
 mod assignment_epochs;
 mod classic;
+mod hold;
 mod pending;
 mod share;
 
@@ -41,6 +42,7 @@ use super::topics::{Partitions, TopicNames};
 pub use crate::coordination::KeyValue;
 use crate::coordination::note;
 pub use classic::{ClassicMember, ClassicProtocol, MemberProtocol, Phase};
+pub use hold::{Hold, HoldPhase, LastReset, LiveReset, Pause, Positions};
 pub use pending::PendingOffset;
 pub use share::{GivenUp, ShareRecord, ShareToken};
 
@@ -215,6 +217,19 @@ pub struct CommittedOffset {
 }
 
 impl CommittedOffset {
+    /// Returns an offset that the coordinator commits itself.
+    pub(super) fn at(offset: Offset, committed_at: Timestamp) -> CommittedOffset {
+        CommittedOffset {
+            offset,
+            negative: None,
+            leader_epoch: None,
+            metadata: Arc::default(),
+            committed_at,
+            is_by_kafka_client: false,
+            is_copied: false,
+        }
+    }
+
     /// Returns the number that was committed.
     pub fn signed(&self) -> i64 {
         self.negative.unwrap_or(self.offset.0 as i64)
@@ -310,6 +325,20 @@ pub enum Record {
         /// The state; `None` deletes it.
         value: Option<ShareRecord>,
     },
+    /// A pause or a live reset.
+    Hold {
+        /// The group.
+        group: Arc<str>,
+        /// The hold; `None` ends it.
+        value: Option<Box<Hold>>,
+    },
+    /// The offsets that the last reset replaced.
+    LastReset {
+        /// The group.
+        group: Arc<str>,
+        /// The reset; `None` deletes it.
+        value: Option<Box<LastReset>>,
+    },
 }
 
 /// Why this release cannot decode a record.
@@ -349,6 +378,8 @@ impl Record {
             | Record::Classic { group, .. }
             | Record::Pending { group, .. }
             | Record::Share { group, .. }
+            | Record::Hold { group, .. }
+            | Record::LastReset { group, .. }
             | Record::Offset { group, .. } => group,
         }
     }
@@ -389,6 +420,14 @@ impl Record {
             Record::Share { group, partition, value } => {
                 key.put_u8(8).put_text(group).put_bytes(&partition.topic.0).put_u32(partition.partition.0);
                 value.as_ref().map(share::encode)
+            }
+            Record::Hold { group, value } => {
+                key.put_u8(9).put_text(group);
+                value.as_deref().map(hold::encode_hold)
+            }
+            Record::LastReset { group, value } => {
+                key.put_u8(10).put_text(group);
+                value.as_deref().map(hold::encode_last_reset)
             }
         };
         (key.0.into(), value.map(|value| note::prepend_note(value.into(), &self.note())))
@@ -477,6 +516,13 @@ impl Record {
                 group,
                 partition: key.read_partition()?,
                 value: decode_value(value, VERSION, share::decode)?,
+            },
+            9 => {
+                Record::Hold { group, value: decode_value(value, VERSION, hold::decode_hold)?.map(Box::new) }
+            }
+            10 => Record::LastReset {
+                group,
+                value: decode_value(value, VERSION, hold::decode_last_reset)?.map(Box::new),
             },
             _ => return Err(DecodeError::Field("kind")),
         };

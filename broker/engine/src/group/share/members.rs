@@ -4,13 +4,11 @@
 //! group's generation. A change of the members, the topics or the coordinator starts a generation. A member that sends an earlier
 //! one gets its assignment.
 
-use std::sync::Arc;
-
-use quire_protocol::Timestamp;
+use quire_protocol::{Timestamp, limits};
 
 use crate::group::description::GroupDescription;
 use crate::group::heartbeat::HeartbeatResult;
-use crate::group::records::{CommittedOffset, Generation, Protocol};
+use crate::group::records::{CommittedOffset, Generation, HoldPhase, Protocol};
 use crate::group::request::{Heartbeat, HeartbeatResponse, Response};
 use crate::group::state::Group;
 use crate::group::{CoordinatorError, GroupUpdate, Groups};
@@ -52,6 +50,8 @@ impl Groups {
         let epoch = change.state().generation();
         // A client repeats its topics after an error, and then expects its assignment.
         let needs_assignment = request.epoch != epoch || request.topics.is_some();
+        let calm = change.groups.heartbeat_interval(request, record.session);
+        let is_moving = change.state().hold.as_ref().is_some_and(|hold| hold.phase != HoldPhase::Paused);
         let response = HeartbeatResponse {
             member: member.clone(),
             epoch,
@@ -59,7 +59,7 @@ impl Groups {
             assignment: needs_assignment.then(|| change.state().target_assignment(member).clone()),
             revoke_within: None,
             session: record.session,
-            interval: change.groups.heartbeat_interval(request, record.session),
+            interval: if is_moving { calm.min(limits::GROUP_HEARTBEAT_INTERVAL_MIN) } else { calm },
             with_pattern: None,
         };
         Ok((change.finish(), Response::Heartbeat(response)))
@@ -73,18 +73,8 @@ impl Group {
             member.epoch = self.generation();
             member.assigned = member.target.clone();
         }
-        let starts = self.shares.iter().map(|(partition, share)| {
-            let start = CommittedOffset {
-                offset: share.state.start,
-                negative: None,
-                leader_epoch: None,
-                metadata: Arc::default(),
-                committed_at: share.written_at,
-                is_by_kafka_client: false,
-                is_copied: false,
-            };
-            (*partition, start)
-        });
+        let starts =
+            self.shares.iter().map(|(id, it)| (*id, CommittedOffset::at(it.state.start, it.written_at)));
         description.offsets = starts.collect();
         description.offsets_retention = None;
         description.shares = Vec::from_iter(self.shares.clone());

@@ -83,6 +83,7 @@ impl Groups {
             | Request::FetchStableOffsets(_)
             | Request::RestoreOffsets { .. }
             | Request::Describe { .. }
+            | Request::Hold(_)
             | Request::DeleteGroup { .. }
             | Request::List => return Ok(()),
         };
@@ -265,7 +266,7 @@ impl GroupUpdate<'_> {
         self.groups.check_quota(&self.id, state.owner().map_or("", |owner| owner), more)
     }
 
-    fn put_share(&mut self, partition: TopicPartition, value: Option<ShareRecord>) {
+    pub(super) fn put_share(&mut self, partition: TopicPartition, value: Option<ShareRecord>) {
         self.add(Record::Share { group: self.id.clone(), partition, value });
     }
 }

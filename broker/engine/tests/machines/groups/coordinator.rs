@@ -101,6 +101,7 @@ fn follower_and_loading_coordinator_reject_requests() {
         is_trusted: true,
         has_older_brokers: false,
         supports_mixed_groups: true,
+        remembers_resets: false,
     };
     let (mut coordinator, mut random) =
         (Coordinator::new(GroupMachine::new(GroupSettings::default())), SplitMix64::new(1));

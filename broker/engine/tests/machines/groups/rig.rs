@@ -157,6 +157,7 @@ impl Rig {
             is_trusted: true,
             has_older_brokers: false,
             supports_mixed_groups: true,
+            remembers_resets: false,
         };
         let mut rig = Rig {
             driver: Driver::new(GroupMachine::new(settings)),

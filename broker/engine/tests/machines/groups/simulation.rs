@@ -1,7 +1,7 @@
 //! Runs the group simulation of [`World`] over many seeds, and checks that it detects every mutant.
 
-use crate::groups::transactions;
 use crate::groups::world::{Coverage, World};
+use crate::groups::{holds, transactions};
 
 const SEED_COUNT: u64 = 300;
 
@@ -10,7 +10,7 @@ fn scaled_rounds(all: u64) -> u64 {
     if std::env::var_os("QUIRE_CHAOS").is_some() { all } else { all.div_ceil(10) }
 }
 
-fn run_seeds(run: fn(u64) -> Result<Coverage, String>) -> Vec<Coverage> {
+fn run_seeds<T>(run: fn(u64) -> Result<T, String>) -> Vec<T> {
     (0..scaled_rounds(SEED_COUNT))
         .map(|seed| run(seed).unwrap_or_else(|what| panic!("seed {seed}: {what}")))
         .collect()
@@ -48,6 +48,15 @@ fn transactional_offsets_survive_every_fault() {
 }
 
 #[test]
+fn no_commit_and_no_failover_undoes_a_live_reset() {
+    let successes = run_seeds(holds::simulation::run);
+    assert!(
+        successes.iter().sum::<u32>() as usize > 3 * successes.len(),
+        "too few changes have succeeded: {successes:?}"
+    );
+}
+
+#[test]
 fn a_seed_replays_a_run_exactly() {
     for seed in 0..scaled_rounds(5) {
         assert_eq!(World::run(seed), World::run(seed));
@@ -67,11 +76,14 @@ fn simulation_detects_every_mutant() {
     for mutant in Mutant::TRANSACTIONAL_OFFSET_MUTANTS {
         check_mutants(&[*mutant], transactions::simulation::run);
     }
+    for mutant in Mutant::HOLD_MUTANTS {
+        check_mutants(&[*mutant], holds::simulation::run);
+    }
 }
 
 /// Enables each mutant in turn, and looks for a seed that fails.
 #[cfg(feature = "mutants")]
-fn check_mutants(mutants: &[quire_engine::mutant::Mutant], run: fn(u64) -> Result<Coverage, String>) {
+fn check_mutants<T>(mutants: &[quire_engine::mutant::Mutant], run: fn(u64) -> Result<T, String>) {
     use std::panic;
 
     let mut survivors = Vec::new();

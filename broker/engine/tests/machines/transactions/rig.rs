@@ -50,6 +50,7 @@ impl Rig {
             is_trusted: true,
             has_older_brokers: false,
             supports_mixed_groups: true,
+            remembers_resets: false,
         };
         let (leader_epoch, last_request, log, in_flight, markers, notices, replies) = Default::default();
         let driver = Driver::new(TransactionMachine::new(settings));

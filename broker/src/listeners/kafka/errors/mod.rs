@@ -294,6 +294,7 @@ pub(super) fn group_error_code(rejection: &CoordinatorError) -> i16 {
         CoordinatorError::InstanceInUse { .. } => 82,
         CoordinatorError::InvalidName(_) => INVALID_GROUP_ID,
         CoordinatorError::Invalid(_)
+        | CoordinatorError::CannotHold { .. }
         | CoordinatorError::ControlCharacter { .. }
         | CoordinatorError::TooLong { .. } => INVALID_REQUEST,
         CoordinatorError::TooMany { .. } => 81,

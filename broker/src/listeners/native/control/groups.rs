@@ -7,15 +7,17 @@ use quire_engine::controller::Image;
 use quire_engine::group::description::{
     GroupDescription, GroupState, GroupSummary, MemberDescription, MemberState,
 };
-use quire_engine::group::records::{CommittedOffset, MemberKind, Protocol};
+use quire_engine::group::records::{CommittedOffset, Hold, HoldPhase, LastReset, MemberKind, Protocol};
 use quire_engine::group::request::{
-    Commit, CommitOutcome, FetchOffsets, Heartbeat, MemberRef, OffsetChange, OffsetToCommit, ResetOffsets,
+    Commit, CommitOutcome, FetchOffsets, Heartbeat, HoldAction, MemberRef, OffsetChange, OffsetToCommit,
+    ResetOffsets,
 };
 use quire_engine::group::{Assignor, Generation, Partitions, RemovalReason};
 use quire_engine::group_config::OffsetReset;
 use quire_engine::share::RecordState;
 use quire_protocol::acl::{self, Operation};
 use quire_protocol::rpc::control;
+use quire_protocol::rpc::control::hold_group_request::Action;
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{
     ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits,
@@ -197,6 +199,24 @@ pub(super) async fn reset_offsets(
     Ok(control::ResetOffsetsResponse {})
 }
 
+pub(super) async fn hold(
+    caller: &Caller,
+    request: control::HoldGroupRequest,
+) -> Result<control::HoldGroupResponse> {
+    let action = match request.action {
+        Some(Action::Pause(_)) => HoldAction::Pause,
+        Some(Action::Resume(_)) => HoldAction::Resume,
+        Some(Action::Reset(reset)) if reset.id != 0 => HoldAction::Reset {
+            id: reset.id,
+            is_skip: reset.is_skip,
+            offsets: decode_offsets(&reset.offsets)?,
+            forget: decode_partitions(&reset.forget)?.into_iter().collect(),
+        },
+        _ => return Err(RequestError::invalid("the request has no action, or a reset without an id")),
+    };
+    groups::hold(caller, &request.group, action).await.map(|()| control::HoldGroupResponse {})
+}
+
 pub(super) async fn delete(
     caller: &Caller,
     request: control::DeleteGroupRequest,
@@ -327,6 +347,7 @@ fn encode_summary(group: &GroupSummary) -> control::GroupSummary {
         generation: group.generation.0.max(0) as u32,
         members: group.members as u32,
         is_share_group: group.protocol == Protocol::Share,
+        pause: group.pause.as_ref().map(|it| control::GroupPause { by: it.by.to_string(), at: it.at.0 }),
         topics: group.topics.iter().map(ToString::to_string).collect(),
     }
 }
@@ -366,6 +387,8 @@ fn encode_description(
             .collect(),
         since_ms: rebalancing_for.or(empty_for),
         share: None,
+        hold: group.hold.as_deref().map(|hold| encode_hold(hold, &group.awaited)),
+        last_reset: group.last_reset.as_deref().map(|reset| encode_last_reset(image, reset)),
         unassigned: encode_partitions(image, &group.unassigned),
         removed: departures.iter().map(encode_removed_member).collect(),
         rewound: rewinds
@@ -374,6 +397,34 @@ fn encode_description(
             .map(|rewind| encode_rewind(image, rewind))
             .collect(),
         offsets_retention_ms: Some(group.offsets_retention.map_or(0, |time| time.as_millis() as u64)),
+    }
+}
+
+fn encode_hold(hold: &Hold, awaited: &[Arc<str>]) -> control::GroupHold {
+    let phase = match hold.phase {
+        HoldPhase::Revoking => control::HoldPhase::Revoking,
+        HoldPhase::Paused => control::HoldPhase::Paused,
+        HoldPhase::Assigning => control::HoldPhase::Assigning,
+    };
+    control::GroupHold {
+        phase: phase.into(),
+        pending_reset: hold.pending_reset().map_or(0, |reset| reset.id),
+        awaited: awaited.iter().map(ToString::to_string).collect(),
+    }
+}
+
+fn encode_last_reset(image: &Image, reset: &LastReset) -> control::LastReset {
+    let previous = reset.previous.iter().map(|(id, offset)| control::PreviousOffset {
+        topic_id: id.topic.as_bytes().to_vec(),
+        topic: topic_name(image, id.topic),
+        partition: id.partition.0,
+        offset: offset.map(|offset| offset.0),
+    });
+    control::LastReset {
+        id: reset.id,
+        by: reset.by.to_string(),
+        at: reset.at.0,
+        previous: previous.collect(),
     }
 }
 

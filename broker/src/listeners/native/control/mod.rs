@@ -121,6 +121,7 @@ pub(super) async fn respond(session: &Session, request: Request) -> Result<Respo
         Request::ResetOffsets(request) => {
             Response::ResetOffsets(groups::reset_offsets(caller, request).await?)
         }
+        Request::HoldGroup(request) => Response::HoldGroup(groups::hold(caller, request).await?),
         Request::DeleteGroup(request) => Response::DeleteGroup(groups::delete(caller, request).await?),
         Request::FindTransactionCoordinator(request) => {
             Response::FindTransactionCoordinator(transactions::find_coordinator(caller, request).await?)
@@ -225,6 +226,7 @@ pub(super) fn request_label(request: Option<&Request>) -> &'static str {
         Request::ListGroups(_) => "list_groups",
         Request::DescribeGroup(_) => "describe_group",
         Request::ResetOffsets(_) => "reset_offsets",
+        Request::HoldGroup(_) => "hold_group",
         Request::DeleteGroup(_) => "delete_group",
         Request::InitProducer(_) => "init_producer",
         Request::FindTransactionCoordinator(_) => "find_transaction_coordinator",

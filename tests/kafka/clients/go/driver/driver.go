@@ -37,7 +37,7 @@ type Job struct {
 	Acks, Replicas                      int16
 	Partitions                          int32
 	Idempotent, Cooperative, Committed  bool
-	Pattern, Protocol, Source           string
+	Pattern, Protocol, Source, Commits  string
 	CommitRevoked                       bool `json:"commit_revoked"`
 	Time                                int64
 	Commit                              *int64

@@ -4,6 +4,7 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"syscall"
 	"time"
@@ -27,7 +28,7 @@ func main() {
 			level := map[bool]kgo.IsolationLevel{false: kgo.ReadUncommitted(), true: kgo.ReadCommitted()}[job.Committed]
 			client := connect(job, kgo.ConsumeTopics(job.Topic), kgo.FetchIsolationLevel(level))
 			defer client.Close()
-			read(job, client)
+			read(job, client, func() {})
 		case "join":
 			join(job)
 		default:
@@ -146,7 +147,7 @@ func step(client *kgo.Client, session *kgo.GroupTransactSession, given Record) {
 	}
 }
 
-func read(job *Job, client *kgo.Client) {
+func read(job *Job, client *kgo.Client, commit func()) {
 	for {
 		fetches := client.PollFetches(job.Running)
 		if job.Running.Err() != nil {
@@ -166,6 +167,7 @@ func read(job *Job, client *kgo.Client) {
 			job.Emit("record", Record{Key: Hex(record.Key), Value: Hex(record.Value), Headers: headers,
 				Timestamp: record.Timestamp.UnixMilli(), Partition: &record.Partition, Offset: record.Offset})
 		}
+		commit()
 	}
 }
 
@@ -181,7 +183,7 @@ func join(job *Job) {
 	} else {
 		options = append(options, kgo.ConsumeTopics(job.Topic))
 	}
-	if job.Protocol == "consumer" || job.CommitRevoked {
+	if job.Commits == "automatic" && (job.Protocol == "consumer" || job.CommitRevoked) {
 		// A callback replaces the default one, which commits.
 		revoked := func(ctx context.Context, client *kgo.Client, topics map[string][]int32) {
 			if err := client.CommitUncommittedOffsets(ctx); err != nil && ctx.Err() == nil {
@@ -199,17 +201,39 @@ func join(job *Job) {
 	if job.Instance != "" {
 		options = append(options, kgo.InstanceID(job.Instance))
 	}
-	if job.Commit != nil {
+	if job.Commits == "transactional" {
+		readInTransactions(job, options)
+		return
+	}
+	if job.Commit != nil || job.Commits == "manual" {
 		options = append(options, kgo.DisableAutoCommit())
 	}
+	if job.Commits == "manual" {
+		options = append(options, kgo.BlockRebalanceOnPoll())
+	}
 	client := connect(job, options...)
-	defer client.Close()
-	read(job, client)
+	defer client.CloseAllowingRebalance()
+	read(job, client, func() {
+		if job.Commits == "manual" {
+			Check(client.CommitUncommittedOffsets(background))
+			client.AllowRebalance()
+		}
+	})
 	if job.Commit != nil {
 		Check(client.CommitRecords(background, &kgo.Record{Topic: job.Topic, Offset: *job.Commit - 1, LeaderEpoch: -1}))
 	} else {
 		Check(client.CommitUncommittedOffsets(background))
 	}
+}
+
+func readInTransactions(job *Job, options []kgo.Opt) {
+	options = append(options, kgo.TransactionalID(fmt.Sprint(job.Topic, "-", job.ID)), kgo.RequireStableFetchOffsets())
+	session := Must(kgo.NewGroupTransactSession(withCommon(job, options)...))
+	defer session.Close()
+	read(job, session.Client(), func() {
+		Check(session.Begin())
+		Must(session.End(background, kgo.TryCommit))
+	})
 }
 
 func administer(job *Job) any {

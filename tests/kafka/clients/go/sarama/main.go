@@ -174,6 +174,9 @@ func (m member) ConsumeClaim(session sarama.ConsumerGroupSession, claim sarama.C
 	for message := range claim.Messages() {
 		mark(session, message.Topic, message.Partition, message.Offset+1)
 		emit(m.Job, message)
+		if m.Commits == "manual" {
+			session.Commit()
+		}
 	}
 	m.Emit("revoked", []int32{claim.Partition()})
 	return nil
@@ -181,6 +184,7 @@ func (m member) ConsumeClaim(session sarama.ConsumerGroupSession, claim sarama.C
 
 func join(job *Job, config *sarama.Config) {
 	config.Consumer.Offsets.Initial = sarama.OffsetOldest
+	config.Consumer.Offsets.AutoCommit.Enable = job.Commits != "manual"
 	config.Consumer.Group.Heartbeat.Interval = 300 * time.Millisecond
 	config.Consumer.Group.Session.Timeout = 30 * time.Second
 	if job.Instance != "" {

@@ -6,11 +6,13 @@ mod transactions;
 use std::collections::HashMap;
 use std::time::Duration;
 
+use super::running::{describe_pause, describe_wait};
 use crate::output::{counted, one_line, shell_command, shell_option, thousands};
 use crate::time;
 use quire_client::{
-    GroupDescription, GroupMember, GroupProgress, GroupReport, GroupState, MemberPartition, PendingOffset,
-    ProgressLog, RemovedMember, RewoundOffset, ShareGroupReport, ShareProgress, Timestamp,
+    GroupDescription, GroupMember, GroupPause, GroupProgress, GroupReport, GroupState, MemberPartition,
+    PendingGroupChange, PendingOffset, ProgressLog, RemovedMember, RewoundOffset, ShareGroupReport,
+    ShareProgress, Timestamp,
 };
 
 pub use share::{share_problem, share_settings};
@@ -82,6 +84,10 @@ pub struct Snapshot {
     pub pending: Vec<PendingOffset>,
     /// `None` unless the group is a share group.
     pub share: Option<ShareGroupReport>,
+    /// Set while the group is paused.
+    pub pause: Option<GroupPause>,
+    /// Set until the members have followed a pause or a live reset.
+    pub pending_change: Option<PendingGroupChange>,
     /// Whether the group has no members and reads only read-only mirrors, so that its consumers run at their source.
     pub is_mirrored: bool,
     /// The open transactions that hold the group up, once [`add_transactions`](super::blocking::add_transactions) has looked for them.
@@ -108,6 +114,8 @@ impl Snapshot {
             member_details: report.member_details,
             pending: report.pending,
             share: report.share,
+            pause: report.pause,
+            pending_change: report.pending_change,
             transactions: Vec::new(),
             progress,
             at,
@@ -137,13 +145,16 @@ pub fn explain(earlier: &Snapshot, now: &Snapshot) -> Vec<Finding> {
     check_beyond_end(now, &mut findings);
     check_rewound(now, &mut findings);
     check_transactions(now, &mut findings);
-    share::check_partitions(now, &mut findings);
-    check_empty_group(now, &mut findings);
-    check_removed_members(now, &mut findings);
-    check_unassigned(now, &mut findings);
-    check_members(now, &mut findings);
-    check_partitions(now, &mut findings);
-    check_lag_growth(earlier, now, &mut findings);
+    check_hold(now, &mut findings);
+    if now.pause.is_none() && now.pending_change.is_none() {
+        share::check_partitions(now, &mut findings);
+        check_empty_group(now, &mut findings);
+        check_removed_members(now, &mut findings);
+        check_unassigned(now, &mut findings);
+        check_members(now, &mut findings);
+        check_partitions(now, &mut findings);
+        check_lag_growth(earlier, now, &mut findings);
+    }
     check_retention(now, &mut findings);
     findings.sort_by_key(|finding| finding.weight);
     findings
@@ -180,7 +191,7 @@ pub fn short_member_id(id: &str) -> String {
     drawn.unwrap_or(id).chars().take(8).collect()
 }
 
-fn member_label(member: &GroupMember) -> String {
+pub(super) fn member_label(member: &GroupMember) -> String {
     format!("{} ({} at {})", member_name(member), one_line(&member.client_name), member.host)
 }
 
@@ -279,6 +290,29 @@ fn check_rewound(now: &Snapshot, findings: &mut Vec<Finding>) {
 
 fn total_lag(now: &Snapshot) -> u64 {
     now.progress.iter().filter_map(|progress| progress.log.as_ref().ok()).map(|log| log.lag).sum()
+}
+
+/// Reports a pause or a live reset. Members without partitions and a growing lag are expected then.
+fn check_hold(now: &Snapshot, findings: &mut Vec<Finding>) {
+    let resume = shell_command("quire group resume", group_name(now), "");
+    if let Some(pause) = &now.pause {
+        let what = format!(
+            "the group has been {}, and has {}",
+            describe_pause(pause),
+            counted(total_lag(now), "waiting record")
+        );
+        add_finding(findings, Severity::Note, what, format!("to let it continue: {resume}"));
+    }
+    if let Some(change) = &now.pending_change {
+        let (what, todo) = match (&now.pause, change.is_revoking) {
+            (None, true) => ("a reset", format!("wait, or call the reset off: {resume}")),
+            (Some(_), _) => ("a change of the paused group", "wait".to_owned()),
+            (None, false) => ("the end of a pause or a reset", "wait".to_owned()),
+        };
+        let wait = describe_wait(&now.group, change, !now.pending.is_empty());
+        let weight = if now.group.since >= Some(COMMIT_AGE_MAX) { Severity::Slow } else { Severity::Note };
+        add_finding(findings, weight, format!("{what} is under way: {wait}"), todo);
+    }
 }
 
 fn check_empty_group(now: &Snapshot, findings: &mut Vec<Finding>) {
@@ -529,13 +563,7 @@ fn check_partitions(now: &Snapshot, findings: &mut Vec<Finding>) {
     }
     // Report one finding per member.
     for (index, member) in now.group.members.iter().enumerate() {
-        let stale = |progress: &&GroupProgress| {
-            // Ignore lag from records too new to have been committed.
-            let waits = |log: &ProgressLog| log.behind.is_none_or(|behind| behind >= COMMIT_AGE_MAX);
-            let has_lag = progress.log.as_ref().is_ok_and(|log| log.lag > 0 && waits(log));
-            let has_work = has_lag && !waits_for_transaction(now, progress);
-            progress.member == Some(index) && has_work && time_since_commit(progress, now) >= COMMIT_AGE_MAX
-        };
+        let stale = |progress: &&GroupProgress| progress.member == Some(index) && is_stalled(now, progress);
         let stale: Vec<_> = now.progress.iter().filter(stale).collect();
         if stale.is_empty() {
             continue;
@@ -566,6 +594,14 @@ fn check_partitions(now: &Snapshot, findings: &mut Vec<Finding>) {
             },
         );
     }
+}
+
+/// Whether records wait in a partition, and the group has not committed there lately.
+pub(super) fn is_stalled(now: &Snapshot, progress: &GroupProgress) -> bool {
+    // Ignore lag from records too new to have been committed.
+    let waits = |log: &ProgressLog| log.behind.is_none_or(|behind| behind >= COMMIT_AGE_MAX);
+    let has_lag = progress.log.as_ref().is_ok_and(|log| log.lag > 0 && waits(log));
+    has_lag && !waits_for_transaction(now, progress) && time_since_commit(progress, now) >= COMMIT_AGE_MAX
 }
 
 /// Whether a member has left for a while, or has stopped sending heartbeats.

@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 use quire_client::GroupState;
 use quire_command::group::explain::{Snapshot, share_settings};
+use quire_command::group::running::describe_pause;
 use quire_command::group::{TotalLag, state_name};
 use quire_command::output::{counted, thousands};
 use quire_command::time::format_duration;
@@ -23,7 +24,13 @@ pub fn render_facts(snapshot: &Snapshot) -> Markup {
     };
     let name = |text: &str| view::line(text.as_bytes(), NAME_CHARS_MAX);
     html! {
-        (view::badge(tone, state_name(group.summary.state)))
+        @match &snapshot.pause {
+            Some(pause) => {
+                (view::badge(Tone::Warning, "paused"))
+                span { (view::text(describe_pause(pause).trim_start_matches("paused "))) }
+            }
+            None => (view::badge(tone, state_name(group.summary.state))),
+        }
         span { (counted(group.members.len() as u64, "member")) }
         span { "protocol " (name(&group.protocol)) @if ["classic", "consumer", "share"].contains(&group.protocol.as_str()) { " (Kafka)" } }
         @if !group.assignor.is_empty() { span { "assignor " (name(&group.assignor)) } }

@@ -125,9 +125,10 @@ fn render_state(group: &GroupRow) -> Markup {
     html! {
         span.optional { (view::badge(tone, state_name(group.state))) }
         @if group.is_share_group { " " span.optional { (view::badge(Tone::Neutral, "share group")) } }
+        @if let Some(by) = &group.paused_by { " " span title={ "paused by " (by) } { (view::badge(Tone::Warning, "paused")) } }
         @if let Some(finding) = &group.finding {
             " " (findings::render_badge(finding, group.members > 0))
-        } @else if group.is_behind() {
+        } @else if group.is_behind() && group.paused_by.is_none() {
             " " (view::badge(Tone::Warning, "behind"))
         }
     }

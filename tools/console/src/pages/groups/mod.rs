@@ -8,6 +8,7 @@ mod list;
 mod members;
 mod page;
 mod partitions;
+mod pause;
 mod reset;
 mod watch;
 
@@ -25,5 +26,6 @@ pub fn routes() -> Routes {
         .route("/group", get(page::page))
         .route(page::STREAM_PATH, get(page::stream))
         .merge(change::routes::<reset::ResetGroup>())
+        .merge(change::routes::<pause::PauseGroup>())
         .merge(change::routes::<delete::DeleteGroup>())
 }

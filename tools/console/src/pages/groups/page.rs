@@ -14,6 +14,7 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::delete::DeleteGroup;
+use super::pause::PauseGroup;
 use super::watch::{Status, Watch};
 use super::{figures, findings, members, partitions, reset};
 use crate::context::Context;
@@ -57,6 +58,7 @@ impl Query {
 /// The parts of the page that the stream replaces, apart from the charts.
 #[derive(Default)]
 struct Regions {
+    pause_button: Markup,
     facts: Markup,
     figures: Markup,
     findings: Markup,
@@ -72,7 +74,7 @@ pub async fn page(
     let mut watch = Watch::new(&context, &query.name);
     let regions = match timeout(FIRST_SAMPLE_TIMEOUT, watch.sample(&context.client, &query.name)).await {
         Ok(Err(failure)) if is_final(&failure) => return Err(failure.into()),
-        Ok(status) => Regions::new(&status, &query),
+        Ok(status) => Regions::new(&context, &status, &query),
         Err(_) => Regions::without_status(html! {}, "Loading…"),
     };
     let [lag_records, lag_time] = watch.history.charts();
@@ -83,8 +85,12 @@ pub async fn page(
     let may = |operation| may_change(&context, operation, ResourceType::Group, &query.name);
     let (may_reset, may_delete) = tokio::join!(may(Operation::Read), may(Operation::Delete));
     let delete = change::button(&context, &DeleteGroup { name: query.name.clone() }, "Delete group");
+    let actions = html! {
+        @if may_reset { div sse-swap="pause" { (regions.pause_button) } }
+        @if may_delete { (delete) }
+    };
     let body = html! {
-        (view::heading(view::name(&query.name), html! { @if may_delete { (delete) } }))
+        (view::heading(view::name(&query.name), actions))
         .group-facts.health sse-swap="facts" { (regions.facts) }
         .stack.health sse-swap="figures" { (regions.figures) }
         (view::panel("Explain", html! { .health sse-swap="findings" { (regions.findings) } }))
@@ -116,7 +122,7 @@ pub async fn stream(State(context): State<Arc<Context>>, Params(query): Params<Q
             let (context, query, watch) = &*state;
             let mut watch = watch.lock().await;
             let status = watch.sample(&context.client, &query.name).await;
-            let mut updates = Regions::new(&status, query).into_updates();
+            let mut updates = Regions::new(context, &status, query).into_updates();
             updates.extend(watch.history.charts().map(|chart| chart.update()));
             updates
         }
@@ -125,9 +131,17 @@ pub async fn stream(State(context): State<Arc<Context>>, Params(query): Params<Q
 }
 
 impl Regions {
-    fn new(status: &Result<Status, Failure>, query: &Query) -> Regions {
+    fn new(context: &Context, status: &Result<Status, Failure>, query: &Query) -> Regions {
         match status {
             Ok(status) => Regions {
+                pause_button: {
+                    let resume = status.snapshot.pause.is_some();
+                    change::button(
+                        context,
+                        &PauseGroup { name: query.name.clone(), resume },
+                        if resume { "Resume" } else { "Pause" },
+                    )
+                },
                 facts: figures::render_facts(&status.snapshot),
                 figures: figures::render_lag(&status.lag, status.outlook),
                 findings: findings::render_list(status),
@@ -148,6 +162,7 @@ impl Regions {
 
     fn into_updates(self) -> Vec<Update> {
         vec![
+            Update::new("pause", self.pause_button),
             Update::new("facts", self.facts),
             Update::new("figures", self.figures),
             Update::new("findings", self.findings),

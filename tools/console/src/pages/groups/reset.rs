@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use maud::{Markup, html};
-use quire_client::{GroupDescription, Offset, PartitionIndex, Position, Timestamp, TopicPartition};
+use quire_client::{
+    GroupDescription, LiveReset, Offset, PartitionIndex, Position, Timestamp, TopicPartition,
+};
 use quire_command::failure::Failure;
 use quire_command::group::reset::{self, OffsetChange, Plan, Request, Target};
 use quire_command::group::{away, group_failure};
@@ -13,6 +15,7 @@ use quire_command::position::PositionError;
 use quire_command::time;
 use serde::{Deserialize, Serialize};
 
+use super::pause::wait_for_members;
 use crate::change::{self, Change, Confirmation, Outcome, Preview};
 use crate::command_line::CommandLine;
 use crate::context::Context;
@@ -34,6 +37,7 @@ pub struct ResetGroup {
     shift: String,
     topic: Option<String>,
     partitions: String,
+    live: bool,
     /// The dry run, as [`encode_change`] writes it.
     planned: String,
 }
@@ -48,6 +52,7 @@ enum TargetKind {
     Age,
     Offset,
     Shift,
+    Undo,
 }
 
 /// Renders the form in its panel. The stream fills the list of topics, because it must not replace an input.
@@ -59,6 +64,7 @@ pub fn render_panel(context: &Context, name: &str, topics: Markup) -> Markup {
         ("age", "an age"),
         ("offset", "an offset"),
         ("shift", "a shift from the committed offset"),
+        ("undo", "the offsets before the last reset"),
     ];
     let values = [
         ("time", "Time (UTC)", "2013-06-13T08:00"),
@@ -75,6 +81,7 @@ pub fn render_panel(context: &Context, name: &str, topics: Markup) -> Markup {
             }
             (view::field("Topic", html! { input name="topic" list="group-topics" placeholder="all of the group" autocomplete="off"; }))
             (view::field("Partitions", html! { input name="partitions" placeholder="all, or 0, 2, 5-7" autocomplete="off"; }))
+            label.check { input type="checkbox" name="live" value="true"; "While its members run" }
             button { "Dry run" }
         }
         datalist #group-topics sse-swap="topics" { (topics) }
@@ -99,8 +106,9 @@ impl Change for ResetGroup {
         let topic = self.topic.as_deref().map(str::trim);
         let partitions: Vec<u32> = ranges::parse(&self.partitions)?.into_iter().collect();
         let listed = partitions.iter().map(u32::to_string).collect::<Vec<_>>().join(",");
-        let request =
-            Request::new(&self.name, target).only(topic.map(str::to_owned).into_iter().collect(), partitions);
+        let request = Request::new(&self.name, target)
+            .only(topic.map(str::to_owned).into_iter().collect(), partitions)
+            .live(self.live);
         let plan = reset::plan(&context.client, &request).await?;
         if plan.is_new_group {
             return Err(
@@ -110,20 +118,30 @@ impl Change for ResetGroup {
         let command = CommandLine::new(&context.options.choice, "group reset")
             .argument(&self.name)
             .optional("--topic", topic)
-            .optional("--partition", Some(listed).filter(|listed| !listed.is_empty()))
-            .option(flag, value);
-        self.planned = plan.changes.iter().map(encode_change).collect::<Vec<_>>().join("*");
+            .optional("--partition", Some(listed).filter(|listed| !listed.is_empty()));
+        let command =
+            if target == Target::Undo { command.flag(flag, true) } else { command.option(flag, value) };
+        let command = command.flag("--live", self.live);
+        let forgotten = plan.forget.iter().map(|id| format!("{}.{}..", id.topic, id.partition.0));
+        self.planned = Vec::from_iter(plan.changes.iter().map(encode_change).chain(forgotten)).join("*");
         // A reset also clears the acknowledgements and delivery counts of a share group.
-        let confirmation =
-            if !plan.is_share_group && plan.changes.iter().all(|change| change.from == Some(change.to)) {
-                Confirmation::NothingToDo
-            } else if plan.changes.iter().any(|change| change.skipped() > 0 || change.from.is_none()) {
-                Confirmation::Destructive("Reset offsets")
-            } else {
-                Confirmation::Normal("Reset offsets")
-            };
-        let title =
-            format!("Reset {} of group {}?", counted(plan.changes.len() as u64, "partition"), self.name);
+        let confirmation = if !plan.forget.is_empty() {
+            Confirmation::Destructive("Reset offsets")
+        } else if !plan.is_share_group
+            && !self.live
+            && plan.changes.iter().all(|change| change.from == Some(change.to))
+        {
+            Confirmation::NothingToDo
+        } else if plan.changes.iter().any(|change| change.skipped() > 0 || change.from.is_none()) {
+            Confirmation::Destructive("Reset offsets")
+        } else {
+            Confirmation::Normal("Reset offsets")
+        };
+        let title = format!(
+            "Reset {} of group {}?",
+            counted((plan.changes.len() + plan.forget.len()) as u64, "partition"),
+            self.name
+        );
         let effect = html! {
             (dry_run(&plan))
             @if is_log_end || plan.changes.iter().any(|change| change.asked > Some(change.to)) {
@@ -136,9 +154,18 @@ impl Change for ResetGroup {
     async fn apply(self, context: &Arc<Context>) -> Result<Outcome, Failure> {
         let described = context.client.admin().describe_group(&self.name).await;
         let group = described.map_err(|error| group_failure(&self.name, error))?;
-        let offsets = confirmed_offsets(&self.planned, &group)?;
-        reset::commit(&context.client, &self.name, &offsets).await?;
-        let message = format!("Reset the offsets of {}.", counted(offsets.len() as u64, "partition"));
+        let mut reset = confirmed_offsets(&self.planned, &group, self.live)?;
+        let message = format!(
+            "Reset the offsets of {}.",
+            counted((reset.offsets.len() + reset.forget.len()) as u64, "partition")
+        );
+        if self.live {
+            reset.is_skip = self.parse_target(time::now())?.0.is_skip();
+            let change = context.client.admin().reset_running_group(&self.name, &reset).await;
+            return wait_for_members(&change.map_err(|error| group_failure(&self.name, error))?, message)
+                .await;
+        }
+        reset::commit(&context.client, &self.name, &reset.offsets, &reset.forget).await?;
         Ok(Outcome { message, address: None })
     }
 }
@@ -169,6 +196,7 @@ impl ResetGroup {
                     .map_err(|hint| Failure::usage("not a shift").hint(hint))?;
                 Ok((Target::Shift(shift), "--shift", shift.to_string()))
             }
+            TargetKind::Undo => Ok((Target::Undo, "--undo", String::new())),
         }
     }
 }
@@ -221,35 +249,37 @@ fn dry_run(plan: &Plan) -> Markup {
     }
 }
 
-/// Writes `TOPIC_ID.PARTITION.FROM.TO`, in characters that a form does not escape.
+/// Writes `TOPIC_ID.PARTITION.FROM.TO`, in characters that a form does not escape. A partition that loses its offset has neither number.
 fn encode_change(change: &OffsetChange) -> String {
     let from = change.from.map(|from| from.0.to_string()).unwrap_or_default();
     format!("{}.{}.{from}.{}", change.id.topic, change.id.partition.0, change.to.0)
 }
 
-fn decode_change(text: &str) -> Option<(TopicPartition, Option<Offset>, Offset)> {
+fn decode_change(text: &str) -> Option<(TopicPartition, Option<Offset>, Option<Offset>)> {
     let [topic, partition, from, to] = text.split('.').collect::<Vec<_>>()[..] else { return None };
     let id =
         TopicPartition { topic: topic.parse().ok()?, partition: PartitionIndex(partition.parse().ok()?) };
-    let from = if from.is_empty() { None } else { Some(Offset(from.parse().ok()?)) };
-    Some((id, from, Offset(to.parse().ok()?)))
+    let parse = |text: &str| (!text.is_empty()).then(|| text.parse().map(Offset)).transpose().ok();
+    Some((id, parse(from)?, parse(to)?))
 }
 
-/// Returns the new offsets of the dry run, if the group still is as the dry run showed it.
-fn confirmed_offsets(
-    planned: &str,
-    group: &GroupDescription,
-) -> Result<BTreeMap<TopicPartition, Offset>, Failure> {
-    if !group.members.is_empty() {
+/// Returns the new offsets of the dry run, if the group still is as the dry run showed it. A running group keeps committing.
+fn confirmed_offsets(planned: &str, group: &GroupDescription, is_live: bool) -> Result<LiveReset, Failure> {
+    if !group.members.is_empty() && !is_live {
         return Err(away::not_empty_failure(group, "reset it"));
     }
     let committed: BTreeMap<_, _> = group.offsets.iter().map(|offset| (offset.id, offset.offset)).collect();
-    let confirm = |text| match decode_change(text) {
-        Some((id, from, to)) if committed.get(&id).copied() == from => Ok((id, to)),
-        Some(_) => Err(changed_failure("the group's committed offsets have changed since the dry run")),
-        None => Err(changed_failure("the confirmation has no valid dry run")),
-    };
-    planned.split('*').map(confirm).collect()
+    let mut reset = LiveReset::default();
+    for text in planned.split('*') {
+        match decode_change(text).ok_or_else(|| changed_failure("the confirmation has no valid dry run"))? {
+            (id, _, None) => _ = reset.forget.insert(id),
+            (id, from, Some(to)) if is_live || committed.get(&id).copied() == from => {
+                _ = reset.offsets.insert(id, to)
+            }
+            _ => return Err(changed_failure("the group's committed offsets have changed since the dry run")),
+        }
+    }
+    Ok(reset)
 }
 
 fn changed_failure(cause: &str) -> Failure {
@@ -304,7 +334,7 @@ mod tests {
                 offset: Offset(offset),
                 committed_at: Timestamp(0),
             }));
-            confirmed_offsets(planned, &group).ok()
+            confirmed_offsets(planned, &group, false).ok().map(|reset| reset.offsets)
         };
         let shown = BTreeMap::from([(sample::id(0), Offset(3)), (sample::id(1), Offset(8))]);
         assert_eq!(confirm(&planned, &[(0, 10), (2, 99)]), Some(shown));

@@ -32,6 +32,7 @@ pub fn brokers(unasked: &[u32]) -> Reading<Health> {
 
 pub fn group(name: &str, members: u32, behind_s: Option<u64>, trend: Option<Trend>) -> GroupRow {
     GroupRow {
+        paused_by: None,
         is_share_group: false,
         lags: Default::default(),
         seconds_behind: Default::default(),

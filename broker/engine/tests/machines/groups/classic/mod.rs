@@ -5,6 +5,6 @@ mod groups;
 mod mixed;
 mod moves;
 mod offsets;
-mod rig;
+pub mod rig;
 mod statics;
 mod table;

@@ -266,6 +266,7 @@ impl World {
             is_trusted: true,
             has_older_brokers: false,
             supports_mixed_groups: true,
+            remembers_resets: false,
         };
         for command in self.nodes[node].driver.handle(now, report, &mut self.random) {
             match command {

@@ -1,0 +1,250 @@
+//! Pauses a running group, and moves it to other offsets.
+//!
+//! Clients read committed offsets only when they get a partition. So the coordinator withholds the partitions, writes the offsets once no
+//! member has them, and assigns again.
+//!
+//! ```text
+//!  pause, reset ──► Revoking ── no member has a withheld partition: the offsets are written ──► Assigning ──► no hold
+//!                       ▲                               │ if paused                                 ▲
+//!                       └───────── reset ─────────── Paused ─────────────── resume ─────────────────┘
+//! ```
+//! Members see only ordinary rebalances, so none gets an error that it could treat as fatal, and their commits on revocation count. The
+//! coordinator removes the withheld partitions from its own targets, and from the assignment that a classic leader sends.
+//!
+//! Each step is one append, so a new coordinator continues from the stored phase. `hold_timers` decides when a step is due.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use quire_protocol::{Timestamp, TopicPartition};
+
+use super::classic::subscription::{self, CONSUMER_PROTOCOL_TYPE, STREAMS_ASSIGNOR};
+use super::error::Result;
+use super::offsets::check_offset_count;
+use super::records::{CommittedOffset, Hold, HoldPhase, LiveReset, Pause, Positions, Record};
+use super::request::{Commit, HoldAction, HoldRequest, ResetOffsets};
+use super::state::{Group, positions_bytes};
+use super::{CoordinatorError, GroupUpdate, Groups, Partitions, Topics};
+use crate::mutant::{self, Mutant};
+
+/// The client ids of the consumers that Kafka Connect runs for its sinks begin with this.
+const CONNECT_CLIENT_PREFIX: &str = "connector-consumer-";
+
+impl Groups {
+    /// Stores the group's next hold. Returns no records for a repeated request. The caller must rebalance a classic group.
+    pub(super) fn decide_hold(&mut self, now: Timestamp, request: HoldRequest) -> Result<Vec<Record>> {
+        let HoldRequest { group, principal: by, action } = request;
+        let state = self.existing_group(&group)?;
+        let mut hold = state.hold.as_deref().cloned().unwrap_or_default();
+        match action {
+            HoldAction::Pause if hold.pause.is_some() => return Ok(Vec::new()),
+            HoldAction::Pause => {
+                state.check_can_hold(&group)?;
+                (hold.phase, hold.pause) = (HoldPhase::Revoking, Some(Pause { by, at: now }));
+            }
+            HoldAction::Resume if !state.is_withholding() => return Ok(Vec::new()),
+            HoldAction::Resume => {
+                let was_paused = hold.pause.take().is_some();
+                hold.reset.take_if(|reset| !reset.is_applied && !was_paused);
+                if hold.pending_reset().is_none() {
+                    hold.phase = HoldPhase::Assigning;
+                }
+            }
+            HoldAction::Reset { id, .. } if state.knows_reset(id) => return Ok(Vec::new()),
+            HoldAction::Reset { id, is_skip, offsets, forget } => {
+                state.check_can_hold(&group)?;
+                let request = ResetOffsets { group: group.clone(), offsets, forget, principal: by.clone() };
+                self.check_reset(&request)?;
+                let positions = request.positions();
+                let new_shares = positions.keys().filter(|id| !state.shares.contains_key(id)).count();
+                check_offset_count(state.shares.len() + new_shares)?;
+                // The last reset has as many positions.
+                self.check_quota(&group, &by, 2 * positions_bytes(&positions))?;
+                hold.phase = HoldPhase::Revoking;
+                hold.reset = Some(LiveReset { id, by, is_skip, is_applied: false, positions });
+            }
+        }
+        let mut change = GroupUpdate::of(self, &group, now);
+        change.put_hold(Some(hold));
+        change.reassign();
+        Ok(change.finish())
+    }
+
+    /// Ends the phase `Revoking`, and writes the offsets of its reset. The caller must rebalance a classic group that is not paused.
+    pub(super) fn finish_revoking(&mut self, now: Timestamp, group: &Arc<str>) -> Vec<Record> {
+        let mut change = GroupUpdate::of(self, group, now);
+        let mut hold = change.state().hold.as_deref().cloned().unwrap_or_default();
+        if let Some(reset) = hold.reset.as_mut().filter(|reset| !reset.is_applied) {
+            change.apply_reset(reset);
+            reset.is_applied = true;
+        }
+        let is_paused = hold.pause.is_some();
+        hold.phase = if is_paused { HoldPhase::Paused } else { HoldPhase::Assigning };
+        change.put_hold(Some(hold));
+        if !is_paused {
+            change.reassign();
+        }
+        change.finish()
+    }
+
+    /// Ends the phase `Assigning`.
+    pub(super) fn finish_assigning(&mut self, now: Timestamp, group: &Arc<str>) -> Vec<Record> {
+        let mut change = GroupUpdate::of(self, group, now);
+        change.put_hold(None);
+        change.finish()
+    }
+
+    /// Rejects the commit of a moved partition until its sender has that partition again. Kafka's members may otherwise commit any.
+    pub(super) fn check_not_moved(&self, request: &Commit, is_transactional: bool) -> Result<()> {
+        let Some(state) = self.group(&request.group).filter(|state| state.member_count() > 0) else {
+            return Ok(());
+        };
+        let reset = state.hold.as_ref().and_then(|hold| hold.reset.as_ref());
+        let Some(reset) = reset.filter(|it| it.is_applied && !mutant::is_on(Mutant::CommitAfterReset)) else {
+            return Ok(());
+        };
+        let sender = request.sender.clone().unwrap_or_default();
+        let held = state.held_partitions(&sender.member, &self.topics);
+        // Old producers name no member.
+        let is_held = |id| held.contains(id) || (request.sender.is_none() && !state.withholds(id));
+        let mut partitions = request.offsets.iter().map(|offset| &offset.partition);
+        if partitions.all(|id| !reset.positions.contains_key(id) || is_held(id)) {
+            return Ok(());
+        }
+        // Each protocol gets the error of a commit that a rebalance has overtaken.
+        let (member, have, given) = (sender.member, state.generation(), sender.epoch);
+        Err(if self.is_consumer(&request.group, &member) {
+            CoordinatorError::StaleConsumerEpoch { member, have, given }
+        } else if is_transactional {
+            CoordinatorError::StaleMemberEpoch { member, have, given }
+        } else {
+            CoordinatorError::Rebalancing { group: request.group.clone() }
+        })
+    }
+}
+
+impl Hold {
+    /// Returns the reset whose offsets are not written yet.
+    pub fn pending_reset(&self) -> Option<&LiveReset> {
+        self.reset.as_ref().filter(|reset| !reset.is_applied)
+    }
+}
+
+impl Group {
+    pub(super) fn is_withholding(&self) -> bool {
+        self.hold.as_ref().is_some_and(|hold| hold.phase != HoldPhase::Assigning)
+    }
+
+    /// Returns whether no member may get this partition.
+    pub(super) fn withholds(&self, partition: &TopicPartition) -> bool {
+        self.hold.as_ref().filter(|_| self.is_withholding()).is_some_and(|hold| {
+            hold.pause.is_some()
+                || hold.pending_reset().is_some_and(|it| it.positions.contains_key(partition))
+        })
+    }
+
+    /// Returns whether an open transaction can still replace an offset of the pending reset.
+    pub(super) fn has_unstable_reset(&self) -> bool {
+        let reset = self.hold.as_ref().and_then(|hold| hold.pending_reset());
+        reset.is_some_and(|reset| self.pending.iter().any(|(id, ..)| reset.positions.contains_key(&id)))
+    }
+
+    /// Returns the members that may still read a withheld partition.
+    ///
+    /// Classic members and those of share groups do not acknowledge a revocation, so they must be among the `informed` ones: those that
+    /// have received an assignment without withheld partitions. Some clients keep their position if a rebalance gives a partition back.
+    pub(super) fn revoking_members<'a>(
+        &'a self,
+        informed: &'a BTreeSet<Arc<str>>,
+        topics: &'a Topics,
+    ) -> impl Iterator<Item = &'a Arc<str>> {
+        let classic = self.classic().iter().filter(|(_, it)| self.is_classic() && it.assignment.is_some());
+        classic.map(|(id, _)| id).chain(self.native().members.keys()).filter(move |member| {
+            let needs_informing = self.is_share() || self.classic().contains_key(*member);
+            let has_withheld = || self.held_partitions(member, topics).iter().any(|id| self.withholds(id));
+            (needs_informing && !informed.contains(*member) && !mutant::is_on(Mutant::InformBeforeReset))
+                || (has_withheld() && !mutant::is_on(Mutant::RevokeBeforeReset))
+        })
+    }
+
+    /// Returns whether the assignment that a classic member gets now has a withheld partition.
+    pub(super) fn assigns_withheld(&self, member: &str, topics: &Topics) -> bool {
+        self.assigned_partitions(member, topics).iter().any(|id| self.withholds(id))
+    }
+
+    fn assigned_partitions(&self, member: &str, topics: &Topics) -> Partitions {
+        if !self.is_classic() {
+            return self.current_assignment(member).assigned.clone();
+        }
+        let assignment = self.classic().get(member).and_then(|member| member.assignment.as_ref());
+        assignment.and_then(|it| subscription::decode_partitions(it, topics)).unwrap_or_default()
+    }
+
+    /// Returns a member's assignment, and the partitions that it is still revoking.
+    fn held_partitions(&self, member: &str, topics: &Topics) -> Partitions {
+        let mut held = self.assigned_partitions(member, topics);
+        held.extend(&self.current_assignment(member).revoking);
+        let classic = self.classic().get(member).zip(self.classic_protocol());
+        let metadata = classic.and_then(|(it, protocol)| {
+            it.metadata(&protocol.protocol).or(it.protocols.first().map(|first| &first.metadata))
+        });
+        held.extend(
+            metadata
+                .and_then(|it| subscription::decode_subscription(it, topics))
+                .into_iter()
+                .flat_map(|it| it.owned),
+        );
+        held
+    }
+
+    fn knows_reset(&self, id: u64) -> bool {
+        self.hold.iter().flat_map(|hold| &hold.reset).any(|reset| reset.id == id)
+            || self.last_reset.as_ref().is_some_and(|reset| reset.id == id)
+    }
+
+    fn check_can_hold(&self, group: &Arc<str>) -> Result<()> {
+        let protocol = self.classic_protocol();
+        let classic = self.classic().values().map(|member| &member.client);
+        let mut clients = classic.chain(self.native().members.values().map(|member| &member.client));
+        let why = if protocol.is_some_and(|it| *it.protocol == *STREAMS_ASSIGNOR)
+            || self.classic().values().any(|member| member.metadata(STREAMS_ASSIGNOR).is_some())
+        {
+            "Kafka Streams keeps state that must fit its offsets; stop it, and use kafka-streams-application-reset"
+        } else if protocol.is_some_and(|it| *it.protocol_type != *CONSUMER_PROTOCOL_TYPE) {
+            "its members are not consumers"
+        } else if clients.any(|client| client.starts_with(CONNECT_CLIENT_PREFIX)) {
+            "Kafka Connect keeps state that must fit its offsets; pause or stop the connector through its own API"
+        } else {
+            return Ok(());
+        };
+        Err(CoordinatorError::CannotHold { group: group.clone(), why })
+    }
+}
+
+impl GroupUpdate<'_> {
+    pub(super) fn put_hold(&mut self, hold: Option<Hold>) {
+        self.add(Record::Hold { group: self.id.clone(), value: hold.map(Box::new) });
+    }
+
+    fn reassign(&mut self) {
+        if !self.state().native().members.is_empty() {
+            self.start_generation();
+        }
+    }
+
+    fn apply_reset(&mut self, reset: &LiveReset) {
+        let existing = reset.positions.iter().filter(|(id, _)| self.groups.topics.has_partition(**id));
+        let existing = Positions::from_iter(existing.map(|(id, position)| (*id, *position)));
+        let previous = self.state().positions(existing.keys());
+        for (partition, position) in existing {
+            match position {
+                _ if reset.is_skip && previous[&partition] >= position => {}
+                Some(start) if self.state().is_share() => self.store_share_start(partition, start),
+                None if self.state().is_share() => self.put_share(partition, None),
+                Some(offset) => self.store_offset(partition, CommittedOffset::at(offset, self.now)),
+                None => self.remove_offset(partition),
+            }
+        }
+        self.put_last_reset(reset.id, &reset.by, previous);
+    }
+}

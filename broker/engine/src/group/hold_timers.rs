@@ -1,0 +1,133 @@
+//! Decides when a [hold](super::hold) takes its next step. This state is not in the log: after a load, the members are informed again.
+//!
+//! A timer checks each group, so that the cost of a heartbeat does not grow with the members.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use quire_protocol::limits;
+
+use super::Topics;
+use super::records::HoldPhase;
+use super::state::Group;
+use crate::Time;
+use crate::mutant::{self, Mutant};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// A share partition is reset only after this time without members, so that its leader checks the stored state before the next fetch.
+const SHARE_IDLE_TIME: Duration = limits::SHARE_RECHECK_AFTER.saturating_mul(2);
+
+/// The holds that wait for their members.
+#[derive(Debug, Default)]
+pub(super) struct HoldTimers {
+    groups: BTreeMap<Arc<str>, HoldProgress>,
+    due: BTreeSet<(Time, Arc<str>)>,
+}
+
+#[derive(Debug, Default)]
+struct HoldProgress {
+    /// The classic members and share members that have received an assignment of this phase.
+    informed: BTreeSet<Arc<str>>,
+    /// Since when no member has had a withheld partition.
+    revoked_at: Option<Time>,
+    due: Time,
+}
+
+/// The next step of a hold.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum HoldStep {
+    /// A classic group needs another generation, in which its members report or lose their partitions.
+    Rebalance,
+    FinishRevoking,
+    FinishAssigning,
+}
+
+impl HoldTimers {
+    /// Begins to wait for the members in the group's stored phase, or forgets a group that waits for none.
+    pub(super) fn restart(&mut self, now: Time, id: &Arc<str>, group: Option<&Group>) {
+        if let Some(progress) = self.groups.remove(id) {
+            self.due.remove(&(progress.due, id.clone()));
+        }
+        if group.and_then(|group| group.hold.as_ref()).is_some_and(|hold| hold.phase != HoldPhase::Paused) {
+            self.groups.insert(id.clone(), HoldProgress { due: now, ..HoldProgress::default() });
+            self.due.insert((now, id.clone()));
+        }
+    }
+
+    pub(super) fn is_waiting(&self, group: &str) -> bool {
+        self.groups.contains_key(group)
+    }
+
+    pub(super) fn on_informed(&mut self, group: &str, member: &Arc<str>) {
+        if let Some(progress) = self.groups.get_mut(group) {
+            progress.informed.insert(member.clone());
+        }
+    }
+
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.due.first().map(|(due, _)| *due)
+    }
+
+    pub(super) fn overdue_group(&self, now: Time) -> Option<Arc<str>> {
+        self.due.first().filter(|(due, _)| *due <= now).map(|(_, group)| group.clone())
+    }
+
+    /// Returns the step that is due, and schedules the next check. `is_synced` says whether a classic group is stable, and all its
+    /// members have fetched their assignments.
+    pub(super) fn next_step(
+        &mut self,
+        now: Time,
+        (id, group): (&Arc<str>, &Group),
+        topics: &Topics,
+        is_synced: bool,
+    ) -> Option<HoldStep> {
+        let progress = self.groups.get_mut(id)?;
+        self.due.remove(&(progress.due, id.clone()));
+        progress.due = now + CHECK_INTERVAL;
+        self.due.insert((progress.due, id.clone()));
+        if progress.informed.len() > group.member_count() {
+            progress
+                .informed
+                .retain(|it| group.classic().contains_key(it) || group.native().members.contains_key(it));
+        }
+        let is_awaited = progress.awaited(group, topics).next().is_some();
+        if !group.is_withholding() {
+            return (!is_awaited && (is_synced || !group.is_classic())).then_some(HoldStep::FinishAssigning);
+        }
+        if is_awaited {
+            progress.revoked_at = None;
+            return is_synced.then_some(HoldStep::Rebalance);
+        }
+        let idle_for = now.since(*progress.revoked_at.get_or_insert(now));
+        let resets_shares = group.is_share() && group.hold.iter().any(|hold| hold.pending_reset().is_some());
+        let is_unstable = group.has_unstable_reset() && !mutant::is_on(Mutant::StableBeforeReset);
+        (!is_unstable && (!resets_shares || idle_for >= SHARE_IDLE_TIME)).then_some(HoldStep::FinishRevoking)
+    }
+
+    /// Returns the members for which the hold waits.
+    pub(super) fn awaited(&self, id: &str, group: &Group, topics: &Topics) -> Vec<Arc<str>> {
+        self.groups
+            .get(id)
+            .into_iter()
+            .flat_map(|progress| progress.awaited(group, topics))
+            .cloned()
+            .collect()
+    }
+}
+
+impl HoldProgress {
+    fn awaited<'a>(
+        &'a self,
+        group: &'a Group,
+        topics: &'a Topics,
+    ) -> Box<dyn Iterator<Item = &'a Arc<str>> + 'a> {
+        if group.is_withholding() {
+            return Box::new(group.revoking_members(&self.informed, topics));
+        }
+        Box::new(group.native().members.keys().filter(|member| match group.is_share() {
+            true => !self.informed.contains(*member),
+            false => !group.has_reached_target(member),
+        }))
+    }
+}

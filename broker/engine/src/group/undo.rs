@@ -1,0 +1,84 @@
+//! Remembers the offsets that a group had before its last reset.
+
+use std::sync::Arc;
+
+use quire_protocol::{Timestamp, TopicPartition};
+
+use super::records::{CommittedOffset, Generation, Hold, LastReset, Positions, Record};
+use super::request::{Commit, OffsetChange, OffsetToCommit, Request, ResetOffsets};
+use super::state::Group;
+use super::{GroupUpdate, Groups, ShareRequest};
+
+impl Groups {
+    /// Returns the positions that a request is about to replace, if it resets an existing group without members.
+    pub(super) fn positions_before_reset(&self, request: &Request) -> Option<Positions> {
+        let state = self.group(request.group()?).filter(|state| state.member_count() == 0)?;
+        match request {
+            Request::ResetOffsets(reset) => Some(state.positions(reset.positions().keys())),
+            Request::Share(ShareRequest::Reset { starts, forget, .. }) => {
+                Some(state.positions(starts.iter().map(|(id, _)| id).chain(forget)))
+            }
+            Request::Commit(Commit { offsets, may_rewind: true, .. })
+                if offsets.iter().any(|offset| state.is_reset_by(offset)) =>
+            {
+                Some(state.positions(offsets.iter().map(|offset| &offset.partition)))
+            }
+            _ => None,
+        }
+    }
+
+    /// Stores the `previous` positions, unless the reset has moved nothing: a repeated request must not replace them.
+    pub(super) fn remember_reset(
+        &mut self,
+        now: Timestamp,
+        group: &Arc<str>,
+        by: &Arc<str>,
+        previous: Positions,
+    ) -> Vec<Record> {
+        let mut change = GroupUpdate::of(self, group, now);
+        if change.state().positions(previous.keys()) != previous {
+            change.put_last_reset(0, by, previous);
+            // A live reset that still waits for a transaction would replace this later one.
+            if let Some(hold) = change.state().hold.as_deref().filter(|hold| hold.pending_reset().is_some()) {
+                change.put_hold(Some(Hold { phase: hold.phase, pause: hold.pause.clone(), reset: None }));
+            }
+        }
+        change.finish()
+    }
+}
+
+impl Group {
+    pub(super) fn positions<'a>(&self, partitions: impl Iterator<Item = &'a TopicPartition>) -> Positions {
+        let position = |id| match self.shares.get(id) {
+            Some(share) => Some(share.state.start),
+            None => self.offsets.get(id).and_then(CommittedOffset::position),
+        };
+        partitions.map(|id| (*id, position(id))).collect()
+    }
+
+    /// Kafka's tools reset with an ordinary commit, as does a consumer that assigns partitions to itself. Such a consumer moves forwards,
+    /// and does not replace the offsets of members.
+    fn is_reset_by(&self, offset: &OffsetToCommit) -> bool {
+        let had_members = self.record.as_ref().filter(|record| record.generation > Generation::JOIN_EPOCH);
+        let left_at = had_members.and_then(|record| record.empty_since);
+        offset.change == OffsetChange::Reset
+            || self
+                .offsets
+                .get(&offset.partition)
+                .is_some_and(|known| offset.offset < known.offset || Some(known.committed_at) <= left_at)
+    }
+}
+
+impl GroupUpdate<'_> {
+    pub(super) fn put_last_reset(&mut self, id: u64, by: &Arc<str>, previous: Positions) {
+        let reset = LastReset { id, by: by.clone(), at: self.now, previous };
+        self.add(Record::LastReset { group: self.id.clone(), value: Some(Box::new(reset)) });
+    }
+}
+
+impl ResetOffsets {
+    pub(super) fn positions(&self) -> Positions {
+        let set = self.offsets.iter().map(|offset| (offset.partition, Some(offset.offset)));
+        self.forget.iter().map(|id| (*id, None)).chain(set).collect()
+    }
+}

@@ -1,0 +1,220 @@
+//! Pauses, resumes and resets groups while their members run.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quire_protocol::rpc::control::hold_group_request::Action;
+use quire_protocol::rpc::control::{self, request, response};
+use quire_protocol::{ErrorCode, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
+
+use super::{Admin, GroupReport};
+use crate::error::{Error, UNKNOWN_REQUEST_TEXT};
+use crate::group::coordinator::wrong_response_error;
+use crate::group::{encode_offset, membership};
+use crate::retry::Jitter;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Who paused a group, and when.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupPause {
+    /// The user.
+    pub by: String,
+    /// The time.
+    pub at: Timestamp,
+}
+
+/// A pause, a resumption or a live reset that the members have not finished.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PendingGroupChange {
+    /// Whether the members are giving up partitions. Otherwise they are getting them back.
+    pub is_revoking: bool,
+    /// The ids of the members for which the change waits.
+    pub awaited: Vec<String>,
+    /// The id of a reset whose offsets are not written yet.
+    reset: Option<u64>,
+}
+
+/// A group's last reset.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LastReset {
+    /// The user who made it.
+    pub by: String,
+    /// When the offsets were replaced.
+    pub at: Timestamp,
+    /// The offsets before it. A reset to these undoes it.
+    pub previous: Vec<PreviousOffset>,
+    id: u64,
+}
+
+/// An offset that a reset has replaced.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PreviousOffset {
+    /// The topic's name.
+    pub topic: String,
+    /// The topic's id and the partition.
+    pub id: TopicPartition,
+    /// `None` if the group had no offset.
+    pub offset: Option<Offset>,
+}
+
+/// The new offsets of a running group.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LiveReset {
+    /// The offsets, or a share group's start offsets.
+    pub offsets: BTreeMap<TopicPartition, Offset>,
+    /// The partitions whose offsets are deleted.
+    pub forget: BTreeSet<TopicPartition>,
+    /// Whether an offset stays if the group commits a later one before its members have given up the partition.
+    pub is_skip: bool,
+}
+
+/// A change that the coordinator has stored, and finishes even if this is dropped.
+#[derive(Debug)]
+#[must_use = "the members have followed the change only when `wait` returns"]
+pub struct GroupChange {
+    admin: Admin,
+    group: String,
+    goal: Goal,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Goal {
+    Paused,
+    Running,
+    Reset(u64),
+}
+
+impl Admin {
+    /// Takes all partitions from a group's members, until [`Admin::resume_group`]. The members stay in the group.
+    ///
+    /// # Errors
+    /// If there is no such group, it belongs to Kafka Streams or Connect, a broker is too old, or the coordinator is unreachable.
+    pub async fn pause_group(&self, name: &str) -> Result<GroupChange, Error> {
+        self.hold_group(name, Action::Pause(true), Goal::Paused).await
+    }
+
+    /// Ends a group's pause. Without one, it calls off a live reset whose offsets are not written yet.
+    ///
+    /// # Errors
+    /// If there is no such group, or its coordinator is too old or unreachable.
+    pub async fn resume_group(&self, name: &str) -> Result<GroupChange, Error> {
+        self.hold_group(name, Action::Resume(true), Goal::Running).await
+    }
+
+    /// Like [`Admin::reset_group`], for a consumer group or share group that may have members. They give up these partitions, and get them
+    /// back at the new offsets.
+    ///
+    /// # Errors
+    /// As [`Admin::pause_group`].
+    pub async fn reset_running_group(&self, name: &str, reset: &LiveReset) -> Result<GroupChange, Error> {
+        let id = Jitter::from_entropy().next_u64().max(1);
+        let reset = control::LiveReset {
+            id,
+            is_skip: reset.is_skip,
+            offsets: reset.offsets.iter().map(|(id, offset)| encode_offset(*id, (*offset).into())).collect(),
+            forget: membership::encode_partitions(reset.forget.iter().copied()),
+        };
+        self.hold_group(name, Action::Reset(reset), Goal::Reset(id)).await
+    }
+
+    /// Lists the paused groups of the coordinators that respond.
+    ///
+    /// # Errors
+    /// If no broker is reachable.
+    pub async fn list_paused_groups(&self) -> Result<BTreeMap<String, GroupPause>, Error> {
+        let groups = self.list_groups_by_coordinator(&mut Vec::new()).await?.into_values().flatten();
+        Ok(groups.filter_map(|group| Some((group.group, decode_pause(group.pause?)))).collect())
+    }
+
+    async fn hold_group(&self, name: &str, action: Action, goal: Goal) -> Result<GroupChange, Error> {
+        let request = control::HoldGroupRequest { group: name.to_owned(), action: Some(action) };
+        let sent =
+            self.call_coordinator(name, "change a running group", request::Body::HoldGroup(request)).await;
+        match sent {
+            Ok(response::Body::HoldGroup(_)) => {
+                Ok(GroupChange { admin: self.clone(), group: name.to_owned(), goal })
+            }
+            Ok(_) => Err(wrong_response_error("change a running group")),
+            Err(Error::Broker { message, .. }) if message.contains(UNKNOWN_REQUEST_TEXT) => {
+                Err(Error::broker(
+                    ErrorCode::NotPossible,
+                    "a running group can be paused or moved once every broker has 0.1.4",
+                ))
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
+
+impl LiveReset {
+    /// Moves these partitions.
+    pub fn to(offsets: BTreeMap<TopicPartition, Offset>) -> LiveReset {
+        LiveReset { offsets, ..LiveReset::default() }
+    }
+}
+
+impl GroupChange {
+    /// Waits until every member has followed the change. A member that does not is removed after its session or rebalance timeout.
+    ///
+    /// # Errors
+    /// As [`GroupChange::unfinished`].
+    pub async fn wait(&self) -> Result<(), Error> {
+        while self.unfinished().await?.is_some() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Returns the group's report, with its [`GroupReport::pending_change`], or `None` once every member has followed the change.
+    ///
+    /// # Errors
+    /// If another change has replaced this one, or the coordinator is unreachable.
+    pub async fn unfinished(&self) -> Result<Option<GroupReport>, Error> {
+        let report = self.admin.group_report(&self.group).await?;
+        let replaced = match self.goal {
+            Goal::Paused => report.pause.is_none().then_some("was resumed"),
+            Goal::Running => report.pause.is_some().then_some("was paused again"),
+            Goal::Reset(id) => {
+                let is_pending =
+                    report.pending_change.as_ref().is_some_and(|change| change.reset == Some(id));
+                let is_written = report.last_reset.as_ref().is_some_and(|reset| reset.id == id);
+                (!is_pending && !is_written).then_some("was resumed or reset again")
+            }
+        };
+        match replaced {
+            Some(how) => {
+                Err(Error::broker(ErrorCode::NotPossible, format!("group {:?} {how} meanwhile", self.group)))
+            }
+            None => Ok(report.pending_change.is_some().then_some(report)),
+        }
+    }
+}
+
+pub(super) fn decode_pause(pause: control::GroupPause) -> GroupPause {
+    GroupPause { by: pause.by, at: Timestamp(pause.at) }
+}
+
+pub(super) fn decode_pending_change(hold: control::GroupHold) -> Option<PendingGroupChange> {
+    (hold.phase() != control::HoldPhase::Paused).then(|| PendingGroupChange {
+        is_revoking: hold.phase() == control::HoldPhase::Revoking,
+        reset: Some(hold.pending_reset).filter(|id| *id != 0),
+        awaited: hold.awaited,
+    })
+}
+
+pub(super) fn decode_last_reset(reset: control::LastReset) -> LastReset {
+    let previous = reset.previous.into_iter().filter_map(|it| {
+        let id = TopicPartition {
+            topic: TopicId::from_slice(&it.topic_id)?,
+            partition: PartitionIndex(it.partition),
+        };
+        Some(PreviousOffset { topic: it.topic, id, offset: it.offset.map(Offset) })
+    });
+    LastReset { by: reset.by, at: Timestamp(reset.at), previous: previous.collect(), id: reset.id }
+}

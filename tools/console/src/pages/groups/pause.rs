@@ -1,0 +1,86 @@
+//! Pauses and resumes a group, and waits for the members of a running one.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use maud::html;
+use quire_client::GroupChange;
+use quire_command::failure::Failure;
+use quire_command::group::group_failure;
+use quire_command::group::running::{describe_pause, describe_wait};
+use quire_command::output::counted;
+use serde::{Deserialize, Serialize};
+
+use crate::change::{Change, Confirmation, Outcome, Preview};
+use crate::command_line::CommandLine;
+use crate::context::Context;
+use crate::view;
+
+/// After this time the dialog reports what the change waits for, and the group's page follows it.
+const WAIT_MAX: Duration = Duration::from_secs(15);
+
+#[derive(Serialize, Deserialize)]
+pub struct PauseGroup {
+    #[serde(default)]
+    pub name: String,
+    /// Ends the pause instead.
+    #[serde(default)]
+    pub resume: bool,
+}
+
+impl Change for PauseGroup {
+    const PATH: &'static str = "/changes/pause-group";
+
+    async fn preview(&mut self, context: &Arc<Context>) -> Result<Preview, Failure> {
+        let report = context.client.admin().group_report(&self.name).await;
+        let report = report.map_err(|error| group_failure(&self.name, error))?;
+        let members = counted(report.description.members.len() as u64, "member");
+        let (verb, subcommand) =
+            if self.resume { ("Resume", "group resume") } else { ("Pause", "group pause") };
+        let effect = match (&report.pause, self.resume) {
+            (None, false) => format!(
+                "The group has {members}. Members stay in the group, and get no records until it is resumed."
+            ),
+            (None, true) => "The group is not paused.".to_owned(),
+            (Some(pause), false) => format!("The group has been {}.", describe_pause(pause)),
+            (Some(pause), true) => format!(
+                "The group has been {}. Its members continue at the committed offsets.",
+                describe_pause(pause)
+            ),
+        };
+        Ok(Preview {
+            title: format!("{verb} group {}?", self.name),
+            effect: html! { p { (view::text(&effect)) } },
+            command: Some(CommandLine::new(&context.options.choice, subcommand).argument(&self.name)),
+            confirmation: match report.pause.is_some() == self.resume {
+                true => Confirmation::Normal(verb),
+                false => Confirmation::NothingToDo,
+            },
+        })
+    }
+
+    async fn apply(self, context: &Arc<Context>) -> Result<Outcome, Failure> {
+        let admin = context.client.admin();
+        let (change, verb) = match self.resume {
+            true => (admin.resume_group(&self.name).await, "Resumed"),
+            false => (admin.pause_group(&self.name).await, "Paused"),
+        };
+        let change = change.map_err(|error| group_failure(&self.name, error))?;
+        wait_for_members(&change, format!("{verb} group {}.", self.name)).await
+    }
+}
+
+/// Returns the message `done` only if every member has followed the change.
+pub(super) async fn wait_for_members(change: &GroupChange, done: String) -> Result<Outcome, Failure> {
+    let unfinished = match tokio::time::timeout(WAIT_MAX, change.wait()).await {
+        Ok(waited) => waited.map(|()| None)?,
+        Err(_) => change.unfinished().await?,
+    };
+    let wait = unfinished.and_then(|it| {
+        Some(describe_wait(&it.description, it.pending_change.as_ref()?, !it.pending.is_empty()))
+    });
+    Ok(Outcome {
+        message: wait.map_or(done, |wait| format!("The change has not finished: {wait}.")),
+        address: None,
+    })
+}

@@ -1,0 +1,115 @@
+//! `quire group reset --live` and `--undo`, `pause` and `resume`, with members of the Rust client.
+
+use quire_test_support::block_until;
+use rustix::process::Signal;
+use serde_json::json;
+
+use crate::support::{ChildProcess, Dev, numbered, path, words};
+
+/// Starts a member that has read and committed ten records.
+fn running_group(flags: &str) -> (Dev, ChildProcess) {
+    let dev = Dev::with_partitions("orders", "1");
+    produce(&dev, 0..10);
+    let mut member = dev.home.spawn(&words(&format!("consume orders --group billing --follow{flags}")));
+    expect_records(&mut member, 0..10);
+    block_until("the member has committed", || committed(&dev) == 10);
+    (dev, member)
+}
+
+fn produce(dev: &Dev, numbers: std::ops::Range<u32>) {
+    dev.home.run_with_stdin(&["produce", "orders"], numbered(numbers));
+}
+
+fn committed(dev: &Dev) -> serde_json::Value {
+    dev.home.json(&words("group describe billing --json"))[0]["partitions"][0]["committed"].clone()
+}
+
+#[track_caller]
+fn expect_records(member: &mut ChildProcess, numbers: std::ops::Range<u32>) {
+    numbers.for_each(|number| assert_eq!(member.line().trim_end(), number.to_string()));
+}
+
+#[test]
+fn a_running_member_replays_pauses_skips_and_undoes() {
+    let (dev, mut member) = running_group("");
+    let run = |line: &str| dev.home.stdout(&words(line));
+    assert!(dev.home.expect_failure(&words("group reset billing --to 4"), 1).contains("add --live"));
+    assert!(
+        dev.home.expect_failure(&words("group reset billing --undo --live"), 1).contains("no reset to undo")
+    );
+    run("group reset billing --to 4 --live");
+    expect_records(&mut member, 4..10);
+
+    run("group pause billing");
+    produce(&dev, 10..15);
+    for line in ["group list", "group describe billing", "group explain billing", "cluster status"] {
+        assert!(run(line).contains("paused by admin"), "{line}: {}", run(line));
+    }
+    let findings = dev.home.json(&words("group explain billing --json")).remove(0)["findings"].clone();
+    assert_eq!(findings.as_array().map(Vec::len), Some(1), "a paused group is not stuck: {findings}");
+    assert!(
+        dev.home.output(&words("group reset billing --shift +2 --live"), 0).1.contains("when it is resumed")
+    );
+    assert_eq!(
+        dev.home.json(&words("group resume billing --json")),
+        [json!({ "name": "billing", "paused": false })]
+    );
+    expect_records(&mut member, 12..15);
+    run("group reset billing --undo --live");
+    expect_records(&mut member, 10..15);
+    assert!(run("group resume billing").contains("was not paused"));
+}
+
+#[test]
+fn the_command_names_a_member_that_does_not_respond_and_the_reset_ends_without_it() {
+    let (dev, mut member) = running_group(" --instance-id worker --session-timeout 10m");
+    member.signal(Signal::STOP);
+    let error = dev.home.expect_failure(&words("group reset billing --to 3 --live --timeout 1s"), 1);
+    for part in [
+        "member worker",
+        "has not given up its partitions",
+        "the group removes it in",
+        "the change continues",
+    ] {
+        assert!(error.contains(part), "{error}");
+    }
+    assert_eq!(committed(&dev), 10);
+    member.signal(Signal::CONT);
+    expect_records(&mut member, 3..10);
+}
+
+#[test]
+fn an_undo_restores_the_offsets_of_a_stopped_group_and_can_be_undone() {
+    let dev = Dev::with_partitions("orders", "2");
+    dev.home.run_with_stdin(&words("produce orders --partition 0"), numbered(0..10));
+    let offsets = |line: &str| {
+        dev.home.stdout(&words(line));
+        let group = dev.home.json(&words("group describe billing --json")).remove(0);
+        json!([group["partitions"][0]["committed"], group["partitions"][1]["committed"]])
+    };
+    assert_eq!(offsets("group reset billing --topic orders --partition 0 --to 7"), json!([7, null]));
+    assert_eq!(offsets("group reset billing --to beginning"), json!([0, 0]));
+    assert_eq!(offsets("group reset billing --undo"), json!([7, null]));
+    assert_eq!(offsets("group reset billing --undo"), json!([0, 0]));
+    dev.home.stdout(&words("topic trim orders --partition 0 --before 8 --yes"));
+    assert_eq!(offsets("group reset billing --undo --partition 0"), json!([8, 0]));
+}
+
+#[test]
+fn a_change_needs_the_permissions_of_a_reset() {
+    let dev = Dev::with_partitions("orders", "1");
+    dev.home.stdout(&words("group reset billing --topic orders --to 0"));
+    let profile = dev.home.path().join("worker.toml");
+    dev.home.stdout(&["user", "create", "worker", "--out", path(&profile)]);
+    let assert_all_exit_with = |code| {
+        for line in ["group pause billing", "group reset billing --to 0 --live", "group resume billing"] {
+            dev.home.output(&[&words(line)[..], &["--profile", path(&profile)]].concat(), code);
+        }
+    };
+    dev.home.stdout(&words("acl add worker consume --topic orders"));
+    dev.home.stdout(&words("acl add worker member --group billing"));
+    assert_all_exit_with(4);
+    dev.home.stdout(&words("acl remove worker member --group billing"));
+    dev.home.stdout(&words("acl add worker join --group billing"));
+    assert_all_exit_with(0);
+}
