@@ -63,6 +63,8 @@ pub struct SourcePoint {
     pub notes: CutNotes,
     /// Why the point lacks some of the requested topics.
     pub missing: BTreeMap<TopicId, String>,
+    /// The requested topics that are mirrors at the source. They get no point, because a third cluster decides their transactions.
+    pub mirrors: BTreeSet<TopicId>,
 }
 
 /// One partition at a cut.
@@ -284,7 +286,12 @@ impl SourcePoint {
             .missing
             .iter()
             .map(|(id, why)| stored::MissingTopic { topic_id: id.0.to_vec(), why: why.clone() });
-        stored::SourcePoint { notes: Some(self.notes.to_stored()), missing: missing.collect() }
+        let mirror_topic_ids = self.mirrors.iter().map(|id| id.0.to_vec()).collect();
+        stored::SourcePoint {
+            notes: Some(self.notes.to_stored()),
+            missing: missing.collect(),
+            mirror_topic_ids,
+        }
     }
 
     /// Reads the result of [`SourcePoint::to_stored`]; `None` if a field is out of range.
@@ -293,6 +300,11 @@ impl SourcePoint {
         Some(SourcePoint {
             notes: CutNotes::from_stored(point.notes?)?,
             missing: missing.collect::<Option<_>>()?,
+            mirrors: point
+                .mirror_topic_ids
+                .iter()
+                .map(|id| TopicId::from_slice(id))
+                .collect::<Option<_>>()?,
         })
     }
 
@@ -324,6 +336,7 @@ impl SourcePoint {
         SourcePoint {
             notes: CutNotes { cut, links: links.collect(), transactional: topics(transactional) },
             missing: self.missing.iter().filter_map(|(id, why)| Some((rename(*id)?, why.clone()))).collect(),
+            mirrors: topics(&self.mirrors),
         }
     }
 

@@ -79,7 +79,7 @@ pub enum Mutant {
     /// A live reset writes its offsets only when no member has one of its partitions.
     RevokeBeforeReset,
     /// A live reset waits until each classic member has received an assignment without its partitions.
-    InformBeforeReset,
+    SyncBeforeReset,
     /// A live reset waits for the transactions that have offsets of its partitions.
     StableBeforeReset,
     /// After a live reset, a member commits a moved partition only once it has that partition again.
@@ -287,7 +287,7 @@ impl Mutant {
     /// The rules of pausing and moving a running group.
     pub const HOLD_MUTANTS: &'static [Mutant] = &[
         Mutant::RevokeBeforeReset,
-        Mutant::InformBeforeReset,
+        Mutant::SyncBeforeReset,
         Mutant::StableBeforeReset,
         Mutant::CommitAfterReset,
     ];

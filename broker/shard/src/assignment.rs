@@ -72,7 +72,7 @@ impl Election {
 }
 
 impl Assignment {
-    /// Adds what the topic's mirror and archive require of the partition.
+    /// Adds the partition's limits from the topic's mirror and archive.
     #[must_use]
     pub fn in_topic(self, image: &Image, topic: &Topic, partition: PartitionIndex) -> Assignment {
         let archive = ArchiveAssignment::of(image, TopicPartition { topic: topic.id, partition });

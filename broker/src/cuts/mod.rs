@@ -36,7 +36,7 @@ pub(crate) struct Cuts {
     uploader: OnceLock<Weak<dyn Uploader>>,
 }
 
-/// Who gets a cut.
+/// The recipient of a cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Archive,

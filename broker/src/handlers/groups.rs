@@ -322,7 +322,9 @@ pub(crate) async fn hold(caller: &Caller, group: &str, action: HoldAction) -> Re
     } else {
         check_topics(caller, &caller.image(), Operation::Read, &description)?;
     }
-    if action != HoldAction::Resume && !caller.image().is_enabled(Feature::GroupHolds) {
+    if matches!(action, HoldAction::Pause | HoldAction::Reset { .. })
+        && !caller.image().is_enabled(Feature::GroupHolds)
+    {
         audit::propose(caller, controller::Request::enable_feature(Feature::GroupHolds)).await?;
     }
     let request = HoldRequest { group: group.into(), principal: caller.principal.as_str().into(), action };

@@ -21,6 +21,9 @@ pub(crate) async fn restore_point(caller: &Caller, topics: BTreeSet<TopicId>) ->
     }
     let (readable, others): (BTreeSet<_>, _) =
         topics.into_iter().partition(|id| image.topic(*id).is_some_and(|topic| may_read(caller, topic)));
+    let (mirrors, readable): (_, BTreeSet<_>) = readable
+        .into_iter()
+        .partition(|id| image.topic(*id).is_some_and(|topic| topic.active_mirror().is_some()));
     let mut point = match readable.is_empty() {
         true => SourcePoint::default(),
         false => caller.context.features.cuts.source_point(&readable).await?,
@@ -30,7 +33,7 @@ pub(crate) async fn restore_point(caller: &Caller, topics: BTreeSet<TopicId>) ->
     });
     let why = "the source has no such topic, or its user may not read it";
     point.missing.extend(others.into_iter().map(|id| (id, why.to_owned())));
-    Ok(point)
+    Ok(SourcePoint { mirrors, ..point })
 }
 
 /// Describes how far these topics were copied, if they are or were mirrors.

@@ -28,6 +28,7 @@ use super::status::partitions_of;
 const QUIET_TIME: Duration = Duration::from_secs(2);
 /// These two leave time for the controller within a client's default request timeout.
 const CHECK_TIME_MAX: Duration = Duration::from_secs(22);
+const GROUPS_NAMED_MAX: usize = 10;
 const LEADERS_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// How a promotion ends the copies.
@@ -346,9 +347,12 @@ fn missing_leader(image: &Image, id: TopicId) -> Option<String> {
     let Some(partition) =
         topic.partitions.iter().find(|it| mirror.partition(it.index).promotion_offset.is_none())
     else {
+        let groups =
+            mirror.point.iter().flat_map(|point| point.groups.keys()).map(|group| format!("{group:?}"));
         return Some(format!(
-            "{}: the group coordinators have not set the restore point's offsets yet",
-            topic.name
+            "{}: the restore point's offsets are not set yet; stop the consumers of {} if they already run on this cluster",
+            topic.name,
+            Vec::from_iter(groups.take(GROUPS_NAMED_MAX)).join(", ")
         ));
     };
     let why = match partition.leader {

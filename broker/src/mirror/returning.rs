@@ -82,7 +82,6 @@ impl MirrorAdmin {
             .mirror
             .as_ref()
             .filter(|it| it.state == MirrorState::Writable && it.topic_id == start.topic_id);
-        // A return that was called off has copied nothing.
         let is_promoted_later =
             own.is_some_and(|it| it.has_returned && it.started_at.0 > promotion.started_at);
         if is_promoted_later {
@@ -126,6 +125,7 @@ impl MirrorAdmin {
             partition: index.0,
             offset: promoted.copied_end,
         };
+        let first_unshared = Offset(promoted.aborted.values().copied().fold(promoted.copied_end, u64::min));
         let request = request::Body::ReturnSurvey(ReturnSurveyRequest {
             common_end: Some(position),
             aborted: promoted.aborted,
@@ -143,8 +143,8 @@ impl MirrorAdmin {
         let (common_end, end) = (Offset(promoted.copied_end), Offset(log.log_end));
         let aborted = log.aborted_bounds.chunks_exact(2).map(|run| Offset(run[0])..Offset(run[1]));
         let unshared = aborted.chain(Some(common_end..end).filter(|tail| !tail.is_empty())).collect();
-        // Compaction may have removed a shared record for one that is dropped, so such a log is copied whole.
-        let kept_to = if Offset(log.compacted_to) > common_end { Offset::ZERO } else { common_end };
+        // Compaction may have removed a shared record for one that the source lacks or has aborted, so such a log is copied whole.
+        let kept_to = if Offset(log.compacted_to) > first_unshared { Offset::ZERO } else { common_end };
         Ok(ReturningPartition { unshared, dropped: kept_to..end.max(kept_to) })
     }
 }

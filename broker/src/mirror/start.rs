@@ -19,7 +19,7 @@ pub(crate) struct StartRequest {
     pub(crate) first_topic: String,
     pub(crate) replicas: Option<u32>,
     pub(crate) accepts_gaps: bool,
-    /// `None` refuses the topics that exist here and are no mirrors.
+    /// `None` refuses the topics that exist here and are not mirrors.
     pub(crate) return_step: Option<ReturnStep>,
 }
 

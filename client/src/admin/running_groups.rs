@@ -15,7 +15,7 @@ use crate::retry::Jitter;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Who paused a group, and when.
+/// The user and the time of a pause.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupPause {
@@ -43,7 +43,7 @@ pub struct PendingGroupChange {
 pub struct LastReset {
     /// The user who made it.
     pub by: String,
-    /// When the offsets were replaced.
+    /// The time of the reset.
     pub at: Timestamp,
     /// The offsets before it. A reset to these undoes it.
     pub previous: Vec<PreviousOffset>,
@@ -99,19 +99,23 @@ impl Admin {
         self.hold_group(name, Action::Pause(true), Goal::Paused).await
     }
 
-    /// Ends a group's pause. Without one, it calls off a live reset whose offsets are not written yet.
+    /// Ends a group's pause. Without one, it cancels a live reset whose offsets are not written yet.
     ///
     /// # Errors
     /// If there is no such group, or its coordinator is too old or unreachable.
     pub async fn resume_group(&self, name: &str) -> Result<GroupChange, Error> {
-        self.hold_group(name, Action::Resume(true), Goal::Running).await
+        // The request says which of the two it means, because a retry would otherwise do both.
+        let report = self.group_report(name).await?;
+        let pending =
+            report.pending_change.and_then(|change| change.reset).filter(|_| report.pause.is_none());
+        self.hold_group(name, pending.map_or(Action::Resume(true), Action::CancelReset), Goal::Running).await
     }
 
     /// Like [`Admin::reset_group`], for a consumer group or share group that may have members. They give up these partitions, and get them
     /// back at the new offsets.
     ///
     /// # Errors
-    /// As [`Admin::pause_group`].
+    /// As [`Admin::pause_group`], or if a reset of other partitions has not finished.
     pub async fn reset_running_group(&self, name: &str, reset: &LiveReset) -> Result<GroupChange, Error> {
         let id = Jitter::from_entropy().next_u64().max(1);
         let reset = control::LiveReset {
@@ -156,6 +160,13 @@ impl LiveReset {
     /// Moves these partitions.
     pub fn to(offsets: BTreeMap<TopicPartition, Offset>) -> LiveReset {
         LiveReset { offsets, ..LiveReset::default() }
+    }
+}
+
+impl PendingGroupChange {
+    /// Whether it includes a reset whose offsets are not written yet.
+    pub fn has_reset(&self) -> bool {
+        self.reset.is_some()
     }
 }
 

@@ -13,6 +13,8 @@ from .driver import Job, Session
 PARTITIONS = 4
 REWOUND_TO = 5
 
+Deliveries = Counter[tuple[int | None, int | None]]
+
 
 class RunningGroup:
     """Two members, and a topic with the group's name."""
@@ -29,13 +31,13 @@ class RunningGroup:
         self.quire.produce(self.topic, numbered(0, 200))
         return {(index, offset) for index, (start, end) in enumerate(zip(before, self.ends())) for offset in range(start, end)}
 
-    def deliveries(self) -> Counter[tuple[int | None, int | None]]:
+    def deliveries(self) -> Deliveries:
         for member in self.members:
             assert not member.events["failed"], member.events["failed"][0]
         return Counter((record.partition, record.offset) for member in self.members for record in list(member.records))
 
-    def wait_until_read(self, what: str, places: set[tuple[int, int]], times: int = 1) -> None:
-        wait_for(what, lambda: (seen := self.deliveries()) and all(seen[place] >= times for place in places))
+    def wait_until_read(self, what: str, places: set[tuple[int, int]], since: Deliveries | None = None) -> None:
+        wait_for(what, lambda: places <= (self.deliveries() - (since or Counter())).keys())
         wait_for(f"the commits after {what}", lambda: self.quire.committed(self.topic) == self.ends())
 
     def change(self, command: str, *options: object) -> None:
@@ -59,12 +61,14 @@ def rewind(group: RunningGroup, client: Session) -> None:
     """The members receive and commit records during the reset."""
     history = group.produce()
     group.wait_until_read("the history", history)
+    # A client may have read records twice already: franz-go aborts its first transaction after a rebalance.
+    before = group.deliveries()
     with steady_producer(client):
         group.change("reset", "--to", REWOUND_TO, "--live")
-    group.wait_until_read("the replay", {place for place in history if place[1] >= REWOUND_TO}, times=2)
-    seen = group.deliveries()
-    assert_equal({seen[place] for place in history if place[1] < REWOUND_TO}, {1})
-    assert_equal(len(seen), sum(group.ends()))
+    replayed = {place for place in history if place[1] >= REWOUND_TO}
+    group.wait_until_read("the replay", replayed, since=before)
+    assert_equal((history - replayed) & (group.deliveries() - before).keys(), set())
+    assert_equal(len(group.deliveries()), sum(group.ends()))
 
 
 def skip_during_pause(group: RunningGroup) -> None:

@@ -192,6 +192,7 @@ async fn start_with_given_up_record(data: &Path) -> Result<Broker> {
         Ok(share.partitions[&id].given_up == 1)
     })
     .await?;
+    admin.pause_group("g").await?.wait().await?;
     Ok(broker)
 }
 

@@ -47,7 +47,7 @@ pub enum GroupCommand {
     Reset(reset::ResetArgs),
     /// Take all partitions from a group's members, which keep running
     Pause(pause::PauseArgs),
-    /// End a group's pause, or call off its unfinished reset
+    /// End a group's pause, or cancel its unfinished reset
     Resume(pause::PauseArgs),
     /// Delete groups that have no members, and their committed offsets
     Delete(DeleteArgs),

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use clap::Args;
-use quire_client::{Client, GroupChange};
-use quire_command::failure::Failure;
+use quire_client::{Client, GroupChange, GroupReport};
+use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
-use quire_command::group::group_failure;
-use quire_command::group::running::describe_wait;
+use quire_command::group::running::{describe_pause, describe_wait};
+use quire_command::group::{group_failure, group_failure_with_nearest};
 use quire_command::output::{self, one_line, shell_command};
+use quire_command::signals::StopSignals;
 use quire_command::time;
 use serde_json::json;
 use tokio::time::Instant;
@@ -38,25 +39,37 @@ pub(super) struct WaitArg {
 }
 
 pub(super) async fn pause(client: &Client, args: &PauseArgs) -> Result<(), Failure> {
+    let before = describe(client, &args.group).await?;
     let change =
         client.admin().pause_group(&args.group).await.map_err(|error| group_failure(&args.group, error))?;
     args.wait.for_members(&args.group, &change).await?;
-    print(args, true, "is paused: its members stay, and get no records")?;
+    match before.pause {
+        Some(pause) => print(args, true, &format!("has been {}", describe_pause(&pause)))?,
+        None => print(args, true, "is paused: its members stay, and get no records")?,
+    }
     output::note(&format!("next: {}", shell_command("quire group resume", &args.group, "")));
     Ok(())
 }
 
 pub(super) async fn resume(client: &Client, args: &PauseArgs) -> Result<(), Failure> {
-    let (admin, failure) = (client.admin(), |error| group_failure(&args.group, error));
-    let before = admin.group_report(&args.group).await.map_err(failure)?;
-    let change = admin.resume_group(&args.group).await.map_err(failure)?;
+    let before = describe(client, &args.group).await?;
+    let change =
+        client.admin().resume_group(&args.group).await.map_err(|error| group_failure(&args.group, error))?;
+    if before.pause.is_none() && before.pending_change.is_some_and(|change| change.has_reset()) {
+        output::note(match describe(client, &args.group).await?.last_reset == before.last_reset {
+            true => "the unfinished reset is cancelled",
+            false => "the reset was not cancelled, because it has written its offsets meanwhile",
+        });
+    }
     args.wait.for_members(&args.group, &change).await?;
-    let outcome = match (before.pause, before.pending_change) {
-        (Some(_), _) => "continues",
-        (None, Some(change)) if change.is_revoking => "was not paused; its unfinished reset is called off",
-        (None, _) => "was not paused",
-    };
-    print(args, false, outcome)
+    print(args, false, if before.pause.is_some() { "continues" } else { "was not paused" })
+}
+
+async fn describe(client: &Client, group: &str) -> Result<GroupReport, Failure> {
+    match client.admin().group_report(group).await {
+        Ok(report) => Ok(report),
+        Err(error) => Err(group_failure_with_nearest(client, group, error).await),
+    }
 }
 
 fn print(args: &PauseArgs, is_paused: bool, outcome: &str) -> Result<(), Failure> {
@@ -69,6 +82,17 @@ fn print(args: &PauseArgs, is_paused: bool, outcome: &str) -> Result<(), Failure
 impl WaitArg {
     /// Returns when every member has followed the change.
     pub(super) async fn for_members(&self, group: &str, change: &GroupChange) -> Result<(), Failure> {
+        let mut signals = StopSignals::listen()?;
+        let continues = format!("the change continues: {}", shell_command("quire group explain", group, ""));
+        let interrupted =
+            Failure::Error { exit: Exit::Interrupted, what: "interrupted".to_owned(), hints: Vec::new() };
+        tokio::select! {
+            result = self.poll(change, &continues) => result,
+            () = signals.stop() => Err(interrupted.hint(&continues)),
+        }
+    }
+
+    async fn poll(&self, change: &GroupChange, continues: &str) -> Result<(), Failure> {
         let (began, mut waiting) = (Instant::now(), Waiting::new(Some(self.timeout)));
         while let Some(report) = waiting.retry(async || change.unfinished().await).await? {
             let is_slow = began.elapsed() >= QUIET_TIME.min(self.timeout);
@@ -76,12 +100,7 @@ impl WaitArg {
                 Some(pending) => describe_wait(&report.description, pending, !report.pending.is_empty()),
                 None => "the members follow at their next heartbeat".to_owned(),
             };
-            waiting.pause(&reason).await.map_err(|failure| {
-                failure.hint(format!(
-                    "the change continues: {}",
-                    shell_command("quire group explain", group, "")
-                ))
-            })?;
+            waiting.pause(&reason).await.map_err(|failure| failure.hint(continues))?;
         }
         Ok(())
     }

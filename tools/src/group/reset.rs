@@ -28,7 +28,7 @@ Examples:
   quire group reset billing -t orders -p 3 --shift +1 --live
   quire group reset billing --undo")]
 pub struct ResetArgs {
-    /// Its name; a group that does not exist yet is made
+    /// Its name; without --live, a group that does not exist yet is made
     #[arg(value_parser = parse_group_name)]
     group: String,
     /// Only this topic; may be repeated [default: every topic that it has committed]
@@ -85,10 +85,11 @@ pub(super) async fn run(client: &Client, args: &ResetArgs) -> Result<(), Failure
     if !args.yes && !question::is_confirmed(&question) {
         return Err(Failure::failed("nothing changed: not confirmed"));
     }
-    let admin = client.admin();
+    let (admin, forget) = (client.admin(), plan.forget.keys().copied().collect());
     if args.live && !plan.is_new_group {
         let mut reset = LiveReset::to(plan.offsets());
-        (reset.forget, reset.is_skip) = (plan.forget.clone(), target.is_skip());
+        reset.forget = forget;
+        reset.is_skip = target.is_skip(plan.changes.iter().map(|change| (change.from, change.to)));
         let change = admin.reset_running_group(&args.group, &reset).await;
         args.wait
             .for_members(&args.group, &change.map_err(|error| group_failure(&args.group, error))?)
@@ -96,7 +97,7 @@ pub(super) async fn run(client: &Client, args: &ResetArgs) -> Result<(), Failure
     } else if args.share && !args.undo {
         admin.reset_share_group(&args.group, &plan.offsets()).await?;
     } else {
-        reset::commit(client, &args.group, &plan.offsets(), &plan.forget).await?;
+        reset::commit(client, &args.group, &plan.offsets(), &forget).await?;
     }
     let name = output::one_line(&args.group);
     output::note(&match plan.is_new_group {
@@ -125,16 +126,12 @@ fn confirmation_prompt(args: &ResetArgs, plan: &Plan) -> String {
 fn print_changes(args: &ResetArgs, plan: &Plan) -> Result<(), Failure> {
     let moves = &plan.changes;
     if args.output.json {
-        return moves.iter().try_for_each(|to| {
-            output::print_json(&MoveJson {
-                group: &args.group,
-                topic: &to.topic,
-                partition: to.id.partition.0,
-                from: to.from.map(|offset| offset.0),
-                to: to.to.0,
-                asked: to.asked.map(|offset| offset.0),
-                dry_run: args.dry_run,
-            })
+        let moved = moves.iter().map(|it| (&it.topic, it.id, [it.from, Some(it.to), it.asked]));
+        let forgotten = plan.forget.iter().map(|(id, it)| (&it.topic, *id, [it.from, None, None]));
+        return moved.chain(forgotten).try_for_each(|(topic, id, offsets)| {
+            let [from, to, asked] = offsets.map(|offset| offset.map(|it| it.0));
+            let (group, partition) = (&args.group, id.partition.0);
+            output::print_json(&MoveJson { group, topic, partition, from, to, asked, dry_run: args.dry_run })
         });
     }
     let mut table = Table::new(&[
@@ -154,6 +151,16 @@ fn print_changes(args: &ResetArgs, plan: &Plan) -> Result<(), Failure> {
         cells.extend(to.remark().map(|remark| format!("! {remark}")));
         table.row(cells);
     }
+    for (id, forgotten) in &plan.forget {
+        let from = forgotten.from.map_or_else(|| "-".to_owned(), |offset| thousands(offset.0));
+        table.row(vec![
+            forgotten.topic.clone(),
+            id.partition.to_string(),
+            from,
+            "-".to_owned(),
+            String::new(),
+        ]);
+    }
     output::print(&table.render(Palette::stdout()))
 }
 
@@ -163,7 +170,7 @@ struct MoveJson<'a> {
     topic: &'a str,
     partition: u32,
     from: Option<u64>,
-    to: u64,
+    to: Option<u64>,
     asked: Option<u64>,
     dry_run: bool,
 }

@@ -94,7 +94,7 @@ pub(super) async fn run(client: &Client, args: &PromoteArgs) -> Result<Exit, Fai
     Ok(Exit::Done)
 }
 
-/// Shows the known consequences while the promotion can still be called off, and returns them.
+/// Shows the known consequences while the promotion can still be cancelled, and returns them.
 async fn confirm(
     admin: &Admin,
     args: &PromoteArgs,

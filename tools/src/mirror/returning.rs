@@ -29,7 +29,7 @@ use crate::waiting::Waiting;
 Run this on the cluster that failed, once its standby has been promoted. Each topic becomes read-only, and the committed records that the
 standby lacks are saved. The topic then drops them, keeps the shared history, and copies the rest. The command can be repeated.
 
-The files have the format of 'quire consume --json'. To call a return off before the drop: quire mirror promote TOPIC --force
+The files have the format of 'quire consume --json'. To cancel a return before the drop: quire mirror promote TOPIC --force
 
 Examples:
   quire mirror return standby --all --save lost
@@ -197,7 +197,7 @@ fn report(args: &ReturnArgs, topics: &[StartedMirror], saved: &[Saved]) -> Resul
         let text = match &saved.path {
             Some(path) => format!("saved {} in {}", counted(saved.records, "record"), path.display()),
             None if topic.error.is_some() => return None,
-            None if topic.is_new => "created, because it was new there".to_owned(),
+            None if topic.is_new => format!("created, because only {} had it", args.source),
             None if topic.returning.is_empty() => "already a mirror".to_owned(),
             None => "no record was lost".to_owned(),
         };

@@ -36,7 +36,7 @@ impl ConfigArg {
             Some(file) => {
                 format!("add [mirror.sources.{name}] with bootstrap = [\"HOST:PORT\"] to {}", file.display())
             }
-            None => "name a broker's configuration file with --config FILE".to_owned(),
+            None => "name a broker's configuration file with --config FILE, or set its QUIRE_MIRROR_SOURCES_ variables".to_owned(),
         };
         Err(Failure::usage(format!("the configuration has no source \"{name}\"")).hint(hint))
     }

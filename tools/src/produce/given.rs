@@ -36,7 +36,7 @@ impl RecordDefaults {
 /// Builds the single record whose value is on the command line.
 pub(super) fn record_from_value(value: &str) -> InputRecord {
     let value = Some(Bytes::copy_from_slice(value.as_bytes()));
-    InputRecord { line: 1, record: Record { value, ..Record::default() }, note: None }
+    InputRecord { line: 1, record: Record { value, ..Record::default() }, partition: None, note: None }
 }
 
 #[cfg(test)]

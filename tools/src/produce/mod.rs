@@ -98,6 +98,9 @@ pub struct ProduceArgs {
     /// Write to this partition [default: chosen by key, as Kafka's Java client does]
     #[arg(short, long, value_name = "N")]
     partition: Option<u32>,
+    /// Write each line of ndjson to the partition in its field "partition"
+    #[arg(long, conflicts_with_all = ["partition", "if_offset", "if_key_offset"])]
+    keep_partitions: bool,
     #[command(flatten)]
     condition: ConditionArgs,
     /// How batches are compressed
@@ -183,6 +186,9 @@ impl ProduceArgs {
             }));
         }
         match (self.input, &self.key_separator) {
+            (Input::Lines | Input::Csv, _) if self.keep_partitions => {
+                Err(Failure::usage("--keep-partitions needs --input ndjson"))
+            }
             (Input::Csv, None) if !self.keep_cr => Ok(InputFormat::Csv(self.csv.clone())),
             (Input::Csv, _) => Err(Failure::usage(
                 "--key-separator and --keep-cr do not go with --input csv",
@@ -195,6 +201,9 @@ impl ProduceArgs {
             }
             (Input::Lines, key_separator) => {
                 Ok(InputFormat::Lines(LineFormat::Lines { key_separator: key_separator.clone() }))
+            }
+            (Input::Ndjson, None) if self.keep_partitions => {
+                Ok(InputFormat::Lines(LineFormat::NdjsonWithPartitions))
             }
             (Input::Ndjson, None) => Ok(InputFormat::Lines(LineFormat::Ndjson)),
             (Input::Ndjson, Some(_)) => Err(Failure::usage("--key-separator goes with --input lines only")
@@ -417,7 +426,7 @@ impl<'a> ProduceRun<'a> {
 
     /// Adds the trace's headers. Returns the line number and the record.
     fn complete_record(&self, read: BufferedRecord) -> (u64, Record) {
-        let InputRecord { line, mut record, note } = read.input;
+        let InputRecord { line, mut record, note, .. } = read.input;
         if let Some(trace) = &self.trace {
             trace.add_headers(&mut record);
         }
@@ -428,9 +437,10 @@ impl<'a> ProduceRun<'a> {
     }
 
     async fn enqueue(&mut self, read: BufferedRecord) -> Result<(), StopReason> {
+        let partition = self.args.partition.or(read.input.partition);
         let (line, record) = self.complete_record(read);
         let topic = &self.args.topic;
-        let enqueued = match self.args.partition {
+        let enqueued = match partition {
             Some(partition) => self.producer.enqueue_to(topic, PartitionIndex(partition), record).await,
             None => self.producer.enqueue(topic, record).await,
         };

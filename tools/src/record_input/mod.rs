@@ -32,6 +32,8 @@ pub enum LineFormat {
     },
     /// Each line is a JSON object: `{"key","value","timestamp","headers"}`.
     Ndjson,
+    /// The same, and each record keeps the partition that it names.
+    NdjsonWithPartitions,
 }
 
 /// A record and its line number.
@@ -41,6 +43,8 @@ pub struct InputRecord {
     pub line: u64,
     /// The record.
     pub record: Record,
+    /// The partition that the line names, if the format keeps it.
+    pub partition: Option<u32>,
     /// A warning about a likely mistake in the input.
     pub note: Option<String>,
 }
@@ -134,13 +138,16 @@ impl RecordInput {
                 LineFormat::Lines { key_separator } => {
                     parse_plain_line(&self.buffer, key_separator.as_deref())?
                 }
-                LineFormat::Ndjson => {
+                LineFormat::Ndjson | LineFormat::NdjsonWithPartitions => {
                     parse_ndjson_line(strip_bom(&self.buffer, self.line), &self.encoded_parts)?
                 }
             };
             if let Some(record) = record {
                 let note = self.input_warning(&record);
-                return Ok(Some(InputRecord { line: self.line, record, note }));
+                let has_partition = self.format == LineFormat::NdjsonWithPartitions;
+                let partition =
+                    has_partition.then(|| parse_partition(strip_bom(&self.buffer, self.line))).transpose()?;
+                return Ok(Some(InputRecord { line: self.line, record, partition, note }));
             }
         }
     }
@@ -151,7 +158,7 @@ impl RecordInput {
             return Some(warning);
         }
         match &self.format {
-            LineFormat::Ndjson
+            LineFormat::Ndjson | LineFormat::NdjsonWithPartitions
                 if self.line == 1
                     && self.encoded_parts.is_empty()
                     && JsonOutline::of(&self.buffer).has_all(&["value_decoded"]) =>
@@ -163,8 +170,8 @@ impl RecordInput {
                 self.line_format_warning(if key_separator.is_some() { "key" } else { "value" })
             }
             LineFormat::Lines { .. } => None,
-            LineFormat::Ndjson if self.has_noted_time => None,
-            LineFormat::Ndjson => {
+            LineFormat::Ndjson | LineFormat::NdjsonWithPartitions if self.has_noted_time => None,
+            LineFormat::Ndjson | LineFormat::NdjsonWithPartitions => {
                 let given = record.timestamp?;
                 let meant = u64::try_from(given.0)
                     .ok()
@@ -361,6 +368,17 @@ fn parse_ndjson_line(line: &[u8], encoded: &[RecordPart]) -> Result<Option<Recor
             kcat::parse_record(line).map_err(|error| kcat_format_error(line, &error).unwrap_or(problem))
         })
         .map(Some)
+}
+
+fn parse_partition(line: &[u8]) -> Result<u32, LineError> {
+    #[derive(Deserialize)]
+    struct Fields {
+        partition: u32,
+    }
+    let advice = "--keep-partitions needs a number in the field \"partition\" of each line";
+    let fields: Fields =
+        serde_json::from_slice(line).map_err(|error| LineError::new(format_json_error(&error), advice))?;
+    Ok(fields.partition)
 }
 
 fn kcat_format_error(line: &[u8], error: &serde_json::Error) -> Option<LineError> {

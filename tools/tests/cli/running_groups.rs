@@ -37,6 +37,8 @@ fn a_running_member_replays_pauses_skips_and_undoes() {
     assert!(
         dev.home.expect_failure(&words("group reset billing --undo --live"), 1).contains("no reset to undo")
     );
+    let typo = dev.home.expect_failure(&words("group reset biling --topic orders --to 4 --live"), 1);
+    assert!(typo.contains("did you mean \"billing\"?"), "{typo}");
     run("group reset billing --to 4 --live");
     expect_records(&mut member, 4..10);
 
@@ -74,8 +76,34 @@ fn the_command_names_a_member_that_does_not_respond_and_the_reset_ends_without_i
         assert!(error.contains(part), "{error}");
     }
     assert_eq!(committed(&dev), 10);
+    assert!(
+        dev.home
+            .expect_failure(&words("group resume billing --timeout 1s"), 1)
+            .contains("reset is cancelled")
+    );
+    dev.home.expect_failure(&words("group reset billing --to 3 --live --timeout 1s"), 1);
     member.signal(Signal::CONT);
     expect_records(&mut member, 3..10);
+}
+
+#[test]
+fn explain_shows_the_records_around_the_committed_offset_and_the_command_that_skips_one() {
+    let (dev, member) = running_group(" --session-timeout 10m");
+    member.signal(Signal::STOP);
+    produce(&dev, 10..13);
+    let explain = || dev.home.stdout(&words("group explain billing"));
+    block_until("the partition has stalled", || explain().contains("skip it: quire "));
+    let report = explain();
+    for part in
+        ["last committed record has offset 9", "first uncommitted record has offset 10", "value \"10\""]
+    {
+        assert!(report.contains(part), "{report}");
+    }
+    let command =
+        report.lines().find_map(|line| line.split_once("skip it: quire ")).expect("it has a command").1;
+    dev.home.expect_failure(&words(&format!("{command} --timeout 1s")), 1);
+    assert!(!explain().contains("skip it"), "a second shift could skip another record");
+    assert!(command.ends_with("--partition 0 --shift +1 --live"), "{command}");
 }
 
 #[test]
@@ -89,6 +117,8 @@ fn an_undo_restores_the_offsets_of_a_stopped_group_and_can_be_undone() {
     };
     assert_eq!(offsets("group reset billing --topic orders --partition 0 --to 7"), json!([7, null]));
     assert_eq!(offsets("group reset billing --to beginning"), json!([0, 0]));
+    let planned = dev.home.json(&words("group reset billing --undo --dry-run --json"));
+    assert_eq!(Vec::from_iter(planned.iter().map(|it| it["to"].as_u64())), [Some(7), None]);
     assert_eq!(offsets("group reset billing --undo"), json!([7, null]));
     assert_eq!(offsets("group reset billing --undo"), json!([0, 0]));
     dev.home.stdout(&words("topic trim orders --partition 0 --before 8 --yes"));

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use quire_client::Record;
+use quire_client::{Position, Record};
 use quire_test_support::block_until;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
@@ -89,6 +89,44 @@ fn failover_keeps_transactions_whole_and_the_return_saves_the_lost_ones() {
     primary.run("mirror promote --all");
     primary.run("mirror compare -c quire.toml");
     assert_eq!(primary.run("consume credits"), expected);
+    primary.run("topic create wide --partitions 8");
+    primary.run("produce wide --input ndjson --keep-partitions --file lost/debits.ndjson");
+    assert_eq!(primary.run("consume wide --partition 0"), numbered(3..5));
+}
+
+#[test]
+fn a_failover_waits_for_a_job_that_already_runs_on_the_standby() {
+    let (mut primary, standby) = Site::pair();
+    let runtime = Runtime::new().expect("a runtime");
+    let join = async |site: &Site| {
+        let job = site.connect().await.consumer().group("job").topics(["t"]).from(Position::Beginning);
+        job.commit_manually().start().await.expect("it joins")
+    };
+    let process_one = async || {
+        let (mut job, client) = (join(&primary).await, primary.connect().await);
+        let mut producer = client.producer().transactional("job").start().await.expect("it starts");
+        job.next().await.expect("it reads");
+        let mut transaction = producer.transaction().await.expect("it begins");
+        transaction.send("out", Record::new("k", "done")).await.expect("it is sent");
+        transaction.commit_offsets(&mut job).await.expect("it is a member");
+        transaction.commit().await.expect("it commits");
+        job.leave().await.expect("it leaves");
+    };
+    primary.produce("t", 0..3);
+    primary.run("topic create out --partitions 1");
+    runtime.block_on(process_one());
+    standby.run("mirror start old --all");
+    standby.await_output("group describe job", "lag 2 records");
+    block_until("the first point is copied", || standby.run("consume out") == "done\n");
+    let early = runtime.block_on(join(&standby));
+    runtime.block_on(process_one());
+    block_until("the point is copied", || standby.run("consume out") == "done\ndone\n");
+    primary.broker = None;
+    let (_, error) = standby.output("mirror promote --all --force --yes --timeout 1s", 1);
+    assert_contains(&error, &["stop the consumers of \"job\""]);
+    runtime.block_on(early.leave()).expect("it leaves");
+    standby.run("mirror promote --all --force --yes");
+    assert_eq!(standby.json("group describe job", 0)[0]["partitions"][0]["committed"], 2);
 }
 
 #[test]

@@ -240,7 +240,7 @@ impl StateMachine for GroupMachine {
                 let group = group.expect("a heartbeat names its group");
                 self.sessions.keep_alive(now.time, &group, &response.member);
                 if share_epoch == Some(response.epoch) {
-                    self.holds.on_informed(&group, &response.member);
+                    self.holds.on_synced(&group, &response.member);
                 }
                 response.revoke_within =
                     self.sessions.revocation_time_left(now.time, &group, &response.member);
@@ -348,11 +348,12 @@ impl GroupMachine {
     }
 
     fn decide_hold(&mut self, now: Now, id: RequestId, request: HoldRequest, output: &mut Output) {
-        let group = request.group.clone();
+        let (group, principal) = (request.group.clone(), request.principal.clone());
         match self.groups.decide_hold(now.wall, request) {
             Ok(records) if records.is_empty() => output.respond(id, Ok(Response::Done), false),
             Ok(records) => {
                 self.append_with_rebalance(now, &group, records, output);
+                self.enforce_quota(now, &group, &principal, output);
                 output.respond(id, Ok(Response::Done), true);
             }
             Err(error) => output.respond(id, Err(error), false),
@@ -363,8 +364,8 @@ impl GroupMachine {
         let Some(state) = self.groups.group(group) else { return self.holds.restart(now.time, group, None) };
         let is_stable =
             state.is_classic() && state.classic_protocol().is_some_and(|it| it.phase == Phase::Stable);
-        let is_synced = is_stable && self.classic.awaited(group, state).next().is_none();
-        let records = match self.holds.next_step(now.time, (group, state), &self.groups.topics, is_synced) {
+        let is_settled = is_stable && self.classic.awaited(group, state).next().is_none();
+        let records = match self.holds.next_step(now.time, group, state, &self.groups.topics, is_settled) {
             None => return,
             Some(HoldStep::Rebalance) => return self.append_with_rebalance(now, group, Vec::new(), output),
             Some(HoldStep::FinishRevoking) => self.groups.finish_revoking(now.wall, group),
@@ -444,9 +445,8 @@ impl GroupMachine {
         // One by one where possible, because the records of all members together may not fit into one append.
         self.append_in_chunks(now, &records, if is_atomic { records.len() } else { 1 }, output);
         if let Some(state) = self.groups.group(group).filter(|_| self.holds.is_waiting(group)) {
-            let informed =
-                synced.iter().filter(|member| !state.assigns_withheld(member, &self.groups.topics));
-            informed.for_each(|member| self.holds.on_informed(group, member));
+            let current = synced.iter().filter(|member| !state.assigns_withheld(member, &self.groups.topics));
+            current.for_each(|member| self.holds.on_synced(group, member));
         }
         if let Some(member) = alive {
             self.sessions.keep_alive(now.time, group, &member);

@@ -163,7 +163,7 @@ impl GroupUpdate<'_> {
     }
 }
 
-/// Whether no leader has loaded the start offset.
+/// Whether no leader has loaded the start offset. A reset and a copy clear both fields.
 fn is_unread(share: &ShareRecord) -> bool {
     share.token.is_none() && share.written_in.is_none()
 }

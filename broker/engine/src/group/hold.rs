@@ -21,7 +21,7 @@ use quire_protocol::{Timestamp, TopicPartition};
 use super::classic::subscription::{self, CONSUMER_PROTOCOL_TYPE, STREAMS_ASSIGNOR};
 use super::error::Result;
 use super::offsets::check_offset_count;
-use super::records::{CommittedOffset, Hold, HoldPhase, LiveReset, Pause, Positions, Record};
+use super::records::{CommittedOffset, Hold, HoldPhase, LastReset, LiveReset, Pause, Positions, Record};
 use super::request::{Commit, HoldAction, HoldRequest, ResetOffsets};
 use super::state::{Group, positions_bytes};
 use super::{CoordinatorError, GroupUpdate, Groups, Partitions, Topics};
@@ -42,20 +42,25 @@ impl Groups {
                 state.check_can_hold(&group)?;
                 (hold.phase, hold.pause) = (HoldPhase::Revoking, Some(Pause { by, at: now }));
             }
-            HoldAction::Resume if !state.is_withholding() => return Ok(Vec::new()),
-            HoldAction::Resume => {
-                let was_paused = hold.pause.take().is_some();
-                hold.reset.take_if(|reset| !reset.is_applied && !was_paused);
-                if hold.pending_reset().is_none() {
-                    hold.phase = HoldPhase::Assigning;
-                }
+            HoldAction::Resume if hold.pause.is_none() => return Ok(Vec::new()),
+            HoldAction::Resume => hold.pause = None,
+            HoldAction::CancelReset { id } if hold.pending_reset().is_none_or(|it| it.id != id) => {
+                return Ok(Vec::new());
             }
-            HoldAction::Reset { id, .. } if state.knows_reset(id) => return Ok(Vec::new()),
+            HoldAction::CancelReset { .. } => hold.reset = None,
+            HoldAction::Reset { id, .. } if state.has_reset(id) => return Ok(Vec::new()),
             HoldAction::Reset { id, is_skip, offsets, forget } => {
                 state.check_can_hold(&group)?;
                 let request = ResetOffsets { group: group.clone(), offsets, forget, principal: by.clone() };
                 self.check_reset(&request)?;
                 let positions = request.positions();
+                if hold
+                    .pending_reset()
+                    .is_some_and(|it| it.positions.keys().any(|id| !positions.contains_key(id)))
+                {
+                    let why = "a reset of other partitions has not finished; wait for it, or cancel it with 'quire group resume'";
+                    return Err(CoordinatorError::CannotHold { group, why });
+                }
                 let new_shares = positions.keys().filter(|id| !state.shares.contains_key(id)).count();
                 check_offset_count(state.shares.len() + new_shares)?;
                 // The last reset has as many positions.
@@ -63,6 +68,9 @@ impl Groups {
                 hold.phase = HoldPhase::Revoking;
                 hold.reset = Some(LiveReset { id, by, is_skip, is_applied: false, positions });
             }
+        }
+        if hold.pause.is_none() && hold.pending_reset().is_none() {
+            hold.phase = HoldPhase::Assigning;
         }
         let mut change = GroupUpdate::of(self, &group, now);
         change.put_hold(Some(hold));
@@ -94,21 +102,28 @@ impl Groups {
         change.finish()
     }
 
-    /// Rejects the commit of a moved partition until its sender has that partition again. Kafka's members may otherwise commit any.
+    /// During a reset, rejects the commit of a withheld or moved partition unless its sender has it. Kafka's members may otherwise
+    /// commit any partition.
     pub(super) fn check_not_moved(&self, request: &Commit, is_transactional: bool) -> Result<()> {
         let Some(state) = self.group(&request.group).filter(|state| state.member_count() > 0) else {
             return Ok(());
         };
         let reset = state.hold.as_ref().and_then(|hold| hold.reset.as_ref());
-        let Some(reset) = reset.filter(|it| it.is_applied && !mutant::is_on(Mutant::CommitAfterReset)) else {
+        let Some(reset) = reset.filter(|_| !mutant::is_on(Mutant::CommitAfterReset)) else {
             return Ok(());
         };
         let sender = request.sender.clone().unwrap_or_default();
-        let held = state.held_partitions(&sender.member, &self.topics);
         // Old producers name no member.
-        let is_held = |id| held.contains(id) || (request.sender.is_none() && !state.withholds(id));
-        let mut partitions = request.offsets.iter().map(|offset| &offset.partition);
-        if partitions.all(|id| !reset.positions.contains_key(id) || is_held(id)) {
+        let held = match request.sender {
+            Some(_) => state.held_partitions(&sender.member, &self.topics),
+            None => {
+                let members = state.classic().keys().chain(state.native().members.keys());
+                members.flat_map(|member| state.held_partitions(member, &self.topics)).collect()
+            }
+        };
+        // A paused group may have had an earlier reset of other partitions.
+        let is_fenced = |id| state.withholds(id) || reset.positions.contains_key(id);
+        if request.offsets.iter().all(|it| !is_fenced(&it.partition) || held.contains(&it.partition)) {
             return Ok(());
         }
         // Each protocol gets the error of a commit that a rebalance has overtaken.
@@ -151,18 +166,18 @@ impl Group {
 
     /// Returns the members that may still read a withheld partition.
     ///
-    /// Classic members and those of share groups do not acknowledge a revocation, so they must be among the `informed` ones: those that
+    /// Classic members and those of share groups do not acknowledge a revocation, so they must be among the `synced` ones, which
     /// have received an assignment without withheld partitions. Some clients keep their position if a rebalance gives a partition back.
     pub(super) fn revoking_members<'a>(
         &'a self,
-        informed: &'a BTreeSet<Arc<str>>,
+        synced: &'a BTreeSet<Arc<str>>,
         topics: &'a Topics,
     ) -> impl Iterator<Item = &'a Arc<str>> {
         let classic = self.classic().iter().filter(|(_, it)| self.is_classic() && it.assignment.is_some());
         classic.map(|(id, _)| id).chain(self.native().members.keys()).filter(move |member| {
-            let needs_informing = self.is_share() || self.classic().contains_key(*member);
+            let needs_sync = self.is_share() || self.classic().contains_key(*member);
             let has_withheld = || self.held_partitions(member, topics).iter().any(|id| self.withholds(id));
-            (needs_informing && !informed.contains(*member) && !mutant::is_on(Mutant::InformBeforeReset))
+            (needs_sync && !synced.contains(*member) && !mutant::is_on(Mutant::SyncBeforeReset))
                 || (has_withheld() && !mutant::is_on(Mutant::RevokeBeforeReset))
         })
     }
@@ -197,7 +212,7 @@ impl Group {
         held
     }
 
-    fn knows_reset(&self, id: u64) -> bool {
+    fn has_reset(&self, id: u64) -> bool {
         self.hold.iter().flat_map(|hold| &hold.reset).any(|reset| reset.id == id)
             || self.last_reset.as_ref().is_some_and(|reset| reset.id == id)
     }
@@ -238,13 +253,20 @@ impl GroupUpdate<'_> {
         let previous = self.state().positions(existing.keys());
         for (partition, position) in existing {
             match position {
-                _ if reset.is_skip && previous[&partition] >= position => {}
+                Some(_) if reset.is_skip && previous[&partition] >= position => {}
                 Some(start) if self.state().is_share() => self.store_share_start(partition, start),
                 None if self.state().is_share() => self.put_share(partition, None),
                 Some(offset) => self.store_offset(partition, CommittedOffset::at(offset, self.now)),
                 None => self.remove_offset(partition),
             }
         }
-        self.put_last_reset(reset.id, &reset.by, previous);
+        match self.state().last_reset.clone().filter(|_| self.state().positions(previous.keys()) == previous)
+        {
+            // This reset has moved nothing, so the one before it can still be undone.
+            Some(earlier) => self.put_last_reset(LastReset { id: reset.id, ..*earlier }),
+            None => {
+                self.put_last_reset(LastReset { id: reset.id, by: reset.by.clone(), at: self.now, previous })
+            }
+        }
     }
 }

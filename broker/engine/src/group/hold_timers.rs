@@ -1,4 +1,4 @@
-//! Decides when a [hold](super::hold) takes its next step. This state is not in the log: after a load, the members are informed again.
+//! Decides when a [hold](super::hold) takes its next step. This state is not in the log: after a load, the members must sync again.
 //!
 //! A timer checks each group, so that the cost of a heartbeat does not grow with the members.
 
@@ -28,8 +28,8 @@ pub(super) struct HoldTimers {
 #[derive(Debug, Default)]
 struct HoldProgress {
     /// The classic members and share members that have received an assignment of this phase.
-    informed: BTreeSet<Arc<str>>,
-    /// Since when no member has had a withheld partition.
+    synced: BTreeSet<Arc<str>>,
+    /// The time at which the last member gave up its withheld partitions.
     revoked_at: Option<Time>,
     due: Time,
 }
@@ -59,9 +59,9 @@ impl HoldTimers {
         self.groups.contains_key(group)
     }
 
-    pub(super) fn on_informed(&mut self, group: &str, member: &Arc<str>) {
+    pub(super) fn on_synced(&mut self, group: &str, member: &Arc<str>) {
         if let Some(progress) = self.groups.get_mut(group) {
-            progress.informed.insert(member.clone());
+            progress.synced.insert(member.clone());
         }
     }
 
@@ -73,31 +73,32 @@ impl HoldTimers {
         self.due.first().filter(|(due, _)| *due <= now).map(|(_, group)| group.clone())
     }
 
-    /// Returns the step that is due, and schedules the next check. `is_synced` says whether a classic group is stable, and all its
+    /// Returns the step that is due, and schedules the next check. `is_settled` says whether a classic group is stable, and all its
     /// members have fetched their assignments.
     pub(super) fn next_step(
         &mut self,
         now: Time,
-        (id, group): (&Arc<str>, &Group),
+        id: &Arc<str>,
+        group: &Group,
         topics: &Topics,
-        is_synced: bool,
+        is_settled: bool,
     ) -> Option<HoldStep> {
         let progress = self.groups.get_mut(id)?;
         self.due.remove(&(progress.due, id.clone()));
         progress.due = now + CHECK_INTERVAL;
         self.due.insert((progress.due, id.clone()));
-        if progress.informed.len() > group.member_count() {
+        if progress.synced.len() > group.member_count() {
             progress
-                .informed
+                .synced
                 .retain(|it| group.classic().contains_key(it) || group.native().members.contains_key(it));
         }
         let is_awaited = progress.awaited(group, topics).next().is_some();
         if !group.is_withholding() {
-            return (!is_awaited && (is_synced || !group.is_classic())).then_some(HoldStep::FinishAssigning);
+            return (!is_awaited && (is_settled || !group.is_classic())).then_some(HoldStep::FinishAssigning);
         }
         if is_awaited {
             progress.revoked_at = None;
-            return is_synced.then_some(HoldStep::Rebalance);
+            return is_settled.then_some(HoldStep::Rebalance);
         }
         let idle_for = now.since(*progress.revoked_at.get_or_insert(now));
         let resets_shares = group.is_share() && group.hold.iter().any(|hold| hold.pending_reset().is_some());
@@ -123,10 +124,10 @@ impl HoldProgress {
         topics: &'a Topics,
     ) -> Box<dyn Iterator<Item = &'a Arc<str>> + 'a> {
         if group.is_withholding() {
-            return Box::new(group.revoking_members(&self.informed, topics));
+            return Box::new(group.revoking_members(&self.synced, topics));
         }
         Box::new(group.native().members.keys().filter(|member| match group.is_share() {
-            true => !self.informed.contains(*member),
+            true => !self.synced.contains(*member),
             false => !group.has_reached_target(member),
         }))
     }

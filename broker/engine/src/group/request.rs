@@ -268,9 +268,14 @@ pub struct HoldRequest {
 pub enum HoldAction {
     /// Takes all partitions from the members.
     Pause,
-    /// Ends the pause. Without one, it calls off a reset whose offsets are not written yet.
+    /// Ends the pause.
     Resume,
-    /// Sets offsets, or a share group's start offsets. It replaces a reset whose offsets are not written yet.
+    /// Cancels a reset, unless its offsets have been written.
+    CancelReset {
+        /// The reset's id.
+        id: u64,
+    },
+    /// Sets offsets, or a share group's start offsets. It replaces an unfinished reset if it has all of that reset's partitions.
     Reset {
         /// A random number other than 0.
         id: u64,

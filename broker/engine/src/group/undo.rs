@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quire_protocol::{Timestamp, TopicPartition};
 
-use super::records::{CommittedOffset, Generation, Hold, LastReset, Positions, Record};
+use super::records::{CommittedOffset, Generation, LastReset, Positions, Record};
 use super::request::{Commit, OffsetChange, OffsetToCommit, Request, ResetOffsets};
 use super::state::Group;
 use super::{GroupUpdate, Groups, ShareRequest};
@@ -37,11 +37,14 @@ impl Groups {
     ) -> Vec<Record> {
         let mut change = GroupUpdate::of(self, group, now);
         if change.state().positions(previous.keys()) != previous {
-            change.put_last_reset(0, by, previous);
-            // A live reset that still waits for a transaction would replace this later one.
-            if let Some(hold) = change.state().hold.as_deref().filter(|hold| hold.pending_reset().is_some()) {
-                change.put_hold(Some(Hold { phase: hold.phase, pause: hold.pause.clone(), reset: None }));
+            // A live reset that still waits for a transaction must not replace this later one.
+            let mut hold = change.state().hold.as_deref().cloned().unwrap_or_default();
+            if let Some(mut reset) = hold.reset.take().filter(|reset| !reset.is_applied) {
+                reset.positions.retain(|id, _| !previous.contains_key(id));
+                hold.reset = Some(reset).filter(|reset| !reset.positions.is_empty());
+                change.put_hold(Some(hold));
             }
+            change.put_last_reset(LastReset { id: 0, by: by.clone(), at: now, previous });
         }
         change.finish()
     }
@@ -70,8 +73,7 @@ impl Group {
 }
 
 impl GroupUpdate<'_> {
-    pub(super) fn put_last_reset(&mut self, id: u64, by: &Arc<str>, previous: Positions) {
-        let reset = LastReset { id, by: by.clone(), at: self.now, previous };
+    pub(super) fn put_last_reset(&mut self, reset: LastReset) {
         self.add(Record::LastReset { group: self.id.clone(), value: Some(Box::new(reset)) });
     }
 }

@@ -15,6 +15,7 @@ use quire_protocol::{LeaderEpoch, Offset, Timestamp};
 
 use super::batches::{end_of, is_same_batch, leader_epoch_of};
 use super::source_ends::{EndSample, SourceEnds};
+use super::trim_gate::TrimGate;
 use super::{
     CopyContext, CopyProgress, CopyStep, CopyWrite, SourceAnswer, SourceBatches, SourceBounds, SourceLog,
     SourceQuery, WriteContent, halts, settings,
@@ -56,6 +57,7 @@ pub struct PartitionCopy {
     ends: SourceEnds,
     /// The source's log start in its last verified response.
     trim_to: Offset,
+    trim_gate: TrimGate,
     /// The source has no record between the log end and this offset.
     gap_end: Offset,
     /// When the copy last passed records that the source had removed, or else when it began.
@@ -105,6 +107,7 @@ impl PartitionCopy {
             answered_at: context.now,
             ends: SourceEnds::new(inherited),
             trim_to: Offset::ZERO,
+            trim_gate: TrimGate::default(),
             gap_end: Offset::ZERO,
             unbroken_since: context.now,
             empty_fetches: 0,
@@ -139,7 +142,8 @@ impl PartitionCopy {
 
     /// Returns the offset before which the log must be trimmed. This runs beside the steps.
     pub fn due_trim(&self, context: &CopyContext<'_>) -> Option<Offset> {
-        Some(self.trim_to.min(context.stable_limit)).filter(|to| *to > context.log_start)
+        Some(self.trim_to.min(context.stable_limit).min(self.trim_gate.limit(context.mirror)))
+            .filter(|to| *to > context.log_start)
     }
 
     /// Returns a report from which the next leader learns how old or how large its backlog is. This runs beside the steps.
@@ -430,6 +434,7 @@ impl PartitionCopy {
             self.unbroken_since = context.now;
         }
         self.has_begun |= from == self.end;
+        self.trim_gate.on_source_start(context, source.start);
         (self.trim_to, self.gap_end) = (source.start, self.gap_end.max(gap_end));
         let Some(&(last, _)) = batches.last() else { return Ok(None) };
         (self.end, self.last_epoch) = (end_of(&last), batches.last().and_then(leader_epoch_of));

@@ -12,6 +12,7 @@ pub mod promotion;
 pub mod settings;
 mod source_ends;
 mod steps;
+mod trim_gate;
 
 pub use batches::SourceBatches;
 pub use copy::PartitionCopy;

@@ -16,14 +16,14 @@ use quire_protocol::{Offset, Timestamp, TopicId, TopicPartition};
 use crate::Time;
 use crate::controller::Image;
 use crate::controller::image::Topic;
-use crate::controller::mirrors::{MirrorPoint, MirrorRequest, MirrorState, PointEnd, TopicMirror};
+use crate::controller::mirrors::{HaltKind, MirrorPoint, MirrorRequest, MirrorState, PointEnd, TopicMirror};
 use crate::group::request::SourceOffset;
 use crate::mutant::{self, Mutant};
 use crate::restore_point::{TopicLinks, TopicSet};
 
 /// How long offsets wait for records outside their own set. A first copy can take days, and must not stop the offsets of other topics.
 const RECORDS_WAIT_MAX: Duration = Duration::from_secs(30);
-/// An unchanged point is stored again after this time, so that the next controller knows about how old it is.
+/// An unchanged point is stored again after this time, so that the next controller can estimate its age.
 const REFRESH_INTERVAL_MS: i64 = 30_000;
 /// The points that wait for their records, and their partitions and offsets together.
 const POINTS_MIN: usize = 8;
@@ -42,6 +42,8 @@ pub struct PointTracker {
     offsets: Cut,
     /// The topics whose records the newest offsets did not wait for.
     late: TopicSet,
+    /// The source's ids of the topics that are mirrors there too.
+    source_mirrors: TopicSet,
 }
 
 /// A leader's report about its copy.
@@ -64,7 +66,7 @@ pub struct PlannedPoints {
     pub changed: Vec<(TopicId, Option<Arc<MirrorPoint>>)>,
 }
 
-/// How current a topic's restore point is.
+/// The age of a topic's restore point.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PointStatus {
     /// When the newest point that this controller has found wholly copied was requested.
@@ -82,6 +84,8 @@ struct TopicState {
     completed: u64,
     released: u64,
     is_halted: bool,
+    /// Whether the topic has halted and has no transactions. Only a gap in the source's links can put it into a set, which it would stop.
+    is_alone: bool,
     status: PointStatus,
 }
 
@@ -119,17 +123,25 @@ impl PointTracker {
             links: stored.as_ref().map(TopicLinks::of).unwrap_or_default(),
             offsets: Cut::default(),
             late: TopicSet::new(),
+            source_mirrors: TopicSet::new(),
         }
     }
 
     /// Returns the request that makes the replicas of new mirrors stop at their restore points. It must be stored before their first point
     /// is requested, because compaction could pass that point while it is being copied.
+    ///
+    /// It also removes the points of topics that get no further ones, because those would hold back their sets.
     pub fn announce(&self, image: &Image) -> Option<MirrorRequest> {
-        let is_new = |it: &TopicMirror| it.source == self.source && follows_points(it) && it.point.is_none();
-        let new = image.mirrored_topics().filter(|topic| topic.mirror.as_deref().is_some_and(is_new));
-        let new = new
-            .map(|topic| (topic.id, Some(Arc::new(MirrorPoint { set: topic.id, ..MirrorPoint::default() }))));
-        Some(Vec::from_iter(new)).filter(|new| !new.is_empty()).map(MirrorRequest::StorePoints)
+        let changes = Vec::from_iter(image.mirrored_topics().filter_map(|topic| {
+            let mirror = topic.mirror.as_ref().filter(|it| it.source == self.source && follows_points(it))?;
+            let is_gone = mirror
+                .halts()
+                .any(|(_, it)| matches!(it.kind, HaltKind::TopicDeleted | HaltKind::TopicReplaced));
+            let is_served = !is_gone && !self.source_mirrors.contains(&mirror.topic_id?);
+            let first = || Arc::new(MirrorPoint { set: topic.id, ..MirrorPoint::default() });
+            (is_served != mirror.point.is_some()).then(|| (topic.id, is_served.then(first)))
+        }));
+        (!changes.is_empty()).then_some(MirrorRequest::StorePoints(changes))
     }
 
     /// Returns the request that removes all points, for a source that no longer serves any.
@@ -149,7 +161,8 @@ impl PointTracker {
         let local = stored_points(before, &self.source);
         let local =
             BTreeMap::from_iter(local.filter_map(|(it, _)| Some((it.mirror.as_ref()?.topic_id?, it.id))));
-        let SourcePoint { mut notes, missing } = point.select(|id| local.get(&id).copied());
+        self.source_mirrors.clone_from(&point.mirrors);
+        let SourcePoint { mut notes, missing, .. } = point.select(|id| local.get(&id).copied());
         notes.cut.time = time;
         self.last_number += 1;
         self.links.add(self.last_number, &notes, self.topics.keys().copied().collect());
@@ -232,7 +245,7 @@ impl PointTracker {
 
     /// Releases the offsets that need not wait any longer, and drops what no topic needs.
     pub fn release_offsets(&mut self, now: Time) {
-        self.links.forget_passed(|topic| Some(self.topics.get(&topic)?.reached));
+        self.links.forget_passed(|topic| Some(self.topics.get(&topic).filter(|it| !it.is_alone)?.reached));
         for point in self.points.iter().rev() {
             let late =
                 self.topics.iter().filter(|(id, it)| it.completed < point.number && point.has_topic(**id));
@@ -268,13 +281,16 @@ impl PointTracker {
         (&self.offsets, &self.late)
     }
 
-    /// Returns how current a topic's point is.
+    /// Returns the age of a topic's point.
     pub fn status(&self, topic: TopicId) -> Option<&PointStatus> {
         self.topics.get(&topic).map(|state| &state.status)
     }
 
     fn sets(&self) -> Vec<TopicSet> {
-        self.links.sets(self.topics.keys().copied())
+        let (alone, linked): (Vec<_>, Vec<_>) = self.topics.keys().partition(|id| self.topics[id].is_alone);
+        let mut sets = self.links.sets(linked.into_iter());
+        sets.extend(alone.into_iter().map(|id| TopicSet::from([id])));
+        sets
     }
 
     /// Starts again if another controller has stored a point, because the pending ones may be older.
@@ -291,7 +307,15 @@ impl PointTracker {
             self.offsets.retain(|id, _| stored.contains_key(&id.topic));
         }
         for (id, serial) in stored {
-            self.topics.entry(id).or_insert_with(|| TopicState { serial, ..TopicState::default() });
+            let has_halted = image
+                .topic(id)
+                .and_then(|it| it.mirror.as_ref())
+                .is_some_and(|it| it.halts().next().is_some());
+            let is_plain =
+                self.points.back().is_some_and(|it| it.has_topic(id) && !it.transactional.contains(&id));
+            let state =
+                self.topics.entry(id).or_insert_with(|| TopicState { serial, ..TopicState::default() });
+            state.is_alone = has_halted && is_plain;
         }
     }
 

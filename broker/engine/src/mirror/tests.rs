@@ -7,6 +7,7 @@ use quire_protocol::topic_config::{CleanupPolicy, TopicConfig};
 use quire_protocol::{LeaderEpoch, Offset, Timestamp, TopicId};
 
 use super::*;
+use crate::controller::mirrors::MirrorPoint;
 use crate::controller::mirrors::{Gap, HaltKind, MirrorEvent, PartitionMirror, SourceTracking, TopicMirror};
 use crate::{SplitMix64, Time};
 
@@ -409,6 +410,20 @@ fn compacted_gap_is_not_accepted_inside_a_transaction() {
     let halted = accept(Some(Offset(0)));
     assert_eq!(halted.halt(), Some((HaltKind::Compacted, 3)));
     assert!(halted.progress().error.is_some_and(|it| !it.contains("--accept-gap")));
+}
+
+#[test]
+fn trim_of_a_jobs_input_waits_for_a_later_restore_point() {
+    let mut leader = Leader::after_first_batch(CleanupPolicy::Delete, 3);
+    let mut trim_with_point_at = |seconds: u64| {
+        let groups = [("job".into(), Default::default())].into();
+        let point =
+            MirrorPoint { time: Some(Timestamp(seconds as i64 * 1000)), groups, ..MirrorPoint::default() };
+        (leader.local.seconds, leader.local.mirror.point) = (seconds + 1, Some(point.into()));
+        leader.fetch(3, 2..3, &[]);
+        leader.copy.due_trim(&leader.local.context())
+    };
+    assert_eq!([10, 12, 17].map(&mut trim_with_point_at), [None, None, Some(Offset(2))]);
 }
 
 #[test]

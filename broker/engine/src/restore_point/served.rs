@@ -52,5 +52,5 @@ pub fn point_for_standby(
         complete_after: notes.links.iter().map(|report| report.complete_after).max().unwrap_or_default(),
     }];
     notes.cut.retain(|id, _| !missing.contains_key(&id.topic));
-    Ok(SourcePoint { notes, missing })
+    Ok(SourcePoint { notes, missing, mirrors: BTreeSet::new() })
 }

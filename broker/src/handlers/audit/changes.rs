@@ -164,6 +164,9 @@ pub(super) fn of_group(context: &Context, request: &group::Request) -> Option<Ev
         group::Request::Hold(HoldRequest { group, action, .. }) => Some(match action {
             HoldAction::Pause => Event::change("group.pause").on(group),
             HoldAction::Resume => Event::change("group.resume").on(group),
+            HoldAction::CancelReset { .. } => {
+                Event::change("group.resume").on(group).with_detail("cancels_reset", true)
+            }
             HoldAction::Reset { offsets, forget, .. } => {
                 let (event, image) =
                     (Event::change("group.reset").on(group).with_detail("live", true), context.image());

@@ -155,7 +155,7 @@ impl GroupCopier {
                 RoundKind::Points => self.copy_from_points(source.name(), topics).await,
                 RoundKind::ShareSettings => {
                     let warnings = self.copy_share_settings(source, &topics).await;
-                    Ok(LastRound { warnings: warnings.unwrap_or_default(), ..LastRound::default() })
+                    warnings.map(|warnings| LastRound { warnings, ..LastRound::default() })
                 }
             };
             self.record_round(&key, result);
@@ -319,6 +319,10 @@ impl GroupCopier {
                     if is_for_promotion && refused.iter().any(|(_, why)| *why == NotCopied::NotCopying) {
                         snapshot.error =
                             Some("a coordinator's metadata do not have the promotion yet".to_owned());
+                    }
+                    // Its members would continue at an older offset, and repeat their output.
+                    if is_for_promotion && refused.iter().any(|(_, why)| *why == NotCopied::ConsumedHere) {
+                        snapshot.error = Some(format!("group {group:?} has members here"));
                     }
                     for (id, why) in refused.into_iter().filter(|(_, why)| *why != NotCopied::NotCopying) {
                         refusals.entry((group.clone(), why.to_string())).or_default().insert(id.topic);

@@ -14,9 +14,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quire_client::{Client, Error, ErrorCode, GroupProgress, GroupState};
+use quire_protocol::nearest::nearest;
 
 use crate::failure::Failure;
-use crate::output::{counted, shell_command};
+use crate::output::{counted, one_line, shell_command};
 use crate::time;
 use explain::Snapshot;
 
@@ -152,5 +153,18 @@ pub fn group_failure(group: &str, error: Error) -> Failure {
                 .hint("see what there is: quire group list")
         }
         _ => error.into(),
+    }
+}
+
+/// Like [`group_failure`], and suggests the nearest name for an unknown group.
+pub async fn group_failure_with_nearest(client: &Client, group: &str, error: Error) -> Failure {
+    let groups = match error.code() {
+        Some(ErrorCode::UnknownGroup) => client.admin().list_groups().await.unwrap_or_default().groups,
+        _ => Vec::new(),
+    };
+    let failure = group_failure(group, error);
+    match nearest(group, groups.iter().map(|it| it.name.as_str())) {
+        Some(name) => failure.hint(format!("did you mean \"{}\"?", one_line(name))),
+        None => failure,
     }
 }

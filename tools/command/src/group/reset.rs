@@ -7,7 +7,7 @@ use quire_client::{
     Position, TopicPartition,
 };
 
-use super::{away, group_failure};
+use super::{away, group_failure, group_failure_with_nearest};
 use crate::connect;
 use crate::failure::Failure;
 use crate::output::{self, counted, thousands};
@@ -62,9 +62,10 @@ impl Request {
 }
 
 impl Target {
-    /// Whether the reset is meant to pass records, so that it must not set a group back that has passed them by itself.
-    pub fn is_skip(self) -> bool {
+    /// Whether a reset with these old and new offsets only skips records. It must then not rewind a group that advances meanwhile.
+    pub fn is_skip(self, mut moves: impl Iterator<Item = (Option<Offset>, Offset)>) -> bool {
         matches!(self, Target::Shift(1..) | Target::To(Position::End))
+            && moves.all(|(from, to)| from <= Some(to))
     }
 }
 
@@ -75,7 +76,7 @@ pub struct Plan {
     /// One change for each partition, ordered by topic.
     pub changes: Vec<OffsetChange>,
     /// The partitions that lose their offsets, because they had none before the reset that is undone.
-    pub forget: BTreeSet<TopicPartition>,
+    pub forget: BTreeMap<TopicPartition, ForgottenOffset>,
     /// Sentences about partitions that the plan leaves out, open transactions, and a share group's records in flight.
     pub notes: Vec<String>,
     /// Whether the reset creates the group.
@@ -123,6 +124,16 @@ pub struct OffsetChange {
     pub asked: Option<Offset>,
 }
 
+/// An offset that an undo deletes.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct ForgottenOffset {
+    /// The topic's name.
+    pub topic: String,
+    /// The committed offset, if there is one.
+    pub from: Option<Offset>,
+}
+
 impl OffsetChange {
     /// Counts the offsets that the group moves back.
     pub fn read_again(&self) -> u64 {
@@ -156,18 +167,18 @@ pub fn parse_shift(text: &str) -> Result<i64, String> {
 /// # Errors
 /// If the group has members and the request is not live, a topic or partition does not exist, or the request selects no partition.
 pub async fn plan(client: &Client, request: &Request) -> Result<Plan, Failure> {
-    let may_be_new = request.target != Target::Undo;
+    let may_be_new = request.target != Target::Undo && !request.is_live;
     let (group, share, last_reset, pause) = match client.admin().group_report(&request.group).await {
         Ok(report) => (Some(report.description), report.share, report.last_reset, report.pause),
         Err(error) if may_be_new && error.code() == Some(ErrorCode::UnknownGroup) => (None, None, None, None),
-        Err(error) => return Err(group_failure(&request.group, error)),
+        Err(error) => return Err(group_failure_with_nearest(client, &request.group, error).await),
     };
     if let Some(group) = group.as_ref().filter(|group| !group.members.is_empty() && !request.is_live) {
         return Err(away::not_empty_failure(group, "reset it").hint("or move it while it runs: add --live"));
     }
     let mut plan = Plan {
         changes: Vec::new(),
-        forget: BTreeSet::new(),
+        forget: BTreeMap::new(),
         notes: Vec::new(),
         is_new_group: group.is_none(),
         is_share_group: share.is_some(),
@@ -262,7 +273,10 @@ async fn plan_undo(
                     .or_default()
                     .insert(previous.id.partition, offset)
             }
-            None => _ = plan.forget.insert(previous.id),
+            None => {
+                let from = committed.get(&previous.id).copied();
+                plan.forget.insert(previous.id, ForgottenOffset { topic: previous.topic, from });
+            }
         }
     }
     for ((topic, topic_id), offsets) in by_topic {
@@ -331,7 +345,9 @@ async fn plan_topic(
     });
     let planned: Vec<_> = planned.collect();
     if planned.is_empty() {
-        let flags = format!("{} --to beginning", output::shell_option("--topic", topic));
+        let mut flags = output::shell_option("--topic", topic);
+        request.partitions.iter().for_each(|partition| flags.push_str(&format!(" --partition {partition}")));
+        flags.push_str(if request.is_live { " --to OFFSET --live" } else { " --to beginning" });
         let command = output::shell_command("quire group reset", &request.group, &flags);
         return Err(Failure::failed(format!("group \"{}\" has committed nothing in {topic}", request.group))
             .hint(format!("use --to: {command}")));

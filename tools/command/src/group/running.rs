@@ -55,5 +55,8 @@ fn describe_removal(group: &GroupDescription, member: &GroupMember) -> String {
     }
     let left =
         member.rebalance_timeout.saturating_sub(member.revoking_for.or(group.since).unwrap_or_default());
-    format!("it does so at its next poll, or the group removes it in {}", time::format_elapsed(left))
+    format!(
+        "it does so at its next poll. Restart it if it hangs, or the group removes it in {}",
+        time::format_elapsed(left)
+    )
 }

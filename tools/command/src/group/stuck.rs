@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quire_client::{Client, ConsumedRecord, GroupProgress, Position};
+use quire_client::{Client, ConsumedRecord, GroupProgress, Offset, Position};
 
 use super::explain::{Finding, Severity, Snapshot, is_stalled};
 use crate::output::{one_line, shell_command, shell_option, thousands};
@@ -14,9 +14,9 @@ const PREVIEW_CHARS_MAX: usize = 80;
 /// A consumer that crashes on a record is no member between its restarts.
 const RESTART_TIME_MAX: Duration = Duration::from_secs(5 * 60);
 
-/// Returns a finding for each of the stalled partitions with the oldest records. It leaves out those that the user may not read.
+/// Returns findings for the stalled partitions with the oldest records. It leaves out those that the user may not read.
 pub async fn find_records(client: &Client, now: &Snapshot) -> Vec<Finding> {
-    if now.share.is_some() || now.pause.is_some() || now.is_mirrored {
+    if now.share.is_some() || now.pause.is_some() || now.pending_change.is_some() || now.is_mirrored {
         return Vec::new();
     }
     let has_crashed = now.removed.iter().any(|member| member.ago < RESTART_TIME_MAX);
@@ -25,38 +25,63 @@ pub async fn find_records(client: &Client, now: &Snapshot) -> Vec<Finding> {
     stalled.sort_by_key(|progress| std::cmp::Reverse(progress.log.as_ref().ok().and_then(|log| log.behind)));
     let mut findings = Vec::new();
     for progress in stalled.into_iter().take(PARTITIONS_MAX) {
-        if let Ok(Some(record)) = tokio::time::timeout(READ_TIME_MAX, read_next(client, progress)).await {
-            findings.push(describe_record(now, progress, &record));
+        if let Ok(Some((last, next))) =
+            tokio::time::timeout(READ_TIME_MAX, read_around(client, progress)).await
+        {
+            findings.extend(describe_records(now, progress, last.as_ref(), &next));
         }
     }
     findings
 }
 
-async fn read_next(client: &Client, progress: &GroupProgress) -> Option<ConsumedRecord> {
+/// Returns the last committed record, if it is at the offset before the committed one, and the first uncommitted record.
+async fn read_around(
+    client: &Client,
+    progress: &GroupProgress,
+) -> Option<(Option<ConsumedRecord>, ConsumedRecord)> {
+    let log_start = progress.log.as_ref().ok()?.log_start;
+    let committed = progress.committed.unwrap_or(log_start);
+    let from = Offset(committed.0.saturating_sub(1)).max(log_start);
     let consumer = client.consumer().topic(&progress.topic).partitions([progress.id.partition]);
-    let consumer = consumer.from(Position::Offset(progress.committed?)).follow(false);
-    consumer.build().await.ok()?.try_next().await.ok()?
+    let mut consumer = consumer.from(Position::Offset(from)).follow(false).build().await.ok()?;
+    let first = consumer.try_next().await.ok()??;
+    match first.offset < committed {
+        true => Some((Some(first), consumer.try_next().await.ok()??)),
+        false => Some((None, first)),
+    }
 }
 
-fn describe_record(now: &Snapshot, progress: &GroupProgress, record: &ConsumedRecord) -> Finding {
+fn describe_records(
+    now: &Snapshot,
+    progress: &GroupProgress,
+    last: Option<&ConsumedRecord>,
+    next: &ConsumedRecord,
+) -> Vec<Finding> {
     let (topic, partition) = (&progress.topic, progress.id.partition);
     // Markers and compaction leave offsets without records.
-    let shift = record.offset.since(progress.committed.unwrap_or(record.offset)) + 1;
-    let flags = format!("{} --partition {partition} --shift +{shift} --live", shell_option("--topic", topic));
-    Finding {
+    let target = match progress.committed {
+        Some(committed) => format!("--shift +{}", next.offset.since(committed) + 1),
+        None => format!("--to {}", next.offset.0 + 1),
+    };
+    let flags = format!("{} --partition {partition} {target} --live", shell_option("--topic", topic));
+    let skip = shell_command("quire group reset", &now.group.summary.name, &flags);
+    let describe = |which: &str, record: &ConsumedRecord, todo| Finding {
         weight: Severity::Note,
         what: format!(
-            "partition {partition} of {topic}: the first uncommitted record has offset {}, time {}, key {}, value {}",
+            "partition {partition} of {topic}: the {which} record has offset {}, time {}, key {}, value {}",
             thousands(record.offset.0),
             time::show_seconds(record.timestamp),
             preview(record.key.as_deref()),
             preview(record.value.as_deref())
         ),
-        todo: format!(
-            "if the group is stuck on it, skip it: {}",
-            shell_command("quire group reset", &now.group.summary.name, &flags)
-        ),
-    }
+        todo,
+    };
+    let restart = "librdkafka commits a record before it is processed: if the consumer hangs on this one, restart it, and skip nothing";
+    let last = last.map(|record| describe("last committed", record, restart.to_owned()));
+    let todo = format!(
+        "the consumer may fail on a later record of its batch. If its log names this one, skip it: {skip}"
+    );
+    last.into_iter().chain([describe("first uncommitted", next, todo)]).collect()
 }
 
 fn preview(bytes: Option<&[u8]>) -> String {

@@ -206,7 +206,7 @@ fn promote(
     match mirror.state {
         MirrorState::Copying => ends.retain(|index, _| topic.partition(*index).is_some()),
         MirrorState::Promoting if is_forced && !mirror.is_forced => ends.clear(),
-        MirrorState::Returning if is_forced => ends.clear(),
+        MirrorState::Returning if is_forced => return Ok(returning::cancel(topic, mirror)),
         MirrorState::Returning => return Err(refusal(&topic.name, "is returning, and has copied nothing")),
         MirrorState::Promoting | MirrorState::Writable => return Ok(Vec::new()),
     }

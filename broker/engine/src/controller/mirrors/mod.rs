@@ -243,7 +243,7 @@ pub struct StartMirror {
 /// A committed change of one topic's mirror.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MirrorChange {
-    /// The topic is a mirror. It was created in the same decision, or is returning.
+    /// The topic is a mirror. It was created in the same decision, or its return begins or is cancelled.
     Started(TopicMirror),
     /// The halts of these partitions have ended. Those that leave a gap were accepted.
     Resumed(Vec<PartitionIndex>),

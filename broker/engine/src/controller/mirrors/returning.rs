@@ -111,6 +111,20 @@ pub(super) fn finish(
     Ok(records)
 }
 
+/// Makes a returning topic writable again. It has copied nothing, so its open transactions continue, and no other cluster can return to it.
+pub(super) fn cancel(topic: &Topic, mirror: &TopicMirror) -> Vec<Record> {
+    let partitions = topic.partitions.iter().map(|it| {
+        let partition =
+            PartitionMirror { promotion_offset: Some(Offset::ZERO), ..mirror.partition(it.index).clone() };
+        (it.index, Arc::new(partition))
+    });
+    let (state, partitions) = (MirrorState::Writable, partitions.collect());
+    let mirror = TopicMirror { state, partitions, topic_id: None, is_forced: true, ..mirror.clone() };
+    let mut records = vec![Record::MirrorChanged { id: topic.id, change: MirrorChange::Started(mirror) }];
+    records.extend(raise_leader_epochs(topic, topic.partitions.iter().map(|it| it.index)));
+    records
+}
+
 fn find_topic<'a>(image: &'a Image, start: &StartMirror) -> Result<&'a Topic> {
     let name = &start.topic.name;
     image.topic_named(name).map(|topic| &**topic).ok_or_else(|| refusal(name, "does not exist here"))

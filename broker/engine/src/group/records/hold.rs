@@ -21,7 +21,7 @@ pub type Positions = BTreeMap<TopicPartition, Option<Offset>>;
 /// A pause or a live reset, for which the coordinator withholds partitions from the members.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Hold {
-    /// How far the members are.
+    /// The progress of the members.
     pub phase: HoldPhase,
     /// A pause withholds all partitions.
     pub pause: Option<Pause>,
@@ -41,7 +41,7 @@ pub enum HoldPhase {
     Assigning = 3,
 }
 
-/// Who paused a group, and when.
+/// The principal and the time of a pause.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pause {
     /// The principal.
@@ -72,7 +72,7 @@ pub struct LastReset {
     pub id: u64,
     /// The principal.
     pub by: Arc<str>,
-    /// When the offsets were replaced.
+    /// The time of the reset.
     pub at: Timestamp,
     /// The offsets before it.
     pub previous: Positions,

@@ -50,7 +50,7 @@ impl Groups {
         let epoch = change.state().generation();
         // A client repeats its topics after an error, and then expects its assignment.
         let needs_assignment = request.epoch != epoch || request.topics.is_some();
-        let calm = change.groups.heartbeat_interval(request, record.session);
+        let interval = change.groups.heartbeat_interval(request, record.session);
         let is_moving = change.state().hold.as_ref().is_some_and(|hold| hold.phase != HoldPhase::Paused);
         let response = HeartbeatResponse {
             member: member.clone(),
@@ -59,7 +59,7 @@ impl Groups {
             assignment: needs_assignment.then(|| change.state().target_assignment(member).clone()),
             revoke_within: None,
             session: record.session,
-            interval: if is_moving { calm.min(limits::GROUP_HEARTBEAT_INTERVAL_MIN) } else { calm },
+            interval: if is_moving { interval.min(limits::GROUP_HEARTBEAT_INTERVAL_MIN) } else { interval },
             with_pattern: None,
         };
         Ok((change.finish(), Response::Heartbeat(response)))

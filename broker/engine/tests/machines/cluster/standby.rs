@@ -6,7 +6,8 @@ use std::time::Duration;
 use quire_engine::Time;
 use quire_engine::controller::Level;
 use quire_engine::controller::mirrors::{
-    MirrorEvent, MirrorPoint, MirrorReport, MirrorRequest, MirrorState, StartMirror, TopicMirror, Truncation,
+    Halt, HaltKind, MirrorEvent, MirrorPoint, MirrorReport, MirrorRequest, MirrorState, StartMirror,
+    TopicMirror, Truncation,
 };
 use quire_engine::mirror::{CopiedEnd, PointTracker};
 use quire_protocol::Offset;
@@ -83,6 +84,10 @@ impl Standby {
 
     /// Receives a point in which every partition and every offset is at `end`.
     fn receive(&mut self, second: u64, end: u64) {
+        self.receive_changed(second, end, |_| {});
+    }
+
+    fn receive_changed(&mut self, second: u64, end: u64, change: impl FnOnce(&mut SourcePoint)) {
         let id = |name| TopicPartition { topic: source_id(name), partition: PartitionIndex(0) };
         let mut point = SourcePoint::default();
         let cut = &mut point.notes.cut;
@@ -96,6 +101,7 @@ impl Standby {
         let complete_after = Timestamp(0);
         point.notes.links =
             vec![TransactionLinks { committed: vec![job], complete_after, ..Default::default() }];
+        change(&mut point);
         let time = Timestamp(NOW.0 + 1000 * second as i64);
         self.tracker.add([self.cluster.image(); 2], (at(second), time), &point);
     }
@@ -137,6 +143,10 @@ impl Standby {
     fn promote(&mut self, name: &str, keeps_all: bool) {
         let topics = vec![(self.id(name).topic, Vec::new())];
         self.send(MirrorRequest::Promote { topics, is_forced: true, keeps_all });
+    }
+
+    fn halt(&mut self, name: &str, kind: HaltKind) {
+        self.report(name, MirrorEvent::Halted(Halt { kind, offset: Offset(10), message: String::new() }));
     }
 
     fn report(&mut self, name: &str, event: MirrorEvent) {
@@ -192,6 +202,30 @@ fn a_point_from_before_a_possible_removal_is_not_stored() {
 }
 
 #[test]
+fn a_halted_topic_without_transactions_stops_no_set_after_a_coordinator_has_moved() {
+    let mut standby = Standby::new();
+    standby.receive(1, 10);
+    standby.copy(1, [10; 3]);
+    standby.halt("logs", HaltKind::Trimmed);
+    standby.receive_changed(2, 20, |point| point.notes.links[0].complete_after = Timestamp(NOW.0 + 2000));
+    assert_eq!(standby.copy(2, [20, 20, 10]), [20, 20, 10]);
+}
+
+#[test]
+fn a_topic_that_is_deleted_or_a_mirror_at_the_source_loses_its_point() {
+    let mut standby = Standby::new();
+    standby.halt("out", HaltKind::TopicDeleted);
+    standby.receive_changed(1, 10, |point| _ = point.mirrors.insert(source_id("logs")));
+    standby.send(standby.tracker.announce(standby.cluster.image()).expect("two points end"));
+    assert_eq!(TOPICS.map(|name| standby.mirror(name).point.is_some()), [true, false, false]);
+    assert_eq!(standby.tracker.announce(standby.cluster.image()), None);
+    standby.receive(2, 10);
+    standby
+        .send(standby.tracker.announce(standby.cluster.image()).expect("the source has promoted its mirror"));
+    assert_eq!(TOPICS.map(|name| standby.mirror(name).point.is_some()), [true, false, true]);
+}
+
+#[test]
 fn a_deposed_controller_cannot_store_an_older_point() {
     let mut standby = Standby::new();
     standby.receive(1, 10);
@@ -226,7 +260,7 @@ fn a_forced_promotion_ends_only_after_the_groups_have_the_offsets_of_the_point()
 }
 
 #[test]
-fn a_return_is_read_only_before_it_drops_records_and_can_be_called_off() {
+fn a_return_is_read_only_before_it_drops_records_and_can_be_cancelled() {
     let mut standby = Standby::empty();
     for name in ["in", "out"] {
         standby.cluster.create_topic(small_topic(name));
@@ -247,7 +281,6 @@ fn a_return_is_read_only_before_it_drops_records_and_can_be_called_off() {
     assert_eq!(standby.cluster.log.len(), records, "a repetition drops nothing");
 
     standby.promote("out", false);
-    standby.report("out", MirrorEvent::Promoted(Offset(9)));
-    assert_eq!(standby.mirror("out").state, MirrorState::Writable);
+    assert_eq!((standby.mirror("out").state, standby.mirror("out").topic_id), (MirrorState::Writable, None));
     assert!(standby.refusal(finish("out")).contains("is not returning"));
 }

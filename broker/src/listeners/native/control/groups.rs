@@ -206,6 +206,7 @@ pub(super) async fn hold(
     let action = match request.action {
         Some(Action::Pause(_)) => HoldAction::Pause,
         Some(Action::Resume(_)) => HoldAction::Resume,
+        Some(Action::CancelReset(id)) => HoldAction::CancelReset { id },
         Some(Action::Reset(reset)) if reset.id != 0 => HoldAction::Reset {
             id: reset.id,
             is_skip: reset.is_skip,

@@ -305,7 +305,7 @@ fn check_hold(now: &Snapshot, findings: &mut Vec<Finding>) {
     }
     if let Some(change) = &now.pending_change {
         let (what, todo) = match (&now.pause, change.is_revoking) {
-            (None, true) => ("a reset", format!("wait, or call the reset off: {resume}")),
+            (None, true) => ("a reset", format!("wait, or cancel the reset: {resume}")),
             (Some(_), _) => ("a change of the paused group", "wait".to_owned()),
             (None, false) => ("the end of a pause or a reset", "wait".to_owned()),
         };

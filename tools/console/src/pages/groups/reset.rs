@@ -122,7 +122,7 @@ impl Change for ResetGroup {
         let command =
             if target == Target::Undo { command.flag(flag, true) } else { command.option(flag, value) };
         let command = command.flag("--live", self.live);
-        let forgotten = plan.forget.iter().map(|id| format!("{}.{}..", id.topic, id.partition.0));
+        let forgotten = plan.forget.keys().map(|id| format!("{}.{}..", id.topic, id.partition.0));
         self.planned = Vec::from_iter(plan.changes.iter().map(encode_change).chain(forgotten)).join("*");
         // A reset also clears the acknowledgements and delivery counts of a share group.
         let confirmation = if !plan.forget.is_empty() {
@@ -160,7 +160,12 @@ impl Change for ResetGroup {
             counted((reset.offsets.len() + reset.forget.len()) as u64, "partition")
         );
         if self.live {
-            reset.is_skip = self.parse_target(time::now())?.0.is_skip();
+            let moves = self
+                .planned
+                .split('*')
+                .filter_map(decode_change)
+                .filter_map(|(_, from, to)| Some((from, to?)));
+            reset.is_skip = self.parse_target(time::now())?.0.is_skip(moves);
             let change = context.client.admin().reset_running_group(&self.name, &reset).await;
             return wait_for_members(&change.map_err(|error| group_failure(&self.name, error))?, message)
                 .await;

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use quire_engine::group::classic::request::{ClassicRequest, JoinGroup};
 use quire_engine::group::records::{HoldPhase, MemberKind};
-use quire_engine::group::request::{HoldAction, HoldRequest, OffsetChange, OffsetToCommit};
+use quire_engine::group::request::{
+    HoldAction, HoldRequest, OffsetChange, OffsetToCommit, TransactionalCommit,
+};
 use quire_engine::group::{
     CoordinatorError, Generation, GroupSettings, Heartbeat, Partitions, Request, Response,
 };
@@ -19,7 +21,7 @@ use super::rig::{
     GROUP, Rig, compact_log, heartbeat_owning, heartbeat_request, join_request, offset, partition,
     partitions, replay_groups, reset_request, topics,
 };
-use super::transactions::kafka_commit;
+use super::transactions::{kafka_commit, transaction};
 
 const CHECK: Duration = Duration::from_millis(100);
 
@@ -90,15 +92,56 @@ fn a_skip_does_not_set_a_group_back_that_has_passed_the_record() {
 }
 
 #[test]
-fn a_silent_member_delays_a_reset_until_its_session_ends_and_resume_calls_it_off() {
+fn a_silent_member_delays_a_reset_until_its_session_ends_and_can_be_cancelled() {
     let mut rig = Rig::with_one_member();
     rig.hold(live_reset(1, 0..2, 3));
-    rig.hold(HoldAction::Resume);
+    let refusal =
+        rig.request(hold(live_reset(9, 0..1, 5))).expect_err("it would drop a partition of the first");
+    assert!(refusal.to_string().contains("has not finished"), "{refusal}");
+    rig.hold(HoldAction::CancelReset { id: 1 });
     assert_eq!(rig.follow("m1", 1).1, partitions("a", [0, 1]));
     assert_eq!((rig.phase(), rig.offsets().len()), (None, 0));
     rig.hold(live_reset(2, 0..2, 3));
     rig.wait(limits::GROUP_SESSION_DEFAULT);
     assert_eq!((rig.phase(), rig.offsets().len()), (None, 2));
+}
+
+#[test]
+fn a_repeated_resume_does_not_cancel_a_reset_of_the_paused_group() {
+    let mut rig = Rig::with_one_member();
+    for action in [
+        HoldAction::Pause,
+        live_reset(1, 0..2, 3),
+        HoldAction::Resume,
+        HoldAction::Resume,
+        HoldAction::CancelReset { id: 2 },
+    ] {
+        rig.hold(action);
+    }
+    rig.follow("m1", 1);
+    assert_eq!((rig.phase(), rig.offsets().len()), (Some(HoldPhase::Assigning), 2));
+}
+
+#[test]
+fn a_reset_that_moves_nothing_keeps_the_undo_and_the_fence_of_the_one_before() {
+    let mut rig = Rig::with_one_member();
+    rig.commit("m1", 1, vec![offset(partition("a", 0), 50), offset(partition("a", 1), 7)])
+        .expect("it is a member");
+    rig.hold(HoldAction::Pause);
+    rig.follow("m1", 1);
+    for (id, indexes, to) in [(1, 0..1, 3), (2, 1..2, 7)] {
+        rig.hold(live_reset(id, indexes, to));
+        assert_eq!(rig.phase(), Some(HoldPhase::Paused));
+        assert_eq!(rig.describe().last_reset.map(|reset| reset.id), Some(id));
+        assert_eq!(rig.previous_offsets(), Some(vec![Some(50)]));
+    }
+    let (producer, number) = transaction(1, 0, 1);
+    let commit = kafka_commit(None, vec![offset(partition("a", 0), 51)]);
+    let late = TransactionalCommit { commit, producer, number, enlisted_after: rig.now.time };
+    assert!(matches!(
+        rig.request(Request::CommitInTransaction(late)),
+        Err(CoordinatorError::StaleMemberEpoch { .. })
+    ));
 }
 
 #[test]
