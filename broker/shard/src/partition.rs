@@ -291,6 +291,11 @@ impl Partition {
             return;
         }
         self.is_role_pending = false;
+        let dropped_in =
+            assignment.unclean_epoch.max(assignment.truncation.as_ref().map(|it| it.leader_epoch));
+        if dropped_in > Some(self.core.role_epoch) {
+            self.core.health.on_committed_records_dropped();
+        }
         self.core.role_epoch = assignment.leader_epoch;
         self.core.on_metadata(&assignment);
         let is_elected = assignment.leader == Some(self.core.broker);

@@ -139,7 +139,10 @@ async fn store_copied(groups: &GroupCopier, source: &str, term: u64) {
     let copies = BTreeMap::from_iter(reported.into_iter().filter_map(|(id, it)| {
         let unbroken_for = Duration::from_millis(it.unbroken_ms);
         let unbroken_since = Time::after_origin(now.since(Time::ZERO).saturating_sub(unbroken_for));
-        Some((id, CopiedEnd { end: Offset(it.committed_end?), unbroken_since }))
+        Some((
+            id,
+            CopiedEnd { end: Offset(it.committed_end?), gap_end: Offset(it.copied_to), unbroken_since },
+        ))
     }));
     let planned = points.update(source, term, |it| it.tracker.plan(&cluster.metadata.image(), now, &copies));
     for batch in batches(planned.unwrap_or_default()) {

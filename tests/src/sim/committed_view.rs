@@ -32,8 +32,9 @@ pub struct CommittedView {
 impl CommittedView {
     /// Reads a log from `from` to its last stable offset.
     pub fn read(reader: &LogReader, mut from: Offset) -> Result<CommittedView, ReadError> {
-        let mut view =
-            CommittedView { stable_offset: reader.last_stable_offset(), ..CommittedView::default() };
+        // A standby without its first restore point stops each replica at its own log start, which may lie before `from`.
+        let stable_offset = reader.last_stable_offset().max(from);
+        let mut view = CommittedView { stable_offset, ..CommittedView::default() };
         while from < view.stable_offset {
             let (slice, aborted) =
                 reader.read_committed(from, READ_BYTES, view.stable_offset, Residency::Any)?;

@@ -60,7 +60,7 @@ pub struct PartitionCopy {
     trim_gate: TrimGate,
     /// The source has no record between the log end and this offset.
     gap_end: Offset,
-    /// When the copy last passed records that the source had removed, or else when it began.
+    /// When the copy last passed records that the source had removed, or last ran without a restore point, or else when it began.
     unbroken_since: Time,
     empty_fetches: u32,
     /// Unknown again after each interruption, because the settings may have changed meanwhile.
@@ -142,7 +142,7 @@ impl PartitionCopy {
 
     /// Returns the offset before which the log must be trimmed. This runs beside the steps.
     pub fn due_trim(&self, context: &CopyContext<'_>) -> Option<Offset> {
-        Some(self.trim_to.min(context.stable_limit).min(self.trim_gate.limit(context.mirror)))
+        Some(self.trim_to.min(context.stable_limit).min(self.trim_gate.limit(context)))
             .filter(|to| *to > context.log_start)
     }
 
@@ -231,6 +231,9 @@ impl PartitionCopy {
         if !matches!(answer, SourceAnswer::Failed(_)) {
             self.answered_at = context.now;
         }
+        if context.mirror.point.is_none() {
+            self.unbroken_since = context.now;
+        }
         if !self.is_backlog_dated && context.is_wall_trusted {
             self.first_fetch = inherited_sample(context);
             self.ends = SourceEnds::new(self.first_fetch);
@@ -264,7 +267,7 @@ impl PartitionCopy {
             source_start: self.source.map(|source| source.start),
             source_end: self.source.map(|source| source.end),
             copied_to,
-            unbroken_since: self.unbroken_since,
+            unbroken_since: context.mirror.point.as_ref().map(|_| self.unbroken_since),
             is_verified: self.phase == Phase::Copying,
             has_caught_up: backlog == Some(0)
                 || (Offset(1)..=copied_to).contains(&self.ends.before(copied_to).end),

@@ -51,6 +51,8 @@ pub struct PointTracker {
 pub struct CopiedEnd {
     /// The end of the committed copy.
     pub end: Offset,
+    /// The source has no records between `end` and this offset.
+    pub gap_end: Offset,
     /// See [`super::CopyProgress::unbroken_since`]. It is on the controller's clock, and may be too late.
     pub unbroken_since: Time,
 }
@@ -360,7 +362,7 @@ impl ReceivedPoint {
             match copies.get(id) {
                 _ if partition.end == stored_end || mutant::is_on(Mutant::PointWhollyCopied) => {}
                 None => return Err(format!("{} is not being copied", name())),
-                Some(copy) if copy.end < partition.end => {
+                Some(copy) if copy.end.max(copy.gap_end) < partition.end => {
                     return Err(format!(
                         "{} is copied up to offset {} of {}",
                         name(),
@@ -396,7 +398,7 @@ impl ReceivedPoint {
                     .get(id)
                     .map_or(Offset::ZERO, |copy| copy.end)
                     .max(stored.partition(id.partition).end);
-                let end = if is_complete { partition.end } else { partition.end.min(copied) };
+                let end = partition.end.min(copied);
                 PointEnd { end, stable_end: partition.stable_end().min(end) }
             });
             let mut point = MirrorPoint {

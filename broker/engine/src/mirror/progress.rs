@@ -18,7 +18,9 @@ pub struct CopyProgress {
     /// Every batch that the source has before this offset is committed here. It passes the log end if the source ends in a gap.
     pub copied_to: Offset,
     /// Since when this leader has passed no record that the source had removed. An earlier restore point may need such a record.
-    pub unbroken_since: Time,
+    ///
+    /// It is `None` while the leader's metadata lack a restore point, because the leader may then trim and compact beyond any.
+    pub unbroken_since: Option<Time>,
     /// Whether the source's current leader is known to have the history that was copied.
     pub is_verified: bool,
     /// Whether the copy has reached an end that the source reported to this leader. Until then `lag` is only a lower bound.

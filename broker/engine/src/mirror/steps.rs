@@ -3,7 +3,7 @@
 use bytes::BytesMut;
 use quire_protocol::batch::BatchHeader;
 use quire_protocol::topic_config::TopicConfig;
-use quire_protocol::{LeaderEpoch, Offset, Timestamp};
+use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp};
 
 use super::SourceBatches;
 use crate::Time;
@@ -20,6 +20,8 @@ pub struct CopyContext<'a> {
     pub is_wall_trusted: bool,
     /// The topic's name.
     pub topic: &'a str,
+    /// The partition's index.
+    pub partition: PartitionIndex,
     /// The topic's settings, which stand for those of the source.
     pub config: &'a TopicConfig,
     /// The topic's mirror.

@@ -4,11 +4,13 @@ use std::time::Duration;
 use bytes::BytesMut;
 use quire_protocol::batch::{self, BatchBuilder, BatchHeader, Compression, Record};
 use quire_protocol::topic_config::{CleanupPolicy, TopicConfig};
-use quire_protocol::{LeaderEpoch, Offset, Timestamp, TopicId};
+use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId};
 
 use super::*;
-use crate::controller::mirrors::MirrorPoint;
-use crate::controller::mirrors::{Gap, HaltKind, MirrorEvent, PartitionMirror, SourceTracking, TopicMirror};
+use crate::controller::mirrors::{
+    Gap, HaltKind, MirrorEvent, MirrorPoint, PartitionMirror, SourceTracking, TopicMirror,
+};
+use crate::group::request::SourceOffset;
 use crate::{SplitMix64, Time};
 
 const EPOCH: LeaderEpoch = LeaderEpoch(7);
@@ -39,6 +41,7 @@ impl Local {
             wall: Timestamp(self.seconds as i64 * 1000),
             is_wall_trusted: true,
             topic: self.name,
+            partition: PartitionIndex(0),
             config: &self.config,
             mirror: &self.mirror,
             stored: &self.stored,
@@ -415,15 +418,17 @@ fn compacted_gap_is_not_accepted_inside_a_transaction() {
 #[test]
 fn trim_of_a_jobs_input_waits_for_a_later_restore_point() {
     let mut leader = Leader::after_first_batch(CleanupPolicy::Delete, 3);
+    assert_eq!(leader.progress().unbroken_since, None, "no point may count on a leader that trims freely");
+    let position = SourceOffset { offset: Offset(1), metadata: Default::default() };
     let mut trim_with_point_at = |seconds: u64| {
-        let groups = [("job".into(), Default::default())].into();
+        let groups = [("job".into(), [(PartitionIndex(0), position.clone())].into())].into();
         let point =
             MirrorPoint { time: Some(Timestamp(seconds as i64 * 1000)), groups, ..MirrorPoint::default() };
         (leader.local.seconds, leader.local.mirror.point) = (seconds + 1, Some(point.into()));
         leader.fetch(3, 2..3, &[]);
         leader.copy.due_trim(&leader.local.context())
     };
-    assert_eq!([10, 12, 17].map(&mut trim_with_point_at), [None, None, Some(Offset(2))]);
+    assert_eq!([10, 12, 17].map(&mut trim_with_point_at), [1, 1, 2].map(|to| Some(Offset(to))));
 }
 
 #[test]

@@ -1,12 +1,11 @@
-//! Delays a standby's trims until its restore point is newer than they are.
+//! Keeps a standby from trimming the input that a job has not processed at the restore point.
 //!
 //! Kafka Streams deletes the input that it has committed. A failover sets a job back to the offsets of the point, so the records from
-//! there on must still exist.
+//! there on must still exist. A trim that is older than the point is followed anyway, because the source had lost those records too.
 
 use quire_protocol::{Offset, Timestamp};
 
 use super::CopyContext;
-use crate::controller::mirrors::TopicMirror;
 
 /// Covers the difference between the clocks of a leader and the controller.
 const CLOCK_MARGIN_MS: i64 = 5_000;
@@ -33,11 +32,9 @@ impl TrimGate {
     }
 
     /// Returns the offset up to which the log may be trimmed.
-    pub(super) fn limit(&self, mirror: &TopicMirror) -> Offset {
-        if mirror.point.as_ref().is_some_and(|point| !point.groups.is_empty()) {
-            self.allowed
-        } else {
-            Offset::MAX
-        }
+    pub(super) fn limit(&self, context: &CopyContext<'_>) -> Offset {
+        let groups = context.mirror.point.iter().flat_map(|point| point.groups.values());
+        let needed = groups.filter_map(|offsets| offsets.get(&context.partition)).map(|it| it.offset).min();
+        needed.map_or(Offset::MAX, |needed| needed.max(self.allowed))
     }
 }

@@ -144,6 +144,13 @@ impl<E, S: Copy> Health<E, S> {
         }
     }
 
+    /// Handles an unclean election or a mirror's truncation. The partition may now end before the high watermark of an earlier leader.
+    pub fn on_committed_records_dropped(&mut self) {
+        if let Completeness::Unreported(target) | Completeness::Refetching(target) = &mut self.trust {
+            *target = None;
+        }
+    }
+
     /// Handles a follower's progress. Records before `safe_end` are as durable as the topic requires.
     pub fn on_progress(&mut self, safe_end: Offset) {
         if let Completeness::Unreported(Some(target)) | Completeness::Refetching(Some(target)) = self.trust
@@ -259,7 +266,11 @@ mod tests {
             changes.iter().for_each(|(at, trust)| to[*at] = *trust);
             to
         };
-        let table: [(Input, _); 11] = [
+        let table: [(Input, _); 12] = [
+            (
+                |it| it.on_committed_records_dropped(),
+                changed(&[(2, Unreported(None)), (4, Refetching(None))]),
+            ),
             (|it| it.on_excluded(), changed(&[(1, Suspect), (2, Suspect)])),
             (
                 |it| it.on_leader_high_watermark(Offset(5)),

@@ -49,6 +49,7 @@ impl LocalPartition {
             wall: now.timestamp,
             is_wall_trusted: now.is_trusted,
             topic: &self.topic.name,
+            partition: self.handle.id().partition,
             config: &self.topic.config,
             mirror,
             stored: mirror.partition(self.handle.id().partition),

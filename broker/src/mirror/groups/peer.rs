@@ -197,13 +197,14 @@ impl GroupCopier {
             Some(halt) => Some(keeps_history(halt.kind).then_some(halt.offset)?),
             None => progress.as_ref().filter(|it| it.is_verified).map(|it| it.copied_to),
         };
-        let now = self.mirrors.clock.now().time;
+        let (now, unbroken_since) =
+            (self.mirrors.clock.now().time, progress.as_ref().and_then(|it| it.unbroken_since));
         Some(CopyEnd {
             is_known: copied_to.is_some(),
             high_watermark: high_watermark.0,
             copied_to: copied_to.unwrap_or_default().0,
             committed_end: progress.as_ref().map(|it| it.copied_to.min(high_watermark).0),
-            unbroken_ms: progress.map_or(0, |it| now.since(it.unbroken_since).as_millis() as u64),
+            unbroken_ms: unbroken_since.map_or(0, |since| now.since(since).as_millis() as u64),
         })
     }
 }

@@ -83,9 +83,15 @@ impl World {
         if kept.is_empty() && self.image().archive_head(partition).is_some_and(|head| head.end == has.start) {
             return self.wait_for_followers(partition);
         }
-        // Retention continues meanwhile.
+        // Retention continues meanwhile, and the leader drops the records that a promotion has given up.
+        let truncated = self.truncated_offsets(partition);
         let is_kept = |offsets: &Range<Offset>| {
-            offsets.end <= has.start || any_range_covers(&kept, &(offsets.start.max(has.start)..offsets.end))
+            let end = truncated
+                .as_ref()
+                .filter(|it| offsets.end <= it.end)
+                .map_or(offsets.end, |it| it.start.min(offsets.end));
+            let start = offsets.start.max(has.start);
+            end <= start || any_range_covers(&kept, &(start..end))
         };
         if let Some(missing) = planned.iter().chain(&held[&leader]).find(|offsets| !is_kept(offsets)) {
             return wrong(format!("it had {missing:?}, and has {kept:?}"));

@@ -455,7 +455,10 @@ impl World {
         });
         let files = names.iter().filter(|name| name.ends_with(".log"));
         let frames = files.flat_map(|name| frames_in(disk, &dir.join(name), FrameSeed::new(partition)));
-        frames.filter(|frame| frame.offsets().end > start && !frame.is_beyond_its_segment(&names)).collect()
+        // A segment whose file was removed still ends the one before it.
+        let listed = report.iter().flat_map(|log| &log.segments).map(|it| it.file_name.clone());
+        let listed = Vec::from_iter(listed.chain(names.iter().cloned()));
+        frames.filter(|frame| frame.offsets().end > start && !frame.is_beyond_its_segment(&listed)).collect()
     }
 }
 

@@ -42,6 +42,10 @@ fn at(second: u64) -> Time {
     Time::after_origin(Duration::from_secs(second))
 }
 
+fn copied_end(end: u64, unbroken_since: Time) -> CopiedEnd {
+    CopiedEnd { end: Offset(end), gap_end: Offset::ZERO, unbroken_since }
+}
+
 impl Standby {
     fn empty() -> Standby {
         let mut cluster = Cluster::empty(1);
@@ -113,8 +117,7 @@ impl Standby {
 
     fn copy_unbroken_since(&mut self, unbroken_since: Time, second: u64, ends: [u64; 3]) -> [u64; 3] {
         let copies = TOPICS.into_iter().zip(ends);
-        let copies =
-            copies.map(|(name, end)| (self.id(name), CopiedEnd { end: Offset(end), unbroken_since }));
+        let copies = copies.map(|(name, end)| (self.id(name), copied_end(end, unbroken_since)));
         let copies = BTreeMap::from_iter(copies);
         for set in self.tracker.plan(self.cluster.image(), at(second), &copies) {
             self.send(MirrorRequest::StorePoints(set.changed.clone()));
@@ -226,10 +229,23 @@ fn a_topic_that_is_deleted_or_a_mirror_at_the_source_loses_its_point() {
 }
 
 #[test]
+fn a_point_ends_with_the_copy_if_the_source_ends_in_a_gap() {
+    let mut standby = Standby::new();
+    standby.receive(1, 10);
+    let copies =
+        TOPICS.map(|it| (standby.id(it), CopiedEnd { gap_end: Offset(10), ..copied_end(8, Time::ZERO) }));
+    for set in standby.tracker.plan(standby.cluster.image(), at(1), &copies.into()) {
+        standby.send(MirrorRequest::StorePoints(set.changed));
+    }
+    assert_eq!(standby.point("in").partition(PartitionIndex(0)).end, Offset(8));
+    assert_eq!(standby.point("in").groups["job"][&PartitionIndex(0)].offset, Offset(8));
+}
+
+#[test]
 fn a_deposed_controller_cannot_store_an_older_point() {
     let mut standby = Standby::new();
     standby.receive(1, 10);
-    let copies = TOPICS.map(|it| (standby.id(it), CopiedEnd { end: Offset(10), unbroken_since: Time::ZERO }));
+    let copies = TOPICS.map(|it| (standby.id(it), copied_end(10, Time::ZERO)));
     let late = standby.tracker.plan(standby.cluster.image(), at(1), &copies.into()).remove(0);
     standby.tracker = PointTracker::new("primary".into(), standby.cluster.image());
     standby.receive(2, 20);

@@ -152,7 +152,11 @@ impl Copier {
         let context = context(now, topic, &self.handle);
         let progress = self.machine.progress(&context);
         let end = progress.copied_to.min(context.high_watermark);
-        self.handle.role().is_settled.then_some(CopiedEnd { end, unbroken_since: progress.unbroken_since })
+        self.handle.role().is_settled.then_some(CopiedEnd {
+            end,
+            gap_end: progress.copied_to,
+            unbroken_since: progress.unbroken_since?,
+        })
     }
 
     fn continue_step(&mut self, context: &CopyContext<'_>, step: RunningStep) -> Option<RunningStep> {
@@ -243,6 +247,7 @@ fn context<'a>(now: Now, topic: &'a Topic, handle: &PartitionHandle) -> CopyCont
         wall: now.timestamp,
         is_wall_trusted: now.is_trusted,
         topic: &topic.name,
+        partition: handle.id().partition,
         config: &topic.config,
         mirror,
         stored: mirror.partition(handle.id().partition),

@@ -253,7 +253,8 @@ impl World {
         Ok(())
     }
 
-    /// Checks that no intact replica is reset. Compaction, and a log start beyond its committed records, are reasons to reset one.
+    /// Checks that no intact replica is reset. Compaction, a log start beyond its committed records, and a truncation of all of them
+    /// are reasons to reset one.
     pub(super) fn check_mirrored_reset(
         &mut self,
         broker: BrokerId,
@@ -266,6 +267,9 @@ impl World {
             && self.mirrored_partitions().contains(&partition)
             && !self.partition_handle(broker, partition).is_none_or(is_needed)
             && !self.is_compacted(partition)
+            && self
+                .truncated_offsets(partition)
+                .is_none_or(|it| it.start > self.invariants.max_log_start(partition))
             && !self.may_be_damaged(broker)
             && !self.brokers.get_mut(&broker).expect("it has a replica").has_lost_data()
         {
@@ -288,7 +292,12 @@ impl World {
         let (Mirror { partitions, ending, obstacle, .. }, mirror) =
             (&self.mirror, self.mirrored_topic().and_then(|it| it.mirror.clone()));
         let is_healed = match mirror.as_ref().map(|mirror| mirror.state) {
-            Some(MirrorState::Copying) => *ending == Ending::Standby && obstacle.is_none(),
+            Some(MirrorState::Copying) => {
+                let has_point = mirror.as_ref().is_some_and(|it| it.copied_point().is_some());
+                *ending == Ending::Standby
+                    && obstacle.is_none()
+                    && (has_point || self.mirror.standby.is_none())
+            }
             _ => partitions.iter().all(|it| it.history.acknowledged.len() >= ACKNOWLEDGED_MIN),
         };
         (!is_healed).then(|| format!("the mirror does not end as {ending:?}: {obstacle:?}, {mirror:?}"))

@@ -1,6 +1,7 @@
 //! A source that serves restore points, its exactly-once job, and the standby's controller that runs the product's tracker.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -66,7 +67,9 @@ impl Mirror {
                 .partitions
                 .insert(World::partition_id(SOURCE_TOPIC, index), partition.source.cut());
         }
-        let position = CutOffset { metadata: job.committed.to_string().into(), ..CutOffset::default() };
+        // Like Kafka Streams, the job has processed the records that the source has deleted.
+        let offset = self.partitions[0].source.start;
+        let position = CutOffset { offset, metadata: job.committed.to_string().into(), negative: None };
         let offsets = [(World::partition_id(SOURCE_TOPIC, 0), position)].into();
         point.notes.cut.groups.insert(GROUP.into(), GroupCut { offsets, ..GroupCut::default() });
         let link = Participants { topics: [SOURCE_TOPIC].into(), groups: [GROUP.into()].into() };
@@ -179,17 +182,21 @@ impl World {
         }
     }
 
+    /// Returns the offsets that a promotion has dropped.
+    pub(in super::super) fn truncated_offsets(&self, id: TopicPartition) -> Option<Range<Offset>> {
+        let mirror = self.image().topic(id.topic)?.mirror.as_ref()?;
+        Some(mirror.partition(id.partition).truncation.as_ref()?.offsets.clone())
+    }
+
     /// A replica whose metadata lagged may have compacted beyond the mirror's first point, and must fetch its log again.
     pub(in super::super) fn is_compacted_beyond_truncation(
         &self,
         broker: BrokerId,
         id: TopicPartition,
     ) -> bool {
-        let mirror = self.image().topic(id.topic).and_then(|topic| topic.mirror.as_ref());
-        let truncation = mirror.and_then(|mirror| mirror.partition(id.partition).truncation.as_ref());
-        truncation.zip(self.partition_handle(broker, id)).is_some_and(|(truncation, handle)| {
-            handle.reader().compaction_bounds().compacted_to > truncation.offsets.start
-        })
+        self.truncated_offsets(id).zip(self.partition_handle(broker, id)).is_some_and(
+            |(truncated, handle)| handle.reader().compaction_bounds().compacted_to > truncated.start,
+        )
     }
 
     fn track_points(&mut self, standby: &mut Standby, topic: &Topic) {
