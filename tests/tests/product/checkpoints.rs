@@ -11,10 +11,13 @@ use quire_broker::Broker;
 use quire_broker::config::Config;
 use quire_client::{Client, ErrorCode, NewTopic, Offset, PartitionIndex, Profile, Record};
 use quire_storage::disk::OsDisk;
-use quire_test_support::{EmbeddedCluster, copy_all, eventually};
+use quire_test_support::{EmbeddedCluster, copy_all, eventually, wait_within};
 use tempfile::TempDir;
 
 use crate::support::{TIMEOUT, until};
+
+/// A new topic reaches the catalog after up to a minute, which is also the usual limit of a wait.
+const CATALOG_WAIT_MAX: Duration = Duration::from_secs(180);
 
 struct Archive(TempDir);
 
@@ -32,11 +35,8 @@ impl Archive {
     /// Creates a topic that is not archived, and returns a catalog that names it.
     async fn catalog_with(&self, client: &Client, topic: &str) -> Result<Catalog> {
         client.admin().create_topic(NewTopic::new(topic).partitions(1)).await?;
-        until("the catalog is rewritten", async || {
-            Ok(self.catalog().await.is_ok_and(|it| it.unarchived.contains(&topic.into())))
-        })
-        .await?;
-        self.catalog().await
+        let named = async || self.catalog().await.ok().filter(|it| it.unarchived.contains(&topic.into()));
+        Ok(wait_within(CATALOG_WAIT_MAX, "the catalog is rewritten", named).await)
     }
 }
 

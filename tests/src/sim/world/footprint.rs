@@ -41,13 +41,15 @@ impl World {
             let of_logs = [("EpochStart {", 2), ("OffsetEntry {", 2), ("TimeEntry {", 3)];
             let of_logs = of_logs.map(|(name, fields)| fields * shard.matches(name).count() as u64);
             note("other values in a shard", count_debug_values(&shard) - of_logs.iter().sum::<u64>());
-            // Every offset and topic has flags for mirrors and restores. Their other fields already count them.
+            // Every offset and topic has flags for mirrors and restores, and every group for resets. Their other fields already count them.
             let flags = [
                 ", is_copied: ",
                 ", is_copying: ",
                 ", awaits_offsets: ",
                 ", returned_at: ",
                 ", is_restored: ",
+                ", hold: None",
+                ", last_reset: None",
             ]
             .map(|it| coordinators.matches(it).count() as u64);
             note("values in coordinators", count_debug_values(&coordinators) - flags.iter().sum::<u64>());

@@ -15,7 +15,7 @@ use quire_protocol::{Offset, TRANSACTIONS_TOPIC};
 use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
-const CHANGED: &str = "a leader or an archived topic changed during the cut";
+const CHANGED: &str = "a leader or a topic changed during the cut";
 
 /// A cluster with one broker, and its controller's schedule.
 struct Archiving {
