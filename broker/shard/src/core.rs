@@ -21,6 +21,7 @@ use quire_storage::{
 
 use super::assignment::{Assignment, Election};
 use super::handle::{PartitionState, SharedPartition, damaged_replica_error, is_damage};
+use super::idle::IdleLogs;
 use super::producers::{self, LoadedProducers};
 use super::resuming::RefillRequest;
 use super::task::Task;
@@ -46,6 +47,8 @@ pub struct Limits {
     pub producer_hold: Duration,
     /// How long after a replicated write small batches may wait for its commit.
     pub linger_max: Duration,
+    /// The shortest time between the checkpoints of two idle logs of a shard.
+    pub idle_checkpoint_pause: Duration,
 }
 
 impl Default for Limits {
@@ -57,6 +60,7 @@ impl Default for Limits {
             key_index_run_entries: limits::KEY_INDEX_RUN_ENTRIES,
             producer_hold: limits::PRODUCER_IDLE_TIME,
             linger_max: super::linger::LINGER_MAX,
+            idle_checkpoint_pause: Duration::ZERO,
         }
     }
 }
@@ -96,7 +100,9 @@ pub(super) struct PartitionCore {
     key_lookups_started: u64,
     /// When the next sync is due with `sync = interval`; `None` if a sync covers every append.
     sync_due: Option<Time>,
+    /// Whether records were appended since the last retention check, and in the interval before it.
     is_used: bool,
+    was_used: bool,
 }
 
 /// A message from a partition to its leader or to the controller.
@@ -198,6 +204,7 @@ impl PartitionCore {
             key_lookups_started: 0,
             sync_due: None,
             is_used: true,
+            was_used: false,
         }
     }
 
@@ -407,7 +414,9 @@ impl PartitionCore {
     /// Applies the result of a log job. `rebuilt` is the producer state that was loaded for a truncation.
     pub(super) fn on_job_done(&mut self, done: JobDone, rebuilt: Option<LoadedProducers>) -> JobEffects {
         self.jobs_under_way -= 1;
-        let mut completed = self.shared.span().in_scope(|| self.log.complete(done));
+        // A span formats the partition's name, which costs more than applying a sync.
+        let span = if done.is_successful_sync() { tracing::Span::none() } else { self.shared.span() };
+        let mut completed = span.in_scope(|| self.log.complete(done));
         if let Some(DeletedRange { from, to, reason }) = completed.retained {
             let what = if self.log_start() < to { "local copies of archived records" } else { "records" };
             tracing::info!(partition = %self.shared, from = from.0, to = to.0, %reason, "{what} were deleted");
@@ -505,11 +514,21 @@ impl PartitionCore {
         self.log.is_compacting()
     }
 
-    /// Closes the log's files if nothing was appended since the last call.
-    pub(super) fn close_idle_files(&mut self) {
-        if !std::mem::take(&mut self.is_used) {
+    /// Closes the log's files if nothing was appended since the last call. A log that needs a checkpoint for that waits for its turn.
+    pub(super) fn check_use(&mut self, now: Now, idle: &mut IdleLogs) {
+        self.was_used = std::mem::take(&mut self.is_used);
+        if !self.was_used && (self.log.is_checkpointed() || idle.request_turn(now.time, self.shared.id)) {
             self.log.close_idle_files();
         }
+    }
+
+    /// Returns whether the log is still unused.
+    pub(super) fn close_files_if_unused(&mut self) -> bool {
+        let is_unused = !self.is_used && !self.was_used;
+        if is_unused {
+            self.log.close_idle_files();
+        }
+        is_unused
     }
 
     pub(super) fn on_appended(&mut self, now: Now) {

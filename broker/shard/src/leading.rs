@@ -177,7 +177,8 @@ impl LeaderRole {
     /// Wakes each follower's stream, which then finds that the leader epoch is over.
     fn release_followers(&mut self) {
         for (_, FollowerStream { link, slot, .. }) in std::mem::take(&mut self.followers) {
-            link.notify_slot(slot);
+            link.mark_moved(slot);
+            link.flush();
         }
     }
 
@@ -407,7 +408,7 @@ impl LeaderRole {
         self.conditional.on_lookup_done(core, done)
     }
 
-    /// Appends queued batches, wakes followers, and collects the jobs that are due.
+    /// Appends queued batches, offers them to followers, and collects the jobs that are due.
     pub(super) fn write(&mut self, core: &mut PartitionCore, now: Now, tasks: &mut Vec<Task>) {
         if self.leader.deadline().is_some_and(|due| due <= now.time) {
             self.handle_input(core, now, LeaderInput::TimePassed);
@@ -423,7 +424,7 @@ impl LeaderRole {
             false => self.append_queued(core, now),
         }
         self.append_copies(core, now);
-        self.wake_followers(core);
+        self.offer_to_followers(core);
         let sync = core.wants_sync(now);
         core.next_jobs(now, sync, tasks);
         if self.awaits_space && core.is_idle() {
@@ -487,18 +488,19 @@ impl LeaderRole {
         }
     }
 
-    fn wake_followers(&mut self, core: &PartitionCore) {
+    fn offer_to_followers(&mut self, core: &PartitionCore) {
         let now = (core.log.end_offset(), core.log.start_offset(), self.leader.high_watermark());
         if std::mem::replace(&mut self.woken_for, now) == now {
             return;
         }
         self.followers.retain(|_, sent| !sent.link.is_closed());
         for sent in self.followers.values() {
-            sent.link.notify_slot(sent.slot);
+            sent.link.mark_moved(sent.slot);
         }
     }
 
     pub(super) fn send_replies(&mut self, core: &PartitionCore) {
+        self.followers.values().for_each(|sent| sent.link.flush());
         self.conditional.send_conflicts(core, &self.leader);
         if self.waiters.is_empty() {
             return;

@@ -13,7 +13,7 @@
 //! - Other brokers: `replication` tracks followed leaders, `link` has the mailboxes of the streams.
 //! - The disk: the threads of `flush` run each `task`, `scrubbing` looks for damage, `repair` fills the holes, `health` tracks whether
 //!   the broker can write, `salvage` rebuilds a log after an unclean election. Small syncs share a commit in the `journal_writer`, and
-//!   `journaling` wakes the logs that must sync their segments.
+//!   `journaling` wakes the logs that must sync their segments. `idle` paces the checkpoints of idle logs.
 //! - The archive: `archived` applies its head, and `resuming` is the role of a new leader whose log does not continue it.
 //! - `assign` gives each partition its `assignment` from the metadata. `pool` starts and stops everything.
 //!
@@ -44,6 +44,7 @@ mod following;
 mod going_back;
 mod handle;
 mod health;
+mod idle;
 mod image_change;
 mod journal_writer;
 mod journaling;
@@ -100,6 +101,7 @@ pub use handle::not_leader_error;
 pub use handle::{PartitionHandle, PartitionRole, PartitionState, SharedPartition, Watermarks};
 pub use health::DiskHealth;
 pub use health::{SlowDisk, WriteBlocker};
+use idle::IdleLogs;
 use journaling::JournaledLogs;
 pub use link::{Downlink, ForFollower, SlotMessage, Uplink};
 use partition::{OpenedPartition, Partition};
@@ -164,6 +166,7 @@ pub struct Shard {
     has_new_holes: bool,
     compacting: CompactionPass,
     journaled: JournaledLogs,
+    idle: IdleLogs,
     producer_memory: ProducerMemory,
     closing: Option<ShardShutdown>,
     metrics: Arc<ShardMetrics>,
@@ -241,6 +244,7 @@ impl Shard {
             has_new_holes: false,
             compacting: CompactionPass::default(),
             journaled: JournaledLogs::default(),
+            idle: IdleLogs::new(limits.idle_checkpoint_pause),
             producer_memory: ProducerMemory::new(ProducerBudget::new(usize::MAX, 1)),
             closing: None,
             metrics,
@@ -361,8 +365,9 @@ impl Shard {
         self.evict_producers(now);
     }
 
-    /// Second half of ending a round: sends replies, and releases closing partitions that are idle.
+    /// Second half of ending a round: wakes the replica streams, sends replies, and releases closing partitions that are idle.
     pub fn send_replies(&mut self, tasks: &mut Vec<(TopicPartition, Task)>) {
+        self.replication.flush_progress();
         for id in std::mem::take(&mut self.touched) {
             let Some(Slot::Open { partition, end }) = self.slots.get_mut(&id) else { continue };
             partition.is_touched = false;
@@ -382,7 +387,10 @@ impl Shard {
     pub fn deadline(&self) -> Option<Time> {
         let first = self.deadlines.first().map(|(due, _)| *due);
         let scrub = self.scrubbing.as_ref().and_then(ScrubSchedule::next_step_time);
-        [first, scrub, self.journaled.next_check(), Some(self.retention_due)].into_iter().flatten().min()
+        [first, scrub, self.journaled.next_check(), self.idle.deadline(), Some(self.retention_due)]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Returns why some of the shard's logs cannot write, if any cannot.
@@ -733,6 +741,14 @@ impl Shard {
         while let Some(id) = self.journaled.take_due(now.time) {
             self.mark_dirty(id);
         }
+        while let Some(id) = self.idle.take_due(now.time) {
+            if let Some(Slot::Open { partition, end: None }) = self.slots.get_mut(&id)
+                && partition.close_files_if_unused()
+            {
+                self.idle.on_checkpoint(now.time);
+                self.mark_dirty(id);
+            }
+        }
         if self.retention_due > now.time {
             return;
         }
@@ -753,7 +769,7 @@ impl Shard {
             let Some(slot) = self.slots.get_mut(id) else { continue };
             match slot {
                 Slot::Open { partition, end: None } => {
-                    partition.apply_retention(now);
+                    partition.apply_retention(now, &mut self.idle);
                     if !std::mem::replace(&mut partition.is_touched, true) {
                         self.touched.push(*id);
                     }

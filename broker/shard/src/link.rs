@@ -1,6 +1,7 @@
 //! Mailboxes from shards to replicate streams. Each stream has one, which its writing task empties.
 //!
-//! A mailbox is bounded by the number of slots: repeated updates of one slot are merged.
+//! A mailbox is bounded by the number of slots: repeated updates of one slot are merged. Frames and progress wake the task only at the end
+//! of a shard's round, so that all partitions share their packets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -109,9 +110,16 @@ impl Downlink {
         self.send(SlotMessage { partition, leader_epoch, message });
     }
 
-    pub(super) fn notify_slot(&self, slot: u32) {
+    /// Notes that a partition has changed. [`Downlink::flush`] must follow.
+    pub(super) fn mark_moved(&self, slot: u32) {
         self.lock().moved.insert(slot);
-        self.wake.notify_one();
+    }
+
+    /// Wakes the stream's task if partitions have changed.
+    pub(super) fn flush(&self) {
+        if !self.lock().moved.is_empty() {
+            self.wake.notify_one();
+        }
     }
 
     /// Records the initial credit of a follow request, which may be 0.
@@ -196,15 +204,20 @@ impl Uplink {
         self.wake.notify_one();
     }
 
-    /// Queues a progress report, merging it with an unsent one for the same slot.
+    /// Queues a progress report, merging it with an unsent one for the same slot. [`Uplink::flush`] must follow.
     pub(super) fn queue_progress(&self, progress: Progress) {
         let mut mailbox = self.lock();
         let earlier = mailbox.progress.insert(progress.slot, progress);
         if let (Some(earlier), Some(entry)) = (earlier, mailbox.progress.get_mut(&progress.slot)) {
             entry.credit = entry.credit.saturating_add(earlier.credit);
         }
-        drop(mailbox);
-        self.wake.notify_one();
+    }
+
+    /// Wakes the stream's task if progress reports wait.
+    pub(super) fn flush(&self) {
+        if !self.lock().progress.is_empty() {
+            self.wake.notify_one();
+        }
     }
 
     /// Sets whether the shard follows any partition at this leader. If not, no stream is needed.
@@ -260,6 +273,7 @@ impl fmt::Debug for Uplink {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
     use quire_protocol::Offset;
 
     use super::*;
@@ -278,10 +292,28 @@ mod tests {
     }
 
     #[test]
+    fn only_a_flush_with_news_wakes_a_stream() {
+        let downlink = Downlink::new(BrokerId(1));
+        let uplink = Uplink::new(BrokerId(2));
+        let woken =
+            || [downlink.changed().now_or_never().is_some(), uplink.changed().now_or_never().is_some()];
+        let flush = || {
+            downlink.flush();
+            uplink.flush();
+        };
+        flush();
+        downlink.mark_moved(3);
+        uplink.queue_progress(Progress { slot: 3, credit: 0, log_end: Offset(1), durable_end: Offset(1) });
+        assert_eq!(woken(), [false; 2]);
+        flush();
+        assert_eq!(woken(), [true; 2]);
+    }
+
+    #[test]
     fn repeated_updates_of_one_slot_are_merged() {
         let downlink = Downlink::new(BrokerId(1));
-        downlink.notify_slot(3);
-        downlink.notify_slot(3);
+        downlink.mark_moved(3);
+        downlink.mark_moved(3);
         downlink.add_credit([(3, 100), (3, 50), (4, 0)].into_iter());
         let taken = downlink.take();
         assert_eq!(taken.moved, BTreeSet::from([3]));

@@ -29,6 +29,7 @@ use super::following::FollowerRole;
 use super::handle::{
     PartitionRole, PartitionState, SharedPartition, is_damage, not_leader_error, repairing_error,
 };
+use super::idle::IdleLogs;
 use super::key_lookup::KeyLookupDone;
 use super::leading::{LeaderRole, PendingReplies};
 use super::link::Downlink;
@@ -642,7 +643,7 @@ impl Partition {
     }
 
     /// Applies retention and closes idle files. A follower deletes only what its leader has deleted.
-    pub(super) fn apply_retention(&mut self, now: Now) {
+    pub(super) fn apply_retention(&mut self, now: Now, idle: &mut IdleLogs) {
         // A deletion that a full disk has refused is not due again until the leader's next message.
         if let Role::Following(following) = &self.role {
             following.follow_log_start(&mut self.core);
@@ -654,8 +655,12 @@ impl Partition {
                 self.core.roll_if_old(now);
             }
         }
-        self.core.close_idle_files();
+        self.core.check_use(now, idle);
         self.core.check_shortage_ended();
+    }
+
+    pub(super) fn close_files_if_unused(&mut self) -> bool {
+        self.core.close_files_if_unused()
     }
 
     /// Starts a due compaction; returns whether one is pending. Each replica compacts its committed records.

@@ -20,6 +20,7 @@ use super::doorbell::create_doorbell;
 use super::event::{Closed, Event, Outgoing};
 use super::flush::{FlusherQueue, Flushers};
 use super::health::DiskHealth;
+use super::idle::CHECKPOINTS_PER_CHECK;
 use super::partitions::Partitions;
 use super::producer_memory::ProducerBudget;
 use super::router::{DirectSender, Router, ShardSender};
@@ -188,6 +189,7 @@ fn start_shard(
     let limits = Limits {
         replica_lag: options.replica_lag,
         fetch_bytes: options.fetch_bytes / options.shards,
+        idle_checkpoint_pause: options.retention_interval * options.shards as u32 / CHECKPOINTS_PER_CHECK,
         ..Limits::default()
     };
     let mut shard = Shard::new(now, options.broker, store, options.retention_interval, limits, metrics);

@@ -105,6 +105,10 @@ impl FollowedLeaders {
         }
     }
 
+    pub(super) fn flush_progress(&self) {
+        self.leaders.values().for_each(|followed| followed.uplink.flush());
+    }
+
     /// Returns each partition's flow control window: its share of `fetch_bytes`.
     fn credit_per_partition(&self) -> u32 {
         let followed: usize = self.leaders.values().map(|followed| followed.partitions.len()).sum();

@@ -29,7 +29,7 @@ pub fn probe_disk_space(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     proof.and(removed)
 }
 
-pub(crate) fn write_zeros(file: &dyn DiskFile, from: u64, end: u64) -> io::Result<()> {
+pub(crate) fn write_zeros(file: &(impl DiskFile + ?Sized), from: u64, end: u64) -> io::Result<()> {
     let mut position = from;
     while position < end {
         let len = (end - position).min(ZEROS.len() as u64);

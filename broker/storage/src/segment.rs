@@ -29,6 +29,8 @@ pub(crate) struct Segment {
     position: AtomicU64,
     /// The offset after the last frame.
     end: AtomicU64,
+    /// The first offset and the position of the latest append, where followers and live consumers read next.
+    last_append: Mutex<Option<(Offset, u64)>>,
     max_timestamp: AtomicI64,
     /// The timestamps that lookups by time have read, while no batch has a max timestamp.
     searched: Mutex<Option<TimeSearchProgress>>,
@@ -134,6 +136,7 @@ impl Segment {
             position: AtomicU64::new(extent.position),
             end: AtomicU64::new(extent.end.0),
             max_timestamp: AtomicI64::new(extent.max_timestamp.0),
+            last_append: Mutex::new(None),
             searched: Mutex::new(None),
             first_append_time: AtomicI64::new(i64::MIN),
             last_append_time: AtomicI64::new(extent.last_append_time.0),
@@ -298,6 +301,16 @@ impl Segment {
         self.last_append_time.store(frame.append_time.0, Ordering::Release);
         self.end.store(frame.next_offset().0, Ordering::Release);
         self.position.store(position + frame.frame_len() as u64, Ordering::Release);
+    }
+
+    /// Notes that the next frame is the first of an append.
+    pub(crate) fn begin_append(&self, base_offset: Offset) {
+        *lock(&self.last_append) = Some((base_offset, self.position()));
+    }
+
+    /// The position of the latest append, if it starts at `offset`.
+    pub(crate) fn find_last_append(&self, offset: Offset) -> Option<u64> {
+        lock(&self.last_append).filter(|(first, _)| *first == offset).map(|(_, position)| position)
     }
 
     /// Where to start looking for `offset`; `None` if the index is not loaded.

@@ -11,6 +11,7 @@ mod copying;
 mod failures;
 mod flushers;
 mod group_commit;
+mod idle;
 mod inline_sync;
 mod journaling;
 mod leaderships;

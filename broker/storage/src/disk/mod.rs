@@ -110,6 +110,11 @@ pub trait DiskFile: Debug + Send + Sync {
     /// `StorageFull`. A later write may still hit a full disk: not every file system honours reservations.
     fn allocate(&self, end: u64) -> io::Result<()>;
 
+    /// Writes zeros to a range that small writes will replace.
+    fn zero_for_small_writes(&self, range: Range<u64>) -> io::Result<()> {
+        crate::room::write_zeros(self, range.start, range.end)
+    }
+
     /// Makes everything written so far durable, and the file's length. After an error nothing may be assumed and the
     /// call must not be repeated.
     fn sync_data(&self) -> io::Result<()>;

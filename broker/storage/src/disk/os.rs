@@ -51,6 +51,10 @@ impl Disk for OsDisk {
             OpenMode::CreateNew => options.write(true).create_new(true),
         };
         let file = options.open(path)?;
+        if mode != OpenMode::Read {
+            // The journal reads each append back, and even with `relatime` a read after a write changes the inode.
+            system::current().skip_access_time(&file);
+        }
         let extent = FileExtent::new(file.metadata()?.len());
         let extent = Arc::new(extent.with_residency_hidden(mode == OpenMode::Read && !is_writable(path)));
         Ok(Arc::new(OsFile { file, extent }))
@@ -136,6 +140,13 @@ impl DiskFile for OsFile {
         }
         self.extent.raise_len(end);
         Ok(())
+    }
+
+    /// Writes page by page. Linux caches a larger write in one large folio, and counts all of it as written whenever a part changes.
+    fn zero_for_small_writes(&self, range: Range<u64>) -> io::Result<()> {
+        let page = rustix::param::page_size();
+        let mut starts = range.clone().step_by(page);
+        starts.try_for_each(|start| crate::room::write_zeros(self, start, range.end.min(start + page as u64)))
     }
 
     fn sync_data(&self) -> io::Result<()> {

@@ -36,6 +36,9 @@ pub(crate) trait System {
         Ok(())
     }
 
+    /// Stops reads from updating the file's access time, if the system allows that.
+    fn skip_access_time(&self, _file: &File) {}
+
     /// Starts to read a range into the page cache.
     fn will_need(&self, _file: &File, _range: Range<u64>) {}
 
@@ -63,7 +66,7 @@ pub(crate) fn current() -> &'static dyn System {
 mod native {
     use std::num::NonZeroU64;
 
-    use rustix::fs::{Advice, FallocateFlags};
+    use rustix::fs::{Advice, FallocateFlags, OFlags};
     use rustix::io::Errno;
 
     use super::{File, Range, ReserveOutcome, System, io};
@@ -98,6 +101,11 @@ mod native {
 
         fn write_back(&self, file: &File, range: Range<u64>) -> io::Result<()> {
             crate::mmap::sync_range(file, range)
+        }
+
+        fn skip_access_time(&self, file: &File) {
+            // Only the file's owner may set the flag.
+            let _ = rustix::fs::fcntl_setfl(file, OFlags::NOATIME);
         }
 
         fn will_need(&self, file: &File, range: Range<u64>) {
@@ -137,6 +145,26 @@ mod native {
         use crate::disk::{Disk, OpenMode, OsDisk};
 
         const MIB: u64 = 1024 * 1024;
+
+        /// Operators choose a volume by this count, and a large folio multiplies it.
+        #[test]
+        fn a_small_write_over_zeros_counts_as_few_written_pages() {
+            let written_bytes = || -> u64 {
+                // A kernel without I/O accounting counts nothing.
+                let counters = fs::read_to_string("/proc/thread-self/io").unwrap_or_default();
+                counters
+                    .lines()
+                    .find_map(|line| line.strip_prefix("write_bytes: ")?.parse().ok())
+                    .unwrap_or(0)
+            };
+            let dir = tempfile::tempdir().expect("a directory");
+            let file = OsDisk.open(&dir.path().join("f"), OpenMode::CreateNew).expect("a new file");
+            file.zero_for_small_writes(512..MIB).and_then(|()| file.sync_data()).expect("room");
+            assert_eq!(file.len().expect("it is open"), MIB);
+            let before = written_bytes();
+            file.write_at(MIB / 2 + 40_000, &[io::IoSlice::new(b"commit")]).expect("room");
+            assert!(written_bytes() - before <= 3 * rustix::param::page_size() as u64);
+        }
 
         /// A log grows its segment through a new descriptor each time, and every step walked the file from its beginning.
         #[test]

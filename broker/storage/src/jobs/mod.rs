@@ -484,6 +484,14 @@ impl Job {
 }
 
 impl JobDone {
+    /// Whether the job has made frames durable. [`crate::Log::complete`] writes no log message for such a job.
+    pub fn is_successful_sync(&self) -> bool {
+        matches!(
+            self.outcome,
+            Outcome::Synced { result: Ok(()), .. } | Outcome::Journaled { deadline: Some(_), .. }
+        )
+    }
+
     /// Converts the outcome into an error, for a log that is closing.
     pub(crate) fn into_result(self) -> Result<(), CloseError> {
         match self.outcome {

@@ -10,7 +10,6 @@ use bytes::{Buf, BufMut};
 
 use super::entry::Entry;
 use crate::disk::{Disk, DiskFile, OpenMode};
-use crate::room::write_zeros;
 
 /// A commit starts at a multiple of this, so that a search finds it, and a torn write cannot change an earlier one (bytes).
 pub(super) const SECTOR_BYTES: u64 = 512;
@@ -126,7 +125,7 @@ impl Ring {
         }
         let end = position + bytes.len() as u64;
         if end > position.next_multiple_of(GROWTH_BYTES) && end < capacity {
-            write_zeros(&*self.file, end, end.next_multiple_of(GROWTH_BYTES).min(capacity))?;
+            self.file.zero_for_small_writes(end..end.next_multiple_of(GROWTH_BYTES).min(capacity))?;
         }
         self.file.sync_data()
     }

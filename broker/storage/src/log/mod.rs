@@ -350,9 +350,14 @@ impl Log {
     /// Schedules a checkpoint, unless the last one covers everything that is synced. Recovery never mistakes
     /// damage below a checkpoint for a torn tail. A checkpoint costs the syncs of a few small files.
     pub fn request_checkpoint(&mut self) {
-        if self.durable.next_offset > self.maintenance.checkpoint.offset {
+        if !self.is_checkpointed() {
             self.maintenance.due.insert(DueJob::Checkpoint);
         }
+    }
+
+    /// Whether the last checkpoint covers everything that is synced.
+    pub fn is_checkpointed(&self) -> bool {
+        self.durable.next_offset <= self.maintenance.checkpoint.offset
     }
 
     /// Makes everything below `high_watermark` readable; a lower one than before changes nothing.
@@ -749,6 +754,7 @@ impl Log {
             self.seal_active();
         }
         let active = self.active.as_mut().expect("it was written");
+        active.segment.begin_append(frames[0].base_offset);
         let mut bytes = 0;
         for (frame, batch) in frames.iter().zip(batches) {
             bytes += frame.frame_len() as u64;

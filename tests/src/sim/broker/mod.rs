@@ -323,6 +323,7 @@ impl Broker {
             key_index_run_entries: 16,
             producer_hold: Duration::from_millis(500),
             linger_max: Duration::from_millis(if self.lingers { 50 } else { 0 }),
+            idle_checkpoint_pause: Duration::from_millis(if self.lingers { 50 } else { 0 }),
             // Two of three brokers merge even the smallest segments.
             merging: match self.directory % 3 {
                 0 => MergeSettings::default(),
