@@ -43,6 +43,7 @@ pub(super) async fn pause(client: &Client, args: &PauseArgs) -> Result<(), Failu
     let change =
         client.admin().pause_group(&args.group).await.map_err(|error| group_failure(&args.group, error))?;
     args.wait.for_members(&args.group, &change).await?;
+    note_if_empty(&before);
     match before.pause {
         Some(pause) => print(args, true, &format!("has been {}", describe_pause(&pause)))?,
         None => print(args, true, "is paused: its members stay, and get no records")?,
@@ -65,7 +66,16 @@ pub(super) async fn resume(client: &Client, args: &PauseArgs) -> Result<(), Fail
     print(args, false, if before.pause.is_some() { "continues" } else { "was not paused" })
 }
 
-async fn describe(client: &Client, group: &str) -> Result<GroupReport, Failure> {
+/// A group without members may have consumers that only commit to it, and those follow no change.
+pub(super) fn note_if_empty(report: &GroupReport) {
+    if report.description.members.is_empty() {
+        output::note(
+            "the group has no members; consumers that assign partitions to themselves are not affected while they run",
+        );
+    }
+}
+
+pub(super) async fn describe(client: &Client, group: &str) -> Result<GroupReport, Failure> {
     match client.admin().group_report(group).await {
         Ok(report) => Ok(report),
         Err(error) => Err(group_failure_with_nearest(client, group, error).await),

@@ -10,7 +10,7 @@ use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_command::position::PositionArg;
 use serde::Serialize;
 
-use super::pause::WaitArg;
+use super::pause::{self, WaitArg};
 use crate::question;
 
 /// Where a group is to go on.
@@ -87,6 +87,7 @@ pub(super) async fn run(client: &Client, args: &ResetArgs) -> Result<(), Failure
     }
     let (admin, forget) = (client.admin(), plan.forget.keys().copied().collect());
     if args.live && !plan.is_new_group {
+        pause::note_if_empty(&pause::describe(client, &args.group).await?);
         let mut reset = LiveReset::to(plan.offsets());
         reset.forget = forget;
         reset.is_skip = target.is_skip(plan.changes.iter().map(|change| (change.from, change.to)));

@@ -57,6 +57,8 @@ pub struct ReturnArgs {
 #[derive(Default)]
 struct Saved {
     records: u64,
+    /// The offsets that the source lacks, and that retention or a trim has deleted here.
+    deleted: u64,
     path: Option<PathBuf>,
 }
 
@@ -119,6 +121,8 @@ async fn save_topic(client: &Client, topic: &StartedMirror, dir: &Path) -> Resul
         let Some((first, last)) = partition.unshared.first().zip(partition.unshared.last()) else { continue };
         let log_start = client.admin().list_offsets(&topic.topic, [(index, Position::Beginning)]).await?;
         let from = log_start.iter().map(|it| it.offset).fold(first.start, Offset::max).min(last.end);
+        saved.deleted +=
+            partition.unshared.iter().map(|it| from.clamp(it.start, it.end).since(it.start)).sum::<u64>();
         let consumer = client.consumer().topic(&topic.topic).partitions([index]).from(Position::Offset(from));
         // A consumer that does not follow would stop early at a new leader's lower high watermark.
         let consumer = consumer.until(Position::Offset(last.end)).follow(true).retry_timeout(RETRY_TIMEOUT);
@@ -188,6 +192,7 @@ fn report(args: &ReturnArgs, topics: &[StartedMirror], saved: &[Saved]) -> Resul
         return topics.iter().zip(saved).try_for_each(|(topic, saved)| {
             output::print_json(&json!({
                 "topic": topic.topic, "source": args.source, "created": topic.is_new, "saved_records": saved.records,
+                "deleted_offsets": saved.deleted,
                 "file": saved.path.as_ref().map(|path| path.display().to_string()),
                 "kept_to": Vec::from_iter(topic.returning.iter().map(|it| it.kept_to.0)), "error": topic.error,
             }))
@@ -196,7 +201,7 @@ fn report(args: &ReturnArgs, topics: &[StartedMirror], saved: &[Saved]) -> Resul
     let lines = topics.iter().zip(saved).filter_map(|(topic, saved)| {
         let text = match &saved.path {
             Some(path) => format!("saved {} in {}", counted(saved.records, "record"), path.display()),
-            None if topic.error.is_some() => return None,
+            None if topic.error.is_some() || saved.deleted > 0 => return None,
             None if topic.is_new => format!("created, because only {} had it", args.source),
             None if topic.returning.is_empty() => "already a mirror".to_owned(),
             None => "no record was lost".to_owned(),
@@ -207,13 +212,21 @@ fn report(args: &ReturnArgs, topics: &[StartedMirror], saved: &[Saved]) -> Resul
     lines.sort();
     let errors =
         topics.iter().filter_map(|topic| Some(format!("{}: {}", topic.topic, topic.error.as_ref()?)));
+    let losses = topics.iter().zip(saved).filter(|(_, saved)| saved.deleted > 0).map(|(topic, saved)| {
+        format!(
+            "{}: {} that {} lacks could not be saved, because of retention or a trim here",
+            topic.topic,
+            counted(saved.deleted, "offset"),
+            args.source
+        )
+    });
     let copying = topics.iter().filter(|topic| topic.error.is_none()).count();
     output::print(&format!(
         "copying {} from {}, read-only until promoted\n{}{}",
         counted(copying as u64, "topic"),
         args.source,
         format_lines(lines.into_iter().map(|(_, line)| line).collect()),
-        format_warnings(errors, Palette::stdout())
+        format_warnings(errors.chain(losses), Palette::stdout())
     ))?;
     if copying > 0 {
         output::note("next: quire mirror status --wait");

@@ -143,3 +143,16 @@ fn a_change_needs_the_permissions_of_a_reset() {
     dev.home.stdout(&words("acl add worker join --group billing"));
     assert_all_exit_with(0);
 }
+
+#[test]
+fn a_change_of_a_group_without_members_names_the_consumers_that_do_not_follow() {
+    let (dev, _member) = running_group("");
+    dev.home.stdout(&words("group reset flink --topic orders --to 2 --yes"));
+    for command in ["reset --to 4 --live", "pause"] {
+        let has_note = |group| {
+            let (_, notes) = dev.home.output(&words(&format!("group {command} {group}")), 0);
+            notes.contains("assign partitions to themselves")
+        };
+        assert_eq!(["flink", "billing"].map(has_note), [true, false], "{command}");
+    }
+}

@@ -161,3 +161,23 @@ fn a_topic_that_the_source_did_not_copy_from_here_cannot_return() {
     site.produce("t", 3..4);
     assert_eq!(site.run("consume t"), numbered(0..4));
 }
+
+#[test]
+fn a_return_reports_the_lost_records_that_it_can_no_longer_save() {
+    let (mut primary, standby) = Site::pair();
+    primary.produce("t", 0..4);
+    standby.run("mirror start old t");
+    standby.await_status("t", "/0/copied_to", 4);
+    primary.broker = None;
+    standby.run("mirror promote t --force --yes");
+    standby.admit_mirrors();
+    primary.configure(Some(&standby.kafka));
+    primary.resume();
+    primary.produce("t", 4..7);
+    primary.run("topic trim t --before end --yes");
+    let report = primary.run("mirror return old t --save lost --yes");
+    assert_contains(&report, &["t: 3 offsets that old lacks could not be saved"]);
+    assert!(!report.contains("no record was lost"), "{report}");
+    standby.produce("t", 20..22);
+    primary.await_output("consume t", &numbered(20..22));
+}

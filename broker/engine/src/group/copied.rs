@@ -103,16 +103,18 @@ impl GroupUpdate<'_> {
         let is_own = |it: &CommittedOffset| {
             !it.is_copied && !topics.is_before_return(partition.topic, it.committed_at)
         };
-        let has_own = known.is_some_and(is_own) || state.pending.has_partition(partition);
+        let has_own = known.is_some_and(is_own);
+        // A transaction with offsets may still abort, so a promotion must wait for it as for a member.
+        let is_consumed = is_subscribed || state.pending.has_partition(partition);
         let offset = match offset {
-            None if has_own || is_subscribed => return Ok(()),
+            None if has_own || is_consumed => return Ok(()),
             None => {
                 self.remove_offset(partition);
                 return Ok(());
             }
             Some(_) if has_own => return Err(NotCopied::CommittedHere),
             // After a rebalance, the members would skip the records up to the new offset.
-            Some(_) if is_subscribed => return Err(NotCopied::ConsumedHere),
+            Some(_) if is_consumed => return Err(NotCopied::ConsumedHere),
             Some(it) if it.metadata.len() > limits::COMMIT_METADATA_BYTES_MAX => {
                 return Err(NotCopied::MetadataTooLong);
             }

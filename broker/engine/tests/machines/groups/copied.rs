@@ -7,9 +7,11 @@ use quire_engine::group::coordinator::Input;
 use quire_engine::group::request::{Commit, CopyOffsets, FetchOffsets, NotCopied, SourceOffset};
 use quire_engine::group::topics::Topic;
 use quire_engine::group::{GroupSettings, Request, Response, Topics};
+use quire_protocol::transaction::TransactionOutcome;
 use quire_protocol::{Offset, Timestamp, limits};
 
 use crate::groups::rig::{GROUP, Rig, commit_request, offset, partition, topic, topics, without_no_ops};
+use crate::groups::transactions::{end, stage, transaction};
 
 /// Topic "a" is a mirror, and "b" is not.
 fn mirrored(partitions: u32) -> Arc<Topics> {
@@ -142,5 +144,22 @@ fn a_share_groups_start_follows_the_source_across_failovers() {
         rig.become_leader();
         let starts = rig.coordinator().groups().copied_share_starts();
         assert_eq!(starts, [(GROUP.into(), [(partition("a", 0), start)].into())]);
+    }
+}
+
+/// A promotion waits only for a group that is consumed here. It must not end while an abort can leave the older offset.
+#[test]
+fn a_group_with_an_open_transaction_counts_as_consumed_until_its_outcome_is_known() {
+    for (outcome, refusal, expected) in [
+        (TransactionOutcome::Abort, None, 8),
+        (TransactionOutcome::Commit, Some(NotCopied::CommittedHere), 6),
+    ] {
+        let mut rig = Rig::with_topics(mirrored(1));
+        copy(&mut rig, 0, 5);
+        stage(&mut rig, transaction(7, 0, 1), 6);
+        assert_eq!(copy(&mut rig, 0, 8), Some(NotCopied::ConsumedHere));
+        end(&mut rig, transaction(7, 0, 1), outcome);
+        assert_eq!(copy(&mut rig, 0, 8), refusal);
+        assert_eq!(rig.offsets()[&partition("a", 0)], expected);
     }
 }

@@ -253,6 +253,6 @@ fn the_records_of_a_reset_grow_linearly_with_the_members() {
         assert_eq!([follow_all(&mut rig), follow_all(&mut rig)], [Some(HoldPhase::Assigning), None]);
         rig.log.len() - before
     };
-    let (few, many) = (records(20), records(200));
-    assert!(many <= 10 * few, "{few} records for 20 members, and {many} for 200");
+    let (few, many) = (records(100), records(1000));
+    assert!(many <= 10 * few, "{few} records for 100 members, and {many} for 1,000");
 }

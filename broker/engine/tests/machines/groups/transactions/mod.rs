@@ -55,7 +55,7 @@ fn at(index: u32, value: u64) -> Vec<OffsetToCommit> {
 }
 
 #[track_caller]
-fn stage(rig: &mut Rig, transaction: Transaction, value: u64) {
+pub fn stage(rig: &mut Rig, transaction: Transaction, value: u64) {
     assert_eq!(
         send_commit(rig, transaction, kafka_commit(None, at(0, value))),
         Ok(vec![CommitOutcome::Accepted])
@@ -63,7 +63,7 @@ fn stage(rig: &mut Rig, transaction: Transaction, value: u64) {
 }
 
 #[track_caller]
-fn end(rig: &mut Rig, transaction: Transaction, outcome: TransactionOutcome) {
+pub fn end(rig: &mut Rig, transaction: Transaction, outcome: TransactionOutcome) {
     assert_eq!(rig.request(marker(transaction, outcome)), Ok(Response::Done));
 }
 
