@@ -13,6 +13,7 @@ use crate::clusters::load_origin;
 use crate::erased::drop_erased;
 use crate::inventory::objects_in;
 use crate::jobs::remove_objects;
+use crate::names::ObjectName;
 use crate::{ArchiveError, Bucket, BucketError, load_manifest, names, users};
 
 const PARTITIONS_AT_ONCE: usize = 16;
@@ -55,6 +56,7 @@ impl PrunePlan {
     pub async fn load(bucket: &dyn Bucket, cluster: &str) -> Result<PrunePlan, PruneError> {
         let mut plan = PrunePlan { cluster: cluster.to_owned(), ..PrunePlan::default() };
         let claimants = users::list(bucket, cluster).await?.claimants;
+        let listed = bucket.list(&format!("{cluster}/")).await?;
         let mut needed = BTreeSet::new();
         for other in bucket.list_folders("").await?.into_iter().filter(|other| other != cluster) {
             let origin = load_origin(bucket, &other).await?;
@@ -70,14 +72,20 @@ impl PrunePlan {
             }
             let lists = Vec::from_iter(heads.values().map(|head| objects_of(bucket, head)));
             let lists: Vec<_> = stream::iter(lists).buffered(PARTITIONS_AT_ONCE).try_collect().await?;
-            let own = Vec::from_iter(lists.into_iter().flatten().filter(|name| names::is_own(cluster, name)));
+            let mut own =
+                Vec::from_iter(lists.into_iter().flatten().filter(|name| names::is_own(cluster, name)));
+            let deleted = uncataloged_folders(bucket, &other, &heads).await?;
+            let is_of_deleted = |name: &&String| {
+                ObjectName::parse(name).is_some()
+                    && name.split('/').nth(1).is_some_and(|topic| deleted.contains(topic))
+            };
+            own.extend(listed.iter().filter(is_of_deleted).cloned());
             if !own.is_empty() {
                 needed.extend(own);
                 needed.insert(names::claim(cluster, &other));
                 plan.needed_by.insert(other);
             }
         }
-        let listed = bucket.list(&format!("{cluster}/")).await?;
         let (kept, unneeded): (Vec<_>, _) = listed.into_iter().partition(|name| needed.contains(name));
         Ok(PrunePlan { needed: kept.len(), unneeded, ..plan })
     }
@@ -115,6 +123,19 @@ async fn oldest_heads(
         }
     }
     Ok(heads)
+}
+
+/// Returns a cluster's folders for which it has no heads. A deleted topic can still be undeleted when no catalog names it any more.
+async fn uncataloged_folders(
+    bucket: &dyn Bucket,
+    cluster: &str,
+    heads: &BTreeMap<TopicPartition, ArchiveHead>,
+) -> Result<BTreeSet<String>, BucketError> {
+    let mut folders = BTreeSet::from_iter(bucket.list_folders(&format!("{cluster}/")).await?);
+    for id in heads.keys() {
+        folders.remove(&id.topic.to_string());
+    }
+    Ok(folders)
 }
 
 /// Whether `cluster` has restored every topic of the catalog `origin`, and has a catalog of its own since.

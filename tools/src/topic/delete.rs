@@ -63,10 +63,11 @@ pub(super) async fn run(client: &Client, args: &DeleteArgs) -> Result<(), Failur
     }
     let mut has_purged = false;
     for name in &args.topics {
-        if !delete_one(client, args, name).await? || args.output.json {
+        let has_existed = delete_one(client, args, name).await?;
+        has_purged |= has_existed && args.purge;
+        if !has_existed || args.output.json {
             continue;
         }
-        has_purged |= args.purge;
         for topic in earlier.iter().filter(|topic| topic.name == *name) {
             output::print(&format!("purged {}\n", describe_deleted(topic)))?;
         }
@@ -151,7 +152,7 @@ async fn list_remains(client: &Client) -> Vec<String> {
 async fn describe_way_back(client: &Client, name: &str) -> String {
     match client.admin().list_deleted_topics().await {
         Ok(deleted) if !deleted.undelete_time.is_zero() => format!(
-            "to bring it back within {}: {}",
+            "unless a disk is nearly full, you can bring it back within {}: {}",
             time::format_duration(deleted.undelete_time),
             output::shell_command("quire topic undelete", name, "")
         ),

@@ -21,6 +21,10 @@ fn frames(bucket: &Home) -> Vec<PathBuf> {
     files(bucket.path()).into_iter().filter(|file| path(file).ends_with(".frames")).collect()
 }
 
+fn catalogs(bucket: &Home) -> Vec<PathBuf> {
+    files(bucket.path()).into_iter().filter(|file| path(file).contains("/catalog")).collect()
+}
+
 fn checkpoint(dev: &Dev) -> String {
     let time = dev.home.json(&words("archive checkpoint --json"))[0]["cut_time"].as_i64().expect("a time");
     format!("@{time}")
@@ -132,6 +136,7 @@ fn a_topic_is_restored_to_before_a_mistake_in_the_running_cluster_and_in_a_new_o
             .contains("no restore point is that old")
     );
     home.stdout(&restore(&bucket, &["--topic", "t", "--as", "before", "--at", &before]));
+    assert!(home.stdout(&words("topic describe before")).contains("retention forever"));
     home.run_with_stdin(&words("produce before"), numbered(10..11));
     assert_eq!(home.stdout(&words("consume before")), numbered(0..11));
     home.stdout(&words("topic delete t"));
@@ -273,4 +278,73 @@ fn a_rehearsal_only_reads_and_a_prune_keeps_what_a_restored_cluster_needs() {
         bucket.json(&prune(id));
     }
     assert_eq!(files(bucket.path()), [].into());
+}
+
+#[test]
+fn a_prune_keeps_the_history_of_a_deleted_topic_that_no_restore_point_has() {
+    let bucket = Home::new();
+    let lost = start(&bucket);
+    fill(&lost);
+    lost.create_topic("other", "1");
+    checkpoint(&lost);
+    lost.home.run_with_stdin(&words("produce t"), numbered(10..20));
+    checkpoint(&lost);
+    let lost_id = cluster_id(&lost);
+    lost.stop();
+    let restored = start(&bucket);
+    restored.home.stdout(&restore(&bucket, &[]));
+    let prune = ["archive", "prune", path(bucket.path()), "--cluster", &lost_id, "--yes"];
+    bucket.stdout(&prune);
+    restored.home.stdout(&words("topic delete t"));
+    let expired = catalogs(&bucket);
+    checkpoint(&restored);
+    // The broker may have thinned one of them out.
+    expired.iter().for_each(|file| drop(fs::remove_file(file)));
+    let before = frames(&bucket);
+    bucket.stdout(&prune);
+    assert_eq!(frames(&bucket), before);
+    restored.home.stdout(&words("topic undelete t"));
+    assert_eq!(restored.home.stdout(&words("consume t")), numbered(0..20));
+}
+
+#[test]
+fn a_copy_of_a_running_clusters_bucket_restores_its_newest_whole_point_and_names_the_lost_users() {
+    let bucket = Home::new();
+    let dev = start(&bucket);
+    fill(&dev);
+    dev.home.stdout(&["user", "create", "billing", "-o", path(&dev.home.path().join("billing.profile"))]);
+    checkpoint(&dev);
+    let mut copied = files(bucket.path());
+    dev.home.run_with_stdin(&words("produce t"), numbered(10..20));
+    checkpoint(&dev);
+    let lost_id = cluster_id(&dev);
+    dev.stop();
+    copied.extend(catalogs(&bucket));
+    files(bucket.path()).difference(&copied).for_each(|file| fs::remove_file(file).expect("it is removed"));
+
+    let dev = start(&bucket);
+    let whole = dev.home.stdout(&restore(&bucket, &[]));
+    assert!(whole.contains("quire user create billing"), "{whole}");
+    let single = dev.home.stdout(&restore(&bucket, &["--cluster", &lost_id, "--topic", "t", "--as", "u"]));
+    for (report, topic) in [(whole, "t"), (single, "u")] {
+        assert!(report.contains("the newest point that it holds wholly"), "{report}");
+        assert_eq!(dev.home.stdout(&["consume", topic]), numbered(0..10));
+    }
+}
+
+#[test]
+fn a_restore_warns_of_expired_records_and_a_change_of_losing_the_restore_points() {
+    let bucket = Home::new();
+    let dev = start(&bucket);
+    let home = &dev.home;
+    fill(&dev);
+    home.stdout(&words("topic alter t --config retention.ms=1"));
+    let point = checkpoint(&dev);
+    home.stdout(&words("topic delete t"));
+    let report = home.stdout(&restore(&bucket, &["--topic", "t", "--at", &point]));
+    assert!(report.contains("--topic t --as NAME keeps a copy"), "{report}");
+    let turn_off =
+        "topic alter t --config remote.storage.enable=false --config remote.log.delete.on.disable=true";
+    let (_, warning) = home.output(&words(turn_off), 0);
+    assert!(warning.contains("also from all restore points"), "{warning}");
 }

@@ -32,6 +32,9 @@ pub(super) fn check_settings(before: &Topic, after: &Topic) -> Result<()> {
     let has_lower_limit = new.cleanup.deletes()
         && (is_lower(new.retention, old.retention) || is_lower(new.retention_bytes, old.retention_bytes));
     refuse_if(before, has_lower_limit, "get a lower retention")?;
+    let compacts_sooner = new.cleanup.compacts()
+        && (new.compaction_lag_min < old.compaction_lag_min || new.delete_retention < old.delete_retention);
+    refuse_if(before, compacts_sooner, "keep replaced records or tombstones for a shorter time")?;
     let has_new_policy = (new.cleanup.deletes() && !old.cleanup.deletes())
         || (new.cleanup.compacts() && !old.cleanup.compacts());
     refuse_if(before, has_new_policy, "get a cleanup policy that deletes more")?;

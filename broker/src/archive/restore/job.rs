@@ -47,8 +47,9 @@ pub(super) struct RestoreJob {
 impl RestoreJob {
     pub(super) async fn run(&mut self) -> Result<RestoreReport> {
         self.archive.enable().await?;
-        if self.options.topic.is_none() {
-            Box::pin(self.begin()).await?;
+        match self.options.topic {
+            Some(_) => Box::pin(self.fall_back_to_whole_point()).await?,
+            None => Box::pin(self.begin()).await?,
         }
         let erased = drop_erased(&**self.archive.bucket()?, &mut self.catalog).await.map_err(not_possible)?;
         if let (Some(_), Some(why)) = (&self.options.topic, erased.first()) {
@@ -74,8 +75,9 @@ impl RestoreJob {
 
     /// Settles the restore point, and claims the lost cluster's folder, so that the lost cluster deletes nothing if it ever runs again.
     async fn begin(&mut self) -> Result<()> {
-        let Archive { cluster_id, is_rehearsal, .. } = &*self.archive;
-        let bucket = &**self.archive.bucket()?;
+        let archive = Arc::clone(&self.archive);
+        let Archive { cluster_id, is_rehearsal, .. } = &*archive;
+        let bucket = &**archive.bucket()?;
         let lost = self.catalog.cluster_id.clone();
         if !is_rehearsal {
             bucket
@@ -86,15 +88,25 @@ impl RestoreJob {
         if self.archive.load_origin().await?.is_some() {
             return Ok(());
         }
-        if self.options.at.is_none()
-            && !self.options.skips_damage
-            && let Some((whole, warning)) =
-                find_whole_point(bucket, &self.catalog).await.map_err(not_possible)?
-        {
-            self.catalog = whole;
-            self.warnings.push(warning);
-        }
+        self.fall_back_to_whole_point().await?;
         bucket.put(&names::origin(cluster_id), vec![self.catalog.name().into()]).await.map_err(not_possible)
+    }
+
+    /// Takes an earlier restore point if the bucket is a copy that lacks objects of the newest.
+    async fn fall_back_to_whole_point(&mut self) -> Result<()> {
+        if self.options.at.is_some() || self.options.skips_damage {
+            return Ok(());
+        }
+        let found = find_whole_point(&**self.archive.bucket()?, &self.catalog).await.map_err(not_possible)?;
+        let Some((mut whole, warning)) = found else { return Ok(()) };
+        if let Some(name) = &self.options.topic
+            && !(whole.keep_only(name) && whole.topics[0].id == self.catalog.topics[0].id)
+        {
+            return Ok(());
+        }
+        self.catalog = whole;
+        self.warnings.push(warning);
+        Ok(())
     }
 
     async fn restore_cluster(&self) -> Result<RestoreReport> {
@@ -252,7 +264,17 @@ impl RestoreJob {
             warnings: self.warnings.clone(),
             ..RestoreReport::default()
         };
+        let age_ms = self.archive.clock.now().timestamp.0.saturating_sub(catalog.time.0);
+        let age = Duration::from_millis(age_ms.try_into().unwrap_or(0));
         for topic in catalog.topics.iter().filter_map(|topic| image.topic(topic.id)) {
+            if topic.config.cleanup.deletes()
+                && topic.config.retention.is_some_and(|retention| retention <= age)
+            {
+                report.warnings.push(format!(
+                    "the records of \"{0}\" are older than its retention.ms, and will be deleted; --topic {0} --as NAME keeps a copy",
+                    topic.name
+                ));
+            }
             report.topics += 1;
             report.partitions += topic.partitions.len() as u64;
             report.bytes += topic

@@ -28,6 +28,7 @@ use crate::archive::Archive;
 
 /// Each partition holds one object twice in memory, and hashes it on a thread.
 const PARTITIONS_AT_ONCE: usize = 2;
+const RETENTION_MS: &str = "retention.ms";
 
 impl Archive {
     /// Returns the catalog with only this topic, if it can be restored here. It changes nothing.
@@ -84,6 +85,9 @@ impl RestoreJob {
                 .warnings
                 .push("the topic has no records at this restore point; --at takes an earlier one".to_owned());
         }
+        if copy.topics[0].settings != self.catalog.topics[0].settings {
+            report.warnings.push(format!("the copy has {RETENTION_MS}=-1, so its records do not expire"));
+        }
         report.warnings.extend(refused.into_iter().chain(list_warnings(&copy)));
         Ok(report)
     }
@@ -94,7 +98,12 @@ impl RestoreJob {
         let topic = &mut copy.topics[0];
         let new_name = self.options.new_name.as_deref().filter(|name| **name != *topic.name);
         topic.id = id;
-        new_name.into_iter().for_each(|name| topic.name = name.into());
+        if let Some(name) = new_name {
+            topic.name = name.into();
+            // Retention counts from the original appends, and could delete the records as soon as they are restored.
+            topic.settings.insert(RETENTION_MS.to_owned(), "-1".to_owned());
+            topic.inherited.remove(RETENTION_MS);
+        }
         if let Some(cut) = &mut copy.cut {
             cut.groups.retain(|_, _| new_name.is_none());
             change_topic(&mut cut.partitions, id);

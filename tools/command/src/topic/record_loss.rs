@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quire_client::{Admin, GroupReport, Offset, TopicDescription};
-use quire_protocol::is_internal_topic;
+use quire_protocol::{is_internal_topic, topic_config};
 
 use super::partitions::{is_count_known, record_count};
 use super::settings::{self, CLEANUP_POLICY_KEY, may_delete_records, setting_of};
@@ -36,6 +36,12 @@ pub async fn describe(admin: &Admin, topic: &TopicDescription, new: &NewSettings
         || new.iter().any(|(key, value)| settings::is_refused_by_protection(topic, key, value.as_deref()))
     {
         return None;
+    }
+    if risky.contains(&topic_config::archive::ENABLE) && archive::find_enabled(admin).await.is_some() {
+        return Some(format!(
+            "this change deletes the archived records of {}, also from all restore points",
+            one_line(&topic.name)
+        ));
     }
     let uncounted = |topic: &TopicDescription| {
         format!("this change may delete records of {} ({})", one_line(&topic.name), record_count(topic))

@@ -141,6 +141,7 @@ pub fn is_protected(topic: &TopicDescription) -> bool {
 pub fn is_refused_by_protection(topic: &TopicDescription, key: &str, new: Option<&str>) -> bool {
     let is_guarded = match key {
         "retention.ms" | "retention.bytes" => setting_of(topic, CLEANUP_POLICY_KEY).contains("delete"),
+        "delete.retention.ms" | "min.compaction.lag.ms" => is_compacted(topic),
         key => [CLEANUP_POLICY_KEY, archive::ENABLE].contains(&key),
     };
     is_protected(topic) && is_guarded && may_delete_records(key, setting_of(topic, key), new)

@@ -114,3 +114,22 @@ fn a_protected_topic_refuses_whatever_deletes_records_until_the_protection_is_re
     cluster.request(alter(PROTECTION, "false"));
     cluster.request(soft_delete("flights"));
 }
+
+#[test]
+fn a_protected_topic_refuses_earlier_compaction_if_it_is_compacted() {
+    for key in ["min.compaction.lag.ms", "delete.retention.ms"] {
+        for (policy, is_refused) in [("compact", true), ("delete", false)] {
+            let mut cluster = upgraded(1);
+            cluster.create_topic(small_topic("flights"));
+            cluster.request(alter("cleanup.policy", policy));
+            cluster.request(alter(PROTECTION, "true"));
+            cluster.request(alter(key, "604800000"));
+            let result = cluster.try_request(alter(key, "7"));
+            assert_eq!(
+                matches!(result, Err(Refusal::Protected { .. })),
+                is_refused,
+                "{key}, {policy}: {result:?}"
+            );
+        }
+    }
+}
