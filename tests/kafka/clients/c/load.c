@@ -4,7 +4,8 @@
  *   produce, consume
  *   idempotent   produces with idempotence
  *   transact     produces in transactions, and commits every 100 ms
- *   commits      runs COUNT transactions of one record in each of two partitions, and prints the seconds of each */
+ *   commits      runs COUNT transactions of one record in each of two partitions, and prints the seconds of each
+ *   waits        does the same without transactions */
 #include <librdkafka/rdkafka.h>
 #include <stdlib.h>
 #include <string.h>
@@ -79,6 +80,15 @@ static void commits(rd_kafka_t *client, rd_kafka_topic_t *topic, int64_t count) 
     }
 }
 
+static void waits(rd_kafka_t *client, rd_kafka_topic_t *topic, int64_t count) {
+    for (int64_t number = 0; number < count; number++) {
+        double start = now();
+        for (int partition = 0; partition < 2; partition++) send_record(client, topic, partition, number);
+        rd_kafka_flush(client, TIMEOUT_MS);
+        printf("%f\n", now() - start);
+    }
+}
+
 static void consume(rd_kafka_topic_t *topic, int64_t count) {
     if (rd_kafka_consume_start(topic, 0, 0)) fail(rd_kafka_err2str(rd_kafka_last_error()));
     while (done < count && rd_kafka_consume_callback(topic, 0, TIMEOUT_MS, received, NULL) > 0) {}
@@ -98,9 +108,10 @@ static rd_kafka_t *new_client(int is_producer, const char *brokers, const char *
 }
 
 int main(int argc, char **argv) {
-    if (argc != 5) fail("usage: load produce|consume|idempotent|transact|commits BROKERS TOPIC COUNT");
+    if (argc != 5) fail("usage: load produce|consume|idempotent|transact|commits|waits BROKERS TOPIC COUNT");
     int is_consume = !strcmp(argv[1], "consume"), is_idempotent = !strcmp(argv[1], "idempotent");
     int is_transact = !strcmp(argv[1], "transact"), is_commits = !strcmp(argv[1], "commits");
+    int is_waits = !strcmp(argv[1], "waits"), times_each = is_commits || is_waits;
     int64_t count = atoll(argv[4]), low, high;
     for (int at = 0; at < RECORD_BYTES; at++) value[at] = rand();
     rd_kafka_t *client = is_transact || is_commits ? new_client(1, argv[2], "transactional.id", argv[3])
@@ -112,16 +123,17 @@ int main(int argc, char **argv) {
     if (is_transact || is_commits) check(rd_kafka_init_transactions(client, TIMEOUT_MS));
     /* A first record waits for the producer id and the topic's metadata. */
     if (is_transact || is_commits) transact(client, topic, 1);
-    if (is_idempotent) produce(client, topic, 1);
+    if (is_idempotent || is_waits) produce(client, topic, 1);
     done = 0;
 
     double start = now();
     if (is_consume) consume(topic, count);
     else if (is_transact) transact(client, topic, count);
     else if (is_commits) commits(client, topic, count);
+    else if (is_waits) waits(client, topic, count);
     else produce(client, topic, count);
-    if (done != (is_commits ? 2 * count : count)) fail("not the expected number of records");
-    if (!is_commits) printf("%f\n", now() - start);
+    if (done != (times_each ? 2 * count : count)) fail("not the expected number of records");
+    if (!times_each) printf("%f\n", now() - start);
     fflush(stdout);
     _Exit(0); /* librdkafka's threads still run */
 }

@@ -4,6 +4,7 @@ The primary and its clients share the first core. The standby and the link have 
 """
 import argparse
 import contextlib
+import functools
 import itertools
 import os
 import statistics
@@ -37,20 +38,21 @@ def main(parser: argparse.ArgumentParser, arguments: list[str]) -> None:
         clusters = Clusters(first, second)
         command = ["taskset", "--cpu-list", clusters.cores[0], load]
 
-        def transactions(side: str) -> Figures:
+        def measure(action: str, side: str) -> Figures:
             with clusters.topics(side, options.jobs) as topics, ThreadPoolExecutor(options.jobs) as pool:
-                jobs = [pool.submit(run, *command, "commits", first.address, topic, options.transactions) for topic in topics]
+                jobs = [pool.submit(run, *command, action, first.address, topic, options.transactions) for topic in topics]
                 while side != "alone" and not all(job.done() for job in jobs):
                     time.sleep(SAMPLE_SECONDS)
                     losses.append(second.status(topics[0])["failover_loss_ms"])
                 times = [list(map(float, job.result().split())) for job in jobs]
             percentiles = statistics.quantiles(itertools.chain(*times), n=100)
             rate = sum(len(own) / sum(own) for own in times)
-            return {"transactions/s": rate, "p50 ms": percentiles[49] * 1e3, "p99 ms": percentiles[98] * 1e3}
+            return {"writes/s": rate, "p50 ms": percentiles[49] * 1e3, "p99 ms": percentiles[98] * 1e3}
 
         losses: list[float] = []
         for _ in range(options.rounds):
-            rounds.take(f"{options.jobs} transactional producers", SIDES, transactions)
+            rounds.take(f"{options.jobs} transactional producers", SIDES, functools.partial(measure, "commits"))
+            rounds.take(f"{options.jobs} producers without transactions", SIDES, functools.partial(measure, "waits"))
         rounds.print_tables()
         print(f"a failover would lose {statistics.median(losses):,.0f} ms in the median, and at most {max(losses):,.0f} ms")
 

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"os"
 	"slices"
+	"sync"
 	"time"
 
 	. "drivers/driver"
@@ -158,6 +159,15 @@ func mark(session sarama.ConsumerGroupSession, topic string, partition int32, of
 	session.ResetOffset(topic, partition, offset, "")
 }
 
+var committing sync.Mutex
+
+// commit sends one request at a time, because an older offset could otherwise overtake that of another partition's goroutine.
+func commit(session sarama.ConsumerGroupSession) {
+	committing.Lock()
+	defer committing.Unlock()
+	session.Commit()
+}
+
 type member struct{ *Job }
 
 func (member) Setup(sarama.ConsumerGroupSession) error { return nil }
@@ -174,8 +184,9 @@ func (m member) ConsumeClaim(session sarama.ConsumerGroupSession, claim sarama.C
 	for message := range claim.Messages() {
 		mark(session, message.Topic, message.Partition, message.Offset+1)
 		emit(m.Job, message)
-		if m.Commits == "manual" {
-			session.Commit()
+		// A commit can wait behind a fetch on the same connection, so one for each record would take minutes.
+		if m.Commits == "manual" && len(claim.Messages()) == 0 {
+			commit(session)
 		}
 	}
 	m.Emit("revoked", []int32{claim.Partition()})
