@@ -88,9 +88,12 @@ pub async fn select_point(
 ///
 /// Such a copy has partitions whose folders were copied before the catalog: they have objects, but none of the head's generation. A
 /// folder with other gaps is damaged, which the restore reports instead of going back in time for all topics.
+///
+/// With `only_topic`, `newest` and the result have only that topic.
 pub async fn find_whole_point(
     bucket: &dyn Bucket,
     newest: &Catalog,
+    only_topic: Option<&str>,
 ) -> Result<Option<(Catalog, String)>, BucketError> {
     let mut copied = BTreeMap::new();
     let mut candidate = None;
@@ -105,9 +108,14 @@ pub async fn find_whole_point(
             }
             copied.extend(behind);
         }
-        let Some(earlier) = catalog::load_intact(bucket, &newest.cluster_id, checked.index).await? else {
+        let Some(mut earlier) = catalog::load_intact(bucket, &newest.cluster_id, checked.index).await? else {
             return Ok(None);
         };
+        if let Some(name) = only_topic
+            && !(earlier.keep_only(name) && newest.topics.iter().any(|it| it.id == earlier.topics[0].id))
+        {
+            return Ok(None);
+        }
         candidate = Some(earlier);
     }
     let warning = format!(

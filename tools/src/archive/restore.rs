@@ -154,8 +154,8 @@ async fn choose_catalog(bucket: &dyn Bucket, args: &RestoreArgs) -> Result<(Cata
         return Ok((catalog, warnings));
     }
     if args.at.is_none()
-        && args.topic.is_none()
-        && let Some((whole, warning)) = find_whole_point(bucket, &catalog).await.map_err(archive_failure)?
+        && let Some((whole, warning)) =
+            find_whole_point(bucket, &catalog, args.topic.as_deref()).await.map_err(archive_failure)?
     {
         return Ok((whole, vec![warning]));
     }

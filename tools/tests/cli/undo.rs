@@ -323,6 +323,9 @@ fn a_copy_of_a_running_clusters_bucket_restores_its_newest_whole_point_and_names
     files(bucket.path()).difference(&copied).for_each(|file| fs::remove_file(file).expect("it is removed"));
 
     let dev = start(&bucket);
+    let planned =
+        dev.home.json(&restore(&bucket, &["--cluster", &lost_id, "--topic", "t", "--dry-run", "--json"]));
+    assert_eq!(planned[0]["plan"][0]["last_offset"], 9);
     let whole = dev.home.stdout(&restore(&bucket, &[]));
     assert!(whole.contains("quire user create billing"), "{whole}");
     let single = dev.home.stdout(&restore(&bucket, &["--cluster", &lost_id, "--topic", "t", "--as", "u"]));

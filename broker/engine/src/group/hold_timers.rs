@@ -15,7 +15,8 @@ use crate::Time;
 use crate::mutant::{self, Mutant};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// A share partition is reset only after this time without members, so that its leader checks the stored state before the next fetch.
+/// A share partition is paused or reset only after this time without members. By then their waiting fetches have ended, and its leader
+/// checks the stored state before the next one.
 const SHARE_IDLE_TIME: Duration = limits::SHARE_RECHECK_AFTER.saturating_mul(2);
 
 /// The holds that wait for their members.
@@ -101,9 +102,9 @@ impl HoldTimers {
             return is_settled.then_some(HoldStep::Rebalance);
         }
         let idle_for = now.since(*progress.revoked_at.get_or_insert(now));
-        let resets_shares = group.is_share() && group.hold.iter().any(|hold| hold.pending_reset().is_some());
         let is_unstable = group.has_unstable_reset() && !mutant::is_on(Mutant::StableBeforeReset);
-        (!is_unstable && (!resets_shares || idle_for >= SHARE_IDLE_TIME)).then_some(HoldStep::FinishRevoking)
+        (!is_unstable && (!group.is_share() || idle_for >= SHARE_IDLE_TIME))
+            .then_some(HoldStep::FinishRevoking)
     }
 
     /// Returns the members for which the hold waits.

@@ -32,6 +32,7 @@ const REQUESTS_AT_ONCE: usize = 16;
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(20);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
 const RETRY_TIME_MAX: Duration = Duration::from_secs(60);
+const EXPIRED_PERCENT_WARNED_MIN: u128 = 10;
 
 pub(super) type Heads = Vec<(TopicPartition, ArchiveHead)>;
 
@@ -97,15 +98,12 @@ impl RestoreJob {
         if self.options.at.is_some() || self.options.skips_damage {
             return Ok(());
         }
-        let found = find_whole_point(&**self.archive.bucket()?, &self.catalog).await.map_err(not_possible)?;
-        let Some((mut whole, warning)) = found else { return Ok(()) };
-        if let Some(name) = &self.options.topic
-            && !(whole.keep_only(name) && whole.topics[0].id == self.catalog.topics[0].id)
-        {
-            return Ok(());
+        let found =
+            find_whole_point(&**self.archive.bucket()?, &self.catalog, self.options.topic.as_deref()).await;
+        if let Some((whole, warning)) = found.map_err(not_possible)? {
+            self.catalog = whole;
+            self.warnings.push(warning);
         }
-        self.catalog = whole;
-        self.warnings.push(warning);
         Ok(())
     }
 
@@ -267,11 +265,13 @@ impl RestoreJob {
         let age_ms = self.archive.clock.now().timestamp.0.saturating_sub(catalog.time.0);
         let age = Duration::from_millis(age_ms.try_into().unwrap_or(0));
         for topic in catalog.topics.iter().filter_map(|topic| image.topic(topic.id)) {
-            if topic.config.cleanup.deletes()
-                && topic.config.retention.is_some_and(|retention| retention <= age)
-            {
+            // Retention counts from the original appends, so about this part of a full topic expires at once.
+            let retention = topic.config.retention.filter(|_| topic.config.cleanup.deletes());
+            let percent = retention.map_or(0, |it| (100 * age.as_millis() / it.as_millis().max(1)).min(100));
+            if percent >= EXPIRED_PERCENT_WARNED_MIN {
                 report.warnings.push(format!(
-                    "the records of \"{0}\" are older than its retention.ms, and will be deleted; --topic {0} --as NAME keeps a copy",
+                    "{percent} % of the retention time of \"{0}\" has passed since the restore point, and its expired records \
+                     will be deleted; --topic {0} --as NAME keeps a copy",
                     topic.name
                 ));
             }

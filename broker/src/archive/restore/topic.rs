@@ -80,7 +80,9 @@ impl RestoreJob {
             }
         };
         let mut report = self.count_restored(&copy);
-        if report.bytes == 0 {
+        // No earlier point has a topic that is newer than this one, and another warning covers that.
+        let has_existed = copy.cut.as_ref().is_none_or(|cut| copy.topics[0].created_at < cut.time);
+        if report.bytes == 0 && has_existed {
             report
                 .warnings
                 .push("the topic has no records at this restore point; --at takes an earlier one".to_owned());

@@ -322,7 +322,8 @@ impl GroupCopier {
                     }
                     // Its members would continue at an older offset, and repeat their output.
                     if is_for_promotion && refused.iter().any(|(_, why)| *why == NotCopied::ConsumedHere) {
-                        snapshot.error = Some(format!("group {group:?} has members here"));
+                        snapshot.error =
+                            Some(format!("group {group:?} has members or an open transaction here"));
                     }
                     for (id, why) in refused.into_iter().filter(|(_, why)| *why != NotCopied::NotCopying) {
                         refusals.entry((group.clone(), why.to_string())).or_default().insert(id.topic);

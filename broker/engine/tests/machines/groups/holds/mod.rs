@@ -192,6 +192,20 @@ fn a_share_group_is_reset_once_its_members_have_not_fetched_for_a_while() {
     assert_eq!(rig.phase(), None);
 }
 
+/// A fetch that already waits at the leader still gets new records.
+#[test]
+fn a_share_group_is_paused_only_when_its_last_fetches_have_ended() {
+    let mut rig = Rig::with_topics(topics(&[("a", 1)]));
+    let heartbeat = |epoch| Heartbeat { kind: MemberKind::Share, epoch, ..join_request("w1", &["a"]) };
+    let mut epoch = rig.expect_heartbeat(heartbeat(Generation::JOIN_EPOCH)).epoch;
+    rig.hold(HoldAction::Pause);
+    (0..2).for_each(|_| epoch = rig.expect_heartbeat(heartbeat(epoch)).epoch);
+    assert_eq!(rig.phase(), Some(HoldPhase::Revoking));
+    assert!(rig.describe().awaited.is_empty());
+    rig.wait(2 * limits::SHARE_RECHECK_AFTER);
+    assert_eq!(rig.phase(), Some(HoldPhase::Paused));
+}
+
 #[test]
 fn streams_and_connect_are_refused_with_the_reason() {
     let streams =
