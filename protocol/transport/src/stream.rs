@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use quinn::{ReadError, ReadExactError, VarInt, WriteError, Written};
+use quinn::{ReadError, ReadExactError, StoppedError, VarInt, WriteError, Written};
 use tokio::io::{AsyncRead, ReadBuf};
 
 use crate::tcp;
@@ -36,7 +36,7 @@ impl SendStream {
     /// If the peer has stopped reading, or the connection has ended.
     pub async fn write(&mut self, bytes: &[u8]) -> Result<usize, WriteError> {
         match self {
-            SendStream::Quic(quic) => quic.write(bytes).await,
+            SendStream::Quic(quic) => unless_stopped(quic.stopped(), quic.write(bytes)).await,
             SendStream::Tcp(tcp) => tcp.write(bytes).await,
         }
     }
@@ -58,7 +58,7 @@ impl SendStream {
     /// As [`SendStream::write`].
     pub async fn write_chunks(&mut self, chunks: &mut [Bytes]) -> Result<Written, WriteError> {
         match self {
-            SendStream::Quic(quic) => quic.write_chunks(chunks).await,
+            SendStream::Quic(quic) => unless_stopped(quic.stopped(), quic.write_chunks(chunks)).await,
             SendStream::Tcp(tcp) => tcp.write_chunks(chunks).await,
         }
     }
@@ -189,5 +189,18 @@ impl AsyncRead for RecvStream {
                 Ok(())
             }),
         }
+    }
+}
+
+/// Ends a blocked QUIC write when the peer stops reading. quinn reports a stop only to a write for which the connection has room,
+/// and does not wake the writer for new room if the stream's own window is full too.
+async fn unless_stopped<T>(
+    stopped: impl Future<Output = Result<Option<VarInt>, StoppedError>>,
+    write: impl Future<Output = Result<T, WriteError>>,
+) -> Result<T, WriteError> {
+    tokio::select! {
+        biased;
+        written = write => written,
+        Ok(Some(code)) = stopped => Err(WriteError::Stopped(code)),
     }
 }

@@ -101,6 +101,19 @@ async fn a_rejection_is_readable_after_the_writes_fail(client: Connection, broke
     }
 }
 
+/// quinn reports a stop only to a write for which the connection has room, so a writer with full windows waited forever.
+#[tokio::test]
+async fn a_quic_writer_notices_a_stop_while_its_send_window_is_full() {
+    let (client, broker) = quic_pair().await;
+    let ((mut send, _recv), (_broker_send, mut broker_recv)) = open(&client, &broker).await;
+    let Connection::Quic(quic) = &client else { unreachable!("the pair uses QUIC") };
+    quic.set_send_window(0);
+    broker_recv.stop(CODE);
+    let writes = async { [send.write_all(b"!").await, send.write_all_chunks(&mut ["!".into()]).await] };
+    let written = timeout(Duration::from_secs(20), writes).await.expect("the writes end");
+    assert_eq!(written, [Err(WriteError::Stopped(CODE)), Err(WriteError::Stopped(CODE))]);
+}
+
 async fn a_reset_is_no_regular_end(client: Connection, broker: Connection) {
     let ((mut send, _recv), (_broker_send, mut broker_recv)) = open(&client, &broker).await;
     send.write_all(b"unread").await.expect("written");
