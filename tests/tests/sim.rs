@@ -317,6 +317,8 @@ fn seeds_that_failed_once_are_clean() {
         0x3710_16cb,
         // A leader appended behind damage that it had not found. The check of retention counted those frames' age from their first copy.
         0x4c_665d,
+        // A file was cut before its latest append, and a read of that append returned no frame and no error.
+        0x2_200e_0064,
         // A replica's report of its damage arrived after its unclean election, and undid it (`cluster/election.rs` of the engine).
         0x6b_00f9,
         0x6c_058c,

@@ -230,6 +230,7 @@ pub fn read_batches(
             };
             batches.push(records.map(record).collect());
         }
+        assert!(slice.next_offset > next, "{}: no batch from {next} on ends by {below}", handle.id());
         next = slice.next_offset;
     }
     Ok(batches)

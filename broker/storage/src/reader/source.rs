@@ -167,6 +167,10 @@ impl<'a> SegmentView<'a> {
     fn read_frames(&self, start: u64, from: Offset, max_bytes: usize, below: Offset) -> Result<Slice> {
         let want = max_bytes.max(frame::HEADER_LEN + frame::BATCH_PREFIX_LEN) as u64;
         let mut bytes = self.bytes(start..(start + want).min(self.end))?;
+        // An empty slice would mean that no frame exists yet, and the caller would repeat the read forever.
+        if bytes.is_empty() {
+            return Err(self.corruption_error(from, start, SHORT_FILE_MESSAGE));
+        }
         // Read more only if the first frame is incomplete. A complete one is checked once, with the others.
         if FrameHeader::parse(&bytes).is_ok_and(|first| first.frame_len() > bytes.len())
             && let Err(FrameError::Short { need, .. }) = FrameHeader::check(self.shared.seed, &bytes)
