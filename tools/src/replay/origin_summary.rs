@@ -54,6 +54,9 @@ pub(super) fn print(
         output::note(&format!("warning: {skipped}"));
     }
     output::note(&format!("{}, {how}", sender.summary()));
+    if let Some(unverified) = sender.describe_unverified() {
+        output::note(&format!("warning: {unverified}"));
+    }
     Ok(if sender.has_unsent() { Exit::Failed } else { Exit::Done })
 }
 

@@ -230,6 +230,7 @@ fn a_share_groups_letter_sends_its_original_or_its_copy_and_no_other_record() {
         stderr.starts_with("2 dead letters sent back (2 without headers") && stderr.contains(", 2 failed"),
         "{stderr}"
     );
+    assert!(stderr.contains("warning: 2 dead letters could not be compared"), "{stderr}");
     let orders = orders(&dev);
     assert_eq!(orders[3..6], ["1 3 a a 5 region=eu", "1 4 c c 5 region=eu", "1 5 b b 5 region=eu"]);
     assert_eq!(Vec::from_iter(orders[6..].iter().map(|line| &line[..7])), ["1 6 x x", "1 7 y y"]);
@@ -272,7 +273,12 @@ fn letters_are_checked_if_a_writer_of_their_topic_may_not_write_to_the_origin() 
     let (out, _) = replay("--error deleted", 1);
     assert!(out.contains("offset 0 cannot be compared") && out.contains("--trust-letters"), "{out}");
     home.stdout(&words("group reset billing --topic orders --to end"));
-    assert!(replay("--flat-out", 1).1.starts_with("2 dead letters sent back, 4 failed"));
+    let warning =
+        "warning: 1 dead letter could not be compared with an original, the first in partition 0 at offset 5";
+    assert!(!replay("--error genuine --dry-run", 0).1.contains("warning"));
+    assert!(replay("--error deleted --dry-run", 0).1.contains(warning));
+    let (_, stderr) = replay("--flat-out", 1);
+    assert!(stderr.starts_with("2 dead letters sent back, 4 failed") && stderr.contains(warning), "{stderr}");
     // The letter's own header is not the original's.
     assert_eq!(orders(&dev)[1..], ["1 2 kept kept 5 ", "1 3 old old 5 region=eu"]);
     assert!(replay("--error forged --trust-letters", 0).1.starts_with("4 dead letters sent back"));

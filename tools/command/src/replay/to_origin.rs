@@ -42,6 +42,9 @@ pub struct OriginSender {
     trust: Option<LetterTrust>,
     /// The letters of share groups whose copy was acknowledged in place of a deleted original, or would be sent in a dry run.
     copies: u64,
+    /// The letters that were accepted with their copy, because the original that they had to be compared with was deleted.
+    unverified: u64,
+    first_unverified: Option<SourcePosition>,
     not_dead_letters: u64,
     first_not_dead_letter: Option<SourcePosition>,
 }
@@ -86,6 +89,8 @@ impl OriginSender {
             originals: Originals::default(),
             trust: Some(LetterTrust::default()),
             copies: 0,
+            unverified: 0,
+            first_unverified: None,
             topics: HashMap::new(),
             origins: BTreeMap::new(),
             outstanding: VecDeque::new(),
@@ -170,6 +175,7 @@ impl OriginSender {
             && letter.is_from_share_group
             && record.headers.iter().any(|header| header.key == TRANSACTIONAL_HEADER);
         let refuse = |why: &str| Ok(Err(format!("the record at offset {} {why}", letter.offset)));
+        let has_original = matches!(original, Original::Committed(_));
         let (found, needs_group) = match original {
             Original::Committed(original) => {
                 let ConsumedRecord { key, value, headers, timestamp, .. } = *original;
@@ -200,6 +206,11 @@ impl OriginSender {
             return refuse(&format!(
                 "cannot be compared with its dead letter, which a user without access to the origin may have written; {TRUST_ADVICE}"
             ));
+        }
+        if !has_original && self.trust.is_some() {
+            self.unverified += 1;
+            self.first_unverified
+                .get_or_insert(SourcePosition { partition: record.partition.0, offset: record.offset.0 });
         }
         Ok(Ok(found))
     }
@@ -326,6 +337,16 @@ impl OriginSender {
         Some(format!(
             "skipped {} without valid dead-letter headers, the first in partition {partition} at offset {offset}",
             counted(self.not_dead_letters, "record")
+        ))
+    }
+
+    /// Returns the warning about copies that replace a deleted original, if there were any.
+    pub fn describe_unverified(&self) -> Option<String> {
+        let SourcePosition { partition, offset } = self.first_unverified?;
+        Some(format!(
+            "{} could not be compared with an original, the first in partition {partition} at offset {offset}: \
+             such a copy may come from another writer of the dead-letter topic, or from an aborted transaction",
+            counted(self.unverified, "dead letter")
         ))
     }
 
