@@ -57,8 +57,24 @@ pub fn plan_unclean_election(
         (Reverse(records), log.is_damaged, partition.suspects.contains(id))
     })?;
 
-    let mut lost = subtract_ranges(start..logs.values().map(committed).max()?, &log.ranges());
-    for run in logs.values().flat_map(counted) {
+    let committed_end = logs.values().map(committed).max()?;
+    // Losing the last leader takes one epoch, so a larger distance means a leadership of which no log has a record.
+    let has_unseen_leader =
+        epoch_starts.keys().last().is_some_and(|last| partition.leader_epoch.0.saturating_sub(last.0) > 1);
+    // That leader may have committed the replaced records, unless their replacements are known to be committed.
+    let maybe_committed = |log: &LogContents| -> Vec<Run> {
+        let runs = counted(log);
+        let replaced_from = runs.last().map_or(start, |last| last.offsets.end);
+        let is_given_up = log.runs.last().map(|last| last.leader_epoch) < partition.unclean_epoch;
+        if !has_unseen_leader || is_given_up || replaced_from < committed_end {
+            return runs;
+        }
+        let mut whole = log.clone();
+        whole.keep_only(start..Offset::MAX);
+        whole.runs
+    };
+    let mut lost = subtract_ranges(start..committed_end, &log.ranges());
+    for run in logs.values().flat_map(maybe_committed) {
         let first = log.runs.partition_point(|own| own.leader_epoch < run.leader_epoch);
         let same_epoch = log.runs[first..].iter().take_while(|own| own.leader_epoch == run.leader_epoch);
         lost.extend(subtract_ranges(run.offsets, &Vec::from_iter(same_epoch.map(|own| own.offsets.clone()))));

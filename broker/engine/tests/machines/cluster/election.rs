@@ -54,6 +54,29 @@ fn uncommitted_tail_that_a_later_leader_replaced_does_not_count() {
     assert_eq!(plan_election(None, logs), Some((1, vec![])));
 }
 
+/// Regression: the lost leader of epoch 7 had committed broker 0's records, and the plan listed no loss.
+#[test]
+fn replaced_records_are_listed_as_lost_if_a_later_leader_may_have_committed_them() {
+    let (cluster, id) = Cluster::with_three_brokers("1");
+    let lost = |leader_epoch, unclean_epoch: Option<u32>, high_watermark| {
+        let partition = Partition {
+            leader_epoch: LeaderEpoch(leader_epoch),
+            unclean_epoch: unclean_epoch.map(LeaderEpoch),
+            ..cluster.partition(id)
+        };
+        let logs = [
+            epoch_log(51, &[(1, 0, 86), (3, 86, 103)]),
+            epoch_log(high_watermark, &[(1, 0, 55), (4, 55, 97)]),
+        ];
+        let plan = election::plan_unclean_election(&partition, &(0..).map(BrokerId).zip(logs).collect());
+        Vec::from_iter(plan.expect("a plan").lost.iter().map(|lost| (lost.start.0, lost.end.0)))
+    };
+    assert_eq!(lost(8, None, 55), [(55, 103)]);
+    assert_eq!(lost(8, None, 56), [], "a record of epoch 4 was committed");
+    assert_eq!(lost(5, None, 55), [], "epoch 4 had the last leader");
+    assert_eq!(lost(8, Some(4), 55), [], "an earlier election has given them up");
+}
+
 #[test]
 fn committed_records_count_although_a_restored_leader_wrote_others_in_their_place() {
     let logs = || [epoch_log(10, &[(1, 0, 10), (3, 10, 12)]), epoch_log(500, &[(1, 0, 500)])];
