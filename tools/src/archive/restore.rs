@@ -148,16 +148,22 @@ async fn choose_catalog(bucket: &dyn Bucket, args: &RestoreArgs) -> Result<(Cata
         return Err(Failure::failed(format!("the restore point of {time} has no topic \"{name}\""))
             .hint("'quire archive points' lists the others, and --at takes one"));
     }
-    let mut warnings = drop_erased(bucket, &mut catalog).await.map_err(archive_failure)?;
-    if args.skip_damaged {
-        warnings.extend(skip_damage(bucket, &mut catalog).await.map_err(archive_failure)?);
-        return Ok((catalog, warnings));
-    }
+    let mut warnings = Vec::new();
     if args.at.is_none()
+        && !args.skip_damaged
         && let Some((whole, warning)) =
             find_whole_point(bucket, &catalog, args.topic.as_deref()).await.map_err(archive_failure)?
     {
-        return Ok((whole, vec![warning]));
+        catalog = whole;
+        warnings.push(warning);
+    }
+    let erased = drop_erased(bucket, &mut catalog).await.map_err(archive_failure)?;
+    if let (Some(_), Some(why)) = (&args.topic, erased.first()) {
+        return Err(Failure::failed(one_line(why)));
+    }
+    warnings.extend(erased);
+    if args.skip_damaged {
+        warnings.extend(skip_damage(bucket, &mut catalog).await.map_err(archive_failure)?);
     }
     Ok((catalog, warnings))
 }

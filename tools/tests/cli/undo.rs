@@ -175,6 +175,8 @@ fn a_purge_erases_a_deleted_topic_from_the_bucket() {
             .expect_failure(&restore(&bucket, &["--topic", "t", "--at", &before]), 1)
             .contains("it was purged")
     );
+    let dry_run = restore(&bucket, &["--topic", "t", "--at", &before, "--dry-run"]);
+    assert!(dev.home.expect_failure(&dry_run, 1).contains("it was purged"));
 }
 
 #[test]

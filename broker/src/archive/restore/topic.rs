@@ -80,7 +80,7 @@ impl RestoreJob {
             }
         };
         let mut report = self.count_restored(&copy);
-        // No earlier point has a topic that is newer than this one, and another warning covers that.
+        // A topic that was created after the cut gets its own warning.
         let has_existed = copy.cut.as_ref().is_none_or(|cut| copy.topics[0].created_at < cut.time);
         if report.bytes == 0 && has_existed {
             report
