@@ -15,8 +15,8 @@ use crate::Time;
 use crate::mutant::{self, Mutant};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// A share partition is paused or reset only after this time without members. By then their waiting fetches have ended, and its leader
-/// checks the stored state before the next one.
+/// A share partition is paused or reset only after this time without members. By then fetches with the usual wait have ended, and its
+/// leader checks the stored state before the next one.
 const SHARE_IDLE_TIME: Duration = limits::SHARE_RECHECK_AFTER.saturating_mul(2);
 
 /// The holds that wait for their members.

@@ -263,6 +263,19 @@ fn intact_prefix_of_a_truncated_segment_file_is_served() {
     }
 }
 
+/// Regression: the read returned no frame and no error, so a caller repeated it forever, or took it for the end of the log.
+#[test]
+fn the_latest_append_is_damaged_if_its_file_was_cut_before_it() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (mut log, _) = open(dir.path(), 1 << 20);
+    append(&mut log, vec![new_batch(2, 100_000, 0, Timestamp(5))]);
+    append(&mut log, vec![new_batch(2, 200, 1, Timestamp(5))]);
+    commit(&mut log);
+    truncate(&segment_files(dir.path())[0], 100);
+    let read = log.reader().read(Offset(2), 100_000, log.end_offset(), Residency::Any);
+    assert!(matches!(read, Err(ReadError::Corrupt { offset: Offset(2), .. })), "{read:?}");
+}
+
 /// A log of three segments, opened when nothing of it was in the page cache.
 struct UncachedLog {
     dir: tempfile::TempDir,
