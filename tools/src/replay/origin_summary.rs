@@ -16,6 +16,7 @@ struct SummaryJson<'a> {
     origins: Vec<OriginJson<'a>>,
     sources: &'a [NextOffset],
     not_dead_letters: u64,
+    unconfirmed: u64,
 }
 
 #[derive(Debug, Serialize)]
@@ -43,6 +44,7 @@ pub(super) fn print(
             origins: origins.collect(),
             sources,
             not_dead_letters: sender.not_dead_letters(),
+            unconfirmed: sender.unconfirmed(),
         })?;
     } else if sender.origins().next().is_some() {
         output::print(&origins_table(sender).render(Palette::stdout()))?;
@@ -54,8 +56,8 @@ pub(super) fn print(
         output::note(&format!("warning: {skipped}"));
     }
     output::note(&format!("{}, {how}", sender.summary()));
-    if let Some(unverified) = sender.describe_unverified() {
-        output::note(&format!("warning: {unverified}"));
+    if let Some(unconfirmed) = sender.describe_unconfirmed() {
+        output::note(&format!("warning: {unconfirmed}"));
     }
     Ok(if sender.has_unsent() { Exit::Failed } else { Exit::Done })
 }

@@ -230,7 +230,7 @@ fn a_share_groups_letter_sends_its_original_or_its_copy_and_no_other_record() {
         stderr.starts_with("2 dead letters sent back (2 without headers") && stderr.contains(", 2 failed"),
         "{stderr}"
     );
-    assert!(stderr.contains("warning: 2 dead letters could not be compared"), "{stderr}");
+    assert!(stderr.contains("warning: 2 dead letters matched no original"), "{stderr}");
     let orders = orders(&dev);
     assert_eq!(orders[3..6], ["1 3 a a 5 region=eu", "1 4 c c 5 region=eu", "1 5 b b 5 region=eu"]);
     assert_eq!(Vec::from_iter(orders[6..].iter().map(|line| &line[..7])), ["1 6 x x", "1 7 y y"]);
@@ -273,8 +273,7 @@ fn letters_are_checked_if_a_writer_of_their_topic_may_not_write_to_the_origin() 
     let (out, _) = replay("--error deleted", 1);
     assert!(out.contains("offset 0 cannot be compared") && out.contains("--trust-letters"), "{out}");
     home.stdout(&words("group reset billing --topic orders --to end"));
-    let warning =
-        "warning: 1 dead letter could not be compared with an original, the first in partition 0 at offset 5";
+    let warning = "warning: 1 dead letter matched no original (partition:offset 0:5)";
     assert!(!replay("--error genuine --dry-run", 0).1.contains("warning"));
     assert!(replay("--error deleted --dry-run", 0).1.contains(warning));
     let (_, stderr) = replay("--flat-out", 1);
@@ -291,6 +290,7 @@ fn the_copy_of_a_deleted_record_of_a_transaction_needs_trust() {
     let dev = dev_with_dead(&[letter]);
     let (out, _) = dev.home.output(&words("replay dead --to-origin"), 1);
     assert!(out.contains("its transaction may have been aborted"), "{out}");
-    dev.home.stdout(&words("replay dead --to-origin --trust-letters"));
+    let summary = dev.home.stdout(&words("replay dead --to-origin --trust-letters --json"));
+    assert!(summary.contains(r#""unconfirmed":1"#), "{summary}");
     assert_eq!(dev.home.stdout(&words("replay orders --flat-out --format %s:%h")), "x:");
 }

@@ -22,6 +22,7 @@ use crate::output::{self, counted, thousands};
 
 /// The most origins of one run. Headers name them, so their number has no other bound.
 const ORIGINS_MAX: usize = 100_000;
+const UNCONFIRMED_LISTED_MAX: usize = 20;
 const TRUST_ADVICE: &str = "--trust-letters sends it anyway";
 
 /// Sends dead letters to their origins, and counts the outcomes for each origin.
@@ -42,9 +43,10 @@ pub struct OriginSender {
     trust: Option<LetterTrust>,
     /// The letters of share groups whose copy was acknowledged in place of a deleted original, or would be sent in a dry run.
     copies: u64,
-    /// The letters that were accepted with their copy, because the original that they had to be compared with was deleted.
-    unverified: u64,
-    first_unverified: Option<SourcePosition>,
+    /// The letters that were accepted with their copy, although their origin no longer has that record.
+    unconfirmed: u64,
+    /// The first [`UNCONFIRMED_LISTED_MAX`] of them.
+    first_unconfirmed: Vec<SourcePosition>,
     not_dead_letters: u64,
     first_not_dead_letter: Option<SourcePosition>,
 }
@@ -89,8 +91,8 @@ impl OriginSender {
             originals: Originals::default(),
             trust: Some(LetterTrust::default()),
             copies: 0,
-            unverified: 0,
-            first_unverified: None,
+            unconfirmed: 0,
+            first_unconfirmed: Vec::new(),
             topics: HashMap::new(),
             origins: BTreeMap::new(),
             outstanding: VecDeque::new(),
@@ -207,10 +209,12 @@ impl OriginSender {
                 "cannot be compared with its dead letter, which a user without access to the origin may have written; {TRUST_ADVICE}"
             ));
         }
-        if !has_original && self.trust.is_some() {
-            self.unverified += 1;
-            self.first_unverified
-                .get_or_insert(SourcePosition { partition: record.partition.0, offset: record.offset.0 });
+        if !has_original {
+            self.unconfirmed += 1;
+            if self.first_unconfirmed.len() < UNCONFIRMED_LISTED_MAX {
+                self.first_unconfirmed
+                    .push(SourcePosition { partition: record.partition.0, offset: record.offset.0 });
+            }
         }
         Ok(Ok(found))
     }
@@ -340,14 +344,26 @@ impl OriginSender {
         ))
     }
 
-    /// Returns the warning about copies that replace a deleted original, if there were any.
-    pub fn describe_unverified(&self) -> Option<String> {
-        let SourcePosition { partition, offset } = self.first_unverified?;
-        Some(format!(
-            "{} could not be compared with an original, the first in partition {partition} at offset {offset}: \
-             such a copy may come from another writer of the dead-letter topic, or from an aborted transaction",
-            counted(self.unverified, "dead letter")
-        ))
+    /// Returns the number of letters that were accepted with a copy that no original confirms.
+    pub fn unconfirmed(&self) -> u64 {
+        self.unconfirmed
+    }
+
+    /// Returns the warning about copies that no original confirms, if there were any.
+    pub fn describe_unconfirmed(&self) -> Option<String> {
+        let mut positions =
+            Vec::from_iter(self.first_unconfirmed.iter().map(|it| format!("{}:{}", it.partition, it.offset)));
+        if let more @ 1.. = self.unconfirmed - positions.len() as u64 {
+            positions.push(format!("and {} more", thousands(more)));
+        }
+        (self.unconfirmed > 0).then(|| {
+            format!(
+                "{} matched no original (partition:offset {}); such a copy may come from another writer of the \
+                 dead-letter topic, or from an aborted transaction",
+                counted(self.unconfirmed, "dead letter"),
+                positions.join(", ")
+            )
+        })
     }
 
     /// Says how many dead letters were sent back, failed, or are still in flight.

@@ -309,7 +309,7 @@ fn describe_origins(sender: &OriginSender) -> Markup {
             p.muted { "The table shows " (ORIGINS_SHOWN_MAX) " of " (thousands(origins.len() as u64)) " origins." }
         }
         @if let Some(skipped) = sender.describe_skipped() { p.notice.warning { "The dry run " (skipped) "." } }
-        @if let Some(unverified) = sender.describe_unverified() { p.notice.warning { (unverified) "." } }
+        @if let Some(unconfirmed) = sender.describe_unconfirmed() { p.notice.warning { (unconfirmed) "." } }
     }
 }
 

@@ -48,6 +48,11 @@ pub async fn run(
     let finished = destination.finish().await;
     job.report(String::new(), None);
     let mut summary = format!("{}.", destination.summary());
+    if let Destination::Origin(sender) = &destination
+        && let Some(unconfirmed) = sender.describe_unconfirmed()
+    {
+        summary += &format!(" {unconfirmed}.");
+    }
     let ending = ending.and_then(|ending| Ok(finished.map(|()| ending)?));
     let ending = ending.map_err(|failure| {
         let hints = [format!("before it, {summary}"), destination.describe_reached(reached.from)];
