@@ -8,7 +8,7 @@ use quire_protocol::topic_config::{Sync, TopicConfig};
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, limits};
 
 use super::action::{FollowRejection, FollowResponse, Handover, IsrProposal, LeaderAction, ResignReason};
-use super::epochs::{FollowRequest, LogComparison, compare_logs};
+use super::epochs::{EpochEnd, FollowRequest, LogComparison, compare_logs};
 use super::in_sync::FollowerState;
 use super::membership::Membership;
 use super::message::{LeaderInput, ProposalOutcome};
@@ -272,9 +272,11 @@ impl Leader {
         // A follower that missed a trim would bring deleted records back.
         let is_successor = has_whole_log && log_start >= self.log_start;
         let hands_over = is_successor && !is_confirmed && self.membership.in_sync.len() == 1;
-        let response = match (rejection, follow.known) {
+        // A leader whose log has none of the follower's epochs declines too, or the follower would repeat its offer forever.
+        let shared = follow.known.or(follow.last_epoch.map(|epoch| EpochEnd { epoch, end: follow.end }));
+        let response = match (rejection, shared) {
             (Some(rejection), _) => FollowResponse::Refused(rejection),
-            (None, Some(known)) if !hands_over => FollowResponse::Diverging(known),
+            (None, Some(shared)) if !hands_over => FollowResponse::Diverging(shared),
             (None, _) => FollowResponse::Refused(FollowRejection::LongerLog),
         };
         actions.push(LeaderAction::Respond(response));

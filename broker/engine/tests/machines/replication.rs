@@ -807,6 +807,9 @@ fn leader_declines_an_offer_that_could_lose_or_restore_records() {
     let mut trimmed = lone();
     trimmed.on(time_ms(1), LeaderInput::Trimmed { start: Offset(3) });
     assert_eq!(trimmed.on(time_ms(1), offer(1, 8, false)), declined, "the follower missed a trim");
+    let LeaderInput::Follow(follow) = follow(1, Some(4), 8, None) else { unreachable!() };
+    let unrelated = LeaderInput::Offer { follow, log_start: Offset::ZERO, is_confirmed: false };
+    assert_eq!(lone().on(time_ms(1), unrelated), declined, "the logs share no epoch");
 }
 
 /// Returns [`membership`] with broker 2 as a slow one.
