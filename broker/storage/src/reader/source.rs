@@ -198,9 +198,13 @@ impl<'a> SegmentView<'a> {
 
     pub(super) fn io_error(&self, source: io::Error) -> ReadError {
         let log_start = self.shared.log_start();
+        // A damaged segment ends at its damage, so it can hold the log start although it ends there.
+        let starts_in_later_segment = self.shared.segments().iter().any(|later| {
+            self.segment.base_offset() < later.base_offset() && later.base_offset() <= log_start
+        });
         match source.kind() {
             // Retention deleted the segment meanwhile.
-            _ if self.segment.end() <= log_start => {
+            _ if self.segment.end() <= log_start && starts_in_later_segment => {
                 ReadError::OutOfRange { log_start, end: self.shared.end() }
             }
             io::ErrorKind::NotFound => {
