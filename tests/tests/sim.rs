@@ -319,6 +319,12 @@ fn seeds_that_failed_once_are_clean() {
         0x4c_665d,
         // A file was cut before its latest append, and a read of that append returned no frame and no error.
         0x2_200e_0064,
+        // A log was damaged from its first frame on, and an I/O error in it was reported as an offset out of range.
+        0x1_200f_0051,
+        // A leader never declined the offer of a follower with an unrelated log (`machines/replication.rs` of the engine).
+        0x4_200d_0184,
+        // A mirror stored the age that a wrong clock had given its backlog, and missed a tombstone (`mirror/tests.rs` of the engine).
+        0x3_300d_00d4,
         // A replica's report of its damage arrived after its unclean election, and undid it (`cluster/election.rs` of the engine).
         0x6b_00f9,
         0x6c_058c,

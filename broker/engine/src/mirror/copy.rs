@@ -161,7 +161,8 @@ impl PartitionCopy {
             None => self.has_begun && context.high_watermark >= self.trim_to,
             Some(stored) => context.config.cleanup.compacts() && halts::time_between(stored, at) >= interval,
         };
-        (is_due && self.phase == Phase::Copying).then_some(MirrorEvent::CaughtUp(at))
+        // Until the next answer, the backlog may still have its age from a clock that was wrong.
+        (is_due && self.is_backlog_dated && self.phase == Phase::Copying).then_some(MirrorEvent::CaughtUp(at))
     }
 
     /// Returns whether the owner must read the source's settings for [`Self::on_source_log`]. This runs beside the steps.

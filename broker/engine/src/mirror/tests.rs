@@ -289,6 +289,8 @@ fn new_leader_with_an_unconfirmed_clock_waits_at_a_gap() {
     assert_eq!(leader.copy.on_answer(&behind, behind.wall, answer), None);
     assert!(leader.progress().error.is_some_and(|it| it.contains("clock")));
     leader.local.seconds += 1;
+    let checkpoint = leader.copy.due_checkpoint(&leader.local.context());
+    assert_eq!(checkpoint, None, "a checkpoint would store the age that the wrong clock gave");
     assert_eq!(leader.fetch(3, 0..6, &[batch_of(5..6, "b")]), 3);
     assert_eq!(leader.halt(), Some((HaltKind::Compacted, 3)));
 }

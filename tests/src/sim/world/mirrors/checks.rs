@@ -183,7 +183,8 @@ impl CopyHistory {
             };
             ensure!(
                 is_right,
-                "a committed read of {offsets:?} lacks {record:?}; the source starts at {}: {stored:?}",
+                "a committed read of {offsets:?} lacks {record:?}, and has its key at {:?}; the source starts at {}: {stored:?}",
+                Vec::from_iter(view.records.iter().filter(|it| it.key == record.key).map(|it| it.offset)),
                 source.start
             );
         }
