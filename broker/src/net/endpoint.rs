@@ -2,8 +2,8 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use quinn::crypto::rustls::QuicServerConfig;
@@ -64,7 +64,7 @@ fn open_on_socket(
     server: Option<ServerConfig>,
     reset_key: ResetKey,
 ) -> io::Result<(Endpoint, HeldSocket)> {
-    let held = HeldSocket(Arc::downgrade(&socket));
+    let held = HeldSocket(Arc::clone(&socket));
     let mut endpoint = EndpointConfig::new(Arc::new(reset_key));
     // After a restart every client waits for a stateless reset. It is smaller than the packet that triggers
     // it, so it cannot amplify an attack.
@@ -75,15 +75,15 @@ fn open_on_socket(
     Ok((opened, held))
 }
 
-/// Tracks whether a dropped endpoint still holds its socket.
+/// Closes the socket of a dropped endpoint. A weak reference would not do: its count is 0 before another thread has closed the socket.
 #[derive(Debug)]
-pub(crate) struct HeldSocket(Weak<dyn AsyncUdpSocket>);
+pub(crate) struct HeldSocket(Arc<dyn AsyncUdpSocket>);
 
 impl HeldSocket {
     /// Polls until the address is free. The endpoint's task releases the socket soon after the last handle is
     /// dropped, without a notification.
     pub(crate) async fn wait_until_released(self) {
-        while self.0.strong_count() > 0 {
+        while Arc::strong_count(&self.0) > 1 {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
