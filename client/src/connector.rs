@@ -12,7 +12,7 @@ use quire_protocol::sync::lock;
 use quire_protocol::{limits, stream};
 use quire_transport::sockets::Sockets;
 use quire_transport::{Connection, tcp};
-use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use rustls::crypto::CryptoProvider;
 use rustls::{CipherSuite, RootCertStore};
 use rustls_pki_types::ServerName;
 use socket2::{Domain, Protocol, Socket, Type};
@@ -264,8 +264,8 @@ fn crypto_provider(cipher: Option<Cipher>) -> CryptoProvider {
 /// Initial packets always use AES-128-GCM with a known key (RFC 9001, 5.2), whichever cipher is offered.
 fn quic_config(tls: Arc<rustls::ClientConfig>) -> Result<QuicClientConfig, Error> {
     let system = |why: String| Error::System { what: "setting up TLS", why };
-    let initial =
-        aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256.tls13().and_then(|suite| suite.quic_suite());
+    let suites = crypto_provider(Some(Cipher::Aes128Gcm)).cipher_suites;
+    let initial = suites.first().and_then(|suite| suite.tls13()?.quic_suite());
     let initial = initial.ok_or_else(|| system("it lacks the cipher that QUIC starts with".into()))?;
     QuicClientConfig::with_initial(tls, initial).map_err(|error| system(error.to_string()))
 }

@@ -53,6 +53,7 @@ mod running_groups;
 mod share_groups;
 mod transactions;
 mod trim;
+mod user_key;
 mod users;
 
 use std::collections::BTreeMap;

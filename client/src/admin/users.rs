@@ -1,11 +1,11 @@
 //! Users and the certificate authority. Only administrators may manage them.
 
-use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair};
 use quire_protocol::rpc::control::change_user_request::Change;
 use quire_protocol::rpc::control::{self, RotationStep, request, response};
 use quire_protocol::{ErrorCode, Timestamp};
 
 use super::acls::PAGE_ITEMS;
+use super::user_key::UserKey;
 use super::{Admin, unexpected_response};
 use crate::error::Error;
 use crate::leader_requests::old_broker_error;
@@ -170,15 +170,11 @@ impl Admin {
     }
 
     async fn issue_profile(&self, name: &str, is_new: bool) -> Result<Profile, Error> {
-        let failed = |error: aws_lc_rs::error::Unspecified| Error::System {
-            what: "making a key",
-            why: error.to_string(),
-        };
-        let pair = EcdsaKeyPair::generate(&ECDSA_P256_SHA256_ASN1_SIGNING).map_err(failed)?;
-        let (key, public_key) = (pair.to_pkcs8v1().map_err(failed)?, pair.public_key().as_ref().to_vec());
+        let UserKey { pkcs8, public_key } = UserKey::generate()
+            .map_err(|error| Error::System { what: "making a key", why: error.to_string() })?;
         let request = control::CertifyUserRequest { name: name.to_owned(), public_key, is_new };
         let (signed, _) = ask!(self, "certify user", CertifyUser, request);
-        Ok(self.client.brokers().profile().with_user_identity(&signed, key.as_ref()))
+        Ok(self.client.brokers().profile().with_user_identity(&signed, &pkcs8))
     }
 
     async fn change_user(&self, name: &str, change: Change) -> Result<(), Error> {

@@ -101,7 +101,7 @@ fn failure(code: ErrorCode, message: &str) -> Answer {
 fn server_endpoint(certificate: &str, key: &str) -> quinn::Endpoint {
     let chain = vec![CertificateDer::from_pem_slice(certificate.as_bytes()).expect("just made")];
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).expect("just made");
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let provider = Arc::new(quire_transport::provider());
     let mut tls = rustls::ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("it can")

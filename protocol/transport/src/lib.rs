@@ -4,12 +4,20 @@
 //! themselves.
 #![forbid(unsafe_code)]
 
+#[cfg(not(any(feature = "aws-lc-rs", feature = "ring")))]
+compile_error!(
+    "quire-client needs a cryptography provider: turn on its feature \"aws-lc-rs\" (the default) or \"ring\""
+);
+
 mod burst;
+#[cfg(feature = "aws-lc-rs")]
 mod ciphers;
 mod congestion;
 mod connection;
 mod endpoint;
 mod pieces;
+#[cfg(all(feature = "ring", not(feature = "aws-lc-rs")))]
+mod ring_provider;
 mod socket;
 pub mod sockets;
 mod stream;
@@ -18,11 +26,14 @@ pub mod tcp;
 mod tests;
 mod transport;
 
+#[cfg(feature = "aws-lc-rs")]
 pub use ciphers::provider;
 pub use congestion::{AdaptiveTcpStream, CongestionControl};
 pub use connection::Connection;
 pub use endpoint::endpoint;
 pub use pieces::pieces;
+#[cfg(all(feature = "ring", not(feature = "aws-lc-rs")))]
+pub use ring_provider::provider;
 pub use socket::{enlarge_buffer, socket};
 pub use stream::{RecvStream, SendStream};
 pub use transport::{fit_send_window, keep_alive_interval, transport};

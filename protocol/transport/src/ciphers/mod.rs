@@ -4,7 +4,7 @@
 //! QUIC's packets and the records of TLS 1.3. Key exchange, signatures, header protection and TLS 1.2 always use aws-lc, because ring
 //! lacks P-521 certificates and the hybrid key exchange.
 //!
-//! rustls' own `ring` feature must stay off: with two providers compiled in, rustls panics in every program that links this crate and
+//! This module does not use rustls' own `ring` feature: with two providers compiled in, rustls panics in every program that
 //! names no provider for its other connections.
 
 mod records;
