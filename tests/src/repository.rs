@@ -4,6 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+/// The code that is generated from the Protobuf schemas.
+const GENERATED_FOLDER: &str = "protocol/generated/";
+
 /// A tracked text file.
 #[derive(Debug, Clone)]
 pub struct SourceFile {
@@ -62,9 +65,13 @@ pub fn tracked_files() -> Vec<SourceFile> {
     tracked_paths().into_iter().filter_map(read).collect()
 }
 
-/// The Rust files under `folder` (a path from the root that ends in `/`).
+/// The Rust files under `folder` (a path from the root that ends in `/`), except generated ones.
 pub fn rust_files(folder: &str) -> Vec<SourceFile> {
-    let is_wanted = |file: &SourceFile| file.path.starts_with(folder) && file.path.ends_with(".rs");
+    let is_wanted = |file: &SourceFile| {
+        file.path.starts_with(folder)
+            && file.path.ends_with(".rs")
+            && !file.path.starts_with(GENERATED_FOLDER)
+    };
     tracked_files().into_iter().filter(is_wanted).collect()
 }
 

@@ -3,43 +3,43 @@
 /// Requests and responses between clients and brokers (`proto/control.proto`).
 #[allow(missing_docs, clippy::all, reason = "generated; documented in the schema")]
 pub mod control {
-    include!(concat!(env!("OUT_DIR"), "/quire.v1.rs"));
+    include!("../../generated/quire.v1.rs");
 }
 
 /// Records of the metadata log (`proto/metadata.proto`).
 #[allow(missing_docs, clippy::all, reason = "generated; documented in the schema")]
 pub mod metadata {
-    include!(concat!(env!("OUT_DIR"), "/quire.metadata.v1.rs"));
+    include!("../../generated/quire.metadata.v1.rs");
 }
 
 /// The archive's catalog (`proto/catalog.proto`).
 #[allow(missing_docs, clippy::all, reason = "generated; documented in the schema")]
 pub mod catalog {
-    include!(concat!(env!("OUT_DIR"), "/quire.catalog.v1.rs"));
+    include!("../../generated/quire.catalog.v1.rs");
 }
 
 /// Requests between brokers (`proto/peer.proto`).
 #[allow(missing_docs, clippy::all, reason = "generated; documented in the schema")]
 pub mod peer {
-    include!(concat!(env!("OUT_DIR"), "/quire.peer.v1.rs"));
+    include!("../../generated/quire.peer.v1.rs");
 }
 
 /// Requests from brokers to the active controller (`proto/controller.proto`).
 #[allow(missing_docs, clippy::all, reason = "generated; documented in the schema")]
 pub mod controller {
-    include!(concat!(env!("OUT_DIR"), "/quire.controller.v1.rs"));
+    include!("../../generated/quire.controller.v1.rs");
 }
 
 /// The messages with which a broker joins a cluster (`proto/join.proto`).
 #[allow(missing_docs, clippy::all, reason = "generated; documented in the schema")]
 pub mod join {
-    include!(concat!(env!("OUT_DIR"), "/quire.join.v1.rs"));
+    include!("../../generated/quire.join.v1.rs");
 }
 
 /// Raft's messages and stored entries for the metadata log (`proto/raft.proto`).
 #[allow(missing_docs, clippy::all, reason = "generated; documented in the schema")]
 pub mod raft {
-    include!(concat!(env!("OUT_DIR"), "/quire.raft.v1.rs"));
+    include!("../../generated/quire.raft.v1.rs");
 }
 
 mod request;
