@@ -67,7 +67,7 @@ impl ClientBuilder {
 
     /// The client's timeouts, backoff and limits.
     pub fn config(mut self, config: ClientConfig) -> ClientBuilder {
-        self.config = config;
+        self.config = config.clamped();
         self
     }
 

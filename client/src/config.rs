@@ -5,6 +5,7 @@ use std::time::Duration;
 use quire_protocol::limits;
 use quire_transport::sockets::Sockets;
 
+use crate::clock::bounded;
 use crate::error::Error;
 use crate::retry::Backoff;
 
@@ -14,7 +15,10 @@ const UNCREDITED_STREAMS_MAX: u32 = limits::STREAMS_MAX / 8;
 pub(crate) const PARTITION_STREAMS_MAX: usize =
     (limits::STREAMS_MAX - UNCREDITED_STREAMS_MAX - limits::STREAMS_FOR_REQUESTS) as usize;
 
-/// A client's timeouts, backoff and limits. The defaults suit a LAN and a WAN.
+/// Without pauses, a client would spin during an outage.
+const BACKOFF_MIN: Backoff = Backoff { first: Duration::from_millis(1), longest: Duration::from_millis(10) };
+
+/// A client's timeouts, backoff and limits. The defaults suit a LAN and a WAN. Any duration may be [`Duration::MAX`].
 #[derive(Debug, Clone)]
 pub struct ClientConfig {
     /// Longest wait for one connection attempt, handshakes included. Default 5 s.
@@ -27,6 +31,7 @@ pub struct ClientConfig {
     pub idle_timeout: Duration,
     /// Backoff between attempts to connect or reopen a stream. During a pause, further attempts to reach the
     /// same broker fail at once. During a failover, a producer looks for the new leader at least every 200 ms.
+    /// `first` is raised to 1 ms, and `longest` to 10 ms.
     pub backoff: Backoff,
     /// Age at which cached metadata is refreshed. Default 5 min.
     pub metadata_age_max: Duration,
@@ -89,6 +94,22 @@ impl Default for ClientConfig {
             cipher: None,
             client_name: env!("CARGO_PKG_NAME").into(),
             sockets: Sockets::default(),
+        }
+    }
+}
+
+impl ClientConfig {
+    /// Returns the settings with durations that neither overflow an instant nor make a retry spin.
+    pub(crate) fn clamped(self) -> ClientConfig {
+        ClientConfig {
+            connect_timeout: bounded(self.connect_timeout),
+            request_timeout: bounded(self.request_timeout),
+            metadata_age_max: bounded(self.metadata_age_max),
+            backoff: Backoff {
+                first: bounded(self.backoff.first).max(BACKOFF_MIN.first),
+                longest: bounded(self.backoff.longest).max(BACKOFF_MIN.longest),
+            },
+            ..self
         }
     }
 }

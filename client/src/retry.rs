@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::rng::{Random, SplitMix64};
 
+use crate::clock::bounded;
+
 /// Pauses between attempts.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Backoff {
@@ -27,7 +29,7 @@ impl Backoff {
     /// by 0.5 to 1, so that clients do not retry in step.
     pub(crate) fn pause(&self, failures: u32, rng: &mut Jitter) -> Duration {
         let schedule = ExponentialBackoff { first: self.first, longest: self.longest };
-        let full = schedule.nth(failures.saturating_sub(1));
+        let full = bounded(schedule.nth(failures.saturating_sub(1)));
         full.mul_f64(0.5 + 0.5 * rng.fraction())
     }
 }
@@ -109,6 +111,13 @@ mod tests {
             let pause = BACKOFF.pause(failures, &mut Jitter::from_seed(seed));
             prop_assert!(pause >= full / 2 && pause <= full, "{pause:?} for {full:?}");
         }
+    }
+
+    #[test]
+    fn an_endless_pause_does_not_overflow() {
+        let endless = Backoff { first: Duration::MAX, longest: Duration::MAX };
+        let now = Instant::now();
+        assert!(Retry::new(endless, Jitter::from_seed(1)).failed(now) > now);
     }
 
     #[test]

@@ -294,7 +294,7 @@ impl Brokers {
     pub(crate) fn new(bootstrap: Vec<Address>, connector: Connector, config: ClientConfig) -> Brokers {
         assert!(!bootstrap.is_empty(), "a profile names a broker");
         let connector = Arc::new(connector);
-        let config = Arc::new(config);
+        let config = Arc::new(config.clamped());
         let link = |address: &Address| {
             Arc::new(BrokerLink::new(address.clone(), Arc::clone(&connector), Arc::clone(&config)))
         };

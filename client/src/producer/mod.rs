@@ -159,7 +159,7 @@ impl ProducerBuilder {
     /// leader holds the client back because of a quota, the time starts again, except for [`Producer::send_if`].
     #[must_use]
     pub fn delivery_timeout(mut self, timeout: Duration) -> ProducerBuilder {
-        self.options.delivery_timeout = timeout;
+        self.options.delivery_timeout = crate::clock::bounded(timeout);
         self
     }
 
