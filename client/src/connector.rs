@@ -1,7 +1,8 @@
 //! Handshakes over QUIC and TCP: only TLS 1.3 and the profile's CA, no early data, and the broker's window and datagram sizes.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -9,7 +10,7 @@ use futures_util::future::{BoxFuture, join, join_all};
 use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{ConnectionError, Endpoint, EndpointConfig, IdleTimeout, TransportConfig, VarInt};
 use quire_protocol::sync::lock;
-use quire_protocol::{limits, stream};
+use quire_protocol::{BrokerId, limits, stream};
 use quire_transport::sockets::Sockets;
 use quire_transport::{Connection, tcp};
 use rustls::crypto::CryptoProvider;
@@ -26,14 +27,25 @@ use crate::profile::Profile;
 /// One UDP socket for each family, made when it is first needed, and the settings for every connection.
 #[derive(Debug)]
 pub(crate) struct Connector {
-    /// Replaced when the certificate is renewed.
+    /// Replaced when the certificate is renewed, or the profile's file changes.
     credentials: ArcSwap<Credentials>,
     idle_timeout: Duration,
-    server_name: Option<String>,
+    /// Whether a changed file has replaced the profile that the client was built with.
+    is_reloaded: AtomicBool,
+    first_connection: OnceLock<ConnectionInfo>,
     sockets: Sockets,
     v4: Mutex<Option<Endpoint>>,
     v6: Mutex<Option<Endpoint>>,
     tcp: Mutex<tcp::Endpoint>,
+}
+
+/// The two ends of a connection, and its transport.
+#[derive(Debug, Clone)]
+pub(crate) struct ConnectionInfo {
+    pub cluster_id: String,
+    pub principal: String,
+    pub broker: BrokerId,
+    pub transport: Transport,
 }
 
 /// A profile, and the TLS configurations with its certificates.
@@ -57,7 +69,8 @@ impl Connector {
         Ok(Connector {
             credentials: ArcSwap::from_pointee(Credentials::new(profile, config)?),
             idle_timeout: config.idle_timeout.clamp(IDLE_TIMEOUT_MIN, limits::IDLE_TIME_MAX),
-            server_name: profile.expected_server_name().map(str::to_owned),
+            is_reloaded: AtomicBool::new(false),
+            first_connection: OnceLock::new(),
             sockets: config.sockets.clone(),
             v4: Mutex::new(None),
             v6: Mutex::new(None),
@@ -74,6 +87,52 @@ impl Connector {
     pub(crate) fn replace(&self, profile: &Profile, config: &ClientConfig) -> Result<(), Error> {
         self.credentials.store(Arc::new(Credentials::new(profile, config)?));
         Ok(())
+    }
+
+    /// Adopts the profile's file if it has changed. An unusable file leaves the current profile in use.
+    pub(crate) async fn reload_profile(&self, config: &ClientConfig) {
+        let current = self.profile();
+        if current.file().is_none() {
+            return;
+        }
+        let reading = tokio::task::spawn_blocking(move || current.reload().transpose());
+        let Ok(Ok(Some(read))) = timeout(config.connect_timeout, reading).await else { return };
+
+        match read.map_err(Error::from).and_then(|profile| Credentials::new(&profile, config)) {
+            Ok(new) => {
+                // The client's own renewal changes the file too.
+                if new.profile != self.credentials.load().profile {
+                    tracing::info!("the profile's file has changed, and new connections use it");
+                    self.is_reloaded.store(true, Ordering::Release);
+                }
+                self.credentials.store(Arc::new(new));
+            }
+            Err(error) => {
+                tracing::warn!(%error, "the profile's file is not usable; the previous profile stays in use")
+            }
+        }
+    }
+
+    /// Returns the profile's addresses if a changed file has replaced it.
+    pub(crate) fn reloaded_addresses(&self) -> Option<Vec<Address>> {
+        if !self.is_reloaded.load(Ordering::Acquire) {
+            return None;
+        }
+        self.credentials.load().profile.parsed_addresses().ok()
+    }
+
+    /// Records the first connection, and rejects a later one that a replaced profile has led to another cluster. The client's producer
+    /// ids and offsets would be wrong there.
+    pub(crate) fn check_cluster(&self, address: &Address, new: &ConnectionInfo) -> Result<(), Error> {
+        let first = self.first_connection.get_or_init(|| new.clone());
+        if first.cluster_id == new.cluster_id || !self.is_reloaded.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        let why = format!(
+            "the profile's file now belongs to cluster {}, not {}: restart the program to use it",
+            new.cluster_id, first.cluster_id
+        );
+        Err(Error::CertificateRefused { address: address.to_string(), why })
     }
 
     /// Returns the transports to try, in order.
@@ -97,7 +156,11 @@ impl Connector {
         address: &Address,
         remote: SocketAddr,
     ) -> BoxFuture<'_, Result<Connection, ConnectError>> {
-        let name = self.server_name.clone().unwrap_or_else(|| default_server_name(address));
+        let credentials = self.credentials.load();
+        let name = credentials
+            .profile
+            .expected_server_name()
+            .map_or_else(|| default_server_name(address), str::to_owned);
         match transport {
             Transport::Quic => {
                 Box::pin(async move { self.connect_quic(&name, remote).await.map(Connection::Quic) })

@@ -25,7 +25,7 @@ use quire_transport::{RecvStream, SendStream};
 use tokio::time::timeout;
 
 use crate::config::{Address, ClientConfig, Transport};
-use crate::connector::{ConnectError, Connector};
+use crate::connector::{ConnectError, ConnectionInfo, Connector};
 use crate::error::Error;
 use crate::profile::Profile;
 use crate::retry::{Jitter, Retry};
@@ -112,6 +112,15 @@ impl Connection {
         }
     }
 
+    pub(crate) fn info(&self) -> ConnectionInfo {
+        ConnectionInfo {
+            cluster_id: self.greeting.cluster_id.clone(),
+            principal: self.greeting.principal.clone(),
+            broker: self.broker_id(),
+            transport: self.transport(),
+        }
+    }
+
     pub(crate) async fn closed(&self) {
         self.wire.closed().await;
     }
@@ -194,6 +203,8 @@ impl BrokerLink {
     /// Boxed, so that the futures of requests stay small and their types shallow.
     fn establish(&self) -> BoxFuture<'_, Result<Connection, Error>> {
         Box::pin(async move {
+            self.connector.reload_profile(&self.config).await;
+
             let unreachable = |why: String| Error::Unreachable { address: self.address.to_string(), why };
             let resolved = timeout(
                 self.config.connect_timeout,
@@ -207,7 +218,10 @@ impl BrokerLink {
             let attempts = remotes.into_iter().map(|remote| self.establish_at(remote));
             // A broker that rejects the client does so at each of its addresses.
             let first = staggered::first_success(attempts.collect(), |error| !error.is_unreachable()).await;
-            first.unwrap_or_else(|| Err(unreachable("the name has no address".into())))
+            let connection = first.unwrap_or_else(|| Err(unreachable("the name has no address".into())))?;
+
+            self.connector.check_cluster(&self.address, &connection.info())?;
+            Ok(connection)
         })
     }
 
@@ -280,7 +294,7 @@ pub(crate) enum BrokerChoice<'a> {
 pub(crate) struct Brokers {
     connector: Arc<Connector>,
     config: Arc<ClientConfig>,
-    /// The brokers of the profile; never empty.
+    /// The brokers of the profile that the client was built with; never empty.
     bootstrap: Vec<Arc<BrokerLink>>,
     links: Mutex<HashMap<Address, Arc<BrokerLink>>>,
     addresses: Mutex<HashMap<BrokerId, Address>>,
@@ -346,7 +360,7 @@ impl Brokers {
     /// broker, so with several brokers this probes first.
     pub(crate) fn any_connection(&self) -> BoxFuture<'_, Result<Arc<Connection>, Error>> {
         Box::pin(async move {
-            let has_no_choice = self.bootstrap.len() == 1 && self.known_count() <= 1;
+            let has_no_choice = self.profile_links().len() == 1 && self.known_count() <= 1;
             if has_no_choice
                 && let Some(open) = self.candidates().iter().find_map(|link| link.open_connection())
             {
@@ -408,7 +422,7 @@ impl Brokers {
     /// Returns all known brokers, those most likely to respond first.
     fn candidates(&self) -> Vec<Arc<BrokerLink>> {
         let mut candidates: Vec<Arc<BrokerLink>> = lock(&self.answered).clone().into_iter().collect();
-        candidates.extend(self.bootstrap.iter().cloned());
+        candidates.extend(self.profile_links());
         let known: Vec<_> = lock(&self.addresses).values().cloned().collect();
         candidates.extend(known.into_iter().map(|address| self.find_or_add_link(address)));
         let mut seen = Vec::new();
@@ -425,6 +439,14 @@ impl Brokers {
         candidates
     }
 
+    /// Returns the brokers of the current profile.
+    fn profile_links(&self) -> Vec<Arc<BrokerLink>> {
+        match self.connector.reloaded_addresses() {
+            Some(addresses) => addresses.into_iter().map(|address| self.find_or_add_link(address)).collect(),
+            None => self.bootstrap.clone(),
+        }
+    }
+
     fn find_or_add_link(&self, address: Address) -> Arc<BrokerLink> {
         let new = |address: Address| {
             Arc::new(BrokerLink::new(address, Arc::clone(&self.connector), Arc::clone(&self.config)))
@@ -436,7 +458,7 @@ impl Brokers {
     pub(crate) async fn broker(&self, id: BrokerId) -> Option<Result<Arc<Connection>, Error>> {
         let is_it = |link: &&Arc<BrokerLink>| link.is_to_broker(id);
         // Prefers the profile's address: the advertised one may be unreachable from here.
-        if let Some(link) = self.bootstrap.iter().find(is_it) {
+        if let Some(link) = self.profile_links().iter().find(is_it) {
             return Some(link.connection().await);
         }
         let address = lock(&self.addresses).get(&id).cloned()?;

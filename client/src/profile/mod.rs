@@ -13,6 +13,7 @@
 mod fields;
 mod pem;
 mod renewed;
+mod replaced;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,6 +21,7 @@ use std::fs;
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use quire_protocol::rpc::control::LoginRequest;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -34,6 +36,8 @@ const PROFILES_FOLDER: &str = "profiles";
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// A cluster's address, its certificate authority, and the client's certificate and key.
+///
+/// If it was loaded from a file, a client reads that file again for each new connection. Fields that the program has set stay.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Profile {
@@ -63,6 +67,8 @@ struct Origin {
     file: Option<PathBuf>,
     lines: BTreeMap<&'static str, usize>,
     on_renewal: Option<renewed::RenewalCallback>,
+    snapshot: Option<Arc<replaced::FileSnapshot>>,
+    overrides: replaced::Overrides,
 }
 
 impl PartialEq for Origin {
@@ -99,6 +105,7 @@ impl Profile {
     #[must_use]
     pub fn authority_pem(mut self, authority: impl Into<String>) -> Profile {
         self.authority = authority.into();
+        self.origin.overrides.authority = true;
         self.origin.lines.remove("authority");
         self
     }
@@ -109,6 +116,7 @@ impl Profile {
         self.certificate = certificate.into();
         self.key = key.into();
         self.login = None;
+        self.origin.overrides.identity = true;
         self.origin.lines.retain(|field, _| !["certificate", "key"].contains(field));
         self
     }
@@ -125,6 +133,7 @@ impl Profile {
     #[must_use]
     pub fn server_name(mut self, name: impl Into<String>) -> Profile {
         self.server_name = Some(name.into());
+        self.origin.overrides.server_name = true;
         self
     }
 
@@ -132,6 +141,7 @@ impl Profile {
     #[must_use]
     pub fn transport(mut self, transport: impl Into<Option<Transport>>) -> Profile {
         self.transport = transport.into();
+        self.origin.overrides.transport = true;
         self
     }
 
@@ -144,6 +154,7 @@ impl Profile {
     #[must_use]
     pub fn at(mut self, address: impl Into<String>) -> Profile {
         self.address = address.into();
+        self.origin.overrides.address = true;
         self
     }
 
@@ -234,7 +245,7 @@ impl Profile {
             certificate: take("certificate").unwrap_or_default(),
             key: take("key").unwrap_or_default(),
             login: None,
-            origin: Origin { file: Some(path.into()), lines, on_renewal: None },
+            origin: Origin { file: Some(path.into()), lines, ..Origin::default() },
         };
         if let Err(Error::Address { why, .. }) = profile.parsed_addresses() {
             return Err(profile.field_error("address", &format!("is not valid: {why}")));
@@ -244,6 +255,7 @@ impl Profile {
         if profile.expected_server_name().is_some_and(|name| ServerName::try_from(name).is_err()) {
             return Err(profile.field_error("server_name", "is not a host name"));
         }
+        profile.origin.snapshot = Some(Arc::new(replaced::FileSnapshot::new(path, profile.clone())));
         Ok(profile)
     }
 

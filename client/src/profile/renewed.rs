@@ -41,10 +41,12 @@ impl Profile {
 
     /// With a new certificate for the same key.
     pub(crate) fn with_certificate(self, signed: &Certificate) -> Profile {
-        Profile {
-            certificate: signed.certificate_pem.clone(),
-            ..self.cluster_authority_pem(&signed.authority_pem)
-        }
+        // The authority comes from the cluster, so it is no override by the program.
+        let overrides = self.origin.overrides;
+        let mut renewed = self.cluster_authority_pem(&signed.authority_pem);
+        renewed.origin.overrides = overrides;
+        renewed.certificate.clone_from(&signed.certificate_pem);
+        renewed
     }
 
     /// For the same cluster, with another user's certificate and key (PKCS #8). The transport is left out, because that user may
