@@ -2,14 +2,15 @@
 //!
 //! Each of them adds the method that creates it (`Client::producer`, …) in its own module.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures_util::future::BoxFuture;
 use quire_protocol::BrokerId;
 
 use crate::config::{ClientConfig, Transport};
 use crate::connection::Brokers;
-use crate::connector::Connector;
+use crate::connection::health::HealthMonitor;
+use crate::connector::{ConnectionInfo, Connector};
 use crate::error::Error;
 use crate::metadata::Metadata;
 use crate::profile::Profile;
@@ -25,10 +26,9 @@ pub struct Client {
 struct ClientInner {
     brokers: Arc<Brokers>,
     metadata: Metadata,
-    cluster_id: String,
-    principal: String,
-    first_broker: BrokerId,
-    transport: Transport,
+    /// The connection that connecting has chosen among several. A lazy client has none.
+    chosen: OnceLock<ConnectionInfo>,
+    health: HealthMonitor,
 }
 
 impl Client {
@@ -69,43 +69,56 @@ impl Client {
 
     /// Makes one attempt to connect.
     pub(crate) async fn open(profile: &Profile, config: ClientConfig) -> Result<Client, Error> {
+        let client = Client::lazy(profile, config)?;
+        let connection = client.brokers().connect().await?;
+        client.shared.chosen.get_or_init(|| connection.info());
+        Ok(client)
+    }
+
+    /// Creates a client that connects with its first request.
+    pub(crate) fn lazy(profile: &Profile, config: ClientConfig) -> Result<Client, Error> {
         let connector = Connector::new(profile, &config)?;
-        let brokers = Arc::new(Brokers::new(profile.parsed_addresses()?, connector, config));
-        let connection = brokers.connect().await?;
-        let shared = ClientInner {
-            metadata: Metadata::new(Arc::clone(&brokers)),
-            brokers,
-            cluster_id: connection.greeting.cluster_id.clone(),
-            principal: connection.greeting.principal.clone(),
-            first_broker: connection.broker_id(),
-            transport: connection.transport(),
-        };
-        Ok(Client { shared: Arc::new(shared) })
+        Ok(Client::of_brokers(Arc::new(Brokers::new(profile.parsed_addresses()?, connector, config))))
+    }
+
+    /// Reports whether the client can use its cluster, for a service's health route: a broker responds, accepts the client, and
+    /// has a controller. [`Producer::obstacles`](crate::Producer::obstacles) reports trouble with single partitions.
+    ///
+    /// The first call starts a task that probes once a second and reconnects, also while the client is idle. That call waits for
+    /// the first result, for at most 3 s. Later calls return the latest result at once.
+    ///
+    /// # Errors
+    /// Why the last probe failed. A cluster that falls silent is reported within 4 s.
+    pub async fn health(&self) -> Result<(), Error> {
+        let mut results = self.shared.health.start(&self.shared.brokers);
+        let latest = results.wait_for(Option::is_some).await.ok().and_then(|latest| latest.clone());
+        latest.unwrap_or_else(|| Err(Error::InvalidRequest("the client was closed".into())))
     }
 
     /// Returns the cluster id that the broker reported on connecting.
     pub fn cluster_id(&self) -> &str {
-        &self.shared.cluster_id
+        self.first_connection().map_or("", |first| &first.cluster_id)
     }
 
-    /// Returns the principal the broker authenticated this client as.
+    /// Returns the principal the broker authenticated this client's first connection as.
     pub fn principal(&self) -> &str {
-        &self.shared.principal
+        self.first_connection().map_or("", |first| &first.principal)
     }
 
     /// Returns the broker of the client's first connection. The client reaches it at the profile's address, not at the advertised one.
     pub fn first_broker(&self) -> BrokerId {
-        self.shared.first_broker
+        self.first_connection().map_or(BrokerId(0), |first| first.broker)
     }
 
     /// Returns the transport of the client's first connection. Each further connection chooses its own.
     pub fn transport(&self) -> Transport {
-        self.shared.transport
+        self.first_connection().map_or(Transport::Tcp, |first| first.transport)
     }
 
     /// Closes every connection and notifies the brokers, within 100 ms. Close producers and drop consumers
     /// first: otherwise they fail or reconnect.
     pub async fn close(&self) {
+        self.shared.health.stop();
         self.shared.brokers.close().await;
     }
 
@@ -115,25 +128,29 @@ impl Client {
         let key = rcgen::KeyPair::generate().expect("a key");
         let certificate = rcgen::CertificateParams::default().self_signed(&key).expect("self-signed").pem();
         let profile = Profile::new("quire://localhost").authority_pem(certificate);
-        let config = ClientConfig::default();
-        let connector = Connector::new(&profile, &config).expect("a usable profile");
-        let addresses = profile.parsed_addresses().expect("an address");
-        Client::of_brokers(Arc::new(Brokers::new(addresses, connector, config)))
+        Client::lazy(&profile, ClientConfig::default()).expect("a usable profile")
     }
 
-    /// Creates a client on these connections, for tests with mock brokers.
-    #[cfg(test)]
+    /// Creates a client on these connections.
     pub(crate) fn of_brokers(brokers: Arc<Brokers>) -> Client {
         let metadata = Metadata::new(Arc::clone(&brokers));
-        let shared = ClientInner {
-            brokers,
-            metadata,
-            cluster_id: String::new(),
-            principal: String::new(),
-            first_broker: BrokerId(0),
-            transport: Transport::Quic,
-        };
+        let shared =
+            ClientInner { brokers, metadata, chosen: OnceLock::new(), health: HealthMonitor::default() };
         Client { shared: Arc::new(shared) }
+    }
+
+    /// Starts the probes of [`Client::health`], which also connect in the background.
+    pub(crate) fn start_probing(&self) {
+        self.shared.health.start(&self.shared.brokers);
+    }
+
+    /// Returns the last probe's error if it has reached no broker.
+    pub(crate) fn outage(&self) -> Option<Error> {
+        self.shared.health.outage()
+    }
+
+    fn first_connection(&self) -> Option<&ConnectionInfo> {
+        self.shared.chosen.get().or_else(|| self.brokers().first_connection())
     }
 
     pub(crate) fn brokers(&self) -> &Brokers {

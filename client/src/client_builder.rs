@@ -88,6 +88,18 @@ impl ClientBuilder {
         self.connect_boxed().await
     }
 
+    /// Returns a client without connecting, so that a service can start while its cluster is down. The client connects with its
+    /// first request or [`Client::health`], and until then behaves as in any outage. [`ClientBuilder::wait_for_broker`] has no effect.
+    ///
+    /// Before the first connection, [`Client::cluster_id`] and [`Client::principal`] are empty, [`Client::first_broker`] is 0, and
+    /// [`Client::transport`] is TCP.
+    ///
+    /// # Errors
+    /// If there is no usable profile.
+    pub fn connect_lazy(self) -> Result<Client, Error> {
+        Client::lazy(&self.load_profile()?, self.config)
+    }
+
     /// Boxed, so that connections are compiled with this crate.
     fn connect_boxed(self) -> BoxFuture<'static, Result<Client, Error>> {
         Box::pin(async move {

@@ -121,6 +121,10 @@ impl Connector {
         self.credentials.load().profile.parsed_addresses().ok()
     }
 
+    pub(crate) fn first_connection(&self) -> Option<&ConnectionInfo> {
+        self.first_connection.get()
+    }
+
     /// Records the first connection, and rejects a later one that a replaced profile has led to another cluster. The client's producer
     /// ids and offsets would be wrong there.
     pub(crate) fn check_cluster(&self, address: &Address, new: &ConnectionInfo) -> Result<(), Error> {

@@ -4,6 +4,7 @@
 //! at once.
 
 mod fallback;
+pub(crate) mod health;
 mod renewal;
 mod staggered;
 pub(crate) mod throttle;
@@ -327,6 +328,10 @@ impl Brokers {
     /// Returns the profile with the newest certificate.
     pub(crate) fn profile(&self) -> Profile {
         self.connector.profile()
+    }
+
+    pub(crate) fn first_connection(&self) -> Option<&ConnectionInfo> {
+        self.connector.first_connection()
     }
 
     pub(crate) fn config(&self) -> &ClientConfig {

@@ -20,14 +20,18 @@ const FIRST_CHECK_DELAY: Duration = Duration::from_secs(10);
 const DAY_MS: i64 = 86_400_000;
 
 pub(super) fn hello_request(config: &ClientConfig) -> request::Body {
-    request::Body::Hello(control::HelloRequest {
+    request::Body::Hello(hello(config))
+}
+
+pub(super) fn hello(config: &ClientConfig) -> control::HelloRequest {
+    control::HelloRequest {
         version_min: PROTOCOL_VERSION,
         version_max: PROTOCOL_VERSION,
         client_name: config.client_name.chars().take(limits::CLIENT_ID_BYTES_MAX).collect(),
         client_version: env!("CARGO_PKG_VERSION").into(),
         renews_certificate: true,
         accepts_throttled: true,
-    })
+    }
 }
 
 /// Applies a renewal in the first hello response, and repeats the hello while the connection is open.
