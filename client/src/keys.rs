@@ -179,8 +179,12 @@ impl KeyReader {
                 metadata.refresh_from_others(stale, stale.leadership(self.partition_in(stale))).await?
             }
             None => {
-                leader_requests::refresh_unless_indexed(&self.client, metadata.topic(&self.topic).await?)
-                    .await?
+                let known = metadata.topic(&self.topic).await?;
+                match self.partition_in(&known).0 < known.partitions() {
+                    true => leader_requests::refresh_unless_indexed(&self.client, known).await?,
+                    // The partition may have been added since.
+                    false => metadata.refresh(&known).await?,
+                }
             }
         };
         *used = Some(Arc::clone(&known));

@@ -154,10 +154,11 @@ impl Admin {
     }
 }
 
-/// Whether another broker may lead the partition by now.
+/// Whether another broker may lead the partition by now, or the name may belong to another topic.
 fn is_stale_leader_error(answer: &TrimResult) -> bool {
     answer.as_ref().is_err_and(|error| {
-        matches!(error, Error::NoLeader { .. }) || error.code() == Some(ErrorCode::NotLeader)
+        matches!(error, Error::NoLeader { .. })
+            || matches!(error.code(), Some(ErrorCode::NotLeader | ErrorCode::UnknownTopic))
     })
 }
 

@@ -144,7 +144,8 @@ pub(crate) struct BrokerLink {
 #[derive(Debug)]
 struct CircuitBreaker {
     retry: Retry,
-    last_failure: Option<Error>,
+    /// When the last attempt failed, and why.
+    last_failure: Option<(Instant, Error)>,
 }
 
 impl BrokerLink {
@@ -168,12 +169,14 @@ impl BrokerLink {
             if let Some(connection) = self.open_connection() {
                 return Ok(connection);
             }
+            let called_at = Instant::now();
             let mut circuit = self.circuit.lock().await;
             if let Some(connection) = self.open_connection() {
                 return Ok(connection);
             }
-            if circuit.retry.pause_until(Instant::now()).is_some()
-                && let Some(failure) = &circuit.last_failure
+            // Callers share the failure of an attempt that they have waited for, so that their timeouts do not add up.
+            if let Some((failed_at, failure)) = &circuit.last_failure
+                && (*failed_at > called_at || circuit.retry.pause_until(Instant::now()).is_some())
             {
                 return Err(failure.clone());
             }
@@ -189,7 +192,7 @@ impl BrokerLink {
                 }
                 Err(error) => {
                     circuit.retry.failed(Instant::now());
-                    circuit.last_failure = Some(error.clone());
+                    circuit.last_failure = Some((Instant::now(), error.clone()));
                     Err(error)
                 }
             }

@@ -135,6 +135,8 @@ pub(crate) struct Metadata {
     topics: RwLock<HashMap<Arc<str>, Arc<TopicMetadata>>>,
     /// Serializes lookups, so that waiting callers find the result in the cache.
     asking: tokio::sync::Mutex<()>,
+    /// When a lookup last reached no broker, and its error.
+    last_outage: RwLock<Option<(Instant, Error)>>,
     age_max: Duration,
     /// The brokers' racks, and when they were fetched.
     racks: RwLock<Option<(Instant, Arc<Racks>)>>,
@@ -147,6 +149,7 @@ impl Metadata {
             brokers,
             topics: RwLock::default(),
             asking: tokio::sync::Mutex::default(),
+            last_outage: RwLock::default(),
             age_max,
             racks: RwLock::default(),
         }
@@ -158,13 +161,19 @@ impl Metadata {
             Some(topic) if topic.asked_at.elapsed() < self.age_max => Ok(topic),
             Some(old) => self.refresh(&old).await,
             None => {
-                let _asking = self.asking.lock().await;
+                let _asking = self.wait_for_turn().await?;
                 match self.cached_topic(name) {
                     Some(topic) => Ok(topic),
                     None => self.look_up(name, None, &[]).await,
                 }
             }
         }
+    }
+
+    /// Returns metadata that was fetched after `since`. A refusal must rest on that, because the topic may have been altered.
+    pub(crate) async fn topic_since(&self, name: &str, since: Instant) -> Result<Arc<TopicMetadata>, Error> {
+        let known = self.topic(name).await?;
+        if known.asked_at > since { Ok(known) } else { self.refresh(&known).await }
     }
 
     /// Refreshes the topic, unless the cache is newer than `known`. A deletion or re-creation counts only if
@@ -194,7 +203,7 @@ impl Metadata {
         partition: PartitionIndex,
     ) -> Result<Arc<TopicMetadata>, Error> {
         self.discover_brokers().await;
-        let _asking = self.asking.lock().await;
+        let _asking = self.wait_for_turn().await?;
         if let Some(topic) = self.cached_topic(&left.name).filter(|topic| topic.id != left.id) {
             return Ok(topic);
         }
@@ -309,11 +318,11 @@ impl Metadata {
         if let Some(racks) = known() {
             return Ok(racks);
         }
-        let _asking = self.asking.lock().await;
+        let _asking = self.wait_for_turn().await?;
         if let Some(racks) = known() {
             return Ok(racks);
         }
-        self.describe_cluster().await?;
+        self.describe_cluster().await.inspect_err(|error| self.record_failure(error))?;
         Ok(known().unwrap_or_default())
     }
 
@@ -341,7 +350,23 @@ impl Metadata {
         write_lock(&self.topics).remove(name);
     }
 
-    fn cached_topic(&self, name: &str) -> Option<Arc<TopicMetadata>> {
+    /// Waits for earlier lookups. If one of them reaches no broker, its error is returned, so that the timeouts do not add up.
+    async fn wait_for_turn(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, Error> {
+        let called_at = Instant::now();
+        let turn = self.asking.lock().await;
+        match &*read_lock(&self.last_outage) {
+            Some((failed_at, error)) if *failed_at > called_at => Err(error.clone()),
+            _ => Ok(turn),
+        }
+    }
+
+    fn record_failure(&self, error: &Error) {
+        if error.is_unreachable() {
+            *write_lock(&self.last_outage) = Some((Instant::now(), error.clone()));
+        }
+    }
+
+    pub(crate) fn cached_topic(&self, name: &str) -> Option<Arc<TopicMetadata>> {
         read_lock(&self.topics).get(name).cloned()
     }
 
@@ -350,7 +375,7 @@ impl Metadata {
         known: &TopicMetadata,
         last: &[BrokerId],
     ) -> Result<Arc<TopicMetadata>, Error> {
-        let _asking = self.asking.lock().await;
+        let _asking = self.wait_for_turn().await?;
         let is_later = |topic: &Arc<TopicMetadata>| topic.id == known.id && topic.asked_at > known.asked_at;
         match self.cached_topic(&known.name).filter(is_later) {
             Some(topic) => Ok(topic),
@@ -366,7 +391,8 @@ impl Metadata {
         last: &'a [BrokerId],
     ) -> BoxFuture<'a, Result<Arc<TopicMetadata>, Error>> {
         Box::pin(async move {
-            let first = self.request_topic(BrokerChoice::OthersFirst(last), name).await?;
+            let first = self.request_topic(BrokerChoice::OthersFirst(last), name).await;
+            let first = first.inspect_err(|error| self.record_failure(error))?;
             let cached = self.cached_topic(name);
             let known_ids = known.map(|topic| topic.id).into_iter().chain(cached.map(|topic| topic.id));
             if !first.contradicts(known_ids) {

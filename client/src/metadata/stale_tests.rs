@@ -310,3 +310,13 @@ async fn concurrent_refreshes_share_one_request() {
     futures_util::future::join_all(looks).await;
     assert_eq!(cluster.take_queried_brokers(), [2], "and not the leader");
 }
+
+/// Otherwise the last of them would wait for ten timeouts.
+#[tokio::test]
+async fn concurrent_lookups_share_one_timeout() {
+    let config = ClientConfig { request_timeout: Duration::from_secs(1), ..ClientConfig::default() };
+    let cluster = MockCluster::with_config(&[NO_RESPONSE], config);
+    let results = futures_util::future::join_all((0..10).map(|_| cluster.metadata.topic("t"))).await;
+    assert!(results.iter().all(|result| matches!(result, Err(Error::TimedOut { .. }))), "{results:?}");
+    assert_eq!(cluster.take_queried_brokers(), [1]);
+}
