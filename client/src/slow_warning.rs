@@ -19,6 +19,14 @@ impl LastError {
         *lock(&self.0) = Some(error.clone());
     }
 
+    pub(crate) fn clear(&self) {
+        *lock(&self.0) = None;
+    }
+
+    pub(crate) fn latest(&self) -> Option<Error> {
+        lock(&self.0).clone()
+    }
+
     fn describe(&self) -> String {
         match &*lock(&self.0) {
             Some(error) => format!("{error}. {}", error.advice()),

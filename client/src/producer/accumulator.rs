@@ -22,6 +22,8 @@ use super::delivery::{BatchCompletion, Completer, Delivery};
 #[derive(Debug, Clone, Copy)]
 pub(super) struct BatchPolicy {
     pub linger: Duration,
+    /// How long a batch accepts records. They all time out with its first.
+    pub open_time_max: Duration,
     /// Encoded bytes, header included, at which a batch is full.
     pub full_bytes: usize,
     pub compression: Compression,
@@ -35,7 +37,7 @@ pub(super) struct SealedBatch {
     pub completer: Completer,
     /// The producer memory that the batch's records hold (bytes).
     pub memory: usize,
-    /// When the batch's first record was accepted.
+    /// When the call for the batch's first record began.
     pub created_at: Instant,
 }
 
@@ -71,6 +73,8 @@ pub(super) struct Accumulator {
     /// If set, every append fails with this error.
     refusal: Option<SendError>,
     accepted_records: u64,
+    /// The millisecond in which the open batch's age was last checked.
+    age_checked_at: Option<Timestamp>,
     /// Set while an aborted transaction waits for the worker to discard its batches.
     discard_request: Option<oneshot::Sender<()>>,
 }
@@ -87,6 +91,7 @@ impl Accumulator {
             usual_bytes: 0,
             refusal: None,
             accepted_records: 0,
+            age_checked_at: None,
             discard_request: None,
         }
     }
@@ -116,6 +121,21 @@ impl Accumulator {
 
     pub(super) fn is_empty(&self) -> bool {
         self.open.is_none() && self.sealed.is_empty()
+    }
+
+    /// Seals the open batch if it would time out much earlier than a record whose call began at `called_at`, or now.
+    pub(super) fn seal_if_old(&mut self, timestamp: Timestamp, called_at: Option<Instant>) {
+        // Reading a second clock for each record would cost too much.
+        if called_at.is_none() && self.age_checked_at == Some(timestamp) {
+            return;
+        }
+        // A record that has waited can open a batch that is old already.
+        self.age_checked_at = if called_at.is_none() { Some(timestamp) } else { None };
+
+        let Some(open) = &self.open else { return };
+        if called_at.unwrap_or_else(Instant::now) > open.created_at + self.policy.open_time_max {
+            self.seal();
+        }
     }
 
     /// Encodes a record of up to `memory` bytes into the open batch or a new one, for which it calls `now`.
@@ -280,6 +300,7 @@ mod tests {
     fn test_accumulator(full_bytes: usize, linger: Duration) -> Accumulator {
         let policy = BatchPolicy {
             linger,
+            open_time_max: Duration::from_secs(3),
             full_bytes,
             compression: Compression::None,
             timestamp_type: MessageTimestampType::CreateTime,

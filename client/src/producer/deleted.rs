@@ -22,7 +22,6 @@ pub(super) async fn sweep_deleted_topics(producer: Weak<ProducerInner>, client: 
                 && error.code() == Some(ErrorCode::UnknownTopic)
                 && let Some(producer) = producer.upgrade()
             {
-                let _looking_up = producer.looking_up.lock().await;
                 forget_topic(&producer, name, &error.into());
             }
         }
@@ -31,6 +30,7 @@ pub(super) async fn sweep_deleted_topics(producer: Weak<ProducerInner>, client: 
 
 /// Removes a topic, unless a record still waits for its outcome: a flush must see that one.
 fn forget_topic(producer: &ProducerInner, name: &str, why: &SendError) {
+    let _updating = lock(&producer.updating);
     let Some(topic) = producer.known_topic(name) else { return };
     let mut accumulators: Vec<_> = topic.queues.iter().map(|queue| lock(&queue.accumulator)).collect();
     if !accumulators.iter().all(|accumulator| accumulator.is_all_completed()) {

@@ -37,8 +37,9 @@ pub enum SendError {
         /// How many partitions the topic has.
         partitions: u32,
     },
-    /// The producer's memory stayed full for the whole delivery timeout. It was not sent.
-    #[error("the producer's {memory_bytes} bytes of memory stayed full for {after:?}")]
+    /// The producer's memory stayed full for the whole delivery timeout, or was full for
+    /// [`Producer::try_enqueue`](crate::Producer::try_enqueue). The record was not sent.
+    #[error("the producer's {memory_bytes} bytes of memory {}", describe_full(*after))]
     BufferFull {
         /// The size of the producer's memory for unacknowledged records (bytes).
         memory_bytes: usize,
@@ -102,6 +103,10 @@ impl SendError {
             SendError::Broker(error) => error.advice(),
         }
     }
+}
+
+fn describe_full(after: Duration) -> String {
+    if after.is_zero() { "are full".into() } else { format!("stayed full for {after:?}") }
 }
 
 impl From<EncodeError> for SendError {

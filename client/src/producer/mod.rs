@@ -7,8 +7,10 @@
 //! ```
 
 mod accumulator;
+mod admission;
 mod alarm;
 mod conditional;
+mod cooperation;
 mod deleted;
 mod delivery;
 mod error;
@@ -53,9 +55,10 @@ use crate::connection::throttle::HeldUntil;
 use crate::error::Error;
 use crate::metadata::TopicMetadata;
 use crate::retry::{Jitter, Retry};
-use crate::slow_warning::{self, LastError};
+use crate::slow_warning::LastError;
 use crate::traces::{self, Injector};
 use accumulator::{Accumulator, BatchPolicy, OpenBatch};
+use admission::{Backpressure, look_up_topic};
 use conditional::ConditionalAppends;
 use ids::ProducerIds;
 use load::{HealthCheck, PartitionLoad, SendDelay};
@@ -71,6 +74,8 @@ const BATCH_BYTES_MIN: usize = 1024;
 const BATCH_STUCK_AFTER: Duration = Duration::from_millis(10);
 /// A partition without a leader in the topic's metadata counts as leaderless for this long. After that, its worker finds out.
 const LEADERLESS_MARK_TTL: Duration = Duration::from_secs(5);
+/// How long a refresh in the background is retried, and so how long it can outlive its producer.
+const REFRESH_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// A producer's settings.
 #[derive(Debug, Clone)]
@@ -155,8 +160,11 @@ impl ProducerBuilder {
         self
     }
 
-    /// Longest time from accepting a record to its acknowledgement, retries included. Default 30 s. While the partition's
-    /// leader holds the client back because of a quota, the time starts again, except for [`Producer::send_if`].
+    /// Longest time from the call that sends a record to its acknowledgement, including the topic's lookup, the wait for memory and
+    /// retries. Default 30 s; [`Duration::MAX`] never gives up. A batch fails as a whole, so a record can fail earlier by a tenth of
+    /// this time, or by the linger time.
+    ///
+    /// While the partition's leader holds the client back because of a quota, the time starts again, except for [`Producer::send_if`].
     #[must_use]
     pub fn delivery_timeout(mut self, timeout: Duration) -> ProducerBuilder {
         self.options.delivery_timeout = crate::clock::bounded(timeout);
@@ -206,7 +214,9 @@ impl ProducerBuilder {
             client: self.client,
             options: self.options,
             topics: ArcSwap::default(),
-            looking_up: tokio::sync::Mutex::default(),
+            updating: Mutex::default(),
+            lookup_turn: tokio::sync::Mutex::default(),
+            lookup_error: LastError::default(),
             ids: ArcSwap::default(),
             sweeper: OnceLock::new(),
             delivered: Arc::new(delivered),
@@ -234,10 +244,13 @@ pub struct Producer {
 struct ProducerInner {
     client: Client,
     options: ProducerOptions,
-    /// Sorted by name. Read for every record, and replaced only while `looking_up` is held.
+    /// Sorted by name. Read for every record, and replaced only while `updating` is held.
     topics: ArcSwap<Vec<Arc<TopicQueues>>>,
-    /// One look-up at a time, so that a topic has one set of queues.
-    looking_up: tokio::sync::Mutex<()>,
+    /// One update at a time, so that a topic has one set of queues.
+    updating: Mutex<()>,
+    /// Held by the call that retries a lookup. The calls behind it report its `lookup_error` if they time out.
+    lookup_turn: tokio::sync::Mutex<()>,
+    lookup_error: LastError,
     /// The id for partitions that are started from now on.
     ids: ArcSwap<ProducerIds>,
     /// The task that looks for deleted topics; it starts with the first topic.
@@ -254,8 +267,8 @@ struct TopicQueues {
     queues: Vec<Arc<PartitionQueue>>,
     known_since: Instant,
     is_refreshing: AtomicBool,
-    /// Whether the last refresh failed permanently. The next record then waits for a new lookup.
-    is_refused: AtomicBool,
+    /// Whether a refresh failed permanently, or a worker found the metadata wrong. The next record then waits for a new lookup.
+    needs_lookup: Arc<AtomicBool>,
     /// The partition that records without a key go to at the moment.
     sticky: AtomicU32,
 }
@@ -283,12 +296,13 @@ impl Producer {
     }
 
     /// Enqueues a record, and waits only for room in the producer's memory (and for the topic to be looked up the
-    /// first time). A record without a timestamp gets the time of this call.
+    /// first time). A record without a timestamp gets the time of this call. A loop of calls yields to the runtime now and then.
+    /// A call that is cancelled has enqueued nothing.
     ///
     /// # Errors
     /// If the topic is not known, the record cannot be sent as it is, or no room came within the delivery timeout.
     pub async fn enqueue(&self, topic: &str, record: Record) -> Result<Delivery, SendError> {
-        self.shared.enqueue(topic, None, record).await
+        self.shared.enqueue(topic, None, record, Backpressure::Wait).await
     }
 
     /// As [`Producer::enqueue`], to this partition.
@@ -301,7 +315,41 @@ impl Producer {
         partition: PartitionIndex,
         record: Record,
     ) -> Result<Delivery, SendError> {
-        self.shared.enqueue(topic, Some(partition), record).await
+        self.shared.enqueue(topic, Some(partition), record, Backpressure::Wait).await
+    }
+
+    /// As [`Producer::enqueue`], but refuses the record instead of waiting for memory or for the end of an outage.
+    ///
+    /// Only a topic's lookup can make it wait, as for the topic's first record: for one attempt of at most a second, and not at
+    /// all while [`Client::health`] reaches no broker. In an outage, records for known topics are accepted until the memory is full.
+    ///
+    /// ```no_run
+    /// # async fn status(producer: quire_client::Producer, record: quire_client::Record) -> u16 {
+    /// match producer.try_enqueue("orders", record).await {
+    ///     Ok(delivery) => if delivery.await.is_ok() { 201 } else { 500 },
+    ///     Err(error) if error.is_retriable() => 503,
+    ///     Err(_) => 500,
+    /// }
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`SendError::BufferFull`], the lookup's error, or as [`Producer::enqueue`]. The record was not sent.
+    pub async fn try_enqueue(&self, topic: &str, record: Record) -> Result<Delivery, SendError> {
+        self.shared.enqueue(topic, None, record, Backpressure::Refuse).await
+    }
+
+    /// As [`Producer::try_enqueue`], to this partition.
+    ///
+    /// # Errors
+    /// As [`Producer::try_enqueue`], and if the topic has no such partition.
+    pub async fn try_enqueue_to(
+        &self,
+        topic: &str,
+        partition: PartitionIndex,
+        record: Record,
+    ) -> Result<Delivery, SendError> {
+        self.shared.enqueue(topic, Some(partition), record, Backpressure::Refuse).await
     }
 
     /// Returns the partition to which this producer sends the records of this key. Adding partitions to the topic changes the
@@ -317,7 +365,7 @@ impl Producer {
         key: impl AsRef<[u8]>,
     ) -> Result<PartitionIndex, SendError> {
         let record = Record::tombstone(key.as_ref().to_vec());
-        let topic = self.shared.topic(topic).await?;
+        let topic = self.shared.topic(topic, Instant::now(), Backpressure::Wait).await?;
         self.shared.refresh_if_old(&topic);
         match self.shared.options.partitioner.choose(&record, topic.metadata.partitions()) {
             PartitionChoice::Partition(partition) => Ok(PartitionIndex(partition)),
@@ -372,14 +420,18 @@ impl ProducerInner {
         topic: &str,
         partition: Option<PartitionIndex>,
         mut record: Record,
+        backpressure: Backpressure,
     ) -> Result<Delivery, SendError> {
+        cooperation::cooperate().await;
+
         let span = self.options.injector.as_ref().map(|injector| injector.send_span(topic, &mut record));
         let memory = accumulator::record_bytes_max(&record);
         let enqueued = match self.try_add_to_batch(topic, partition, &record, memory) {
             Some(placed) => placed,
             // Boxed, because callers move this future for each record, and one that can look up a topic has kilobytes.
-            None => Box::pin(self.add_to_batch(topic, partition, &record, memory)).await,
+            None => Box::pin(self.add_to_batch(topic, partition, &record, memory, backpressure)).await,
         };
+
         if enqueued.is_err() {
             self.delivered.counters.add_failed(1);
         }
@@ -389,23 +441,6 @@ impl ProducerInner {
             (Some(span), Err(error)) => traces::record_error(&span, error),
         }
         enqueued
-    }
-
-    /// Puts a record into a batch of this partition, or of the one that the partitioner chooses. It takes `memory` bytes.
-    async fn add_to_batch(
-        self: &Arc<Self>,
-        topic: &str,
-        partition: Option<PartitionIndex>,
-        record: &Record,
-        memory: usize,
-    ) -> Result<Delivery, SendError> {
-        let topic = self.topic(topic).await?;
-        self.check_record(&topic, partition, memory)?;
-        let permit = match self.delivered.memory.try_acquire_many(memory as u32) {
-            Ok(permit) => permit,
-            Err(_) => self.wait_for_memory(memory).await?,
-        };
-        self.append(&topic, partition, record, permit)
     }
 
     /// The fast path of [`ProducerInner::add_to_batch`], for a known topic and free memory.
@@ -422,25 +457,7 @@ impl ProducerInner {
             return None;
         }
         let permit = self.delivered.memory.try_acquire_many(memory as u32).ok()?;
-        Some(self.append(topic, partition, record, permit))
-    }
-
-    /// Returns the topic's queues; looked up, with retries until the delivery timeout, the first time.
-    async fn topic(self: &Arc<Self>, name: &str) -> Result<Arc<TopicQueues>, SendError> {
-        if self.is_closed.load(Ordering::Acquire) {
-            return Err(SendError::Closed);
-        }
-        if let Some(known) = self.usable_topic(name) {
-            return Ok(known);
-        }
-        let _looking_up = self.looking_up.lock().await;
-        if let Some(known) = self.usable_topic(name) {
-            return Ok(known);
-        }
-        let metadata = look_up_topic(&self.client, name, self.options.delivery_timeout).await?;
-        let sweep = || deleted::sweep_deleted_topics(Arc::downgrade(self), self.client.clone());
-        self.sweeper.get_or_init(|| tokio::spawn(sweep()).abort_handle());
-        Ok(self.update_topic(metadata))
+        Some(self.append(topic, partition, record, permit, None))
     }
 
     fn usable_topic(&self, name: &str) -> Option<Arc<TopicQueues>> {
@@ -462,16 +479,16 @@ impl ProducerInner {
         let producer = Arc::downgrade(self);
         let client = self.client.clone();
         let known = Arc::clone(known);
-        let timeout = self.options.delivery_timeout;
         tokio::spawn(async move {
-            let looked_up = look_up_topic(&client, &known.metadata.name, timeout).await;
+            let last_error = LastError::default();
+            let lookup = look_up_topic(&client, &known.metadata.name, None, &last_error);
+            let looked_up = tokio::time::timeout(REFRESH_TIME_MAX, lookup).await;
             let Some(producer) = producer.upgrade() else { return };
-            let _looking_up = producer.looking_up.lock().await;
             match looked_up {
-                Ok(metadata) => drop(producer.update_topic(metadata)),
-                Err(error) => {
-                    let is_refused = !matches!(error, SendError::DeliveryTimeout { .. });
-                    known.is_refused.store(is_refused, Ordering::Release);
+                Ok(Ok(metadata)) => drop(producer.update_topic(metadata)),
+                Err(_) => known.is_refreshing.store(false, Ordering::Release),
+                Ok(Err(_)) => {
+                    known.needs_lookup.store(true, Ordering::Release);
                     known.is_refreshing.store(false, Ordering::Release);
                 }
             }
@@ -483,8 +500,18 @@ impl ProducerInner {
     }
 
     /// Stores the topic's metadata, and creates queues for new partitions.
-    fn update_topic(&self, metadata: Arc<TopicMetadata>) -> Arc<TopicQueues> {
+    fn update_topic(&self, mut metadata: Arc<TopicMetadata>) -> Arc<TopicQueues> {
+        let _updating = lock(&self.updating);
         let known = self.known_topic(&metadata.name);
+        // A topic never loses partitions, so such metadata is stale. Their workers must stay, because they hold the sequence numbers.
+        if let Some(known) = &known
+            && known.metadata.id == metadata.id
+            && known.metadata.partitions() > metadata.partitions()
+        {
+            metadata = Arc::clone(&known.metadata);
+        }
+        let needs_lookup = known.as_ref().map(|known| Arc::clone(&known.needs_lookup)).unwrap_or_default();
+
         let policy = self.batch_policy(&metadata);
         let mut queues: Vec<_> = known.map(|known| known.queues.clone()).unwrap_or_default();
         // A topic created again under the same name may have fewer partitions.
@@ -492,8 +519,9 @@ impl ProducerInner {
         superfluous.iter().for_each(|queue| queue.abort());
         queues.iter().for_each(|queue| lock(&queue.accumulator).set_policy(policy));
         for partition in queues.len() as u32..metadata.partitions() {
-            queues.push(self.start_partition(&metadata, PartitionIndex(partition), policy));
+            queues.push(self.start_partition(&metadata, PartitionIndex(partition), policy, &needs_lookup));
         }
+
         // Producers that start together do not all begin with partition 0.
         let sticky = (Jitter::from_entropy().next_u64() % u64::from(metadata.partitions())) as u32;
         let known_since = Instant::now();
@@ -502,7 +530,7 @@ impl ProducerInner {
             queues,
             known_since,
             is_refreshing: AtomicBool::new(false),
-            is_refused: AtomicBool::new(false),
+            needs_lookup,
             sticky: AtomicU32::new(sticky),
         });
         let mut topics = self.topics.load().to_vec();
@@ -511,12 +539,14 @@ impl ProducerInner {
             Err(at) => topics.insert(at, Arc::clone(&topic)),
         }
         self.topics.store(Arc::new(topics));
+        topic.needs_lookup.store(false, Ordering::Release);
         topic
     }
 
     fn batch_policy(&self, metadata: &TopicMetadata) -> BatchPolicy {
         BatchPolicy {
             linger: self.options.linger,
+            open_time_max: self.options.linger.max(self.options.delivery_timeout / 10),
             full_bytes: self.options.batch_bytes.min(metadata.message_bytes_max),
             compression: self.options.compression,
             timestamp_type: metadata.timestamp_type,
@@ -528,6 +558,7 @@ impl ProducerInner {
         metadata: &TopicMetadata,
         partition: PartitionIndex,
         policy: BatchPolicy,
+        needs_lookup: &Arc<AtomicBool>,
     ) -> Arc<PartitionQueue> {
         let accumulator = Accumulator::new(Arc::clone(&metadata.name), partition, policy);
         let queue = Arc::new(PartitionQueue {
@@ -555,6 +586,7 @@ impl ProducerInner {
             acks,
             delivery_timeout,
             queue: Arc::clone(&queue),
+            needs_lookup: Arc::clone(needs_lookup),
             delivered: Arc::clone(&self.delivered),
             ids: self.ids.load_full(),
             transactional: self.options.transactional.clone(),
@@ -566,13 +598,15 @@ impl ProducerInner {
         queue
     }
 
-    /// Appends a record to a partition's queue; `permit` holds the producer memory for the record.
+    /// Appends a record to a partition's queue; `permit` holds the producer memory for the record. The delivery timeout
+    /// starts at `called_at`, or now.
     fn append(
         self: &Arc<Self>,
         topic: &Arc<TopicQueues>,
         partition: Option<PartitionIndex>,
         record: &Record,
         permit: SemaphorePermit<'_>,
+        called_at: Option<Instant>,
     ) -> Result<Delivery, SendError> {
         let choice = match partition {
             None => self.options.partitioner.choose(record, topic.metadata.partitions()),
@@ -581,7 +615,10 @@ impl ProducerInner {
         let memory = permit.num_permits();
         let (queue, mut accumulator) = topic.lock_queue(choice, memory);
         // The clock is read under the lock, so that timestamps follow the order of the records.
-        let appended = accumulator.append(record, memory, crate::clock::now(), Instant::now)?;
+        let timestamp = crate::clock::now();
+        accumulator.seal_if_old(timestamp, called_at);
+        let appended =
+            accumulator.append(record, memory, timestamp, || called_at.unwrap_or_else(Instant::now))?;
         drop(accumulator);
         permit.forget();
         // Wake the partition's worker once per batch, not for each record.
@@ -617,26 +654,6 @@ impl ProducerInner {
         Ok(())
     }
 
-    async fn wait_for_memory(&self, bytes: usize) -> Result<SemaphorePermit<'_>, SendError> {
-        // Lingering batches would hold the memory that this call waits for.
-        if !self.options.linger.is_zero() {
-            self.seal_all();
-        }
-        let after = self.options.delivery_timeout;
-        let mut room = std::pin::pin!(self.delivered.memory.acquire_many(bytes as u32));
-        let mut time_left = after;
-        loop {
-            if let Ok(room) = tokio::time::timeout(time_left, &mut room).await {
-                return room.map_err(|_| SendError::Closed);
-            }
-            let held_until = self.delivered.held_until.get();
-            time_left = held_until.map_or(Duration::ZERO, |until| after.saturating_sub(until.elapsed()));
-            if time_left.is_zero() {
-                return Err(SendError::BufferFull { memory_bytes: self.options.memory_bytes, after });
-            }
-        }
-    }
-
     /// Seals every open batch, and returns the last batch of each partition.
     fn seal_all(&self) -> Vec<Arc<delivery::BatchCompletion>> {
         let topics = self.topics.load();
@@ -664,41 +681,6 @@ impl Drop for ProducerInner {
     }
 }
 
-/// Looks up the topic, retrying for up to `after` with warnings in the log.
-async fn look_up_topic(
-    client: &Client,
-    name: &str,
-    after: Duration,
-) -> Result<Arc<TopicMetadata>, SendError> {
-    let last_error = LastError::default();
-    let what = format!("\"{name}\" cannot be looked up yet, and records for it wait");
-    let looked_up = look_up_with_retries(client, name, after, &last_error);
-    slow_warning::with_warnings(&what, &last_error, looked_up).await
-}
-
-async fn look_up_with_retries(
-    client: &Client,
-    name: &str,
-    after: Duration,
-    last_error: &LastError,
-) -> Result<Arc<TopicMetadata>, SendError> {
-    let deadline = Instant::now() + after;
-    let mut retry = Retry::new(client.brokers().config().backoff, Jitter::from_entropy());
-    loop {
-        let error = match client.metadata().topic(name).await {
-            Ok(metadata) => return Ok(metadata),
-            Err(error) if error.is_retriable() => error,
-            Err(error) => return Err(error.into()),
-        };
-        last_error.set(&error);
-        let due = retry.failed(Instant::now());
-        if due >= deadline {
-            return Err(SendError::DeliveryTimeout { after, cause: Some(Box::new(error)) });
-        }
-        tokio::time::sleep_until(due.into()).await;
-    }
-}
-
 fn find_topic<'a>(topics: &'a [Arc<TopicQueues>], name: &str) -> Option<&'a Arc<TopicQueues>> {
     topics.binary_search_by(|topic| (*topic.metadata.name).cmp(name)).ok().map(|at| &topics[at])
 }
@@ -708,7 +690,7 @@ type LockedQueue<'a> = (&'a PartitionQueue, MutexGuard<'a, Accumulator>);
 
 impl TopicQueues {
     fn is_usable(&self) -> bool {
-        !self.is_refused.load(Ordering::Acquire)
+        !self.needs_lookup.load(Ordering::Acquire)
     }
 
     /// Returns the queue for a record that takes `memory` bytes.

@@ -8,16 +8,16 @@ use bytes::Bytes;
 use quire_protocol::batch::{BatchBuilder, Compression, HEADER_LEN, Record};
 use quire_protocol::sync::lock;
 use quire_protocol::{ErrorCode, Offset, PartitionIndex, Timestamp, limits};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 use tracing::Span;
 
 use super::conditional::{Condition, ConditionalBatch, SendIfError};
 use super::delivery::BatchCompletion;
 use super::partitioner::PartitionChoice;
-use super::{Producer, ProducerInner, RecordMetadata, SendError, accumulator};
+use super::{Producer, ProducerInner, RecordMetadata, SendError, accumulator, admission, cooperation};
 use crate::error::Error;
-use crate::leader_requests;
 use crate::metadata::TopicMetadata;
+use crate::slow_warning::LastError;
 use crate::traces;
 
 type Outcome = Result<RecordMetadata, SendIfError>;
@@ -29,6 +29,7 @@ struct ConditionalSend {
     records: Vec<Record>,
     condition: Condition,
     memory: usize,
+    called_at: Instant,
 }
 
 impl Producer {
@@ -76,15 +77,19 @@ impl ProducerInner {
         mut records: Vec<Record>,
         condition: Condition,
     ) -> Outcome {
+        let called_at = Instant::now();
         let running = self.conditional.start();
         let spans: Vec<_> = match &self.options.injector {
             Some(injector) => records.iter_mut().map(|record| injector.send_span(topic, record)).collect(),
             None => Vec::new(),
         };
         let count = records.len() as u64;
-        let memory = match self.admit_conditional(&records, &condition).await {
+        let memory = match self.admit_conditional(&records, &condition, called_at).await {
             Ok(memory) => memory,
-            Err(error) => return self.report_outcome(count, &spans, Err(error.into())),
+            Err(error) => {
+                cooperation::cooperate().await;
+                return self.report_outcome(count, &spans, Err(error.into()));
+            }
         };
         let send = ConditionalSend {
             producer: Arc::clone(self),
@@ -92,6 +97,7 @@ impl ProducerInner {
             records,
             condition,
             memory,
+            called_at,
         };
         let task = tokio::spawn(async move {
             let outcome = send.producer.report_outcome(count, &spans, send.deliver().await);
@@ -106,7 +112,12 @@ impl ProducerInner {
     }
 
     /// Checks the call, and takes the producer's memory for its records. Returns the bytes taken.
-    async fn admit_conditional(&self, records: &[Record], condition: &Condition) -> Result<usize, SendError> {
+    async fn admit_conditional(
+        &self,
+        records: &[Record],
+        condition: &Condition,
+        called_at: Instant,
+    ) -> Result<usize, SendError> {
         if self.is_closed.load(Ordering::Acquire) {
             return Err(SendError::Closed);
         }
@@ -119,10 +130,7 @@ impl ProducerInner {
         condition.check(records)?;
         let memory =
             records.iter().map(accumulator::record_bytes_max).sum::<usize>().min(self.options.memory_bytes);
-        match self.delivered.memory.try_acquire_many(memory as u32) {
-            Ok(permit) => permit.forget(),
-            Err(_) => self.wait_for_memory(memory).await?.forget(),
-        }
+        self.wait_for_memory(memory, || called_at.into_std()).await?.forget();
         Ok(memory)
     }
 
@@ -150,12 +158,11 @@ impl ProducerInner {
 
 impl ConditionalSend {
     async fn deliver(&self) -> Outcome {
-        let started = Instant::now();
         let now = crate::clock::now();
         let bytes = self.encode(now)?;
         let mut topic = self.look_up().await?;
         loop {
-            let error = match self.deliver_to(&topic, bytes.clone(), started, now).await {
+            let error = match self.deliver_to(&topic, bytes.clone(), now).await {
                 Err(SendIfError::Send(error)) if is_metadata_outdated(&error) => error,
                 outcome => return outcome,
             };
@@ -188,21 +195,21 @@ impl ConditionalSend {
     }
 
     async fn look_up(&self) -> Result<Arc<TopicMetadata>, SendError> {
-        let ProducerInner { client, options, .. } = &*self.producer;
-        let known = super::look_up_topic(client, &self.topic, options.delivery_timeout).await?;
-        if !self.condition.needs_key_index() {
-            return Ok(known);
-        }
-        Ok(leader_requests::refresh_unless_indexed(client, known).await?)
+        let client = &self.producer.client;
+        let called_at = self.called_at.into_std();
+        let last_error = LastError::default();
+        let lookup = async {
+            let known = admission::look_up_topic(client, &self.topic, None, &last_error).await?;
+            if known.has_key_index || !self.condition.needs_key_index() {
+                return Ok(known);
+            }
+            // The index may have been turned on since the topic was cached.
+            admission::look_up_topic(client, &self.topic, Some(called_at), &last_error).await
+        };
+        self.producer.limit_lookup(called_at, &last_error, lookup).await
     }
 
-    async fn deliver_to(
-        &self,
-        topic: &Arc<TopicMetadata>,
-        bytes: Bytes,
-        started: Instant,
-        now: Timestamp,
-    ) -> Outcome {
+    async fn deliver_to(&self, topic: &Arc<TopicMetadata>, bytes: Bytes, now: Timestamp) -> Outcome {
         let ProducerInner { client, options, conditional, delivered, .. } = &*self.producer;
         let place = |record: &Record| match options.partitioner.choose(record, topic.partitions()) {
             PartitionChoice::Partition(partition) => Some(PartitionIndex(partition)),
@@ -211,16 +218,14 @@ impl ConditionalSend {
         let partition = self.condition.choose_partition(&self.records, place)?;
         let partition_count =
             NonZeroU32::new(topic.partitions()).filter(|_| self.condition.is_placed_by_key());
+
+        let timeout = options.delivery_timeout;
+        let deadline = self.called_at + timeout;
         let mut topic = Arc::clone(topic);
         if partition.0 >= topic.partitions() || bytes.len() > topic.message_bytes_max {
             // The topic may have been altered since it was cached.
-            topic = client
-                .metadata()
-                .refresh(&topic)
-                .await
-                .ok()
-                .filter(|new| new.id == topic.id)
-                .unwrap_or(topic);
+            let refreshed = timeout_at(deadline, client.metadata().refresh(&topic)).await;
+            topic = refreshed.ok().and_then(Result::ok).filter(|new| new.id == topic.id).unwrap_or(topic);
         }
         if partition.0 >= topic.partitions() {
             let (topic, partitions) = (self.topic.clone(), topic.partitions());
@@ -231,11 +236,14 @@ impl ConditionalSend {
                 SendError::RecordTooLarge { bytes: bytes.len(), limit: topic.message_bytes_max }.into()
             );
         }
-        self.wait_for_enqueued(partition).await;
+
+        if timeout_at(deadline, self.wait_for_enqueued(partition)).await.is_err() {
+            return Err(SendError::DeliveryTimeout { after: timeout, cause: None }.into());
+        }
+
         let completion = BatchCompletion::new(Arc::clone(&topic.name), partition, topic.timestamp_type);
         let condition = &self.condition;
         let records = self.records.len() as u32;
-        let timeout = options.delivery_timeout;
         let batch = ConditionalBatch {
             client,
             topic,
@@ -244,7 +252,7 @@ impl ConditionalSend {
             condition,
             bytes,
             records,
-            started,
+            started: self.called_at,
             timeout,
         };
         let ack = batch.deliver(conditional, || delivered.counters.add_retried(records.into())).await?;

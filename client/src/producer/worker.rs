@@ -139,6 +139,8 @@ pub(super) struct Worker {
     pub acks: Acks,
     pub delivery_timeout: Duration,
     pub queue: Arc<PartitionQueue>,
+    /// Makes the producer look the topic up before its next record.
+    pub needs_lookup: Arc<AtomicBool>,
     pub delivered: Arc<DeliveryState>,
     pub ids: Arc<ProducerIds>,
     pub transactional: Option<Arc<TransactionalIdentity>>,
@@ -260,6 +262,7 @@ impl Worker {
                 self.read_responses(io);
             }
             Event::Opened(Err(error)) => {
+                self.report_outdated_topic(&error);
                 io.metadata_state = MetadataState::Stale;
                 self.handle(Input::Refused(error), io);
             }
@@ -378,9 +381,24 @@ impl Worker {
 
     fn fail_stream(&mut self, error: Error, io: &mut WorkerIo) {
         tracing::debug!(topic = %self.topic, partition = %self.partition, %error, "produce stream failed");
+        self.report_outdated_topic(&error);
         io.metadata_state = MetadataState::Stale;
         self.adopt_holds(io);
         self.handle(Input::Failed(error), io);
+    }
+
+    /// Asks for a lookup if the topic's size limit may have been lowered, or it may have been created again with fewer partitions.
+    fn report_outdated_topic(&self, error: &Error) {
+        let is_outdated = match error {
+            Error::NoLeader { .. } => {
+                let cached = self.client.metadata().cached_topic(&self.topic);
+                cached.is_some_and(|topic| self.partition.0 >= topic.partitions())
+            }
+            _ => matches!(error.code(), Some(ErrorCode::RecordTooLarge | ErrorCode::UnknownTopic)),
+        };
+        if is_outdated {
+            self.needs_lookup.store(true, Ordering::Release);
+        }
     }
 
     fn on_held(&mut self, until: Instant) {

@@ -384,6 +384,8 @@ impl Transaction<'_> {
         record: Record,
     ) -> Result<Delivery, SendError> {
         if let Some(failure) = self.first_failure() {
+            // A loop that ignores errors must not block the runtime.
+            tokio::task::coop::consume_budget().await;
             return Err(failure);
         }
         let producer = &self.owner.session.producer;
