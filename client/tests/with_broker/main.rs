@@ -1,5 +1,6 @@
 //! The client against a real broker, over UDP and TLS.
 
+mod altered_topics;
 mod archive_status;
 mod cluster;
 mod committed_reads;
@@ -7,8 +8,10 @@ mod conditions;
 mod connecting;
 mod consuming;
 mod counters;
+mod deadlines;
 mod failures;
 mod grouping;
+mod health;
 mod managing;
 mod migrating;
 mod mirroring;
@@ -16,6 +19,7 @@ mod own_loops;
 mod permissions;
 mod producing;
 mod rack;
+mod replaced_profiles;
 mod replaying;
 mod support;
 mod throttling;

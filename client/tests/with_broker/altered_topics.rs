@@ -1,0 +1,92 @@
+//! A running client with default settings, whose topic another client changes.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use quire_client::{Client, ErrorCode, NewTopic, Offset, Partitioner, SendError, TopicAlteration};
+use quire_testing::TestBroker;
+
+use crate::support::{partition, record};
+
+async fn start(partitions: u32) -> Result<(TestBroker, Client)> {
+    let broker = TestBroker::with_topic("t", partitions).await;
+    let client = Client::connect_with(broker.profile()).await?;
+    Ok((broker, client))
+}
+
+#[tokio::test]
+async fn the_first_retry_sees_a_raised_limit_and_a_new_partition() -> Result<()> {
+    let (broker, client) = start(1).await?;
+    let admin = broker.client().admin();
+    let producer = client.producer().build();
+    let large = record(vec![0; 2_000_000]);
+    assert!(matches!(producer.send("t", large.clone()).await, Err(SendError::RecordTooLarge { .. })));
+    admin.alter_topic(TopicAlteration::new("t").set("max.message.bytes", "4194304")).await?;
+    producer.send("t", large).await?;
+
+    let mut transactional = client.producer().transactional("id").start().await?;
+    let transaction = transactional.transaction().await?;
+    transaction.send("t", record("a")).await?;
+    assert!(matches!(
+        producer.send_to("t", partition(1), record("b")).await,
+        Err(SendError::UnknownPartition { .. })
+    ));
+    admin.alter_topic(TopicAlteration::new("t").partitions(2)).await?;
+    transaction.send_to("t", partition(1), record("b")).await?;
+    transaction.commit().await?;
+    producer.send_to("t", partition(1), record("c")).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn batches_shrink_after_a_lowered_limit_has_refused_one() -> Result<()> {
+    let (broker, client) = start(1).await?;
+    let producer = client.producer().build();
+    let send_many = async || {
+        for _ in 0..50 {
+            drop(producer.enqueue("t", record(vec![0; 1000])).await?);
+        }
+        producer.flush().await
+    };
+    send_many().await?;
+
+    broker.client().admin().alter_topic(TopicAlteration::new("t").set("max.message.bytes", "4096")).await?;
+    assert_eq!(send_many().await.expect_err("one batch").code(), Some(ErrorCode::RecordTooLarge));
+    Ok(send_many().await?)
+}
+
+#[tokio::test]
+async fn retries_reach_a_topic_that_was_created_again_with_fewer_partitions() -> Result<()> {
+    let (broker, client) = start(2).await?;
+    let last = Partitioner::Custom(std::sync::Arc::new(|_: &_, partitions| partitions - 1));
+    let producer = client.producer().partitioner(last).delivery_timeout(Duration::from_secs(4)).build();
+    producer.partition_for("t", "key").await?;
+    let admin = broker.connect().await.admin();
+    let trim = async || admin.trim_topic("t", [(partition(0), Offset(0))]).await;
+    trim().await?;
+
+    broker.client().admin().delete_topic("t").await?;
+    broker.create_topic(NewTopic::new("t")).await;
+    producer.send("t", record("a")).await.expect_err("its partition is gone");
+    assert_eq!(producer.send("t", record("a")).await?.partition, partition(0));
+    trim().await.expect_err("it was meant for the deleted topic");
+    trim().await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_key_is_read_in_a_new_partition() -> Result<()> {
+    let (broker, client) = start(1).await?;
+    broker.create_topic(NewTopic::new("keys").config("key.index.enable", "true")).await;
+    client.latest("keys", "a").await?;
+    let keys = || TopicAlteration::new("keys");
+    for step in [
+        keys().set("key.index.enable", "false"),
+        keys().partitions(2),
+        keys().set("key.index.enable", "true"),
+    ] {
+        broker.client().admin().alter_topic(step).await?;
+    }
+    assert!(client.key_reader("keys", "a").partition(partition(1)).latest().await?.is_none());
+    Ok(())
+}
