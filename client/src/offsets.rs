@@ -200,9 +200,47 @@ pub(crate) async fn list_with_warnings(
     isolation: IsolationLevel,
 ) -> Result<ListedOffsets, Error> {
     let last_error = LastError::default();
-    let what = format!("\"{topic}\" cannot be read yet; retrying for up to {:.0?}", waiting.time_max);
+    let what = describe_wait(topic, waiting.time_max);
     let listed = list_with_retries(waiting, client, topic, positions, isolation, &last_error);
     slow_warning::with_warnings(&what, &last_error, listed).await
+}
+
+/// Returns the topic with the partitions that it has now; the cache may lack those of the last minutes. Retries as
+/// [`list_with_warnings`] does.
+///
+/// # Errors
+/// As [`list_by_topic_name`].
+pub(crate) async fn current_topic(
+    client: &Client,
+    topic: &str,
+    time_max: Duration,
+) -> Result<Arc<TopicMetadata>, Error> {
+    let last_error = LastError::default();
+    let refresh = || async {
+        let cached = client.metadata().topic(topic).await?;
+        client.metadata().refresh(&cached).await
+    };
+    let retried = async {
+        let begun = Instant::now();
+        let mut retry = Retry::new(client.brokers().config().backoff, Jitter::from_entropy());
+        loop {
+            let failure = match refresh().await {
+                Err(error) if error.is_retriable() => error,
+                result => return result,
+            };
+            last_error.set(&failure);
+            let due = retry.failed(Instant::now());
+            if due.duration_since(begun) > time_max {
+                return Err(failure);
+            }
+            sleep_until(due.into()).await;
+        }
+    };
+    slow_warning::with_warnings(&describe_wait(topic, time_max), &last_error, Box::pin(retried)).await
+}
+
+fn describe_wait(topic: &str, time_max: Duration) -> String {
+    format!("\"{topic}\" cannot be read yet; retrying for up to {time_max:.0?}")
 }
 
 fn list_with_retries<'a>(

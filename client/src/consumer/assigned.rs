@@ -105,6 +105,7 @@ impl AssignedPartitions {
             order: PartitionOrder::Turns(None),
             failures: std::collections::VecDeque::new(),
             unfinished: 0,
+            growth: None,
             _fetchers: JoinSet::new(),
         };
         AssignedPartitions {

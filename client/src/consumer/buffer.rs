@@ -3,6 +3,7 @@
 //! Requests go the other way: where to read, and how many consumed bytes can become credit.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock};
 use std::task::Waker;
 
@@ -24,6 +25,8 @@ pub(super) struct FetchBuffers {
     state: Mutex<State>,
     /// The current instruction for each partition's fetcher. The list only ever grows.
     requests: RwLock<Vec<Arc<RequestMailbox>>>,
+    /// Caps each fetcher's share of the memory (bytes).
+    share_max: AtomicU64,
 }
 
 #[derive(Debug)]
@@ -83,7 +86,11 @@ impl FetchBuffers {
     /// Creates a buffer for each start and high watermark.
     pub(super) fn new(starts: impl IntoIterator<Item = (Option<Start>, Offset)>) -> FetchBuffers {
         let state = State { buffers: Vec::new(), changed: VecDeque::new(), waker: None };
-        let buffers = FetchBuffers { state: Mutex::new(state), requests: RwLock::default() };
+        let buffers = FetchBuffers {
+            state: Mutex::new(state),
+            requests: RwLock::default(),
+            share_max: AtomicU64::new(u64::MAX),
+        };
         for (start, high_watermark) in starts {
             buffers.add(start, high_watermark);
         }
@@ -112,6 +119,10 @@ impl FetchBuffers {
     }
 
     // Methods that the fetchers call.
+
+    pub(super) fn share_max(&self) -> u64 {
+        self.share_max.load(Ordering::Relaxed)
+    }
 
     pub(super) fn request(&self, slot: usize) -> FetchCommand {
         *lock(&self.mailbox(slot).request)
@@ -162,6 +173,11 @@ impl FetchBuffers {
     }
 
     // Methods that the consumer calls.
+
+    /// Lowers the memory of the running fetchers, from their next grants of credit on.
+    pub(super) fn limit_shares(&self, share_max: u64) {
+        self.share_max.store(share_max, Ordering::Relaxed);
+    }
 
     /// Returns the next changed buffer, or registers `waker`.
     pub(super) fn next_changed(&self, waker: &Waker) -> Option<usize> {

@@ -1,6 +1,6 @@
 //! Builds a consumer from its settings.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -10,6 +10,7 @@ use quire_protocol::{Offset, PartitionIndex, limits};
 use tokio::task::JoinSet;
 
 use crate::client::Client;
+use crate::clock;
 use crate::metadata::TopicMetadata;
 use crate::moment;
 use crate::offsets::{self, FoundOffset, OffsetError, RetryLimits};
@@ -19,6 +20,7 @@ use crate::streams;
 use super::buffer::FetchBuffers;
 use super::cursor::{Cursor, StopBound};
 use super::fetcher::Fetcher;
+use super::growth::TopicGrowth;
 use super::merge::{NextRecordState, TimestampMerge};
 use super::near::ReplicaSelector;
 use super::stats::ConsumerMonitor;
@@ -40,6 +42,9 @@ pub(crate) struct ConsumerOptions {
     pub partitions: Option<Vec<PartitionIndex>>,
     pub from: Position,
     pub until: Option<Position>,
+    /// These replace `from` and `until` in their partitions.
+    pub start_offsets: BTreeMap<PartitionIndex, Offset>,
+    pub end_offsets: BTreeMap<PartitionIndex, Offset>,
     pub follow: bool,
     pub merge_by_time: bool,
     pub memory_bytes: usize,
@@ -62,6 +67,8 @@ impl ConsumerBuilder {
             partitions: None,
             from: Position::Beginning,
             until: None,
+            start_offsets: BTreeMap::new(),
+            end_offsets: BTreeMap::new(),
             follow: false,
             merge_by_time: false,
             memory_bytes: limits::CONSUMER_MEMORY_BYTES_DEFAULT,
@@ -93,6 +100,17 @@ impl ConsumerBuilder {
         self
     }
 
+    /// Starts these partitions at these offsets, such as the [`Consumer::positions`] that a program has stored. The other partitions
+    /// start at [`ConsumerBuilder::from`]. It has no effect on a [group](ConsumerBuilder::group).
+    #[must_use]
+    pub fn start_offsets(
+        mut self,
+        offsets: impl IntoIterator<Item = (PartitionIndex, Offset)>,
+    ) -> ConsumerBuilder {
+        self.options.start_offsets = offsets.into_iter().collect();
+        self
+    }
+
     /// Where to stop, in every partition: before the record there. Default the end at the time of building, or never
     /// if it follows. An offset that reads as a time, such as 1371081600000, is rejected where every partition ends before it.
     #[must_use]
@@ -101,7 +119,20 @@ impl ConsumerBuilder {
         self
     }
 
+    /// Stops these partitions before these offsets. The other partitions stop at [`ConsumerBuilder::until`].
+    #[must_use]
+    pub fn end_offsets(
+        mut self,
+        offsets: impl IntoIterator<Item = (PartitionIndex, Offset)>,
+    ) -> ConsumerBuilder {
+        self.options.end_offsets = offsets.into_iter().collect();
+        self
+    }
+
     /// Whether to wait for records that are yet to come. Default no.
+    ///
+    /// Without [`ConsumerBuilder::partitions`], the consumer finds added partitions within a few seconds, and reads them from their
+    /// beginning. It can then exceed its memory until each older partition has used up its earlier, larger share.
     #[must_use]
     pub fn follow(mut self, follow: bool) -> ConsumerBuilder {
         self.options.follow = follow;
@@ -134,7 +165,7 @@ impl ConsumerBuilder {
     /// seeking, ends with an error. Default 60 s.
     #[must_use]
     pub fn retry_timeout(mut self, timeout: Duration) -> ConsumerBuilder {
-        self.options.retry_timeout = timeout;
+        self.options.retry_timeout = clock::bounded(timeout);
         self
     }
 
@@ -164,7 +195,10 @@ impl ConsumerBuilder {
             partitions.iter().flat_map(|partition| options.positions_to_resolve(*partition)).collect();
         let waiting = RetryLimits {
             time_max: options.retry_timeout.saturating_sub(begun.elapsed()),
-            partial_after: options.can_skip_lookup().then_some(LEADER_WAIT_MAX),
+            partial_after: partitions
+                .iter()
+                .all(|partition| options.start_without_lookup(*partition).is_some())
+                .then_some(LEADER_WAIT_MAX),
         };
         let (topic, mut answers) =
             offsets::list_with_warnings(waiting, &client, &options.topic, &lookups, options.isolation)
@@ -191,14 +225,14 @@ impl ConsumerBuilder {
 
 /// Where one partition is read.
 #[derive(Debug)]
-struct ReadPlan {
-    partition: PartitionIndex,
+pub(super) struct ReadPlan {
+    pub partition: PartitionIndex,
     /// How its stream starts; `None` if there is nothing to read.
-    start: Option<Start>,
-    position: Offset,
-    bound: StopBound,
-    log_start: Offset,
-    high_watermark: Offset,
+    pub start: Option<Start>,
+    pub position: Offset,
+    pub bound: StopBound,
+    pub log_start: Offset,
+    pub high_watermark: Offset,
 }
 
 impl ConsumerOptions {
@@ -215,9 +249,11 @@ impl ConsumerOptions {
                 chosen
             }
             None => {
-                let waiting = RetryLimits { time_max: self.retry_timeout, partial_after: None };
-                let (topic, _) =
-                    offsets::list_with_warnings(waiting, client, &self.topic, &[], self.isolation).await?;
+                let topic = offsets::current_topic(client, &self.topic, self.retry_timeout).await?;
+                let mut named = self.start_offsets.keys().chain(self.end_offsets.keys());
+                if let Some(unknown) = named.find(|partition| partition.0 >= topic.partitions()) {
+                    return Err(ConsumeError::of_position(OffsetError::UnknownPartition(*unknown), &topic));
+                }
                 (0..topic.partitions()).map(PartitionIndex).collect()
             }
         };
@@ -231,14 +267,18 @@ impl ConsumerOptions {
         Ok(partitions)
     }
 
-    /// Whether a partition can start without resolving its position.
-    fn can_skip_lookup(&self) -> bool {
-        self.start_without_lookup().is_some()
+    fn start_of(&self, partition: PartitionIndex) -> Position {
+        self.start_offsets.get(&partition).copied().map_or(self.from, Position::Offset)
     }
 
-    fn start_without_lookup(&self) -> Option<(Start, Offset)> {
-        match self.from {
-            _ if !self.follow || self.until.is_some() => None,
+    fn end_of(&self, partition: PartitionIndex) -> Option<Position> {
+        self.end_offsets.get(&partition).copied().map(Position::Offset).or(self.until)
+    }
+
+    /// Returns the start of a partition that does not need to resolve its position.
+    fn start_without_lookup(&self, partition: PartitionIndex) -> Option<(Start, Offset)> {
+        match self.start_of(partition) {
+            _ if !self.follow || self.end_of(partition).is_some() => None,
             Position::Beginning => Some((Start::Beginning, Offset::ZERO)),
             Position::Offset(offset) => Some((Start::Offset(offset), offset)),
             Position::End | Position::BeforeEnd(_) | Position::Timestamp(_) => None,
@@ -250,11 +290,14 @@ impl ConsumerOptions {
         &self,
         partition: PartitionIndex,
     ) -> impl Iterator<Item = (PartitionIndex, Position)> {
-        std::iter::once(self.from).chain(self.until_to_resolve()).map(move |position| (partition, position))
+        std::iter::once(self.start_of(partition))
+            .chain(self.until_to_resolve(partition))
+            .map(move |position| (partition, position))
     }
 
-    fn until_to_resolve(&self) -> Option<Position> {
-        self.until.filter(|until| matches!(until, Position::Timestamp(_) | Position::BeforeEnd(_)))
+    fn until_to_resolve(&self, partition: PartitionIndex) -> Option<Position> {
+        self.end_of(partition)
+            .filter(|until| matches!(until, Position::Timestamp(_) | Position::BeforeEnd(_)))
     }
 
     fn plan_partition(
@@ -263,7 +306,7 @@ impl ConsumerOptions {
         answers: &mut impl Iterator<Item = Result<FoundOffset, OffsetError>>,
     ) -> Result<ReadPlan, OffsetError> {
         let missing = || OffsetError::UnknownPartition(partition);
-        let from = match (answers.next().ok_or_else(missing)?, self.start_without_lookup()) {
+        let from = match (answers.next().ok_or_else(missing)?, self.start_without_lookup(partition)) {
             (Err(_), Some((start, position))) => {
                 let (start, bound) = (Some(start), StopBound::default());
                 let (log_start, high_watermark) = (Offset::ZERO, Offset::ZERO);
@@ -271,13 +314,13 @@ impl ConsumerOptions {
             }
             (from, _) => from?,
         };
-        let until = match self.until_to_resolve() {
+        let until = match self.until_to_resolve(partition) {
             Some(_) => Some(answers.next().ok_or_else(missing)??),
             None => None,
         };
         let bound = self.stop_bound(&from, until.as_ref());
         let is_empty = bound.end.is_some_and(|end| from.offset >= end);
-        let start = match self.from {
+        let start = match self.start_of(partition) {
             // Retention may have moved the log start since the lookup.
             Position::Beginning => Start::Beginning,
             _ => Start::Offset(from.offset),
@@ -307,7 +350,7 @@ impl ConsumerOptions {
 
     fn stop_bound(&self, from: &FoundOffset, until: Option<&FoundOffset>) -> StopBound {
         let now_end = (!self.follow).then_some(from.readable_end);
-        let end = match self.until {
+        let end = match self.end_of(from.partition) {
             None => return StopBound { end: now_end, time: None },
             Some(Position::Beginning) => from.log_start,
             Some(Position::End) => from.readable_end,
@@ -329,55 +372,77 @@ fn start_consumer(
     topic: &Arc<TopicMetadata>,
     plans: &[ReadPlan],
 ) -> Consumer {
-    let share = (options.memory_bytes / plans.len()) as u64;
-    let share = share.clamp(limits::CONSUMER_CREDIT_BYTES_MIN, limits::CONSUME_CREDIT_BYTES_MAX);
-    let buffers = Arc::new(FetchBuffers::new(plans.iter().map(|plan| (plan.start, plan.high_watermark))));
-    let mut fetchers = JoinSet::new();
-    for (slot, plan) in plans.iter().enumerate() {
-        let fetcher = Fetcher {
-            client: client.clone(),
-            topic: Arc::clone(topic),
-            partition: plan.partition,
-            slot,
-            buffers: Arc::clone(&buffers),
-            end: plan.bound.end,
-            isolation: options.isolation,
-            share,
-            retry_timeout: options.retry_timeout,
-            near: options.rack.clone().map(ReplicaSelector::new),
-            is_near: false,
-            waits_for_stream: false,
-        };
-        fetchers.spawn(fetcher.run());
-    }
-    let cursors: Vec<_> = plans
-        .iter()
-        .map(|plan| Cursor::new(Arc::clone(&topic.name), plan.partition, plan.position, plan.bound))
-        .collect();
-    let unfinished = cursors.iter().filter(|cursor| !cursor.is_finished()).count();
+    let buffers = Arc::new(FetchBuffers::new([]));
     let order = match options.merge_by_time {
         false => PartitionOrder::Turns(None),
-        true => {
-            let mut merge = TimestampMerge::new(plans.len());
-            for (slot, _) in cursors.iter().enumerate().filter(|(_, cursor)| cursor.is_finished()) {
-                merge.set(slot, NextRecordState::None);
-            }
-            let fronts = plans.iter().map(|_| None).collect();
-            PartitionOrder::ByTime { merge, fronts, follow: options.follow }
-        }
+        true => PartitionOrder::ByTime {
+            merge: TimestampMerge::new(0),
+            fronts: Vec::new(),
+            follow: options.follow,
+        },
     };
-    Consumer {
+    let mut consumer = Consumer {
+        growth: TopicGrowth::watch(&client, options, topic, plans),
         client,
         topic: Arc::clone(&topic.name),
         retry_timeout: options.retry_timeout,
         isolation: options.isolation,
-        monitor: ConsumerMonitor::new(&buffers, cursors.iter().map(Cursor::progress)),
-        cursors,
+        monitor: ConsumerMonitor::new(&buffers, []),
+        cursors: Vec::new(),
         buffers,
         order,
         failures: VecDeque::new(),
-        unfinished,
-        _fetchers: fetchers,
+        unfinished: 0,
+        _fetchers: JoinSet::new(),
+    };
+    consumer.start_partitions(options, topic, plans);
+    consumer
+}
+
+impl Consumer {
+    /// Starts to read these partitions, and divides the memory among them and the earlier ones.
+    pub(super) fn start_partitions(
+        &mut self,
+        options: &ConsumerOptions,
+        topic: &Arc<TopicMetadata>,
+        plans: &[ReadPlan],
+    ) {
+        let share = (options.memory_bytes / (self.cursors.len() + plans.len())) as u64;
+        let share = share.clamp(limits::CONSUMER_CREDIT_BYTES_MIN, limits::CONSUME_CREDIT_BYTES_MAX);
+        self.buffers.limit_shares(share);
+
+        for plan in plans {
+            let slot = self.buffers.add(plan.start, plan.high_watermark);
+            assert_eq!(slot, self.cursors.len(), "a partition's buffer and cursor have the same index");
+            let cursor = Cursor::new(Arc::clone(&topic.name), plan.partition, plan.position, plan.bound);
+            if let PartitionOrder::ByTime { merge, fronts, .. } = &mut self.order {
+                merge.add(if cursor.is_finished() {
+                    NextRecordState::None
+                } else {
+                    NextRecordState::Awaited
+                });
+                fronts.push(None);
+            }
+            self.unfinished += usize::from(!cursor.is_finished());
+            self.monitor.add_partition(slot, cursor.progress());
+            self.cursors.push(cursor);
+
+            let fetcher = Fetcher {
+                client: self.client.clone(),
+                topic: Arc::clone(topic),
+                partition: plan.partition,
+                slot,
+                buffers: Arc::clone(&self.buffers),
+                end: plan.bound.end,
+                isolation: options.isolation,
+                share,
+                retry_timeout: options.retry_timeout,
+                near: options.rack.clone().map(ReplicaSelector::new),
+                is_near: false,
+                waits_for_stream: false,
+            };
+            self._fetchers.spawn(fetcher.run());
+        }
     }
 }
 
@@ -392,6 +457,8 @@ mod tests {
             partitions: None,
             from: Position::Beginning,
             until,
+            start_offsets: BTreeMap::new(),
+            end_offsets: BTreeMap::new(),
             follow,
             merge_by_time: false,
             memory_bytes: 1,

@@ -22,6 +22,11 @@ impl Credit {
         self.at_broker as u64
     }
 
+    /// Lowers the share. The broker keeps the credit that it has.
+    pub(super) fn limit_share(&mut self, share_max: u64) {
+        self.share = self.share.min(i64::try_from(share_max).unwrap_or(i64::MAX));
+    }
+
     pub(super) fn may_broker_send(&self) -> bool {
         self.at_broker > 0
     }
@@ -51,6 +56,18 @@ impl Credit {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    #[test]
+    fn lowered_share_limits_later_grants() {
+        let mut credit = Credit::new(1000);
+        assert_eq!(credit.initial_credit(), 1000);
+        credit.limit_share(400);
+        for grant in [None, Some(400)] {
+            credit.on_received(500);
+            credit.on_released(500);
+            assert_eq!(credit.take_grant(), grant);
+        }
+    }
 
     #[test]
     fn an_overdrawn_credit_is_paid_back_before_more_comes() {

@@ -204,7 +204,10 @@ impl Fetcher {
                             self.topic.name
                         );
                     }
-                    (error.into(), lost_for(&mut lost_since) < self.retry_timeout)
+                    // Even a timeout of zero allows one retry. Only a retry backs off and looks for a new leader, so a partition that
+                    // is restarted after each error would otherwise spin.
+                    let is_first_failure = lost_since.is_none();
+                    (error.into(), lost_for(&mut lost_since) < self.retry_timeout || is_first_failure)
                 }
                 StopReason::BeyondEnd(error) => {
                     // Other brokers are asked for the leader before each attempt.
@@ -550,6 +553,7 @@ impl Fetcher {
     }
 
     fn note_released(&self, progress: &mut FetchProgress) {
+        progress.credit.limit_share(self.buffers.share_max());
         let request = self.buffers.request(self.slot);
         if request.generation == progress.generation {
             progress.credit.on_released(request.released - progress.released);

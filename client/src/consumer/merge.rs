@@ -32,6 +32,12 @@ impl TimestampMerge {
         TimestampMerge { fronts, awaited: partitions, records: BinaryHeap::new() }
     }
 
+    /// Adds a partition after the last one.
+    pub(super) fn add(&mut self, front: NextRecordState) {
+        self.fronts.push(NextRecordState::None);
+        self.set(self.fronts.len() - 1, front);
+    }
+
     pub(super) fn front(&self, slot: usize) -> NextRecordState {
         self.fronts[slot]
     }

@@ -15,6 +15,7 @@ mod cursor;
 mod error;
 mod fetcher;
 mod frames;
+mod growth;
 mod history;
 #[cfg(feature = "json")]
 mod json;
@@ -63,6 +64,7 @@ use crate::position::Position;
 
 use buffer::{FetchBuffers, FetchStatus, TakeResult};
 use cursor::{Cursor, CursorStep};
+use growth::TopicGrowth;
 use merge::{NextRecordState, TimestampMerge};
 
 /// How far a consumer is behind in one partition.
@@ -113,6 +115,8 @@ pub struct Consumer {
     failures: VecDeque<(usize, ConsumeError)>,
     /// Partitions that may yet give records.
     unfinished: usize,
+    /// Set if the consumer also reads partitions that are added later.
+    growth: Option<Box<TopicGrowth>>,
     /// Dropping the consumer aborts the fetchers.
     _fetchers: JoinSet<()>,
 }
@@ -407,6 +411,7 @@ impl Stream for Consumer {
         {
             return Poll::Ready(Some(Ok(record)));
         }
+        consumer.start_added_partitions(context);
         match consumer.order {
             PartitionOrder::Turns(_) => {
                 consumer.poll_round_robin(context).map(|next| next.map(|(_, next)| next))

@@ -84,6 +84,7 @@ fn merging_consumer(records: &[usize]) -> Consumer {
         order: PartitionOrder::ByTime { merge: TimestampMerge::new(records.len()), fronts, follow: false },
         failures: VecDeque::new(),
         unfinished: records.len(),
+        growth: None,
         _fetchers: JoinSet::new(),
     }
 }

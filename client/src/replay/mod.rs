@@ -16,6 +16,7 @@ pub use extent::{Extent, Rehearsal};
 pub use player::{ReplayControl, ReplayPosition};
 pub use schedule::{InvalidSpeed, Speed};
 
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -24,7 +25,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_core::Stream;
 use quire_protocol::transaction::IsolationLevel;
-use quire_protocol::{PartitionIndex, limits};
+use quire_protocol::{Offset, PartitionIndex, limits};
 
 use crate::client::Client;
 use crate::consumer::{ConsumeError, ConsumedRecord, Consumer, ConsumerBuilder};
@@ -56,6 +57,7 @@ pub struct ReplayBuilder {
 #[derive(Debug)]
 pub struct Replay {
     player: Player<Consumer>,
+    ranges: Vec<(PartitionIndex, Range<Offset>)>,
     records_max: u64,
 }
 
@@ -103,6 +105,26 @@ impl ReplayBuilder {
     #[must_use]
     pub fn until(mut self, position: Position) -> ReplayBuilder {
         self.consumer = self.consumer.until(position);
+        self
+    }
+
+    /// Starts these partitions at these offsets. The other partitions start at [`ReplayBuilder::from`].
+    #[must_use]
+    pub fn start_offsets(
+        mut self,
+        offsets: impl IntoIterator<Item = (PartitionIndex, Offset)>,
+    ) -> ReplayBuilder {
+        self.consumer = self.consumer.start_offsets(offsets);
+        self
+    }
+
+    /// Stops these partitions before these offsets. The other partitions stop at [`ReplayBuilder::until`].
+    #[must_use]
+    pub fn end_offsets(
+        mut self,
+        offsets: impl IntoIterator<Item = (PartitionIndex, Offset)>,
+    ) -> ReplayBuilder {
+        self.consumer = self.consumer.end_offsets(offsets);
         self
     }
 
@@ -196,8 +218,13 @@ impl ReplayBuilder {
     pub async fn build(self) -> Result<Replay, ConsumeError> {
         let schedule = self.schedule()?;
         let consumer = self.consumer.build().await?;
-        let records_max = extent::count_offsets(&consumer.ranges()).min(self.records_max);
-        Ok(Replay { player: Player::new(consumer, schedule, self.filter, self.records_max), records_max })
+        let ranges = consumer.ranges();
+        let records_max = extent::count_offsets(&ranges).min(self.records_max);
+        Ok(Replay {
+            player: Player::new(consumer, schedule, self.filter, self.records_max),
+            ranges,
+            records_max,
+        })
     }
 
     fn schedule(&self) -> Result<Schedule, ConsumeError> {
@@ -222,6 +249,11 @@ impl Replay {
     /// Returns a handle that pauses, resumes, steps and changes the speed from any task.
     pub fn control(&self) -> ReplayControl {
         self.player.control()
+    }
+
+    /// Returns the offsets at which each partition starts and stops. They are fixed when the replay is built.
+    pub fn ranges(&self) -> &[(PartitionIndex, Range<Offset>)] {
+        &self.ranges
     }
 
     /// Returns an upper bound for the number of records; filters, compaction and transactions may leave fewer.
