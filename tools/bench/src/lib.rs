@@ -132,7 +132,7 @@ pub async fn run(choice: &ClusterChoice, command: &BenchCommand, serve: ServeFn)
     if let Some(mtu) = args.mtu {
         namespace::enter(mtu)?;
     }
-    let mut stop = StopSignals::listen()?;
+    let mut stop = StopSignals::listen_with_hangup()?;
     let mut session = Session::new(args, profile, choice.transport());
     let outcome = tokio::select! {
         outcome = session.run(&plans) => outcome.map(|()| Exit::Done),
@@ -293,19 +293,25 @@ impl<'a> Session<'a> {
         })
     }
 
-    /// Stops the benchmark's own brokers, or deletes its topic from the running cluster.
+    /// Stops the benchmark's own brokers, or purges its topics from the running cluster. If a signal cancels it, a second call finishes.
     async fn clean_up(&mut self, plan: &Plan) {
-        let Some(target) = self.target.take() else { return };
-        if let Some(topics) = self.topics.take().filter(|_| !target.is_embedded()) {
+        if let (Some(target), Some(topics)) = (&self.target, &self.topics)
+            && !target.is_embedded()
+        {
             let contents = Arc::new(RecordContents::new(&plan.contents));
-            let bench = Bench { plan, target: &target, contents, clock: Clock::start() };
-            bench.delete_topics(&topics).await;
+            let bench = Bench { plan, target, contents, clock: Clock::start() };
+            bench.purge_topics(topics).await;
         }
-        target.stop_brokers().await;
+        self.topics = None;
+
+        if let Some(target) = self.target.take() {
+            target.stop_brokers().await;
+        }
     }
 
+    /// Cleans up after the plan that was interrupted, if any.
     async fn end(&mut self, plans: &[Plan]) {
-        if let Some(plan) = plans.first() {
+        if let Some(plan) = plans.get(self.reports.len() + self.missing.len()) {
             self.clean_up(plan).await;
         }
     }
@@ -331,9 +337,8 @@ async fn run_repetitions(
         let mut current = match prepared.take() {
             Some(prepared) => prepared,
             None => {
-                let created =
-                    topics.insert(bench.topics(&format!("quire-bench-{:x}-{number}", time::now().0)));
-                bench.prepare(created.clone(), &line).await?
+                let names = bench.topics(&format!("quire-bench-{:x}-{number}", time::now().0));
+                bench.prepare(names, topics, &line).await?
             }
         };
         let run = bench.run_repetition(&mut current, &line).await?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use quire_client::{Client, ClientConfig, NewTopic, Position};
 use quire_command::failure::Failure;
 use quire_command::schedule::Schedule;
-use quire_command::{output, time};
+use quire_command::{output, scratch, time};
 use quire_protocol::limits;
 use tokio::task::JoinSet;
 
@@ -50,12 +50,18 @@ pub struct PreparedTopics {
 }
 
 impl Bench<'_> {
-    /// Creates a topic, connects the producers and prefills the topic.
+    /// Creates a topic, connects the producers and prefills the topic. Sets `to_purge` once topics may exist.
     ///
     /// # Errors
     /// If the broker is unreachable, or rejects the topic or a record.
-    pub async fn prepare(&self, topics: Topics, progress: &ProgressLine) -> Result<PreparedTopics, Failure> {
+    pub async fn prepare(
+        &self,
+        topics: Topics,
+        to_purge: &mut Option<Topics>,
+        progress: &ProgressLine,
+    ) -> Result<PreparedTopics, Failure> {
         let client = self.connect().await?;
+        *to_purge = Some(topics.clone());
         let created = async {
             for name in topics.names.iter() {
                 client.admin().create_topic(self.new_topic(name)).await?;
@@ -104,12 +110,12 @@ impl Bench<'_> {
         Ok(run)
     }
 
-    /// Closes the producers and deletes the topic.
+    /// Closes the producers and purges the topics.
     pub async fn tear_down(&self, prepared: PreparedTopics) {
         for producer in prepared.producers {
             producer.close().await;
         }
-        self.delete_topics(&prepared.topics).await;
+        self.purge_topics(&prepared.topics).await;
     }
 
     /// Returns the topics of a repetition whose names start with `prefix`.
@@ -117,24 +123,14 @@ impl Bench<'_> {
         Topics::new(prefix, self.plan.settings.topics, self.plan.settings.partitions)
     }
 
-    /// Deletes the topics and their groups. A failure is only logged.
-    pub async fn delete_topics(&self, topics: &Topics) {
+    /// Deletes the groups, and then purges the topics. A failure is only a warning.
+    pub async fn purge_topics(&self, topics: &Topics) {
         let client = match self.connect().await {
             Ok(client) => client,
-            Err(error) => return tracing::warn!(%error, "the benchmark's topics could not be deleted"),
+            Err(error) => return scratch::warn_of_remaining(&topics.names, &error),
         };
-        for group in self.group_names(topics) {
-            // A group that remains has no offsets without its topics, and expires.
-            let _ = client.admin().delete_group(&group).await;
-        }
-        for topic in topics.names.iter() {
-            if let Err(error) = client.admin().delete_topic(topic).await {
-                tracing::warn!(%error, topic = &**topic, "the benchmark's topic could not be deleted");
-                if error.is_retriable() {
-                    break;
-                }
-            }
-        }
+        scratch::delete_groups(&client, &self.group_names(topics)).await;
+        scratch::purge_topics(&client, &topics.names).await;
         client.close().await;
     }
 
@@ -344,6 +340,10 @@ impl Bench<'_> {
         let end_ns = if end_ns > start_ns { end_ns } else { self.clock.now_ns() };
         let samples = sampler.finish(self.clock.to_instant(end_ns));
         print_first_failure(&producers);
+        // The members need their connections to leave.
+        if let Some(consumer) = consumers.first() {
+            scratch::delete_groups(&consumer.client, &self.group_names(topics)).await;
+        }
         close_consumers(consumers).await;
         let backlog = (scenario == Scenario::Mixed).then_some(before.enqueued - before.failed);
         let drained_seconds =

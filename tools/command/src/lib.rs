@@ -26,6 +26,7 @@ pub mod retry;
 pub mod sample;
 pub mod schedule;
 pub mod schema;
+pub mod scratch;
 pub mod signals;
 pub mod time;
 pub mod topic;

@@ -47,6 +47,7 @@ use quire_command::connect;
 use quire_command::failure::{Exit, Failure, describe_io};
 use quire_command::flags::{JsonArg, path_parser};
 use quire_command::output::{self, Palette, thousands};
+use quire_command::scratch;
 use quire_command::signals::StopSignals;
 use quire_command::time;
 use quire_protocol::limits;
@@ -226,12 +227,26 @@ pub async fn run(choice: &ClusterChoice, args: &DrillArgs) -> Result<Exit, Failu
         ))
         .hint(hint));
     }
-    let mut stop = StopSignals::listen()?;
+    let mut stop = StopSignals::listen_with_hangup()?;
     let folder = WorkDir::of(args.keep.as_deref())?;
+    let mut topic = None;
     let drilled = tokio::select! {
-        drilled = run_drill(choice, args, folder.path()) => Some(drilled),
+        drilled = run_drill(choice, args, folder.path(), &mut topic) => Some(drilled),
         () = stop.stop() => None,
     };
+    if let Some(ScratchTopic { client, name }) = topic {
+        stop.exit_on_next_ctrl_c();
+        if matches!(&drilled, Some(Ok(report)) if !report.is_clean()) {
+            output::note(&format!(
+                "the topic is kept for inspection; remove it: {}",
+                scratch::purge_command(&name)
+            ));
+        } else {
+            scratch::purge_topics(&client, &[name]).await;
+        }
+        client.close().await;
+    }
+
     // Dropping the drill's future has killed every broker.
     let mut report = match drilled {
         Some(Ok(report)) => report,
@@ -251,7 +266,19 @@ pub async fn run(choice: &ClusterChoice, args: &DrillArgs) -> Result<Exit, Failu
     Ok(if report.is_clean() { Exit::Done } else { Exit::Failed })
 }
 
-async fn run_drill(choice: &ClusterChoice, args: &DrillArgs, folder: &Path) -> Result<Report, Failure> {
+/// The topic that a drill creates in a running cluster.
+struct ScratchTopic {
+    client: quire_client::Client,
+    name: String,
+}
+
+/// Sets `to_purge` before it creates a topic in a running cluster.
+async fn run_drill(
+    choice: &ClusterChoice,
+    args: &DrillArgs,
+    folder: &Path,
+    to_purge: &mut Option<ScratchTopic>,
+) -> Result<Report, Failure> {
     let seed = args.seed.unwrap_or_else(random_seed);
     let mut cluster = match args.cluster {
         true => None,
@@ -294,7 +321,16 @@ async fn run_drill(choice: &ClusterChoice, args: &DrillArgs, folder: &Path) -> R
     let journal =
         Journal::create(&history, load.partitions).map_err(|error| Failure::file(&history, &error))?;
     let journal = Arc::new(journal);
-    let topic = load.topic.clone();
+    if args.cluster {
+        match client.admin().describe_topic_metadata(&load.topic).await {
+            // An earlier drill with this seed has kept its topic. The creation fails, and that topic must stay.
+            Ok(_) => {}
+            Err(error) if error.code() == Some(quire_client::ErrorCode::UnknownTopic) => {
+                *to_purge = Some(ScratchTopic { client: client.clone(), name: load.topic.clone() });
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
     let mut loaded = run_under_load(args, seed, load, cluster.as_mut(), &clients, &journal).await?;
     let mut replicas_read = None;
     if let Some(cluster) = &mut cluster {
@@ -320,11 +356,9 @@ async fn run_drill(choice: &ClusterChoice, args: &DrillArgs, folder: &Path) -> R
         failures,
         kept: None,
     };
-    if args.cluster && report.is_clean() {
-        // After a failure the topic is kept for inspection.
-        client.admin().delete_topic(&topic).await?;
+    if to_purge.is_none() {
+        clients.close().await;
     }
-    clients.close().await;
     Ok(report)
 }
 

@@ -44,6 +44,7 @@ mod replay_terminal;
 mod replay_to_origin;
 mod running_groups;
 mod schemas;
+mod scratch_topics;
 mod signals;
 mod site;
 mod standby;

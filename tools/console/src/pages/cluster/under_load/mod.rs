@@ -10,6 +10,7 @@ use maud::{Render, html};
 use quire_client::{BrokerId, Client, NewTopic, PartitionIndex, Position, Producer, Record};
 use quire_command::choice::ClusterChoice;
 use quire_command::failure::Failure;
+use quire_command::scratch;
 use quire_command::time;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -60,7 +61,7 @@ impl Change for StopUnderLoad {
                     " replicas, and writes numbered records with the default acknowledgements."
                 }
                 li { "Stops broker " (self.broker) " meanwhile. It shuts down cleanly, as on SIGTERM, and hands over its leaderships." }
-                li { "Reads back every acknowledged record from the other brokers, and deletes the topic. The broker stays stopped." }
+                li { "Reads back every acknowledged record from the other brokers, and purges the topic. The broker stays stopped." }
             }
             p.muted { "If 'quire dev' stops during the test, the topic " code { "stop-under-load-…" } " remains." }
             (warnings)
@@ -96,10 +97,10 @@ impl Run {
         self.job.report(format!("Creating the topic {}", self.topic), None);
         admin.create_topic(NewTopic::new(&self.topic).partitions(self.partitions).replicas(REPLICAS)).await?;
         let result = self.write_and_verify().await;
-        match (admin.delete_topic(&self.topic).await, result) {
+        match (scratch::purge_topic(&self.context.client, &self.topic).await, result) {
             (Ok(()), result) => result,
             (Err(error), result) => {
-                let left = format!("The topic {} could not be deleted: {error}", self.topic);
+                let left = format!("The topic {} could not be purged: {error}", self.topic);
                 result.map(|verdict| format!("{verdict} {left}")).map_err(|failure| failure.hint(left))
             }
         }
