@@ -228,6 +228,6 @@ mod tests {
         let matches = command().try_get_matches_from(line.split(' ')).expect("valid");
         let cli = Cli::from_arg_matches(&matches).expect("valid");
         let Command::Consume(args) = cli.command else { panic!("it says consume") };
-        assert_eq!(args.from.0, quire_client::Position::BeforeEnd(100));
+        assert_eq!(args.from.position(), Some(quire_client::Position::BeforeEnd(100)));
     }
 }

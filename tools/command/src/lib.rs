@@ -16,6 +16,7 @@ pub mod flags;
 pub mod group;
 pub mod local;
 pub mod mirror;
+pub mod offset_list;
 pub mod output;
 pub mod position;
 pub mod printable;

@@ -3,11 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quire_client::{Client, Error, IsolationLevel, Offset, PartitionIndex, Position, TopicDescription};
-use quire_command::flags::PartitionRange;
 use quire_command::output::{self, counted};
 use tokio::time::timeout;
 
-use super::LIST_OFFSETS_TIMEOUT;
+use super::{LIST_OFFSETS_TIMEOUT, ReadRange};
 
 /// The end offsets of a topic's non-empty partitions at startup.
 pub(super) struct EndOffsets<'a> {
@@ -53,14 +52,13 @@ impl HeldPartitions {
     pub(crate) async fn find(
         client: &Client,
         topic: &str,
-        chosen: &[PartitionRange],
-        until: Option<Position>,
+        range: &ReadRange,
         isolation: IsolationLevel,
     ) -> HeldPartitions {
         if isolation != IsolationLevel::ReadCommitted {
             return HeldPartitions::default();
         }
-        let held = timeout(LIST_OFFSETS_TIMEOUT, count_held(client, topic, chosen, until)).await;
+        let held = timeout(LIST_OFFSETS_TIMEOUT, count_held(client, topic, range)).await;
         HeldPartitions(held.ok().and_then(Result::ok).unwrap_or_default() as u64)
     }
 
@@ -84,22 +82,21 @@ impl HeldPartitions {
     }
 }
 
-async fn count_held(
-    client: &Client,
-    topic: &str,
-    chosen: &[PartitionRange],
-    until: Option<Position>,
-) -> Result<usize, Error> {
+async fn count_held(client: &Client, topic: &str, range: &ReadRange) -> Result<usize, Error> {
     let admin = client.admin();
-    let partitions: BTreeSet<_> = match chosen {
-        [] => admin.describe_topic_metadata(topic).await?.partitions.iter().map(|it| it.partition).collect(),
-        _ => chosen.iter().flat_map(PartitionRange::partitions).collect(),
+    let partitions: BTreeSet<_> = match range.partitions.is_empty() {
+        true => {
+            admin.describe_topic_metadata(topic).await?.partitions.iter().map(|it| it.partition).collect()
+        }
+        false => range.partitions.clone(),
     };
     let at = partitions.into_iter().map(|partition| (partition, Position::End));
     let ends = admin.list_offsets_with(topic, at, IsolationLevel::ReadCommitted).await?;
     let held = ends.into_iter().filter(|end| end.offset < end.high_watermark);
+    let held =
+        held.filter(|end| range.end_offsets.get(&end.partition).is_none_or(|until| end.offset < *until));
     let oldest: BTreeMap<_, _> = held.map(|end| (end.partition, end.offset)).collect();
-    match until {
+    match range.until {
         _ if oldest.is_empty() => Ok(0),
         None | Some(Position::End) => Ok(oldest.len()),
         Some(Position::Offset(until)) => Ok(oldest.values().filter(|first| **first < until).count()),

@@ -19,7 +19,8 @@ use super::at_end::CaughtUpNotice;
 use super::availability::report_outages;
 use super::ends::EndOffsets;
 use super::{
-    ConsumeArgs, OutputFormat, RECORDS_PER_STOP_CHECK, RecordSelection, RecordWriter, StopReason, note_stop,
+    ConsumeArgs, OutputFormat, RECORDS_PER_STOP_CHECK, ReadRange, RecordSelection, RecordWriter, StopReason,
+    note_stop,
 };
 
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
@@ -35,16 +36,17 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) async fn consume(
     client: &Client,
     args: &ConsumeArgs,
+    range: &ReadRange,
     selection: &RecordSelection,
     group: &str,
 ) -> Result<Exit, Failure> {
     // Without this check, the member would wait silently for an unknown topic.
     let topic = client.admin().describe_topic_metadata(&args.topic).await;
     let topic = topic.map_err(|error| connect::topic_failure(&args.topic, error))?;
-    if matches!(args.from.0, Position::Offset(_)) {
+    if matches!(range.from, Position::Offset(_)) {
         let ends = topic.partitions.iter().map(|partition| (partition.partition, Position::End));
         let ends = client.admin().list_offsets(&args.topic, ends).await?;
-        reject_time_as_offset(args.from.0, |from| ends.iter().any(|end| end.offset >= from))?;
+        reject_time_as_offset(range.from, |from| ends.iter().any(|end| end.offset >= from))?;
     }
     let ends = match args.no_follow {
         true => Some(EndOffsets::fetch(client, group, &topic, args.isolation()).await?),
@@ -56,7 +58,7 @@ pub(super) async fn consume(
         .consumer()
         .group(group)
         .topics([&args.topic])
-        .from(args.from.0)
+        .from(range.from)
         .isolation_level(args.isolation())
         .session_timeout(args.session_timeout)
         .client_name("quire consume")
@@ -101,7 +103,7 @@ pub(super) async fn consume(
     let written = counted(writer.records - writer.out.pending_records(), "record");
     let ending = ending?;
     drained?;
-    note_stop(client, &written, ending, args).await;
+    note_stop(client, &written, ending, args, range).await;
     match committed {
         // The final commit also reports commits that were rejected when partitions were lost earlier.
         Err(error) if had_lost && is_fencing_error(error.code()) => {

@@ -4,6 +4,7 @@ mod at_end;
 mod availability;
 mod ends;
 mod group;
+mod range;
 mod selection;
 mod skipped;
 mod sources;
@@ -31,13 +32,14 @@ use tokio::time::timeout;
 
 use crate::record_format::{self, RecordView, Template};
 pub(crate) use ends::{HeldPartitions, held_partition_notice};
-use quire_command::position::PositionArg;
+use quire_command::offset_list::PositionOrOffsets;
 
 use at_end::CaughtUpNotice;
+pub(crate) use range::ReadRange;
 pub(crate) use selection::RecordSelection;
 pub(crate) use skipped::SkippedBatches;
 pub(crate) use sources::RETRY_TIMEOUT;
-use sources::{ConsumerSet, TopicWatch};
+use sources::RecordSource;
 
 /// How long to wait for log start offsets, which are only used for a notice.
 const LIST_OFFSETS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -50,6 +52,7 @@ pub(crate) const RECORDS_PER_STOP_CHECK: u64 = 256;
 #[command(after_help = "\
 Positions: beginning, end, an offset (18422), -100 (the last hundred records of each partition),
 a time (2013-06-13T08:00Z; UTC unless it says otherwise), a date (2013-06-13), an age (2h).
+A list of offsets (0=711,1=698) reads only those partitions.
 
 --format: %t topic, %p partition, %o offset, %T timestamp (ms), %k key, %s value, %h headers, %% percent;
 \\n \\t \\r \\0 \\\\. --json: one object a line with topic, partition, offset, timestamp (ms), key, value, headers
@@ -70,13 +73,13 @@ pub struct ConsumeArgs {
     topic: String,
     /// Where to start in each partition
     #[arg(long, value_name = "POSITION", default_value = "beginning", allow_hyphen_values = true)]
-    pub(crate) from: PositionArg,
+    pub(crate) from: PositionOrOffsets,
     /// Kafka's spelling of the default, --from beginning
     #[arg(long = "from-beginning", hide = true, conflicts_with = "from")]
     _from_beginning: bool,
     /// Where to stop in each partition, before the record there
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
-    until: Option<PositionArg>,
+    until: Option<PositionOrOffsets>,
     /// Only these partitions: 3, or 0-99; may be repeated, or listed with commas
     #[arg(short, long, value_name = "N", value_delimiter = ',')]
     partition: Vec<PartitionRange>,
@@ -141,9 +144,14 @@ fn parse_session_timeout(text: &str) -> Result<Duration, String> {
 }
 
 impl ConsumeArgs {
-    /// Rejects `--until` before `--from`.
-    fn check_range(&self) -> Result<(), Failure> {
-        quire_command::position::reject_reversed(self.from, self.until)
+    fn range(&self) -> Result<ReadRange, Failure> {
+        if let (Some(group), Some(offsets)) = (&self.group, self.from.offsets()) {
+            let flags = format!("{} --to {offsets}", output::shell_option("--topic", &self.topic));
+            let reset = output::shell_command("quire group reset", group, &flags);
+            return Err(Failure::usage("a group starts at its committed offsets, not at a list in --from")
+                .hint(format!("leave out --from, and move the group first: {reset}")));
+        }
+        ReadRange::new(&self.from, self.until.as_ref(), &self.partition)
     }
 
     fn isolation(&self) -> IsolationLevel {
@@ -173,87 +181,77 @@ enum StopReason {
 /// # Errors
 /// If the topic or position does not exist, a request fails, or the fetched data is corrupt.
 pub async fn run(choice: &ClusterChoice, args: &ConsumeArgs) -> Result<Exit, Failure> {
-    args.check_range()?;
+    let range = args.range()?;
     let selection =
         RecordSelection::new(args.schema.decoder(choice, Some(&args.topic)).await?, args.filter.clone());
-    connect::with_client(choice, async |client| consume(client, args, &selection).await).await
+    connect::with_client(choice, async |client| consume(client, args, &range, &selection).await).await
 }
 
-async fn consume(client: &Client, args: &ConsumeArgs, selection: &RecordSelection) -> Result<Exit, Failure> {
+async fn consume(
+    client: &Client,
+    args: &ConsumeArgs,
+    range: &ReadRange,
+    selection: &RecordSelection,
+) -> Result<Exit, Failure> {
     if let Some(group) = &args.group {
-        return group::consume(client, args, selection, group).await;
+        return group::consume(client, args, range, selection, group).await;
     }
     let follows = args.should_follow(io::stdout().is_terminal());
-    let started = start_consumer(client, args, follows).await;
+    let started = start_consumer(client, args, range, follows).await;
     let consumer = started.map_err(|error| consume_failure("consume", &args.topic, error))?;
-    let mut sources = match follows {
-        true => ConsumerSet::with_watch(consumer, topic_watch(client, args)),
-        false => ConsumerSet::unwatched(consumer),
-    };
+    let mut source = RecordSource::new(consumer);
+    if follows {
+        source.report_changes(client, &args.topic, &range.partitions);
+    }
     // Handle signals only now, so that Ctrl-C kills the process while it waits for the broker.
     let mut stop = StopSignals::listen()?;
     let mut writer = RecordWriter::new(OutputFormat::new(args.format.as_ref(), args.json, args.parse_json));
-    let ending = write_records(&mut sources, &mut writer, args, selection, &mut stop).await;
+    let ending = write_records(&mut source, &mut writer, args, selection, &mut stop).await;
     writer.out.flush()?;
     let written = counted(writer.records, "record");
     let ending = ending.map_err(|failure| match writer.records {
         0 => failure,
         _ => failure.hint(format!("before it, {written} came through")),
     })?;
-    note_stop(client, &written, ending, args).await;
+    note_stop(client, &written, ending, args, range).await;
     let exit = if ending == StopReason::Interrupted { Exit::Interrupted } else { Exit::Done };
     Ok(writer.skipped.exit_code(selection.exit_code(exit)))
-}
-
-fn topic_watch(client: &Client, args: &ConsumeArgs) -> TopicWatch {
-    let reads_all = args.partition.is_empty();
-    TopicWatch {
-        client: client.clone(),
-        topic: args.topic.clone(),
-        rack: args.rack.clone(),
-        isolation: args.isolation(),
-        reads_all,
-    }
 }
 
 async fn start_consumer(
     client: &Client,
     args: &ConsumeArgs,
+    range: &ReadRange,
     follows: bool,
 ) -> Result<Consumer, ConsumeError> {
     let mut consumer = client
         .consumer()
         .topic(&args.topic)
-        .from(resolve_start(client, &args.topic, &args.partition, args.from.0).await)
+        .from(resolve_start(client, &args.topic, range).await)
+        .start_offsets(range.start_offsets.clone())
+        .end_offsets(range.end_offsets.clone())
         .follow(follows)
         .isolation_level(args.isolation())
         .merge_by_time(args.merge_by_time);
-    if !args.partition.is_empty() {
-        consumer = consumer.partitions(args.partition.iter().flat_map(PartitionRange::partitions));
+    if !range.partitions.is_empty() {
+        consumer = consumer.partitions(range.partitions.iter().copied());
     }
     if let Some(rack) = &args.rack {
         consumer = consumer.rack(rack);
     }
     consumer = match follows {
         true => consumer.retry_timeout(RETRY_TIMEOUT),
-        false => consumer.until(args.until.map_or(Position::End, |until| until.0)),
+        false => consumer.until(range.until.unwrap_or(Position::End)),
     };
     consumer.build().await
 }
 
 /// Resolves the start position. Offset 0 means the log start; if that is later, prints a notice.
-pub(crate) async fn resolve_start(
-    client: &Client,
-    topic: &str,
-    partitions: &[PartitionRange],
-    from: Position,
-) -> Position {
-    if from != Position::Offset(Offset::ZERO) {
-        return from;
+pub(crate) async fn resolve_start(client: &Client, topic: &str, range: &ReadRange) -> Position {
+    if range.from != Position::Offset(Offset::ZERO) {
+        return range.from;
     }
-    let is_wanted = |index| {
-        partitions.is_empty() || partitions.iter().flat_map(PartitionRange::partitions).any(|of| of == index)
-    };
+    let is_wanted = |index| range.partitions.is_empty() || range.partitions.contains(&index);
     // Ignore an error here: the consumer will report it.
     if let Ok(described) = client.admin().describe_topic_metadata(topic).await {
         let wanted =
@@ -301,14 +299,19 @@ pub(crate) fn consume_failure(command: &str, topic: &str, error: ConsumeError) -
 }
 
 /// Prints the number of records, and why the read has stopped.
-async fn note_stop(client: &Client, written: &str, ending: StopReason, args: &ConsumeArgs) {
+async fn note_stop(
+    client: &Client,
+    written: &str,
+    ending: StopReason,
+    args: &ConsumeArgs,
+    range: &ReadRange,
+) {
     let mut held = HeldPartitions::default();
     let how = match ending {
         StopReason::Count => "stopped by -n",
         StopReason::End => {
-            let until = args.until.map(|until| until.0);
-            held = HeldPartitions::find(client, &args.topic, &args.partition, until, args.isolation()).await;
-            held.describe_end(until.is_some())
+            held = HeldPartitions::find(client, &args.topic, range, args.isolation()).await;
+            held.describe_end(args.until.is_some())
         }
         StopReason::Interrupted => "interrupted",
     };
@@ -319,25 +322,25 @@ async fn note_stop(client: &Client, written: &str, ending: StopReason, args: &Co
 /// Writes records as they arrive. Flushes only when none is ready, so that pipes see records promptly and
 /// busy streams get large writes.
 async fn write_records(
-    sources: &mut ConsumerSet,
+    source: &mut RecordSource,
     writer: &mut RecordWriter,
     args: &ConsumeArgs,
     selection: &RecordSelection,
     stop: &mut StopSignals,
 ) -> Result<StopReason, Failure> {
     let mut read = 0_u64;
-    let mut at_end = CaughtUpNotice::new(sources.is_following());
+    let mut at_end = CaughtUpNotice::new(source.is_following());
     loop {
-        let ready = match sources.next().now_or_never() {
+        let ready = match source.next().now_or_never() {
             Some(next) => Some(next),
             None => {
                 writer.out.flush()?;
                 tokio::select! {
-                    next = sources.next() => Some(next),
+                    next = source.next() => Some(next),
                     () = stop.stop() => None,
                     () = output::stdout_closed() => return Err(Failure::OutputClosed),
                     () = at_end.tick() => {
-                        at_end.notify_if(sources.are_at_end());
+                        at_end.notify_if(source.is_at_end());
                         continue;
                     }
                 }
@@ -493,7 +496,7 @@ mod tests {
 
     #[test]
     fn reversed_range_is_rejected() {
-        let is_range = |line| parse_args(line).expect("valid").check_range().is_ok();
+        let is_range = |line| parse_args(line).expect("valid").range().is_ok();
         for line in [
             "consume t --from 5 --until 2",
             "consume t --from -5 --until -10",

@@ -6,8 +6,8 @@ use quire_command::failure::Failure;
 use quire_command::flags::JsonArg;
 use quire_command::group::reset::{self, Plan, Request, Target, parse_shift};
 use quire_command::group::{group_failure, parse_group_name};
+use quire_command::offset_list::PositionOrOffsets;
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
-use quire_command::position::PositionArg;
 use serde::Serialize;
 
 use super::pause::{self, WaitArg};
@@ -19,6 +19,7 @@ use crate::question;
 #[command(after_help = "\
 Positions: beginning, end, an offset (18422), -100 (the last hundred records of each partition),
 a time (2013-06-13T08:00Z; UTC unless it says otherwise), a date (2013-06-13), an age (2h).
+A list of offsets (0=711,1=698) moves only those partitions, of one topic.
 
 Examples:
   quire group reset billing --to beginning --dry-run
@@ -39,7 +40,7 @@ pub struct ResetArgs {
     partition: Vec<u32>,
     /// The position to resume at; partitions that have no such offset go to their beginning or end
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
-    to: Option<PositionArg>,
+    to: Option<PositionOrOffsets>,
     /// Move the committed offsets forward (+100) or back (-100), within the log
     #[arg(long, value_name = "±N", allow_hyphen_values = true, value_parser = parse_shift)]
     shift: Option<i64>,
@@ -65,9 +66,12 @@ pub struct ResetArgs {
 }
 
 pub(super) async fn run(client: &Client, args: &ResetArgs) -> Result<(), Failure> {
-    let target = args.to.map(|to| Target::To(to.0)).or(args.shift.map(Target::Shift)).unwrap_or(Target::Undo);
-    let request =
-        Request::new(&args.group, target).only(args.topic.clone(), args.partition.clone()).live(args.live);
+    let request = match &args.to {
+        Some(PositionOrOffsets::Offsets(offsets)) => Request::to_offsets(&args.group, offsets.clone()),
+        Some(PositionOrOffsets::Position(position)) => Request::new(&args.group, Target::To(*position)),
+        None => Request::new(&args.group, args.shift.map_or(Target::Undo, Target::Shift)),
+    };
+    let request = request.only(args.topic.clone(), args.partition.clone()).live(args.live);
     let plan = reset::plan(client, &request).await?;
     if args.share && !plan.is_new_group && !plan.is_share_group {
         let what =
@@ -90,7 +94,7 @@ pub(super) async fn run(client: &Client, args: &ResetArgs) -> Result<(), Failure
         pause::note_if_empty(&pause::describe(client, &args.group).await?);
         let mut reset = LiveReset::to(plan.offsets());
         reset.forget = forget;
-        reset.is_skip = target.is_skip(plan.changes.iter().map(|change| (change.from, change.to)));
+        reset.is_skip = request.target().is_skip(plan.changes.iter().map(|change| (change.from, change.to)));
         let change = admin.reset_running_group(&args.group, &reset).await;
         args.wait
             .for_members(&args.group, &change.map_err(|error| group_failure(&args.group, error))?)

@@ -6,6 +6,8 @@
 //!                         └──position──► Status
 //! ```
 
+mod continuation;
+mod copied;
 pub mod keyboard;
 mod origin_summary;
 pub mod status;
@@ -17,13 +19,14 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use futures_util::FutureExt;
 use quire_client::{
-    Client, ConsumedRecord, DeadLetter, Extent, Position, Replay, ReplayBuilder, ReplayControl, SendError,
-    Speed,
+    Client, ConsumedRecord, DeadLetter, ErrorCode, Extent, Position, Replay, ReplayBuilder, ReplayControl,
+    SendError, Speed,
 };
 use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::PartitionRange;
+use quire_command::offset_list::{OffsetList, PositionOrOffsets};
 use quire_command::output::{self, counted};
 use quire_command::record::filter::FilterArgs;
 use quire_command::replay::copy::{self, Copy};
@@ -36,11 +39,12 @@ use quire_command::time::{self, parse_duration};
 use serde::Serialize;
 
 use crate::consume::{
-    self, HeldPartitions, OutputFormat, RECORDS_PER_STOP_CHECK, RecordSelection, RecordWriter,
+    self, HeldPartitions, OutputFormat, RECORDS_PER_STOP_CHECK, ReadRange, RecordSelection, RecordWriter,
 };
 use crate::record_format::Template;
-use quire_command::position::PositionArg;
 
+use continuation::Continuation;
+use copied::CopiedRecords;
 use keyboard::{Key, Keyboard};
 use status::{DRAW_INTERVAL, ReplayBounds, Status};
 
@@ -58,6 +62,7 @@ If the output is piped into another command, that one gets the keys.
 
 --into produces the records again, into partitions by their keys, with their keys, values and headers. Their timestamps are
 those of the replay; quire.replay.timestamp (ms), .topic, .partition and .offset are headers that say where they come from.
+If it is stopped or fails, it prints the command that continues.
 
 --to-origin sends the dead letters of a worker pool or share group back to the partition that they came from, as they were there,
 and flat out unless --speed is given. Every group of that topic gets them again. They also stay in the dead-letter topic, so
@@ -78,13 +83,13 @@ pub struct ReplayArgs {
     topic: String,
     /// Where to start in each partition
     #[arg(long, value_name = "POSITION", default_value = "beginning", allow_hyphen_values = true)]
-    from: PositionArg,
+    from: PositionOrOffsets,
     /// Kafka's spelling of the default, --from beginning
     #[arg(long = "from-beginning", hide = true, conflicts_with = "from")]
     _from_beginning: bool,
     /// Where to stop in each partition, before the record there [default: the end at the start]
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
-    until: Option<PositionArg>,
+    until: Option<PositionOrOffsets>,
     /// Only these partitions: 3, or 0-99; may be repeated, or listed with commas
     #[arg(short, long, value_name = "N", value_delimiter = ',')]
     partition: Vec<PartitionRange>,
@@ -123,6 +128,9 @@ pub struct ReplayArgs {
     /// The profile of the cluster that has that topic [default: the same cluster]
     #[arg(long, value_name = "NAME", requires = "into")]
     into_profile: Option<String>,
+    /// With --into: skip the records whose copies that topic has from these offsets on, e.g. 0=711,1=698
+    #[arg(long, value_name = "OFFSETS", requires = "into", conflicts_with_all = ["to_origin", "format", "parse_json"])]
+    skip_copied: Option<OffsetList>,
     /// Only say how many records over what time it would be
     #[arg(long)]
     dry_run: bool,
@@ -162,15 +170,39 @@ impl ReplayArgs {
         Ok(Arc::new(RecordSelection::new(self.schema.decoder(choice, Some(&self.topic)).await?, filter)))
     }
 
-    async fn builder(&self, client: &Client, selection: &Arc<RecordSelection>) -> ReplayBuilder {
-        let from = consume::resolve_start(client, &self.topic, &self.partition, self.from.0).await;
+    /// Looks up the records that the topic of `--into` has already.
+    async fn copied_records(&self, destination: &Client) -> Result<CopiedRecords, Failure> {
+        let Some(into) = &self.into else { return Ok(CopiedRecords::default()) };
+        let Some(since) = &self.skip_copied else {
+            return Ok(CopiedRecords::at_end(destination, into).await);
+        };
+        CopiedRecords::find(destination, into, since, &self.topic).await.map_err(|error| {
+            let is_refused = error.code() == Some(ErrorCode::NotAuthorized);
+            let failure = Failure::from(error).context("--skip-copied");
+            match is_refused {
+                true => failure.hint(
+                    "or leave out --skip-copied: records that were sent after a failed one may then repeat",
+                ),
+                false => failure,
+            }
+        })
+    }
+
+    async fn builder(
+        &self,
+        client: &Client,
+        range: &ReadRange,
+        selection: &Arc<RecordSelection>,
+    ) -> ReplayBuilder {
+        let from = consume::resolve_start(client, &self.topic, range).await;
         let mut replay = client.replay().topic(&self.topic).from(from).speed(self.speed());
         replay = replay.isolation_level(consume::isolation_level(self.uncommitted));
-        if let Some(until) = self.until {
-            replay = replay.until(until.0);
+        replay = replay.start_offsets(range.start_offsets.clone()).end_offsets(range.end_offsets.clone());
+        if let Some(until) = range.until {
+            replay = replay.until(until);
         }
-        if !self.partition.is_empty() {
-            replay = replay.partitions(self.partition.iter().flat_map(PartitionRange::partitions));
+        if !range.partitions.is_empty() {
+            replay = replay.partitions(range.partitions.iter().copied());
         }
         if let Some(gap) = self.max_gap {
             replay = replay.max_gap(gap);
@@ -223,9 +255,10 @@ struct CopyJson<'a> {
 /// If the topic or position does not exist, a request fails, fetched data is corrupt, or a record produced
 /// with `--into` is not acknowledged.
 pub async fn run(choice: &ClusterChoice, args: &ReplayArgs) -> Result<Exit, Failure> {
-    quire_command::position::reject_reversed(args.from, args.until)?;
+    let range = ReadRange::new(&args.from, args.until.as_ref(), &args.partition)?;
     let selection = args.selection(choice).await?;
-    connect::with_client(choice, async |client| match &args.into_profile {
+    let mut continuation = None;
+    let outcome = connect::with_client(choice, async |client| match &args.into_profile {
         Some(other) => {
             let other = ClusterChoice {
                 profile: Some(other.clone()),
@@ -233,25 +266,36 @@ pub async fn run(choice: &ClusterChoice, args: &ReplayArgs) -> Result<Exit, Fail
                 transport: choice.transport,
             };
             let other = connect::open(&other, &other.load()?).await?;
-            let outcome = replay(client, &other, args, &selection).await;
+            let outcome = replay(client, &other, args, &range, &selection, &mut continuation).await;
             other.close().await;
             outcome
         }
-        None => replay(client, client, args, &selection).await,
+        None => replay(client, client, args, &range, &selection, &mut continuation).await,
     })
     .await
-    .map(|exit| selection.exit_code(exit))
+    .map(|exit| selection.exit_code(exit));
+
+    let Some(continuation) = continuation else { return outcome };
+    let exit = outcome.unwrap_or_else(|failure| {
+        output::print_failure(&failure);
+        failure.exit()
+    });
+    continuation.print(choice, &args.topic);
+    Ok(exit)
 }
 
+/// Sets `continuation` if `--into` ends early.
 async fn replay(
     client: &Client,
     other: &Client,
     args: &ReplayArgs,
+    range: &ReadRange,
     selection: &Arc<RecordSelection>,
+    continuation: &mut Option<Continuation>,
 ) -> Result<Exit, Failure> {
     let explain = |error| consume::consume_failure("replay", &args.topic, error);
     let producing = match &args.into {
-        Some(into) => Some(Sink::Copy(Copy::start(other, into).await?)),
+        Some(into) => Some(Sink::Copy(Box::new(Copy::start(other, into).await?))),
         None => args.to_origin.then(|| {
             Sink::Origin(Box::new(
                 OriginSender::new(client, args.dry_run, args.overwrite_keys)
@@ -259,10 +303,10 @@ async fn replay(
             ))
         }),
     };
-    let builder = args.builder(client, selection).await;
+    let builder = args.builder(client, range, selection).await;
     // The end of a replay is fixed now, and the transaction may have ended when the replay gets there.
-    let (until, isolation) = (args.until.map(|until| until.0), consume::isolation_level(args.uncommitted));
-    let held = HeldPartitions::find(client, &args.topic, &args.partition, until, isolation).await;
+    let held =
+        HeldPartitions::find(client, &args.topic, range, consume::isolation_level(args.uncommitted)).await;
     held.note();
     if args.dry_run && !args.to_origin {
         // Offsets do not show the effect of a filter, `--max-gap` or `--count`.
@@ -278,6 +322,7 @@ async fn replay(
         true => builder.extent().await.map_err(explain)?,
         false => Extent { records_max: 0, first: None, last: None },
     };
+    let copied = args.copied_records(other).await?;
     let mut replay = builder.build().await.map_err(explain)?;
     if args.into.as_ref() == Some(&args.topic) && client.cluster_id() == other.cluster_id() {
         output::note(&copy::describe_copy_into_itself(&args.topic, replay.records_max()));
@@ -288,15 +333,22 @@ async fn replay(
         is_counted: args.count.is_some() && !args.is_filtered(),
         has_max_gap: args.max_gap.is_some(),
     };
-    let mut run = ReplayRun::start(args, selection, &replay, bounds, producing, held)?;
+    let mut run = ReplayRun::start(args, selection, &replay, bounds, producing, held, copied)?;
     let ending = run.play(&mut replay).await;
-    let skipped = run.skipped;
-    run.end(ending).await.map(|exit| skipped.exit_code(exit))
+    let has_read_all = ending == Ok(StopReason::End);
+    let outcome = run.end(ending).await;
+
+    if let Sink::Copy(copy) = &run.sink
+        && (!has_read_all || copy.records_after_gap() > 0)
+    {
+        *continuation = Continuation::after(copy, &run.copied, replay.ranges(), args.count);
+    }
+    outcome.map(|exit| run.skipped.exit_code(exit))
 }
 
 enum Sink {
     Output(RecordWriter),
-    Copy(Copy),
+    Copy(Box<Copy>),
     Origin(Box<OriginSender>),
 }
 
@@ -313,6 +365,7 @@ struct ReplayRun<'a> {
     last: Option<i64>,
     skipped: consume::SkippedBatches,
     held: HeldPartitions,
+    copied: CopiedRecords,
 }
 
 /// An event that occurs while waiting for the next record.
@@ -332,6 +385,7 @@ impl<'a> ReplayRun<'a> {
         bounds: ReplayBounds,
         producing: Option<Sink>,
         held: HeldPartitions,
+        copied: CopiedRecords,
     ) -> Result<ReplayRun<'a>, Failure> {
         // Handle signals only now, so that Ctrl-C kills the process while it waits for the broker.
         let stop = StopSignals::listen()?;
@@ -361,6 +415,7 @@ impl<'a> ReplayRun<'a> {
             last: None,
             skipped: consume::SkippedBatches::default(),
             held,
+            copied,
         })
     }
 
@@ -478,6 +533,11 @@ impl<'a> ReplayRun<'a> {
                 };
                 writer.write(&record, &decoded)?;
             }
+            Sink::Copy(copy) if self.copied.contains(&record) => tokio::select! {
+                biased;
+                skipped = copy.skip(&record) => skipped?,
+                () = self.stop.stop() => return Ok(Some(StopReason::Interrupted)),
+            },
             Sink::Copy(copy) => tokio::select! {
                 biased;
                 enqueued = copy.enqueue(record) => enqueued?,
@@ -508,7 +568,7 @@ impl<'a> ReplayRun<'a> {
     }
 
     /// Waits for in-flight records, and prints the summary.
-    async fn end(mut self, ending: Result<StopReason, Failure>) -> Result<Exit, Failure> {
+    async fn end(&mut self, ending: Result<StopReason, Failure>) -> Result<Exit, Failure> {
         self.status.clear();
         // Restore the terminal before anything can fail.
         self.keyboard = None;
@@ -536,7 +596,7 @@ impl<'a> ReplayRun<'a> {
                     Ok(ending) => describe_stop(*ending, self.args, sender.records(), self.held),
                     Err(_) => "stopped by an error",
                 };
-                let has_read_all = self.args.from.0 == Position::Beginning
+                let has_read_all = self.args.from.position() == Some(Position::Beginning)
                     && !self.args.is_filtered()
                     && self.skipped.is_empty();
                 let sources = sender.next_offsets(has_read_all);
@@ -548,12 +608,12 @@ impl<'a> ReplayRun<'a> {
     }
 
     async fn end_copy(
-        mut self,
+        &mut self,
         ending: Result<StopReason, Failure>,
         took: Duration,
     ) -> Result<Exit, Failure> {
         let pace = self.format_pace(took);
-        let ReplayRun { args, sink, stop, first, last, held, .. } = &mut self;
+        let ReplayRun { args, sink, stop, first, last, held, .. } = self;
         let (Sink::Copy(copy), Some(into)) = (sink, &args.into) else { return Ok(Exit::Done) };
         let finished = tokio::select! {
             finished = copy.finish() => Some(finished),
@@ -579,7 +639,7 @@ impl<'a> ReplayRun<'a> {
                 let ending = if finished.is_none() { StopReason::Interrupted } else { ending };
                 output::note(&format!(
                     "{summary}, {}{pace}",
-                    describe_stop(ending, args, acknowledged, *held)
+                    describe_stop(ending, args, copy.progress().records, *held)
                 ));
                 return Ok(exit_code(ending));
             }

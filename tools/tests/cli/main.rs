@@ -33,6 +33,7 @@ mod lag_metrics;
 mod links;
 mod logs;
 mod mirrors;
+mod offset_lists;
 mod operations;
 mod outages;
 mod profiles;

@@ -10,6 +10,7 @@ use quire_client::{
 use super::{away, group_failure, group_failure_with_nearest};
 use crate::connect;
 use crate::failure::Failure;
+use crate::offset_list::OffsetList;
 use crate::output::{self, counted, thousands};
 use crate::position::reject_time_as_offset;
 use crate::time;
@@ -22,6 +23,8 @@ pub enum Target {
     To(Position),
     /// This many records after each committed offset, or before it if negative.
     Shift(i64),
+    /// The offsets of [`Request::to_offsets`].
+    Listed,
     /// The offsets from before the last reset.
     Undo,
 }
@@ -33,6 +36,7 @@ pub struct Request {
     target: Target,
     topics: Vec<String>,
     partitions: Vec<u32>,
+    offsets: OffsetList,
     is_live: bool,
 }
 
@@ -44,8 +48,19 @@ impl Request {
             target,
             topics: Vec::new(),
             partitions: Vec::new(),
+            offsets: OffsetList::default(),
             is_live: false,
         }
+    }
+
+    /// Moves the listed partitions of one topic, each to its offset.
+    pub fn to_offsets(group: &str, offsets: OffsetList) -> Request {
+        Request { offsets, ..Request::new(group, Target::Listed) }
+    }
+
+    /// Returns where the group moves to.
+    pub fn target(&self) -> Target {
+        self.target
     }
 
     /// Limits the reset to these topics and partitions. An empty list sets no limit.
@@ -189,7 +204,15 @@ pub async fn plan(client: &Client, request: &Request) -> Result<Plan, Failure> {
     if request.target == Target::Undo {
         plan_undo(client, request, last_reset, &committed, &mut plan).await?;
     } else {
-        for topic in select_topics(request, group.as_ref())? {
+        let topics = select_topics(request, group.as_ref())?;
+        if request.target == Target::Listed {
+            request.offsets.require("--to", request.partitions.iter().copied().map(PartitionIndex))?;
+            if topics.len() > 1 {
+                let what = format!("a list of offsets applies to one topic, not {}", topics.len());
+                return Err(Failure::usage(what).hint("name one: --topic TOPIC"));
+            }
+        }
+        for topic in topics {
             plan_topic(client, request, &topic, &committed, &mut plan).await?;
         }
     }
@@ -236,7 +259,7 @@ fn select_topics(request: &Request, group: Option<&GroupDescription>) -> Result<
             .hint("see what there is: quire group list   or create it: --topic TOPIC"));
     };
     let mut topics = BTreeSet::from_iter(group.offsets.iter().map(|offset| offset.topic.clone()));
-    if let Target::To(_) = request.target {
+    if let Target::To(_) | Target::Listed = request.target {
         topics.extend(group.members.iter().flat_map(|member| &member.assigned).map(|it| it.topic.clone()));
     }
     if topics.is_empty() {
@@ -319,12 +342,13 @@ async fn plan_topic(
     let described = client.admin().describe_topic_metadata(topic).await.map_err(about)?;
     let all = described.partitions.iter().map(|partition| partition.partition);
     let chosen: Vec<PartitionIndex> = match request.partitions.is_empty() {
+        true if request.target == Target::Listed => request.offsets.0.keys().copied().collect(),
         true => all.collect(),
         false => request.partitions.iter().copied().map(PartitionIndex).collect(),
     };
     // An out-of-range offset is clamped, so that it does not fail the whole reset.
     let position = match request.target {
-        Target::To(Position::Offset(_)) | Target::Shift(_) | Target::Undo => Position::End,
+        Target::To(Position::Offset(_)) | Target::Listed | Target::Shift(_) | Target::Undo => Position::End,
         Target::To(position) => position,
     };
     // The end lies before open transactions, so that the group gets all of their records or none.
@@ -336,6 +360,7 @@ async fn plan_topic(
         let from = committed.get(&id).copied();
         let asked = match request.target {
             Target::To(Position::Offset(offset)) => Some(offset),
+            Target::Listed => request.offsets.0.get(&found.partition).copied(),
             Target::To(_) | Target::Undo => None,
             Target::Shift(shift) => Some(Offset(from?.0.saturating_add_signed(shift))),
         };

@@ -1,9 +1,12 @@
 //! `--into`: produces replayed records to a topic, with headers that record their origin.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use quire_client::{Client, ConsumedRecord, Delivery, Header, Producer, Record, RecordMetadata, SendError};
+use quire_client::{
+    Client, ConsumedRecord, Delivery, Header, Offset, PartitionIndex, Producer, Record, RecordMetadata,
+    SendError,
+};
 use quire_protocol::limits;
 
 use crate::connect;
@@ -23,11 +26,34 @@ pub const TIMESTAMP_HEADER: &str = "quire.replay.timestamp";
 pub struct Copy {
     topic: String,
     producer: Producer,
-    outstanding: VecDeque<Delivery>,
+    outstanding: VecDeque<PendingRecord>,
+    progress: CopyProgress,
+    /// Whether a delivery has failed, which stops the progress.
+    has_gap: bool,
+    skipped: u64,
     /// Records acknowledged.
     pub acknowledged: u64,
     /// Records that were rejected, or not acknowledged in time.
     pub failed: u64,
+}
+
+/// The records before the first one that failed or is still in flight. The destination has all of them.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct CopyProgress {
+    /// Their number.
+    pub records: u64,
+    /// The offset after the last of them, in each source partition that had one.
+    pub source_ends: BTreeMap<PartitionIndex, Offset>,
+    /// The offset after the last of their copies, in each destination partition that got one.
+    pub destination_ends: BTreeMap<PartitionIndex, Offset>,
+}
+
+struct PendingRecord {
+    partition: PartitionIndex,
+    offset: Offset,
+    /// `None` for a skipped record.
+    delivery: Option<Delivery>,
 }
 
 impl Copy {
@@ -39,7 +65,16 @@ impl Copy {
         let described = client.admin().describe_topic_metadata(topic).await;
         let topic = described.map_err(|error| connect::topic_failure(topic, error))?.name;
         let producer = client.producer().build();
-        Ok(Copy { topic, producer, outstanding: VecDeque::new(), acknowledged: 0, failed: 0 })
+        Ok(Copy {
+            topic,
+            producer,
+            outstanding: VecDeque::new(),
+            progress: CopyProgress::default(),
+            has_gap: false,
+            skipped: 0,
+            acknowledged: 0,
+            failed: 0,
+        })
     }
 
     /// Enqueues the record once there is room. If cancelled, the record may or may not be sent.
@@ -47,12 +82,11 @@ impl Copy {
     /// # Errors
     /// If this record or an earlier one is not delivered.
     pub async fn enqueue(&mut self, record: ConsumedRecord) -> Result<(), SendError> {
-        while self.outstanding.len() >= limits::PRODUCE_OUTSTANDING_RECORDS {
-            self.next_ack().await?;
-        }
+        self.wait_for_room().await?;
+        let ConsumedRecord { partition, offset, .. } = record;
         match self.producer.enqueue(&self.topic, replayed_record(record)).await {
             Ok(delivery) => {
-                self.outstanding.push_back(delivery);
+                self.outstanding.push_back(PendingRecord { partition, offset, delivery: Some(delivery) });
                 Ok(())
             }
             Err(error) => {
@@ -62,15 +96,42 @@ impl Copy {
         }
     }
 
+    /// Passes over a record that the destination has already. Cancel safe.
+    ///
+    /// # Errors
+    /// If an earlier record is not delivered.
+    pub async fn skip(&mut self, record: &ConsumedRecord) -> Result<(), SendError> {
+        self.wait_for_room().await?;
+        self.outstanding.push_back(PendingRecord {
+            partition: record.partition,
+            offset: record.offset,
+            delivery: None,
+        });
+        self.skipped += 1;
+        Ok(())
+    }
+
     /// Waits for the next acknowledgement, or forever if no record is in flight. Cancel safe.
     ///
     /// # Errors
     /// If the record is not delivered.
     pub async fn next_ack(&mut self) -> Result<(), SendError> {
-        let Some(delivery) = self.outstanding.front_mut() else { return std::future::pending().await };
-        let arrived = delivery.await;
+        let Some(pending) = self.outstanding.front_mut() else { return std::future::pending().await };
+        let arrived = match &mut pending.delivery {
+            Some(delivery) => Some(delivery.await),
+            None => None,
+        };
+        let PendingRecord { partition, offset, .. } = *pending;
         self.outstanding.pop_front();
-        self.on_delivery(arrived)
+
+        if let Some(arrived) = arrived {
+            self.on_delivery(arrived)?;
+        }
+        if !self.has_gap {
+            self.progress.records += 1;
+            self.progress.source_ends.insert(partition, Offset(offset.0 + 1));
+        }
+        Ok(())
     }
 
     /// Waits for all in-flight records, even after a failure. Cancel safe.
@@ -87,7 +148,18 @@ impl Copy {
 
     /// Returns the number of in-flight records.
     pub fn outstanding(&self) -> u64 {
-        self.outstanding.len() as u64
+        self.outstanding.iter().filter(|pending| pending.delivery.is_some()).count() as u64
+    }
+
+    /// Returns how far the copy is complete.
+    pub fn progress(&self) -> &CopyProgress {
+        &self.progress
+    }
+
+    /// Returns how many records after [`Copy::progress`] the destination may have.
+    pub fn records_after_gap(&self) -> u64 {
+        let failed = if self.has_gap { self.failed } else { 0 };
+        self.acknowledged + self.skipped + failed + self.outstanding() - self.progress.records
     }
 
     /// Says how many records were acknowledged, failed, or are still in flight.
@@ -95,6 +167,9 @@ impl Copy {
         let (into, acknowledged, failed, on_the_way) =
             (&self.topic, self.acknowledged, self.failed, self.outstanding());
         let mut summary = format!("{} acknowledged by \"{into}\"", counted(acknowledged, "record"));
+        if self.skipped > 0 {
+            summary += &format!(", {} copied before", thousands(self.skipped));
+        }
         if failed > 0 {
             summary += &format!(", {} failed", thousands(failed));
         }
@@ -104,10 +179,25 @@ impl Copy {
         summary
     }
 
+    async fn wait_for_room(&mut self) -> Result<(), SendError> {
+        while self.outstanding.len() >= limits::PRODUCE_OUTSTANDING_RECORDS {
+            self.next_ack().await?;
+        }
+        Ok(())
+    }
+
     fn on_delivery(&mut self, arrived: Result<RecordMetadata, SendError>) -> Result<(), SendError> {
-        match arrived {
-            Ok(_) => self.acknowledged += 1,
-            Err(_) => self.failed += 1,
+        match &arrived {
+            Ok(copy) => {
+                self.acknowledged += 1;
+                if !self.has_gap {
+                    self.progress.destination_ends.insert(copy.partition, Offset(copy.offset.0 + 1));
+                }
+            }
+            Err(_) => {
+                self.failed += 1;
+                self.has_gap = true;
+            }
         }
         arrived.map(|_| ())
     }
@@ -137,7 +227,7 @@ fn replayed_record(record: ConsumedRecord) -> Record {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quire_client::{Offset, PartitionIndex, Timestamp};
+    use quire_client::Timestamp;
 
     #[test]
     fn a_replayed_record_says_where_and_when_it_was_recorded() {
