@@ -34,6 +34,7 @@ pub(crate) fn partition_to_read(topic: &Arc<TopicMetadata>, partition: u32, offs
         reached: Offset(offset).into(),
         high_watermark: Offset(9),
         is_new: false,
+        is_chosen: false,
     }
 }
 

@@ -72,7 +72,8 @@
 //! # }
 //! ```
 //!
-//! A [`WorkerPool`] processes many records at once, in order for each key, with retries and dead letters.
+//! A [`WorkerPool`] processes many records at once, in order for each key, with retries and dead letters. Do not use
+//! `for_each_concurrent` for that without reading [Stream adapters](GroupConsumer#stream-adapters): it commits unfinished records.
 //!
 //! # Replay
 //! A [`Replay`] is a stream as well, of records that come when they are due: as recorded, faster or slower.
@@ -132,6 +133,7 @@ mod config;
 mod connection;
 mod connector;
 mod consumer;
+mod cooperation;
 mod error;
 #[cfg(test)]
 mod fixtures;

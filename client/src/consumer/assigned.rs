@@ -73,6 +73,8 @@ pub(crate) struct PartitionToRead {
     pub high_watermark: Offset,
     /// Whether the group has no committed offset for the partition.
     pub is_new: bool,
+    /// Whether the application chose the position.
+    pub is_chosen: bool,
 }
 
 impl PartitionToRead {
@@ -106,6 +108,7 @@ impl AssignedPartitions {
             failures: std::collections::VecDeque::new(),
             unfinished: 0,
             growth: None,
+            time_slice: Default::default(),
             _fetchers: JoinSet::new(),
         };
         AssignedPartitions {
@@ -143,6 +146,9 @@ impl AssignedPartitions {
         }
         for addition in new {
             self.add_one(addition, share);
+            if addition.is_chosen {
+                self.jump(addition.id(), addition.reached.offset);
+            }
         }
     }
 
@@ -459,6 +465,22 @@ mod tests {
             let slot = self.partitions[&id].index;
             let slice = compact_slice(test_slice(base, frames, Compression::None), is_kept);
             assert!(self.consumer.buffers.put(slot, self.consumer.cursors[slot].generation(), slice));
+        }
+
+        /// Acts as the fetcher of a log that ends at `end`: responds once to each request to read.
+        pub(crate) fn fetch_to(&self, id: TopicPartition, end: u64, is_kept: fn(u32) -> bool) {
+            let slot = self.partitions[&id].index;
+            let cursor = &self.consumer.cursors[slot];
+            let buffers = &self.consumer.buffers;
+            if buffers.request(slot).start.is_none() || cursor.held_bytes() > 0 || cursor.position().0 >= end
+            {
+                return;
+            }
+
+            // This replaces a response that is still buffered.
+            buffers.take(slot);
+            let first_frame = cursor.position().0 / 3;
+            self.receive(id, 3 * first_frame, end / 3 - first_frame, is_kept);
         }
 
         /// Acts as a fetcher that fails.

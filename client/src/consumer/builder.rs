@@ -101,7 +101,7 @@ impl ConsumerBuilder {
     }
 
     /// Starts these partitions at these offsets, such as the [`Consumer::positions`] that a program has stored. The other partitions
-    /// start at [`ConsumerBuilder::from`]. It has no effect on a [group](ConsumerBuilder::group).
+    /// start at [`ConsumerBuilder::from`]. A group has [its own form](crate::GroupConsumerBuilder::start_offsets).
     #[must_use]
     pub fn start_offsets(
         mut self,
@@ -383,6 +383,7 @@ fn start_consumer(
     };
     let mut consumer = Consumer {
         growth: TopicGrowth::watch(&client, options, topic, plans),
+        time_slice: Default::default(),
         client,
         topic: Arc::clone(&topic.name),
         retry_timeout: options.retry_timeout,

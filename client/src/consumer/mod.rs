@@ -59,6 +59,7 @@ use quire_protocol::{BrokerId, Offset, PartitionIndex};
 use tokio::task::JoinSet;
 
 use crate::client::Client;
+use crate::cooperation::TimeSlice;
 use crate::offsets::{self, RetryLimits};
 use crate::position::Position;
 
@@ -117,6 +118,7 @@ pub struct Consumer {
     unfinished: usize,
     /// Set if the consumer also reads partitions that are added later.
     growth: Option<Box<TopicGrowth>>,
+    time_slice: TimeSlice,
     /// Dropping the consumer aborts the fetchers.
     _fetchers: JoinSet<()>,
 }
@@ -406,17 +408,23 @@ impl Stream for Consumer {
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let consumer = self.get_mut();
+        std::task::ready!(consumer.time_slice.poll_proceed_sampled(context));
         if let PartitionOrder::Turns(Some(slot)) = consumer.order
             && let Some(record) = consumer.cursors[slot].next_in_frame()
         {
             return Poll::Ready(Some(Ok(record)));
         }
+
         consumer.start_added_partitions(context);
-        match consumer.order {
+        let polled = match consumer.order {
             PartitionOrder::Turns(_) => {
                 consumer.poll_round_robin(context).map(|next| next.map(|(_, next)| next))
             }
             PartitionOrder::ByTime { .. } => consumer.poll_by_time(context),
+        };
+        if polled.is_pending() {
+            consumer.time_slice.end();
         }
+        polled
     }
 }

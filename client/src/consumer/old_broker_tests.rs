@@ -23,7 +23,14 @@ async fn old_broker_is_read_without_epoch_check() {
     let mut assigned = AssignedPartitions::new(client, reading);
     let reached = ReadPosition { offset: Offset(5), last_epoch: Some(LeaderEpoch(3)) };
     let (partition, high_watermark) = (PartitionIndex(0), Offset(5));
-    assigned.add(&[PartitionToRead { topic, partition, reached, high_watermark, is_new: false }]);
+    assigned.add(&[PartitionToRead {
+        topic,
+        partition,
+        reached,
+        high_watermark,
+        is_new: false,
+        is_chosen: false,
+    }]);
     // Versions 3 and 2 are refused.
     assert_eq!(brokers.next_consume_start().await, reached.start());
     assert_eq!(brokers.next_consume_start().await, reached.start());

@@ -21,7 +21,14 @@ async fn streams_that_wait_for_the_archive_use_up_the_retry_timeout() {
     let mut assigned = AssignedPartitions::new(client, reading);
     let reached = ReadPosition { offset: UNAVAILABLE_OFFSET, last_epoch: None };
     let (partition, high_watermark) = (PartitionIndex(0), Offset::MAX);
-    assigned.add(&[PartitionToRead { topic, partition, reached, high_watermark, is_new: false }]);
+    assigned.add(&[PartitionToRead {
+        topic,
+        partition,
+        reached,
+        high_watermark,
+        is_new: false,
+        is_chosen: false,
+    }]);
     let next = std::future::poll_fn(|context| assigned.poll_next(context));
     let next = tokio::time::timeout(Duration::from_secs(30), next).await.expect("the consumer gives up");
     let error = next.expect_err("there is no record");

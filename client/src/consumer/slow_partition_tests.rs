@@ -85,6 +85,7 @@ fn merging_consumer(records: &[usize]) -> Consumer {
         failures: VecDeque::new(),
         unfinished: records.len(),
         growth: None,
+        time_slice: Default::default(),
         _fetchers: JoinSet::new(),
     }
 }
@@ -118,6 +119,8 @@ fn a_hundred_partitions_merge_within_their_memory_though_one_is_idle_and_one_slo
             senders.iter_mut().for_each(|sender| sender.take_turn(round, &consumer.buffers));
             held_max = held_max.max(consumer.buffered_bytes());
             let end = loop {
+                // A yield would make the rounds depend on the clock.
+                consumer.time_slice.end();
                 match consumer.next().now_or_never() {
                     Some(Some(record)) => read.push(record.expect("it is intact").timestamp.0),
                     Some(None) => break true,

@@ -144,7 +144,21 @@ impl RecordAcks {
         wanted.filter_map(|window| Some((window.id, window.take()?))).collect()
     }
 
-    /// Drops a partition's pending records, because they are delivered again or skipped.
+    /// Drops a partition's records from `end` on. Earlier records still wait for their acknowledgements.
+    pub(super) fn truncate(&self, id: TopicPartition, end: ReadPosition) {
+        let mut windows = self.lock();
+        let Some(window) = windows.values_mut().find(|window| window.id == id) else { return };
+        window.records.split_off(&end.offset);
+
+        // The last entry may be a run of records that crosses the end.
+        if let Some(last) = window.records.values_mut().next_back()
+            && last.reached.offset > end.offset
+        {
+            last.reached = end;
+        }
+    }
+
+    /// Drops a partition's pending records, because they are delivered again.
     pub(super) fn forget_partition(&self, id: TopicPartition) {
         self.lock().retain(|_, window| window.id != id);
     }

@@ -4,14 +4,16 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quire_protocol::TopicPartition;
+use futures_util::TryFutureExt;
 use quire_protocol::group_name::{self, control_character};
 use quire_protocol::limits;
 use quire_protocol::transaction::IsolationLevel;
+use quire_protocol::{Offset, TopicPartition};
 use tokio::sync::mpsc;
 
 use crate::client::Client;
 use crate::consumer::{AssignedPartitions, ConsumeError, ConsumerBuilder, ConsumerOptions, ReadOptions};
+use crate::cooperation::TimeSlice;
 use crate::position::Position;
 use crate::retry::Jitter;
 use crate::streams::consume_streams_max;
@@ -19,6 +21,7 @@ use crate::streams::consume_streams_max;
 use super::coordinator::Coordinator;
 use super::membership::{Membership, Settings};
 use super::polls::PollTracker;
+use super::stored_offsets::{OffsetSource, StoredOffsets};
 use super::task::{Options, Task};
 use super::transactional::TransactionalState;
 use super::{GroupConsumer, GroupPartition, Interval, RecordAcks};
@@ -66,8 +69,11 @@ pub struct GroupConsumerBuilder {
     options: Options,
     reading: ReadOptions,
     commit_interval: Option<Duration>,
+    /// Whether the plain builder had start or end offsets, which a group cannot honour.
+    has_fixed_offsets: bool,
     acks: Option<RecordAcks>,
     drain_timeout: Option<Duration>,
+    start_offsets: Option<OffsetSource>,
     on_assigned: Option<RebalanceListener>,
     on_revoked: Option<RebalanceListener>,
 }
@@ -87,6 +93,8 @@ impl ConsumerBuilder {
     /// Consumes as a member of this group, which assigns the partitions. Keeps the topic,
     /// [`ConsumerBuilder::from`], isolation level, rack, memory and retry timeout.
     pub fn group(self, name: impl Into<String>) -> GroupConsumerBuilder {
+        let has_fixed_offsets =
+            !self.options.start_offsets.is_empty() || !self.options.end_offsets.is_empty();
         let ConsumerOptions { topic, from, memory_bytes, retry_timeout, rack, isolation, .. } = self.options;
         let builder = GroupConsumerBuilder::new(self.client, name.into())
             .from(from)
@@ -94,6 +102,7 @@ impl ConsumerBuilder {
             .memory_bytes(memory_bytes)
             .retry_timeout(retry_timeout)
             .rack(rack.unwrap_or_default());
+        let builder = GroupConsumerBuilder { has_fixed_offsets, ..builder };
         match topic.is_empty() {
             true => builder,
             false => builder.topics([topic]),
@@ -131,8 +140,10 @@ impl GroupConsumerBuilder {
                 isolation: IsolationLevel::ReadCommitted,
             },
             commit_interval: Some(COMMIT_INTERVAL_DEFAULT),
+            has_fixed_offsets: false,
             acks: None,
             drain_timeout: None,
+            start_offsets: None,
             on_assigned: None,
             on_revoked: None,
         }
@@ -156,6 +167,43 @@ impl GroupConsumerBuilder {
     #[must_use]
     pub fn from(mut self, position: Position) -> GroupConsumerBuilder {
         self.options.from = position;
+        self
+    }
+
+    /// Starts each assigned partition at an offset from the application's own database. `lookup` returns the offset of the **next**
+    /// record to read, or `None` for the group's committed offset.
+    ///
+    /// It is called at every assignment, for one partition at a time, after the previous member has given the partition up. A member
+    /// that was fenced may still be storing its last records, so the database's transaction must also skip records below its
+    /// stored offset. The example `sqlite` does both.
+    ///
+    /// The member keeps sending heartbeats and reading its other partitions meanwhile. A failed lookup is logged and repeated; after
+    /// the [retry timeout](GroupConsumerBuilder::retry_timeout) the consumer returns a fatal error. Offsets are still committed to
+    /// the group, so that its lag is visible, but `quire group reset` does not move a partition that has a stored offset.
+    ///
+    /// ```no_run
+    /// # use quire_client::{Offset, PartitionIndex};
+    /// # #[derive(Clone)] struct Database;
+    /// # impl Database {
+    /// #     async fn next_offset(&self, _: &str, _: PartitionIndex) -> std::io::Result<Option<Offset>> { Ok(None) }
+    /// # }
+    /// # async fn run(client: quire_client::Client, database: Database) -> Result<(), quire_client::ConsumeError> {
+    /// let group = client.consumer().group("ledger").topics(["orders"]);
+    /// let group = group.start_offsets(async move |assigned| database.next_offset(&assigned.topic, assigned.id.partition).await);
+    /// let consumer = group.start().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn start_offsets<L, F, E>(mut self, lookup: L) -> GroupConsumerBuilder
+    where
+        L: FnOnce(GroupPartition) -> F + Clone + Send + Sync + 'static,
+        F: Future<Output = Result<Option<Offset>, E>> + Send + 'static,
+        E: fmt::Display,
+    {
+        self.start_offsets = Some(Arc::new(move |partition| {
+            Box::pin(lookup.clone()(partition).map_err(|error| format!("{error:#}")))
+        }));
         self
     }
 
@@ -268,8 +316,8 @@ impl GroupConsumerBuilder {
     /// How long requests to brokers that cannot be reached are repeated before an error. Default 60 s.
     #[must_use]
     pub fn retry_timeout(mut self, timeout: Duration) -> GroupConsumerBuilder {
-        self.options.retry_timeout = timeout;
-        self.reading.retry_timeout = timeout;
+        self.options.retry_timeout = timeout.min(INTERVAL_MAX);
+        self.reading.retry_timeout = self.options.retry_timeout;
         self
     }
 
@@ -327,11 +375,7 @@ impl GroupConsumerBuilder {
             rebalance_timeout: settings.rebalance_timeout.min(limits::GROUP_REBALANCE_MAX),
             ..settings
         };
-        let options = Options {
-            poll_interval: options.poll_interval.min(INTERVAL_MAX),
-            retry_timeout: options.retry_timeout.min(INTERVAL_MAX),
-            ..options
-        };
+        let options = Options { poll_interval: options.poll_interval.min(INTERVAL_MAX), ..options };
         let commit_interval = commit_interval.map(|every| every.min(INTERVAL_MAX));
         let poll_timer = Interval::new((options.poll_interval / 3).max(Duration::from_millis(1)));
         let (now, retry_timeout) = (Instant::now(), options.retry_timeout);
@@ -356,6 +400,9 @@ impl GroupConsumerBuilder {
             assigned: AssignedPartitions::new(client, reading),
             events: event_receiver,
             commands: Some(commands),
+            session_deadline: None,
+            stored_offsets: self.start_offsets.map(|source| StoredOffsets::new(source, retry_timeout)),
+            time_slice: TimeSlice::default(),
             polls,
             poll_timer,
             commit_timer: Interval::new(commit_interval.unwrap_or(COMMIT_INTERVAL_DEFAULT)),
@@ -387,6 +434,11 @@ impl GroupConsumerBuilder {
         }
         if settings.topics.is_empty() {
             return invalid("no topic was given for the group to consume");
+        }
+        if self.has_fixed_offsets {
+            return invalid(
+                "a group takes no list of start or end offsets; call start_offsets with a function after group",
+            );
         }
         let times = [settings.session_timeout, settings.rebalance_timeout, options.poll_interval];
         if times.iter().any(Duration::is_zero) || commit_interval.is_some_and(|every| every.is_zero()) {
@@ -424,6 +476,10 @@ impl GroupConsumerBuilder {
 
     pub(crate) fn request_retry_timeout(&self) -> Duration {
         self.options.retry_timeout
+    }
+
+    pub(crate) fn has_start_offsets(&self) -> bool {
+        self.start_offsets.is_some()
     }
 
     /// Returns whether the application has chosen to decide which records are committed.

@@ -58,7 +58,7 @@ impl GroupConsumer {
         std::future::poll_fn(|context| {
             self.polls.record_poll(Instant::now());
             self.poll_timer.poll(context);
-            while let Poll::Ready(Some(event)) = self.events.poll_recv(context) {
+            while let Poll::Ready(event) = self.poll_event(context) {
                 self.on_event(event);
             }
             self.release_drained(context);

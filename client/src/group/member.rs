@@ -25,6 +25,8 @@ pub(crate) enum MemberEvent {
     Revoked(BTreeSet<TopicPartition>),
     /// The member was fenced, and others may have these partitions already.
     Lost(BTreeSet<TopicPartition>),
+    /// The result of [`Member::may_be_fenced`] may have changed.
+    SessionChanged,
     /// The membership has ended.
     Failed(Error),
 }
@@ -52,7 +54,7 @@ impl Member {
         let consumer = &mut self.consumer;
         consumer.polls.record_poll(now);
         consumer.poll_timer.poll(context);
-        let Some(event) = ready!(consumer.events.poll_recv(context)) else { return Poll::Pending };
+        let event = ready!(consumer.poll_event(context));
         let change = match &event {
             Event::Release(incarnation, ids) => {
                 self.revoked.extend(ids.iter().map(|id| (*id, *incarnation)));
@@ -68,10 +70,16 @@ impl Member {
                 self.fenced_commits = Some(replied);
                 MemberEvent::Lost(ids.clone())
             }
+            Event::SessionDeadline(_) => MemberEvent::SessionChanged,
             Event::Fail(error) => MemberEvent::Failed(error.clone()),
         };
         consumer.on_event(event);
         Poll::Ready(change)
+    }
+
+    /// Returns whether other members may have this one's partitions. An event follows.
+    pub(crate) fn may_be_fenced(&self, now: Instant) -> bool {
+        self.consumer.may_be_fenced(now)
     }
 
     /// Returns whether the commit interval has passed, and wakes the caller when it passes again.

@@ -12,11 +12,13 @@ mod builder;
 mod commits;
 pub(crate) mod coordinator;
 mod drain;
+mod events;
 mod member;
 pub(crate) mod membership;
 mod monitor;
 mod polls;
 mod preparing;
+mod stored_offsets;
 mod task;
 mod transactional;
 
@@ -38,14 +40,15 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Sleep;
 
 use crate::consumer::{AssignedPartitions, ConsumeError, ConsumedRecord, ReadPosition};
+use crate::cooperation::TimeSlice;
 use crate::error::Error;
 
 use builder::{RebalanceListener, group_partition};
 use commits::Offsets;
 use coordinator::Coordinator;
 use drain::Drain;
-use membership::Incarnation;
 use polls::PollTracker;
+use stored_offsets::StoredOffsets;
 use task::{Command, Event};
 use transactional::TransactionalState;
 
@@ -94,7 +97,39 @@ pub struct GroupLag {
 /// each processed record; then requesting the next record reports nothing.
 ///
 /// For exactly once from topic to topic, use [`TransactionalProducer::transform`](crate::TransactionalProducer::transform). For
-/// exactly-once effects elsewhere, store the offset together with the effect, and ignore records at or below it.
+/// exactly-once effects in a database, store the offset together with the effect: see [`GroupConsumerBuilder::start_offsets`].
+///
+/// # Stream adapters
+/// **Adapters that read ahead commit records that are not processed yet,** and a crash then skips those. They include
+/// `for_each_concurrent`, `buffered`, `buffer_unordered`, `chunks`, `ready_chunks` and `forward`. A loop that sends each record to a
+/// channel or a new task has the same effect. Use [`GroupConsumer::next_batch`] or a worker pool, or acknowledge each record:
+///
+/// ```no_run
+/// # async fn bill(_: &quire_client::ConsumedRecord) {}
+/// # async fn run(client: quire_client::Client) -> Result<(), quire_client::ConsumeError> {
+/// use futures_util::{StreamExt, TryStreamExt};
+///
+/// let acks = &quire_client::RecordAcks::new();
+/// let group = client.consumer().group("billing").topics(["orders"]).commit_acknowledged(acks);
+/// let consumer = group.drain_timeout(std::time::Duration::from_secs(20)).start().await?;
+/// consumer.map(Ok).try_for_each_concurrent(32, |next| async move {
+///     match next {
+///         Ok(record) => {
+///             bill(&record).await;
+///             acks.ack(&record);
+///         }
+///         Err(error) if error.is_fatal() => return Err(error),
+///         Err(error) => eprintln!("{error}"),
+///     }
+///     Ok(())
+/// }).await
+/// # }
+/// ```
+///
+/// # Synchronous work
+/// The consumer yields to the runtime every few milliseconds, so a loop need not await anything else. Heartbeats run on the same
+/// runtime: if one record can block its thread for many seconds, use [`tokio::task::spawn_blocking`]. A member whose session has
+/// expired delivers nothing until it has rejoined.
 ///
 /// # Errors
 /// A partition that cannot be read returns an error; the others continue. A partition without a leader returns one after each retry
@@ -111,6 +146,10 @@ pub struct GroupConsumer {
     events: mpsc::UnboundedReceiver<Event>,
     /// Sends commands to the group's background task; `None` once the consumer has left the group.
     commands: Option<mpsc::UnboundedSender<Command>>,
+    /// When the member is fenced unless the session is extended; `None` without a session.
+    session_deadline: Option<Instant>,
+    stored_offsets: Option<StoredOffsets>,
+    time_slice: TimeSlice,
     polls: Arc<PollTracker>,
     /// Wakes an application that waits for a record, so that it keeps polling and does not count as idle.
     poll_timer: Interval,
@@ -307,18 +346,31 @@ impl GroupConsumer {
             .is_some_and(|id| !self.is_draining(id) && self.assigned.resume(id))
     }
 
-    /// Continues at this offset. `false` if the partition is not assigned to this member. If the current record is from this
-    /// partition, it does not count as processed: call [`GroupConsumer::commit`] before if it was.
+    /// Continues at this offset. `false` if the partition is not assigned to this member. Records from this offset on no longer count
+    /// as processed, so no later commit passes the position. Returned records before it count as processed in the usual way: at the
+    /// next request or commit, or with [`RecordAcks`] when they are acknowledged.
     ///
     /// A commit never sets the committed offset back. After a seek backwards, commits have an effect again from the committed offset
     /// on. `quire group reset` sets a group back. Only an offset that a Kafka client committed is replaced by any commit.
     pub fn seek(&mut self, topic: &str, partition: PartitionIndex, offset: Offset) -> bool {
         let Some(id) = self.assigned.find_partition(topic, partition) else { return false };
-        // The current record is read again or skipped, and was not reported as processed.
-        self.current.retain(|(current, _)| *current != id);
         self.deferred_error.take_if(|error| partition_to_reposition(error) == Some((topic, partition)));
-        self.forget_acks(id);
+        self.forget_records_from(id, self.assigned.position_at(id, offset));
         self.assigned.jump(id, offset)
+    }
+
+    /// Forgets the returned records from `position` on, because they are returned again.
+    fn forget_records_from(&mut self, id: TopicPartition, position: ReadPosition) {
+        let current =
+            self.current.iter_mut().filter(|(current, _)| *current == id).map(|(_, reached)| reached);
+        for reached in current.chain(self.processed.get_mut(&id)) {
+            if reached.offset > position.offset {
+                *reached = position;
+            }
+        }
+        if let Some(acks) = &self.acks {
+            acks.truncate(id, position);
+        }
     }
 
     /// Commits the processed records, unless commits are manual, and leaves the group, so that others take over at once. The current
@@ -344,12 +396,20 @@ impl GroupConsumer {
     /// Polls for a record, and handles the task's events and the timers.
     fn poll_record(&mut self, context: &mut Context<'_>) -> Poll<Result<ConsumedRecord, ConsumeError>> {
         self.mark_processed();
-        let polled = self.poll_assigned(context);
-        self.polls.record_poll(Instant::now());
+        let now = Instant::now();
+        self.polls.record_poll(now);
+        std::task::ready!(self.time_slice.poll_proceed(context, now));
+
+        let polled = self.poll_assigned(context, now);
         if polled.is_pending() {
-            self.poll_timer.poll(context);
+            self.start_waiting(context);
         }
         polled
+    }
+
+    fn start_waiting(&mut self, context: &mut Context<'_>) {
+        self.time_slice.end();
+        self.poll_timer.poll(context);
     }
 
     /// Handles no event after the first record, because a revocation would release records that are not processed yet.
@@ -372,20 +432,30 @@ impl GroupConsumer {
         Poll::Ready(Ok(batch))
     }
 
-    fn poll_assigned(&mut self, context: &mut Context<'_>) -> Poll<Result<ConsumedRecord, ConsumeError>> {
+    fn poll_assigned(
+        &mut self,
+        context: &mut Context<'_>,
+        mut now: Instant,
+    ) -> Poll<Result<ConsumedRecord, ConsumeError>> {
         if let Some(error) = self.deferred_error.take()
             && !self.rewind_to_divergence(&error)
         {
             self.reset_out_of_range(&error);
             return Poll::Ready(Err(error));
         }
-        while let Poll::Ready(Some(event)) = self.events.poll_recv(context) {
+        while let Poll::Ready(event) = self.poll_event(context) {
             self.on_event(event);
+            // The application's listeners may have taken long.
+            now = Instant::now();
         }
         self.release_drained(context);
         if let Some(failure) = &self.failure {
             return Poll::Ready(Err(failure.clone().into()));
         }
+        if self.may_be_fenced(now) {
+            return Poll::Pending;
+        }
+
         self.poll_commit(context);
         self.poll_fetched(context)
     }
@@ -489,59 +559,6 @@ impl GroupConsumer {
         }
     }
 
-    fn on_event(&mut self, event: Event) {
-        match event {
-            Event::Release(incarnation, ids) => self.drain_and_release(incarnation, ids),
-            Event::Take(incarnation, additions) => {
-                let ids = additions.iter().map(crate::consumer::PartitionToRead::id).collect();
-                self.assigned.add(&additions);
-                self.transactional.incarnation = incarnation;
-                if let Some(listener) = &self.on_assigned {
-                    let taken = additions.iter().map(|new| group_partition(new.id(), &new.topic.name, false));
-                    listener(&taken.collect::<Vec<_>>());
-                }
-                self.send_command(Command::Taken(incarnation, ids));
-            }
-            Event::Lose(ids) => {
-                // A member loses all its partitions at once.
-                self.drains.clear();
-                self.note_lost_records(&ids);
-                self.processed.retain(|id, _| !ids.contains(id));
-                self.revoke(&ids, true);
-                ids.iter().for_each(|id| self.forget_acks(*id));
-            }
-            Event::Fail(error) => self.failure = Some(error),
-        }
-    }
-
-    fn release(&mut self, incarnation: Incarnation, ids: BTreeSet<TopicPartition>) {
-        let mut offsets = self.skip_gaps();
-        self.revoke(&ids, false);
-        // The `on_revoked` listener may have acknowledged more records.
-        self.take_acked(&ids);
-        ids.iter().for_each(|id| self.forget_acks(*id));
-        self.note_lost_records(&ids);
-        let processed = self.processed.extract_if(.., |id, _| ids.contains(id));
-        match self.is_manual {
-            true => processed.for_each(drop),
-            false => offsets.extend(processed),
-        }
-        self.send_command(Command::Released(incarnation, ids, offsets));
-    }
-
-    fn revoke(&mut self, ids: &BTreeSet<TopicPartition>, is_lost: bool) {
-        let of = |id: &TopicPartition| {
-            self.assigned.topic_of(*id).map(|topic| group_partition(*id, &topic.name, is_lost))
-        };
-        let revoked: Vec<_> = ids.iter().filter_map(of).collect();
-        for id in ids {
-            self.assigned.remove(*id);
-        }
-        if let (false, Some(listener)) = (revoked.is_empty(), &self.on_revoked) {
-            listener(&revoked);
-        }
-    }
-
     /// Continues where the log diverges from the records read. Returns whether the error was a truncation.
     fn rewind_to_divergence(&mut self, error: &ConsumeError) -> bool {
         let ConsumeError::Truncated { topic, partition, offset, end, leader_epoch } = error else {
@@ -555,9 +572,8 @@ impl GroupConsumer {
         );
         // The processed records are no longer in the log.
         self.note_lost_records(&BTreeSet::from([id]));
-        self.processed.remove(&id);
-        self.forget_acks(id);
         let reached = ReadPosition { offset: *end, last_epoch: *leader_epoch };
+        self.forget_records_from(id, reached);
         self.send_command(Command::Rewind(id, reached));
         self.assigned.rewind_to_divergence(id, reached)
     }
@@ -569,6 +585,7 @@ impl GroupConsumer {
         {
             self.assigned.seek(id, if offset < log_start { *log_start } else { *high_watermark });
             if offset > high_watermark {
+                self.forget_records_from(id, (*high_watermark).into());
                 self.send_command(Command::Rewind(id, (*high_watermark).into()));
             }
         }
@@ -591,6 +608,8 @@ impl Drop for GroupConsumer {
     }
 }
 
+/// Requesting a record marks the previous one as processed, so adapters such as `for_each_concurrent` commit unfinished records.
+/// [Stream adapters](GroupConsumer#stream-adapters) shows the safe form.
 impl Stream for GroupConsumer {
     type Item = Result<ConsumedRecord, ConsumeError>;
 
@@ -634,5 +653,7 @@ fn left_group_error() -> Error {
     Error::InvalidRequest("this consumer has left its group".to_owned())
 }
 
+#[cfg(test)]
+mod model_tests;
 #[cfg(test)]
 mod tests;

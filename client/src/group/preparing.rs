@@ -248,6 +248,7 @@ fn resolve_start(
         reached: committed.map_or(offset.into(), |stored| stored.reached),
         high_watermark: readable_end.unwrap_or(high_watermark),
         is_new: committed.is_none(),
+        is_chosen: false,
     })
 }
 

@@ -17,7 +17,7 @@ fn test_offsets(of: &[(u32, u64)]) -> Offsets {
 }
 
 /// Returns a consumer that reads partitions 0 and 1 from the start. The test plays its task and its fetchers.
-fn test_consumer(is_manual: bool) -> GroupConsumer {
+pub(super) fn test_consumer(is_manual: bool) -> GroupConsumer {
     let client = Client::unconnected();
     let reading = ReadOptions {
         memory_bytes: 4 << 20,
@@ -34,6 +34,9 @@ fn test_consumer(is_manual: bool) -> GroupConsumer {
         assigned,
         events: mpsc::unbounded_channel().1,
         commands: None,
+        session_deadline: None,
+        stored_offsets: None,
+        time_slice: TimeSlice::default(),
         polls: Arc::new(PollTracker::new(Instant::now())),
         poll_timer: Interval::new(HOUR),
         commit_timer: Interval::new(HOUR),
@@ -52,10 +55,16 @@ fn test_consumer(is_manual: bool) -> GroupConsumer {
 }
 
 impl GroupConsumer {
+    /// Polls for a record without a yield.
+    fn poll_now(&mut self) -> Poll<Result<ConsumedRecord, ConsumeError>> {
+        self.time_slice.end();
+        self.poll_record(&mut Context::from_waker(Waker::noop()))
+    }
+
     /// Polls all available records, and returns their offsets.
     fn drain(&mut self) -> Vec<u64> {
         let mut offsets = Vec::new();
-        while let Poll::Ready(record) = self.poll_record(&mut Context::from_waker(Waker::noop())) {
+        while let Poll::Ready(record) = self.poll_now() {
             offsets.push(record.expect("nothing fails").offset.0);
         }
         offsets
@@ -77,7 +86,7 @@ async fn offsets_without_a_record_are_committed() {
     assert_eq!(consumer.take_auto_commit(), test_offsets(&[(0, 9), (1, 9)]));
     // Neither the current record nor the records that a seek skipped are committed.
     consumer.assigned.receive(test_partition(0), 9, 1, |_| true);
-    assert!(consumer.poll_record(&mut Context::from_waker(Waker::noop())).is_ready());
+    assert!(consumer.poll_now().is_ready());
     assert!(consumer.seek("t", PartitionIndex(1), Offset(20)));
     assert_eq!(consumer.take_auto_commit(), Offsets::new());
 }
@@ -148,4 +157,26 @@ async fn a_truncation_of_returned_records_aborts_their_transaction() {
     assert!(consumer.rewind_to_divergence(&truncated));
     let error = consumer.take_transaction_offsets(&Arc::default()).expect_err("its offsets are gone");
     assert!(crate::TransactionError::Aborted(error.into()).is_retriable());
+}
+
+/// After the process was suspended, the application can run before the background task does.
+#[tokio::test]
+async fn no_record_is_delivered_after_the_session_deadline_until_it_is_extended() {
+    let mut consumer = test_consumer(false);
+    consumer.assigned.receive(test_partition(0), 0, 1, |_| true);
+    consumer.on_event(Event::SessionDeadline(Some(Instant::now())));
+    assert!(consumer.poll_now().is_pending());
+    assert!(consumer.poll_transform_event(&mut Context::from_waker(Waker::noop())).is_pending());
+
+    consumer.on_event(Event::SessionDeadline(Some(Instant::now() + HOUR)));
+    assert_eq!(consumer.drain(), [0, 1, 2]);
+}
+
+#[tokio::test]
+async fn transaction_commits_no_offset_past_a_seek() {
+    let mut consumer = test_consumer(true);
+    consumer.assigned.receive(test_partition(0), 0, 2, |_| true);
+    assert_eq!(consumer.drain().len(), 6);
+    assert!(consumer.seek("t", PartitionIndex(0), Offset(2)));
+    assert_eq!(consumer.take_transaction_offsets(&Arc::default()), Ok(test_offsets(&[(0, 2)])));
 }

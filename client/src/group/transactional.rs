@@ -179,14 +179,19 @@ impl GroupConsumer {
     /// Like [`GroupConsumer::poll_record`], but reports a revocation before it releases the partitions.
     pub(crate) fn poll_transform_event(&mut self, context: &mut Context<'_>) -> Poll<TransformEvent> {
         self.mark_processed();
-        self.polls.record_poll(Instant::now());
-        while let Poll::Ready(Some(event)) = self.events.poll_recv(context) {
+        let mut now = Instant::now();
+        self.polls.record_poll(now);
+        std::task::ready!(self.time_slice.poll_proceed(context, now));
+
+        while let Poll::Ready(event) = self.poll_event(context) {
             match event {
                 Event::Release(incarnation, ids) => {
                     return Poll::Ready(TransformEvent::Revoking(Revocation(incarnation, ids)));
                 }
                 event => self.on_event(event),
             }
+            // The application's listeners may have taken long.
+            now = Instant::now();
         }
         if let Some(failure) = &self.failure {
             return Poll::Ready(TransformEvent::Error(failure.clone().into()));
@@ -194,9 +199,10 @@ impl GroupConsumer {
         if self.transactional.has_lost_records || self.commit_timer.poll(context) {
             return Poll::Ready(TransformEvent::CommitDue);
         }
-        let polled = self.poll_fetched(context);
+
+        let polled = if self.may_be_fenced(now) { Poll::Pending } else { self.poll_fetched(context) };
         if polled.is_pending() {
-            self.poll_timer.poll(context);
+            self.start_waiting(context);
         }
         polled.map(|polled| polled.map_or_else(TransformEvent::Error, TransformEvent::Record))
     }

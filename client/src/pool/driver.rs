@@ -93,6 +93,10 @@ impl Driver {
         while let Poll::Ready(event) = self.member.poll_event(context, now) {
             self.on_member_event(now, event);
         }
+        if self.member.may_be_fenced(now) {
+            return Poll::Pending;
+        }
+
         while let Some((job, end)) = self.jobs.try_join_next() {
             self.on_job_end(now, job, end);
         }
@@ -167,6 +171,7 @@ impl Driver {
                     "the worker pool lost its partitions: handlers are cancelled, and records since the last commit are repeated"
                 );
             }
+            MemberEvent::SessionChanged => {}
             MemberEvent::Failed(error) => self.stop_with_error(now, ConsumeError::from(error).into()),
         }
     }

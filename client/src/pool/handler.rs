@@ -6,6 +6,9 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quire_protocol::batch::Record;
+use quire_protocol::{Offset, PartitionIndex};
+
 use crate::consumer::ConsumedRecord;
 
 type BoxError = Box<dyn StdError + Send + Sync>;
@@ -21,7 +24,44 @@ pub struct Attempt {
 }
 
 impl Attempt {
-    pub(super) fn new(records: &JobRecords, index: usize) -> Attempt {
+    /// Creates a first attempt at offset 0 of partition 0, to call a handler in a test. For another position, convert a
+    /// [`ConsumedRecord`].
+    ///
+    /// ```
+    /// use quire_client::{Attempt, HandlerError, Record};
+    ///
+    /// async fn bill(order: Attempt) -> Result<(), HandlerError> {
+    ///     order.value_str().unwrap_or_default().parse::<u64>().map_err(HandlerError::dead)?;
+    ///     Ok(())
+    /// }
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() {
+    /// let attempt = Attempt::new("orders", Record::new("customer-7", "no number")).with_number(3);
+    /// assert_eq!((attempt.key_str(), attempt.number()), (Some("customer-7"), 3));
+    /// assert!(bill(attempt).await.is_err_and(|error| error.is_dead()));
+    /// # }
+    /// ```
+    pub fn new(topic: &str, record: Record) -> Attempt {
+        let Record { key, value, headers, timestamp } = record;
+        Attempt::from(ConsumedRecord {
+            topic: topic.into(),
+            partition: PartitionIndex(0),
+            offset: Offset(0),
+            timestamp: timestamp.unwrap_or_else(crate::clock::now),
+            key,
+            value,
+            headers,
+        })
+    }
+
+    /// Sets the [number](Attempt::number) of the attempt, to test how a handler treats a retry.
+    #[must_use]
+    pub fn with_number(self, number: u32) -> Attempt {
+        Attempt { records: Arc::new(vec![(self.record().clone(), number)]), index: 0 }
+    }
+
+    pub(super) fn in_job(records: &JobRecords, index: usize) -> Attempt {
         Attempt { records: Arc::clone(records), index }
     }
 

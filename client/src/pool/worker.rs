@@ -43,7 +43,7 @@ where
 {
     let started = Instant::now();
     let report = |done, error| JobEnd::Ended(JobReport { done, error, elapsed: started.elapsed() });
-    let mut attempt = Box::pin(run_attempt(handler.clone(), Attempt::new(&records, 0)));
+    let mut attempt = Box::pin(run_attempt(handler.clone(), Attempt::in_job(&records, 0)));
     if records.len() == 1 {
         return finish_attempt(attempt, timeout).await;
     }
@@ -61,7 +61,7 @@ where
         {
             return report(done, None);
         }
-        attempt.set(run_attempt(handler.clone(), Attempt::new(&records, done)));
+        attempt.set(run_attempt(handler.clone(), Attempt::in_job(&records, done)));
     }
 }
 

@@ -92,6 +92,9 @@ impl TransactionalProducer {
             _ if input.has_custom_commits() => {
                 "transform commits the offsets: remove commit_manually and commit_acknowledged".to_owned()
             }
+            _ if input.has_start_offsets() => {
+                "transform starts at the offsets of its transactions: remove start_offsets".to_owned()
+            }
             _ => return Ok(()),
         };
         Err(ConsumeError::InvalidSettings(why))
@@ -153,8 +156,6 @@ async fn process_records<E>(
     handler: &mut impl AsyncFnMut(ConsumedRecord, &Transaction<'_>) -> Result<(), E>,
 ) -> Result<Boundary, TransformError<E>> {
     loop {
-        // A task without budget sees neither its timers nor the group's events.
-        tokio::task::coop::consume_budget().await;
         let event = std::future::poll_fn(|context| match stop.as_mut().poll(context) {
             Poll::Ready(()) => Poll::Ready(None),
             Poll::Pending => consumer.poll_transform_event(context).map(Some),

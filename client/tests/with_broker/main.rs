@@ -2,6 +2,7 @@
 
 mod altered_topics;
 mod archive_status;
+mod busy_loops;
 mod cluster;
 mod committed_reads;
 mod conditions;
@@ -23,6 +24,7 @@ mod rack;
 mod read_settings;
 mod replaced_profiles;
 mod replaying;
+mod stored_offsets;
 mod support;
 mod throttling;
 mod transactions;

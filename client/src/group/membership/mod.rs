@@ -231,6 +231,11 @@ impl Membership {
         self.state.session().map(|session| session.epoch)
     }
 
+    /// Returns when the member must consider itself fenced; `None` while it is not a member.
+    pub(super) fn session_deadline(&self) -> Option<Instant> {
+        self.state.session().map(Session::deadline)
+    }
+
     pub(super) fn is_joining(&self) -> bool {
         matches!(self.state, State::Joining)
     }

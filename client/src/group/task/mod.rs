@@ -58,6 +58,8 @@ pub(super) enum Event {
     Take(Incarnation, Vec<PartitionToRead>),
     /// These partitions belong to other members.
     Lose(BTreeSet<TopicPartition>),
+    /// The member is fenced at this time, unless a later event extends its session. `None` if it has no session.
+    SessionDeadline(Option<Instant>),
     /// The consumer cannot be a member.
     Fail(Error),
 }
@@ -88,6 +90,8 @@ pub(super) struct Task {
     committing: Option<BoxFuture<'static, Result<Refused, Error>>>,
     /// The time of the last poll, while the member has left because the application stopped polling.
     away_since: Option<Instant>,
+    /// The deadline of the last [`Event::SessionDeadline`].
+    session_deadline: Option<Instant>,
     /// The last heartbeat error, for the warning about a slow join.
     last_error: Arc<LastError>,
     joining: Option<BoxFuture<'static, Infallible>>,
@@ -116,6 +120,7 @@ impl Task {
             commits,
             committing: None,
             away_since: None,
+            session_deadline: None,
             last_error: Arc::default(),
             joining: None,
         }
@@ -125,6 +130,7 @@ impl Task {
     pub(super) async fn run(mut self, mut commands: mpsc::UnboundedReceiver<Command>) {
         self.handle(Input::TimePassed);
         loop {
+            self.publish_session_deadline(self.membership.session_deadline());
             self.start_commit();
             self.warn_while_joining();
             let idle_at = match self.away_since {
@@ -201,6 +207,12 @@ impl Task {
                 }
                 Action::Fail(error) => self.emit(Event::Fail(error)),
             }
+        }
+    }
+
+    fn publish_session_deadline(&mut self, deadline: Option<Instant>) {
+        if std::mem::replace(&mut self.session_deadline, deadline) != deadline {
+            self.emit(Event::SessionDeadline(deadline));
         }
     }
 
@@ -325,6 +337,8 @@ impl Task {
             group = self.coordinator.group(), poll_interval = ?self.options.poll_interval,
             "the application asked for no record within the poll interval: the member leaves the group until it does"
         );
+        // Other members get the partitions before the response arrives.
+        self.publish_session_deadline(Some(polled_at));
         // If this fails, the coordinator waits for the end of the session.
         let _ = self.send_leave(Instant::now() + LEAVE_TIMEOUT).await;
         self.heartbeats.clear();
@@ -376,7 +390,11 @@ impl Task {
         while let Some(response) = self.heartbeats.next().await {
             for action in self.membership.handle(Instant::now(), Input::Response(response)) {
                 match action {
-                    Action::Lose(partitions) => self.commits.fail_lost_partitions(&partitions),
+                    Action::Lose(partitions) => {
+                        self.commits.fail_lost_partitions(&partitions);
+                        // An idle member rejoins later, and must not keep reading them.
+                        self.emit(Event::Lose(partitions));
+                    }
                     Action::Fail(error) => self.emit(Event::Fail(error)),
                     // The member is about to leave.
                     Action::Heartbeat(_) | Action::Release(..) | Action::Take(..) => {}

@@ -72,6 +72,7 @@ impl TaskFixture {
                 Event::Take(incarnation, additions) => format!("take {} in {incarnation}", additions.len()),
                 Event::Release(incarnation, ids) => format!("release {} in {incarnation}", ids.len()),
                 Event::Lose(ids) => format!("lose {}", ids.len()),
+                Event::SessionDeadline(deadline) => format!("session until {deadline:?}"),
                 Event::Fail(error) => format!("fail: {error}"),
             });
         }
