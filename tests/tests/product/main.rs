@@ -25,6 +25,8 @@ mod readers;
 mod replaced_leaders;
 mod restore;
 mod retries;
+mod service_process;
+mod sqlite;
 mod support;
 mod torn_backups;
 mod traces;

@@ -1,46 +1,20 @@
 //! The order service of `client/examples/orders` as real processes, while its writers, its members and the brokers are killed.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use quire_client::{BrokerId, Client, ConsumedRecord, NewTopic, Position};
 use quire_tests::chaos::rounds;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
+use crate::service_process::ServiceProcess;
 use crate::support::{start_three, until, wait_in_sync};
 
+const PROGRAM: &str = env!("CARGO_BIN_EXE_orders");
 const EVENTS_PER_ORDER: u64 = 5;
 const ORDERS_PER_ROUND: u64 = 150;
-
-/// A process of the example. It is killed when it is dropped.
-struct ServiceProcess(Child);
-
-impl ServiceProcess {
-    fn start(folder: &Path, arguments: &[&str]) -> Result<ServiceProcess> {
-        let errors = File::options().create(true).append(true).open(folder.join("orders.err"))?;
-        let mut command = Command::new(env!("CARGO_BIN_EXE_orders"));
-        command.args(arguments).env("QUIRE_PROFILE", folder.join("profile.toml"));
-        Ok(ServiceProcess(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(errors).spawn()?))
-    }
-
-    async fn wait_for_success(mut self) -> Result<()> {
-        until("the process ends", async || Ok(self.0.try_wait()?.is_some())).await?;
-        let status = self.0.wait()?;
-        ensure!(status.success(), "a process of the service ended with {status}");
-        Ok(())
-    }
-}
-
-impl Drop for ServiceProcess {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 async fn read_topic(client: &Client, topic: &str) -> Result<Vec<ConsumedRecord>> {
     let consumer = client.consumer().topic(topic).from(Position::Beginning).until(Position::End);
@@ -71,7 +45,7 @@ async fn values_by_key(client: &Client, topic: &str) -> Result<BTreeMap<String, 
 async fn every_order_is_billed_once_and_in_order_while_members_and_brokers_are_killed() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let checked = bill_under_faults(folder.path()).await;
-    checked.with_context(|| std::fs::read_to_string(folder.path().join("orders.err")).unwrap_or_default())
+    checked.with_context(|| std::fs::read_to_string(folder.path().join("service.err")).unwrap_or_default())
 }
 
 async fn bill_under_faults(folder: &Path) -> Result<()> {
@@ -83,13 +57,13 @@ async fn bill_under_faults(folder: &Path) -> Result<()> {
     let addresses: Vec<_> = cluster.nodes().iter().map(|node| node.address().to_string()).collect();
     cluster.profile()?.at(format!("quire://{}", addresses.join(","))).save(&folder.join("profile.toml"))?;
 
-    let start_member = || ServiceProcess::start(folder, &["bill"]);
+    let start_member = || ServiceProcess::start(PROGRAM, folder, &["bill"]);
     let mut members = vec![start_member()?, start_member()?];
     let rounds = u64::from(rounds(3, 30));
     for round in 0..rounds {
         // Three writers race on the same orders. The faults strike while the round's events are written and billed.
         let count = ((round + 1) * ORDERS_PER_ROUND).to_string();
-        let start_writer = || ServiceProcess::start(folder, &["place", &count]);
+        let start_writer = || ServiceProcess::start(PROGRAM, folder, &["place", &count]);
         let [killed_writer, writers @ ..] = [start_writer()?, start_writer()?, start_writer()?];
         wait_for_records(&client, "invoices", round * ORDERS_PER_ROUND * EVENTS_PER_ORDER + 20).await?;
         let broker = cluster.node(BrokerId(1 + round as u32 % 3)).context("a broker")?;
@@ -109,7 +83,7 @@ async fn bill_under_faults(folder: &Path) -> Result<()> {
     let orders = rounds * ORDERS_PER_ROUND;
     wait_for_records(&client, "invoices", orders * EVENTS_PER_ORDER).await?;
     for member in members {
-        kill_process(Pid::from_child(&member.0), Signal::TERM)?;
+        member.signal(Signal::TERM)?;
         member.wait_for_success().await?;
     }
     // The service turns an event that arrives out of order into a dead letter.
