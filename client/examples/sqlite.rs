@@ -5,11 +5,12 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use anyhow::{Result, bail};
-use quire_client::{Client, ConsumedRecord, Offset, PartitionIndex};
+use anyhow::{Context, Result, bail};
+use quire_client::{Client, ConsumeError, ConsumedRecord, Offset, PartitionIndex, TopicId};
 use rusqlite::{Connection, OptionalExtension, TransactionBehavior, params};
 use tokio::signal::unix::{SignalKind, signal};
 
+/// Offsets are stored by topic id, because a topic that is deleted and created again starts at offset 0.
 const SCHEMA: &str = "
     CREATE TABLE IF NOT EXISTS events (key BLOB, value BLOB);
     CREATE TABLE IF NOT EXISTS offsets (topic TEXT, partition INTEGER, next INTEGER, PRIMARY KEY (topic, partition));";
@@ -27,7 +28,7 @@ async fn main() -> Result<()> {
     let offsets = database.clone();
     let group = group.start_offsets(async move |assigned| {
         offsets
-            .run(move |connection| next_offset(connection, &assigned.topic, assigned.id.partition))
+            .run(move |connection| next_offset(connection, assigned.id.topic, assigned.id.partition))
             .await
             .map(Some)
     });
@@ -39,7 +40,18 @@ async fn main() -> Result<()> {
             _ = interrupt.recv() => return Ok(consumer.leave().await?),
         };
         match next {
-            Ok(batch) => database.run(move |connection| store(connection, &batch)).await?,
+            Ok(batch) => {
+                let topic = consumer.assignment().first().context("a batch has a partition")?.id.topic;
+                database.run(move |connection| store(connection, topic, &batch)).await?;
+            }
+            // `store` would skip the new records up to the stored offset.
+            Err(ConsumeError::OffsetOutOfRange { partition, offset, high_watermark, .. })
+                if offset > high_watermark =>
+            {
+                bail!(
+                    "the database is at offset {offset} of partition {partition}, but the log ends at {high_watermark}"
+                )
+            }
             Err(error) if error.is_fatal() => return Err(error.into()),
             Err(error) => eprintln!("{error}"),
         }
@@ -47,11 +59,11 @@ async fn main() -> Result<()> {
 }
 
 /// Stores the records and their offsets in one transaction.
-fn store(connection: &mut Connection, batch: &[ConsumedRecord]) -> Result<()> {
+fn store(connection: &mut Connection, topic: TopicId, batch: &[ConsumedRecord]) -> Result<()> {
     let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
     for record in batch {
         // A member that stalls is fenced with a batch in hand, so two members can try to store the same record.
-        if next_offset(&transaction, &record.topic, record.partition)? > record.offset {
+        if next_offset(&transaction, topic, record.partition)? > record.offset {
             continue;
         }
 
@@ -60,16 +72,16 @@ fn store(connection: &mut Connection, batch: &[ConsumedRecord]) -> Result<()> {
             .execute("INSERT INTO events VALUES (?, ?)", [record.key.as_deref(), record.value.as_deref()])?;
         transaction.execute(
             "REPLACE INTO offsets VALUES (?, ?, ?)",
-            params![&*record.topic, record.partition.0, next],
+            params![topic.to_string(), record.partition.0, next],
         )?;
     }
     Ok(transaction.commit()?)
 }
 
-fn next_offset(connection: &Connection, topic: &str, partition: PartitionIndex) -> Result<Offset> {
+fn next_offset(connection: &Connection, topic: TopicId, partition: PartitionIndex) -> Result<Offset> {
     let query = "SELECT next FROM offsets WHERE topic = ? AND partition = ?";
     let next: Option<i64> =
-        connection.query_row(query, params![topic, partition.0], |row| row.get(0)).optional()?;
+        connection.query_row(query, params![topic.to_string(), partition.0], |row| row.get(0)).optional()?;
     // A database without a row has none of the partition's records, whatever the group has committed.
     Ok(Offset(next.unwrap_or(0).try_into()?))
 }

@@ -29,6 +29,11 @@ pub(crate) struct TimeSlice {
 impl TimeSlice {
     /// Is ready if the consumer may return a record. Otherwise the runtime polls the caller again after its other tasks.
     pub(crate) fn poll_proceed(&mut self, context: &mut Context<'_>, now: Instant) -> Poll<()> {
+        // `now_or_never` polls with an empty waker. Its caller does not return to the runtime, and would take a yield for an empty buffer.
+        if context.waker().data().is_null() {
+            return Poll::Ready(());
+        }
+
         if self.started.is_some_and(|started| now.duration_since(started) >= TIME_SLICE) {
             *self = TimeSlice { yields_left: YIELDS, ..TimeSlice::default() };
         }
@@ -66,16 +71,15 @@ impl TimeSlice {
 
 #[cfg(test)]
 mod tests {
-    use std::task::Waker;
-
     use super::*;
 
-    #[test]
-    fn yields_twice_after_each_slice_and_not_after_a_wait() {
+    #[tokio::test]
+    async fn yields_twice_after_each_slice_and_not_after_a_wait() {
+        let waker = std::future::poll_fn(|context| Poll::Ready(context.waker().clone())).await;
         let origin = Instant::now();
         let proceeds = |slice: &mut TimeSlice, millis| {
             let now = origin + Duration::from_millis(millis);
-            slice.poll_proceed(&mut Context::from_waker(Waker::noop()), now).is_ready()
+            slice.poll_proceed(&mut Context::from_waker(&waker), now).is_ready()
         };
 
         let mut slice = TimeSlice::default();
@@ -84,5 +88,9 @@ mod tests {
 
         slice.end();
         assert!(proceeds(&mut slice, 1000));
+
+        let late =
+            std::future::poll_fn(|context| slice.poll_proceed(context, origin + Duration::from_secs(2)));
+        assert_eq!(futures_util::FutureExt::now_or_never(late), Some(()));
     }
 }

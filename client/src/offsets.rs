@@ -216,15 +216,11 @@ pub(crate) async fn current_topic(
     time_max: Duration,
 ) -> Result<Arc<TopicMetadata>, Error> {
     let last_error = LastError::default();
-    let refresh = || async {
-        let cached = client.metadata().topic(topic).await?;
-        client.metadata().refresh(&cached).await
-    };
     let retried = async {
         let begun = Instant::now();
         let mut retry = Retry::new(client.brokers().config().backoff, Jitter::from_entropy());
         loop {
-            let failure = match refresh().await {
+            let failure = match client.metadata().topic_since(topic, begun).await {
                 Err(error) if error.is_retriable() => error,
                 result => return result,
             };

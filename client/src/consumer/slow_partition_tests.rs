@@ -119,8 +119,6 @@ fn a_hundred_partitions_merge_within_their_memory_though_one_is_idle_and_one_slo
             senders.iter_mut().for_each(|sender| sender.take_turn(round, &consumer.buffers));
             held_max = held_max.max(consumer.buffered_bytes());
             let end = loop {
-                // A yield would make the rounds depend on the clock.
-                consumer.time_slice.end();
                 match consumer.next().now_or_never() {
                     Some(Some(record)) => read.push(record.expect("it is intact").timestamp.0),
                     Some(None) => break true,

@@ -61,6 +61,7 @@ struct AckWindow {
     id: TopicPartition,
     /// A run of acked records shares one entry at its first offset, so only unacked records add memory.
     records: BTreeMap<Offset, DeliveredRecord>,
+    last_delivered: Offset,
     /// The consumer that drains the partition.
     waker: Option<Waker>,
 }
@@ -100,10 +101,11 @@ impl RecordAcks {
     /// Registers a delivered record, and the position after it.
     pub(super) fn track_delivery(&self, id: TopicPartition, reached: ReadPosition, record: &ConsumedRecord) {
         let mut windows = self.lock();
-        let window = windows
-            .entry((Arc::clone(&record.topic), record.partition))
-            .or_insert_with(|| AckWindow { id, records: BTreeMap::new(), waker: None });
+        let window = windows.entry((Arc::clone(&record.topic), record.partition)).or_insert_with(|| {
+            AckWindow { id, records: BTreeMap::new(), last_delivered: record.offset, waker: None }
+        });
         window.id = id;
+        window.last_delivered = record.offset;
         window.records.insert(record.offset, DeliveredRecord { reached, is_acked: false });
     }
 
@@ -142,6 +144,11 @@ impl RecordAcks {
         let mut windows = self.lock();
         let wanted = windows.values_mut().filter(|window| is_wanted(window.id));
         wanted.filter_map(|window| Some((window.id, window.take()?))).collect()
+    }
+
+    /// Drops a partition's pending records if a seek to `target` passes them all. The application skips them, and sends no acks.
+    pub(super) fn skip_if_passed(&self, id: TopicPartition, target: Offset) {
+        self.lock().retain(|_, window| window.id != id || target <= window.last_delivered);
     }
 
     /// Drops a partition's records from `end` on. Earlier records still wait for their acknowledgements.

@@ -175,7 +175,7 @@ impl GroupConsumerBuilder {
     ///
     /// It is called at every assignment, for one partition at a time, after the previous member has given the partition up. A member
     /// that was fenced may still be storing its last records, so the database's transaction must also skip records below its
-    /// stored offset. The example `sqlite` does both.
+    /// stored offset. The example `sqlite` does both. Each partition must be stored in order, so a worker pool refuses this setting.
     ///
     /// The member keeps sending heartbeats and reading its other partitions meanwhile. A failed lookup is logged and repeated; after
     /// the [retry timeout](GroupConsumerBuilder::retry_timeout) the consumer returns a fatal error. Offsets are still committed to

@@ -348,13 +348,17 @@ impl GroupConsumer {
 
     /// Continues at this offset. `false` if the partition is not assigned to this member. Records from this offset on no longer count
     /// as processed, so no later commit passes the position. Returned records before it count as processed in the usual way: at the
-    /// next request or commit, or with [`RecordAcks`] when they are acknowledged.
+    /// next request or commit, or with [`RecordAcks`] when they are acknowledged. A seek past all returned records skips the
+    /// unacknowledged ones too.
     ///
     /// A commit never sets the committed offset back. After a seek backwards, commits have an effect again from the committed offset
     /// on. `quire group reset` sets a group back. Only an offset that a Kafka client committed is replaced by any commit.
     pub fn seek(&mut self, topic: &str, partition: PartitionIndex, offset: Offset) -> bool {
         let Some(id) = self.assigned.find_partition(topic, partition) else { return false };
         self.deferred_error.take_if(|error| partition_to_reposition(error) == Some((topic, partition)));
+        if let Some(acks) = &self.acks {
+            acks.skip_if_passed(id, offset);
+        }
         self.forget_records_from(id, self.assigned.position_at(id, offset));
         self.assigned.jump(id, offset)
     }
@@ -631,7 +635,8 @@ impl Interval {
     /// Returns whether the timer has fired since the last call. Wakes the caller when it fires again.
     fn poll(&mut self, context: &mut Context<'_>) -> bool {
         let mut was_due = false;
-        while self.due.as_mut().poll(context).is_ready() {
+        // A caller that has used up tokio's budget must still commit.
+        while std::pin::pin!(tokio::task::coop::unconstrained(self.due.as_mut())).poll(context).is_ready() {
             was_due = true;
             self.due.as_mut().reset(tokio::time::Instant::now() + self.every);
         }

@@ -90,6 +90,7 @@ fn has_record(offset: u64) -> bool {
 #[derive(Debug, Default)]
 struct ModelPartition {
     position: u64,
+    last_delivered: u64,
     /// Delivered records that the application has not reported as processed.
     unprocessed: BTreeSet<u64>,
     /// Delivered records for which the application has not requested a commit.
@@ -174,11 +175,10 @@ impl Run {
         }
         self.finish_current_records();
 
-        // The first calls may only yield to the runtime.
-        let polled = (0..5).find_map(|_| match batch_max {
+        let polled = match batch_max {
             Some(records_max) => self.consumer.next_batch(records_max).now_or_never(),
             None => self.consumer.next().map(|next| next.map(|record| vec![record])).now_or_never(),
-        });
+        };
         let records = polled.transpose().expect("nothing fails").unwrap_or_default();
         self.check_commits();
 
@@ -186,6 +186,7 @@ impl Run {
             let partition = self.assigned.get_mut(&record.partition.0).expect("the partition is assigned");
             assert!(!partition.is_paused, "{record:?} is from a paused or revoked partition");
             assert_eq!(record.offset.0, partition.next_record());
+            partition.last_delivered = record.offset.0;
             partition.position = record.offset.0 + 1;
             partition.unprocessed.insert(record.offset.0);
             partition.unrequested.insert(record.offset.0);
@@ -217,6 +218,13 @@ impl Run {
         partition.position = target;
         partition.unprocessed.retain(|offset| *offset < target);
         partition.unrequested.retain(|offset| *offset < target);
+
+        // The application skips these records, and never acknowledges them.
+        if self.acks.is_some() && target > partition.last_delivered {
+            partition.unprocessed.clear();
+            partition.unrequested.clear();
+            self.outstanding.retain(|record| record.partition.0 != index);
+        }
     }
 
     fn set_paused(&mut self, index: u32, is_paused: bool) {

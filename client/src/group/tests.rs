@@ -55,9 +55,7 @@ pub(super) fn test_consumer(is_manual: bool) -> GroupConsumer {
 }
 
 impl GroupConsumer {
-    /// Polls for a record without a yield.
     fn poll_now(&mut self) -> Poll<Result<ConsumedRecord, ConsumeError>> {
-        self.time_slice.end();
         self.poll_record(&mut Context::from_waker(Waker::noop()))
     }
 

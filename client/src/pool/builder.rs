@@ -164,6 +164,8 @@ impl WorkerPoolBuilder {
             "the workers, attempts, attempt timeout, and records and bytes in hand of a worker pool must be more than 0"
         } else if self.group.has_custom_commits() {
             "a worker pool commits by itself; remove commit_manually and commit_acknowledged"
+        } else if self.group.has_start_offsets() {
+            "a worker pool finishes records out of order, so a stored offset would skip some; remove start_offsets"
         } else if self.group.topic_names().contains(&self.dead_letter_topic) {
             "a worker pool cannot consume its own dead-letter topic; choose another with dead_letter_topic"
         } else {

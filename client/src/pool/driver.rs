@@ -89,9 +89,11 @@ impl Driver {
 
     /// Handles everything that is ready. A round reads at most the pool's limit of records, so other tasks get their turn.
     fn poll_round(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let now = Instant::now();
+        let mut now = Instant::now();
         while let Poll::Ready(event) = self.member.poll_event(context, now) {
             self.on_member_event(now, event);
+            // The application's listeners may have taken long.
+            now = Instant::now();
         }
         if self.member.may_be_fenced(now) {
             return Poll::Pending;

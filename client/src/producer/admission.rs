@@ -109,7 +109,7 @@ impl ProducerInner {
         })
     }
 
-    /// Takes memory, and waits for it until the delivery timeout. `timeout_start` may move during the wait.
+    /// Takes memory, and waits for it for most of the delivery timeout. `timeout_start` may move during the wait.
     pub(super) async fn wait_for_memory(
         &self,
         bytes: usize,
@@ -119,7 +119,8 @@ impl ProducerInner {
             return Ok(permit);
         }
 
-        let after = self.options.delivery_timeout;
+        // A record that got memory at the last moment would time out in flight, with an unknown outcome.
+        let after = self.options.delivery_timeout * 9 / 10;
         let mut room = std::pin::pin!(self.delivered.memory.acquire_many(bytes as u32));
         loop {
             let start = timeout_start();

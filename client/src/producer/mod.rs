@@ -10,7 +10,6 @@ mod accumulator;
 mod admission;
 mod alarm;
 mod conditional;
-mod cooperation;
 mod deleted;
 mod delivery;
 mod error;
@@ -296,8 +295,10 @@ impl Producer {
     }
 
     /// Enqueues a record, and waits only for room in the producer's memory (and for the topic to be looked up the
-    /// first time). A record without a timestamp gets the time of this call. A loop of calls yields to the runtime now and then.
-    /// A call that is cancelled has enqueued nothing.
+    /// first time). A record without a timestamp gets the time of this call. A call that is cancelled has enqueued nothing.
+    ///
+    /// A call that finds room does not yield, because concurrent calls could then change their order. On a runtime with one thread, a
+    /// loop with long synchronous work must call [`tokio::task::yield_now`], so that its records are sent meanwhile.
     ///
     /// # Errors
     /// If the topic is not known, the record cannot be sent as it is, or no room came within the delivery timeout.
@@ -422,8 +423,6 @@ impl ProducerInner {
         mut record: Record,
         backpressure: Backpressure,
     ) -> Result<Delivery, SendError> {
-        cooperation::cooperate().await;
-
         let span = self.options.injector.as_ref().map(|injector| injector.send_span(topic, &mut record));
         let memory = accumulator::record_bytes_max(&record);
         let enqueued = match self.try_add_to_batch(topic, partition, &record, memory) {
@@ -434,6 +433,8 @@ impl ProducerInner {
 
         if enqueued.is_err() {
             self.delivered.counters.add_failed(1);
+            // A loop that repeats a refused record must let the workers free memory.
+            tokio::task::coop::consume_budget().await;
         }
         match (span, &enqueued) {
             (None, _) => {}

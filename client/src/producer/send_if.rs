@@ -14,7 +14,7 @@ use tracing::Span;
 use super::conditional::{Condition, ConditionalBatch, SendIfError};
 use super::delivery::BatchCompletion;
 use super::partitioner::PartitionChoice;
-use super::{Producer, ProducerInner, RecordMetadata, SendError, accumulator, admission, cooperation};
+use super::{Producer, ProducerInner, RecordMetadata, SendError, accumulator, admission};
 use crate::error::Error;
 use crate::metadata::TopicMetadata;
 use crate::slow_warning::LastError;
@@ -87,7 +87,7 @@ impl ProducerInner {
         let memory = match self.admit_conditional(&records, &condition, called_at).await {
             Ok(memory) => memory,
             Err(error) => {
-                cooperation::cooperate().await;
+                tokio::task::coop::consume_budget().await;
                 return self.report_outcome(count, &spans, Err(error.into()));
             }
         };

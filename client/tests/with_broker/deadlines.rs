@@ -133,38 +133,31 @@ async fn calls_with_the_smallest_settings_end() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_tight_loop_lets_other_tasks_run() -> Result<()> {
+async fn a_loop_that_repeats_a_refused_record_lets_the_workers_run() -> Result<()> {
     let broker = TestBroker::with_topic("t", 1).await;
-    let producer = broker.client().producer().build();
-    producer.send("t", record("a")).await?;
-    for is_open in [true, false] {
-        let other = tokio::spawn(async {});
-        for _ in 0..1000 {
-            assert_eq!(producer.enqueue("t", record("a")).await.is_ok(), is_open);
+    let producer = broker.client().producer().memory_bytes(1000).build();
+    let started = Instant::now();
+    for _ in 0..3 {
+        while producer.try_enqueue("t", record(vec![0; 600])).await.is_err() {
+            assert!(started.elapsed() < TIMEOUT, "no memory is freed");
         }
-        assert!(other.is_finished());
-        producer.close().await?;
     }
     Ok(())
 }
 
 #[tokio::test]
-async fn yielding_neither_reorders_records_nor_hides_them_from_a_cancelled_call() -> Result<()> {
+async fn concurrent_calls_keep_their_order() -> Result<()> {
     let broker = TestBroker::with_topic("t", 1).await;
     let producer = broker.client().producer().build();
     producer.send("t", record("a")).await?;
-    let sent = join_all((0..1000).map(|_| producer.send("t", record("a")))).await;
-    assert!(sent.into_iter().map(|sent| sent.expect("acknowledged").offset).is_sorted());
 
     let enqueue = || producer.enqueue("t", record("a"));
+    let mut deliveries = join_all((0..1000).map(|_| enqueue())).await;
     for _ in 0..1000 {
-        assert!(enqueue().now_or_never().is_some());
+        deliveries.extend(<[_; 2]>::from(tokio::join!(enqueue(), enqueue())));
     }
-    let mut accepted = 2001;
-    for _ in 0..1000 {
-        let polled_once = futures_util::future::poll_immediate(enqueue()).await;
-        accepted += u64::from(polled_once.is_some());
+    for (offset, delivery) in (1..).zip(deliveries) {
+        assert_eq!(delivery?.await?.offset.0, offset);
     }
-    assert_eq!(producer.send("t", record("a")).await?.offset.0, accepted);
     Ok(())
 }

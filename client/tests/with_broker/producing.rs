@@ -198,7 +198,7 @@ async fn closed_producer_rejects_and_dropped_one_fails_pending_records() {
     assert!(matches!(unknown, Err(SendError::UnknownPartition { partitions: 1, .. })));
 }
 
-/// The loop does not yield, so nothing is sent before the flush, like a broker that cannot keep up with the load.
+/// This runtime sends nothing before the flush, like a broker that cannot keep up with the load.
 #[tokio::test]
 async fn each_full_batch_moves_on_to_the_next_partition() {
     const PARTITIONS: usize = 4;
@@ -207,9 +207,7 @@ async fn each_full_batch_moves_on_to_the_next_partition() {
     producer.send("t", record("the topic is known")).await.expect("acknowledged");
     let mut counts = [0u32; PARTITIONS];
     for _ in 0..20_000 {
-        let delivery = tokio::task::coop::unconstrained(producer.enqueue("t", record(vec![b'v'; 100])))
-            .await
-            .expect("room");
+        let delivery = producer.enqueue("t", record(vec![b'v'; 100])).await.expect("room");
         counts[delivery.partition().0 as usize] += 1;
     }
     producer.flush().await.expect("all acknowledged");

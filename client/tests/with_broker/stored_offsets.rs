@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use quire_client::{Attempt, ConsumeError, GroupConsumerBuilder, Offset};
-use quire_test_support::wait_until;
 use quire_testing::TestBroker;
 use tokio::time::timeout;
 
@@ -62,13 +61,10 @@ async fn failed_lookup_is_repeated_until_the_retry_timeout() {
 }
 
 #[tokio::test]
-async fn pool_starts_at_the_stored_offset() {
+async fn pool_refuses_stored_offsets() {
     let rig = start_with_ten_records().await;
-    let pool =
-        starting_at(&rig, Some(6)).workers(2).start(async |_: Attempt| Ok(())).await.expect("it starts");
-    wait_until("it has started", async || (pool.stats().processed > 0).then_some(())).await;
-    wait_until("it has finished", async || (committed_records(rig.client()).await == 10).then_some(())).await;
-    assert_eq!(pool.run_until(async {}).await.expect("it stops").processed, 4);
+    let started = starting_at(&rig, Some(6)).workers(2).start(async |_: Attempt| Ok(())).await;
+    assert!(started.is_err_and(|error| error.to_string().contains("out of order")));
 }
 
 #[tokio::test]

@@ -177,7 +177,7 @@ async fn write_group_records(
         if is_due {
             pace.commit(consumer, read);
         }
-        let next = match next_buffered(consumer).await {
+        let next = match consumer.next().now_or_never() {
             Some(next) => next,
             None => {
                 if !writer.out.drain(stop).await? {
@@ -233,20 +233,6 @@ async fn write_group_records(
             return Ok(StopReason::Interrupted);
         }
     }
-}
-
-/// Returns the next record unless the consumer must wait for one. A busy consumer also yields now and then, which is no reason to commit.
-async fn next_buffered(
-    consumer: &mut GroupConsumer,
-) -> Option<Result<quire_client::ConsumedRecord, quire_client::ConsumeError>> {
-    const ATTEMPTS: usize = 3;
-    for _ in 0..ATTEMPTS {
-        if let Some(next) = consumer.next().now_or_never() {
-            return Some(next);
-        }
-        tokio::task::yield_now().await;
-    }
-    None
 }
 
 /// Waits briefly, then returns whether the group has reached `ends`. Never returns without `ends`.
