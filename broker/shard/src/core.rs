@@ -79,6 +79,8 @@ pub(super) struct PartitionCore {
     pub(super) producers: ProducerStates,
     /// The damage that left `producers` incomplete when they were loaded, until the partition has handled it.
     pub(super) replay_damage: Option<ReadError>,
+    /// Whether a read error ended the replay that loaded `producers`. A later repair of the frames does not complete them.
+    pub(super) has_partial_producers: bool,
     pub(super) metrics: Arc<ShardMetrics>,
     pub(super) health: Health<RequestError, ResourceShortage>,
     /// The leader epoch of the current role. The assignment is ahead of it while the next role waits for a truncation.
@@ -193,6 +195,7 @@ impl PartitionCore {
             log,
             producers: ProducerStates::default(),
             replay_damage: None,
+            has_partial_producers: false,
             metrics,
             health,
             role_epoch: LeaderEpoch::default(),
@@ -433,7 +436,7 @@ impl PartitionCore {
     /// they are resent. Runs in every role, because the state is stored when the log is closed.
     fn truncate_producers(&mut self, is_reset: bool, rebuilt: Option<LoadedProducers>) {
         if is_reset && self.log.start_offset() == self.log.end_offset() {
-            self.producers = ProducerStates::default();
+            self.set_producers(LoadedProducers { states: ProducerStates::default(), error: None });
         } else if is_reset || self.producers.truncate(self.log.end_offset()) == TruncationOutcome::Rebuild {
             // The task lacks the state only if the requested offset, or the start of a reset log, was inside a frame.
             let loaded =
@@ -445,6 +448,7 @@ impl PartitionCore {
     /// Replaces the producer state. A read error stops the appends, because retries of the unread batches would be duplicated.
     pub(super) fn set_producers(&mut self, loaded: LoadedProducers) {
         self.producers = loaded.states;
+        self.has_partial_producers = loaded.error.is_some() && !mutant::is_on(Mutant::NoStateAcrossHole);
         match loaded.error {
             Some(_) if mutant::is_on(Mutant::NoStateAcrossHole) => {}
             Some(error) if is_damage(&error, self.shared.is_replicated()) => self.replay_damage = Some(error),

@@ -40,7 +40,7 @@ pub enum Event {
         partition: TopicPartition,
         /// The producer, or `None` for all.
         only: Option<ProducerId>,
-        /// Receives the producers. Dropped if the replica is not open.
+        /// Receives the producers. Dropped if the replica is not open, or could not load all of them.
         reply: oneshot::Sender<Vec<ProducerDescription>>,
     },
     /// A reader found damaged records.

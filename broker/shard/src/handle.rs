@@ -290,7 +290,7 @@ impl PartitionHandle {
         }
     }
 
-    /// Describes the replica's idempotent producers, or `only` that one. Fails if the replica is not open.
+    /// Describes the replica's idempotent producers, or `only` that one. Fails if the replica is not open, or could not load them.
     pub async fn producers(
         &self,
         only: Option<ProducerId>,
@@ -298,7 +298,9 @@ impl PartitionHandle {
         let (reply, producers) = oneshot::channel();
         let request = Request::DescribeProducers { partition: self.0.id, only, reply };
         self.0.queue.send(request).await.map_err(|_| RequestError::shutting_down())?;
-        producers.await.map_err(|_| RequestError::unavailable("this broker's replica is not open; try again"))
+        producers.await.map_err(|_| {
+            RequestError::unavailable("this broker's replica is not open, or is damaged; try again")
+        })
     }
 
     /// Returns the replica's known holes.

@@ -668,9 +668,10 @@ impl Partition {
         !matches!(self.role, Role::Resuming(_)) && self.core.compact(now)
     }
 
-    /// `None` while a hole hides a part of the state.
+    /// `None` if damage or a read error has hidden a part of the state, until the log is opened again or reset.
     pub(super) fn producers(&self) -> Option<&ProducerStates> {
-        Some(&self.core.producers).filter(|_| !self.core.log.awaits_repair())
+        let is_complete = !self.core.has_partial_producers && self.core.log.corruption().is_none();
+        is_complete.then_some(&self.core.producers)
     }
 
     /// Returns the memory of the producer state at the last call, and now.

@@ -16,6 +16,12 @@ fn producer(epoch: u16) -> ProducerIdentity {
 }
 
 impl Rig {
+    fn describes_producers(&mut self) -> bool {
+        let (reply, mut described) = tokio::sync::oneshot::channel();
+        self.apply(Event::DescribeProducers { partition: PARTITION, only: None, reply });
+        described.try_recv().is_ok()
+    }
+
     fn assign_leader(&mut self, leader: Option<BrokerId>, leader_epoch: u32, is_counted: bool) {
         let assignment = Arc::new(two_replicas(leader, leader_epoch, is_counted));
         self.apply_and_run(Event::Configure { partition: PARTITION, assignment, config: Arc::default() });
@@ -284,10 +290,12 @@ fn a_read_error_that_ends_the_replay_blocks_writes_until_a_restart() {
     rig.disk.heal();
     assert_eq!(rig.read_offsets(), Vec::from_iter(0..9), "the records stay readable");
     assert_eq!(retry(&mut rig), [Err(ErrorCode::StorageFailed)], "the state is still incomplete");
+    assert!(!rig.describes_producers());
     rig.close();
 
     let mut rig = Rig::on_disk(rig.disk.clone(), config);
     assert_eq!(retry(&mut rig), [Ok(8)]);
+    assert!(rig.describes_producers());
     assert_eq!(rig.handle().reader().end_offset(), Offset(9));
 }
 
@@ -341,6 +349,27 @@ fn damage_that_ends_a_rebuild_makes_the_replica_suspect() {
     let state = rig.handle().state();
     assert!(matches!(*state, PartitionState::Corrupt { .. }), "{state:?}");
     assert!(matches!(rig.shard.take_outgoing()[..], [Outgoing::ReportSuspect { partition: PARTITION, .. }]));
+}
+
+/// Regression: a replica gave up the repair of a marker, and then described its transaction as open.
+#[test]
+fn state_that_a_hole_cut_short_is_not_described_after_the_repair_is_given_up() {
+    let mut rig = follower_with_long_tail();
+    let assignment = Assignment { repairs_holes: true, ..two_replicas(None, 3, true) };
+    rig.shared.configure(Arc::new(assignment), Arc::default());
+    rig.disk
+        .remove(&test_store(&rig.disk).partition_dir(PARTITION).join("producers"))
+        .expect("it was stored");
+    rig.damage_first_segment();
+    rig.open();
+    let state = rig.handle().state();
+    assert!(matches!(*state, PartitionState::Repairing { .. }), "{state:?}");
+    assert!(!rig.describes_producers());
+
+    rig.apply_and_run(Event::Damaged { partition: PARTITION, what: "the repair failed".to_owned() });
+    let state = rig.handle().state();
+    assert!(matches!(*state, PartitionState::Corrupt { .. }), "{state:?}");
+    assert!(!rig.describes_producers());
 }
 
 /// An isolated leader appends unreplicated batches. It returns as a follower, and stops cleanly during a log
