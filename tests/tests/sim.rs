@@ -356,6 +356,10 @@ fn seeds_that_failed_once_are_clean() {
         0x4_2004_94f5,
         // The model of a cut took an end from a broker whose metadata lacked the archive. The broker refuses that.
         0x4_2004_949b,
+        // A replica gave up the repair of a marker, and then described its incomplete producer state (`shard/src/tests/producers.rs`).
+        0x2_207e_00a8,
+        // The preferred replica took over 7 ms after an unclean election. The check polled, and missed the elected replica's leadership.
+        0x1_207e_0114,
     ];
     for seed in seeds {
         run_seed(seed);

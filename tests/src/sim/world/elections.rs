@@ -61,13 +61,10 @@ impl World {
         let has_moved = |world: &World| {
             world.image().partition(partition).is_some_and(|it| !it.replicas.contains(&leader))
         };
-        let leads = |world: &World| {
-            world
-                .partition_handle(leader, partition)
-                .is_some_and(|it| it.role().is_leading && it.leader_epoch() > known.leader_epoch)
-        };
-        self.wait_until("the elected replica leads", |world| leads(world) || has_moved(world))?;
-        if !leads(self) {
+        // The preferred replica can also catch up and take over between two polls.
+        let has_led = |world: &World| world.operator.has_led_after(partition, leader, known.leader_epoch);
+        self.wait_until("the elected replica leads", |world| has_led(world) || has_moved(world))?;
+        if has_moved(self) {
             return self.wait_for_followers(partition);
         }
         let has = quire_storage::survey_intact_ranges(
@@ -76,7 +73,7 @@ impl World {
             partition,
             None,
         )
-        .expect("it leads");
+        .expect("it has led");
         let wrong = |what: String| Err(Violation::Election { partition, leader, what });
         let (kept, planned) = (has.ranges(), logs[&leader].ranges());
         // A log that contradicts the archive is dropped, and the leader continues at the archive's end.

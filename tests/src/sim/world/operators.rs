@@ -43,6 +43,16 @@ impl Operator {
         self.led.insert((partition, broker, epoch))
     }
 
+    /// Whether the broker has led the partition in a later epoch than this one, however briefly.
+    pub(super) fn has_led_after(
+        &self,
+        partition: TopicPartition,
+        broker: BrokerId,
+        epoch: LeaderEpoch,
+    ) -> bool {
+        self.led.iter().any(|&(led, leader, led_in)| led == partition && leader == broker && led_in > epoch)
+    }
+
     /// How many topics there may be.
     pub(super) fn topics_max(&self) -> usize {
         self.topics.len() + TEMPORARY_TOPICS
