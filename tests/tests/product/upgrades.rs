@@ -3,7 +3,8 @@
 //! `QUIRE_RELEASED` names the `quire` binary of the release. CI builds the last release and sets it.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use quire::drill::cluster::{Cluster, ClusterSetup};
@@ -87,6 +88,29 @@ async fn change_group_settings(client: &Client, step: usize) -> Result<()> {
         .await
 }
 
+/// Uses feature level 4: pauses a group, and checks that the earlier steps' pauses and deleted topics are kept.
+async fn check_pauses_and_deletions(client: &Client, step: usize) -> Result<()> {
+    let admin = client.admin();
+    let group = |step| format!("paused-{step}");
+    let mut member =
+        client.consumer().group(group(step)).topics([TOPIC]).from(Position::Beginning).build()?;
+    member.next().await?;
+    member.commit_sync().await?;
+    member.leave().await?;
+    admin.pause_group(&group(step)).await?.wait().await?;
+
+    until("the groups are paused", async || {
+        Ok(admin.list_paused_groups().await?.into_keys().eq((0..=step).map(group)))
+    })
+    .await?;
+    until("the deleted topics are kept", async || Ok(admin.list_deleted_topics().await?.topics.len() == step))
+        .await
+}
+
+fn has_soft_deletion(binary: &Path) -> Result<bool> {
+    Ok(Command::new(binary).args(["topic", "undelete", "--help"]).output()?.status.success())
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the binary of a release in QUIRE_RELEASED"]
 async fn brokers_are_upgraded_one_by_one_while_they_serve() -> Result<()> {
@@ -95,7 +119,13 @@ async fn brokers_are_upgraded_one_by_one_while_they_serve() -> Result<()> {
         .with_context(|| format!("{RELEASED_BINARY_VARIABLE} does not name the quire binary of a release"))?;
     let _alone = lock_cluster().await;
     let folder = tempfile::tempdir()?;
-    let mut cluster = Cluster::start(ClusterSetup::new(&released, folder.path(), BROKERS)).await?;
+    let mut setup = ClusterSetup::new(&released, folder.path(), BROKERS);
+    if has_soft_deletion(&released)? {
+        // These clusters otherwise erase a deleted topic at once.
+        let wrapper = vec!["env".to_owned(), "QUIRE_BROKER_UNDELETE_MS=3600000".to_owned()];
+        setup.wrappers.extend((1..=BROKERS).map(|id| (BrokerId(id), wrapper.clone())));
+    }
+    let mut cluster = Cluster::start(setup).await?;
     let client = Client::connect_with(cluster.profile()?).await?;
     client.admin().create_topic(NewTopic::new(TOPIC).partitions(PARTITIONS)).await?;
     let producers = Producers::start(&client, PARTITIONS);
@@ -117,6 +147,9 @@ async fn brokers_are_upgraded_one_by_one_while_they_serve() -> Result<()> {
         change_topics(&client, step).await.context(name.clone())?;
         if level >= 3 {
             change_group_settings(&client, step).await.context(name.clone())?;
+        }
+        if level >= 4 {
+            check_pauses_and_deletions(&client, step).await.context(name.clone())?;
         }
         wait_in_sync(&client, &name).await?;
         producers.wait_for_acks(ACKS_PER_STEP).await.context(name)?;
