@@ -50,22 +50,21 @@ impl DirectoryConverter {
 #[cfg(test)]
 mod tests {
     use std::fs;
-    use std::io::Read;
     use std::path::Path;
 
-    use flate2::read::GzDecoder;
     use quire_shard::clock::SystemClock;
     use quire_storage::disk::{CrashOptions, Disk, Fault, OpenMode, SimDisk, Survival};
+    use quire_test_support::unpack_fixture;
 
     use super::*;
     use crate::config::Settings;
     use crate::raft::offline;
 
     /// Data directories of the released version, after a kill and after a clean stop.
-    const RELEASED_DATA_DIRS: [&str; 2] = ["v3/killed", "v3/stopped"];
+    const RELEASED_DATA_DIRS: [&str; 2] = ["killed", "stopped"];
     const TOPICS: [&str; 4] = ["__consumer_offsets", "always", "idle", "interval"];
 
-    /// Copies a fixture's gzipped files to a simulated disk.
+    /// Copies a fixture's files to a simulated disk.
     fn copy_fixture(from: &Path, disk: &SimDisk, to: &Path) {
         disk.create_dir_all(to).expect("there is room");
         for entry in fs::read_dir(from).expect("a folder") {
@@ -75,10 +74,8 @@ mod tests {
                 copy_fixture(&path, disk, &to.join(name));
                 continue;
             }
-            let mut bytes = Vec::new();
-            let file = fs::File::open(&path).expect("readable");
-            GzDecoder::new(file).read_to_end(&mut bytes).expect("compressed");
-            let to = to.join(name.trim_end_matches(".gz"));
+            let bytes = fs::read(&path).expect("readable");
+            let to = to.join(name);
             let file = disk.open(&to, OpenMode::CreateNew).expect("it is new");
             file.write_at(0, &[std::io::IoSlice::new(&bytes)]).expect("there is room");
             file.sync_data().expect("it syncs");
@@ -107,8 +104,7 @@ mod tests {
             let data = tempfile::tempdir().expect("a temporary folder");
             let dir = data.path();
             let original = SimDisk::new(1);
-            let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures");
-            copy_fixture(&fixtures.join(fixture), &original, dir);
+            copy_fixture(unpack_fixture(3, fixture).expect("it exists").path(), &original, dir);
             let parents: Vec<_> = dir.ancestors().skip(1).collect();
             parents.iter().for_each(|parent| original.sync_dir(parent).expect("it syncs"));
             let before = BrokerIdentity::peek(&original, dir).expect("it has one");
@@ -151,8 +147,7 @@ mod tests {
     async fn conversion_rejects_damaged_or_missing_metadata_if_topics_exist() {
         let data = tempfile::tempdir().expect("a temporary folder");
         let disk = SimDisk::new(1);
-        let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/v3/stopped");
-        copy_fixture(&fixture, &disk, data.path());
+        copy_fixture(unpack_fixture(3, "stopped").expect("it exists").path(), &disk, data.path());
         let metadata = data.path().join("metadata");
         let log = metadata.join("00000000000000000000-00000000.log");
         let damaged = disk.fork(2);

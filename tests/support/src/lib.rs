@@ -3,6 +3,7 @@
 
 mod embedded;
 mod files;
+mod fixtures;
 mod http;
 mod noise;
 mod poll;
@@ -10,7 +11,9 @@ pub mod s3;
 
 pub use embedded::{EmbeddedCluster, EmbeddedNode, start_when_free};
 pub use files::copy_all;
+pub use fixtures::{fixture_archive, unpack_fixture};
 pub use http::http_get;
 pub use noise::{is_machine_noise, without_machine_noise};
 pub use poll::{Attempt, Retry, block_until, eventually, wait_until, wait_within};
 pub use quire_drill::ports::reserve_address;
+pub use quire_drill::relay;

@@ -10,10 +10,9 @@ use futures_util::future::try_join_all;
 use quire_broker::config::HostPort;
 use quire_broker::{Broker, Config};
 use quire_client::{BrokerId, Client, NewTopic, PartitionIndex};
-use quire_test_support::{eventually, reserve_address};
+use quire_test_support::{eventually, reserve_address, unpack_fixture};
 use tempfile::TempDir;
 
-use super::fixture::unpack;
 use super::{EMPTY_TOPIC, PARTITIONS, TOPICS, check_test_data, client_of, record};
 
 const BROKERS: usize = 3;
@@ -42,11 +41,9 @@ async fn wait_in_sync(client: &Client) -> Result<()> {
 }
 
 /// Starts the current brokers on the fixture twice, on new ports.
-pub async fn check_fixture_opens(fixture: &Path, version: u32) -> Result<()> {
-    let folders: Vec<TempDir> = (0..BROKERS).map(|_| tempfile::tempdir()).collect::<Result<_, _>>()?;
-    for (number, folder) in (1..).zip(&folders) {
-        unpack(&fixture.join(number.to_string()), folder.path())?;
-    }
+pub async fn check_fixture_opens(version: u32) -> Result<()> {
+    let unpack = |number| unpack_fixture(version, &format!("cluster/{number}"));
+    let folders: Vec<TempDir> = (1..=BROKERS).map(unpack).collect::<Result<_>>()?;
     for start in 0..2 {
         let mut configs: Vec<Config> =
             folders.iter().map(|folder| config(folder.path())).collect::<Result<_>>()?;

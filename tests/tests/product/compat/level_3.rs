@@ -2,61 +2,28 @@
 //!
 //! 0.1.3 wrote these fixtures, through `fixtures/write-level-3`. The mirrors' source no longer exists.
 
-use std::ops::Range;
-use std::path::PathBuf;
-
 use anyhow::{Context, Result};
-use quire::drill::cluster::Node;
 use quire_client::acl::{AclBinding, Operation, ResourceType};
 use quire_client::mirror::{MirrorState, TopicSelection};
-use quire_client::{Client, IsolationLevel, Offset, Position, Record};
-use quire_tests::process::start_standalone;
-use tempfile::TempDir;
+use quire_client::{Client, Offset, Position};
 use tokio::time::timeout;
 
-use super::fixture::unpack;
-use super::fixtures_of;
+use super::levels::{Folders, append, check_numbers, check_transactions, offsets_of};
 use crate::support::{TIMEOUT, until};
-
-/// A copy of a fixture's data directory and bucket.
-struct Folders(TempDir);
-
-impl Folders {
-    fn unpack(fixture: &str) -> Result<Folders> {
-        let folder = tempfile::tempdir()?;
-        unpack(&fixtures_of(5).join("level-3").join(fixture), folder.path())?;
-        Ok(Folders(folder))
-    }
-
-    fn data(&self) -> PathBuf {
-        self.0.path().join("data")
-    }
-
-    fn bucket(&self) -> String {
-        self.0.path().join("bucket").display().to_string()
-    }
-
-    async fn start_broker(&self) -> Result<(Node, Client)> {
-        let wrapper = vec!["env".to_owned(), format!("QUIRE_ARCHIVE_URL={}", self.bucket())];
-        let mut node = start_standalone(&self.data(), wrapper).await?;
-        let client = node.client().await?;
-        Ok((node, client))
-    }
-}
 
 #[tokio::test]
 async fn a_killed_broker_opens() -> Result<()> {
-    check_directory("killed").await
+    check_directory("level-3/killed").await
 }
 
 #[tokio::test]
 async fn a_stopped_broker_opens_from_its_snapshot() -> Result<()> {
-    check_directory("stopped").await
+    check_directory("level-3/stopped").await
 }
 
 #[tokio::test]
 async fn the_bucket_restores_a_cluster() -> Result<()> {
-    let folders = Folders::unpack("killed")?;
+    let folders = Folders::unpack(5, "level-3/killed")?;
     std::fs::remove_dir_all(folders.data())?;
     let (mut node, client) = folders.start_broker().await?;
     let report = client.admin().restore_archive(&folders.bucket(), None, None, |_| ()).await?;
@@ -70,7 +37,7 @@ async fn the_bucket_restores_a_cluster() -> Result<()> {
 }
 
 async fn check_directory(fixture: &str) -> Result<()> {
-    let folders = Folders::unpack(fixture)?;
+    let folders = Folders::unpack(5, fixture)?;
     let (mut node, client) = folders.start_broker().await?;
     let level = client.admin().cluster_report().await?.feature_level.context("a level")?;
     assert_eq!(level.required, 3);
@@ -150,40 +117,4 @@ async fn check_archive_continues(client: &Client) -> Result<()> {
     let status = client.admin().describe_archive(&["history"]).await?;
     assert_eq!(status.topics[0].partitions[0].offsets, Offset(0)..Offset(4));
     check_numbers(client, "history", 0..4).await
-}
-
-async fn check_numbers(client: &Client, topic: &str, numbers: Range<u64>) -> Result<()> {
-    let expected = Vec::from_iter(numbers.map(|number| format!("{number} {number}")));
-    assert_eq!(read(client, topic, IsolationLevel::ReadCommitted).await?, expected, "{topic}");
-    Ok(())
-}
-
-async fn check_transactions(client: &Client, topic: &str) -> Result<()> {
-    let committed = read(client, topic, IsolationLevel::ReadCommitted).await?;
-    assert_eq!(committed, ["0 first", "4 second"], "{topic}");
-    let all = read(client, topic, IsolationLevel::ReadUncommitted).await?;
-    assert_eq!(all, ["0 first", "2 aborted", "4 second"], "{topic}");
-    Ok(())
-}
-
-/// Returns the offset and the value of each record, without the value's padding.
-async fn read(client: &Client, topic: &str, isolation: IsolationLevel) -> Result<Vec<String>> {
-    let consumer = client.consumer().topic(topic).isolation_level(isolation);
-    let mut consumer = consumer.from(Position::Beginning).until(Position::End).build().await?;
-    let mut records = Vec::new();
-    while let Some(record) = consumer.try_next().await? {
-        records.push(format!("{} {}", record.offset.0, record.value_str().context("a value")?.trim_end()));
-    }
-    Ok(records)
-}
-
-async fn append(client: &Client, topic: &str, value: &'static str) -> Result<Offset> {
-    let producer = client.producer().build();
-    let sent = producer.send(topic, Record::new("key", value)).await?;
-    producer.close().await?;
-    Ok(sent.offset)
-}
-
-async fn offsets_of(client: &Client, group: &str) -> Result<Vec<Offset>> {
-    Ok(client.admin().describe_group(group).await?.offsets.iter().map(|found| found.offset).collect())
 }

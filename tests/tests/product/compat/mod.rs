@@ -1,34 +1,39 @@
 //! The current broker reads, and appends to, the data directories of earlier versions.
 //!
-//! `fixtures/<version>/<name>/` holds the compressed files. Up to `v3` a standalone broker's certificates are left out, and
-//! recreated. Fixtures are never changed. For a new release, add it to [`VERSIONS`] and run [`directories_of_every_version_open`] with
-//! `QUIRE_FREEZE=1`, and with the release's binary in `QUIRE_RELEASED`: that binary writes the first version that has no folder.
-//! The stored forms of a new feature level get a module of their own, as in [`level_3`].
+//! `fixtures/v<version>.tar.gz` holds a version's directories. Up to `v3` a standalone broker's certificates are left out, and
+//! recreated. Fixtures are never changed. For a new release:
+//!
+//! 1. Add it to [`VERSIONS`].
+//! 2. If it has a new feature level, have a script write its stored forms to `fixtures/v<version>/level-<level>`, and read them in a
+//!    module like [`level_4`].
+//! 3. Run [`directories_of_every_version_open`] with `QUIRE_FREEZE=1`, and with the release's binary in `QUIRE_RELEASED`. That binary
+//!    adds its directories to the folder, and the archive then replaces the folder.
 
 mod cluster;
 mod compacted;
-mod fixture;
 mod key_index;
 mod level_3;
+mod level_4;
+mod levels;
 mod transactions;
 
 use std::ops::RangeInclusive;
-use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use fixture::{pack, unpack};
 use quire::drill::cluster::{Cluster, ClusterSetup};
 use quire_broker::Broker;
 use quire_client::{
     Client, Compression, GroupConsumer, Header, NewTopic, Offset, PartitionIndex, Position, Record,
     Timestamp, TransactionalProducer,
 };
+use quire_test_support::{copy_all, fixture_archive, unpack_fixture};
 use quire_tests::repository::repo_root;
 
 use crate::support::wait_in_sync;
 
-/// Versions that must stay readable. The release 338ecd8 wrote `v3`, 00572dba wrote `v4`, and 0ddab03c wrote `v5`.
-const VERSIONS: RangeInclusive<u32> = 1..=5;
+/// Versions that must stay readable. The release 338ecd8 wrote `v3`, 00572dba wrote `v4`, 0ddab03c wrote `v5`, and c8524c78 wrote `v6`.
+const VERSIONS: RangeInclusive<u32> = 1..=6;
 /// Topics with records, named after their sync policy.
 const TOPICS: &[&str] = &["always", "interval"];
 /// An empty topic, whose logs are only markers; since `v2`.
@@ -188,9 +193,8 @@ async fn check_partition(client: &Client, topic: &str, partition: u32) -> Result
 }
 
 /// Starts the current broker on a fixture twice, appending each time.
-async fn check_fixture_opens(fixture: &Path, version: u32) -> Result<()> {
-    let data = tempfile::tempdir()?;
-    unpack(fixture, data.path())?;
+async fn check_fixture_opens(name: &str, version: u32) -> Result<()> {
+    let data = unpack_fixture(version, name)?;
     let mut ends: Vec<_> = TOPICS.iter().map(|topic| (*topic, RECORDS)).collect();
     ends.extend(has_empty_topic(version).then_some((EMPTY_TOPIC, 0)));
     for start in 0..2 {
@@ -208,20 +212,15 @@ async fn check_fixture_opens(fixture: &Path, version: u32) -> Result<()> {
     Ok(())
 }
 
-fn fixtures_of(version: u32) -> PathBuf {
-    repo_root().join(format!("tests/fixtures/v{version}"))
-}
-
 #[tokio::test]
 async fn directories_of_every_version_open() -> Result<()> {
-    let missing = VERSIONS.into_iter().find(|version| !fixtures_of(*version).exists());
+    let missing = VERSIONS.into_iter().find(|version| !fixture_archive(*version).exists());
     if let Some(version) = missing.filter(|_| std::env::var_os("QUIRE_FREEZE").is_some()) {
         write_fixtures(version).await?;
     }
     for version in VERSIONS.filter(|version| has_standalone(*version)) {
         for name in ["stopped", "killed"] {
-            let fixture = fixtures_of(version).join(name);
-            check_fixture_opens(&fixture, version).await.with_context(|| fixture.display().to_string())?;
+            check_fixture_opens(name, version).await.with_context(|| format!("v{version}/{name}"))?;
         }
     }
     Ok(())
@@ -230,10 +229,7 @@ async fn directories_of_every_version_open() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clusters_of_every_version_open() -> Result<()> {
     for version in VERSIONS.filter(|version| has_cluster(*version)) {
-        let fixture = fixtures_of(version).join("cluster");
-        cluster::check_fixture_opens(&fixture, version)
-            .await
-            .with_context(|| fixture.display().to_string())?;
+        cluster::check_fixture_opens(version).await.with_context(|| format!("v{version}/cluster"))?;
     }
     Ok(())
 }
@@ -242,6 +238,7 @@ async fn clusters_of_every_version_open() -> Result<()> {
 async fn write_fixtures(version: u32) -> Result<()> {
     let binary =
         std::env::var_os("QUIRE_RELEASED").context("QUIRE_RELEASED must name the release's binary")?;
+    let unpacked = repo_root().join(format!("tests/fixtures/v{version}"));
     let fixtures: [&[_]; 3] = [
         &[("killed", true)],
         &[("stopped", false)],
@@ -258,8 +255,11 @@ async fn write_fixtures(version: u32) -> Result<()> {
                 true => node.kill()?,
                 false => node.terminate().await.map(drop)?,
             }
-            pack(&node.data(), &fixtures_of(version).join(name))?;
+            copy_all(&node.data(), &unpacked.join(name))?;
         }
     }
-    Ok(())
+
+    let mut pack = Command::new(unpacked.with_file_name("pack"));
+    ensure!(pack.arg(&unpacked).arg(fixture_archive(version)).status()?.success(), "{pack:?} failed");
+    Ok(std::fs::remove_dir_all(unpacked)?)
 }
