@@ -316,7 +316,7 @@ impl Broker {
         self.running.wait_for_failure().await
     }
 
-    /// Rejects new requests, finishes accepted ones, notifies clients, and closes all logs.
+    /// Rejects new requests, finishes accepted ones, notifies clients, and closes all logs. Its addresses are then free.
     pub async fn shutdown(self) -> ShutdownReport {
         let stopped: BoxFuture<'static, ShutdownReport> =
             Box::pin(self.running.shutdown(Handover::Leaderships));

@@ -46,7 +46,7 @@ use crate::config::{HostPort, Settings};
 use crate::findings::Findings;
 use crate::identity::BrokerIdentity;
 use crate::peers::port::PeerPort;
-use crate::peers::{Peers, PeersOpenError, PeersOptions, updates};
+use crate::peers::{Peers, PeersGuard, PeersOpenError, PeersOptions, updates};
 use crate::raft::{
     FormatError, Member as LogMember, RaftMetadata, RaftMetadataOptions, RaftOpenError, Timing, transport,
 };
@@ -143,6 +143,7 @@ pub(crate) struct Cluster {
     heartbeat: HeartbeatHandle,
     registration: Registration,
     tasks: Vec<JoinHandle<()>>,
+    peers_guard: PeersGuard,
     control: DedicatedRuntime,
 }
 
@@ -156,6 +157,7 @@ impl Cluster {
         let ClusterOptions { settings, disk, clock, identity, member, .. } = options;
         let control = start_control_runtime().map_err(ClusterError::Threads)?;
         let peers = open_peers(options, control.handle()).await?;
+        let peers_guard = PeersGuard(peers.clone());
         peers.override_addresses(&settings.network.moved_peers);
         peers.set_fallback_addresses(&settings.network.peers);
         let stored_epoch = StoredEpoch { disk: Arc::clone(disk), dir: settings.broker.data_dir.clone() };
@@ -177,7 +179,17 @@ impl Cluster {
         };
         let epoch = watch::Sender::new(None);
         let registration = Registration { metadata: Arc::new(metadata.clone()), epoch, stored_epoch };
-        Ok(Cluster { view, metadata, peers, gate, heartbeat, registration, tasks: Vec::new(), control })
+        Ok(Cluster {
+            view,
+            metadata,
+            peers,
+            gate,
+            heartbeat,
+            registration,
+            tasks: Vec::new(),
+            peers_guard,
+            control,
+        })
     }
 
     /// Starts serving other brokers. Returns once this broker belongs to the metadata log.

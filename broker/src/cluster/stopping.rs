@@ -6,7 +6,6 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Cluster, await_task};
-use crate::net::endpoint::HeldSocket;
 use crate::shutdown::StopBudget;
 
 impl Cluster {
@@ -31,10 +30,9 @@ impl Cluster {
         }
     }
 
-    /// Closes the metadata log and the connections to other brokers. Returns whether the log was closed cleanly, and the socket to
-    /// wait for.
-    pub(crate) async fn close(self, budget: StopBudget) -> (bool, Option<HeldSocket>) {
-        let Cluster { metadata, peers, tasks, control, .. } = self;
+    /// Closes the metadata log, the connections to other brokers and their socket. Returns whether the log was closed cleanly.
+    pub(crate) async fn close(self, budget: StopBudget) -> bool {
+        let Cluster { metadata, peers, tasks, peers_guard, control, .. } = self;
         tasks.iter().for_each(JoinHandle::abort);
         let closing = control.handle().spawn(async move {
             metadata.resign(budget.closing_message_timeout()).await;
@@ -45,9 +43,8 @@ impl Cluster {
             tracing::warn!(%error, "the metadata log was not closed cleanly and is recovered at the next start");
         }
         let _ = timeout(budget.closing_message_timeout(), peers.close()).await;
-        let socket = peers.take_socket();
-        drop((peers, control));
-        (closed.is_ok(), socket)
+        drop((peers_guard, control));
+        closed.is_ok()
     }
 
     /// Returns once the session has been expired for two election timeouts.

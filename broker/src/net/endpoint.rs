@@ -4,7 +4,6 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use quinn::crypto::rustls::QuicServerConfig;
 use quinn::{
@@ -15,6 +14,7 @@ use quire_transport::enlarge_buffer;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::TcpListener;
 
+use super::closable::SocketGuard;
 use super::reset::{RandomConnectionIds, ResetKey};
 use super::sockets::Sockets;
 use quire_protocol::ErrorCode;
@@ -22,19 +22,20 @@ use quire_protocol::ErrorCode;
 /// The backlog is large, because all clients connect at once after a restart.
 const ACCEPT_BACKLOG: i32 = 4096;
 
-/// Opens a server endpoint. Each connection gets its transport configuration from [`accept`].
+/// Opens a server endpoint, which works until the guard is dropped. Each connection gets its transport configuration from [`accept`].
 pub(crate) fn open(
     listen: SocketAddr,
     server: ServerConfig,
     reset_key: ResetKey,
     sockets: &Sockets,
-) -> io::Result<(Endpoint, HeldSocket)> {
-    open_on_socket(bind(listen, sockets)?, Some(server), reset_key)
+) -> io::Result<(Endpoint, SocketGuard)> {
+    let guard = SocketGuard::new(bind(listen, sockets)?)?;
+    Ok((open_on_socket(guard.socket(), Some(server), reset_key)?, guard))
 }
 
 pub(crate) fn open_client(from: IpAddr, reset_key: ResetKey, sockets: &Sockets) -> io::Result<Endpoint> {
     let socket = bind(SocketAddr::new(from, 0), sockets)?;
-    open_on_socket(socket, None, reset_key).map(|(endpoint, _)| endpoint)
+    open_on_socket(socket, None, reset_key)
 }
 
 /// Starts the handshake of a connection with this transport configuration.
@@ -63,30 +64,14 @@ fn open_on_socket(
     socket: Arc<dyn AsyncUdpSocket>,
     server: Option<ServerConfig>,
     reset_key: ResetKey,
-) -> io::Result<(Endpoint, HeldSocket)> {
-    let held = HeldSocket(Arc::clone(&socket));
+) -> io::Result<Endpoint> {
     let mut endpoint = EndpointConfig::new(Arc::new(reset_key));
     // After a restart every client waits for a stateless reset. It is smaller than the packet that triggers
     // it, so it cannot amplify an attack.
     endpoint.min_reset_interval(std::time::Duration::ZERO);
     endpoint.cid_generator(|| Box::new(RandomConnectionIds));
     endpoint.max_udp_payload_size(limits::UDP_PAYLOAD_BYTES_MAX).expect("the limit is a legal payload size");
-    let opened = quire_transport::endpoint(endpoint, server, socket)?;
-    Ok((opened, held))
-}
-
-/// Closes the socket of a dropped endpoint. A weak reference would not do: its count is 0 before another thread has closed the socket.
-#[derive(Debug)]
-pub(crate) struct HeldSocket(Arc<dyn AsyncUdpSocket>);
-
-impl HeldSocket {
-    /// Polls until the address is free. The endpoint's task releases the socket soon after the last handle is
-    /// dropped, without a notification.
-    pub(crate) async fn wait_until_released(self) {
-        while Arc::strong_count(&self.0) > 1 {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    }
+    quire_transport::endpoint(endpoint, server, socket)
 }
 
 fn bind(address: SocketAddr, sockets: &Sockets) -> io::Result<Arc<dyn AsyncUdpSocket>> {
@@ -169,6 +154,8 @@ pub(crate) fn close_code(code: ErrorCode) -> VarInt {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use quinn::ConnectionError;
     use quinn::crypto::rustls::QuicClientConfig;
     use quire_protocol::BrokerId;
@@ -188,7 +175,7 @@ mod tests {
         let trust = Arc::new(crate::tls::trust::Trust::new(&made.authority_pem).expect("just made"));
         let tls = clients::server_configs(trust, Arc::new(certificate)).expect("just made").quic;
         let socket = quire_transport::socket(socket.into()).expect("a socket");
-        open_on_socket(socket, Some(server_config(tls)), made.reset_key.clone()).expect("a socket").0
+        open_on_socket(socket, Some(server_config(tls)), made.reset_key.clone()).expect("a socket")
     }
 
     fn client_endpoint(made: &BrokerCredentials) -> Endpoint {

@@ -1,5 +1,6 @@
 //! Sockets, and the QUIC endpoints on them.
 
+pub(crate) mod closable;
 pub(crate) mod endpoint;
 pub(crate) mod reset;
 

@@ -43,8 +43,8 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::config::HostPort;
+use crate::net::closable::SocketGuard;
 use crate::net::endpoint;
-use crate::net::endpoint::HeldSocket;
 use crate::net::endpoint::close_code;
 use crate::net::reset::ResetKey;
 use crate::net::sockets::Sockets;
@@ -143,7 +143,7 @@ struct PeersInner {
     listening: Endpoint,
     control_calls: Endpoint,
     data_calls: Vec<Endpoint>,
-    held: Mutex<Option<HeldSocket>>,
+    socket: Mutex<Option<SocketGuard>>,
     tls: PeerTls,
     links: Mutex<Links>,
     accepted: InboundConnections,
@@ -151,6 +151,9 @@ struct PeersInner {
     /// Cleared on close, to break a reference cycle: a handler may hold a [`Peers`].
     routes: Mutex<Routes>,
 }
+
+/// Closes the connections and frees the peer address when it is dropped, even if tasks or handlers still hold a [`Peers`].
+pub(crate) struct PeersGuard(pub(crate) Peers);
 
 #[derive(Default)]
 struct Links {
@@ -170,16 +173,16 @@ impl Peers {
         let tls = PeerTls::new(&options.trust, &options.certificate, &options.revoked)?;
         let listening = |source| PeersOpenError::Listen { address: options.listen, source };
         // An endpoint is driven by the runtime on which it is created.
-        let (endpoint, held, control_calls) = {
+        let (endpoint, socket, control_calls) = {
             let _on_control = options.control.enter();
             // Each connection gets its lane's transport settings when it is accepted.
             let server = endpoint::server_config(Arc::clone(&tls.server));
-            let (endpoint, held) =
+            let (endpoint, socket) =
                 endpoint::open(options.listen, server, options.reset_key.clone(), &options.sockets)
                     .map_err(listening)?;
             let calls =
                 endpoint::open_client(options.listen.ip(), options.reset_key.clone(), &options.sockets);
-            (endpoint, held, calls.map_err(listening)?)
+            (endpoint, socket, calls.map_err(listening)?)
         };
         let data_calls = (0..DATA_ENDPOINTS)
             .map(|_| endpoint::open_client(options.listen.ip(), options.reset_key.clone(), &options.sockets))
@@ -195,7 +198,7 @@ impl Peers {
             listening: endpoint,
             control_calls,
             data_calls,
-            held: Mutex::new(Some(held)),
+            socket: Mutex::new(Some(socket)),
             tls,
             links: Mutex::default(),
             accepted: InboundConnections::new(),
@@ -413,31 +416,39 @@ impl Peers {
             .unwrap_or_else(|_| Err(unreachable("it takes no more streams".to_owned())))
     }
 
-    /// Closes every connection and endpoint.
+    /// Closes every connection and endpoint, and gives the other brokers time to receive that.
     pub(crate) async fn close(&self) {
-        let shared = &self.shared;
-        let endpoints: Vec<_> =
-            [&shared.listening, &shared.control_calls].into_iter().chain(&shared.data_calls).collect();
-        for endpoint in &endpoints {
-            endpoint.close(close_code(ErrorCode::ShuttingDown), b"the broker is shutting down");
-        }
-        *shared.routes() = Routes::default();
+        self.shared.close_connections();
         let idle = async {
-            for endpoint in endpoints {
+            for endpoint in self.shared.endpoints() {
                 endpoint.wait_idle().await;
             }
         };
         // Bounded, because a dead broker never acknowledges the close.
         let _ = timeout(limits::PEER_CONNECT_TIME_MAX, idle).await;
     }
+}
 
-    /// Takes the handle with which to wait until the address is free. Returns it only once.
-    pub(crate) fn take_socket(&self) -> Option<HeldSocket> {
-        lock(&self.shared.held).take()
+impl Drop for PeersGuard {
+    fn drop(&mut self) {
+        let shared = &self.0.shared;
+        shared.close_connections();
+        *lock(&shared.socket) = None;
     }
 }
 
 impl PeersInner {
+    fn endpoints(&self) -> impl Iterator<Item = &Endpoint> {
+        [&self.listening, &self.control_calls].into_iter().chain(&self.data_calls)
+    }
+
+    fn close_connections(&self) {
+        for endpoint in self.endpoints() {
+            endpoint.close(close_code(ErrorCode::ShuttingDown), b"the broker is shutting down");
+        }
+        *self.routes() = Routes::default();
+    }
+
     fn links(&self) -> MutexGuard<'_, Links> {
         lock(&self.links)
     }

@@ -51,8 +51,8 @@ use opening::{ClosedLogs, LogOpener, OpenStorage};
 pub use credentials::ClientCredentials;
 pub use error::{StartError, TokenError};
 
-/// How long a closed socket may take to be released.
-const SOCKET_CLOSE_WAIT_MAX: Duration = Duration::from_secs(1);
+/// How long a failed start waits for the admin server's requests.
+const ADMIN_CLOSE_WAIT_MAX: Duration = Duration::from_secs(1);
 /// How long a start waits for the shards to take up their leaderships.
 const LEADERSHIP_WAIT_MAX: Duration = Duration::from_secs(2);
 
@@ -137,7 +137,7 @@ impl Running {
             Err(error) => {
                 // The caller may try again on the same port.
                 if let Some(admin) = admin {
-                    admin.close(SOCKET_CLOSE_WAIT_MAX).await;
+                    admin.close(ADMIN_CLOSE_WAIT_MAX).await;
                 }
                 return Err(error);
             }
@@ -259,29 +259,19 @@ impl Running {
         for server in kafka {
             server.close().await;
         }
-        let socket = native.close(budget.closing_message_timeout()).await;
+        native.close(budget.closing_message_timeout()).await;
         // After the last request, and before the logs and the connections to other brokers close.
         if let Some(audit) = writers.audit {
             audit.finish(budget).await;
         }
         context.features.archive.wait_until_left().await;
-        let ClosedLogs { partitions, is_clean: clean, socket_for_brokers, directory } =
-            logs.close(budget).await;
+        let ClosedLogs { partitions, is_clean: clean, directory } = logs.close(budget).await;
         if let Some(admin) = admin {
             admin.close(budget.closing_message_timeout()).await;
         }
-        // The context holds the metadata handle, which holds the peer socket.
         drop(context);
         if let Some(exporter) = writers.exporter {
             exporter.finish(budget.closing_message_timeout()).await;
-        }
-        if timeout(SOCKET_CLOSE_WAIT_MAX, socket.wait_until_released()).await.is_err() {
-            tracing::warn!("the address for clients is still in use");
-        }
-        if let Some(socket) = socket_for_brokers
-            && timeout(SOCKET_CLOSE_WAIT_MAX, socket.wait_until_released()).await.is_err()
-        {
-            tracing::warn!("the address for other brokers is still in use");
         }
         // Unlock the directory last, because a broker that waits for it binds the addresses at once.
         drop(directory);
@@ -294,13 +284,29 @@ impl Running {
 impl Drop for Running {
     /// Disconnects clients, and closes the logs on a new thread, because the runtime may be shutting down.
     fn drop(&mut self) {
-        let Some(Components { context, native, stop, logs, .. }) = self.parts.take() else { return };
+        let Some(Components { context, native, stop, logs, admin, kafka, .. }) = self.parts.take() else {
+            return;
+        };
         let budget = StopBudget::start(context.settings.broker.drain);
         stop.request();
         native.close_connections();
+
+        let close_listeners = async move {
+            for server in kafka {
+                server.close().await;
+            }
+            if let Some(admin) = admin {
+                admin.close(Duration::ZERO).await;
+            }
+            native.close(budget.closing_message_timeout()).await;
+        };
+        // The directory stays locked until both have ended. The listeners' tasks cannot end while their runtime is blocked.
+        let close_all = async move {
+            tokio::join!(timeout(budget.closing_message_timeout(), close_listeners), logs.close(budget))
+        };
         let close = move || {
             if let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_time().build() {
-                drop(runtime.block_on(logs.close(budget)));
+                drop(runtime.block_on(close_all));
             }
         };
         if let Err(error) = threads::spawn("broker-close".to_owned(), close) {

@@ -20,7 +20,6 @@ use crate::cluster::{Cluster, ClusterOptions};
 use crate::config::{HostPort, Settings};
 use crate::identity::DataDirectory;
 use crate::metrics::Metrics;
-use crate::net::endpoint::HeldSocket;
 use crate::progress::{StartPhase, StartProgress};
 use crate::replication;
 use crate::shutdown::StopBudget;
@@ -39,8 +38,6 @@ pub(super) struct OpenStorage {
 pub(super) struct ClosedLogs {
     pub(super) partitions: usize,
     pub(super) is_clean: bool,
-    /// Tracks whether the socket for connections between brokers is still open.
-    pub(super) socket_for_brokers: Option<HeldSocket>,
     /// Keeps the directory locked until it is dropped.
     pub(super) directory: DataDirectory,
 }
@@ -169,11 +166,10 @@ impl OpenStorage {
     pub(super) async fn close(self, budget: StopBudget) -> ClosedLogs {
         let closed = self.shards.close().await;
         self.journal.close().await;
-        let (is_clean, socket_for_brokers) = self.cluster.close(budget).await;
+        let is_clean = self.cluster.close(budget).await;
         ClosedLogs {
             partitions: closed.partitions,
             is_clean: is_clean && closed.clean == closed.partitions,
-            socket_for_brokers,
             directory: self.directory,
         }
     }

@@ -1,6 +1,7 @@
 //! Tests of whole brokers in this process, over the network.
 
 mod access;
+mod addresses;
 mod cluster;
 mod groups;
 mod kafka;

@@ -10,7 +10,7 @@ use quire_broker::{Broker, Config};
 use quire_protocol::rpc::control::{CheckInSyncRequest, request, response};
 use quire_protocol::stream::Answer;
 use quire_protocol::{Offset, TopicPartition};
-use quire_test_support::{reserve_address, start_when_free, wait_until};
+use quire_test_support::{reserve_address, wait_until};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
@@ -45,7 +45,7 @@ impl Members {
         config.network.advertise = Some(list[member].clone());
         (config.shards, config.admin_listen) = (1, None);
         config.set_members(&list, secret)?;
-        start_when_free(|| Broker::from_config(config.clone())).await
+        Ok(Broker::from_config(config).await?)
     }
 
     async fn start_all(&self) -> Result<[Broker; 3]> {

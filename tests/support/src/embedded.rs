@@ -115,7 +115,7 @@ impl EmbeddedNode {
     }
 }
 
-/// Starts a broker at the address of a stopped one, which releases its sockets a moment after it is down.
+/// Starts a broker at the address of a stopped one. A child process of another test holds its sockets between fork and exec.
 pub async fn start_when_free<F: Future<Output = Result<Broker, StartError>>>(
     start: impl Fn() -> F,
 ) -> Result<Broker> {

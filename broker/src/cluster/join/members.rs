@@ -24,7 +24,8 @@ use super::admit::{encode_frame, read_frame, wrong_secret_error};
 use super::client::{JoinError, check_certificate, resolve_host, send_join_request};
 use crate::cluster::{BootstrapError, ClusterError, WaitLogger, start_control_runtime};
 use crate::config::{HostPort, Members, Settings};
-use crate::net::endpoint::{self, HeldSocket};
+use crate::net::closable::SocketGuard;
+use crate::net::endpoint;
 use crate::net::reset::ResetKey;
 use crate::net::sockets::Sockets;
 use crate::tls::authority::{Authority, new_key};
@@ -66,12 +67,11 @@ struct MemberClient<'a> {
 
 /// Responds on the client port that this broker's directory is empty.
 ///
-/// It has a runtime of its own, because a closing connection holds the socket for several round trips, and the cluster's clients connect
-/// here too. Dropping the runtime frees the port at once.
+/// It has a runtime of its own, so that dropping it ends all its connections. The cluster's clients connect here too.
 struct WaitingServer {
     runtime: DedicatedRuntime,
     endpoint: Endpoint,
-    socket: HeldSocket,
+    socket: SocketGuard,
 }
 
 /// Waits until this broker is admitted or may create the cluster. The client port is then free again.
@@ -109,8 +109,7 @@ impl WaitingServer {
     async fn stop(self) {
         self.endpoint.close(VarInt::from_u32(0), b"the broker starts");
         let _ = timeout(CLOSE_WAIT_MAX, self.endpoint.wait_idle()).await;
-        drop((self.endpoint, self.runtime));
-        self.socket.wait_until_released().await;
+        drop((self.endpoint, self.runtime, self.socket));
     }
 }
 
@@ -357,7 +356,7 @@ mod tests {
         let server = server_config().expect("made");
         let sockets = Sockets::default();
         let address = "127.0.0.1:0".parse().expect("an address");
-        let (listening, _) =
+        let (listening, _socket) =
             endpoint::open(address, server.clone(), ResetKey(random()), &sockets).expect("a port");
         let member = host_port(&listening.local_addr().expect("bound").to_string());
         let key = || PublicKey::of(&new_key().expect("a key"));
@@ -387,7 +386,7 @@ mod tests {
     /// Clients connected to a broker that had lost its disk. Their connections still held the port when it started, so it exited.
     #[tokio::test]
     async fn no_connection_of_a_waiting_member_keeps_its_port() {
-        let address = "127.0.0.1:0".parse().expect("an address");
+        let address = quire_test_support::reserve_address().expect("a port");
         let server =
             WaitingServer::start(address, &Sockets::default(), test_members(false, 's')).expect("a port");
         let endpoint = server.endpoint.clone();
@@ -396,7 +395,11 @@ mod tests {
             let _held = endpoint;
             std::future::pending::<()>().await;
         });
-        timeout(Duration::from_secs(60), server.stop()).await.expect("the socket is closed");
+        timeout(Duration::from_secs(60), server.stop()).await.expect("it stops");
+        // Another test's child process holds the socket between its fork and its exec.
+        quire_test_support::eventually(async || Ok(std::net::UdpSocket::bind(address)?))
+            .await
+            .expect("the socket is closed");
     }
 
     #[tokio::test]

@@ -106,7 +106,7 @@ impl Cluster {
                 .expect("usable")
                 .quic;
         let listen = "127.0.0.1:0".parse().expect("an address");
-        let (endpoint, _) = endpoint::open(
+        let (endpoint, socket) = endpoint::open(
             listen,
             endpoint::server_config(tls),
             ResetKey([7; ResetKey::LEN]),
@@ -119,6 +119,7 @@ impl Cluster {
         tokio::spawn({
             let endpoint = endpoint.clone();
             async move {
+                let _socket = socket;
                 while let Some(incoming) = endpoint.accept().await {
                     let gate = Arc::clone(&gate);
                     tokio::spawn(async move {

@@ -15,7 +15,8 @@ use super::{quic, tcp};
 use crate::config::NetworkSettings;
 use crate::handlers::context::Context;
 use crate::listeners::slots::Slots;
-use crate::net::endpoint::{self, HeldSocket, close_code};
+use crate::net::closable::SocketGuard;
+use crate::net::endpoint::{self, close_code};
 use crate::net::reset::ResetKey;
 use crate::tls::clients::ServerConfigs;
 
@@ -28,7 +29,7 @@ pub(crate) struct NativeListener {
     pub(crate) address: SocketAddr,
     quic: quinn::Endpoint,
     quic_config: quinn::ServerConfig,
-    udp_socket: HeldSocket,
+    udp_socket: SocketGuard,
     tcp_socket: Option<TcpListener>,
     tcp_config: Arc<rustls::ServerConfig>,
 }
@@ -36,7 +37,7 @@ pub(crate) struct NativeListener {
 /// The serving listener.
 pub(crate) struct NativeServer {
     quic: quinn::Endpoint,
-    udp_socket: HeldSocket,
+    udp_socket: SocketGuard,
     tcp: quire_transport::tcp::Endpoint,
     tcp_task: Option<JoinHandle<()>>,
 }
@@ -112,15 +113,15 @@ impl NativeServer {
         self.tcp.close(code, SHUTDOWN_MESSAGE);
     }
 
-    /// Closes all connections, and waits at most `wait_max` for the clients to confirm, which a disconnected one never does. The TCP port
-    /// is free on return, and the UDP port soon after.
-    pub(crate) async fn close(self, wait_max: Duration) -> HeldSocket {
+    /// Closes all connections, and waits at most `wait_max` for the clients to confirm, which a disconnected one never does. Both ports
+    /// are free on return.
+    pub(crate) async fn close(self, wait_max: Duration) {
         self.close_connections();
         if let Some(task) = self.tcp_task {
             task.abort();
             let _ = task.await;
         }
         let _ = timeout(wait_max, async { tokio::join!(self.quic.wait_idle(), self.tcp.wait_idle()) }).await;
-        self.udp_socket
+        drop(self.udp_socket);
     }
 }

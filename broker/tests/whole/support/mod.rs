@@ -62,7 +62,12 @@ pub struct RawClient {
 
 impl RawClient {
     pub async fn connect(broker: &Broker) -> Result<RawClient> {
-        let client = RawClient::connect_without_hello(broker.address(), &broker.credentials()).await?;
+        RawClient::connect_at(broker.address(), broker).await
+    }
+
+    /// Connects through another address, such as a relay's.
+    pub async fn connect_at(address: SocketAddr, broker: &Broker) -> Result<RawClient> {
+        let client = RawClient::connect_without_hello(address, &broker.credentials()).await?;
         let hello = HelloRequest { version_min: 1, version_max: 1, ..HelloRequest::default() };
         match client.rpc(request::Body::Hello(hello)).await? {
             response::Body::Hello(_) => Ok(client),
