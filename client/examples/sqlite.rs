@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use quire_client::{Client, ConsumeError, ConsumedRecord, Offset, PartitionIndex, TopicId};
+use quire_client::{Client, ConsumedRecord, Offset, PartitionIndex, TopicId};
 use rusqlite::{Connection, OptionalExtension, TransactionBehavior, params};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -43,14 +43,6 @@ async fn main() -> Result<()> {
             Ok(batch) => {
                 let topic = consumer.assignment().first().context("a batch has a partition")?.id.topic;
                 database.run(move |connection| store(connection, topic, &batch)).await?;
-            }
-            // `store` would skip the new records up to the stored offset.
-            Err(ConsumeError::OffsetOutOfRange { partition, offset, high_watermark, .. })
-                if offset > high_watermark =>
-            {
-                bail!(
-                    "the database is at offset {offset} of partition {partition}, but the log ends at {high_watermark}"
-                )
             }
             Err(error) if error.is_fatal() => return Err(error.into()),
             Err(error) => eprintln!("{error}"),

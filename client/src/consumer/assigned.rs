@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quire_protocol::stream::Start;
 use quire_protocol::transaction::IsolationLevel;
-use quire_protocol::{Offset, PartitionIndex, TopicPartition, limits};
+use quire_protocol::{ErrorCode, Offset, PartitionIndex, TopicPartition, limits};
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::client::Client;
@@ -19,6 +19,9 @@ use super::fetcher::Fetcher;
 use super::history::ReadPosition;
 use super::near::ReplicaSelector;
 use super::{AdvanceResult, ConsumeError, ConsumedRecord, Consumer, ConsumerMonitor, PartitionOrder};
+
+/// The pause before a partition of a deleted topic is tried again.
+const DELETED_TOPIC_RETRY_INTERVAL: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone)]
 pub(crate) struct ReadOptions {
@@ -315,21 +318,40 @@ impl AssignedPartitions {
                 let reached = self.consumer.cursors[slot].reached();
                 Poll::Ready(Ok((self.by_slot[&slot], reached, record)))
             }
-            Poll::Ready(Some((slot, Err(error)))) => {
-                self.restart_if_retriable(slot, &error);
-                Poll::Ready(Err(error))
-            }
+            Poll::Ready(Some((slot, Err(error)))) => Poll::Ready(Err(self.on_error(slot, error))),
             // The task is woken when the first records of a newly added partition arrive.
             Poll::Ready(None) | Poll::Pending => Poll::Pending,
         }
     }
 
-    fn restart_if_retriable(&mut self, slot: usize, error: &ConsumeError) {
-        if error.is_retriable() {
-            let reached = self.consumer.cursors[slot].reached();
-            let start = self.partitions[&self.by_slot[&slot]].start(reached);
-            self.consumer.restart(slot, reached, Some(start));
-        }
+    /// Restarts the partition if it can continue at its position. Returns the error for the application.
+    fn on_error(&mut self, slot: usize, error: ConsumeError) -> ConsumeError {
+        let id = self.by_slot[&slot];
+        let error = match error {
+            // The group revokes the partition, unless the topic is undeleted before the next heartbeat.
+            ConsumeError::Broker(cause) if cause.code() == Some(ErrorCode::UnknownTopic) => {
+                self.delay_fetcher(id, DELETED_TOPIC_RETRY_INTERVAL);
+                ConsumeError::TopicDeleted(cause)
+            }
+            error if error.is_retriable() => error,
+            error => return error,
+        };
+
+        let reached = self.consumer.cursors[slot].reached();
+        self.consumer.restart(slot, reached, Some(self.partitions[&id].start(reached)));
+        error
+    }
+
+    /// Replaces the partition's fetcher with one that starts after `delay`.
+    fn delay_fetcher(&mut self, id: TopicPartition, delay: Duration) {
+        let slot = &self.partitions[&id];
+        slot.fetcher.abort();
+        let fetcher = self.new_fetcher(&slot.topic, id.partition, slot.index, slot.share);
+        let delayed = self.consumer._fetchers.spawn(async move {
+            tokio::time::sleep(delay).await;
+            fetcher.run().await;
+        });
+        self.partitions.get_mut(&id).expect("just seen").fetcher = delayed;
     }
 
     /// Returns a partition that may have new records or an error. It is not returned again before more arrive.
@@ -407,8 +429,7 @@ impl PartitionReader<'_> {
             None => match consumer.advance(self.slot, true) {
                 AdvanceResult::Record(record) => record,
                 AdvanceResult::Unreadable(error) | AdvanceResult::Nothing(FetchStatus::Failed(error)) => {
-                    self.assigned.restart_if_retriable(self.slot, &error);
-                    return Err(error);
+                    return Err(self.assigned.on_error(self.slot, error));
                 }
                 AdvanceResult::Nothing(_) => return Ok(None),
             },
@@ -522,6 +543,16 @@ mod tests {
         assert!(matches!(assigned.poll(), Poll::Ready(Err(_))));
         assert!(!assigned.is_read(0) && assigned.is_read(1));
         assert!(assigned.seek(test_partition(0), Offset(3)) && assigned.is_read(0));
+    }
+
+    /// An undeletion before the next heartbeat leaves the partition assigned.
+    #[tokio::test]
+    async fn partition_of_a_deleted_topic_is_tried_again() {
+        let mut assigned = with_partitions(1);
+        assigned.fail_fetcher(0, Error::broker(ErrorCode::UnknownTopic, "deleted"));
+        let Poll::Ready(Err(error)) = assigned.poll() else { panic!("the deletion is not reported") };
+        assert_eq!((error.is_fatal(), error.code()), (false, Some(ErrorCode::UnknownTopic)));
+        assert!(assigned.is_read(0));
     }
 
     #[tokio::test]

@@ -100,6 +100,10 @@ pub enum ConsumeError {
     /// A broker rejected, or could not be reached for the whole retry timeout.
     #[error(transparent)]
     Broker(#[from] Error),
+    /// A topic of the group was deleted. The member continues with its other topics, and with this one if it is undeleted or
+    /// created again.
+    #[error(transparent)]
+    TopicDeleted(Error),
 }
 
 impl ConsumeError {
@@ -110,7 +114,7 @@ impl ConsumeError {
                 Some(ErrorCode::OffsetOutOfRange)
             }
             ConsumeError::UnknownPartition { .. } => Some(ErrorCode::UnknownPartition),
-            ConsumeError::Broker(error) => error.code(),
+            ConsumeError::Broker(error) | ConsumeError::TopicDeleted(error) => error.code(),
             _ => None,
         }
     }
@@ -124,12 +128,13 @@ impl ConsumeError {
     ///
     /// Other errors report records that retention has removed, a truncated log, an unreadable batch, or brokers that are unavailable.
     /// After those, a [`GroupConsumer`](crate::GroupConsumer) continues by itself, and a [`Consumer`](crate::Consumer) after
-    /// [`Consumer::recover`](crate::Consumer::recover). A deleted topic is fatal, although a group could continue with its other topics.
+    /// [`Consumer::recover`](crate::Consumer::recover). A deleted topic is fatal only without a group.
     pub fn is_fatal(&self) -> bool {
         match self {
             ConsumeError::OffsetOutOfRange { .. }
             | ConsumeError::Truncated { .. }
-            | ConsumeError::UnreadableBatch { .. } => false,
+            | ConsumeError::UnreadableBatch { .. }
+            | ConsumeError::TopicDeleted(_) => false,
             ConsumeError::UnknownPartition { .. }
             | ConsumeError::CorruptFrame { .. }
             | ConsumeError::TooManyPartitions { .. }
@@ -166,7 +171,7 @@ impl ConsumeError {
                 "Choose some of the partitions, and consume the others with other clients.".into()
             }
             ConsumeError::InvalidSettings(_) => "Correct the consumer's settings.".into(),
-            ConsumeError::Broker(error) => error.advice(),
+            ConsumeError::Broker(error) | ConsumeError::TopicDeleted(error) => error.advice(),
         }
     }
 }
@@ -190,7 +195,7 @@ impl From<ConsumeError> for Error {
     /// For callers with a single error type. Broker and connection errors are passed through.
     fn from(error: ConsumeError) -> Error {
         match error {
-            ConsumeError::Broker(error) => error,
+            ConsumeError::Broker(error) | ConsumeError::TopicDeleted(error) => error,
             other => match other.code() {
                 Some(code) => Error::broker(code, other.to_string()),
                 None => Error::InvalidRequest(other.to_string()),

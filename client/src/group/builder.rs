@@ -178,7 +178,8 @@ impl GroupConsumerBuilder {
     /// stored offset. The example `sqlite` does both. Each partition must be stored in order, so a worker pool refuses this setting.
     ///
     /// The member keeps sending heartbeats and reading its other partitions meanwhile. A failed lookup is logged and repeated; after
-    /// the [retry timeout](GroupConsumerBuilder::retry_timeout) the consumer returns a fatal error. Offsets are still committed to
+    /// the [retry timeout](GroupConsumerBuilder::retry_timeout) the consumer returns a fatal error. An offset beyond the log's end,
+    /// and a truncation of records that were read, are fatal too. Offsets are still committed to
     /// the group, so that its lag is visible, but `quire group reset` does not move a partition that has a stored offset.
     ///
     /// ```no_run

@@ -442,9 +442,8 @@ impl GroupConsumer {
         mut now: Instant,
     ) -> Poll<Result<ConsumedRecord, ConsumeError>> {
         if let Some(error) = self.deferred_error.take()
-            && !self.rewind_to_divergence(&error)
+            && let Some(error) = self.on_read_error(error)
         {
-            self.reset_out_of_range(&error);
             return Poll::Ready(Err(error));
         }
         while let Poll::Ready(event) = self.poll_event(context) {
@@ -471,14 +470,28 @@ impl GroupConsumer {
                     self.track_delivery(id, reached, &record);
                     Poll::Ready(Ok(record))
                 }
-                Poll::Ready(Err(error)) if self.rewind_to_divergence(&error) => continue,
-                Poll::Ready(Err(error)) => {
-                    self.reset_out_of_range(&error);
-                    Poll::Ready(Err(error))
-                }
+                Poll::Ready(Err(error)) => match self.on_read_error(error) {
+                    Some(error) => Poll::Ready(Err(error)),
+                    None => continue,
+                },
                 Poll::Pending => Poll::Pending,
             };
         }
+    }
+
+    /// Moves the partition to a valid position. Returns the error for the application, if it gets one.
+    fn on_read_error(&mut self, error: ConsumeError) -> Option<ConsumeError> {
+        if self.stored_offsets.is_some()
+            && let Some(failure) = stored_offsets::ahead_of_log_error(&error)
+        {
+            return Some(self.failure.insert(failure).clone().into());
+        }
+        if self.rewind_to_divergence(&error) {
+            return None;
+        }
+
+        self.reset_out_of_range(&error);
+        Some(error)
     }
 
     fn track_delivery(&mut self, id: TopicPartition, reached: ReadPosition, record: &ConsumedRecord) {

@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use quire_protocol::Offset;
 use tokio::task::JoinSet;
 
-use crate::consumer::PartitionToRead;
+use crate::consumer::{ConsumeError, PartitionToRead};
 use crate::error::Error;
 use crate::retry::{Backoff, Jitter, Retry};
 
@@ -67,6 +67,21 @@ impl StoredOffsets {
     pub(super) fn cancel(&mut self) {
         self.lookups = JoinSet::new();
     }
+}
+
+/// Returns a fatal error if the log has lost offsets that the application has stored. Reading must not continue, because the
+/// application would skip the new records at those offsets.
+pub(super) fn ahead_of_log_error(error: &ConsumeError) -> Option<Error> {
+    let end = match error {
+        ConsumeError::OffsetOutOfRange { offset, high_watermark, .. } if offset > high_watermark => {
+            high_watermark
+        }
+        ConsumeError::Truncated { end, .. } => end,
+        _ => return None,
+    };
+    Some(Error::InvalidRequest(format!(
+        "{error}; set the partition's stored offset to {end} or less, and start again"
+    )))
 }
 
 async fn read_with_retries(

@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use futures_util::future::BoxFuture;
-use quire_protocol::{ErrorCode, Offset, TopicPartition};
+use quire_protocol::{Offset, TopicPartition};
 use tokio::task::{self, AbortHandle, JoinError, JoinSet};
 use tokio::time::Sleep;
 
@@ -242,8 +242,7 @@ impl Driver {
     }
 
     fn on_read_error(&mut self, now: Instant, error: ConsumeError) {
-        // The group revokes the partitions of a deleted topic, and the other topics continue.
-        if error.is_fatal() && error.code() != Some(ErrorCode::UnknownTopic) {
+        if error.is_fatal() {
             return self.stop_with_error(now, error.into());
         }
         tracing::warn!(group = self.member.group(), %error, "the worker pool continues after a read error");

@@ -109,3 +109,30 @@ async fn revocation_and_leaving_wait_for_acknowledgements() {
     left.expect("it leaves");
     assert_eq!(committed_records(rig.client()).await, 20);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn loop_continues_through_a_deletion_and_an_undeletion() {
+    let rig = TestBroker::with_topic("t", 1).await;
+    produce_keys(rig.client(), 0..3).await;
+    let mut member = rig.client().consumer().group("g").topics(["t"]).start().await.expect("it starts");
+    read_batches(&mut member, 3).await;
+    member.commit_sync().await.expect("committed");
+
+    let operator = async {
+        rig.client().admin().delete_topic("t").await.expect("deleted");
+        // The fetcher needs a moment to notice the deletion.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let deleted = rig.client().admin().list_deleted_topics().await.expect("listed").topics.remove(0);
+        rig.client().admin().undelete_topic(deleted.id, "t").await.expect("undeleted");
+        produce_keys(rig.client(), 3..4).await;
+    };
+    let service = async {
+        loop {
+            match member.next().await {
+                Ok(record) => return record.offset,
+                Err(error) => assert!(!error.is_fatal(), "{error}"),
+            }
+        }
+    };
+    assert_eq!(tokio::join!(operator, timeout(TIMEOUT, service)).1, Ok(Offset(3)));
+}

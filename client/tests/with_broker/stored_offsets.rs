@@ -37,8 +37,8 @@ async fn stored_offset_replaces_the_committed_one_in_both_directions() {
         assert_eq!(committed_records(rig.client()).await, expected);
     }
 
-    let beyond = first_offset(starting_at(&rig, Some(11))).await;
-    assert!(matches!(beyond, Err(ConsumeError::OffsetOutOfRange { .. })), "{beyond:?}");
+    let beyond = first_offset(starting_at(&rig, Some(11))).await.expect_err("the log ends at 10");
+    assert!(beyond.is_fatal() && beyond.to_string().contains("stored offset to 10"), "{beyond}");
 }
 
 #[tokio::test]

@@ -388,7 +388,7 @@ impl<'a> ReplayRun<'a> {
         copied: CopiedRecords,
     ) -> Result<ReplayRun<'a>, Failure> {
         // Handle signals only now, so that Ctrl-C kills the process while it waits for the broker.
-        let stop = StopSignals::listen()?;
+        let stop = StopSignals::listen_with_hangup()?;
         let keyboard = if status::can_redraw_line() { Keyboard::open() } else { None };
         if status::can_redraw_line() && keyboard::is_piped() {
             output::note(
