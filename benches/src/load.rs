@@ -41,7 +41,7 @@ impl PreparedLoad {
         let (contents, clock) = (Arc::new(RecordContents::new(&plan.contents)), Clock::start());
         let bench =
             Bench { plan: &plan, target: &broker.bench_target()?, contents: Arc::clone(&contents), clock };
-        let prepared = bench.prepare(bench.topics(TOPIC), &progress_line(&plan)).await?;
+        let prepared = bench.prepare(bench.topics(TOPIC), &mut None, &progress_line(&plan)).await?;
         Ok(PreparedLoad { plan, contents, clock, prepared })
     }
 
