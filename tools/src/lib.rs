@@ -102,7 +102,7 @@ async fn dispatch(choice: &ClusterChoice, command: Command) -> Result<Exit, Fail
         Command::Produce(args) => produce::run(choice, &args).await,
         Command::Consume(args) => consume::run(choice, &args).await,
         Command::Get(args) => get::run(choice, &args).await,
-        Command::Replay(args) => replay::run(choice, &args).await,
+        Command::Replay(args) => replay::run(choice, &args, args::command).await,
         Command::Drill(args) => drill::run(choice, &args).await,
         Command::ManPages(args) => man_pages::run(&args, args::command()),
         Command::Bench(command) => {

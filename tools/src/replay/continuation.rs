@@ -57,8 +57,8 @@ impl Continuation {
     }
 
     /// Prints the command as the last line of standard error.
-    pub(super) fn print(&self, choice: &ClusterChoice, topic: &str) {
-        let mut flags = repeated_flags();
+    pub(super) fn print(&self, choice: &ClusterChoice, topic: &str, quire: clap::Command) {
+        let mut flags = repeated_flags(quire);
         // The profile may come from a variable that was set for this command only.
         flags.extend(choice.explicit_profile().map(|profile| output::shell_option("--profile", &profile)));
         flags.push(format!("--from {} --until {}", self.from, self.until));
@@ -79,8 +79,7 @@ impl Continuation {
 }
 
 /// Returns the other flags of this process, in their long forms and quoted for a shell.
-fn repeated_flags() -> Vec<String> {
-    let mut quire = crate::args::command();
+fn repeated_flags(mut quire: clap::Command) -> Vec<String> {
     let matches = quire.try_get_matches_from_mut(std::env::args_os()).unwrap_or_default();
     let Some((replay, matches)) = quire.find_subcommand("replay").zip(matches.subcommand_matches("replay"))
     else {

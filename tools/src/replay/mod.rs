@@ -254,7 +254,11 @@ struct CopyJson<'a> {
 /// # Errors
 /// If the topic or position does not exist, a request fails, fetched data is corrupt, or a record produced
 /// with `--into` is not acknowledged.
-pub async fn run(choice: &ClusterChoice, args: &ReplayArgs) -> Result<Exit, Failure> {
+pub async fn run(
+    choice: &ClusterChoice,
+    args: &ReplayArgs,
+    command_line: fn() -> clap::Command,
+) -> Result<Exit, Failure> {
     let range = ReadRange::new(&args.from, args.until.as_ref(), &args.partition)?;
     let selection = args.selection(choice).await?;
     let mut continuation = None;
@@ -280,7 +284,7 @@ pub async fn run(choice: &ClusterChoice, args: &ReplayArgs) -> Result<Exit, Fail
         output::print_failure(&failure);
         failure.exit()
     });
-    continuation.print(choice, &args.topic);
+    continuation.print(choice, &args.topic, command_line());
     Ok(exit)
 }
 
