@@ -1,5 +1,6 @@
 //! The share partitions that this broker leads. README.md follows a record through them.
 
+mod claims;
 pub(crate) mod dead_letters;
 mod partition;
 mod rejected;
@@ -19,8 +20,9 @@ use quire_shard::clock::SystemClock;
 use quire_shard::error::{RequestError, Result};
 use quire_shard::{PartitionHandle, Partitions};
 
+use self::claims::Claims;
 use self::dead_letters::DeadLetters;
-pub(crate) use self::partition::{Attachment, Holder, LedShare, NextRead};
+pub(crate) use self::partition::{Acquisition, Attachment, Holder, LedShare, NextRead};
 use self::store::StateStore;
 pub(crate) use self::store::is_temporary;
 use crate::archive::reader::ArchiveReader;
@@ -56,6 +58,7 @@ pub(crate) struct Shares {
     stopping: Stopping,
     warnings: LogThrottle,
     store: StateStore,
+    claims: Claims,
     dead_letters: DeadLetters,
     letter_writers: Arc<Budget>,
     memory: Arc<Budget>,
@@ -83,6 +86,7 @@ impl Shares {
             accounts: Mutex::default(),
             warnings: LogThrottle::default(),
             led: Mutex::default(),
+            claims: Claims::default(),
             stopping: stopping.clone(),
             cluster,
             archive,
@@ -90,6 +94,7 @@ impl Shares {
             metrics,
         });
         status::serve(&shares);
+        claims::serve(&shares);
         shares
     }
 

@@ -74,10 +74,22 @@ pub(crate) struct NextRead {
     pub(crate) isolation: IsolationLevel,
 }
 
+/// The records that a fetch may acquire from one read.
+#[derive(Clone, Copy)]
+pub(crate) struct Acquisition {
+    pub(crate) limit: RecordLimit,
+    /// The isolation level of the read.
+    pub(crate) isolation: IsolationLevel,
+    /// Whether the response has no records yet.
+    pub(crate) is_first: bool,
+    /// Whether the member is claimed for a last delivery of this partition.
+    pub(crate) is_claimed: bool,
+}
+
 /// A session's use of a share partition. Dropping it releases the session's records.
 pub(crate) struct Attachment {
     pub(crate) share: Arc<LedShare>,
-    holder: Holder,
+    pub(super) holder: Holder,
 }
 
 struct Waiting<'a>(&'a AtomicUsize);
@@ -149,7 +161,8 @@ impl LedShare {
         let machine = state.machine.as_mut()?;
         machine.on_log_start(self.log.log_start());
         let offsets = machine.next_read(records)?;
-        let isolation = machine.config().isolation;
+        // The machine gets changed settings only with its next change.
+        let isolation = self.config().isolation;
         let end = match isolation {
             IsolationLevel::ReadUncommitted => self.log.reader().high_watermark(),
             IsolationLevel::ReadCommitted => self.log.reader().last_stable_offset(),
@@ -256,19 +269,28 @@ impl Attachment {
             .is_some_and(|machine| machine.must_acknowledge_first(&self.holder))
     }
 
+    pub(crate) fn has_locks(&self) -> bool {
+        lock(&self.share.state).machine.as_ref().is_some_and(|machine| machine.has_locks_of(&self.holder))
+    }
+
+    pub(crate) fn is_next_last_delivery(&self) -> bool {
+        lock(&self.share.state).machine.as_ref().is_some_and(SharePartition::is_next_last_delivery)
+    }
+
     /// Locks records of the batches that were read from `from`. Also returns whether they have failed so often that they need a
     /// response of their own. Such records are acquired only if `is_first`.
     pub(crate) fn acquire(
         &self,
         from: Offset,
         batches: &[LogBatch],
-        limit: RecordLimit,
-        is_first: bool,
+        Acquisition { limit, isolation, is_first, is_claimed }: Acquisition,
     ) -> (Vec<Acquired>, bool) {
         let end = self.share.epoch_end();
         let batches = &batches[..batches.partition_point(|batch| batch.end <= end)];
         let acquired = self.share.change(|machine, now| match machine.is_next_throttled() {
-            true if !is_first => (Vec::new(), true),
+            // The setting has changed since the read, which may not have marked the aborted batches.
+            _ if machine.config().isolation != isolation => (Vec::new(), false),
+            true if !is_first || (machine.is_next_last_delivery() && !is_claimed) => (Vec::new(), true),
             is_alone => (machine.acquire(now, &self.holder, from, batches.iter().copied(), limit), is_alone),
         });
         acquired.unwrap_or_default()

@@ -71,6 +71,10 @@ impl StateStore {
         }
     }
 
+    pub(super) fn coordinator_of(&self, group: &str) -> Result<BrokerId> {
+        Ok(self.coordinators.locate(group)?.leader)
+    }
+
     async fn send_once(&self, request: &ShareRequest) -> Result<ShareResponse> {
         let location = self.coordinators.locate(request.group())?;
         if location.leader == self.peers.own_id() {

@@ -78,6 +78,19 @@ impl<M: Clone + PartialEq> SharePartition<M> {
         self.is_throttled(self.next_deliveries())
     }
 
+    /// Whether the first available record is given up if it fails again, and is therefore delivered alone.
+    pub fn is_next_last_delivery(&self) -> bool {
+        self.is_last_delivery(self.next_deliveries())
+    }
+
+    /// Whether `member` holds a record.
+    pub fn has_locks_of(&self, member: &M) -> bool {
+        self.runs
+            .all()
+            .iter()
+            .any(|run| matches!(&run.phase, Phase::Acquired { member: holder, .. } if holder == member))
+    }
+
     /// Whether `member` gets no record until its locks end. A last delivery is its holder's only record of the partition,
     /// because clients fetch ahead, and a crash fails every record that the member holds.
     pub fn must_acknowledge_first(&self, member: &M) -> bool {

@@ -10,6 +10,7 @@
 
 mod acknowledge;
 mod acquire;
+mod last_deliveries;
 mod partition;
 mod runs;
 mod state;
@@ -17,6 +18,7 @@ mod status;
 
 pub use acknowledge::{AcknowledgeError, AcknowledgeKind, Acknowledgement};
 pub use acquire::{Acquired, BatchKind, LogBatch, RecordLimit};
+pub use last_deliveries::{Claim, LastDeliveries};
 pub use partition::{DueLetters, Revision, SharePartition};
 pub use state::{MalformedState, RecordState, RejectCause, SPAN_MAX, ShareState, StateRun};
 pub use status::{OldestRecord, ShareStatus};

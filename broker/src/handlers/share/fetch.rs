@@ -15,12 +15,13 @@ use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{ErrorCode, Offset, TopicPartition, frame, limits};
 use quire_shard::error::{RequestError, Result};
 
+use super::last_delivery::Admission;
 use super::session::{ShareError, ShareSession, authorize_topic, check_group};
 use crate::handlers::authorized::{AuthorizedTopic, ToConsume};
 use crate::handlers::caller::Caller;
 use crate::handlers::reading::frames::split_frames;
 use crate::handlers::reading::{ColdRead, FrameReader, Read, ReadOutcome};
-use crate::share::{Attachment, NextRead};
+use crate::share::{Acquisition, Attachment, NextRead};
 
 /// The most reads of a partition in one turn, so that a long aborted transaction does not keep a fetch beyond its time.
 const READS_PER_TURN: usize = 32;
@@ -71,6 +72,7 @@ struct Response<'a> {
     /// The rest of the limits.
     records: RecordLimit,
     bytes_left: usize,
+    admission: Admission,
 }
 
 /// The reads of one partition for one response.
@@ -153,14 +155,16 @@ impl ShareSession {
         limits: FetchLimits,
         turn: Turn,
     ) -> Fetched<'a> {
+        let admission = self.admit_records().await;
         let mut response = Response {
+            admission,
             fetched: Fetched::default(),
             records: RecordLimit { records: limits.records_max as u64, is_exact: limits.is_exact },
             bytes_left: limits.bytes_max.min(limits::KAFKA_FETCH_BYTES_MAX),
         };
         let mut ids = Vec::from_iter(self.partitions());
-        let first = ids.partition_point(|id| match turn {
-            Turn::At(first) => *id < first,
+        let first = ids.partition_point(|id| match (admission, turn) {
+            (Admission::Claimed(first), _) | (_, Turn::At(first)) => *id < first,
             _ => Some(*id) <= self.last_served,
         });
         ids.rotate_left(first);
@@ -181,6 +185,13 @@ impl ShareSession {
                 response.fetched.partitions.push(part);
             }
         }
+
+        if let Admission::Claimed(id) = admission
+            && !self.attachment(id).is_some_and(Attachment::has_locks)
+        {
+            self.settle_claim(id);
+        }
+
         let parts = &mut response.fetched.partitions;
         self.last_served =
             parts.iter().find(|part| part.error.is_none()).map(|part| part.id).or(self.last_served);
@@ -205,11 +216,23 @@ impl ShareSession {
         if turn == Turn::Nowhere {
             share.on_fetch(may_be_reset);
         }
-        let has_turn = turn == Turn::Everywhere || turn == Turn::At(part.id) || !share.has_waiting_fetches();
-        if !has_turn || response.records.records == 0 || share.next_read(1).is_none() {
+
+        let is_claimed = response.admission == Admission::Claimed(part.id);
+        let has_turn = is_claimed
+            || turn == Turn::Everywhere
+            || turn == Turn::At(part.id)
+            || !share.has_waiting_fetches();
+        let is_full = response.records.records == 0;
+        if is_full && turn == Turn::At(part.id) {
+            // A last delivery has filled the response, so the turn passes on.
+            share.offer();
+        }
+        if !has_turn || is_full || share.next_read(1).is_none() {
             return Ok(());
         }
-        if attachment.must_acknowledge_first() {
+
+        let lacks_claim = !is_claimed && attachment.is_next_last_delivery();
+        if response.admission == Admission::Nothing || lacks_claim || attachment.must_acknowledge_first() {
             response.fetched.awaits_acknowledgement = true;
             share.offer();
             return Ok(());
@@ -299,7 +322,7 @@ impl<'a> PartitionFetch<'a, '_> {
     }
 
     fn acquire(&mut self, from: Offset, read: Read<'a>) -> Step {
-        let Response { fetched, records, bytes_left } = &mut *self.response;
+        let Response { fetched, records, bytes_left, admission } = &mut *self.response;
         let is_first = fetched.bytes == 0;
         if !is_first && read.slice.bytes > *bytes_left + frame::HEADER_LEN {
             records.records = 0;
@@ -308,7 +331,10 @@ impl<'a> PartitionFetch<'a, '_> {
         let (listed, batches) = list_batches(from, &read);
         let offsets = read.slice.next_offset.since(listed[0].first).max(1);
         self.attachment.share.bytes_per_offset.store(read.slice.bytes.div_ceil(offsets as usize), Relaxed);
-        let (acquired, is_alone) = self.attachment.acquire(from, &listed, *records, is_first);
+
+        let is_claimed = *admission == Admission::Claimed(self.part.id);
+        let wanted = Acquisition { limit: *records, isolation: self.reader.isolation, is_first, is_claimed };
+        let (acquired, is_alone) = self.attachment.acquire(from, &listed, wanted);
         if acquired.is_empty() {
             let is_stuck = read.slice.next_offset <= from || (is_alone && !is_first);
             return if is_stuck { Step::Stop } else { Step::Continue };

@@ -1,6 +1,7 @@
 //! Share groups: their members, their sessions at partition leaders, and their start offsets.
 
 mod fetch;
+mod last_delivery;
 pub(crate) mod offsets;
 mod session;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quire_base::budget::Reservation;
 use quire_engine::group_config::OffsetReset;
-use quire_engine::share::{AcknowledgeError, Acknowledgement};
+use quire_engine::share::{AcknowledgeError, Acknowledgement, Claim};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{Timestamp, TopicId, TopicPartition, group_name, limits};
 use quire_shard::clock::Clock;
@@ -33,6 +33,8 @@ pub(crate) struct ShareSession {
     pub(super) partitions: BTreeMap<TopicPartition, SessionPartition>,
     /// The partition that began the last response with records. The next fetch starts after it.
     pub(super) last_served: Option<TopicPartition>,
+    /// Set during a last delivery.
+    pub(super) claim: Option<Claim>,
     _memory: Reservation,
 }
 
@@ -82,6 +84,7 @@ pub(crate) fn open_session(caller: &Caller, group: &str, member: &str) -> Result
         holder: Holder(member.into()),
         partitions: BTreeMap::new(),
         last_served: None,
+        claim: None,
     })
 }
 
@@ -137,9 +140,13 @@ impl ShareSession {
         acknowledgements: &[Acknowledgement],
     ) -> Result<PendingCommit, ShareError> {
         authorize_topic(caller, id.topic)?.led_partition(id.partition)?;
-        let attachment = self.partitions.get(&id).and_then(|partition| partition.attachment.as_ref());
-        let commit = attachment.ok_or(ShareError::NotHeld)?.acknowledge(acknowledgements);
+        let commit = self.attachment(id).ok_or(ShareError::NotHeld)?.acknowledge(acknowledgements);
+        self.settle_claim(id);
         commit.map_err(ShareError::Acknowledge)?.map(PendingCommit).ok_or(ShareError::NotHeld)
+    }
+
+    pub(super) fn attachment(&self, id: TopicPartition) -> Option<&Attachment> {
+        self.partitions.get(&id)?.attachment.as_ref()
     }
 
     pub(super) fn remove_unused_partitions(&mut self) {

@@ -299,6 +299,56 @@ async fn a_committed_group_skips_aborted_and_deleted_records() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_changed_isolation_level_applies_to_the_next_fetch() -> Result<()> {
+    let (broker, mut client, mut a, _b) = start().await?;
+    assert_eq!(a.acquire().await?, [(0, 2, 1)]);
+    let mut writer = Writer::start(&broker, "writer").await?;
+    writer.write().await?;
+    client.configure_group("share.isolation.level", "read_committed").await?;
+    assert_eq!(acquired(&a.fetch_now(&[]).await?)?, []);
+    Ok(())
+}
+
+/// A job that crashed its worker took the last deliveries of other partitions along.
+#[tokio::test]
+async fn a_last_delivery_is_the_only_record_of_its_session() -> Result<()> {
+    let (broker, mut client, mut a, _b) = start().await?;
+    client.configure_group("share.delivery.count.limit", "3").await?;
+    let partitions =
+        CreatePartitionsTopic::default().with_name(topic_name(TOPIC)).with_count(2).with_assignments(None);
+    client
+        .call(3, &CreatePartitionsRequest::default().with_topics(vec![partitions]).with_timeout_ms(10_000))
+        .await?;
+    let mut request = produce_request(9, Uuid::nil(), -1, batch(1, &["d"]));
+    request.topic_data[0].partition_data[0].index = 1;
+    wait_until("a leader", async || {
+        Ok(client.call(9, &request).await?.responses[0].partition_responses[0].error_code == 0)
+    })
+    .await?;
+
+    let mut other = Worker::connect(&broker, "c").await?;
+    other.partition = 1;
+    for deliveries in 1..=2 {
+        assert_eq!(eventually(async || other.acquire().await).await?, [(0, 0, deliveries)]);
+        assert_eq!(other.acknowledge(&[(0, 0, &[RELEASE])]).await?, 0);
+    }
+
+    assert_eq!(a.acquire().await?, [(0, 2, 1)]);
+    a.partition = 1;
+    assert_eq!(a.acquire().await?, [], "it holds records of partition 0");
+    a.partition = 0;
+    assert_eq!(a.acknowledge(&[(0, 2, &[ACCEPT])]).await?, 0);
+    assert_eq!(a.acquire().await?, [(0, 0, 3)]);
+
+    client.produce(batch(1, &["e"])).await?;
+    assert_eq!(a.acquire().await?, [], "it holds the last delivery");
+    a.partition = 1;
+    assert_eq!(a.acknowledge(&[(0, 0, &[ACCEPT])]).await?, 0);
+    assert_eq!(a.acquire().await?, [(3, 3, 1)]);
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_throttled_worker_acknowledges_but_acquires_nothing() -> Result<()> {
     let (broker, _client, mut a, _b) = start().await?;
     set_quota(&broker, QuotaKind::ConsumeBytes, 1).await?;

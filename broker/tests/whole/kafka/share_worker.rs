@@ -26,11 +26,13 @@ type Acknowledged<'a> = (i64, i64, &'a [i8]);
 /// A first and a last offset, and their delivery count.
 type Acquired = (i64, i64, i16);
 
-/// One connection, with a share session for the first partition of [`TOPIC`].
+/// One connection, with a share session for a partition of [`TOPIC`].
 pub(super) struct Worker {
     pub(super) client: Client,
     member: &'static str,
     pub(super) topic: Uuid,
+    /// The partition of the next request.
+    pub(super) partition: i32,
     /// The session epoch of the next request.
     pub(super) epoch: i32,
 }
@@ -57,7 +59,7 @@ impl Worker {
     pub(super) async fn connect(broker: &TestBroker, member: &'static str) -> Result<Worker> {
         let mut client = Client::connect(broker).await?;
         let topic = client.topic_metadata(TOPIC).await?.topic_id;
-        Ok(Worker { client, member, topic, epoch: 0 })
+        Ok(Worker { client, member, topic, partition: 0, epoch: 0 })
     }
 
     /// Builds the session's next fetch, for one batch and without a wait.
@@ -68,7 +70,9 @@ impl Worker {
                 .with_last_offset(last)
                 .with_acknowledge_types(types.into())
         });
-        let partition = FetchPartition::default().with_acknowledgement_batches(batches.collect());
+        let partition = FetchPartition::default()
+            .with_partition_index(self.partition)
+            .with_acknowledgement_batches(batches.collect());
         self.epoch += 1;
         ShareFetchRequest::default()
             .with_group_id(Some(group_id()))
@@ -124,7 +128,9 @@ impl Worker {
             let batch = share_acknowledge_request::AcknowledgementBatch::default();
             batch.with_first_offset(first).with_last_offset(last).with_acknowledge_types(types.into())
         });
-        let partition = AcknowledgePartition::default().with_acknowledgement_batches(batches.collect());
+        let partition = AcknowledgePartition::default()
+            .with_partition_index(self.partition)
+            .with_acknowledgement_batches(batches.collect());
         let request = ShareAcknowledgeRequest::default()
             .with_group_id(Some(group_id()))
             .with_member_id(Some(str_bytes(self.member)))

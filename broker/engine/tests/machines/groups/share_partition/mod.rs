@@ -1,5 +1,6 @@
 //! Tests of a share partition on its leader, and of its stored state.
 
+mod last_deliveries;
 mod simulation;
 
 use std::ops::Range;
