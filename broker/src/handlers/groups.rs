@@ -25,6 +25,7 @@ use quire_shard::metadata_log::ProposeError;
 use super::access::{self, Operation, Resource};
 use super::audit::{self, PendingChange};
 use super::caller::Caller;
+use super::group_lag::find_starts;
 use super::share;
 use crate::coordinator::{CoordinatorLocation, MemberTimeout, OffsetRewind, topic};
 
@@ -327,7 +328,10 @@ pub(crate) async fn hold(caller: &Caller, group: &str, action: HoldAction) -> Re
     {
         audit::propose(caller, controller::Request::enable_feature(Feature::GroupHolds)).await?;
     }
-    let request = HoldRequest { group: group.into(), principal: caller.principal.as_str().into(), action };
+
+    let starts = Box::pin(find_starts(&caller.context, &description, &action)).await;
+    let request =
+        HoldRequest { group: group.into(), principal: caller.principal.as_str().into(), action, starts };
     match authorized.send(Request::Hold(request)).await? {
         Response::Done => Ok(()),
         _ => Err(unexpected_response()),

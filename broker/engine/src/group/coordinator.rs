@@ -132,7 +132,7 @@ impl StateMachine for GroupMachine {
         self.sessions.clear();
         for (id, group) in &self.groups.groups {
             self.sessions.start(now.time, id, group);
-            self.holds.restart(now.time, id, Some(group));
+            self.holds.restart(now.time, id, Some(group), &self.groups.topics);
         }
         let classic = self.groups.groups.iter().filter(|(_, group)| group.classic_protocol().is_some());
         let classic: Vec<Arc<str>> = classic.map(|(id, _)| id.clone()).collect();
@@ -216,9 +216,17 @@ impl StateMachine for GroupMachine {
                 self.markers.add(now.time, marker);
                 (None, None)
             }
+            Request::FetchOffsets(ref fetch) | Request::FetchStableOffsets(ref fetch) => {
+                if let Some(state) = self.groups.group(&fetch.group) {
+                    self.holds.on_fetch(fetch, state);
+                }
+                (None, None)
+            }
             _ => (None, None),
         };
-        let (mut records, mut result) = match self.groups.decide(now.wall, random, request) {
+        let unfetched = self.holds.unfetched(request.group());
+        let (mut records, mut result) = match self.groups.decide_request(now.wall, random, request, unfetched)
+        {
             Ok(decision) => (decision.records, Ok(decision.response)),
             Err(error) => (Vec::new(), Err(error)),
         };
@@ -361,7 +369,9 @@ impl GroupMachine {
     }
 
     fn advance_hold(&mut self, now: Now, group: &Arc<str>, output: &mut Output) {
-        let Some(state) = self.groups.group(group) else { return self.holds.restart(now.time, group, None) };
+        let Some(state) = self.groups.group(group) else {
+            return self.holds.restart(now.time, group, None, &self.groups.topics);
+        };
         let is_stable =
             state.is_classic() && state.classic_protocol().is_some_and(|it| it.phase == Phase::Stable);
         let is_settled = is_stable && self.classic.awaited(group, state).next().is_none();
@@ -424,7 +434,7 @@ impl GroupMachine {
             let id = first.group().clone();
             self.sessions.update(now.time, &id, self.groups.group(&id), records);
             if records.iter().any(|record| matches!(record, Record::Hold { .. })) {
-                self.holds.restart(now.time, &id, self.groups.group(&id));
+                self.holds.restart(now.time, &id, self.groups.group(&id), &self.groups.topics);
             }
             if records.iter().any(|record| matches!(record, Record::Group { value: Some(_), .. })) {
                 self.reassigned.insert(id);

@@ -12,17 +12,20 @@
 //! coordinator removes the withheld partitions from its own targets, and from the assignment that a classic leader sends.
 //!
 //! Each step is one append, so a new coordinator continues from the stored phase. `hold_timers` decides when a step is due.
+//! `stale_commits` protects the new offsets, and `first_offsets` the partitions that have none.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quire_protocol::{Timestamp, TopicPartition};
 
-use super::classic::subscription::{self, CONSUMER_PROTOCOL_TYPE, STREAMS_ASSIGNOR};
+use super::classic::subscription::{self, CONSUMER_PROTOCOL_TYPE, FAUST_ASSIGNOR, STREAMS_ASSIGNOR};
 use super::error::Result;
 use super::offsets::check_offset_count;
-use super::records::{CommittedOffset, Hold, HoldPhase, LastReset, LiveReset, Pause, Positions, Record};
-use super::request::{Commit, HoldAction, HoldRequest, ResetOffsets};
+use super::records::{
+    CommittedOffset, Hold, HoldPhase, LastReset, LiveReset, MemberKind, Pause, Positions, Record,
+};
+use super::request::{HoldAction, HoldRequest, ResetOffsets};
 use super::state::{Group, positions_bytes};
 use super::{CoordinatorError, GroupUpdate, Groups, Partitions, Topics};
 use crate::mutant::{self, Mutant};
@@ -33,9 +36,10 @@ const CONNECT_CLIENT_PREFIX: &str = "connector-consumer-";
 impl Groups {
     /// Stores the group's next hold. Returns no records for a repeated request. The caller must rebalance a classic group.
     pub(super) fn decide_hold(&mut self, now: Timestamp, request: HoldRequest) -> Result<Vec<Record>> {
-        let HoldRequest { group, principal: by, action } = request;
+        let HoldRequest { group, principal: by, action, starts } = request;
         let state = self.existing_group(&group)?;
         let mut hold = state.hold.as_deref().cloned().unwrap_or_default();
+        let paused_at = hold.pause.as_ref().map(|pause| pause.at);
         match action {
             HoldAction::Pause if hold.pause.is_some() => return Ok(Vec::new()),
             HoldAction::Pause => {
@@ -43,7 +47,13 @@ impl Groups {
                 (hold.phase, hold.pause) = (HoldPhase::Revoking, Some(Pause { by, at: now }));
             }
             HoldAction::Resume if hold.pause.is_none() => return Ok(Vec::new()),
-            HoldAction::Resume => hold.pause = None,
+            HoldAction::Resume => {
+                hold.pause = None;
+                // Earlier resets during the pause may have moved any partition.
+                if let Some(reset) = hold.reset.as_mut().filter(|reset| reset.is_applied) {
+                    reset.positions.extend(state.positions(state.offsets.keys()));
+                }
+            }
             HoldAction::CancelReset { id } if hold.pending_reset().is_none_or(|it| it.id != id) => {
                 return Ok(Vec::new());
             }
@@ -58,7 +68,12 @@ impl Groups {
                     .pending_reset()
                     .is_some_and(|it| it.positions.keys().any(|id| !positions.contains_key(id)))
                 {
-                    let why = "a reset of other partitions has not finished; wait for it, or cancel it with 'quire group resume'";
+                    let why = match hold.pause {
+                        Some(_) => "a reset of other partitions has not finished; wait for it",
+                        None => {
+                            "a reset of other partitions has not finished; wait for it, or cancel it with 'quire group resume'"
+                        }
+                    };
                     return Err(CoordinatorError::CannotHold { group, why });
                 }
                 let new_shares = positions.keys().filter(|id| !state.shares.contains_key(id)).count();
@@ -73,6 +88,7 @@ impl Groups {
             hold.phase = HoldPhase::Assigning;
         }
         let mut change = GroupUpdate::of(self, &group, now);
+        change.store_first_offsets(&starts, paused_at);
         change.put_hold(Some(hold));
         change.reassign();
         Ok(change.finish())
@@ -100,41 +116,6 @@ impl Groups {
         let mut change = GroupUpdate::of(self, group, now);
         change.put_hold(None);
         change.finish()
-    }
-
-    /// During a reset, rejects the commit of a withheld or moved partition unless its sender has it. Kafka's members may otherwise
-    /// commit any partition.
-    pub(super) fn check_not_moved(&self, request: &Commit, is_transactional: bool) -> Result<()> {
-        let Some(state) = self.group(&request.group).filter(|state| state.member_count() > 0) else {
-            return Ok(());
-        };
-        let reset = state.hold.as_ref().and_then(|hold| hold.reset.as_ref());
-        let Some(reset) = reset.filter(|_| !mutant::is_on(Mutant::CommitAfterReset)) else {
-            return Ok(());
-        };
-        let sender = request.sender.clone().unwrap_or_default();
-        // Old producers name no member.
-        let held = match request.sender {
-            Some(_) => state.held_partitions(&sender.member, &self.topics),
-            None => {
-                let members = state.classic().keys().chain(state.native().members.keys());
-                members.flat_map(|member| state.held_partitions(member, &self.topics)).collect()
-            }
-        };
-        // A paused group may have had an earlier reset of other partitions.
-        let is_fenced = |id| state.withholds(id) || reset.positions.contains_key(id);
-        if request.offsets.iter().all(|it| !is_fenced(&it.partition) || held.contains(&it.partition)) {
-            return Ok(());
-        }
-        // Each protocol gets the error of a commit that a rebalance has overtaken.
-        let (member, have, given) = (sender.member, state.generation(), sender.epoch);
-        Err(if self.is_consumer(&request.group, &member) {
-            CoordinatorError::StaleConsumerEpoch { member, have, given }
-        } else if is_transactional {
-            CoordinatorError::StaleMemberEpoch { member, have, given }
-        } else {
-            CoordinatorError::Rebalancing { group: request.group.clone() }
-        })
     }
 }
 
@@ -187,6 +168,22 @@ impl Group {
         self.assigned_partitions(member, topics).iter().any(|id| self.withholds(id))
     }
 
+    /// Returns the partitions that a reset has moved, and that no member has got back yet.
+    pub(super) fn moved_without_member(&self, topics: &Topics) -> Partitions {
+        let assigning = self.hold.as_ref().filter(|hold| hold.phase == HoldPhase::Assigning);
+        let Some(reset) = assigning.and_then(|hold| hold.reset.as_ref()) else { return Partitions::new() };
+        let assigned = self.assigned_to_kafka_members(topics);
+        reset.positions.keys().filter(|id| !assigned.contains(id)).copied().collect()
+    }
+
+    /// Returns the partitions of classic members and of those with Kafka's consumer protocol.
+    pub(super) fn assigned_to_kafka_members(&self, topics: &Topics) -> Partitions {
+        let consumers =
+            self.native().members.iter().filter(|(_, member)| member.kind == MemberKind::Consumer);
+        let members = self.classic().keys().chain(consumers.map(|(id, _)| id));
+        members.flat_map(|member| self.assigned_partitions(member, topics)).collect()
+    }
+
     fn assigned_partitions(&self, member: &str, topics: &Topics) -> Partitions {
         if !self.is_classic() {
             return self.current_assignment(member).assigned.clone();
@@ -196,7 +193,7 @@ impl Group {
     }
 
     /// Returns a member's assignment, and the partitions that it is still revoking.
-    fn held_partitions(&self, member: &str, topics: &Topics) -> Partitions {
+    pub(super) fn held_partitions(&self, member: &str, topics: &Topics) -> Partitions {
         let mut held = self.assigned_partitions(member, topics);
         held.extend(&self.current_assignment(member).revoking);
         let classic = self.classic().get(member).zip(self.classic_protocol());
@@ -221,10 +218,15 @@ impl Group {
         let protocol = self.classic_protocol();
         let classic = self.classic().values().map(|member| &member.client);
         let mut clients = classic.chain(self.native().members.values().map(|member| &member.client));
-        let why = if protocol.is_some_and(|it| *it.protocol == *STREAMS_ASSIGNOR)
-            || self.classic().values().any(|member| member.metadata(STREAMS_ASSIGNOR).is_some())
-        {
+        let has_assignor = |name: &str| {
+            protocol.is_some_and(|it| *it.protocol == *name)
+                || self.classic().values().any(|member| member.metadata(name).is_some())
+        };
+
+        let why = if has_assignor(STREAMS_ASSIGNOR) {
             "Kafka Streams keeps state that must fit its offsets; stop it, and use kafka-streams-application-reset"
+        } else if has_assignor(FAUST_ASSIGNOR) {
+            "Faust's workers exit if the coordinator changes their assignment; stop them first"
         } else if protocol.is_some_and(|it| *it.protocol_type != *CONSUMER_PROTOCOL_TYPE) {
             "its members are not consumers"
         } else if clients.any(|client| client.starts_with(CONNECT_CLIENT_PREFIX)) {

@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use quire_protocol::limits;
 
-use super::Topics;
 use super::records::HoldPhase;
+use super::request::FetchOffsets;
 use super::state::Group;
+use super::{Partitions, Topics};
 use crate::Time;
 use crate::mutant::{self, Mutant};
 
@@ -18,6 +19,10 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A share partition is paused or reset only after this time without members. By then fetches with the usual wait have ended, and its
 /// leader checks the stored state before the next one.
 const SHARE_IDLE_TIME: Duration = limits::SHARE_RECHECK_AFTER.saturating_mul(2);
+/// How long a reset waits for the members to fetch the new offsets. A program that stores its offsets elsewhere never does.
+const FETCH_TIME_MAX: Duration = Duration::from_secs(10);
+
+static NO_PARTITIONS: Partitions = Partitions::new();
 
 /// The holds that wait for their members.
 #[derive(Debug, Default)]
@@ -32,6 +37,10 @@ struct HoldProgress {
     synced: BTreeSet<Arc<str>>,
     /// The time at which the last member gave up its withheld partitions.
     revoked_at: Option<Time>,
+    /// The time at which the last member got its partitions back.
+    assigned_at: Option<Time>,
+    /// The moved partitions whose new offsets no member has fetched.
+    unfetched: Partitions,
     due: Time,
 }
 
@@ -46,12 +55,16 @@ pub(super) enum HoldStep {
 
 impl HoldTimers {
     /// Begins to wait for the members in the group's stored phase, or forgets a group that waits for none.
-    pub(super) fn restart(&mut self, now: Time, id: &Arc<str>, group: Option<&Group>) {
+    pub(super) fn restart(&mut self, now: Time, id: &Arc<str>, group: Option<&Group>, topics: &Topics) {
         if let Some(progress) = self.groups.remove(id) {
             self.due.remove(&(progress.due, id.clone()));
         }
-        if group.and_then(|group| group.hold.as_ref()).is_some_and(|hold| hold.phase != HoldPhase::Paused) {
-            self.groups.insert(id.clone(), HoldProgress { due: now, ..HoldProgress::default() });
+        if let Some(group) = group
+            && group.hold.as_ref().is_some_and(|hold| hold.phase != HoldPhase::Paused)
+        {
+            // After a load, an assigned partition counts as fetched, because its member would not fetch again.
+            let unfetched = group.moved_without_member(topics);
+            self.groups.insert(id.clone(), HoldProgress { due: now, unfetched, ..HoldProgress::default() });
             self.due.insert((now, id.clone()));
         }
     }
@@ -64,6 +77,21 @@ impl HoldTimers {
         if let Some(progress) = self.groups.get_mut(group) {
             progress.synced.insert(member.clone());
         }
+    }
+
+    /// Most fetches name no member. One counts if it names a partition that is assigned; tools usually fetch all offsets.
+    pub(super) fn on_fetch(&mut self, fetch: &FetchOffsets, group: &Group) {
+        let Some(progress) = self.groups.get_mut(&fetch.group) else { return };
+        let has_classic_assignment = group.is_classic() && !progress.synced.is_empty();
+        for id in fetch.partitions.iter().flatten() {
+            if has_classic_assignment || group.native().owners.contains_key(id) {
+                progress.unfetched.remove(id);
+            }
+        }
+    }
+
+    pub(super) fn unfetched(&self, group: Option<&Arc<str>>) -> &Partitions {
+        group.and_then(|id| self.groups.get(id)).map_or(&NO_PARTITIONS, |progress| &progress.unfetched)
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
@@ -95,7 +123,13 @@ impl HoldTimers {
         }
         let is_awaited = progress.awaited(group, topics).next().is_some();
         if !group.is_withholding() {
-            return (!is_awaited && (is_settled || !group.is_classic())).then_some(HoldStep::FinishAssigning);
+            if is_awaited || (group.is_classic() && !is_settled) {
+                progress.assigned_at = None;
+                return None;
+            }
+            let is_overdue = now.since(*progress.assigned_at.get_or_insert(now)) >= FETCH_TIME_MAX;
+            let is_fetched = progress.unfetched.is_disjoint(&group.assigned_to_kafka_members(topics));
+            return (is_fetched || is_overdue).then_some(HoldStep::FinishAssigning);
         }
         if is_awaited {
             progress.revoked_at = None;

@@ -28,6 +28,7 @@ mod cut;
 pub mod description;
 mod error;
 mod expiry;
+mod first_offsets;
 mod heartbeat;
 mod hold;
 mod hold_timers;
@@ -43,6 +44,7 @@ pub mod request;
 mod restored;
 mod sessions;
 mod share;
+mod stale_commits;
 mod state;
 mod subscribed;
 mod subscriber;
@@ -204,6 +206,57 @@ impl Groups {
         self.groups.get(group).is_none_or(Group::is_stable)
     }
 
+    /// `unfetched` has the group's partitions that a live reset has moved, and whose new offsets no member has fetched.
+    fn decide_request(
+        &mut self,
+        now: Timestamp,
+        random: &mut dyn Random,
+        request: Request,
+        unfetched: &Partitions,
+    ) -> Result<Decision<Record, Response>, CoordinatorError> {
+        self.check_request_type(&request)?;
+        let (records, response) = match request {
+            Request::Share(request) => self.decide_share(now, random, request)?,
+            Request::Heartbeat(request) => self.decide_heartbeat(now, random, request)?,
+            Request::Rematch(request) => (self.rematch(now, &request)?, Response::Done),
+            Request::CheckMember { group, sender } => {
+                self.check_offset_fetcher(&group, &sender)?;
+                (Vec::new(), Response::Done)
+            }
+            Request::Classic(_) => {
+                unreachable!("`GroupMachine` handles classic requests, because they may be parked")
+            }
+            Request::Commit(request) => self.commit(now, request, None, unfetched)?,
+            Request::CommitInTransaction(request) => self.commit_in_transaction(now, request, unfetched)?,
+            Request::WriteMarker { group, marker } => {
+                (self.write_marker(now, &group, marker), Response::Done)
+            }
+            Request::FetchOffsets(request) => (Vec::new(), Response::Offsets(self.fetch_offsets(&request))),
+            Request::FetchStableOffsets(request) => (Vec::new(), self.fetch_stable_offsets(&request)),
+            Request::Describe { group } => {
+                let state = self.existing_group(&group)?;
+                let mut description = state.describe(&group, &self.topics);
+                description.offsets_retention = self.settings.offsets_retention;
+                description.unassigned = state.unassigned_partitions(&self.topics);
+                if state.is_share() {
+                    state.describe_share(&mut description);
+                }
+                (Vec::new(), Response::Description(Box::new(description)))
+            }
+            Request::List => {
+                let summaries = self.groups.iter().map(|(id, state)| state.summary(id));
+                (Vec::new(), Response::Groups(summaries.collect()))
+            }
+            Request::ResetOffsets(request) => (self.reset_offsets(now, request)?, Response::Done),
+            Request::Hold(request) => (self.decide_hold(now, request)?, Response::Done),
+            Request::CopyOffsets(request) => self.copy_offsets(now, request)?,
+            Request::RestoreOffsets { group, cut } => self.restore_offsets(now, &group, cut)?,
+            Request::DeleteOffsets(request) => self.delete_offsets(now, &request)?,
+            Request::DeleteGroup { group } => (self.delete_group(now, &group)?, Response::Done),
+        };
+        Ok(Decision { records, response })
+    }
+
     fn group(&self, id: &str) -> Option<&Group> {
         self.groups.get(id)
     }
@@ -247,47 +300,7 @@ impl ReplicatedMachine for Groups {
         random: &mut dyn Random,
         request: Request,
     ) -> Result<Decision<Record, Response>, CoordinatorError> {
-        self.check_request_type(&request)?;
-        let (records, response) = match request {
-            Request::Share(request) => self.decide_share(now, random, request)?,
-            Request::Heartbeat(request) => self.decide_heartbeat(now, random, request)?,
-            Request::Rematch(request) => (self.rematch(now, &request)?, Response::Done),
-            Request::CheckMember { group, sender } => {
-                self.check_offset_fetcher(&group, &sender)?;
-                (Vec::new(), Response::Done)
-            }
-            Request::Classic(_) => {
-                unreachable!("`GroupMachine` handles classic requests, because they may be parked")
-            }
-            Request::Commit(request) => self.commit(now, request, None)?,
-            Request::CommitInTransaction(request) => self.commit_in_transaction(now, request)?,
-            Request::WriteMarker { group, marker } => {
-                (self.write_marker(now, &group, marker), Response::Done)
-            }
-            Request::FetchOffsets(request) => (Vec::new(), Response::Offsets(self.fetch_offsets(&request))),
-            Request::FetchStableOffsets(request) => (Vec::new(), self.fetch_stable_offsets(&request)),
-            Request::Describe { group } => {
-                let state = self.existing_group(&group)?;
-                let mut description = state.describe(&group, &self.topics);
-                description.offsets_retention = self.settings.offsets_retention;
-                description.unassigned = state.unassigned_partitions(&self.topics);
-                if state.is_share() {
-                    state.describe_share(&mut description);
-                }
-                (Vec::new(), Response::Description(Box::new(description)))
-            }
-            Request::List => {
-                let summaries = self.groups.iter().map(|(id, state)| state.summary(id));
-                (Vec::new(), Response::Groups(summaries.collect()))
-            }
-            Request::ResetOffsets(request) => (self.reset_offsets(now, request)?, Response::Done),
-            Request::Hold(request) => (self.decide_hold(now, request)?, Response::Done),
-            Request::CopyOffsets(request) => self.copy_offsets(now, request)?,
-            Request::RestoreOffsets { group, cut } => self.restore_offsets(now, &group, cut)?,
-            Request::DeleteOffsets(request) => self.delete_offsets(now, &request)?,
-            Request::DeleteGroup { group } => (self.delete_group(now, &group)?, Response::Done),
-        };
-        Ok(Decision { records, response })
+        self.decide_request(now, random, request, &Partitions::new())
     }
 
     /// Applies a record of the log. Idempotent, because only the last record of a key counts.

@@ -16,7 +16,7 @@ use super::request::{
     Commit, CommitOutcome, DeleteOffsets, DeleteOutcome, FetchOffsets, MemberRef, OffsetChange,
     OffsetToCommit, ResetOffsets, Response,
 };
-use super::{AddedPartitions, CoordinatorError, GroupUpdate, Groups, Topics};
+use super::{AddedPartitions, CoordinatorError, GroupUpdate, Groups, Partitions, Topics};
 use crate::mutant::{self, Mutant};
 
 impl Groups {
@@ -25,6 +25,7 @@ impl Groups {
         now: Timestamp,
         mut request: Commit,
         transaction: Option<Transaction>,
+        unfetched: &Partitions,
     ) -> Result<(Vec<Record>, Response)> {
         request.check_group_name()?;
         check_offset_count(request.offsets.len())?;
@@ -45,21 +46,24 @@ impl Groups {
             // Kafka's clients get different errors for an unknown group and an unknown member.
             self.existing_group(&request.group)?;
         }
-        match &request.sender {
-            Some(sender) if is_classic => self.check_classic_sender(&request, sender, transaction)?,
-            Some(sender) if is_consumer => self.check_consumer_commit(&request, sender)?,
-            Some(sender) => self.check_sender(&request.group, sender)?,
-            None if is_kafka_transaction && has_members => {}
-            None => self.check_empty_or_new(&request.group, &request.principal)?,
-        }
-        self.check_not_moved(&request, transaction.is_some())?;
+        let sender_check = match &request.sender {
+            Some(sender) if is_classic => self.check_classic_sender(&request, sender, transaction),
+            Some(sender) if is_consumer => self.check_consumer_commit(&request, sender),
+            Some(sender) => self.check_sender(&request.group, sender),
+            None if is_kafka_transaction && has_members => Ok(()),
+            None => self.check_empty_or_new(&request.group, &request.principal),
+        };
+        let discarded =
+            self.discarded_partitions(&request, transaction.is_some(), sender_check, unfetched)?;
+
         // Kafka's members may commit any partition.
         let owner =
             request.sender.as_ref().filter(|_| !is_classic && !is_consumer).map(|sender| &sender.member);
         let mut change = GroupUpdate::of(self, &request.group, now);
-        let outcomes = request.offsets.iter();
-        let outcomes = outcomes
-            .map(|offset| (offset.partition, change.commit_offset(&request, owner, transaction, offset)));
+        let outcomes = request.offsets.iter().map(|offset| match discarded.contains(&offset.partition) {
+            true => (offset.partition, CommitOutcome::Accepted),
+            false => (offset.partition, change.commit_offset(&request, owner, transaction, offset)),
+        });
         let response = Response::Commit(outcomes.collect());
         Ok((change.finish(), response))
     }

@@ -13,7 +13,7 @@ use quire_protocol::{ProducerEpoch, ProducerId, Timestamp, TopicPartition, limit
 use super::error::Result;
 use super::records::{CommittedOffset, PendingOffset, Record};
 use super::request::{FetchOffsets, Response, TransactionalCommit};
-use super::{CoordinatorError, GroupUpdate, Groups, Topics};
+use super::{CoordinatorError, GroupUpdate, Groups, Partitions, Topics};
 use crate::mutant::{self, Mutant};
 
 /// An upper bound of an offset record's size in a batch, without its group id and metadata string.
@@ -143,6 +143,7 @@ impl Groups {
         &mut self,
         now: Timestamp,
         request: TransactionalCommit,
+        unfetched: &Partitions,
     ) -> Result<(Vec<Record>, Response)> {
         let TransactionalCommit { commit, producer, number, .. } = request;
         let state = self.group(&commit.group);
@@ -152,7 +153,7 @@ impl Groups {
                 return Err(CoordinatorError::TransactionEnded { producer: producer.id });
             }
         }
-        self.commit(now, commit, Some(Transaction { producer, number }))
+        self.commit(now, commit, Some(Transaction { producer, number }), unfetched)
     }
 
     /// Ends the pending offsets of a transaction. The offsets of later transactions stay. Those of earlier ones are discarded: an

@@ -261,6 +261,8 @@ pub struct HoldRequest {
     pub principal: Arc<str>,
     /// The change.
     pub action: HoldAction,
+    /// The offsets of partitions' first records. Each is committed unless the group has an offset of its own there.
+    pub starts: Vec<(TopicPartition, Offset)>,
 }
 
 /// A change of a running group. Each can be repeated.

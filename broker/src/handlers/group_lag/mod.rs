@@ -4,6 +4,7 @@
 //! say how long a record has waited. So the coordinator asks the partitions' leaders, and reports one figure for each group and topic.
 
 mod leaders;
+mod starts;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -20,6 +21,7 @@ use tokio::time::{Instant, timeout};
 use super::context::Context;
 use leaders::Backlogs;
 pub(crate) use leaders::serve;
+pub(crate) use starts::find_starts;
 
 /// How long a scrape waits for a new measurement before it reports the previous one.
 const WAIT_MAX: Duration = Duration::from_secs(1);

@@ -19,7 +19,7 @@ use quire_protocol::limits;
 
 use super::GroupTransition;
 use super::join::select_protocol;
-use super::subscription::{self, CONSUMER_PROTOCOL_TYPE, STREAMS_ASSIGNOR, Subscription};
+use super::subscription::{self, CONSUMER_PROTOCOL_TYPE, FAUST_ASSIGNOR, STREAMS_ASSIGNOR, Subscription};
 use crate::group::error::Result;
 use crate::group::heartbeat::{check_text, too_many_error, validate_heartbeat};
 use crate::group::records::{
@@ -201,6 +201,9 @@ impl ClassicMember {
     /// Decodes the member's subscription for a protocol, or else for its preferred one. The error says why the coordinator cannot
     /// assign partitions to this member.
     pub(super) fn read_subscription(&self, protocol: &str, topics: &Topics) -> Result<Subscription, String> {
+        if self.metadata(FAUST_ASSIGNOR).is_some() {
+            return Err("Faust needs its own assignor".to_owned());
+        }
         if self.metadata(STREAMS_ASSIGNOR).is_some() {
             return Err("Kafka Streams needs its own assignor".to_owned());
         }

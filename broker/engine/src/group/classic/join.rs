@@ -7,7 +7,7 @@ use std::time::Duration;
 use quire_protocol::{group_name, limits};
 
 use super::request::{ClassicResponse, JoinGroup, JoinResponse, JoinedMember};
-use super::subscription::{self, CONSUMER_PROTOCOL_TYPE, STREAMS_ASSIGNOR};
+use super::subscription::{self, CONSUMER_PROTOCOL_TYPE, FAUST_ASSIGNOR, STREAMS_ASSIGNOR};
 use super::{GroupTransition, copy_bytes};
 use crate::Random;
 use crate::coordination::RequestId;
@@ -85,8 +85,12 @@ impl GroupTransition<'_> {
         let state = self.change.state();
         let group = &request.group;
         // These members would fail on an assignment that the coordinator has changed. They repeat the join until the hold ends.
-        let is_streams = request.protocols.iter().any(|protocol| *protocol.name == *STREAMS_ASSIGNOR);
-        if state.is_withholding() && (is_streams || *request.protocol_type != *CONSUMER_PROTOCOL_TYPE) {
+        let checks_assignment = request
+            .protocols
+            .iter()
+            .any(|protocol| matches!(&*protocol.name, STREAMS_ASSIGNOR | FAUST_ASSIGNOR));
+        if state.is_withholding() && (checks_assignment || *request.protocol_type != *CONSUMER_PROTOCOL_TYPE)
+        {
             return Err(CoordinatorError::Loading);
         }
         let Some(protocol) = self.protocol() else {

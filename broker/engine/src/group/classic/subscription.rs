@@ -23,6 +23,8 @@ pub const CONSUMER_PROTOCOL_TYPE: &str = "consumer";
 
 /// The assignor of Kafka Streams, whose members cannot work without its user data.
 pub(in crate::group) const STREAMS_ASSIGNOR: &str = "stream";
+/// The assignor of Faust, whose members exit if an assignment differs from its copy in the user data.
+pub(in crate::group) const FAUST_ASSIGNOR: &str = "faust";
 
 /// The highest version of subscriptions and assignments that Kafka defines.
 const VERSION_MAX: i16 = 3;

@@ -1,7 +1,9 @@
 //! Pauses, live resets, and the offsets that an undo needs.
 
+mod first_offsets;
 mod member;
 pub mod simulation;
+mod stale_commits;
 
 use std::ops::Range;
 use std::time::Duration;
@@ -26,7 +28,7 @@ use super::transactions::{kafka_commit, transaction};
 const CHECK: Duration = Duration::from_millis(100);
 
 fn hold(action: HoldAction) -> Request {
-    Request::Hold(HoldRequest { group: GROUP.into(), principal: "ada".into(), action })
+    Request::Hold(HoldRequest { group: GROUP.into(), principal: "ada".into(), action, starts: Vec::new() })
 }
 
 fn live_reset(id: u64, indexes: Range<u32>, to: u64) -> HoldAction {
@@ -207,12 +209,14 @@ fn a_share_group_is_paused_only_when_its_last_fetches_have_ended() {
 }
 
 #[test]
-fn streams_and_connect_are_refused_with_the_reason() {
+fn streams_faust_and_connect_are_refused_with_the_reason() {
     let streams =
         JoinGroup { protocols: protocols(&["stream"], &subscription(&["a"])), ..consumer_join("app") };
+    let faust = JoinGroup { protocols: protocols(&["faust"], &subscription(&["a"])), ..consumer_join("app") };
     let worker = JoinGroup { protocol_type: "connect".into(), ..consumer_join("worker") };
     for (join, reason) in [
         (streams.clone(), "Kafka Streams"),
+        (faust.clone(), "Faust"),
         (worker, "not consumers"),
         (consumer_join("connector-consumer-s-0"), "Connect"),
     ] {
@@ -226,7 +230,9 @@ fn streams_and_connect_are_refused_with_the_reason() {
     let mut rig = Rig::with_one_member();
     rig.leave_group("m1", Generation::LEAVE_EPOCH).expect("it is a member");
     rig.hold(HoldAction::Pause);
-    assert_eq!(rig.request(Request::Classic(ClassicRequest::Join(streams))), Err(CoordinatorError::Loading));
+    for join in [streams, faust] {
+        assert_eq!(rig.request(Request::Classic(ClassicRequest::Join(join))), Err(CoordinatorError::Loading));
+    }
 }
 
 #[test]

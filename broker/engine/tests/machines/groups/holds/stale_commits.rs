@@ -1,0 +1,151 @@
+//! kafka-go exits if its last commit is rejected, and @platformatic/kafka repeats that commit once it has the partition back.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quire_engine::group::classic::request::ClassicRequest;
+use quire_engine::group::records::HoldPhase;
+use quire_engine::group::request::{CommitOutcome, FetchOffsets, HoldAction};
+use quire_engine::group::{CoordinatorError, Request};
+
+use super::{CHECK, live_reset};
+use crate::groups::classic::rig::{ClassicRig, assignment, consumer_join, member_ref, rejoin, sync_group};
+use crate::groups::rig::{GROUP, commit_outcomes, offset, partition, partitions, topics};
+use crate::groups::transactions::{kafka_commit, send_commit, transaction};
+
+/// The only member of a classic group with two partitions.
+struct Service {
+    classic: ClassicRig,
+    member: Arc<str>,
+    generation: i32,
+}
+
+impl Service {
+    /// Has committed offset 80 in both partitions.
+    fn start() -> Service {
+        let mut classic = ClassicRig::with_topics(topics(&[("a", 2)]));
+        let joined = classic.join_now(consumer_join("billing"));
+        let mut service = Service { classic, member: joined.member, generation: joined.generation.0 };
+        service.sync();
+        assert_eq!(service.commit(80), [80, 80]);
+        service
+    }
+
+    /// Has given up partition 0, which a reset has moved to offset 10.
+    fn revoked() -> Service {
+        let mut service = Service::start();
+        service.classic.rig.hold(live_reset(1, 0..1, 10));
+        service.rebalance();
+        service
+    }
+
+    fn join(&mut self) {
+        self.generation = self.classic.join_now(rejoin(&self.member)).generation.0;
+    }
+
+    fn sync(&mut self) {
+        let all = vec![(self.member.clone(), assignment(&[("a", &[0, 1])]))];
+        self.classic
+            .request(ClassicRequest::Sync(sync_group(&self.member, self.generation, all)))
+            .expect("it leads");
+        self.classic.wait(CHECK);
+    }
+
+    fn rebalance(&mut self) {
+        self.join();
+        self.sync();
+    }
+
+    fn fetch(&mut self) {
+        let fetch =
+            FetchOffsets { group: GROUP.into(), partitions: Some(Vec::from_iter(partitions("a", 0..2))) };
+        self.classic.rig.request(Request::FetchOffsets(fetch)).expect("it succeeds");
+    }
+
+    #[track_caller]
+    fn commit(&mut self, to: u64) -> Vec<u64> {
+        self.commit_in(self.generation, to)
+    }
+
+    /// Expects a commit of both partitions to succeed, and returns the stored offsets.
+    #[track_caller]
+    fn commit_in(&mut self, generation: i32, to: u64) -> Vec<u64> {
+        let offsets = [0, 1].map(|index| offset(partition("a", index), to)).into();
+        let response = self.classic.commit(Some(member_ref(&self.member, generation)), offsets);
+        assert_eq!(response.map(commit_outcomes), Ok(vec![CommitOutcome::Accepted; 2]));
+        self.classic.rig.offsets().into_values().collect()
+    }
+}
+
+#[test]
+fn a_stale_commit_is_discarded_until_the_member_has_fetched_the_new_offset() {
+    let mut service = Service::revoked();
+    assert_eq!(service.commit(81), [10, 81]);
+    service.fetch();
+    service.classic.rig.become_leader();
+
+    service.rebalance();
+    assert_eq!(service.commit(82), [10, 82], "a fetch without the partition does not count");
+    assert_eq!(service.commit(83), [10, 83], "nor does a tool's fetch of all offsets");
+    assert_eq!(service.classic.rig.phase(), Some(HoldPhase::Assigning));
+
+    service.fetch();
+    assert_eq!(service.commit(11), [11, 11]);
+    assert_eq!(service.classic.rig.phase(), None);
+}
+
+#[test]
+fn a_stale_commit_in_a_transaction_fails() {
+    let mut service = Service::revoked();
+    for _ in 0..2 {
+        let commit = kafka_commit(
+            Some(member_ref(&service.member, service.generation)),
+            vec![offset(partition("a", 0), 81)],
+        );
+        let outcome = send_commit(&mut service.classic.rig, transaction(1, 0, 1), commit);
+        assert!(matches!(outcome, Err(CoordinatorError::StaleMemberEpoch { .. })), "{outcome:?}");
+        service.rebalance();
+    }
+}
+
+#[test]
+fn a_commit_that_the_rebalance_of_a_pause_overtakes_gets_no_error() {
+    let mut service = Service::start();
+    let before = service.generation;
+    service.classic.rig.hold(HoldAction::Pause);
+    service.join();
+    assert_eq!(service.commit_in(before, 81), [81, 81], "no partition has changed hands");
+    service.sync();
+    assert_eq!(service.commit_in(before, 70), [81, 81]);
+    assert_eq!(service.commit(82), [82, 82], "a pause moves nothing");
+}
+
+#[test]
+fn all_resets_of_a_pause_are_protected_when_it_ends() {
+    let mut service = Service::start();
+    service.classic.rig.hold(HoldAction::Pause);
+    for action in [live_reset(1, 0..1, 10), live_reset(2, 1..2, 20), HoldAction::Resume] {
+        service.classic.rig.hold(action);
+        service.rebalance();
+    }
+    assert_eq!(service.commit(81), [10, 20]);
+}
+
+#[test]
+fn a_member_that_never_fetches_commits_again_after_ten_seconds() {
+    let mut service = Service::revoked();
+    service.rebalance();
+    for expected in [10, 81] {
+        service.classic.wait(Duration::from_secs(6));
+        assert_eq!(service.commit(81)[0], expected);
+    }
+}
+
+#[test]
+fn a_new_coordinator_stores_the_commits_of_a_member_that_has_fetched() {
+    let mut service = Service::revoked();
+    service.rebalance();
+    service.fetch();
+    service.classic.rig.become_leader();
+    assert_eq!(service.commit(11), [11, 11]);
+}

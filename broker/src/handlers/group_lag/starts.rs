@@ -1,0 +1,70 @@
+//! Asks leaders for the first records of the partitions in which a group needs an offset for a pause or a live reset.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quire_engine::controller::Image;
+use quire_engine::group::description::GroupDescription;
+use quire_engine::group::records::Protocol;
+use quire_engine::group::request::HoldAction;
+use quire_protocol::{Offset, PartitionIndex, TopicPartition};
+use tokio::time::timeout;
+
+use super::leaders::{Backlogs, fetch_backlogs, positions_by_leader};
+use crate::handlers::context::Context;
+
+/// A group must be paused in an outage too, so the request continues without the leaders after this time.
+const LOOKUP_TIME_MAX: Duration = Duration::from_secs(3);
+
+/// Returns the `starts` of a hold's request.
+pub(crate) async fn find_starts(
+    context: &Context,
+    group: &GroupDescription,
+    action: &HoldAction,
+) -> Vec<(TopicPartition, Offset)> {
+    let image = context.image();
+    let partitions = select_partitions(&image, group, action);
+    let positions = positions_by_leader(partitions.iter().map(|id| (*id, Offset::ZERO)), &image);
+    let fetched = timeout(LOOKUP_TIME_MAX, fetch_backlogs(&context.cluster.peers, positions)).await;
+    let backlogs = Backlogs::from_iter(fetched.unwrap_or_default().into_iter().flatten());
+
+    let starts = partitions.into_iter().filter_map(|id| match (backlogs.get(&(id, Offset::ZERO)), action) {
+        // The members continue at once, so the operator could not prevent a replay of the whole partition.
+        (Some(backlog), HoldAction::Reset { .. }) if backlog.records > 0 => None,
+        (Some(backlog), _) => Some((id, Offset(backlog.high_watermark.saturating_sub(backlog.records)))),
+        // The end of the pause raises it to the log start.
+        (None, HoldAction::Pause) => Some((id, Offset::ZERO)),
+        (None, _) => None,
+    });
+    starts.collect()
+}
+
+fn select_partitions(image: &Image, group: &GroupDescription, action: &HoldAction) -> Vec<TopicPartition> {
+    match action {
+        _ if group.summary.protocol == Protocol::Share => Vec::new(),
+        HoldAction::CancelReset { .. } => Vec::new(),
+        HoldAction::Reset { .. } if group.members.is_empty() => Vec::new(),
+        HoldAction::Pause | HoldAction::Reset { .. } => uncommitted_partitions(image, group),
+        HoldAction::Resume => {
+            let paused_at = group.summary.pause.as_ref().map(|pause| pause.at);
+            let first = group.offsets.iter().filter(|(_, offset)| Some(offset.committed_at) == paused_at);
+            first.map(|(id, _)| *id).collect()
+        }
+    }
+}
+
+/// Covers the subscribed topics, or the committed ones if the group has no members.
+fn uncommitted_partitions(image: &Image, group: &GroupDescription) -> Vec<TopicPartition> {
+    let positions = group.offsets.iter().filter(|(_, offset)| offset.position().is_some());
+    let committed = BTreeSet::from_iter(positions.map(|(id, _)| *id));
+    let topics: BTreeSet<_> = match group.members.is_empty() {
+        true => committed.iter().map(|id| id.topic).collect(),
+        false => group.summary.topics.iter().filter_map(|name| Some(image.topic_named(name)?.id)).collect(),
+    };
+
+    let all = topics.into_iter().filter_map(|id| image.topic(id)).flat_map(|topic| {
+        (0..topic.partitions.len() as u32)
+            .map(move |index| TopicPartition { topic: topic.id, partition: PartitionIndex(index) })
+    });
+    all.filter(|id| !committed.contains(id)).collect()
+}
