@@ -172,6 +172,22 @@ test("a running group is paused, moved and resumed", async (t) => {
     await confirm(page);
     assert.equal(await committed(), expected);
   }
+
+  const undo = page.getByRole("status").getByRole("button", { name: "Undo" });
+  await inspect(page, "group-undo");
+  await undo.click();
+  assert.match(await shownCommand(page), /--undo --live$/);
+  await confirm(page);
+  assert.equal(await committed(), 4);
+
+  // The button of a reset that has moved nothing must not take back the one before it.
+  await page.getByLabel("While its members run").check();
+  await dryRun(page, "offset", { offset: "4" });
+  await confirm(page);
+  await undo.click();
+  await page.locator("dialog[open]").getByText("the reset has moved no offset").waitFor();
+  await page.keyboard.press("Escape");
+
   await page.getByRole("button", { name: "Resume" }).click();
   await confirm(page);
   assert.equal((await cluster.json("group", "describe", "billing"))[0].paused, null);

@@ -111,6 +111,22 @@ impl Admin {
         self.hold_group(name, pending.map_or(Action::Resume(true), Action::CancelReset), Goal::Running).await
     }
 
+    /// Cancels a live reset whose offsets are not written yet. A pause stays. Returns `None` if the group has no such reset.
+    ///
+    /// # Errors
+    /// As [`Admin::resume_group`].
+    pub async fn cancel_group_reset(&self, name: &str) -> Result<Option<GroupChange>, Error> {
+        let before = self.group_report(name).await?;
+        let Some(id) = before.pending_change.and_then(|change| change.reset) else { return Ok(None) };
+        let goal = if before.pause.is_some() { Goal::Paused } else { Goal::Running };
+        let change = self.hold_group(name, Action::CancelReset(id), goal).await?;
+
+        // The reset may have moved the group just before the request arrived.
+        let after = self.group_report(name).await?;
+        let is_cancelled = after.last_reset.map(|reset| reset.at) == before.last_reset.map(|reset| reset.at);
+        Ok(is_cancelled.then_some(change))
+    }
+
     /// Like [`Admin::reset_group`], for a consumer group or share group that may have members. They give up these partitions, and get them
     /// back at the new offsets.
     ///

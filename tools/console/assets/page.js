@@ -11,6 +11,7 @@
     const outcome = dialogBody.querySelector("[data-outcome]");
     if (outcome instanceof HTMLElement) {
       sessionStorage.setItem("outcome", outcome.textContent ?? "");
+      sessionStorage.setItem("undo", outcome.dataset.undo ?? "");
       if (outcome.dataset.address) location.assign(outcome.dataset.address);
       else location.reload();
     } else if (!dialog.open) {
@@ -20,9 +21,19 @@
 
   function showOutcomeOfLastChange() {
     const message = sessionStorage.getItem("outcome");
+    const undo = sessionStorage.getItem("undo");
     sessionStorage.removeItem("outcome");
-    if (!message) return;
-    Object.assign(document.getElementById("outcome") ?? {}, { textContent: message, hidden: false });
+    sessionStorage.removeItem("undo");
+    const notice = document.getElementById("outcome");
+    if (!message || !notice) return;
+
+    Object.assign(notice, { textContent: message, hidden: false });
+    if (undo) {
+      const button = Object.assign(document.createElement("button"), { type: "button", textContent: "Undo" });
+      Object.assign(button.dataset, { hxPost: undo, hxTarget: "#dialog-body", hxSwap: "innerHTML" });
+      notice.append(button);
+      htmx.process(button);
+    }
     document.getElementById("main")?.focus({ preventScroll: true });
   }
 

@@ -30,6 +30,11 @@ pub trait Change: Serialize + DeserializeOwned + Send + 'static {
 
     /// Makes the change.
     fn apply(self, context: &Arc<Context>) -> impl Future<Output = Result<Outcome, Failure>> + Send;
+
+    /// Returns the change that takes this one back. The outcome's message gets a button that opens its preview.
+    fn undo(&self) -> Option<Self> {
+        None
+    }
 }
 
 /// The dialog that asks for confirmation.
@@ -123,6 +128,7 @@ async fn apply<C: Change>(
     body: Result<String, StringRejection>,
 ) -> Result<Fragment, PageError> {
     let change: C = params::parse(&params::parse::<Confirmed>(&read_form(body)?)?.form)?;
+    let undo = change.undo().map(|undo| format!("{}?{}", C::PATH, encode(&undo)));
     // The task finishes the change even if the browser goes away.
     let applied = spawn(async move {
         let outcome = change.apply(&context).await;
@@ -131,7 +137,7 @@ async fn apply<C: Change>(
     })
     .await;
     let Outcome { message, address } = applied.map_err(|error| Failure::failed(error.to_string()))??;
-    Ok(Fragment(html! { p data-outcome data-address=[address] { (view::text(&message)) } }))
+    Ok(Fragment(html! { p data-outcome data-address=[address] data-undo=[undo] { (view::text(&message)) } }))
 }
 
 fn read_form(body: Result<String, StringRejection>) -> Result<String, Failure> {

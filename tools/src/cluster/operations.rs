@@ -399,7 +399,7 @@ mod tests {
              the replicas of broker 2 could not be checked: no answer\n"
         );
         let clue = "broker 1 serves at broker 2's address; if 2 is gone for good: \
-                    quire cluster rebalance --without 2, then quire cluster remove 2\n";
+                    quire cluster rebalance --without 2 --execute, then quire cluster remove 2\n";
         assert!(!format_status(&report, Palette::PLAIN).contains(clue));
         report.status.brokers[1].broker.port = 9442;
         assert!(format_status(&report, Palette::PLAIN).contains(clue));

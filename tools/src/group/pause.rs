@@ -6,8 +6,9 @@ use clap::Args;
 use quire_client::{Client, GroupChange, GroupReport};
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
+use quire_command::group::explain::Snapshot;
 use quire_command::group::running::{describe_pause, describe_wait};
-use quire_command::group::{group_failure, group_failure_with_nearest};
+use quire_command::group::{group_failure, group_failure_with_nearest, snapshot, warnings};
 use quire_command::output::{self, one_line, shell_command};
 use quire_command::signals::StopSignals;
 use quire_command::time;
@@ -39,14 +40,25 @@ pub(super) struct WaitArg {
 }
 
 pub(super) async fn pause(client: &Client, args: &PauseArgs) -> Result<(), Failure> {
-    let before = describe(client, &args.group).await?;
+    let report = describe(client, &args.group).await?;
+    note_if_empty(&report);
+    let progress = client.admin().group_progress(&report.description).await?;
+    let before = Snapshot::new(report, progress, time::now());
+    for warning in warnings::before_pause(&before) {
+        output::note(&format!("warning: {warning}"));
+    }
+
     let change =
         client.admin().pause_group(&args.group).await.map_err(|error| group_failure(&args.group, error))?;
     args.wait.for_members(&args.group, &change).await?;
-    note_if_empty(&before);
-    match before.pause {
-        Some(pause) => print(args, true, &format!("has been {}", describe_pause(&pause)))?,
+
+    match &before.pause {
+        Some(pause) => print(args, true, &format!("has been {}", describe_pause(pause)))?,
         None => print(args, true, "is paused: its members stay, and get no records")?,
+    }
+    // The pause has succeeded, even if the coordinator fails now.
+    if let Ok(paused) = snapshot(client, &args.group).await {
+        warnings::after_pause(&before, &paused).iter().for_each(|note| output::note(note));
     }
     output::note(&format!("next: {}", shell_command("quire group resume", &args.group, "")));
     Ok(())

@@ -26,7 +26,7 @@ Examples:
   quire group reset billing --topic flights --to 2013-06-13
   quire group reset billing --shift -1000
   quire group reset billing --to 2h --live
-  quire group reset billing -t orders -p 3 --shift +1 --live
+  quire group reset billing -t orders -p 3 --to 18423 --forward-only --live
   quire group reset billing --undo")]
 pub struct ResetArgs {
     /// Its name; without --live, a group that does not exist yet is made
@@ -44,9 +44,12 @@ pub struct ResetArgs {
     /// Move the committed offsets forward (+100) or back (-100), within the log
     #[arg(long, value_name = "±N", allow_hyphen_values = true, value_parser = parse_shift)]
     shift: Option<i64>,
-    /// Go back to the offsets from before the last reset
+    /// Go back to the offsets from before the last reset, or cancel it if it has not finished
     #[arg(long)]
     undo: bool,
+    /// Leave partitions that have reached the position of --to, so that the command can be repeated
+    #[arg(long, conflicts_with_all = ["shift", "undo"])]
+    forward_only: bool,
     /// Move the group while its members run, and wait until they have the new offsets
     #[arg(long)]
     live: bool,
@@ -71,14 +74,29 @@ pub(super) async fn run(client: &Client, args: &ResetArgs) -> Result<(), Failure
         Some(PositionOrOffsets::Position(position)) => Request::new(&args.group, Target::To(*position)),
         None => Request::new(&args.group, args.shift.map_or(Target::Undo, Target::Shift)),
     };
-    let request = request.only(args.topic.clone(), args.partition.clone()).live(args.live);
-    let plan = reset::plan(client, &request).await?;
+    let request = request
+        .only(args.topic.clone(), args.partition.clone())
+        .live(args.live)
+        .forward_only(args.forward_only);
+    let mut plan = reset::plan(client, &request).await?;
+    while plan.cancels_reset && !args.dry_run {
+        if cancel_unfinished(client, args).await? {
+            return Ok(());
+        }
+        plan = reset::plan(client, &request).await?;
+    }
+
     if args.share && !plan.is_new_group && !plan.is_share_group {
         let what =
             format!("group \"{}\" is a consumer group, not a share group", output::one_line(&args.group));
         return Err(Failure::failed(what).hint("leave out --share, or choose another name"));
     }
     plan.notes.iter().for_each(|note| output::note(note));
+    if plan.is_empty() {
+        output::note(if args.dry_run { "nothing changed, a dry run" } else { "nothing changed" });
+        return Ok(());
+    }
+
     print_changes(args, &plan)?;
     if args.dry_run {
         let made = if plan.is_new_group { ": the group does not exist yet, and would be made" } else { "" };
@@ -94,7 +112,8 @@ pub(super) async fn run(client: &Client, args: &ResetArgs) -> Result<(), Failure
         pause::note_if_empty(&pause::describe(client, &args.group).await?);
         let mut reset = LiveReset::to(plan.offsets());
         reset.forget = forget;
-        reset.is_skip = request.target().is_skip(plan.changes.iter().map(|change| (change.from, change.to)));
+        reset.is_skip = args.forward_only
+            || request.target().is_skip(plan.changes.iter().map(|change| (change.from, change.to)));
         let change = admin.reset_running_group(&args.group, &reset).await;
         args.wait
             .for_members(&args.group, &change.map_err(|error| group_failure(&args.group, error))?)
@@ -113,6 +132,17 @@ pub(super) async fn run(client: &Client, args: &ResetArgs) -> Result<(), Failure
         true => format!("there was no group {name}: it was made, and begins there"),
     });
     Ok(())
+}
+
+/// Returns `false` if the reset has written its offsets meanwhile. It asks no question, because the reset would continue during it.
+async fn cancel_unfinished(client: &Client, args: &ResetArgs) -> Result<bool, Failure> {
+    let cancelled = client.admin().cancel_group_reset(&args.group).await;
+    let Some(change) = cancelled.map_err(|error| group_failure(&args.group, error))? else {
+        return Ok(false);
+    };
+    output::note("the unfinished reset is cancelled, and the group keeps its offsets");
+    args.wait.for_members(&args.group, &change).await?;
+    Ok(true)
 }
 
 /// Returns the confirmation prompt, with the number of records that would be reread or skipped.

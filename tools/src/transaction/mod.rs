@@ -76,6 +76,9 @@ pub struct AbortArgs {
     /// The transactional id
     #[arg(required_unless_present = "topic", conflicts_with_all = ["topic", "partition", "producer_id", "force"])]
     id: Option<String>,
+    /// Only if the transaction has been open for this long, so that a repeated command spares the next one
+    #[arg(long, value_name = "AGE", value_parser = time::parse_duration, conflicts_with = "topic")]
+    older_than: Option<Duration>,
     /// The topic of a hanging transaction
     #[arg(long, value_name = "NAME", allow_hyphen_values = true, requires_all = ["partition", "producer_id"])]
     topic: Option<String>,
@@ -274,6 +277,18 @@ async fn abort(client: &Client, id: &str, args: &AbortArgs) -> Result<(), Failur
     {
         return Err(Failure::failed("nothing aborted: not confirmed"));
     }
+
+    if let Some(age_min) = args.older_than {
+        let described =
+            client.admin().describe_transaction(id).await.map_err(|error| id_failure("abort", id, error))?;
+        if open_for(&described).is_none_or(|age| age < age_min) {
+            let age = time::format_duration(age_min);
+            return Err(Failure::failed(format!(
+                "nothing aborted: {shown} has no transaction that has been open for {age}"
+            )));
+        }
+    }
+
     client.admin().abort_transaction(id).await.map_err(|error| id_failure("abort", id, error))?;
     match args.output.json {
         true => output::print_json(&AbortedJson { transactional_id: id, aborted: true }),

@@ -102,8 +102,77 @@ fn explain_shows_the_records_around_the_committed_offset_and_the_command_that_sk
     let command =
         report.lines().find_map(|line| line.split_once("skip it: quire ")).expect("it has a command").1;
     dev.home.expect_failure(&words(&format!("{command} --timeout 1s")), 1);
-    assert!(!explain().contains("skip it"), "a second shift could skip another record");
-    assert!(command.ends_with("--partition 0 --shift +1 --live"), "{command}");
+    assert!(!explain().contains("skip it"), "the reset is under way");
+    assert!(command.ends_with("--partition 0 --to 11 --forward-only --live"), "{command}");
+}
+
+#[test]
+fn a_forward_reset_can_be_repeated_and_never_rewinds() {
+    let dev = Dev::with_partitions("orders", "1");
+    produce(&dev, 0..10);
+    dev.home.stdout(&words("group reset billing --topic orders --to 5"));
+    for flags in ["--to 6 --live", "--to 6 --live", "--to 2"] {
+        dev.home.stdout(&words(&format!("group reset billing --forward-only {flags}")));
+        assert_eq!(committed(&dev), 6, "{flags}");
+    }
+    dev.home.stdout(&words("group reset billing --undo"));
+    assert_eq!(committed(&dev), 5);
+}
+
+#[test]
+fn an_undo_cancels_an_unfinished_reset_and_leaves_the_one_before() {
+    for is_paused in [false, true] {
+        let (dev, mut member) = running_group(" --session-timeout 10m");
+        let unfinished = |line: &str| dev.home.expect_failure(&words(&format!("{line} --timeout 1s")), 1);
+        dev.home.stdout(&words("group reset billing --to 8 --live"));
+        expect_records(&mut member, 8..10);
+        produce(&dev, 10..12);
+        expect_records(&mut member, 10..12);
+        block_until("the member has committed", || committed(&dev) == 12);
+
+        member.signal(Signal::STOP);
+        if is_paused {
+            unfinished("group pause billing");
+        }
+        unfinished("group reset billing --to 0 --live");
+        assert!(unfinished("group reset billing --undo --live --partition 0").contains("as a whole"));
+        assert!(unfinished("group reset billing --undo --live").contains("reset is cancelled"));
+
+        member.signal(Signal::CONT);
+        assert_eq!(dev.home.stdout(&words("group resume billing")).contains("continues"), is_paused);
+        produce(&dev, 12..13);
+        expect_records(&mut member, 12..13);
+    }
+}
+
+#[test]
+fn a_pause_gives_every_partition_an_offset_and_names_those_with_records() {
+    let dev = Dev::with_partitions("orders", "4");
+    let fill = |index| dev.home.run_with_stdin(&["produce", "orders", "--partition", index], numbered(0..10));
+    let offsets = || {
+        let group = dev.home.json(&words("group describe billing --json")).remove(0);
+        json!([0, 1, 2, 3].map(|index| &group["partitions"][index]["committed"]))
+    };
+    fill("0");
+    fill("1");
+    dev.home.stdout(&words("topic trim orders --partition 1 --before 3 --yes"));
+    dev.home.stdout(&words("group reset billing --topic orders --partition 0 --to 7"));
+
+    let (_, notes) = dev.home.output(&words("group pause billing"), 0);
+    assert!(notes.contains("no offset in partition 1 of orders"), "{notes}");
+    assert_eq!(offsets(), json!([7, 3, 0, 0]));
+
+    fill("1");
+    fill("2");
+    let skip = notes
+        .lines()
+        .find_map(|line| line.split_once("before the pause: quire "))
+        .expect("it has a command")
+        .1;
+    for line in [skip, skip, "topic trim orders --partition 2 --before 4 --yes", "group resume billing"] {
+        dev.home.stdout(&words(line));
+    }
+    assert_eq!(offsets(), json!([7, 10, 4, 0]));
 }
 
 #[test]

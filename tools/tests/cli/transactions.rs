@@ -83,7 +83,9 @@ fn an_operator_finds_and_aborts_the_transaction_that_delays_readers() {
         assert!(out.contains("offset 0 is in an aborted transaction, or in or after an open one"), "{out}");
     };
     assert_letter_fails();
-    run("transaction abort bank-1");
+    let spared = home.expect_failure(&words("transaction abort bank-1 --older-than 1h"), 1);
+    assert!(spared.contains("nothing aborted"), "{spared}");
+    run("transaction abort bank-1 --older-than 0s");
     block_until("readers continue", || run("consume accounts --no-follow") == "later\n");
     assert_letter_fails();
     block_until("an ended transaction is not old", || run("transaction list --older-than 1ms").is_empty());

@@ -218,7 +218,7 @@ pub enum Refusal {
     },
     /// The broker to remove still holds replicas.
     #[error(
-        "broker {broker} still holds {replicas} replicas; move them first: quire cluster rebalance --without {broker}"
+        "broker {broker} still holds {replicas} replicas; move them first: quire cluster rebalance --without {broker} --execute"
     )]
     BrokerInUse {
         /// The broker.

@@ -124,7 +124,7 @@ fn describe_replacement(lost: &BrokerStatus, successor: &BrokerStatus) -> String
     let (old, new) = (lost.broker.id, successor.broker.id);
     let rebalance = match lost.replicas {
         0 => String::new(),
-        _ => format!("quire cluster rebalance --without {old}, then "),
+        _ => format!("quire cluster rebalance --without {old} --execute, then "),
     };
     format!(
         "broker {new} serves at broker {old}'s address; if {old} is gone for good: {rebalance}quire cluster remove {old}"

@@ -9,6 +9,7 @@ pub mod running;
 #[doc(hidden)]
 pub mod sample;
 pub mod stuck;
+pub mod warnings;
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quire_client::{
     Client, ErrorCode, GroupDescription, IsolationLevel, LastReset, Offset, PartitionIndex, PartitionOffset,
-    Position, TopicPartition,
+    Position, ShareGroupReport, Timestamp, TopicPartition,
 };
 
-use super::{away, group_failure, group_failure_with_nearest};
+use super::{away, group_failure, group_failure_with_nearest, snapshot, warnings};
 use crate::connect;
 use crate::failure::Failure;
 use crate::offset_list::OffsetList;
@@ -38,6 +38,7 @@ pub struct Request {
     partitions: Vec<u32>,
     offsets: OffsetList,
     is_live: bool,
+    is_forward_only: bool,
 }
 
 impl Request {
@@ -50,6 +51,7 @@ impl Request {
             partitions: Vec::new(),
             offsets: OffsetList::default(),
             is_live: false,
+            is_forward_only: false,
         }
     }
 
@@ -73,6 +75,12 @@ impl Request {
     #[must_use]
     pub fn live(self, is_live: bool) -> Request {
         Request { is_live, ..self }
+    }
+
+    /// Leaves out the partitions that have reached their new offsets, so that the reset can be repeated.
+    #[must_use]
+    pub fn forward_only(self, is_forward_only: bool) -> Request {
+        Request { is_forward_only, ..self }
     }
 }
 
@@ -100,9 +108,18 @@ pub struct Plan {
     pub is_share_group: bool,
     /// Whether the group is paused.
     pub is_paused: bool,
+    /// Whether this undo moves nothing, and cancels a reset whose offsets are not written yet.
+    pub cancels_reset: bool,
+    /// The time of the group's last reset that moved an offset.
+    pub last_reset_at: Option<Timestamp>,
 }
 
 impl Plan {
+    /// Whether it sets and deletes no offset.
+    pub fn is_empty(&self) -> bool {
+        self.changes.is_empty() && self.forget.is_empty()
+    }
+
     /// Returns the new offsets.
     pub fn offsets(&self) -> BTreeMap<TopicPartition, Offset> {
         self.changes.iter().map(|change| (change.id, change.to)).collect()
@@ -183,11 +200,16 @@ pub fn parse_shift(text: &str) -> Result<i64, String> {
 /// If the group has members and the request is not live, a topic or partition does not exist, or the request selects no partition.
 pub async fn plan(client: &Client, request: &Request) -> Result<Plan, Failure> {
     let may_be_new = request.target != Target::Undo && !request.is_live;
-    let (group, share, last_reset, pause) = match client.admin().group_report(&request.group).await {
-        Ok(report) => (Some(report.description), report.share, report.last_reset, report.pause),
-        Err(error) if may_be_new && error.code() == Some(ErrorCode::UnknownGroup) => (None, None, None, None),
+    let report = match client.admin().group_report(&request.group).await {
+        Ok(report) => Some(report),
+        Err(error) if may_be_new && error.code() == Some(ErrorCode::UnknownGroup) => None,
         Err(error) => return Err(group_failure_with_nearest(client, &request.group, error).await),
     };
+    let has_unfinished_reset =
+        report.iter().flat_map(|report| &report.pending_change).any(|change| change.has_reset());
+    let (group, share, last_reset, pause) = report
+        .map(|report| (Some(report.description), report.share, report.last_reset, report.pause))
+        .unwrap_or_default();
     if let Some(group) = group.as_ref().filter(|group| !group.members.is_empty() && !request.is_live) {
         return Err(away::not_empty_failure(group, "reset it").hint("or move it while it runs: add --live"));
     }
@@ -198,7 +220,20 @@ pub async fn plan(client: &Client, request: &Request) -> Result<Plan, Failure> {
         is_new_group: group.is_none(),
         is_share_group: share.is_some(),
         is_paused: pause.is_some(),
+        cancels_reset: request.target == Target::Undo && has_unfinished_reset,
+        last_reset_at: last_reset.as_ref().map(|reset| reset.at),
     };
+    if plan.cancels_reset {
+        if !request.topics.is_empty() || !request.partitions.is_empty() {
+            return Err(Failure::failed(
+                "the last reset has not finished, and can only be cancelled as a whole",
+            )
+            .hint("leave out --topic and --partition, or wait for it"));
+        }
+        plan.notes.push("the last reset has not written its offsets yet, so the undo cancels it".to_owned());
+        return Ok(plan);
+    }
+
     let committed: BTreeMap<TopicPartition, Offset> =
         group.iter().flat_map(|group| &group.offsets).map(|offset| (offset.id, offset.offset)).collect();
     if request.target == Target::Undo {
@@ -219,7 +254,31 @@ pub async fn plan(client: &Client, request: &Request) -> Result<Plan, Failure> {
     if let Target::To(to) = request.target {
         reject_time_as_offset(to, |asked| plan.changes.iter().any(|planned| planned.to >= asked))?;
     }
-    let in_flight = plan.changes.iter().filter_map(|change| share.as_ref()?.partitions.get(&change.id));
+
+    if request.is_forward_only {
+        keep_forward_moves(&mut plan);
+    }
+    if let Some(share) = &share {
+        note_records_in_flight(share, &mut plan);
+    } else if request.is_live && !plan.is_empty() {
+        let warnings = warnings::before_live_reset(&snapshot(client, &request.group).await?, &plan.offsets());
+        plan.notes.extend(warnings.iter().map(|warning| format!("warning: {warning}")));
+    }
+    Ok(plan)
+}
+
+fn keep_forward_moves(plan: &mut Plan) {
+    let reached = plan.changes.extract_if(.., |change| change.from >= Some(change.to)).count() as u64;
+    if reached > 0 {
+        plan.notes.push(format!(
+            "the group has already reached the new offset in {}",
+            counted(reached, "partition")
+        ));
+    }
+}
+
+fn note_records_in_flight(share: &ShareGroupReport, plan: &mut Plan) {
+    let in_flight = plan.changes.iter().filter_map(|change| share.partitions.get(&change.id));
     let rejected: u64 = in_flight.clone().map(|partition| partition.rejected).sum();
     if rejected > 0 {
         plan.notes.push(format!(
@@ -234,7 +293,6 @@ pub async fn plan(client: &Client, request: &Request) -> Result<Plan, Failure> {
             counted(acknowledged, "record")
         ));
     }
-    Ok(plan)
 }
 
 /// Commits `offsets` for the group, and deletes those in `forget`.

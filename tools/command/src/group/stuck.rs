@@ -58,11 +58,8 @@ fn describe_records(
     next: &ConsumedRecord,
 ) -> Vec<Finding> {
     let (topic, partition) = (&progress.topic, progress.id.partition);
-    // Markers and compaction leave offsets without records.
-    let target = match progress.committed {
-        Some(committed) => format!("--shift +{}", next.offset.since(committed) + 1),
-        None => format!("--to {}", next.offset.0 + 1),
-    };
+    // A shift would skip another record each time that the command is run.
+    let target = format!("--to {} --forward-only", next.offset.0 + 1);
     let flags = format!("{} --partition {partition} {target} --live", shell_option("--topic", topic));
     let skip = shell_command("quire group reset", &now.group.summary.name, &flags);
     let describe = |which: &str, record: &ConsumedRecord, todo| Finding {

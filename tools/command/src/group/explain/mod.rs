@@ -176,8 +176,10 @@ fn group_name(group: &Snapshot) -> &str {
     &group.group.summary.name
 }
 
-fn consume_command(now: &Snapshot, topic: &str) -> String {
-    shell_command("quire consume", topic, &shell_option("--group", group_name(now)))
+/// A running group would repeat its records each time that the command is run, so it gets a dry run.
+fn rewind_command(now: &Snapshot, selection: &str) -> String {
+    let manner = if now.group.members.is_empty() { "" } else { " --live --dry-run" };
+    shell_command("quire group reset", group_name(now), &format!("{selection} --to beginning{manner}"))
 }
 
 /// Returns a member's instance id, or else its shortened member id.
@@ -196,7 +198,7 @@ pub(super) fn member_label(member: &GroupMember) -> String {
 }
 
 /// Formats `partition 3` or `partitions 1, 2, 3, 4 and 12 more`, with topic names if there are several.
-fn format_partitions(partitions: &[(&str, u32)]) -> String {
+pub(super) fn format_partitions(partitions: &[(&str, u32)]) -> String {
     let topics: std::collections::BTreeSet<_> = partitions.iter().map(|(topic, _)| *topic).collect();
     let one = |(topic, partition): &(&str, u32)| match topics.len() {
         1 => partition.to_string(),
@@ -260,11 +262,7 @@ fn check_beyond_end(now: &Snapshot, findings: &mut Vec<Finding>) {
             format!(
                 "before the log grows past it, {}choose the position: {}",
                 if now.share.is_some() { "" } else { "start a consumer, which goes back, or " },
-                shell_command(
-                    "quire group reset",
-                    group_name(now),
-                    &format!("{} --partition {partition} --to beginning", shell_option("--topic", topic))
-                )
+                rewind_command(now, &format!("{} --partition {partition}", shell_option("--topic", topic)))
             ),
         );
     }
@@ -321,11 +319,10 @@ fn check_empty_group(now: &Snapshot, findings: &mut Vec<Finding>) {
     }
     let since =
         now.group.since.map(|since| format!(" for {}", time::format_elapsed(since))).unwrap_or_default();
-    let topic = now.progress.first().map_or("TOPIC", |progress| progress.topic.as_str());
     let is_known = now.progress.iter().all(|progress| progress.log.is_ok() && !is_beyond_end(progress));
     let start = || match now.share {
         Some(_) => "start its share consumers".to_owned(),
-        None => format!("start its consumers, e.g. {}", consume_command(now, topic)),
+        None => "start its consumers; if they keep stopping, see their logs".to_owned(),
     };
     let (weight, waiting, todo) = match total_lag(now) {
         _ if now.is_mirrored => (
@@ -498,12 +495,8 @@ fn check_member(now: &Snapshot, member: &GroupMember, findings: &mut Vec<Finding
         let has_others =
             now.group.members.iter().any(|other| other.id != member.id && !is_heartbeat_overdue(other));
         let next = match has_others {
-            true => "the other members get its partitions".to_owned(),
-            false if now.protocol_of(member) == "classic" => "its partitions wait for a new one".to_owned(),
-            false => format!(
-                "its partitions wait for a new one: {}",
-                consume_command(now, member.topics.first().map_or("TOPIC", String::as_str))
-            ),
+            true => "the other members get its partitions",
+            false => "its partitions wait for a new one",
         };
         add_finding(
             findings,

@@ -7,7 +7,7 @@ use quire_client::{GroupMember, GroupProgress, ShareGroupReport, ShareProgress};
 
 use super::{
     COMMIT_AGE_MAX, Finding, RECENT_EVENT_WINDOW, Severity, Snapshot, add_finding, format_partitions,
-    group_name, is_heartbeat_overdue, member_label, short_member_id, time_since_commit,
+    group_name, is_heartbeat_overdue, member_label, rewind_command, short_member_id, time_since_commit,
     waits_for_transaction,
 };
 use crate::output::{counted, one_line, shell_command, shell_option, thousands};
@@ -119,7 +119,6 @@ fn check_given_up(
 
 fn check_skipped(now: &Snapshot, topic: &str, partitions: &[&GroupProgress]) -> Option<Finding> {
     let records: u64 = partitions.iter().map(|progress| skipped(now, progress)).sum();
-    let reset = format!("{} --to beginning", shell_option("--topic", topic));
     (records > 0).then(|| Finding {
         weight: Severity::Note,
         what: format!(
@@ -127,8 +126,8 @@ fn check_skipped(now: &Snapshot, topic: &str, partitions: &[&GroupProgress]) -> 
             counted(records, "record")
         ),
         todo: format!(
-            "to process them, and all later ones again, stop the members and run: {}",
-            shell_command("quire group reset", group_name(now), &reset)
+            "to process them, and all later ones again, rewind the group: {}",
+            rewind_command(now, &shell_option("--topic", topic))
         ),
     })
 }

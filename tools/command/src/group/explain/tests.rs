@@ -34,7 +34,7 @@ fn empty_group_is_reported_with_its_lag() {
     );
     assert_eq!(
         explain(&snapshot, &snapshot)[0].todo,
-        "start its consumers, e.g. quire consume flights --group billing"
+        "start its consumers; if they keep stopping, see their logs"
     );
 }
 
@@ -74,7 +74,7 @@ fn silent_sole_member_needs_a_replacement() {
     silent.silent_for = Some(Duration::from_secs(40));
     let snapshot = snapshot(vec![silent], vec![]);
     let todo = &explain(&snapshot, &snapshot)[0].todo;
-    assert!(todo.ends_with("wait for a new one: quire consume flights --group billing"), "{todo}");
+    assert!(todo.ends_with("wait for a new one"), "{todo}");
 }
 
 #[test]
@@ -256,8 +256,7 @@ fn an_open_transaction_is_blamed_in_place_of_the_member_that_waits_for_it() {
     let mut snapshot = snapshot(vec![member("a", &[3])], vec![progress(3, 20_000, 2000, 41, Some(0))]);
     snapshot.transactions = vec![open_transaction(2001, 40)];
     let what = "partition 3: transaction \"pay 1\" of user checkout has been open for 40.0 s, and committed reads stop at offset 2,001";
-    let todo =
-        "check its producer; it times out within 20.0 s, or abort it now: quire transaction abort 'pay 1'";
+    let todo = "check its producer; it times out within 20.0 s, or abort it now: quire transaction abort 'pay 1' --older-than 40s";
     assert_eq!(
         explain(&snapshot, &snapshot),
         [Finding { weight: Severity::Stuck, what: what.into(), todo: todo.into() }]
@@ -307,5 +306,5 @@ fn the_abort_command_works_for_any_transactional_id() {
     let mut snapshot = snapshot(vec![member("a", &[3])], vec![progress(3, 20_000, 2000, 41, Some(0))]);
     snapshot.transactions = vec![transaction];
     let todo = &explain(&snapshot, &snapshot)[0].todo;
-    assert!(todo.ends_with(r"quire transaction abort -- $'-a\n\x1b[1m'"), "{todo}");
+    assert!(todo.ends_with(r"quire transaction abort --older-than 40s -- $'-a\n\x1b[1m'"), "{todo}");
 }

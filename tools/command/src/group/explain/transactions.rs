@@ -135,9 +135,11 @@ fn advice(transaction: &BlockingTransaction, topic: &str) -> String {
             ),
         };
     };
+    // Without the age, a second run would abort the producer's next transaction.
+    let age = format!("--older-than {}s", transaction.age.unwrap_or_default().as_secs());
     format!(
         "check its producer; it times out within {}, or abort it now: {}",
         time::format_elapsed(timeout.saturating_sub(transaction.age.unwrap_or_default())),
-        shell_command("quire transaction abort", transactional_id, "")
+        shell_command("quire transaction abort", transactional_id, &age)
     )
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use maud::html;
 use quire_client::GroupChange;
 use quire_command::failure::Failure;
-use quire_command::group::group_failure;
 use quire_command::group::running::{describe_pause, describe_wait};
+use quire_command::group::{group_failure, snapshot, warnings};
 use quire_command::output::counted;
 use serde::{Deserialize, Serialize};
 
@@ -32,9 +32,9 @@ impl Change for PauseGroup {
     const PATH: &'static str = "/changes/pause-group";
 
     async fn preview(&mut self, context: &Arc<Context>) -> Result<Preview, Failure> {
-        let report = context.client.admin().group_report(&self.name).await;
-        let report = report.map_err(|error| group_failure(&self.name, error))?;
-        let members = counted(report.description.members.len() as u64, "member");
+        let report = snapshot(&context.client, &self.name).await?;
+        let warnings = if self.resume { Vec::new() } else { warnings::before_pause(&report) };
+        let members = counted(report.group.members.len() as u64, "member");
         let (verb, subcommand) =
             if self.resume { ("Resume", "group resume") } else { ("Pause", "group pause") };
         let effect = match (&report.pause, self.resume) {
@@ -50,7 +50,10 @@ impl Change for PauseGroup {
         };
         Ok(Preview {
             title: format!("{verb} group {}?", self.name),
-            effect: html! { p { (view::text(&effect)) } },
+            effect: html! {
+                p { (view::text(&effect)) }
+                @for warning in &warnings { p.notice.warning { (view::text(warning)) } }
+            },
             command: Some(CommandLine::new(&context.options.choice, subcommand).argument(&self.name)),
             confirmation: match report.pause.is_some() == self.resume {
                 true => Confirmation::Normal(verb),

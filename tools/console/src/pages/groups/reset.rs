@@ -40,6 +40,12 @@ pub struct ResetGroup {
     live: bool,
     /// The dry run, as [`encode_change`] writes it.
     planned: String,
+    /// Whether the dry run found an unfinished reset, which the undo cancels.
+    cancels: bool,
+    /// The time of the group's last reset at the dry run (ms).
+    last_reset_at: Option<i64>,
+    /// Set by the button Undo: the time of the reset before the confirmed one, which the button must not take back (ms).
+    earlier_reset_at: Option<i64>,
 }
 
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
@@ -122,6 +128,21 @@ impl Change for ResetGroup {
         let command =
             if target == Target::Undo { command.flag(flag, true) } else { command.option(flag, value) };
         let command = command.flag("--live", self.live);
+
+        self.cancels = plan.cancels_reset;
+        self.last_reset_at = plan.last_reset_at.map(|at| at.0);
+        if self.cancels {
+            return Ok(Preview {
+                title: format!("Cancel the unfinished reset of group {}?", self.name),
+                effect: html! { p { "The reset has not written its offsets yet. The group keeps those that it has." } },
+                command: Some(command),
+                confirmation: Confirmation::Normal("Undo reset"),
+            });
+        }
+        if self.earlier_reset_at.is_some() && self.earlier_reset_at == self.last_reset_at {
+            return Err(Failure::failed("there is nothing to undo: the reset has moved no offset"));
+        }
+
         let forgotten = plan.forget.keys().map(|id| format!("{}.{}..", id.topic, id.partition.0));
         self.planned = Vec::from_iter(plan.changes.iter().map(encode_change).chain(forgotten)).join("*");
         // A reset also clears the acknowledgements and delivery counts of a share group.
@@ -152,6 +173,14 @@ impl Change for ResetGroup {
     }
 
     async fn apply(self, context: &Arc<Context>) -> Result<Outcome, Failure> {
+        if self.cancels {
+            let cancelled = context.client.admin().cancel_group_reset(&self.name).await;
+            let change = cancelled
+                .map_err(|error| group_failure(&self.name, error))?
+                .ok_or_else(|| changed_failure("the last reset has finished since the dry run"))?;
+            return wait_for_members(&change, "Cancelled the unfinished reset.".to_owned()).await;
+        }
+
         let described = context.client.admin().describe_group(&self.name).await;
         let group = described.map_err(|error| group_failure(&self.name, error))?;
         let mut reset = confirmed_offsets(&self.planned, &group, self.live)?;
@@ -172,6 +201,16 @@ impl Change for ResetGroup {
         }
         reset::commit(&context.client, &self.name, &reset.offsets, &reset.forget).await?;
         Ok(Outcome { message, address: None })
+    }
+
+    fn undo(&self) -> Option<ResetGroup> {
+        (!self.cancels).then(|| ResetGroup {
+            name: self.name.clone(),
+            to: TargetKind::Undo,
+            live: self.live,
+            earlier_reset_at: self.last_reset_at,
+            ..ResetGroup::default()
+        })
     }
 }
 
