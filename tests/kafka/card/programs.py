@@ -10,6 +10,7 @@ from programs import (
     capturing,
     counting,
     describing,
+    following,
     invoicing,
     mirroring,
     permitting,
@@ -38,6 +39,7 @@ class Program(NamedTuple):
 
 
 COUNTS = "counts by a new key, and restores the counts from its changelog"
+FOLLOWS = "is rewound and paused under traffic, skipped and moved back, alone and with a second member"
 INVOICES = "lists all topics, creates one, copies records to it in a group, and restarts with an offset out of range"
 RESTORES = "holds an archive, from which one topic returns to an earlier restore point, and a killed cluster is restored"
 TOKENS = "produces and consumes with client credentials, while tokens expire and the issuer changes its key"
@@ -190,6 +192,8 @@ PROGRAMS = [
         commands.install,
         commands.confluent,
     ),
+    Program("live-kafka-go", "kafka-go 0.4.51", FOLLOWS, following.kafka_go, following.follow),
+    Program("live-platformatic", "@platformatic/kafka 2.15.0", FOLLOWS, following.platformatic, following.follow),
     Program(
         "live-tools",
         "the share consumers of Kafka 4.4.0 and confluent-kafka 2.16.1, and kafka-consumer-groups",

@@ -1,5 +1,6 @@
 """The rows of the card for rewinding, pausing and skipping a group while its members run."""
 from collections import Counter
+from contextlib import AbstractContextManager
 from typing import Any
 
 from harness.processes import assert_equal, wait_for
@@ -52,18 +53,18 @@ def move_running_group(quire: Quire, client: Session, topic: str, *, is_static: 
             wait_for_halves(first, second)
             group = RunningGroup(quire, topic, [first, second])
             members = {member["id"] for member in quire.group(topic)["members"]}
-            rewind(group, client)
+            rewind(group, steady_producer(client))
             skip_during_pause(group)
             assert_equal({member["id"] for member in quire.group(topic)["members"]}, members)
 
 
-def rewind(group: RunningGroup, client: Session) -> None:
+def rewind(group: RunningGroup, traffic: AbstractContextManager[object]) -> None:
     """The members receive and commit records during the reset."""
     history = group.produce()
     group.wait_until_read("the history", history)
     # A client may have read records twice already: franz-go aborts its first transaction after a rebalance.
     before = group.deliveries()
-    with steady_producer(client):
+    with traffic:
         group.change("reset", "--to", REWOUND_TO, "--live")
     replayed = {place for place in history if place[1] >= REWOUND_TO}
     group.wait_until_read("the replay", replayed, since=before)
