@@ -195,7 +195,9 @@ pub use admin::{
     TransactionDescription, TransactionFilter, TransactionState, Transactions, UnwritableBroker, User,
     WrongClock,
 };
-pub use admin::{DeletedTopic, DeletedTopics, HeldRecord, ShareGroupReport, ShareProgress};
+pub use admin::{
+    DeletedTopic, DeletedTopics, HeldRecord, PurgeRemains, ShareGroupReport, ShareProgress, UndeletedTopic,
+};
 pub use admin::{GroupChange, GroupPause, LastReset, LiveReset, PendingGroupChange, PreviousOffset};
 pub use client::Client;
 pub use client_builder::ClientBuilder;

@@ -116,19 +116,19 @@ pub mod request {
     }
 }
 /// Sent only once every broker has feature level 4.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DeletionRequest {
     #[prost(oneof = "deletion_request::Body", tags = "1, 2, 3, 4")]
     pub body: ::core::option::Option<deletion_request::Body>,
 }
 /// Nested message and enum types in `DeletionRequest`.
 pub mod deletion_request {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Body {
         #[prost(message, tag = "1")]
         SoftDelete(super::SoftDelete),
         #[prost(message, tag = "2")]
-        Undelete(crate::rpc::metadata::TopicUndeleted),
+        Undelete(super::Undelete),
         #[prost(message, tag = "3")]
         Expire(super::TopicIds),
         #[prost(message, tag = "4")]
@@ -141,6 +141,24 @@ pub struct SoftDelete {
     pub name: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
     pub keep_ms: u64,
+    #[prost(message, optional, tag = "3")]
+    pub size: ::core::option::Option<crate::rpc::metadata::TopicSize>,
+}
+/// A controller below level 5 ignores the fields from 3 on, and refuses a name that is taken.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Undelete {
+    #[prost(bytes = "vec", tag = "1")]
+    pub topic_id: ::prost::alloc::vec::Vec<u8>,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// The new name of a topic that has `name`.
+    #[prost(string, optional, tag = "3")]
+    pub set_aside_as: ::core::option::Option<::prost::alloc::string::String>,
+    /// Also sets aside a topic that was created on purpose.
+    #[prost(bool, tag = "4")]
+    pub is_forced: bool,
+    #[prost(btree_map = "uint32, message", tag = "5")]
+    pub offsets: ::prost::alloc::collections::BTreeMap<u32, crate::rpc::metadata::LogOffsets>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TopicIds {
@@ -340,6 +358,9 @@ pub struct CreateTopic {
     /// The user that asks for the topic; empty for the brokers' own topics.
     #[prost(string, tag = "75")]
     pub creator: ::prost::alloc::string::String,
+    /// A client's request for metadata creates the topic.
+    #[prost(bool, tag = "170")]
+    pub is_automatic: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AlterTopic {

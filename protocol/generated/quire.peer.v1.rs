@@ -810,8 +810,11 @@ pub struct StatusResponse {
     pub are_logs_open: bool,
 }
 /// Requests a broker's disk usage, to plan moves of replicas. An older version responds with a failure.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UsageRequest {
+    /// Only the replicas of these topics; empty means all. Brokers below level 5 report all.
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub topic_ids: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UsageResponse {
@@ -831,6 +834,11 @@ pub struct ReplicaSize {
     pub partition: u32,
     #[prost(uint64, tag = "3")]
     pub bytes: u64,
+    /// Set if the request names topics. The log start includes the archive.
+    #[prost(uint64, optional, tag = "4")]
+    pub log_start: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "5")]
+    pub log_end: ::core::option::Option<u64>,
 }
 /// Appends a broker's audit records to the topic __quire_audit, whose leader responds once they are committed. An older version responds
 /// with a failure.

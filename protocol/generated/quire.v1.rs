@@ -699,8 +699,18 @@ pub struct DeleteTopicRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+/// Only a purge sets these fields. They name the copies that remain.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteTopicResponse {
+    /// The brokers that have replicas and are down.
+    #[prost(uint32, repeated, tag = "1")]
+    pub absent_brokers: ::prost::alloc::vec::Vec<u32>,
+    /// The other clusters whose folders in the bucket have objects of the topics.
+    #[prost(string, repeated, tag = "2")]
+    pub archive_clusters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether archive_clusters is complete.
+    #[prost(bool, tag = "3")]
+    pub is_archive_checked: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListDeletedTopicsRequest {
@@ -713,6 +723,28 @@ pub struct ListDeletedTopicsResponse {
     /// How long this broker keeps a topic that is deleted now; 0 if it cannot be undeleted.
     #[prost(uint64, tag = "2")]
     pub undelete_ms: u64,
+    /// The existing topics that were undeleted, and that the caller may describe.
+    #[prost(message, repeated, tag = "3")]
+    pub undeleted: ::prost::alloc::vec::Vec<UndeletedTopic>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UndeletedTopic {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(bytes = "vec", tag = "2")]
+    pub id: ::prost::alloc::vec::Vec<u8>,
+    /// The time for which the topic was deleted.
+    #[prost(uint64, tag = "3")]
+    pub retention_delay_ms: u64,
+    /// The replica count at the deletion.
+    #[prost(uint32, tag = "4")]
+    pub replicas: u32,
+    /// The present name of the topic that gave up the name, if it still exists.
+    #[prost(string, optional, tag = "5")]
+    pub set_aside: ::core::option::Option<::prost::alloc::string::String>,
+    /// With set_aside: the end offsets at the undeletion, by partition.
+    #[prost(btree_map = "uint32, uint64", tag = "6")]
+    pub end_offsets: ::prost::alloc::collections::BTreeMap<u32, u64>,
 }
 /// Times are milliseconds since 1970.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -727,6 +759,11 @@ pub struct DeletedTopic {
     pub deleted_at: i64,
     #[prost(sint64, tag = "5")]
     pub expires_at: i64,
+    /// These two are absent if a leader did not respond. The bytes are those of all replicas.
+    #[prost(uint64, optional, tag = "6")]
+    pub offsets: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "7")]
+    pub size_bytes: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UndeleteTopicRequest {
@@ -735,6 +772,12 @@ pub struct UndeleteTopicRequest {
     /// The topic's name from then on.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
+    /// The new name of a topic that a client has created automatically under `name`. Without it, a name that is taken is refused.
+    #[prost(string, optional, tag = "3")]
+    pub set_aside_as: ::core::option::Option<::prost::alloc::string::String>,
+    /// Also sets aside a topic that was created on purpose.
+    #[prost(bool, tag = "4")]
+    pub is_forced: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UndeleteTopicResponse {

@@ -92,7 +92,8 @@ test("topics are created, changed, written, trimmed and deleted as the shown com
       /12 records from 1 partition[^]*can delete more/);
     assert.doesNotMatch(await preview(page, { Before: "5" }, "Preview the trim"), /can delete more/);
     await preview(page, { Before: "-10", "Only partitions": "0, 1" }, "Preview the trim");
-    await cluster.shell(await shownCommand(page));
+    assert.doesNotMatch(await shownCommand(page), /--yes/, "a second run could delete more, so the command asks");
+    await cluster.shell(`${await shownCommand(page)} --yes`);
     assert.deepEqual(await logStarts(), [0, 2]);
     assert.match(await preview(page, { Before: "end" }, "Preview the trim"), /at most 10 records from 1 partition/);
     await inspect(page, "trim");

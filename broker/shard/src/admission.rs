@@ -76,7 +76,15 @@ pub(super) fn admit(
     let producers = &mut core.producers;
     let checked = match ProducerBatch::parse(&batch.header, &batch.bytes) {
         None => return Ok(()),
-        Some(ProducerBatch::Plain(numbering)) => producers.admit(&numbering, unknown),
+        Some(ProducerBatch::Plain(numbering)) => {
+            if let Some(undeletion) = &core.undeletion
+                && let Some(first_epoch) = undeletion.first_epochs.get(core.shared.id.partition.0 as usize)
+                && producers.admit_after_undeletion(&numbering, unknown, *first_epoch)
+            {
+                return Ok(());
+            }
+            producers.admit(&numbering, unknown)
+        }
         Some(ProducerBatch::Transactional(numbering)) => {
             let checked = producers.admit_transactional(&numbering, unknown, enlisted);
             if let Err(SequenceError::NotEnlisted { .. } | SequenceError::TooManyTransactions { .. }) =

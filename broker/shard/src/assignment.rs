@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use quire_engine::controller::image::{BrokerState, Partition, Topic};
 use quire_engine::controller::mirrors::{MirrorState, Truncation};
+use quire_engine::controller::undeletion::Undeletion;
 use quire_engine::controller::{Feature, Image};
 use quire_engine::replication::{ArchiveAssignment, Membership, Replica};
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicPartition};
@@ -45,6 +46,10 @@ pub struct Assignment {
     pub truncation: Option<Truncation>,
     /// The partition's archive, if the topic has one.
     pub archive: Option<Arc<ArchiveAssignment>>,
+    /// Whether the topic is soft-deleted. No record expires then, because no group can read it.
+    pub is_deleted: bool,
+    /// The topic's last undeletion.
+    pub undeletion: Option<Arc<Undeletion>>,
 }
 
 /// How a partition's leader was elected.
@@ -72,9 +77,10 @@ impl Election {
 }
 
 impl Assignment {
-    /// Adds the partition's limits from the topic's mirror and archive.
+    /// Adds the partition's limits from the topic's mirror, archive and deletion.
     #[must_use]
-    pub fn in_topic(self, image: &Image, topic: &Topic, partition: PartitionIndex) -> Assignment {
+    pub fn in_topic(mut self, image: &Image, topic: &Topic, partition: PartitionIndex) -> Assignment {
+        (self.is_deleted, self.undeletion) = (topic.soft_deletion.is_some(), topic.undeletion.clone());
         let archive = ArchiveAssignment::of(image, TopicPartition { topic: topic.id, partition });
         let Some(mirror) = &topic.mirror else { return Assignment { archive, ..self } };
         let stored = mirror.partition(partition);
@@ -108,6 +114,8 @@ impl Assignment {
             stable_limit: None,
             truncation: None,
             archive: None,
+            is_deleted: false,
+            undeletion: None,
         }
     }
 
@@ -155,6 +163,8 @@ impl Assignment {
             stable_limit: None,
             truncation: None,
             archive: None,
+            is_deleted: false,
+            undeletion: None,
         }
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use quire_base::RESOLVED_TARGET;
 use quire_engine::Time;
 use quire_engine::controller::mirrors::MirrorState;
+use quire_engine::controller::undeletion::Undeletion;
 use quire_engine::mutant::{self, Mutant};
 use quire_engine::producer::{ProducerStates, TruncationOutcome};
 use quire_engine::replication::{
@@ -73,6 +74,7 @@ pub(super) struct PartitionCore {
     pub(super) shared: Arc<SharedPartition>,
     pub(super) config: Arc<TopicConfig>,
     pub(super) mirror: MirrorState,
+    pub(super) undeletion: Option<Arc<Undeletion>>,
     pub(super) archive: Option<Arc<ArchiveAssignment>>,
     pub(super) log: Log,
     /// Idempotent producer state, kept in step with the log.
@@ -187,6 +189,7 @@ impl PartitionCore {
             broker,
             limits,
             mirror: shared.assignment().mirror,
+            undeletion: shared.assignment().undeletion.clone(),
             archive: shared.assignment().archive.clone(),
             shared,
             config,
@@ -306,6 +309,7 @@ impl PartitionCore {
         self.shared.configure(Arc::clone(assignment), config.clone());
         self.config = config;
         self.mirror = assignment.mirror;
+        self.undeletion.clone_from(&assignment.undeletion);
         self.offsets_changed |= self.archive != assignment.archive;
         self.archive.clone_from(&assignment.archive);
         if self.config.sync == Sync::Interval
@@ -466,11 +470,21 @@ impl PartitionCore {
         if self.delete_archived(now) {
             return;
         }
-        let retention = self.config.retention.filter(|_| is_trusted);
+        let retention = if is_trusted { self.retention_at(now) } else { None };
         // A mirror follows its source's log start instead.
         match self.config.cleanup.deletes() && self.mirror == MirrorState::Writable {
             true => self.log.retain(retention_clocks(now), retention, self.config.retention_bytes),
             false => self.roll_if_old(now),
+        }
+    }
+
+    /// Returns the age from which records expire. The time for which a topic is deleted does not count.
+    fn retention_at(&self, now: Now) -> Option<Duration> {
+        let retention = self.config.retention?;
+        match &self.undeletion {
+            _ if self.shared.assignment().is_deleted => None,
+            Some(undeletion) => Some(undeletion.extend_retention(retention, now.timestamp)),
+            None => Some(retention),
         }
     }
 
@@ -497,7 +511,8 @@ impl PartitionCore {
     /// wall clock may be wrong, because tombstones and the records they delete must stay for a minimum time.
     pub(super) fn compact(&mut self, now: Now) -> bool {
         // A returning log is about to be truncated, which is not possible inside its compacted range.
-        if self.health.write_error().is_none() && now.is_trusted && self.mirror != MirrorState::Returning {
+        let is_suspended = self.mirror == MirrorState::Returning || self.shared.assignment().is_deleted;
+        if self.health.write_error().is_none() && now.is_trusted && !is_suspended {
             let config = &self.config;
             let merging = self.limits.merging;
             if config.cleanup.compacts() {

@@ -63,6 +63,7 @@ fn changed_in_topic(broker: BrokerId, change: &Difference<'_, TopicId, Arc<Topic
             if before.config == after.config
                 && before.requested_archive_policy() == after.requested_archive_policy()
                 && before.mirror_state() == after.mirror_state()
+                && (before.soft_deletion, &before.undeletion) == (after.soft_deletion, &after.undeletion)
                 && (after.held.contains_key(&broker) || !before.held.contains_key(&broker)) =>
         {
             let limit =

@@ -49,6 +49,7 @@ async fn ensure_topic(metadata: &dyn Metadata, name: &str, partitions: u32) -> R
         config: offsets_topic_config(),
         validate_only: false,
         creator: None,
+        is_automatic: false,
     };
     match metadata.propose(Request::CreateTopic(create)).await {
         Ok(Response::Topic(topic)) => {

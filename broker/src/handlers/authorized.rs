@@ -14,8 +14,8 @@ use quire_protocol::topic_config::TopicConfig;
 use quire_protocol::{
     LeaderEpoch, OFFSETS_TOPIC, Offset, PartitionIndex, TopicId, TopicPartition, is_internal_topic,
 };
-use quire_shard::PartitionHandle;
 use quire_shard::error::Result;
+use quire_shard::{PartitionHandle, not_leader_error};
 
 use super::access::{self, Operation, Resource};
 use super::audit::record_refusal;
@@ -50,6 +50,8 @@ impl AuthorizedOperation for ToConsume {
 pub(crate) enum TopicRef<'a> {
     Name(&'a str),
     Id(TopicId),
+    /// An id in Kafka's protocol.
+    PublicId(TopicId),
 }
 
 /// Why a caller gets no handle for a topic.
@@ -68,6 +70,7 @@ pub(crate) struct AuthorizedTopic<'a, P> {
     caller: &'a Caller,
     id: TopicId,
     pub(crate) is_offsets_topic: bool,
+    pub(crate) was_undeleted: bool,
     purpose: PhantomData<P>,
 }
 
@@ -87,6 +90,10 @@ impl<'a, P: AuthorizedOperation> AuthorizedTopic<'a, P> {
         let image = caller.image();
         let (name, found) = match topic {
             TopicRef::Name(name) => (name, image.topic_named(name)),
+            TopicRef::PublicId(id) => {
+                let found = image.topic(image.translate_id(id)).ok_or(TopicDenial::UnknownId)?;
+                (&*found.name, Some(found))
+            }
             TopicRef::Id(id) => {
                 let found = image.topic(id).ok_or(TopicDenial::UnknownId)?;
                 (&*found.name, Some(found))
@@ -96,12 +103,18 @@ impl<'a, P: AuthorizedOperation> AuthorizedTopic<'a, P> {
             record_refusal(caller, P::OPERATION, Resource::Topic(name));
             return Err(TopicDenial::NotAuthorized);
         }
-        let id = found.ok_or(TopicDenial::UnknownName)?.id;
+        let found = found.ok_or(TopicDenial::UnknownName)?;
         if P::OPERATION == Operation::Write && is_internal_topic(name) {
             record_refusal(caller, P::OPERATION, Resource::Topic(name));
             return Err(TopicDenial::Internal);
         }
-        Ok(AuthorizedTopic { caller, id, is_offsets_topic: name == OFFSETS_TOPIC, purpose: PhantomData })
+        Ok(AuthorizedTopic {
+            caller,
+            id: found.id,
+            was_undeleted: found.undeletion.is_some(),
+            is_offsets_topic: name == OFFSETS_TOPIC,
+            purpose: PhantomData,
+        })
     }
 
     pub(crate) fn id(self) -> TopicId {
@@ -111,6 +124,14 @@ impl<'a, P: AuthorizedOperation> AuthorizedTopic<'a, P> {
     pub(crate) fn led_partition(self, partition: PartitionIndex) -> Result<AuthorizedPartition<'a, P>> {
         let handle =
             self.caller.context.partitions.leader_replica(TopicPartition { topic: self.id, partition })?;
+        // The shard applies an image some time after it is published. Until then it would reject the sequence numbers
+        // of returning producers.
+        if self.was_undeleted
+            && let Some(known) = self.caller.image().partition(handle.id())
+            && known.leader_epoch > handle.leader_epoch()
+        {
+            return Err(not_leader_error(known.leader));
+        }
         Ok(AuthorizedPartition::new(self.caller, handle))
     }
 }

@@ -57,6 +57,7 @@ pub(crate) async fn remove_broker(caller: &Caller, broker: BrokerId) -> Result<(
         return Err(RequestError::new(ErrorCode::NotPossible, message));
     }
     let metadata = &caller.context.metadata;
+    super::deletion::move_replicas_off(caller, broker).await?;
     let removed = audit::propose(caller, Request::RemoveBroker { broker }).await;
     if matches!(removed, Err(ProposeError::Refused(_)))
         && matches!(removal::check_removable(&metadata.image(), broker), Err(Refusal::BrokerInUse { .. }))

@@ -1,14 +1,17 @@
 //! Deletes, undeletes and purges topics. Calls return once this broker has applied the change.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::soft_deletion::{DeletionRequest, SoftDeletion};
-use quire_engine::controller::{Feature, Refusal, Request, Response};
-use quire_protocol::{ErrorCode, TopicId, is_internal_topic, limits};
+use quire_engine::controller::undeletion::{SetAside, Undelete};
+use quire_engine::controller::{Feature, Image, Refusal, Request, Response, deleted_replicas, removal};
+use quire_protocol::{BrokerId, ErrorCode, TopicId, is_internal_topic, limits};
 use quire_shard::error::{RequestError, Result, unexpected_response};
 use quire_shard::metadata_log::ProposeError;
+use tokio::time::timeout;
 
 use super::access::{self, Operation, Resource};
 use super::audit::PendingChange;
@@ -17,6 +20,21 @@ use super::context::Context;
 use super::internal_topics::{self, TopicChange};
 use super::{describe, topics};
 use crate::audit::Event;
+use crate::usage::topic_logs::TopicLogs;
+
+/// How long a request waits for the bucket, or for replicas to move. It is below the request timeout of clients.
+const WAIT_MAX: Duration = Duration::from_secs(8);
+const EPOCH_WAIT_MAX: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// The copies that a purge leaves.
+#[derive(Default)]
+pub(crate) struct PurgeRemains {
+    /// The brokers that have replicas and are down.
+    pub(crate) absent_brokers: BTreeSet<BrokerId>,
+    /// The other clusters whose folders have objects of the topics; `None` if that is unknown.
+    pub(crate) archive_clusters: Option<Vec<String>>,
+}
 
 /// Returns how long a topic that is deleted now can be undeleted. Deletions are final while older brokers are registered.
 pub(crate) fn undelete_time(context: &Context) -> Duration {
@@ -31,7 +49,13 @@ pub(crate) async fn delete(caller: &Caller, name: &str) -> Result<()> {
     authorize_deletion(caller, name)?;
     let request = match undelete_time(&caller.context) {
         Duration::ZERO => Request::DeleteTopic { name: name.to_owned() },
-        keep_for => Request::Deletion(DeletionRequest::SoftDelete { name: name.to_owned(), keep_for }),
+        keep_for => {
+            let size = match caller.image().topic_named(name) {
+                Some(topic) => TopicLogs::collect(&caller.context.cluster.peers, &[topic]).await.size(topic),
+                None => None,
+            };
+            Request::Deletion(DeletionRequest::SoftDelete { name: name.to_owned(), keep_for, size })
+        }
     };
     match topics::propose(caller, request).await? {
         Response::TopicDeleted { id } => {
@@ -43,10 +67,10 @@ pub(crate) async fn delete(caller: &Caller, name: &str) -> Result<()> {
 }
 
 /// Erases every topic that has or had this name, from the disks and the bucket. A deleted topic's id selects only that one.
-pub(crate) async fn purge(caller: &Caller, name: &str) -> Result<()> {
+pub(crate) async fn purge(caller: &Caller, name: &str) -> Result<PurgeRemains> {
     let image = caller.image();
     if !image.supports(Feature::SoftDeletion) {
-        return delete(caller, name).await;
+        return delete(caller, name).await.map(|()| PurgeRemains::default());
     }
     let by_id = image.soft_deleted_topics().find(|topic| topic.id.to_string() == name);
     let name = by_id.map_or(name, |topic| &topic.name);
@@ -61,14 +85,28 @@ pub(crate) async fn purge(caller: &Caller, name: &str) -> Result<()> {
         let name = name.chars().take(limits::TOPIC_NAME_BYTES_MAX).collect();
         return Err(ProposeError::Refused(Refusal::UnknownTopic { name, nearest: None }).into());
     }
+
     let change = PendingChange::begin(caller, || Event::change("topic.purge").on(name));
-    change.finish(topics::propose(caller, Request::Deletion(DeletionRequest::Purge(ids))).await)?;
+    change.finish(topics::propose(caller, Request::Deletion(DeletionRequest::Purge(ids.clone()))).await)?;
     tracing::info!(topic = name, principal = caller.principal, "topic purged");
-    Ok(())
+
+    let folders = timeout(WAIT_MAX, caller.context.features.archive.find_foreign_folders(&ids)).await;
+    let partitions =
+        ids.iter().filter_map(|id| image.replicated_topic(*id)).flat_map(|topic| &topic.partitions);
+    let holders = partitions.flat_map(|partition| &partition.replicas).copied();
+    Ok(PurgeRemains {
+        absent_brokers: holders.filter(|id| !image.is_active(*id)).collect(),
+        archive_clusters: folders.ok().flatten(),
+    })
 }
 
 /// Makes a soft-deleted topic available under `name`.
-pub(crate) async fn undelete(caller: &Caller, id: TopicId, name: String) -> Result<Arc<Topic>> {
+pub(crate) async fn undelete(
+    caller: &Caller,
+    id: TopicId,
+    name: String,
+    mut set_aside: Option<SetAside>,
+) -> Result<Arc<Topic>> {
     let image = caller.image();
     let topic =
         image.replicated_topic(id).filter(|topic| !is_internal_topic(&topic.name)).ok_or_else(|| {
@@ -81,18 +119,85 @@ pub(crate) async fn undelete(caller: &Caller, id: TopicId, name: String) -> Resu
         access::authorize(caller, Operation::Read, Resource::Topic(&topic.name))?;
     }
     internal_topics::check(caller, &name, TopicChange::Create)?;
-    let request = Request::Deletion(DeletionRequest::Undelete { id, name });
+
+    if let Some(aside) = &set_aside {
+        let has_newcomer = image.topic_named(&name).is_some_and(|other| other.id != id);
+        let needed = [(Operation::Read, &name), (Operation::Create, &aside.name)];
+        internal_topics::check(caller, &aside.name, TopicChange::Create)?;
+        if has_newcomer {
+            needed.into_iter().try_for_each(|(operation, name)| {
+                access::authorize(caller, operation, Resource::Topic(name))
+            })?;
+        } else if !needed.into_iter().all(|(operation, name)| {
+            access::is_allowed(&image, caller.requester(), operation, Resource::Topic(name))
+        }) {
+            // The undeletion needs these permissions only if a newcomer appears before the decision.
+            set_aside = None;
+        }
+    }
+    // An older controller would ignore the flag, or rename the topic without a new id.
+    if *topic.name != name || set_aside.as_ref().is_some_and(|aside| aside.is_forced) {
+        topics::decide_on_copy(&caller.context, Request::enable_feature(Feature::TopicRenames))?;
+    }
+
+    let offsets = TopicLogs::collect(&caller.context.cluster.peers, &[topic]).await.offsets(topic);
+    let request = Request::Deletion(DeletionRequest::Undelete(Undelete { id, name, set_aside, offsets }));
     let topic = topics::propose_topic(caller, request).await?;
     tracing::info!(topic = %topic.name, %id, principal = caller.principal, "topic undeleted");
+    let _ = timeout(EPOCH_WAIT_MAX, wait_for_epochs(&caller.context, &topic)).await;
     Ok(topic)
 }
 
 /// Returns the soft-deleted topics that the caller may describe, the oldest deletion first.
-pub(crate) fn list(caller: &Caller) -> Vec<(Arc<Topic>, SoftDeletion)> {
+pub(crate) async fn list(caller: &Caller) -> Vec<(Arc<Topic>, SoftDeletion)> {
     let image = caller.image();
-    let deleted = image.soft_deleted_by_age().into_iter();
-    let visible = deleted.filter(|(topic, _)| describe::is_visible(caller, &image, topic));
-    visible.map(|(topic, deletion)| (Arc::clone(topic), deletion)).collect()
+    let mut deleted = image.soft_deleted_by_age();
+    deleted.retain(|(topic, _)| describe::is_visible(caller, &image, topic));
+
+    let unmeasured = Vec::from_iter(
+        deleted.iter().filter(|(_, deletion)| deletion.size.is_none()).map(|(topic, _)| &***topic),
+    );
+    let logs = TopicLogs::collect(&caller.context.cluster.peers, &unmeasured).await;
+    let measured = deleted.into_iter().map(|(topic, deletion)| {
+        (Arc::clone(topic), SoftDeletion { size: deletion.size.or_else(|| logs.size(topic)), ..deletion })
+    });
+    measured.collect()
+}
+
+/// Starts to move the replicas of deleted topics that prevent a broker's removal, and waits a while for them.
+pub(super) async fn move_replicas_off(caller: &Caller, broker: BrokerId) -> Result<()> {
+    let context = &caller.context;
+    let image = context.image();
+    if removal::check_removable(&image, broker).is_err() {
+        return Ok(());
+    }
+    for request in deleted_replicas::plan_moves(&image, broker) {
+        topics::propose(caller, Request::Reassign(request)).await?;
+    }
+
+    let is_settled = |image: &Arc<Image>| {
+        let mut partitions = image.soft_deleted_topics().flat_map(|topic| &topic.partitions);
+        !partitions.any(|partition| partition.is_reassigning())
+            || deleted_replicas::vacate_broker(image, broker).is_ok()
+    };
+    // After a timeout, the controller's refusal names the topic.
+    let _ = timeout(WAIT_MAX, context.metadata.changes().wait_for(is_settled)).await;
+    Ok(())
+}
+
+/// Waits until this broker leads an undeleted topic and its newcomer in their new epochs, which end the streams of native clients.
+async fn wait_for_epochs(context: &Context, topic: &Topic) {
+    let image = context.image();
+    let newcomer = topic.undeletion.as_ref().and_then(|undeletion| image.topic(undeletion.set_aside?));
+    let ids = Vec::from_iter(
+        topic.partition_ids().chain(newcomer.into_iter().flat_map(|topic| topic.partition_ids())),
+    );
+    for id in ids {
+        let epoch = image.partition(id).map(|partition| partition.leader_epoch);
+        while context.partitions.leader_replica(id).is_ok_and(|log| Some(log.leader_epoch()) < epoch) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
 }
 
 fn authorize_deletion(caller: &Caller, name: &str) -> Result<()> {

@@ -1,13 +1,14 @@
 //! Serves another Quire cluster that mirrors this one. It gets only the topics that it may read, and the groups that it may describe.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
 
-use quire_engine::controller::Feature;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::mirrors::{HaltKind, MirrorState};
+use quire_engine::controller::{Feature, Image};
 use quire_protocol::cut::SourcePoint;
 use quire_protocol::rpc::catalog::{PromotedPartition, Promotion};
-use quire_protocol::{ErrorCode, Offset, TopicId};
+use quire_protocol::{ErrorCode, Offset, TopicId, TopicPartition};
 use quire_shard::error::{RequestError, Result};
 
 use super::access::{self, Operation, Resource};
@@ -19,8 +20,10 @@ pub(crate) async fn restore_point(caller: &Caller, topics: BTreeSet<TopicId>) ->
     if !image.supports(Feature::StandbyPoints) {
         return Err(RequestError::new(ErrorCode::UnsupportedVersion, "not every broker has been upgraded"));
     }
-    let (readable, others): (BTreeSet<_>, _) =
-        topics.into_iter().partition(|id| image.topic(*id).is_some_and(|topic| may_read(caller, topic)));
+    let (readable, others): (BTreeSet<_>, _) = topics
+        .into_iter()
+        .map(|id| image.translate_id(id))
+        .partition(|id| image.topic(*id).is_some_and(|topic| may_read(caller, topic)));
     let (mirrors, readable): (_, BTreeSet<_>) = readable
         .into_iter()
         .partition(|id| image.topic(*id).is_some_and(|topic| topic.active_mirror().is_some()));
@@ -33,14 +36,16 @@ pub(crate) async fn restore_point(caller: &Caller, topics: BTreeSet<TopicId>) ->
     });
     let why = "the source has no such topic, or its user may not read it";
     point.missing.extend(others.into_iter().map(|id| (id, why.to_owned())));
-    Ok(SourcePoint { mirrors, ..point })
+    Ok(with_public_ids(&image, SourcePoint { mirrors, ..point }))
 }
 
 /// Describes how far these topics were copied, if they are or were mirrors.
 pub(crate) fn promotions(caller: &Caller, topics: BTreeSet<TopicId>) -> Vec<Promotion> {
     let image = caller.image();
-    let readable =
-        topics.into_iter().filter_map(|id| image.topic(id)).filter(|topic| may_read(caller, topic));
+    let readable = topics
+        .into_iter()
+        .filter_map(|id| image.topic(image.translate_id(id)))
+        .filter(|topic| may_read(caller, topic));
     readable.filter_map(|topic| describe_promotion(topic)).collect()
 }
 
@@ -48,6 +53,32 @@ pub(crate) fn promotions(caller: &Caller, topics: BTreeSet<TopicId>) -> Vec<Prom
 pub(crate) fn copy_user(caller: &Caller, group: &str) -> Result<String> {
     access::authorize(caller, Operation::DescribeConfigs, Resource::Group(group))?;
     Ok(caller.image().copy_user(group).unwrap_or_default().to_owned())
+}
+
+/// A standby has its source's topic ids from Kafka's protocol.
+fn with_public_ids(image: &Image, mut point: SourcePoint) -> SourcePoint {
+    let of_topic = |id| image.translate_id(id);
+    let of_partition = |id: TopicPartition| TopicPartition { topic: of_topic(id.topic), ..id };
+    let cut = &mut point.notes.cut;
+    map_keys(&mut point.missing, of_topic);
+    map_keys(&mut cut.later, of_topic);
+    map_keys(&mut cut.partitions, of_partition);
+    cut.groups.values_mut().for_each(|group| map_keys(&mut group.offsets, of_partition));
+
+    let participants = point
+        .notes
+        .links
+        .iter_mut()
+        .flat_map(|links| links.committed.iter_mut().chain([&mut links.unsettled]));
+    let linked = participants.map(|participants| &mut participants.topics).chain(&mut cut.links);
+    for topics in linked.chain([&mut point.mirrors, &mut point.notes.transactional]) {
+        *topics = take(topics).into_iter().map(of_topic).collect();
+    }
+    point
+}
+
+fn map_keys<K: Ord, V>(map: &mut BTreeMap<K, V>, change: impl Fn(K) -> K) {
+    *map = take(map).into_iter().map(|(key, value)| (change(key), value)).collect();
 }
 
 fn describe_promotion(topic: &Topic) -> Option<Promotion> {
@@ -59,7 +90,7 @@ fn describe_promotion(topic: &Topic) -> Option<Promotion> {
             aborted: it.aborted.iter().map(|(producer, first)| (producer.0, first.0)).collect(),
         });
     Some(Promotion {
-        topic_id: topic.id.0.to_vec(),
+        topic_id: topic.public_id().0.to_vec(),
         source_topic_id: mirror.topic_id?.0.to_vec(),
         started_at: mirror.started_at.0,
         is_writable: mirror.state == MirrorState::Writable,

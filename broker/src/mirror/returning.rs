@@ -75,7 +75,7 @@ impl MirrorAdmin {
             }
             _ => error.to_string(),
         })?;
-        let promotion = promotions.into_iter().find(|it| it.source_topic_id == topic.id.0);
+        let promotion = promotions.into_iter().find(|it| it.source_topic_id == topic.public_id().0);
         let promotion = promotion
             .ok_or_else(|| format!("the topic of \"{source}\" was not copied from this one; {new_copy}"))?;
         let own = topic

@@ -106,7 +106,7 @@ async fn start_due_rebuilds(
 fn pending_copies(image: &Image, lost: &BTreeSet<BrokerId>, plan: &Plan) -> Vec<Replica> {
     let mut copies = Vec::new();
     for (topic, partition) in
-        image.topics().flat_map(|topic| topic.partitions.iter().map(|it| (topic.id, it)))
+        image.replicated_topics().flat_map(|topic| topic.partitions.iter().map(|it| (topic.id, it)))
     {
         let id = TopicPartition { topic, partition: partition.index };
         let target = match plan.start.iter().find(|reassign| reassign.partition == id) {

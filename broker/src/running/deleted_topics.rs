@@ -45,7 +45,7 @@ async fn remove_due_topics(context: &Context) {
     if !is_removing && let Some(disk) = resources::disk_space(context).await {
         let local_bytes =
             |topic: &Topic| topic.partition_ids().filter_map(|id| describe::replica_size(context, id)).sum();
-        let sizes = || image.soft_deleted_by_age().into_iter().map(|(topic, _)| (topic, local_bytes(topic)));
+        let sizes = || image.soft_deleted_by_worth().into_iter().map(|topic| (topic, local_bytes(topic)));
         for topic in choose_for_space(disk, sizes) {
             tracing::warn!(topic = %topic.name, "the disk is nearly full, so a deleted topic is removed early");
             due.push(topic.id);
@@ -67,20 +67,37 @@ fn choose_for_space<T, I>(disk: DiskSpace, sizes: impl FnOnce() -> I) -> Vec<T>
 where
     I: Iterator<Item = (T, u64)>,
 {
-    let mut missing = (disk.size_bytes / 10).min(FREE_BYTES_WANTED_MAX).saturating_sub(disk.free_bytes);
-    let mut chosen = Vec::new();
-    for (topic, bytes) in (missing > 0).then(sizes).into_iter().flatten() {
-        if missing > 0 && bytes > 0 {
-            missing = missing.saturating_sub(bytes);
-            chosen.push(topic);
-        }
+    let missing = (disk.size_bytes / 10).min(FREE_BYTES_WANTED_MAX).saturating_sub(disk.free_bytes);
+    if missing == 0 {
+        return Vec::new();
     }
-    chosen
+    let mut chosen = Vec::from_iter(sizes());
+    let mut freed: u64 = chosen.iter().map(|(_, bytes)| bytes).sum();
+
+    // From the most valuable topic on, each one stays if the others free enough.
+    chosen.reverse();
+    chosen.retain(|(_, bytes)| {
+        let stays = *bytes == 0 || freed - bytes >= missing;
+        if stays {
+            freed -= bytes;
+        }
+        !stays
+    });
+    chosen.into_iter().rev().map(|(topic, _)| topic).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_small_topic_stays_if_a_large_one_must_go_anyway() {
+        let sizes = [("settings", 1), ("logs", 500)];
+        assert_eq!(
+            choose_for_space(DiskSpace { size_bytes: 1000, free_bytes: 50 }, || sizes.into_iter()),
+            ["logs"]
+        );
+    }
 
     #[test]
     fn the_oldest_topics_on_this_disk_go_until_a_tenth_is_free() {

@@ -1,6 +1,8 @@
 //! Collects disk usage from the brokers, for planning replica moves.
 
-use std::collections::BTreeMap;
+pub(crate) mod topic_logs;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -23,7 +25,7 @@ pub(crate) type ReplicaSizes = BTreeMap<(TopicPartition, BrokerId), u64>;
 /// Queries all unfenced brokers. Omits those that do not respond or run an older version.
 pub(crate) async fn collect_disk_usage(peers: &Peers, image: &Image) -> (Usage, ReplicaSizes) {
     let ask = |broker| async move {
-        (broker, peers.call(broker, request::Body::Usage(UsageRequest {}), RESPONSE_TIME_MAX).await)
+        (broker, peers.call(broker, request::Body::Usage(UsageRequest::default()), RESPONSE_TIME_MAX).await)
     };
     let brokers: Vec<_> = image.brokers().filter(|it| it.is_active()).map(|it| it.id).collect();
     let mut usage = Usage::default();
@@ -47,14 +49,27 @@ pub(crate) async fn collect_disk_usage(peers: &Peers, image: &Image) -> (Usage, 
 
 /// Reports this broker's usage. A starting broker reports its disk and no replicas.
 pub(crate) fn serve(peers: &Peers, data_dir: PathBuf, partitions: LatePartitions) {
-    peers.register(request_kind!(Usage), (data_dir, partitions), |(data_dir, partitions), _, _| {
+    peers.register(request_kind!(Usage), (data_dir, partitions), |(data_dir, partitions), _, request| {
         blocking(move || {
             let disk = process::disk_space(&data_dir).unwrap_or_default();
-            let replicas =
-                partitions.get().into_iter().flat_map(Partitions::open_handles).map(|replica| ReplicaSize {
+            let wanted =
+                BTreeSet::from_iter(request.topic_ids.iter().filter_map(|id| TopicId::from_slice(id)));
+            let has_offsets = !wanted.is_empty();
+            let handles = partitions.get().into_iter().flat_map(Partitions::open_handles);
+            let replicas = handles
+                .filter(|replica| wanted.is_empty() || wanted.contains(&replica.id().topic))
+                .map(|replica| ReplicaSize {
                     topic_id: replica.id().topic.0.to_vec().into(),
                     partition: replica.id().partition.0,
                     bytes: replica.reader().size_bytes(),
+                    log_start: has_offsets.then(|| replica.log_start().0),
+                    // The log of a restored partition can end before its archive.
+                    log_end: has_offsets.then(|| {
+                        replica
+                            .archive_head()
+                            .map_or(0, |head| head.end.0)
+                            .max(replica.reader().end_offset().0)
+                    }),
                 });
             response::Body::Usage(UsageResponse {
                 disk_size_bytes: disk.size_bytes,

@@ -1,9 +1,10 @@
 //! Deleted topics: listing them, bringing them back, and erasing them.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quire_protocol::rpc::control::{self, request, response};
-use quire_protocol::{Timestamp, TopicId};
+use quire_protocol::{BrokerId, Offset, PartitionIndex, Timestamp, TopicId};
 
 use super::acls::explain_unsupported;
 use super::{Admin, TopicDescription, decode_topic, decode_topic_id, unexpected_response};
@@ -19,6 +20,8 @@ pub struct DeletedTopics {
     pub topics: Vec<DeletedTopic>,
     /// How long the cluster keeps a topic that is deleted now; zero if deletions are final.
     pub undelete_time: Duration,
+    /// The existing topics that were undeleted while every broker ran 0.1.5 or later.
+    pub undeleted: Vec<UndeletedTopic>,
 }
 
 /// A topic that can be undeleted.
@@ -35,6 +38,38 @@ pub struct DeletedTopic {
     pub deleted_at: Timestamp,
     /// When it is removed, unless a full disk or newer deletions remove it earlier.
     pub expires_at: Timestamp,
+    /// The number of its offsets, which is an upper bound on its records; `None` if a leader did not report it.
+    pub records: Option<u64>,
+    /// The bytes that it keeps on the disks of all replicas; `None` if a leader did not report them.
+    pub size_bytes: Option<u64>,
+}
+
+/// A topic that was deleted and is back.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct UndeletedTopic {
+    /// The topic's name.
+    pub name: String,
+    /// The topic's id.
+    pub id: TopicId,
+    /// The time for which it was deleted. Its earlier records expire that much later.
+    pub retention_delay: Duration,
+    /// Its replica count at the deletion.
+    pub replicas: u32,
+    /// The present name of the topic that had taken its name, while that topic exists.
+    pub set_aside: Option<String>,
+    /// With `set_aside`: the end offsets at the undeletion, of the partitions whose leaders reported them.
+    pub end_offsets: BTreeMap<PartitionIndex, Offset>,
+}
+
+/// The copies that a purge has left.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PurgeRemains {
+    /// The brokers that are down. They remove their replicas when they return.
+    pub absent_brokers: Vec<BrokerId>,
+    /// The ids of other clusters whose folders in the archive have records of the topic; `None` if the broker could not check that.
+    pub archive_clusters: Option<Vec<String>>,
 }
 
 impl Admin {
@@ -57,11 +92,28 @@ impl Admin {
                 partitions: topic.partitions,
                 deleted_at: Timestamp(topic.deleted_at),
                 expires_at: Timestamp(topic.expires_at),
+                records: topic.offsets,
+                size_bytes: topic.size_bytes,
+            })
+        });
+        let undeleted = answer.undeleted.into_iter().map(|topic| {
+            Ok(UndeletedTopic {
+                id: decode_topic_id(&connection, &topic.id)?,
+                name: topic.name,
+                retention_delay: Duration::from_millis(topic.retention_delay_ms),
+                replicas: topic.replicas,
+                set_aside: topic.set_aside,
+                end_offsets: topic
+                    .end_offsets
+                    .into_iter()
+                    .map(|(index, end)| (PartitionIndex(index), Offset(end)))
+                    .collect(),
             })
         });
         Ok(DeletedTopics {
             topics: topics.collect::<Result<_, Error>>()?,
             undelete_time: Duration::from_millis(answer.undelete_ms),
+            undeleted: undeleted.collect::<Result<_, Error>>()?,
         })
     }
 
@@ -70,7 +122,39 @@ impl Admin {
     /// # Errors
     /// If the topic is no longer kept, the name is taken, or the request fails.
     pub async fn undelete_topic(&self, id: TopicId, name: &str) -> Result<TopicDescription, Error> {
-        let request = control::UndeleteTopicRequest { topic_id: id.0.to_vec(), name: name.to_owned() };
+        let request = control::UndeleteTopicRequest {
+            topic_id: id.0.to_vec(),
+            name: name.to_owned(),
+            ..Default::default()
+        };
+        self.send_undeletion(name, request).await
+    }
+
+    /// Brings a deleted topic back under its own name. If a Kafka client has created that name again automatically, the newer topic gets
+    /// the name `set_aside_as` in the same step. With `is_forced`, so does one that was created on purpose. It can be repeated.
+    ///
+    /// # Errors
+    /// As [`Admin::undelete_topic`].
+    pub async fn undelete_topic_in_place(
+        &self,
+        topic: &DeletedTopic,
+        set_aside_as: &str,
+        is_forced: bool,
+    ) -> Result<TopicDescription, Error> {
+        let request = control::UndeleteTopicRequest {
+            topic_id: topic.id.0.to_vec(),
+            name: topic.name.clone(),
+            set_aside_as: Some(set_aside_as.to_owned()),
+            is_forced,
+        };
+        self.send_undeletion(&topic.name, request).await
+    }
+
+    async fn send_undeletion(
+        &self,
+        name: &str,
+        request: control::UndeleteTopicRequest,
+    ) -> Result<TopicDescription, Error> {
         let (answer, connection) =
             ask_about_with_connection!(self, FEATURE, "undelete topic", UndeleteTopic, request);
         self.client.metadata().forget(name);
@@ -83,7 +167,15 @@ impl Admin {
     /// # Errors
     /// If there is no such topic, it is protected, the broker is too old, or the request fails.
     pub async fn purge_topic(&self, name: &str) -> Result<(), Error> {
-        ask_about!(
+        self.purge_topic_with_remains(name).await.map(drop)
+    }
+
+    /// Like [`Admin::purge_topic`], and returns the copies that the cluster cannot erase now.
+    ///
+    /// # Errors
+    /// As [`Admin::purge_topic`].
+    pub async fn purge_topic_with_remains(&self, name: &str) -> Result<PurgeRemains, Error> {
+        let answer = ask_about!(
             self,
             "purge of topics",
             "purge topic",
@@ -91,6 +183,9 @@ impl Admin {
             control::DeleteTopicRequest { name: name.to_owned() }
         );
         self.client.metadata().forget(name);
-        Ok(())
+        Ok(PurgeRemains {
+            absent_brokers: answer.absent_brokers.into_iter().map(BrokerId).collect(),
+            archive_clusters: answer.is_archive_checked.then_some(answer.archive_clusters),
+        })
     }
 }

@@ -84,7 +84,7 @@ pub use transactions::{
 pub use users::{Authority, User};
 
 pub use defaults::TopicDefaults;
-pub use deleted_topics::{DeletedTopic, DeletedTopics};
+pub use deleted_topics::{DeletedTopic, DeletedTopics, PurgeRemains, UndeletedTopic};
 pub use elections::{ElectionCandidate, ElectionPlan};
 pub use groups::{
     GroupDescription, GroupMember, GroupOffset, GroupProgress, GroupReport, GroupState, GroupSummary, Groups,

@@ -518,6 +518,10 @@ impl ProducerInner {
         // A topic created again under the same name may have fewer partitions.
         let superfluous = queues.split_off(queues.len().min(metadata.leaders.len()));
         superfluous.iter().for_each(|queue| queue.abort());
+        if !superfluous.is_empty() {
+            // An undeletion can bring these partitions back. Their new workers start at sequence 0, so they need a new producer id.
+            self.ids.store(Arc::default());
+        }
         queues.iter().for_each(|queue| lock(&queue.accumulator).set_policy(policy));
         for partition in queues.len() as u32..metadata.partitions() {
             queues.push(self.start_partition(&metadata, PartitionIndex(partition), policy, &needs_lookup));

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use quire_protocol::batch::{self, ProducerIdentity};
-use quire_protocol::{ProducerEpoch, ProducerId, Sequence, TopicId};
+use quire_protocol::{LeaderEpoch, ProducerEpoch, ProducerId, Sequence, TopicId};
 
 /// Ids of deleted topics that are remembered, to recognize a broker with stale metadata. No broker lags by this many deletions.
 const DELETED_TOPICS_MAX: usize = 16;
@@ -31,6 +31,23 @@ pub(super) struct ProducerClaim {
     pub epoch: ProducerEpoch,
 }
 
+/// The last stream to a topic.
+#[derive(Debug, Clone, Copy)]
+struct TopicStream {
+    topic: TopicId,
+    leader_epoch: LeaderEpoch,
+    producer: ProducerIdentity,
+}
+
+/// Why a stream cannot be used.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum EarlierTopic {
+    /// A new topic of the same name has replaced it. Its leader is stale, and would mistake the new topic's batches for duplicates.
+    Deleted,
+    /// It was undeleted, which raises its leader epoch. It still has the sequence numbers of this producer epoch.
+    Undeleted,
+}
+
 /// One partition's sequence state.
 #[derive(Debug, Default)]
 pub(super) struct ProducerSequence {
@@ -39,9 +56,9 @@ pub(super) struct ProducerSequence {
     epoch: ProducerEpoch,
     next: Sequence,
     /// The topic last written to. A re-created topic does not know earlier sequence numbers.
-    topic: Option<TopicId>,
+    topic: Option<TopicStream>,
     /// Deleted topics of the same name that were written to, the latest last.
-    deleted: VecDeque<TopicId>,
+    deleted: VecDeque<TopicStream>,
     /// Whether a batch was abandoned, and no later one has been acknowledged since.
     has_gap: bool,
     /// Whether pending batches must be renumbered before they are sent.
@@ -70,17 +87,31 @@ impl ProducerSequence {
         SequenceRange { base, count }
     }
 
-    /// Whether this topic was replaced by a new one of the same name. Its leader is stale, and would mistake
-    /// the new topic's batches for duplicates.
-    pub(super) fn is_deleted(&self, topic: TopicId) -> bool {
-        self.deleted.contains(&topic)
+    /// Checks whether a new stream leads to a topic that this partition has left.
+    pub(super) fn find_earlier(&self, topic: TopicId, leader_epoch: LeaderEpoch) -> Option<EarlierTopic> {
+        let left = self.deleted.iter().find(|left| left.topic == topic)?;
+        if leader_epoch <= left.leader_epoch {
+            return Some(EarlierTopic::Deleted);
+        }
+        ((self.id, self.epoch) == (Some(left.producer.id), left.producer.epoch))
+            .then_some(EarlierTopic::Undeleted)
     }
 
     /// Records a new stream. Returns whether pending batches must be renumbered.
-    pub(super) fn on_stream_opened(&mut self, id: ProducerId, topic: TopicId) -> bool {
-        let is_other = self.topic.is_some_and(|known| known != topic);
+    pub(super) fn on_stream_opened(
+        &mut self,
+        id: ProducerId,
+        topic: TopicId,
+        leader_epoch: LeaderEpoch,
+    ) -> bool {
+        let is_other = self.topic.is_some_and(|known| known.topic != topic);
         self.id = Some(id);
-        if let Some(earlier) = self.topic.replace(topic).filter(|_| is_other) {
+        let stream =
+            TopicStream { topic, leader_epoch, producer: ProducerIdentity { id, epoch: self.epoch } };
+        if let Some(earlier) = self.topic.replace(stream)
+            && is_other
+        {
+            self.deleted.retain(|left| left.topic != topic);
             self.deleted.push_back(earlier);
             if self.deleted.len() > DELETED_TOPICS_MAX {
                 self.deleted.pop_front();
@@ -151,13 +182,13 @@ mod tests {
     #[test]
     fn exhausted_epochs_need_a_new_producer_id() {
         let mut sequences = ProducerSequence { epoch: ProducerEpoch::MAX, ..ProducerSequence::default() };
-        sequences.on_stream_opened(ProducerId(7), TopicId([1; 16]));
+        sequences.on_stream_opened(ProducerId(7), TopicId([1; 16]), LeaderEpoch(1));
         assert_eq!(sequences.assign(3), SequenceRange { base: Sequence(0), count: 3 });
         sequences.bump_epoch();
         let claim = ProducerClaim { id: None, used_up: Some(ProducerId(7)), epoch: ProducerEpoch(0) };
         assert_eq!(sequences.claim(), claim);
         assert_eq!(sequences.next(), None);
-        assert!(sequences.on_stream_opened(ProducerId(8), TopicId([1; 16])));
+        assert!(sequences.on_stream_opened(ProducerId(8), TopicId([1; 16]), LeaderEpoch(1)));
         let producer = ProducerIdentity { id: ProducerId(8), epoch: ProducerEpoch(0) };
         assert_eq!(sequences.next(), Some((producer, Sequence(0))));
     }
@@ -165,11 +196,11 @@ mod tests {
     #[test]
     fn recreated_topic_resets_the_sequence() {
         let mut sequences = ProducerSequence::default();
-        assert!(!sequences.on_stream_opened(ProducerId(7), TopicId([1; 16])));
+        assert!(!sequences.on_stream_opened(ProducerId(7), TopicId([1; 16]), LeaderEpoch(1)));
         sequences.assign(3);
-        assert!(!sequences.on_stream_opened(ProducerId(7), TopicId([1; 16])));
+        assert!(!sequences.on_stream_opened(ProducerId(7), TopicId([1; 16]), LeaderEpoch(1)));
         assert_eq!(sequences.next().map(|(_, next)| next), Some(Sequence(3)));
-        assert!(sequences.on_stream_opened(ProducerId(7), TopicId([2; 16])));
+        assert!(sequences.on_stream_opened(ProducerId(7), TopicId([2; 16]), LeaderEpoch(1)));
         assert_eq!(sequences.next().map(|(_, next)| next), Some(Sequence(0)));
     }
 }

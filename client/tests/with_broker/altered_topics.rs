@@ -90,3 +90,32 @@ async fn a_key_is_read_in_a_new_partition() -> Result<()> {
     assert!(client.key_reader("keys", "a").partition(partition(1)).latest().await?.is_none());
     Ok(())
 }
+
+/// The producer refused the id of a topic that it had left, and its new workers repeated that topic's sequence numbers.
+#[tokio::test]
+async fn a_producer_follows_its_name_to_a_newer_topic_and_back() -> Result<()> {
+    let (broker, client) = start(2).await?;
+    let admin = broker.client().admin();
+    let producer = client.producer().build();
+    let send = async |index| producer.send_to("t", partition(index), record("a")).await;
+    send(0).await?;
+    send(1).await?;
+
+    admin.delete_topic("t").await?;
+    admin.create_topic(NewTopic::new("t").partitions(1)).await?;
+    send(0).await?;
+    let deleted = admin.list_deleted_topics().await?.topics.remove(0);
+    admin.undelete_topic_in_place(&deleted, "aside", true).await?;
+    send(0).await?;
+    send(1).await?;
+
+    for (name, ends) in [("t", &[2, 2][..]), ("aside", &[1])] {
+        let topic = admin.describe_topic(name).await?;
+        assert_eq!(
+            Vec::from_iter(topic.partitions.iter().map(|partition| partition.high_watermark.0)),
+            ends,
+            "{name}"
+        );
+    }
+    Ok(())
+}

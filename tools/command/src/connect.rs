@@ -231,7 +231,7 @@ const LIST_TOPICS_HINT: &str = "see what there is: quire topic list";
 
 /// Converts an error. For an unknown topic, suggests the nearest name and how to create it.
 pub fn topic_failure(topic: &str, error: Error) -> Failure {
-    let create = format!("quire topic create {topic}");
+    let create = crate::output::shell_command("quire topic create", topic, "");
     explain_unknown_topic(topic, error, |nearest| match nearest {
         Some(nearest) => format!("did you mean \"{nearest}\"?   or: {create}"),
         None => format!("create it: {create}   or {LIST_TOPICS_HINT}"),

@@ -72,7 +72,9 @@ pub(super) async fn run(choice: &ClusterChoice, args: &PointsArgs) -> Result<Exi
     }
     output::print(&format!("cluster {}\n{}", one_line(&cluster), table.render(Palette::stdout())))?;
     output::note(&format!(
-        "to bring one topic back: quire archive restore {url} --topic NAME --at TIME --as NEW"
+        "to bring one topic back: quire archive restore {} {} --topic NAME --at TIME --as NEW",
+        output::shell_quote(&url.to_string()),
+        output::shell_option("--cluster", &cluster)
     ));
     Ok(Exit::Done)
 }

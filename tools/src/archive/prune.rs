@@ -48,11 +48,14 @@ pub(super) async fn run(args: &PruneArgs) -> Result<Exit, Failure> {
     let folders = bucket.list_folders("").await.map_err(archive_failure)?;
     let Some(id) = &args.cluster else { return list_clusters(bucket, folders, args).await };
     if !folders.contains(id) {
-        return Err(Failure::failed(format!("the archive has no cluster \"{}\"", one_line(id)))
-            .hint(format!("list its clusters: quire archive prune {}", args.url)));
+        return Err(Failure::failed(format!("the archive has no cluster \"{}\"", one_line(id))).hint(
+            format!("list its clusters: quire archive prune {}", output::shell_quote(&args.url.to_string())),
+        ));
     }
     let summary = ClusterSummary::load(bucket, id.clone()).await.map_err(archive_failure)?;
-    if let Some(until) = summary.running_until.filter(|until| *until >= time::now()) {
+    if let Some(until) = summary.running_until.filter(|until| *until >= time::now())
+        && !args.dry_run
+    {
         return Err(Failure::failed(format!("cluster {} may still run", one_line(&summary.to_string())))
             .hint(format!("if it is lost, repeat the command after {}", time::show_seconds(until))));
     }

@@ -67,7 +67,11 @@ pub(super) async fn run(client: &Client, args: &StatusArgs) -> Result<Exit, Fail
     if let Some(name) =
         names.iter().find(|name| status.topics.binary_search_by(|it| it.name.as_str().cmp(name)).is_err())
     {
-        let hint = output::shell_command("quire topic alter", name, "--config remote.storage.enable=true");
+        let hint = match status.is_enabled {
+            true => output::shell_command("quire topic alter", name, "--config remote.storage.enable=true"),
+            false => "the cluster's archive is off; once the brokers have archive.url: quire archive enable"
+                .to_owned(),
+        };
         return Err(Failure::failed(format!("topic \"{name}\" is not archived")).hint(hint));
     }
     let (summary, palette) = (ArchiveJson::new(&status), Palette::stdout());

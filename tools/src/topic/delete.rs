@@ -6,15 +6,11 @@ use quire_command::failure::Failure;
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, one_line};
 use quire_command::topic::partitions::record_count;
-use quire_command::{archive, connect, time};
+use quire_command::topic::{remains, undeletion};
+use quire_command::{connect, time};
 use serde::Serialize;
 
 use crate::question;
-
-const DISK_NOTE: &str = "a broker that is down removes its files when it returns, \
-    and a broker's journal keeps recent records until it overwrites them or stops cleanly";
-const BUCKET_NOTE: &str = "a bucket with versioning keeps old versions, \
-    and restored records stay in the lost cluster's folder until 'quire archive prune'";
 
 /// Topics to delete.
 #[derive(Debug, Args)]
@@ -45,6 +41,10 @@ pub struct DeleteArgs {
 struct DeletedJson<'a> {
     name: &'a str,
     deleted: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    kept_bytes: Option<u64>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    remains: Vec<String>,
 }
 
 pub(super) async fn run(client: &Client, args: &DeleteArgs) -> Result<(), Failure> {
@@ -61,22 +61,27 @@ pub(super) async fn run(client: &Client, args: &DeleteArgs) -> Result<(), Failur
             return Err(Failure::failed("nothing deleted: not confirmed"));
         }
     }
-    let mut has_purged = false;
+
+    let mut remains = Vec::new();
     for name in &args.topics {
-        let has_existed = delete_one(client, args, name).await?;
-        has_purged |= has_existed && args.purge;
-        if !has_existed || args.output.json {
-            continue;
+        let mut result = delete_one(client, args, name).await?;
+        let mut notes = Vec::new();
+        if result.deleted && !args.purge {
+            (result.kept_bytes, notes) = describe_way_back(client, name).await;
         }
-        for topic in earlier.iter().filter(|topic| topic.name == *name) {
-            output::print(&format!("purged {}\n", describe_deleted(topic)))?;
+        if args.output.json {
+            output::print_json(&result)?;
+        } else if result.deleted {
+            output::print(&format!("{} {name}\n", if args.purge { "purged" } else { "deleted" }))?;
+            for topic in earlier.iter().filter(|topic| topic.name == *name) {
+                output::print(&format!("purged {}\n", describe_deleted(topic)))?;
+            }
+            result.remains.retain(|note| !remains.contains(note));
+            notes.iter().chain(&result.remains).for_each(|note| output::note(note));
+            remains.extend(result.remains);
+        } else {
+            output::note(&format!("there is no topic \"{}\"", one_line(name)));
         }
-        if !args.purge {
-            output::note(&describe_way_back(client, name).await);
-        }
-    }
-    if has_purged {
-        list_remains(client).await.iter().for_each(|note| output::note(note));
     }
     Ok(())
 }
@@ -117,13 +122,20 @@ async fn describe_all(client: &Client, args: &DeleteArgs) -> Result<Vec<String>,
     Ok(found)
 }
 
-/// Deletes a topic, and returns whether it existed.
-async fn delete_one(client: &Client, args: &DeleteArgs, name: &str) -> Result<bool, Failure> {
+async fn delete_one<'a>(
+    client: &Client,
+    args: &DeleteArgs,
+    name: &'a str,
+) -> Result<DeletedJson<'a>, Failure> {
     let admin = client.admin();
-    let result = if args.purge { admin.purge_topic(name).await } else { admin.delete_topic(name).await };
-    let deleted = match result {
-        Ok(()) => true,
-        Err(error) if args.if_exists && is_unknown_topic(&error) => false,
+    let result = if args.purge {
+        remains::purge(&admin, name).await
+    } else {
+        admin.delete_topic(name).await.map(|()| Vec::new())
+    };
+    let (deleted, remains) = match result {
+        Ok(remains) => (true, remains),
+        Err(error) if args.if_exists && is_unknown_topic(&error) => (false, Vec::new()),
         // The error of a describe request suggests the nearest name.
         Err(error) if is_unknown_topic(&error) => {
             let described = admin.describe_topic_metadata(name).await;
@@ -131,33 +143,34 @@ async fn delete_one(client: &Client, args: &DeleteArgs, name: &str) -> Result<bo
         }
         Err(error) => return Err(error.into()),
     };
-    match (args.output.json, deleted) {
-        (true, _) => output::print_json(&DeletedJson { name, deleted })?,
-        (false, true) => {
-            output::print(&format!("{} {name}\n", if args.purge { "purged" } else { "deleted" }))?
-        }
-        (false, false) => output::note(&format!("there is no topic \"{}\"", one_line(name))),
-    }
-    Ok(deleted)
+    Ok(DeletedJson { name, deleted, kept_bytes: None, remains })
 }
 
-/// Says where purged records may remain.
-async fn list_remains(client: &Client) -> Vec<String> {
-    let archive = archive::find_enabled(&client.admin()).await;
-    let notes = [DISK_NOTE].into_iter().chain(archive.as_ref().map(|_| BUCKET_NOTE)).map(str::to_owned);
-    let problems = archive.iter().flat_map(|status| &status.problems);
-    notes.chain(problems.map(|it| format!("the bucket's objects may stay: {}", one_line(it)))).collect()
-}
+/// Returns the bytes that the deleted topic keeps, and the notes about it.
+async fn describe_way_back(client: &Client, name: &str) -> (Option<u64>, Vec<String>) {
+    let Ok(deleted) = client.admin().list_deleted_topics().await else { return (None, Vec::new()) };
+    let named = Vec::from_iter(deleted.topics.iter().filter(|topic| topic.name == name));
+    let (Some(topic), false) = (named.last(), deleted.undelete_time.is_zero()) else {
+        return (
+            None,
+            vec!["its files are removed after the broker's grace period, 60 s by default".to_owned()],
+        );
+    };
 
-async fn describe_way_back(client: &Client, name: &str) -> String {
-    match client.admin().list_deleted_topics().await {
-        Ok(deleted) if !deleted.undelete_time.is_zero() => format!(
-            "unless a disk is nearly full, you can bring it back within {}: {}",
-            time::format_duration(deleted.undelete_time),
-            output::shell_command("quire topic undelete", name, "")
-        ),
-        _ => "its files are removed after the broker's grace period, 60 s by default".to_owned(),
+    let selector = if named.len() == 1 { name.to_owned() } else { topic.id.to_string() };
+    let mut notes = vec![format!(
+        "unless a disk is nearly full, you can bring it back within {}: {}",
+        time::format_duration(deleted.undelete_time),
+        output::shell_command("quire topic undelete", &selector, "")
+    )];
+    if topic.size_bytes != Some(0) {
+        notes.push(format!(
+            "it keeps {} on the disks until then; to erase it now, without a way back: {}",
+            topic.size_bytes.map_or("its files".to_owned(), output::bytes),
+            undeletion::purge_command(topic)
+        ));
     }
+    (topic.size_bytes, notes)
 }
 
 fn is_unknown_topic(error: &Error) -> bool {

@@ -1,22 +1,31 @@
 //! `quire topic undelete` and `quire topic list --deleted`.
 
+use std::time::Duration;
+
 use clap::Args;
-use quire_client::{Client, DeletedTopic, ErrorCode};
+use quire_client::{Admin, Client, DeletedTopic, DeletedTopics, ErrorCode, TopicDescription, UndeletedTopic};
 use quire_command::failure::Failure;
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, Align, Palette, Table, counted, one_line, thousands};
 use quire_command::time;
+use quire_command::topic::partitions::{is_count_known, record_count, total_offsets};
+use quire_command::topic::settings::is_compacted;
+use quire_command::topic::undeletion;
+use serde::Serialize;
 use serde_json::json;
 
 use super::{TopicJson, format_headline};
 use crate::retry::retry_if_outcome_unknown;
 
 const LIST_HINT: &str = "see what can come back: quire topic list --deleted";
+/// Long enough for the two rebalances of a reset, at the default heartbeat intervals.
+const GROUP_WAIT_MAX: Duration = Duration::from_secs(15);
 
 /// A deleted topic.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Records, offsets, settings and the archive return, and each group continues at its next record.
+If clients have created the topic again, that newer topic gets another name, and the command prints the replay of its records.
 
 Examples:
   quire topic undelete flights
@@ -24,19 +33,96 @@ Examples:
 pub struct UndeleteArgs {
     /// Its name; or its id, for an earlier one of several topics that had the name
     topic: String,
-    /// Give it this name, if its own was taken since
+    /// Give it this name instead of its own
     #[arg(long = "as", value_name = "NAME")]
     new_name: Option<String>,
+    /// Rename a newer topic that has its name, even if that one was created on purpose
+    #[arg(long, conflicts_with = "new_name")]
+    set_aside: bool,
     #[command(flatten)]
     output: JsonArg,
 }
 
+#[derive(Serialize)]
+struct UndeletedJson<'a> {
+    #[serde(flatten)]
+    topic: TopicJson<'a>,
+    set_aside: Option<Newcomer>,
+    warnings: Vec<String>,
+}
+
+/// The topic that had taken the name.
+#[derive(Serialize)]
+struct Newcomer {
+    name: String,
+    records: Option<u64>,
+    replay: Option<String>,
+    #[serde(skip)]
+    count: String,
+}
+
 pub(super) async fn run(client: &Client, args: &UndeleteArgs) -> Result<(), Failure> {
     let admin = client.admin();
-    let deleted = admin.list_deleted_topics().await?;
+    let before = admin.list_deleted_topics().await?;
+    let topic = match args.find_undeleted(&before) {
+        Some(done) => {
+            output::note("it was undeleted already, so nothing changes");
+            admin.describe_topic_metadata(&done.name).await?
+        }
+        None => undelete(&admin, args, &before).await?,
+    };
+    if !args.output.json {
+        output::print(&format!("undeleted {}\n", format_headline(&topic, Palette::stdout())))?;
+    }
+
+    let after = admin
+        .list_deleted_topics()
+        .await
+        .map_err(|error| Failure::from(error).hint("the topic is back; repeat the command for its report"))?;
+    let undeleted = after.undeleted.iter().find(|undeleted| undeleted.id == topic.id);
+    let topic = admin.describe_topic_at_leaders(&topic.name).await.unwrap_or(topic);
+    let mut warnings = undeletion::list_topic_warnings(&topic, undeleted);
+    warnings.extend(undeletion::wait_for_groups(&admin, &topic, GROUP_WAIT_MAX).await);
+    let set_aside = describe_newcomer(&admin, undeleted).await;
+    if is_compacted(&topic) && set_aside.as_ref().is_some_and(|newcomer| newcomer.replay.is_some()) {
+        warnings.push(
+            "the topic is compacted, so the replay replaces values that were written since the undeletion"
+                .to_owned(),
+        );
+    }
+    if args.output.json {
+        let topic = admin.describe_topic(&topic.name).await.unwrap_or(topic);
+        return output::print_json(&UndeletedJson { topic: TopicJson::from(&topic), set_aside, warnings });
+    }
+
+    warnings.iter().for_each(|warning| output::note(&format!("warning: {warning}")));
+    let others = after.topics.iter().filter(|other| other.name == args.topic).count() as u64;
+    if others > 0 {
+        output::note(&format!("{} had this name; {LIST_HINT}", counted(others, "other deleted topic")));
+    }
+    if let Some(newcomer) = set_aside {
+        newcomer.print(&topic.name);
+    }
+    Ok(())
+}
+
+impl UndeleteArgs {
+    /// Returns the topic if this command has run before. A repetition must not take an earlier topic of the same name.
+    fn find_undeleted<'a>(&self, deleted: &'a DeletedTopics) -> Option<&'a UndeletedTopic> {
+        deleted.undeleted.iter().find(|topic| match &self.new_name {
+            Some(name) => topic.id.to_string() == self.topic && topic.name == *name,
+            None => topic.id.to_string() == self.topic || topic.name == self.topic,
+        })
+    }
+}
+
+async fn undelete(
+    admin: &Admin,
+    args: &UndeleteArgs,
+    deleted: &DeletedTopics,
+) -> Result<TopicDescription, Failure> {
     let is_named = |topic: &&DeletedTopic| topic.name == args.topic || topic.id.to_string() == args.topic;
-    let named = Vec::from_iter(deleted.topics.iter().filter(is_named));
-    let Some((topic, earlier)) = named.split_last() else {
+    let Some(topic) = deleted.topics.iter().rfind(is_named) else {
         let failure = Failure::failed(format!("no deleted topic \"{}\" is kept", one_line(&args.topic)));
         return Err(match deleted.undelete_time.is_zero() {
             true => {
@@ -45,26 +131,74 @@ pub(super) async fn run(client: &Client, args: &UndeleteArgs) -> Result<(), Fail
             false => failure.hint(LIST_HINT),
         });
     };
-    let name = args.new_name.as_deref().unwrap_or(&topic.name);
-    let undeleted = retry_if_outcome_unknown(|| admin.undelete_topic(topic.id, name)).await;
-    let undeleted = undeleted.map_err(|error| match error.code() {
-        Some(ErrorCode::TopicAlreadyExists) => {
-            Failure::failed(format!("another topic has the name \"{}\" now", one_line(name)))
-                .hint("choose a name with --as NAME")
+
+    let aside = undeletion::set_aside_name(topic);
+    let result = match &args.new_name {
+        Some(name) => retry_if_outcome_unknown(|| admin.undelete_topic(topic.id, name)).await,
+        None => {
+            retry_if_outcome_unknown(|| admin.undelete_topic_in_place(topic, &aside, args.set_aside)).await
         }
-        _ => error.into(),
-    })?;
-    if args.output.json {
-        return output::print_json(&TopicJson::from(&admin.describe_topic(name).await.unwrap_or(undeleted)));
+    };
+    match result {
+        Err(error) if error.code() == Some(ErrorCode::TopicAlreadyExists) && !args.set_aside => {
+            Err(taken_name_failure(admin, args, topic).await)
+        }
+        result => Ok(result?),
     }
-    output::print(&format!("undeleted {}\n", format_headline(&undeleted, Palette::stdout())))?;
-    if !earlier.is_empty() {
-        let (at, others) = (time::show(topic.deleted_at), counted(earlier.len() as u64, "earlier topic"));
-        output::note(&format!(
-            "this is the topic that was deleted at {at}; {others} had its name; {LIST_HINT}"
+}
+
+async fn taken_name_failure(admin: &Admin, args: &UndeleteArgs, topic: &DeletedTopic) -> Failure {
+    let name = args.new_name.as_deref().unwrap_or(&topic.name);
+    let mut failure = Failure::failed(format!("another topic has the name \"{}\" now", one_line(name)));
+    if args.new_name.is_none() {
+        failure = failure.hint(format!(
+            "to rename that one, and move its clients here: quire topic undelete {} --set-aside",
+            topic.id
         ));
     }
-    Ok(())
+
+    let taken = admin.list_topics().await.unwrap_or_default();
+    let suffixes =
+        ["-undeleted".to_owned()].into_iter().chain((2..).map(|number| format!("-undeleted-{number}")));
+    let mut names = suffixes.map(|suffix| undeletion::with_suffix(&topic.name, &suffix));
+    let free =
+        names.find(|name| taken.iter().all(|other| other.name != *name)).expect("the names do not end");
+    failure.hint(format!(
+        "to use another name: quire topic undelete {} {}",
+        topic.id,
+        output::shell_option("--as", &free)
+    ))
+}
+
+async fn describe_newcomer(admin: &Admin, undeleted: Option<&UndeletedTopic>) -> Option<Newcomer> {
+    let undeleted = undeleted?;
+    let name = undeleted.set_aside.clone()?;
+    let described = admin.describe_topic_at_leaders(&name).await.ok();
+    let records = described.as_ref().filter(|topic| is_count_known(topic)).map(total_offsets);
+    let count = described.as_ref().map_or("an unknown number of records".to_owned(), record_count);
+
+    let into = output::shell_option("--into", &undeleted.name);
+    let flags = format!("{into} --flat-out --skip-copied {}", undeletion::replay_offsets(undeleted));
+    // The count lacks the last records if they are not committed yet.
+    let has_bytes =
+        described.iter().flat_map(|topic| &topic.partitions).any(|partition| partition.size_bytes > 0);
+    let replay =
+        (records != Some(0) || has_bytes).then(|| output::shell_command("quire replay", &name, &flags));
+    Some(Newcomer { name, records, replay, count })
+}
+
+impl Newcomer {
+    fn print(&self, earlier_name: &str) {
+        output::note("running groups return to the offsets that they had committed, and may repeat records");
+        output::note(&format!(
+            "the newer topic \"{earlier_name}\" is now \"{}\", with {}",
+            self.name, self.count
+        ));
+        if let Some(replay) = &self.replay {
+            output::note("to append them, before you delete that topic:");
+            output::note(&format!("  {replay}"));
+        }
+    }
 }
 
 pub(super) async fn list(client: &Client, format: &JsonArg) -> Result<(), Failure> {
@@ -77,6 +211,8 @@ pub(super) async fn list(client: &Client, format: &JsonArg) -> Result<(), Failur
                 "partitions": topic.partitions,
                 "deleted_at": topic.deleted_at.0,
                 "expires_at": topic.expires_at.0,
+                "records": topic.records,
+                "size_bytes": topic.size_bytes,
             }))
         });
     }
@@ -87,23 +223,31 @@ pub(super) async fn list(client: &Client, format: &JsonArg) -> Result<(), Failur
     let columns = [
         ("TOPIC", Align::Left),
         ("PARTITIONS", Align::Right),
+        ("RECORDS", Align::Right),
+        ("SIZE", Align::Right),
         ("DELETED", Align::Left),
         ("KEPT UNTIL", Align::Left),
         ("ID", Align::Left),
     ];
-    let mut table = Table::new(&columns).optional_columns(&["PARTITIONS"]);
+    let mut table = Table::new(&columns).optional_columns(&["PARTITIONS", "RECORDS", "DELETED"]);
     for topic in &topics {
         let [deleted, expires] = [topic.deleted_at, topic.expires_at].map(time::show_seconds);
         table.row(vec![
             topic.name.clone(),
             thousands(topic.partitions.into()),
+            topic.records.map_or("-".to_owned(), thousands),
+            topic.size_bytes.map_or("-".to_owned(), output::bytes),
             deleted,
             expires,
             topic.id.to_string(),
         ]);
     }
-    let has_same_names =
-        topics.iter().enumerate().any(|(at, topic)| topics[..at].iter().any(|it| it.name == topic.name));
-    let table = if has_same_names || output::is_verbose() { table } else { table.without_column("ID") };
-    output::print(&table.render(Palette::stdout()))
+    output::print(&table.render(Palette::stdout()))?;
+
+    let total = topics.iter().filter_map(|topic| topic.size_bytes).sum();
+    output::note(&format!(
+        "they keep {} on the disks; to erase one now: quire topic delete ID --purge",
+        output::bytes(total)
+    ));
+    Ok(())
 }

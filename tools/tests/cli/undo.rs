@@ -34,6 +34,66 @@ fn has_log(data: &Path, id: &str) -> bool {
     files(data).iter().any(|file| path(file).contains(&id[..8]))
 }
 
+/// Runs the advised command that contains `part` twice, and returns the last standard error.
+fn paste_twice(dev: &Dev, text: &str, part: &str) -> String {
+    let line =
+        text.lines().find(|line| line.contains(part)).unwrap_or_else(|| panic!("no {part} in: {text}"));
+    let command = words(line.rsplit_once("quire ").expect("it has a command").1);
+    dev.home.output(&command, 0);
+    dev.home.output(&command, 0).1
+}
+
+#[test]
+fn the_advice_for_a_taken_name_brings_back_every_record_once() {
+    let dev = Dev::start();
+    fill(&dev);
+    dev.home.stdout(&words("topic delete t"));
+    dev.create_topic("t", "2");
+    dev.home.run_with_stdin(&words("produce t --partition 1"), numbered(10..15));
+
+    let refusal = dev.home.expect_failure(&words("topic undelete t"), 1);
+    let report = paste_twice(&dev, &refusal, "--set-aside");
+    assert!(report.contains("at most 5 records"), "{report}");
+    paste_twice(&dev, &report, "quire replay");
+    assert_eq!(dev.home.stdout(&words("consume t")), numbered(0..15));
+    assert!(dev.home.output(&words("topic delete t --purge"), 0).1.contains("topic t-set-aside-"));
+}
+
+#[test]
+fn a_deletion_gives_its_size_and_a_purge_that_spares_a_newer_topic() {
+    let dev = Dev::start();
+    fill(&dev);
+    let topics = dev.home.json(&words("topic list --json"));
+    let size = topics.iter().find(|topic| topic["name"] == "t").expect("it is listed")["size_bytes"].clone();
+    let notes = dev.home.output(&words("topic delete t"), 0).1;
+    let listed = dev.home.json(&words("topic list --deleted --json")).remove(0);
+    assert_eq!((&listed["records"], &listed["size_bytes"]), (&json!(10), &size));
+
+    dev.create_topic("t", "1");
+    paste_twice(&dev, &notes, "--purge");
+    assert!(dev.home.json(&words("topic list --deleted --json")).is_empty());
+    dev.home.stdout(&words("topic describe t"));
+}
+
+#[test]
+fn a_purge_of_a_restored_topic_names_the_lost_clusters_folder_and_a_prune_erases_it() {
+    let bucket = Home::new();
+    let lost = start(&bucket);
+    fill(&lost);
+    checkpoint(&lost);
+    let lost_id = cluster_id(&lost);
+    lost.stop();
+    let dev = start(&bucket);
+    dev.home.stdout(&restore(&bucket, &[]));
+
+    let notes = dev.home.output(&words("topic delete t --purge"), 0).1;
+    paste_twice(&dev, &notes, &lost_id);
+    block_until("the records are erased", || {
+        bucket.stdout_unchecked(&["archive", "prune", path(bucket.path()), "--cluster", &lost_id, "--yes"]);
+        frames(&bucket).is_empty()
+    });
+}
+
 #[test]
 fn a_deleted_topic_returns_after_a_restart_with_its_settings_and_groups() {
     let data = Home::new();
@@ -57,7 +117,7 @@ fn a_deleted_topic_returns_after_a_restart_with_its_settings_and_groups() {
     let kept_ms =
         listed["expires_at"].as_i64().zip(listed["deleted_at"].as_i64()).map(|(until, from)| until - from);
     assert_eq!((&listed["id"], kept_ms), (&json!(id), Some(86_400_000)));
-    assert!(home.expect_failure(&words("topic undelete t"), 1).contains("--as NAME"));
+    assert!(home.expect_failure(&words("topic undelete t"), 1).contains("--as t-undeleted"));
     assert!(home.stdout(&words("topic undelete t --as old")).contains("retention 30d"));
     assert_eq!(home.stdout(&words("consume old --group g -n 6")), numbered(4..10));
     home.run_with_stdin(&words("produce old"), numbered(10..11));
@@ -81,6 +141,7 @@ fn a_protected_topic_keeps_its_records() {
     for line in [
         "topic delete t",
         "topic delete t --purge",
+        "topic alter t --unset deletion.protection.enable",
         "topic trim t --before end --yes",
         "topic alter t --config retention.ms=7",
     ] {

@@ -71,7 +71,7 @@ impl<'a> UploadView<'a> {
             is_copying: policy.is_copying,
             is_compacted: config.cleanup.compacts(),
             interval: policy.interval,
-            retention: config.retention.filter(|_| deletes),
+            retention: topic.retention_at(now.timestamp).filter(|_| deletes),
             retention_bytes: config.retention_bytes.filter(|_| deletes),
             delete_retention: config.delete_retention,
         })

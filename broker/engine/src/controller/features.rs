@@ -78,6 +78,11 @@ pub enum Feature {
     SlowBrokers,
     /// Deleted topics that can be undeleted, and whose objects stay for the restore points. Older brokers stop at their records.
     SoftDeletion,
+    /// Topics that change their names, and get a public id. Older brokers stop at their record.
+    TopicRenames,
+    /// The notes that an undeletion uses: automatic creation, the size at a deletion, and the last undeletion. Older brokers skip them,
+    /// so the level is not raised.
+    UndeletionNotes,
     /// The topic setting `deletion.protection.enable`. Older brokers would not enforce it.
     DeletionProtection,
     /// Transaction coordinators report the topics that share transactions, so that each set of topics has its own time in a restore
@@ -91,7 +96,7 @@ pub enum Feature {
 
 impl Level {
     /// The level of this version.
-    pub const CURRENT: Level = Level(4);
+    pub const CURRENT: Level = Level(5);
     /// The level of 0.1.1, the last one that is never recorded.
     pub const IMPLICIT_LEVEL_MAX: Level = Level(1);
 
@@ -143,6 +148,7 @@ impl Feature {
             | Feature::TopicSets
             | Feature::GroupHolds
             | Feature::StandbyPoints => Level(4),
+            Feature::TopicRenames | Feature::UndeletionNotes => Level(5),
         }
     }
 }

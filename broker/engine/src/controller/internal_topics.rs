@@ -121,7 +121,7 @@ fn add_replicas(image: &Image, topic: &Topic) -> Option<Request> {
 }
 
 /// Picks a broker for one more replica: on the least used rack, then with the fewest replicas of the topic, then of all.
-fn pick_broker(image: &Image, of_topic: &BrokerCounts, replicas: &[BrokerId]) -> Option<BrokerId> {
+pub(super) fn pick_broker(image: &Image, of_topic: &BrokerCounts, replicas: &[BrokerId]) -> Option<BrokerId> {
     let rack_of = |id: &BrokerId| image.broker(*id).map(|broker| &*broker.rack);
     let is_free = |id: BrokerId, state| state == BrokerState::Unfenced && !replicas.contains(&id);
     let free = image.brokers().filter(|broker| is_free(broker.id, broker.state));

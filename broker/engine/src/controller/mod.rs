@@ -6,7 +6,8 @@
 //! - Requests, by subject: `topics`, `settings`, `brokers`, `in_sync`, `reassignment`, `producers`, `access`,
 //!   `users`, `features`, [`throttles`], [`quotas`], `group_configs`. `placement` assigns replicas, and `leadership` updates a
 //!   partition's leader and ISR after any change.
-//! - [`soft_deletion`] keeps deleted topics for a while, and `protection` refuses to delete the records of protected ones.
+//! - [`soft_deletion`] keeps deleted topics for a while, [`deleted_replicas`] keeps their replicas, and [`undeletion`] brings them back.
+//!   `protection` refuses to delete the records of protected ones.
 //! - [`acls`] evaluates permissions, [`mirrors`] has the topics that follow another cluster, and [`archive`] the heads of archived ones.
 //! - [`proposals`] runs the controller on a Raft log.
 //! - On the active controller only: [`liveness`] (broker sessions), [`presence`] (duplicate processes),
@@ -21,6 +22,7 @@ pub mod archive;
 mod balance;
 mod brokers;
 pub mod clocks;
+pub mod deleted_replicas;
 pub mod election;
 mod features;
 mod group_configs;
@@ -55,6 +57,7 @@ pub mod soft_deletion;
 mod successors;
 pub mod throttles;
 mod topics;
+pub mod undeletion;
 pub mod usage;
 mod users;
 pub mod voters;
@@ -276,12 +279,13 @@ impl Controller {
                 let (id, record) = topics::delete(image, now, &name)?;
                 Ok(Decision { records: vec![record], response: Response::TopicDeleted { id } })
             }
-            Request::Deletion(DeletionRequest::SoftDelete { name, keep_for }) => {
-                let (id, records) = soft_deletion::soft_delete(image, now, &name, keep_for)?;
+            Request::Deletion(DeletionRequest::SoftDelete { name, keep_for, size }) => {
+                let (id, records) = soft_deletion::soft_delete(image, now, &name, keep_for, size)?;
                 Ok(Decision { records, response: Response::TopicDeleted { id } })
             }
-            Request::Deletion(DeletionRequest::Undelete { id, name }) => {
-                let records = soft_deletion::undelete(image, id, name)?;
+            Request::Deletion(DeletionRequest::Undelete(request)) => {
+                let id = request.id;
+                let records = undeletion::undelete(image, now, random, request)?;
                 Ok(self.topic_decision(id, records, false))
             }
             Request::Deletion(DeletionRequest::Expire(ids)) => {

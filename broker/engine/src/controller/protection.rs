@@ -5,7 +5,7 @@ use quire_protocol::topic_config::{DELETION_PROTECTION, archive};
 use super::image::{Image, Topic};
 use super::records::Record;
 use super::refusal::Result;
-use super::{ConfigNotes, Feature, Refusal, features};
+use super::{AlterTopic, ConfigNotes, Feature, Refusal, features};
 
 impl Topic {
     /// Whether the topic refuses deletion, trims and lower retention.
@@ -24,6 +24,13 @@ impl Topic {
 
 pub(super) fn check_deletion(topic: &Topic) -> Result<()> {
     refuse_if(topic, true, "be deleted")
+}
+
+/// Only an explicit `false` ends the protection, because tools reset the settings that their files lack.
+pub(super) fn check_reset(topic: &Topic, request: &AlterTopic) -> Result<()> {
+    let is_reset = request.unset_config.iter().any(|name| name == DELETION_PROTECTION);
+    let has_value = request.set_config.contains_key(DELETION_PROTECTION);
+    refuse_if(topic, is_reset && !has_value, "have that setting reset")
 }
 
 /// Refuses settings that keep fewer records. The protection must be removed by an earlier request, so that one mistake is not enough.

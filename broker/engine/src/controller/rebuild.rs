@@ -58,7 +58,8 @@ impl FencedSince {
     }
 }
 
-/// Plans so that at most [`limits::REBUILD_COPIES_MAX`] partitions are rebuilt at once. Those with the fewest in-sync replicas go first.
+/// Plans so that at most [`limits::REBUILD_COPIES_MAX`] partitions are rebuilt at once. Those with the fewest in-sync replicas go first,
+/// and those of deleted topics last.
 pub fn plan(image: &Image, lost: &BTreeSet<BrokerId>, usage: &Usage) -> Plan {
     let mut destinations = candidate_brokers(image, usage);
     // An operator's moves do not count: they must not hold back a partition that lacks a replica.
@@ -69,12 +70,13 @@ pub fn plan(image: &Image, lost: &BTreeSet<BrokerId>, usage: &Usage) -> Plan {
     let copying = rebuilding.filter(|(_, it)| is_copying(it)).count();
     let mut affected: Vec<_> =
         all_partitions(image).filter(|(_, it)| it.target_replicas().any(|id| lost.contains(&id))).collect();
-    affected.sort_by_key(|(_, partition)| partition.in_sync.len());
+    affected.sort_by_key(|(id, partition)| (image.is_soft_deleted(id.topic), partition.in_sync.len()));
     let mut plan = Plan::default();
     let mut topic_replicas = BTreeMap::new();
     for (id, partition) in affected {
-        let count =
-            || image.topic(id.topic).map(|topic| BrokerCounts::replicas_of(topic)).unwrap_or_default();
+        let count = || {
+            image.replicated_topic(id.topic).map(|topic| BrokerCounts::replicas_of(topic)).unwrap_or_default()
+        };
         let of_topic = topic_replicas.entry(id.topic).or_insert_with(count);
         let mut target: Vec<_> = partition.target_replicas().collect();
         for (slot, broker) in partition.target_replicas().enumerate().filter(|(_, id)| lost.contains(id)) {
@@ -99,7 +101,7 @@ pub fn plan(image: &Image, lost: &BTreeSet<BrokerId>, usage: &Usage) -> Plan {
 }
 
 fn all_partitions(image: &Image) -> impl Iterator<Item = (TopicPartition, &Partition)> {
-    image.topics().flat_map(|topic| {
+    image.replicated_topics().flat_map(|topic| {
         topic.partitions.iter().map(|it| (TopicPartition { topic: topic.id, partition: it.index }, &**it))
     })
 }

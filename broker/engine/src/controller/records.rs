@@ -17,6 +17,7 @@ use super::logins::LoginRecord;
 use super::mirrors::MirrorChange;
 use super::soft_deletion::SoftDeletion;
 use super::throttles::{self, Rates};
+use super::undeletion::Undeletion;
 use super::{ConfigNotes, Level, TopicDefaults, quotas};
 
 /// One committed change of the cluster's metadata.
@@ -150,6 +151,17 @@ pub enum Record {
         id: TopicId,
         /// The topic's name from here on.
         name: Arc<str>,
+        /// `None` if a broker is below feature level 5.
+        undeletion: Option<Arc<Undeletion>>,
+    },
+    /// A topic got another name.
+    TopicRenamed {
+        /// The topic.
+        id: TopicId,
+        /// The topic's name from here on.
+        name: Arc<str>,
+        /// The topic's id in Kafka's protocol from here on.
+        public_id: TopicId,
     },
     /// A topic was deleted. Brokers must remove its logs.
     TopicDeleted {
@@ -337,9 +349,15 @@ impl Record {
                 topic_id: id.0.to_vec(),
                 deletion: Some(deletion.to_stored()),
             }),
-            Record::TopicUndeleted { id, name } => Body::TopicUndeleted(stored::TopicUndeleted {
+            Record::TopicUndeleted { id, name, undeletion } => Body::TopicUndeleted(stored::TopicUndeleted {
                 topic_id: id.0.to_vec(),
                 name: name.to_string(),
+                undeletion: undeletion.as_deref().map(Undeletion::to_stored),
+            }),
+            Record::TopicRenamed { id, name, public_id } => Body::TopicRenamed(stored::TopicRenamed {
+                topic_id: id.0.to_vec(),
+                name: name.to_string(),
+                public_id: public_id.0.to_vec(),
             }),
             Record::TopicDeleted { id, deleted_at } => {
                 Body::TopicDeleted(stored::TopicDeleted { topic_id: id.0.to_vec(), deleted_at: deleted_at.0 })
@@ -438,9 +456,16 @@ impl Record {
                 id: decode_topic_id(&record.topic_id)?,
                 deletion: SoftDeletion::from_stored(record.deletion.ok_or(DecodeError::Field("deletion"))?),
             },
-            Body::TopicUndeleted(record) => {
-                Record::TopicUndeleted { id: decode_topic_id(&record.topic_id)?, name: record.name.into() }
-            }
+            Body::TopicUndeleted(record) => Record::TopicUndeleted {
+                id: decode_topic_id(&record.topic_id)?,
+                name: record.name.into(),
+                undeletion: record.undeletion.map(Undeletion::from_stored).transpose()?.map(Arc::new),
+            },
+            Body::TopicRenamed(record) => Record::TopicRenamed {
+                id: decode_topic_id(&record.topic_id)?,
+                name: record.name.into(),
+                public_id: decode_topic_id(&record.public_id)?,
+            },
             Body::TopicDeleted(record) => Record::TopicDeleted {
                 id: decode_topic_id(&record.topic_id)?,
                 deleted_at: Timestamp(record.deleted_at),
@@ -566,13 +591,14 @@ impl ConfigNotes {
         let notes = || stored::ConfigNotes {
             inert: self.inert.clone(),
             inherited: self.inherited.iter().cloned().collect(),
+            is_auto_created: self.is_auto_created,
         };
         (*self != ConfigNotes::default()).then(notes)
     }
 
     pub(super) fn from_stored(stored: Option<stored::ConfigNotes>) -> ConfigNotes {
-        let stored::ConfigNotes { inert, inherited } = stored.unwrap_or_default();
-        ConfigNotes { inert, inherited: inherited.into_iter().collect() }
+        let stored::ConfigNotes { inert, inherited, is_auto_created } = stored.unwrap_or_default();
+        ConfigNotes { inert, inherited: inherited.into_iter().collect(), is_auto_created }
     }
 }
 

@@ -68,6 +68,19 @@ pub enum Refusal {
         /// The rest of the sentence.
         why: String,
     },
+    /// The removal of a broker would erase a soft-deleted topic.
+    #[error(
+        "the deleted topic \"{topic}\" still needs its replicas on broker {broker}: repeat the command once other brokers have copied \
+         them, or erase the topic: quire topic delete {id} --purge --if-exists"
+    )]
+    BrokerHasDeletedTopic {
+        /// The broker.
+        broker: BrokerId,
+        /// The name that the topic had.
+        topic: Arc<str>,
+        /// The topic's id.
+        id: TopicId,
+    },
     /// A request that would delete records of a protected topic.
     #[error(
         "topic \"{topic}\" is protected, and cannot {what}; to remove the protection: \
@@ -469,6 +482,7 @@ impl Refusal {
             | Refusal::OlderBroker { .. }
             | Refusal::Mirror { .. }
             | Refusal::Protected { .. }
+            | Refusal::BrokerHasDeletedTopic { .. }
             | Refusal::Restore { .. }
             | Refusal::Rotating
             | Refusal::NotRotating

@@ -9,7 +9,7 @@ use super::image::{Image, Partition, Topic};
 use super::records::Record;
 use super::refusal::Result;
 use super::topics::{MIN_ISR_KEY, REPLICAS_FOR_DEFAULT_MIN_ISR};
-use super::{AlterTopic, Reassign, Refusal, reassignment, soft_deletion, topics};
+use super::{AlterTopic, Reassign, Refusal, deleted_replicas, reassignment, topics};
 use crate::Random;
 
 /// Whether a broker can be removed.
@@ -34,7 +34,7 @@ pub(super) fn remove_broker(image: &Image, random: &mut dyn Random, broker: Brok
     }
     check_removable(image, broker)?;
     let is_small = image.brokers().len() as u32 - 1 < REPLICAS_FOR_DEFAULT_MIN_ISR;
-    let mut records = soft_deletion::vacate_broker(image, broker);
+    let mut records = deleted_replicas::vacate_broker(image, broker)?;
     for topic in image.topics().filter(|topic| partitions_on_broker(topic, broker).next().is_some()) {
         let unchanged = AlterTopic { name: topic.name.to_string(), ..AlterTopic::default() };
         // `min.insync.replicas` must first fit the smaller set. It is then unset, so that it can grow again.
@@ -55,6 +55,7 @@ pub(super) fn remove_broker(image: &Image, random: &mut dyn Random, broker: Brok
         }
     }
     records.push(Record::BrokerRemoved { broker });
+    records.extend(deleted_replicas::replace_dropped(image, &image.with_records(&records)));
     Ok(records)
 }
 

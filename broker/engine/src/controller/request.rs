@@ -339,6 +339,8 @@ pub struct CreateTopic {
     pub validate_only: bool,
     /// The user whose quota the partitions count against; `None` for the brokers' own topics.
     pub creator: Option<Arc<str>>,
+    /// Whether a client's request for metadata creates the topic.
+    pub is_automatic: bool,
 }
 
 /// Changes to a topic.

@@ -31,6 +31,8 @@ pub struct ConfigNotes {
     pub inert: BTreeMap<String, String>,
     /// The overrides that the topic got as defaults.
     pub inherited: BTreeSet<String>,
+    /// Whether a client's request for metadata created the topic.
+    pub is_auto_created: bool,
 }
 
 /// The cluster's defaults for new topics: topic settings, partition count and replica count.
@@ -114,7 +116,11 @@ impl SettingsBuilder {
     pub(super) fn of_new_topic(image: &Image, name: &str, replicas: u32) -> SettingsBuilder {
         let config = defaults_for(image, name).of_new_topic(replicas);
         let inert = defaults_for(image, name).archive_settings();
-        let notes = ConfigNotes { inherited: config.keys().chain(inert.keys()).cloned().collect(), inert };
+        let notes = ConfigNotes {
+            inherited: config.keys().chain(inert.keys()).cloned().collect(),
+            inert,
+            is_auto_created: false,
+        };
         SettingsBuilder { config, notes, replicas }
     }
 
@@ -122,6 +128,7 @@ impl SettingsBuilder {
         let notes = ConfigNotes {
             inert: topic.ineffective_settings().collect(),
             inherited: topic.notes.inherited.clone(),
+            is_auto_created: topic.notes.is_auto_created,
         };
         let mut settings =
             SettingsBuilder { config: topic.overrides.clone(), notes, replicas: topic.replicas };

@@ -9,13 +9,17 @@ use std::time::Duration;
 
 use quire_protocol::rpc::controller::{self as sent, deletion_request::Body};
 use quire_protocol::rpc::metadata as stored;
-use quire_protocol::{BrokerId, Timestamp, TopicId, TopicPartition, limits};
+use quire_protocol::{Timestamp, TopicId, limits};
 
 use super::archive::ArchiveChange;
 use super::image::{Image, Topic};
 use super::records::{DecodeError, Record, decode_topic_id};
 use super::refusal::Result;
-use super::{Feature, Reassign, Refusal, features, protection, quotas, reassignment, topics};
+use super::undeletion::Undelete;
+use super::{Feature, Refusal, features, protection, topics};
+
+/// A topic that is deleted within this time after its creation probably belongs to a test.
+const SHORT_LIFE_MS: i64 = 60 * 60 * 1000;
 
 /// When a topic was deleted, and until when it can be undeleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,6 +28,19 @@ pub struct SoftDeletion {
     pub deleted_at: Timestamp,
     /// When the topic is removed, unless a limit or a full disk removes it earlier.
     pub expires_at: Timestamp,
+    /// The size at the deletion; `None` if a leader did not report it.
+    pub size: Option<TopicSize>,
+    /// The replica count at the deletion.
+    pub replicas: Option<u32>,
+}
+
+/// The size of a topic's logs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct TopicSize {
+    /// The offsets of all partitions, with those in the archive.
+    pub offsets: u64,
+    /// The bytes on the disks of all replicas.
+    pub bytes: u64,
 }
 
 /// A request about soft-deleted topics.
@@ -35,14 +52,11 @@ pub enum DeletionRequest {
         name: String,
         /// How long the topic can be undeleted.
         keep_for: Duration,
+        /// The size that its leaders have reported.
+        size: Option<TopicSize>,
     },
     /// Makes a soft-deleted topic available again.
-    Undelete {
-        /// The topic.
-        id: TopicId,
-        /// The topic's name from then on.
-        name: String,
-    },
+    Undelete(Undelete),
     /// Removes those of these topics that are soft-deleted. Their objects stay in the bucket while a restore point needs them.
     Expire(Vec<TopicId>),
     /// Erases topics at once from the disks and the bucket, whether or not they were deleted before.
@@ -57,25 +71,55 @@ impl Image {
         deletions.sort_by_key(|(_, deletion)| deletion.deleted_at);
         deletions
     }
+
+    /// The soft-deleted topics, the least valuable first: empty ones, then short-lived ones by the magnitude of their size, and then
+    /// the others. Among equals, the oldest deletion is first.
+    pub fn soft_deleted_by_worth(&self) -> Vec<&Arc<Topic>> {
+        let mut deletions = self.soft_deleted_by_age();
+        deletions.sort_by_key(|(topic, deletion)| {
+            let is_short_lived = deletion.deleted_at.0.saturating_sub(topic.created_at.0) < SHORT_LIFE_MS;
+            match deletion.size {
+                Some(size) if size.offsets == 0 || is_short_lived => size.offsets.checked_ilog10(),
+                _ => Some(u32::MAX),
+            }
+        });
+        deletions.into_iter().map(|(topic, _)| topic).collect()
+    }
 }
 
-/// Soft-deletes a topic, and removes earlier ones beyond the limits. The new one stays, however large it is.
+impl Topic {
+    pub(super) fn was_deleted_empty(&self) -> bool {
+        self.soft_deletion.and_then(|deletion| deletion.size).is_some_and(|size| size.offsets == 0)
+    }
+}
+
+/// Soft-deletes a topic, and removes others beyond the limits. The new one stays however large it is, unless it is empty.
 pub(super) fn soft_delete(
     image: &Image,
     now: Timestamp,
     name: &str,
     keep_for: Duration,
+    size: Option<TopicSize>,
 ) -> Result<(TopicId, Vec<Record>)> {
     let topic = topics::find_topic(image, name)?;
     protection::check_deletion(topic)?;
     let mut records = features::raise_level(image, Feature::SoftDeletion.level())?;
     let keep_ms = i64::try_from(keep_for.as_millis()).unwrap_or(i64::MAX);
-    let deletion = SoftDeletion { deleted_at: now, expires_at: Timestamp(now.0.saturating_add(keep_ms)) };
+    let has_notes = image.supports(Feature::UndeletionNotes);
+    let (size, replicas) = if has_notes { (size, Some(topic.replicas)) } else { (None, None) };
+    let deletion = SoftDeletion {
+        deleted_at: now,
+        expires_at: Timestamp(now.0.saturating_add(keep_ms)),
+        size,
+        replicas,
+    };
     records.push(Record::TopicSoftDeleted { id: topic.id, deletion });
-    let mut count = image.soft_deleted_topics().len() + 1;
-    let mut partitions: usize =
-        image.soft_deleted_topics().chain([topic]).map(|it| it.partitions.len()).sum();
-    let mut evictions = eviction_order(image);
+
+    let after = image.with_records(&records);
+    let mut count = after.soft_deleted_topics().len();
+    let mut partitions: usize = after.soft_deleted_topics().map(|it| it.partitions.len()).sum();
+    let mut evictions =
+        eviction_order(&after).filter(|other| other.id != topic.id || other.was_deleted_empty());
     while (count > limits::SOFT_DELETED_TOPICS_MAX || partitions > limits::SOFT_DELETED_PARTITIONS_MAX)
         && let Some(evicted) = evictions.next()
     {
@@ -84,27 +128,6 @@ pub(super) fn soft_delete(
         records.extend(expiry_record(evicted));
     }
     Ok((topic.id, records))
-}
-
-pub(super) fn undelete(image: &Image, id: TopicId, name: String) -> Result<Vec<Record>> {
-    let topic = image.replicated_topic(id).ok_or(Refusal::UnknownTopicId(id))?;
-    // A repeated request changes nothing.
-    if topic.soft_deletion.is_none() && *topic.name == name {
-        return Ok(Vec::new());
-    }
-    topics::check_name(&name)?;
-    if topic.soft_deletion.is_none() {
-        return Err(Refusal::TopicExists { name: topic.name.to_string() });
-    }
-    if image.topic_named(&name).is_some() {
-        return Err(Refusal::TopicExists { name });
-    }
-    if topic.active_mirror().is_some() && *topic.name != name {
-        let why = "is a mirror, and must keep the name of its source".to_owned();
-        return Err(Refusal::Mirror { topic: topic.name.clone(), why });
-    }
-    quotas::check_partitions(image, topic.creator.as_deref(), topic.partitions.len() as u32)?;
-    Ok(vec![Record::TopicUndeleted { id, name: name.into() }])
 }
 
 pub(super) fn expire(image: &Image, ids: Vec<TopicId>) -> Vec<Record> {
@@ -153,39 +176,21 @@ pub(super) fn make_room_for<T>(
     decision.map(|(result, records)| (result, removals.into_iter().chain(records).collect()))
 }
 
-/// Drops a leaving broker's replicas of soft-deleted topics. A topic that cannot do without one of them is removed.
-pub(super) fn vacate_broker(image: &Image, broker: BrokerId) -> Vec<Record> {
-    let vacate = |topic: &Topic| {
-        let mut records = Vec::new();
-        for held in topic.partitions.iter().filter(|partition| partition.replicas.contains(&broker)) {
-            let others = held.in_sync.iter().copied().filter(|id| *id != broker);
-            let partition = TopicPartition { topic: topic.id, partition: held.index };
-            let request = Reassign { partition, replicas: Some(others.collect()) };
-            records.extend(reassignment::reassign(image, request).ok()?);
-        }
-        Some(records)
-    };
-    let records = image
-        .soft_deleted_topics()
-        .map(|topic| vacate(topic).unwrap_or_else(|| Vec::from_iter(expiry_record(topic))));
-    records.flatten().collect()
-}
-
-/// Returns the soft-deleted topics in the order of their eviction. The oldest topic of the user with the most partitions goes first, so
-/// that one user's deletions do not push out another's.
+/// Returns the soft-deleted topics in the order of their eviction. After the empty ones, the user with the most partitions loses its
+/// least valuable topic, so that one user's deletions do not push out another's.
 fn eviction_order(image: &Image) -> impl Iterator<Item = &Topic> {
-    let mut newer_partitions = BTreeMap::<_, usize>::new();
+    let mut kept_partitions = BTreeMap::<_, usize>::new();
     let mut ranked = Vec::new();
-    for (topic, _) in image.soft_deleted_by_age().into_iter().rev() {
-        let partitions = newer_partitions.entry(&topic.creator).or_default();
+    for topic in image.soft_deleted_by_worth().into_iter().rev() {
+        let partitions = kept_partitions.entry(&topic.creator).or_default();
         *partitions += topic.partitions.len();
         ranked.push((*partitions, &**topic));
     }
-    ranked.sort_by_key(|(partitions, _)| *partitions);
+    ranked.sort_by_key(|(partitions, topic)| (topic.was_deleted_empty(), *partitions));
     ranked.into_iter().rev().map(|(_, topic)| topic)
 }
 
-fn expiry_record(topic: &Topic) -> Option<Record> {
+pub(super) fn expiry_record(topic: &Topic) -> Option<Record> {
     Some(Record::TopicDeleted { id: topic.id, deleted_at: topic.soft_deletion?.deleted_at })
 }
 
@@ -197,11 +202,31 @@ fn distinct(mut ids: Vec<TopicId>) -> impl Iterator<Item = TopicId> {
 
 impl SoftDeletion {
     pub(super) fn to_stored(self) -> stored::SoftDeletion {
-        stored::SoftDeletion { deleted_at: self.deleted_at.0, expires_at: self.expires_at.0 }
+        stored::SoftDeletion {
+            deleted_at: self.deleted_at.0,
+            expires_at: self.expires_at.0,
+            size: self.size.map(TopicSize::to_stored),
+            replicas: self.replicas,
+        }
     }
 
     pub(super) fn from_stored(stored: stored::SoftDeletion) -> SoftDeletion {
-        SoftDeletion { deleted_at: Timestamp(stored.deleted_at), expires_at: Timestamp(stored.expires_at) }
+        SoftDeletion {
+            deleted_at: Timestamp(stored.deleted_at),
+            expires_at: Timestamp(stored.expires_at),
+            size: stored.size.map(TopicSize::from_stored),
+            replicas: stored.replicas,
+        }
+    }
+}
+
+impl TopicSize {
+    fn to_stored(self) -> stored::TopicSize {
+        stored::TopicSize { offsets: self.offsets, bytes: self.bytes }
+    }
+
+    fn from_stored(stored: stored::TopicSize) -> TopicSize {
+        TopicSize { offsets: stored.offsets, bytes: stored.bytes }
     }
 }
 
@@ -209,12 +234,12 @@ impl DeletionRequest {
     pub(super) fn into_wire(self) -> sent::DeletionRequest {
         let encode = |ids: Vec<TopicId>| sent::TopicIds { ids: ids.iter().map(|id| id.0.to_vec()).collect() };
         let body = match self {
-            DeletionRequest::SoftDelete { name, keep_for } => {
-                Body::SoftDelete(sent::SoftDelete { name, keep_ms: keep_for.as_millis() as u64 })
-            }
-            DeletionRequest::Undelete { id, name } => {
-                Body::Undelete(stored::TopicUndeleted { topic_id: id.0.to_vec(), name })
-            }
+            DeletionRequest::SoftDelete { name, keep_for, size } => Body::SoftDelete(sent::SoftDelete {
+                name,
+                keep_ms: keep_for.as_millis() as u64,
+                size: size.map(TopicSize::to_stored),
+            }),
+            DeletionRequest::Undelete(request) => Body::Undelete(request.into_wire()),
             DeletionRequest::Expire(ids) => Body::Expire(encode(ids)),
             DeletionRequest::Purge(ids) => Body::Purge(encode(ids)),
         };
@@ -226,12 +251,12 @@ impl DeletionRequest {
             sent.ids.iter().map(|id| decode_topic_id(id)).collect()
         };
         Ok(match sent.body.ok_or(DecodeError::Unknown)? {
-            Body::SoftDelete(sent::SoftDelete { name, keep_ms }) => {
-                DeletionRequest::SoftDelete { name, keep_for: Duration::from_millis(keep_ms) }
-            }
-            Body::Undelete(stored::TopicUndeleted { topic_id, name }) => {
-                DeletionRequest::Undelete { id: decode_topic_id(&topic_id)?, name }
-            }
+            Body::SoftDelete(sent::SoftDelete { name, keep_ms, size }) => DeletionRequest::SoftDelete {
+                name,
+                keep_for: Duration::from_millis(keep_ms),
+                size: size.map(TopicSize::from_stored),
+            },
+            Body::Undelete(sent) => DeletionRequest::Undelete(Undelete::from_wire(sent)?),
             Body::Expire(ids) => DeletionRequest::Expire(decode(ids)?),
             Body::Purge(ids) => DeletionRequest::Purge(decode(ids)?),
         })

@@ -67,7 +67,7 @@ impl Image {
             return BTreeMap::new();
         }
         let mut all = Vec::new();
-        self.topics().for_each(|topic| collect_catch_ups(self, topic, &mut all));
+        self.replicated_topics().for_each(|topic| collect_catch_ups(self, topic, &mut all));
         let mut sent_by = BTreeMap::<BrokerId, u64>::new();
         for leader in all.iter().filter_map(|it| it.throttled_leader) {
             *sent_by.entry(leader).or_default() += 1;

@@ -40,7 +40,8 @@ pub(super) fn create(
     let replicas = check_replicas(image, request.replicas.unwrap_or(default))?;
     let mut settings = SettingsBuilder::of_new_topic(image, &request.name, replicas);
     settings.set(request.config)?;
-    let (config, notes) = settings.finish()?;
+    let (config, mut notes) = settings.finish()?;
+    notes.is_auto_created = request.is_automatic && image.supports(Feature::UndeletionNotes);
     throttles::check_lists(&notes, request.partitions)?;
     // Older brokers drop the creator, so it is stored only once every broker keeps it. That needs no higher feature level.
     let creator = request.creator.filter(|_| image.supports(Feature::Quotas));
@@ -77,6 +78,7 @@ pub(super) fn alter(
     chosen: Option<&[Vec<BrokerId>]>,
 ) -> Result<(TopicId, Vec<Record>)> {
     let topic = find_topic(image, &request.name)?;
+    protection::check_reset(topic, &request)?;
     let mut settings = SettingsBuilder::of(topic);
     settings.unset(image, topic, &request.unset_config)?;
     settings.set(request.set_config)?;
@@ -284,11 +286,14 @@ pub(super) fn assign_replicas(
 }
 
 /// Returns a random id, neither of an existing or recently deleted topic nor reserved for broker logs.
-fn random_topic_id(image: &Image, random: &mut dyn Random) -> TopicId {
+pub(super) fn random_topic_id(image: &Image, random: &mut dyn Random) -> TopicId {
     loop {
         let id = TopicId(random.next_id());
         let is_reserved = id.0[..8] == [0; 8];
-        if !is_reserved && image.replicated_topic(id).is_none() && image.deleted_topic(id).is_none() {
+        if !is_reserved
+            && image.replicated_topic(image.stored_id(id)).is_none()
+            && image.deleted_topic(id).is_none()
+        {
             return id;
         }
     }

@@ -408,17 +408,33 @@ impl RegisterBroker {
 
 impl CreateTopic {
     pub(super) fn into_wire(self) -> sent::CreateTopic {
-        let CreateTopic { name, partitions, replicas, config, validate_only, creator } = self;
+        let CreateTopic { name, partitions, replicas, config, validate_only, creator, is_automatic } = self;
         let creator = creator.as_deref().unwrap_or_default().to_owned();
         let (inert, config) = config.into_iter().partition(|(key, _)| inert::find(key).is_some());
-        sent::CreateTopic { name, partitions, replicas, config, validate_only, inert, creator }
+        sent::CreateTopic { name, partitions, replicas, config, validate_only, inert, creator, is_automatic }
     }
 
     pub(super) fn from_wire(sent: sent::CreateTopic) -> CreateTopic {
-        let sent::CreateTopic { name, partitions, replicas, mut config, validate_only, inert, creator } =
-            sent;
+        let sent::CreateTopic {
+            name,
+            partitions,
+            replicas,
+            mut config,
+            validate_only,
+            inert,
+            creator,
+            is_automatic,
+        } = sent;
         config.extend(inert);
-        CreateTopic { name, partitions, replicas, config, validate_only, creator: decode_creator(creator) }
+        CreateTopic {
+            name,
+            partitions,
+            replicas,
+            config,
+            validate_only,
+            creator: decode_creator(creator),
+            is_automatic,
+        }
     }
 }
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quire_protocol::Offset;
+use quire_protocol::{Offset, TopicId};
 
 use super::classic::{ClassicTimers, TransitionOutput};
 use super::description::{GroupDescription, GroupState, MemberState};
@@ -139,6 +139,9 @@ impl StateMachine for GroupMachine {
         for group in classic {
             let outcome = self.classic.restart_timers(&mut self.groups, now, &group);
             self.emit_classic_output(now, &group, None, outcome, output);
+        }
+        for (group, topics) in self.groups.missed_undeletions() {
+            self.follow_undeletions(now, &group, &topics, output);
         }
     }
 
@@ -338,6 +341,15 @@ impl GroupMachine {
         for changes in self.refreshes.take(group) {
             let records = self.groups.on_topics_changed(now.wall, group, &changes);
             self.append(now, &records, output);
+            self.follow_undeletions(now, group, &changes.undeleted, output);
+        }
+    }
+
+    fn follow_undeletions(&mut self, now: Now, group: &Arc<str>, topics: &[TopicId], output: &mut Output) {
+        for topic in topics {
+            if let Some(records) = self.groups.follow_undeletion(now.wall, group, *topic) {
+                self.append_with_rebalance(now, group, records, output);
+            }
         }
     }
 

@@ -50,6 +50,7 @@ mod subscribed;
 mod subscriber;
 mod subscription;
 pub mod topics;
+mod undeleted;
 mod undo;
 mod used_topics;
 

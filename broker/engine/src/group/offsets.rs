@@ -410,7 +410,10 @@ impl GroupUpdate<'_> {
         }
         // The retention counts from the commit or from when the last member left, whichever is later.
         if let Some(retention) = retention {
-            self.remove_offsets_where(|_| true, |it| is_over(it.committed_at, retention));
+            self.remove_offsets_where(
+                |topic| !topics.is_soft_deleted(topic),
+                |it| is_over(it.committed_at, retention),
+            );
         }
         if self.state().offsets.is_empty() && self.state().shares.is_empty() {
             self.remove_group_record();

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use quire_protocol::{BrokerId, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
 use crate::controller::mirrors::MirrorState;
+use crate::controller::undeletion::Undeletion;
 use crate::controller::{Image, image};
 use crate::shared_map::SharedMap;
 
@@ -37,6 +38,8 @@ pub struct Topic {
     pub returned_at: Option<Timestamp>,
     /// Whether the topic is older than the cluster. Its partitions then are not new when it appears.
     pub is_restored: bool,
+    /// The topic's last undeletion.
+    pub undeletion: Option<Arc<Undeletion>>,
 }
 
 /// Partitions that were added to topics, and partitions of new topics.
@@ -69,6 +72,7 @@ pub(super) struct TopicChanges {
     pub(super) ids: BTreeSet<TopicId>,
     pub(super) names: BTreeSet<Arc<str>>,
     pub(super) added: AddedPartitions,
+    pub(super) undeleted: Vec<TopicId>,
     /// The later version. It lists the deleted topics, which the next one may have dropped.
     pub(super) after: Topics,
 }
@@ -126,9 +130,15 @@ impl Topics {
             changes
                 .names
                 .extend(change.before.into_iter().chain(change.after).map(|topic| topic.name.clone()));
+            let [earlier, latest] =
+                [change.before, change.after].map(|topic| topic.and_then(|it| it.undeletion.as_ref()));
+            if latest.is_some() && latest != earlier {
+                changes.undeleted.push(*change.key);
+            }
             let [had, has] = [change.before, change.after].map(|topic| topic.map_or(0, |it| it.partitions));
-            let is_back =
-                before.is_soft_deleted(*change.key) || change.after.is_some_and(|it| it.is_restored);
+            let is_back = before.is_soft_deleted(*change.key)
+                || latest.is_some()
+                || change.after.is_some_and(|it| it.is_restored);
             if had < has && !(had == 0 && is_back) {
                 changes.added.insert(*change.key, TopicGrowth { partitions: had..has, at });
             }
@@ -217,6 +227,7 @@ impl Topic {
             awaits_offsets: topic.active_mirror().is_some_and(|mirror| mirror.awaits_offsets()),
             returned_at: topic.active_mirror().filter(|it| it.has_returned).map(|mirror| mirror.started_at),
             is_restored: topic.is_restored(),
+            undeletion: topic.undeletion.clone(),
         }
     }
 }

@@ -7,6 +7,7 @@ use quire_protocol::{Timestamp, TopicPartition};
 use super::records::{CommittedOffset, Generation, LastReset, Positions, Record};
 use super::request::{Commit, OffsetChange, OffsetToCommit, Request, ResetOffsets};
 use super::state::Group;
+use super::undeleted::UNDELETION_PRINCIPAL;
 use super::{GroupUpdate, Groups, ShareRequest};
 
 impl Groups {
@@ -74,6 +75,10 @@ impl Group {
 
 impl GroupUpdate<'_> {
     pub(super) fn put_last_reset(&mut self, reset: LastReset) {
+        // The offsets before such a reset are positions in another topic, so an undo must not restore them.
+        if *reset.by == *UNDELETION_PRINCIPAL {
+            return;
+        }
         self.add(Record::LastReset { group: self.id.clone(), value: Some(Box::new(reset)) });
     }
 }

@@ -401,6 +401,34 @@ impl ProducerStates {
         Ok(SequenceCheck::Append)
     }
 
+    /// Admits a producer's first batch after an undeletion, if the producer has sent batches to another topic of this name meanwhile.
+    /// Kafka's producers then leave a gap, and native ones start at 0 again. Returns `false` if the usual rules apply.
+    pub fn admit_after_undeletion(
+        &mut self,
+        batch: &Numbering,
+        unknown: UnknownProducerPolicy,
+        first_epoch: LeaderEpoch,
+    ) -> bool {
+        let id = batch.producer.id;
+        let Some(known) = self.producers.get(&id) else { return false };
+        let is_first = known.batches.back().is_some_and(|last| last.leader_epoch < first_epoch);
+        if !is_first || known.transactions.open_since.is_some() {
+            return false;
+        }
+
+        let is_admitted = match self.check_batch(batch, unknown) {
+            Err(SequenceError::OutOfOrder { .. }) => unknown == UnknownProducerPolicy::Append,
+            Ok(SequenceCheck::Duplicate(_)) | Err(SequenceError::Forgotten { .. }) => {
+                batch.base_sequence == Sequence::ZERO
+            }
+            _ => false,
+        };
+        if is_admitted {
+            self.admitted.insert(id, AdmittedFrames::Plain(batch.into()));
+        }
+        is_admitted
+    }
+
     fn check_batch(
         &self,
         batch: &Numbering,

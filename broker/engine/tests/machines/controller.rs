@@ -60,6 +60,7 @@ fn script_requests() -> Vec<(&'static str, Request)> {
             config,
             validate_only: false,
             creator: None,
+            is_automatic: false,
         })
     };
     let alter = |partitions, set: &[(&str, &str)], unset: &[&str]| {
@@ -295,7 +296,7 @@ fn any_request() -> impl Strategy<Value = Request> {
         2 => (0..3u32, 1..9u8).prop_map(|(broker, start)| register_request(broker, "", start)),
         4 => (name.clone(), 0..4u32, prop::option::of(0..4u32), config.clone()).prop_map(
             |(name, partitions, replicas, config)| Request::CreateTopic(CreateTopic {
-                name, partitions, replicas, config, validate_only: false, creator: None,
+                name, partitions, replicas, config, validate_only: false, creator: None, is_automatic: false,
             })
         ),
         3 => (name.clone(), prop::option::of(0..6u32), config).prop_map(|(name, partitions, set_config)| {

@@ -619,3 +619,22 @@ fn evicted_producer_may_be_forgotten_only_before_the_oldest_known_batch() {
     assert!(!may_have_forgotten(&partition, 2, 0), "it is known");
     assert!(!may_have_forgotten(&partition, 1, 2), "producer 2 wrote before that, and is still known");
 }
+
+#[test]
+fn only_the_first_batch_after_an_undeletion_may_leave_a_gap_or_start_again() {
+    use UnknownProducerPolicy::{Append, Reject};
+    // The log has the sequence numbers 0 and 1, in leader epoch 7.
+    for (sequence, unknown, first_epoch, is_admitted) in [
+        (9, Append, 8, true),
+        (0, Reject, 8, true),
+        (1, Append, 8, false),
+        (9, Reject, 8, false),
+        (9, Append, 7, false),
+        (0, Reject, 7, false),
+    ] {
+        let mut states = Partition::with_batches(2).states;
+        let result =
+            states.admit_after_undeletion(&batch(1, 0, sequence, 1), unknown, LeaderEpoch(first_epoch));
+        assert_eq!(result, is_admitted, "{sequence}, {unknown:?}, {first_epoch}");
+    }
+}

@@ -8,6 +8,7 @@ mod catching_up;
 mod compacting;
 mod conditional;
 mod copying;
+mod deleted;
 mod failures;
 mod flushers;
 mod group_commit;

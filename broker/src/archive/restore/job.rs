@@ -242,7 +242,7 @@ impl RestoreJob {
             replicas: self.options.replicas.unwrap_or(replicas),
             partitions: unplaced_partitions(partitions.into_iter().map(|it| it.leader_epoch)),
             config: settings,
-            notes: ConfigNotes { inert, inherited },
+            notes: ConfigNotes { inert, inherited, is_auto_created: false },
             created_at,
             creator,
         };

@@ -37,6 +37,26 @@ pub(super) async fn run(archive: &Archive) {
 }
 
 impl Archive {
+    /// Returns the other clusters whose folders have objects of these topics; `None` if the bucket cannot be read. A restore keeps a
+    /// topic's id, and a cluster deletes only in its own folder.
+    pub(crate) async fn find_foreign_folders(&self, topics: &[TopicId]) -> Option<Vec<String>> {
+        let mut found = Vec::new();
+        if self.cluster.metadata.image().archive().is_none() {
+            return Some(found);
+        }
+        let bucket = self.bucket().ok()?;
+        for cluster in bucket.list_folders("").await.ok()? {
+            if *cluster == *self.cluster_id {
+                continue;
+            }
+            let folders = bucket.list_folders(&format!("{cluster}/")).await.ok()?;
+            if topics.iter().any(|id| folders.contains(&id.to_string())) {
+                found.push(cluster);
+            }
+        }
+        Some(found)
+    }
+
     /// Returns the deleted topics of this name whose objects stay for the restore points. Only the catalog still has their names.
     pub(crate) async fn find_retained_topics(&self, name: &str) -> Result<Vec<TopicId>, RequestError> {
         let image = self.cluster.metadata.image();

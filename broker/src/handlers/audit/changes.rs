@@ -10,6 +10,7 @@ use quire_engine::controller::logins::{LoginRequest, ScramMechanism, UserChange}
 use quire_engine::controller::mirrors::MirrorRequest;
 use quire_engine::controller::soft_deletion::DeletionRequest;
 use quire_engine::controller::throttles::ChangeThrottles;
+use quire_engine::controller::undeletion::Undelete;
 use quire_engine::controller::{AlterTopic, CreateTopic, Image, Reassign, Request, TopicDefaults};
 use quire_engine::group::ShareRequest;
 use quire_engine::group::request::{
@@ -70,9 +71,15 @@ pub(super) fn of_metadata(image: &Image, request: &Request) -> Vec<Event> {
         Request::DeleteTopic { name } | Request::Deletion(DeletionRequest::SoftDelete { name, .. }) => {
             Event::change("topic.delete").on(name)
         }
-        Request::Deletion(DeletionRequest::Undelete { id, name }) => Event::change("topic.undelete")
-            .on(name)
-            .with_detail("deleted_as", image.replicated_topic(*id).map(|topic| &*topic.name)),
+        Request::Deletion(DeletionRequest::Undelete(Undelete { id, name, set_aside, .. })) => {
+            Event::change("topic.undelete")
+                .on(name)
+                .with_detail(
+                    "set_aside_as",
+                    image.topic_named(name).and(set_aside.as_ref()).map(|aside| &*aside.name),
+                )
+                .with_detail("deleted_as", image.replicated_topic(*id).map(|topic| &*topic.name))
+        }
         // The handler records the name, which the metadata may no longer have.
         Request::Deletion(DeletionRequest::Purge(_)) => return Vec::new(),
         Request::Reassign(Reassign { partition, replicas }) => match replicas {

@@ -491,13 +491,16 @@ async fn dispatch<'a>(client: &'a Client, request: &mut Request) -> Result<Encod
         ALTER_SHARE_GROUP_OFFSETS => head.encode(&share::offsets::alter(client, decode(request)?).await),
         DELETE_SHARE_GROUP_OFFSETS => head.encode(&share::offsets::delete(client, decode(request)?).await),
         SHARE_FETCH => {
-            let (session, options) =
-                decode_with(request, |body| share::codec::decode_fetch(body, head.version))?;
+            let (session, options) = decode_with(request, |body| {
+                share::codec::decode_fetch(&client.caller.image(), body, head.version)
+            })?;
             let outcome = share::fetch::respond(client, &request.client_id, session, options).await;
             Ok(share::codec::encode_session_response(client, head, outcome))
         }
         SHARE_ACKNOWLEDGE => {
-            let request = decode_with(request, |body| share::codec::decode_acknowledge(body, head.version))?;
+            let request = decode_with(request, |body| {
+                share::codec::decode_acknowledge(&client.caller.image(), body, head.version)
+            })?;
             let outcome = share::acknowledge::respond(client, request).await;
             Ok(share::codec::encode_session_response(client, head, outcome))
         }

@@ -24,7 +24,7 @@ use quire_protocol::{TopicId, limits};
 use super::client::Client;
 use super::concurrently::concurrently;
 use super::errors::{self, Failure, RequestKind};
-use super::metadata::{str_bytes, topic_id, topic_uuid};
+use super::metadata::{str_bytes, topic_uuid};
 use super::operations;
 use super::partitions::topic_partition;
 use crate::handlers::consumer_group::{self, HeartbeatError};
@@ -62,7 +62,7 @@ pub(super) async fn heartbeat(
     };
     let empty = ConsumerGroupHeartbeatResponse::default();
     match handling.await {
-        Ok(Some(response)) => encode_response(&response, timing),
+        Ok(Some(response)) => encode_response(&client.caller.image(), &response, timing),
         Ok(None) => empty.with_member_id(Some(request.member_id)).with_member_epoch(request.member_epoch),
         Err(failure) => {
             empty.with_error_code(failure.error_code).with_error_message(Some(failure.message.into()))
@@ -143,24 +143,35 @@ fn decode_heartbeat(
         // One fetch reads any number of partitions.
         reads_max: Some(limits::GROUP_PARTITIONS_MAX as u32),
         assignor,
-        owned: request.topic_partitions.as_deref().map(decode_partitions),
+        owned: request
+            .topic_partitions
+            .as_deref()
+            .map(|owned| decode_partitions(&client.caller.image(), owned)),
         seen: None,
         kind: MemberKind::Consumer,
         pattern: pattern.map(|source| PatternMatches { source: text(source), topics: Arc::default() }),
     })
 }
 
-fn decode_partitions(topics: &[requested::TopicPartitions]) -> Partitions {
+/// A member still owns the partitions that it got before their topic was renamed, so both ids count.
+fn decode_partitions(image: &Image, topics: &[requested::TopicPartitions]) -> Partitions {
     let ids = topics.iter().flat_map(|topic| {
-        topic.partitions.iter().map(|index| topic_partition(topic_id(topic.topic_id), *index))
+        let id = image.stored_id(TopicId(topic.topic_id.into_bytes()));
+        topic.partitions.iter().map(move |index| topic_partition(id, *index))
     });
     ids.collect()
 }
 
-fn encode_response(response: &HeartbeatResponse, timing: MemberTiming) -> ConsumerGroupHeartbeatResponse {
+fn encode_response(
+    image: &Image,
+    response: &HeartbeatResponse,
+    timing: MemberTiming,
+) -> ConsumerGroupHeartbeatResponse {
     let assignment = response.assignment.as_ref().map(|partitions| {
         let topics = by_topic(partitions).into_iter().map(|(topic, indexes)| {
-            assigned::TopicPartitions::default().with_topic_id(topic_uuid(topic)).with_partitions(indexes)
+            assigned::TopicPartitions::default()
+                .with_topic_id(topic_uuid(image, topic))
+                .with_partitions(indexes)
         });
         assigned::Assignment::default().with_topic_partitions(topics.collect())
     });
@@ -305,8 +316,9 @@ fn held_partitions(member: &MemberDescription) -> Partitions {
 
 fn encode_assignment(image: &Image, partitions: &Partitions) -> described::Assignment {
     let topics = by_topic(partitions).into_iter().filter_map(|(topic, indexes)| {
-        let encoded =
-            described::TopicPartitions::default().with_topic_id(topic_uuid(topic)).with_partitions(indexes);
+        let encoded = described::TopicPartitions::default()
+            .with_topic_id(topic_uuid(image, topic))
+            .with_partitions(indexes);
         Some(encoded.with_topic_name(TopicName(str_bytes(&image.topic(topic)?.name))))
     });
     described::Assignment::default().with_topic_partitions(topics.collect())

@@ -91,7 +91,7 @@ pub(super) async fn metadata(client: &Client, request: MetadataRequest, version:
         if topic.error_code == errors::UNKNOWN_TOPIC_OR_PARTITION {
             topic.error_code = errors::LEADER_NOT_AVAILABLE;
         }
-        let id = metadata::topic_id(topic.topic_id);
+        let id = metadata::topic_id(&client.caller.image(), topic.topic_id);
         for partition in &mut topic.partitions {
             if client.check_leader_known(partitions::topic_partition(id, partition.partition_index)).is_err()
             {

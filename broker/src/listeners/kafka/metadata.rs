@@ -139,7 +139,7 @@ async fn describe_topic(
 ) -> MetadataResponseTopic {
     let image = client.caller.image();
     let Some(name) = requested_topic_name(&request) else {
-        let error_code = match image.topic(topic_id(request.topic_id)) {
+        let error_code = match image.topic(topic_id(&image, request.topic_id)) {
             None => errors::UNKNOWN_TOPIC_ID,
             Some(topic) if describe::topic_by_name(&client.caller, &image, &topic.name).is_err() => {
                 errors::TOPIC_AUTHORIZATION_FAILED
@@ -172,6 +172,7 @@ async fn describe_topic(
     let create = CreateTopic {
         name: name.to_string(),
         partitions: topics::default_partitions(client),
+        is_automatic: true,
         ..CreateTopic::default()
     };
     match create_with_replicas(&client.caller, create, None).await {
@@ -191,7 +192,7 @@ fn describe_existing_topic(client: &Client, image: &Image, topic: &Topic) -> Met
         topic.partitions.iter().map(|partition| describe_partition(client, image, topic.id, partition));
     MetadataResponseTopic::default()
         .with_name(Some(TopicName(str_bytes(&topic.name))))
-        .with_topic_id(topic_uuid(topic.id))
+        .with_topic_id(public_uuid(topic))
         .with_is_internal(is_internal_topic(&topic.name))
         .with_partitions(partitions.collect())
 }
@@ -241,10 +242,16 @@ pub(super) fn str_bytes(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
 
-pub(super) fn topic_uuid(topic: TopicId) -> Uuid {
-    Uuid::from_bytes(topic.0)
+pub(super) fn public_uuid(topic: &Topic) -> Uuid {
+    Uuid::from_bytes(topic.public_id().0)
 }
 
-pub(super) fn topic_id(uuid: Uuid) -> TopicId {
-    TopicId(uuid.into_bytes())
+/// Returns the id that clients use for a stored one.
+pub(super) fn topic_uuid(image: &Image, topic: TopicId) -> Uuid {
+    Uuid::from_bytes(image.translate_id(topic).0)
+}
+
+/// Returns the stored id for one that a client has sent.
+pub(super) fn topic_id(image: &Image, uuid: Uuid) -> TopicId {
+    image.translate_id(TopicId(uuid.into_bytes()))
 }

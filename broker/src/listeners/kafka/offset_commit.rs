@@ -336,7 +336,7 @@ fn offsets_by_topic(client: &Client, committed: &FetchedOffsets) -> Vec<OffsetFe
         let Some(topic) = image.topic(id.topic) else { continue };
         if last.replace(id.topic) != Some(id.topic) {
             let named = OffsetFetchResponseTopics::default().with_name(TopicName(str_bytes(&topic.name)));
-            topics.push(named.with_topic_id(Uuid::from_bytes(topic.id.0)));
+            topics.push(named.with_topic_id(Uuid::from_bytes(topic.public_id().0)));
         }
         if let Some(topic) = topics.last_mut() {
             topic.partitions.push(partition_response(id.partition.0 as i32, Some(committed)));

@@ -9,7 +9,6 @@ use uuid::Uuid;
 
 use super::client::Client;
 use super::errors::{self, Failure, RequestKind};
-use super::metadata::topic_id;
 use crate::handlers::authorized::{
     AuthorizedOperation, AuthorizedPartition, AuthorizedTopic, ToConsume, ToDescribe, TopicRef,
 };
@@ -29,7 +28,7 @@ pub(super) fn authorize_either<'a, P: AuthorizedOperation>(
     name: &TopicName,
     id: Option<Uuid>,
 ) -> Result<AuthorizedTopic<'a, P>, i16> {
-    let topic = id.map_or(TopicRef::Name(name), |id| TopicRef::Id(topic_id(id)));
+    let topic = id.map_or(TopicRef::Name(name), |id| TopicRef::PublicId(TopicId(id.into_bytes())));
     AuthorizedTopic::authorize(&client.caller, topic).map_err(errors::denial_code)
 }
 

@@ -14,7 +14,7 @@ use quire_engine::controller::image::{Image, Partition, Topic};
 use quire_protocol::{TopicPartition, is_internal_topic, limits};
 
 use super::client::Client;
-use super::metadata::{self, node_ids, str_bytes, topic_uuid};
+use super::metadata::{self, node_ids, public_uuid, str_bytes};
 use super::{errors, operations};
 use crate::handlers::describe;
 
@@ -67,7 +67,7 @@ pub(super) fn describe(
         let described = match topic {
             Some(topic) => TopicResponse::default()
                 .with_name(Some(TopicName(str_bytes(name))))
-                .with_topic_id(topic_uuid(topic.id))
+                .with_topic_id(public_uuid(topic))
                 .with_partitions(
                     page.iter().map(|one| describe_partition(client, &image, topic, one)).collect(),
                 ),

@@ -28,7 +28,7 @@ use super::client::Client;
 use super::concurrently::concurrently;
 use super::configs;
 use super::errors::{self, Failure, reject_duplicates};
-use super::metadata::{str_bytes, topic_id, topic_uuid};
+use super::metadata::{public_uuid, str_bytes, topic_id};
 use crate::handlers::{deletion, describe, topics};
 
 /// From this version on topics to delete may be named by their id.
@@ -52,7 +52,7 @@ pub(super) async fn create(client: &Client, request: CreateTopicsRequest) -> Cre
         match with_timeout(timeout_ms, creating).await {
             Ok(topic) if !is_permitted(client, Operation::DescribeConfigs, &topic.name) => result
                 .with_error_message(None)
-                .with_topic_id(topic_uuid(topic.id))
+                .with_topic_id(public_uuid(&topic))
                 .with_topic_config_error_code(errors::TOPIC_AUTHORIZATION_FAILED),
             Ok(topic) => describe_created(result, &topic, &written),
             Err(failure) => result
@@ -96,6 +96,7 @@ async fn create_one(
         config,
         validate_only,
         creator: None,
+        is_automatic: false,
     };
     let is_chosen = chosen.is_some();
     topics::create_with_replicas(&client.caller, create, chosen)
@@ -159,7 +160,7 @@ fn describe_created(
     });
     result
         .with_error_message(None)
-        .with_topic_id(topic_uuid(topic.id))
+        .with_topic_id(public_uuid(topic))
         .with_num_partitions(topic.partitions.len() as i32)
         .with_replication_factor(topic.replicas as i16)
         .with_configs(Some(configs.collect()))
@@ -243,14 +244,16 @@ async fn delete_one(client: &Client, request: DeleteTopicState) -> Result<(Strin
     let unknown_id = || Failure::new(errors::UNKNOWN_TOPIC_ID, "no topic has this id");
     let name = match (&request.name, request.topic_id.is_nil()) {
         (Some(name), true) => name.to_string(),
-        (None, false) => image.topic(topic_id(request.topic_id)).ok_or_else(unknown_id)?.name.to_string(),
+        (None, false) => {
+            image.topic(topic_id(&image, request.topic_id)).ok_or_else(unknown_id)?.name.to_string()
+        }
         _ => return Err(Failure::new(errors::INVALID_REQUEST, "give either the topic's name or its id")),
     };
     let is_visible = is_permitted(client, Operation::Describe, &name);
     if is_visible && image.topic_named(&name).is_none() && !is_permitted(client, Operation::Delete, &name) {
         return Err(Failure::new(errors::UNKNOWN_TOPIC_OR_PARTITION, "no topic has this name"));
     }
-    let id = image.topic_named(&name).map_or(request.topic_id, |topic| topic_uuid(topic.id));
+    let id = image.topic_named(&name).map_or(request.topic_id, |topic| public_uuid(topic));
     match deletion::delete(&client.caller, &name).await {
         Ok(()) => Ok((name, id)),
         Err(error) if request.name.is_none() && error.code == ErrorCode::UnknownTopic => Err(unknown_id()),
@@ -264,7 +267,7 @@ async fn delete_one(client: &Client, request: DeleteTopicState) -> Result<(Strin
 
 fn visible_name(client: &Client, id: Uuid) -> Option<TopicName> {
     let image = client.caller.image();
-    let name = &image.topic(topic_id(id))?.name;
+    let name = &image.topic(topic_id(&image, id))?.name;
     is_permitted(client, Operation::Describe, name).then(|| TopicName(str_bytes(name)))
 }
 

@@ -36,6 +36,7 @@ mod sharing;
 mod throttling;
 mod topics;
 mod transaction_coordinator;
+mod undeletion;
 
 use anyhow::{Context, Result, ensure};
 use bytes::{Buf, BufMut, Bytes, BytesMut};

@@ -19,14 +19,14 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use quire_protocol::batch::ProducerIdentity;
 use quire_protocol::stream::{Ack, Acks, Opened};
-use quire_protocol::{ErrorCode, ProducerId, Sequence, TopicId};
+use quire_protocol::{ErrorCode, LeaderEpoch, ProducerId, Sequence, TopicId};
 
 use crate::error::Error;
 use crate::retry::Retry;
 
 use super::SendError;
 use super::delivery::{BatchOutcome, Completer, placeholder_ack};
-use super::sequences::{ProducerClaim, ProducerSequence, SequenceRange};
+use super::sequences::{EarlierTopic, ProducerClaim, ProducerSequence, SequenceRange};
 
 /// A partial batch is sent only while fewer are in flight: one being synced, one waiting for the next sync.
 pub(super) const PARTIAL_BATCH_IN_FLIGHT_MAX: usize = 2;
@@ -283,14 +283,23 @@ impl Pipeline {
                 self.open_if_closed(actions);
                 self.send(now, actions);
             }
-            Input::Opened(AcceptedStream { topic, .. }) if self.is_deleted(topic) => {
+            Input::Opened(AcceptedStream { topic, opened, .. })
+                if let Some(earlier) = self.find_earlier(topic, opened.leader_epoch) =>
+            {
+                // A transaction gets its next epoch from the coordinator.
+                if earlier == EarlierTopic::Undeleted
+                    && !self.is_transactional
+                    && let Some(sequences) = &mut self.sequences
+                {
+                    sequences.bump_epoch();
+                }
                 actions.push(Action::Abandon);
                 let message = format!("the broker leads a topic that was deleted, {topic}");
                 self.last_failure = Some(Error::broker(ErrorCode::UnknownTopic, message));
                 self.back_off(now);
             }
             Input::Opened(AcceptedStream { opened, topic, producer }) => {
-                self.renumber(topic, producer);
+                self.renumber(topic, opened.leader_epoch, producer);
                 let window = (opened.window as usize).max(1);
                 self.stream =
                     StreamState::Open { window, used_at: now, has_carried: false, must_release: false };
@@ -322,14 +331,14 @@ impl Pipeline {
         self.in_flight.iter().chain(&self.unsent)
     }
 
-    fn is_deleted(&self, topic: TopicId) -> bool {
-        self.sequences.as_ref().is_some_and(|sequences| sequences.is_deleted(topic))
+    fn find_earlier(&self, topic: TopicId, leader_epoch: LeaderEpoch) -> Option<EarlierTopic> {
+        self.sequences.as_ref()?.find_earlier(topic, leader_epoch)
     }
 
     /// Renumbers the pending batches after a new epoch or a re-created topic.
-    fn renumber(&mut self, topic: TopicId, producer: Option<ProducerId>) {
+    fn renumber(&mut self, topic: TopicId, leader_epoch: LeaderEpoch, producer: Option<ProducerId>) {
         let (Some(sequences), Some(id)) = (&mut self.sequences, producer) else { return };
-        if !sequences.on_stream_opened(id, topic) {
+        if !sequences.on_stream_opened(id, topic, leader_epoch) {
             return;
         }
         for ReadyBatch { bytes, numbered, times_sent, records, .. } in &mut self.unsent {

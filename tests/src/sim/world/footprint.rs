@@ -48,6 +48,7 @@ impl World {
                 ", awaits_offsets: ",
                 ", returned_at: ",
                 ", is_restored: ",
+                ", undeletion: None",
                 ", hold: None",
                 ", last_reset: None",
             ]

@@ -103,6 +103,7 @@ impl World {
             config,
             validate_only: false,
             creator: None,
+            is_automatic: false,
         }));
     }
 
@@ -115,6 +116,7 @@ impl World {
             config: offsets_topic_config(),
             validate_only: false,
             creator: None,
+            is_automatic: false,
         }));
     }
 

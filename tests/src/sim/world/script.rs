@@ -136,6 +136,7 @@ impl World {
             config,
             validate_only: false,
             creator: None,
+            is_automatic: false,
         };
         self.submit_until(&Request::CreateTopic(create), |image| image.topic_named(&name).is_some())
     }

@@ -2,6 +2,8 @@
 
 pub mod partitions;
 pub mod record_loss;
+pub mod remains;
 pub mod replicas;
 pub mod settings;
 pub mod trim;
+pub mod undeletion;

@@ -48,6 +48,8 @@ impl Image {
                     held: BTreeMap::new(),
                     mirror: None,
                     soft_deletion: None,
+                    renamed_id: None,
+                    undeletion: None,
                 };
                 topic.add_partitions(partitions)?;
                 return self.create_topic(topic);
@@ -80,12 +82,24 @@ impl Image {
                 })?;
                 self.forget_stored_cuts(*id);
             }
-            Record::TopicUndeleted { id, name } => {
+            Record::TopicUndeleted { id, name, undeletion } => {
                 if self.topic_named(name).is_some() {
                     return Err(Conflict::TopicExists(name.clone()));
                 }
                 return self.change_topic(*id, |topic| {
                     (topic.name, topic.soft_deletion) = (name.clone(), None);
+                    topic.undeletion.clone_from(undeletion);
+                    // An operator wants this topic, so it does not give way to another undeletion.
+                    topic.notes.is_auto_created = false;
+                    Ok(())
+                });
+            }
+            Record::TopicRenamed { id, name, public_id } => {
+                if self.topic_named(name).is_some() {
+                    return Err(Conflict::TopicExists(name.clone()));
+                }
+                return self.change_topic(*id, |topic| {
+                    (topic.name, topic.renamed_id) = (name.clone(), Some(*public_id));
                     Ok(())
                 });
             }
@@ -303,7 +317,9 @@ impl Topic {
             let given = after.partition_epoch;
             let before = self.partition(after.index);
             let before = before.ok_or(Conflict::PartitionEpoch { partition, have: 0, given })?;
-            let is_next_leadership = after.leader_epoch.0 == before.leader_epoch.0 + 1;
+            // From feature level 5 on, an undeletion skips the epochs of the newcomer.
+            let skips_epochs = self.soft_deletion.is_some() && after.leader_epoch > before.leader_epoch;
+            let is_next_leadership = after.leader_epoch.0 == before.leader_epoch.0 + 1 || skips_epochs;
             let is_same_leadership =
                 after.leader_epoch == before.leader_epoch && after.leader == before.leader;
             if given != before.partition_epoch + 1 || !(is_next_leadership || is_same_leadership) {

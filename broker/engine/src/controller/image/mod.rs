@@ -23,6 +23,7 @@ use super::quotas::Quotas;
 use super::records::Record;
 use super::soft_deletion::SoftDeletion;
 use super::throttles::Rates;
+use super::undeletion::Undeletion;
 use super::{ConfigNotes, Level, TopicDefaults};
 use crate::shared_map::{Difference, SharedMap};
 pub use partition_list::PartitionList;
@@ -142,6 +143,10 @@ pub struct Topic {
     pub mirror: Option<Arc<TopicMirror>>,
     /// Set while the topic is deleted and can be undeleted.
     pub soft_deletion: Option<SoftDeletion>,
+    /// The topic's id in Kafka's protocol, if it was renamed. See [`Topic::public_id`].
+    pub renamed_id: Option<TopicId>,
+    /// The topic's last undeletion.
+    pub undeletion: Option<Arc<Undeletion>>,
 }
 
 /// The partition logs of a topic that a broker has, or once had, on disk.
@@ -334,6 +339,12 @@ impl Partition {
 }
 
 impl Topic {
+    /// The topic's id in Kafka's protocol. It changes with the name, because Kafka's requests carry only the id. The stored id cannot
+    /// change: it seeds the CRCs of the frames.
+    pub fn public_id(&self) -> TopicId {
+        self.renamed_id.unwrap_or(self.id)
+    }
+
     /// One of the topic's partitions.
     pub fn partition(&self, index: PartitionIndex) -> Option<&Arc<Partition>> {
         self.partitions.get(usize::try_from(index.0).ok()?)

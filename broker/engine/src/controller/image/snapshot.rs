@@ -18,6 +18,7 @@ use crate::controller::records::{
     DecodeError, decode_acl_binding, decode_array, decode_creator, decode_topic_id,
 };
 use crate::controller::soft_deletion::SoftDeletion;
+use crate::controller::undeletion::Undeletion;
 use crate::controller::{ConfigNotes, Level, TopicDefaults, quotas, throttles};
 
 /// The lowest snapshot version. Once the cluster's feature level is raised, the version is that level, so
@@ -180,6 +181,8 @@ impl Topic {
             held: self.held.iter().map(held).collect(),
             mirror: self.mirror.as_deref().map(TopicMirror::to_stored),
             soft_deletion: self.soft_deletion.map(SoftDeletion::to_stored),
+            public_id: self.renamed_id.map(|id| id.0.to_vec()),
+            undeletion: self.undeletion.as_deref().map(Undeletion::to_stored),
         }
     }
 
@@ -209,6 +212,8 @@ impl Topic {
             held: stored.held.into_iter().map(held).collect(),
             mirror: stored.mirror.map(TopicMirror::from_stored).transpose()?.map(Arc::new),
             soft_deletion: stored.soft_deletion.map(SoftDeletion::from_stored),
+            renamed_id: stored.public_id.as_deref().map(decode_topic_id).transpose()?,
+            undeletion: stored.undeletion.map(Undeletion::from_stored).transpose()?.map(Arc::new),
         })
     }
 }

@@ -30,6 +30,8 @@ pub struct BrokerTotals {
 pub(in crate::controller) struct TopicTable {
     by_id: SharedMap<TopicId, Arc<Topic>>,
     soft_deleted: SharedMap<TopicId, ()>,
+    /// The stored id of each renamed topic, by its public id.
+    renamed: SharedMap<TopicId, TopicId>,
     /// This index and the following ones leave out the soft-deleted topics, except for `replicas`.
     by_name: SharedMap<Arc<str>, Arc<Topic>>,
     ids: SharedMap<Arc<str>, TopicId>,
@@ -60,6 +62,20 @@ impl Image {
     /// The topic of this id, even if it is soft-deleted. This is for the code that keeps its replicas.
     pub fn replicated_topic(&self, id: TopicId) -> Option<&Arc<Topic>> {
         self.topics.by_id.get(&id)
+    }
+
+    /// Translates between a stored id and the [`Topic::public_id`], in either direction. It swaps the two ids of a renamed topic. So
+    /// a client that sends the id from before the renaming finds no topic, and gets its own id back in the response.
+    pub fn translate_id(&self, id: TopicId) -> TopicId {
+        if self.topics.renamed.is_empty() {
+            return id;
+        }
+        self.replicated_topic(id).map_or_else(|| self.stored_id(id), |topic| topic.public_id())
+    }
+
+    /// Returns the stored id for either id of a topic.
+    pub fn stored_id(&self, id: TopicId) -> TopicId {
+        self.topics.renamed.get(&id).copied().unwrap_or(id)
     }
 
     /// Every topic by name, and then the soft-deleted ones.
@@ -183,6 +199,9 @@ impl TopicTable {
         let before = self.by_id.get(&topic.id).filter(is_same_kind).cloned();
         if before.is_none() {
             self.remove(topic.id);
+            if let Some(public_id) = topic.renamed_id {
+                self.renamed.insert(public_id, topic.id);
+            }
             match topic.soft_deletion {
                 Some(_) => _ = self.soft_deleted.insert(topic.id, ()),
                 None => _ = self.ids.insert(Arc::clone(&topic.name), topic.id),
@@ -205,6 +224,7 @@ impl TopicTable {
 
     pub fn remove(&mut self, id: TopicId) -> Option<Arc<Topic>> {
         let topic = self.by_id.remove(&id)?;
+        self.renamed.remove(&topic.public_id());
         // Another topic may have the name of a soft-deleted one.
         if self.soft_deleted.remove(&id).is_none() {
             self.by_name.remove(&topic.name);

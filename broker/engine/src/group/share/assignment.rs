@@ -224,6 +224,7 @@ mod tests {
             awaits_offsets: false,
             returned_at: None,
             is_restored: false,
+            undeletion: None,
         };
         let everything = BTreeMap::from([(Arc::from("a"), topic.partitions().collect())]);
         let (topics, subscribed) = (Topics::new([topic], []), Arc::new(BTreeSet::from([id])));

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use quire_engine::controller::Level;
-use quire_engine::controller::soft_deletion::DeletionRequest;
+use quire_engine::controller::soft_deletion::{DeletionRequest, TopicSize};
+use quire_engine::controller::undeletion::{SetAside, Undelete};
+use quire_engine::controller::{Level, deleted_replicas};
 use quire_protocol::limits;
 
 use super::*;
@@ -12,20 +13,46 @@ const PROTECTION: &str = "deletion.protection.enable";
 
 fn upgraded(brokers: u32) -> Cluster {
     let mut cluster = Cluster::empty(1);
-    for broker in 0..brokers {
-        let registration = RegisterBroker { level: Level::CURRENT, ..cluster.registration(broker) };
-        cluster.request(Request::RegisterBroker(registration));
-        cluster.unfence(broker);
-    }
+    (0..brokers).for_each(|broker| add_broker(&mut cluster, broker, Level::CURRENT));
     cluster
 }
 
+fn add_broker(cluster: &mut Cluster, broker: u32, level: Level) {
+    let registration = RegisterBroker { level, ..cluster.registration(broker) };
+    cluster.request(Request::RegisterBroker(registration));
+    cluster.unfence(broker);
+}
+
 fn soft_delete(name: &str) -> Request {
-    Request::Deletion(DeletionRequest::SoftDelete { name: name.into(), keep_for: Duration::from_secs(60) })
+    soft_delete_with(name, 1000)
+}
+
+fn soft_delete_with(name: &str, offsets: u64) -> Request {
+    let size = Some(TopicSize { offsets, bytes: 100 * offsets });
+    Request::Deletion(DeletionRequest::SoftDelete {
+        name: name.into(),
+        keep_for: Duration::from_secs(60),
+        size,
+    })
 }
 
 fn undelete(id: TopicPartition, name: &str) -> Request {
-    Request::Deletion(DeletionRequest::Undelete { id: id.topic, name: name.into() })
+    Request::Deletion(DeletionRequest::Undelete(Undelete {
+        id: id.topic,
+        name: name.into(),
+        set_aside: None,
+        offsets: [].into(),
+    }))
+}
+
+fn undelete_in_place(id: TopicPartition, is_forced: bool) -> Request {
+    let set_aside = Some(SetAside { name: "aside".into(), is_forced });
+    Request::Deletion(DeletionRequest::Undelete(Undelete {
+        id: id.topic,
+        name: "flights".into(),
+        set_aside,
+        offsets: [].into(),
+    }))
 }
 
 fn alter(key: &str, value: &str) -> Request {
@@ -103,6 +130,11 @@ fn a_protected_topic_refuses_whatever_deletes_records_until_the_protection_is_re
         alter("cleanup.policy", "compact"),
         Request::AlterTopic(AlterTopic {
             name: "flights".into(),
+            unset_config: vec![PROTECTION.into()],
+            ..AlterTopic::default()
+        }),
+        Request::AlterTopic(AlterTopic {
+            name: "flights".into(),
             set_config: both.into(),
             ..AlterTopic::default()
         }),
@@ -132,4 +164,144 @@ fn a_protected_topic_refuses_earlier_compaction_if_it_is_compacted() {
             );
         }
     }
+}
+
+#[test]
+fn a_newcomer_gives_way_if_a_client_created_it_or_the_request_is_forced() {
+    for is_automatic in [true, false] {
+        let mut cluster = upgraded(1);
+        let old = cluster.create_topic(small_topic("flights"));
+        cluster.request(soft_delete("flights"));
+        let new = cluster.create_topic(CreateTopic { is_automatic, ..small_topic("flights") });
+        let epochs = [old, new].map(|id| cluster.partition(id).leader_epoch.0 + 1);
+
+        assert_eq!(cluster.try_request(undelete_in_place(old, false)).is_ok(), is_automatic);
+        cluster.request(undelete_in_place(old, true));
+
+        let image = cluster.image();
+        let [back, aside] = ["flights", "aside"].map(|name| image.topic_named(name).expect("both exist"));
+        assert_eq!((back.public_id(), aside.id), (old.topic, new.topic));
+        assert_eq!(image.topic(image.translate_id(new.topic)), None, "an id never gets another name");
+        assert_eq!(image.translate_id(aside.public_id()), new.topic);
+        assert_eq!([old, new].map(|id| cluster.partition(id).leader_epoch.0), epochs);
+        check_replay(&cluster, 0);
+    }
+}
+
+#[test]
+fn only_a_renaming_needs_and_raises_level_5() {
+    for level in [Level(4), Level(5)] {
+        let mut cluster = upgraded(1);
+        add_broker(&mut cluster, 1, level);
+        let id = cluster.create_topic(CreateTopic { is_automatic: true, ..small_topic("flights") });
+        for request in [soft_delete("flights"), undelete_in_place(id, false), soft_delete("flights")] {
+            cluster.request(request);
+        }
+        assert_eq!(cluster.image().level(), Level(4));
+        assert_eq!(cluster.try_request(undelete(id, "saved")).is_ok(), level == Level(5));
+        assert_eq!(cluster.image().level(), level);
+    }
+}
+
+#[test]
+fn the_time_of_each_deletion_does_not_count_against_retention() {
+    let mut cluster = upgraded(1);
+    let id = cluster.create_topic(small_topic("flights"));
+    cluster.set_topic_config("retention.ms", "20000");
+    let at = |seconds: i64| Timestamp(NOW.0 + 1000 * seconds);
+    for (seconds, request) in [
+        (0, soft_delete("flights")),
+        (45, undelete(id, "flights")),
+        (50, soft_delete("flights")),
+        (80, undelete(id, "flights")),
+    ] {
+        let decision =
+            cluster.controller.decide(at(seconds), &mut cluster.random, request).expect("it is accepted");
+        decision.records.iter().for_each(|record| cluster.controller.apply(record).expect("it applies"));
+    }
+    let topic = cluster.image().topic(id.topic).expect("it is back");
+    assert_eq!(
+        [99, 100].map(|seconds| topic.retention_at(at(seconds))),
+        [20 + 45 + 30, 20].map(|seconds| Some(Duration::from_secs(seconds)))
+    );
+}
+
+#[test]
+fn the_empty_or_tiny_topics_of_tests_do_not_push_out_a_real_one() {
+    for offsets in [0, 3] {
+        let mut cluster = upgraded(1);
+        let real = cluster.create_topic(CreateTopic { partitions: 2000, ..small_topic("orders") });
+        cluster.request(soft_delete("orders"));
+        for _ in 0..10 {
+            cluster.create_topic(CreateTopic { partitions: 1000, ..small_topic("scratch") });
+            cluster.request(soft_delete_with("scratch", offsets));
+        }
+        assert!(cluster.image().soft_deleted_topics().len() < 11);
+        cluster.request(undelete(real, "orders"));
+    }
+}
+
+#[test]
+fn a_removed_brokers_replica_is_replaced_at_once_or_at_the_undeletion() {
+    for has_spare_broker in [true, false] {
+        let mut cluster = upgraded(3);
+        let id = cluster.create_topic(small_topic("flights"));
+        cluster.request(soft_delete("flights"));
+        if has_spare_broker {
+            add_broker(&mut cluster, 3, Level::CURRENT);
+        }
+        cluster.request(Request::RemoveBroker { broker: BrokerId(2) });
+        if !has_spare_broker {
+            add_broker(&mut cluster, 3, Level::CURRENT);
+            cluster.request(undelete(id, "flights"));
+        }
+        let mut replicas = cluster.partition(id).replicas;
+        replicas.sort();
+        assert_eq!(replicas, broker_ids(&[0, 1, 3]));
+    }
+}
+
+#[test]
+fn the_only_replica_of_a_deleted_topic_moves_before_its_broker_is_removed() {
+    let mut cluster = upgraded(1);
+    let id = cluster.create_topic(small_topic("flights"));
+    cluster.request(soft_delete("flights"));
+    add_broker(&mut cluster, 1, Level::CURRENT);
+    let broker = BrokerId(0);
+    assert!(matches!(
+        cluster.try_request(Request::RemoveBroker { broker }),
+        Err(Refusal::BrokerHasDeletedTopic { .. })
+    ));
+
+    for request in deleted_replicas::plan_moves(cluster.image(), broker) {
+        cluster.request(Request::Reassign(request));
+    }
+    cluster.change_in_sync(id, &[0, 1]);
+    cluster.request(Request::RemoveBroker { broker });
+    cluster.request(undelete(id, "flights"));
+    assert_eq!(cluster.partition(id).leader, Some(BrokerId(1)));
+}
+
+#[test]
+fn the_leader_epoch_of_a_name_does_not_go_back() {
+    let mut cluster = upgraded(2);
+    let create = |cluster: &mut Cluster, broker| {
+        let topic = CreateTopic { replicas: Some(1), ..small_topic("flights") };
+        cluster.request(Request::CreateTopicOn { topic, replicas: vec![broker_ids(&[broker])] });
+        cluster
+            .image()
+            .topic_named("flights")
+            .and_then(|topic| topic.partition_ids().next())
+            .expect("it exists")
+    };
+    let old = create(&mut cluster, 0);
+    cluster.request(soft_delete("flights"));
+    let new = create(&mut cluster, 1);
+    cluster.fence(1);
+    cluster.unfence(1);
+
+    let seen = cluster.partition(new).leader_epoch;
+    cluster.request(undelete_in_place(old, true));
+    assert!(cluster.partition(old).leader_epoch > seen);
+    check_replay(&cluster, 0);
 }

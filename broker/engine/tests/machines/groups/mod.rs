@@ -21,4 +21,5 @@ mod simulation;
 mod slices;
 mod sticky;
 mod transactions;
+mod undeleted;
 mod world;

@@ -50,6 +50,7 @@ pub fn topic(name: &str, partitions: u32) -> Topic {
         awaits_offsets: false,
         returned_at: None,
         is_restored: false,
+        undeletion: None,
     }
 }
 

@@ -11,7 +11,7 @@ use quire_engine::controller::{AlterTopic, ChangeGroupConfig, check_topic_name, 
 use quire_engine::group_config::{describe, keys};
 use quire_protocol::BrokerId;
 use quire_protocol::acl::Operation;
-use quire_protocol::topic_config::{kafka, values};
+use quire_protocol::topic_config::{DELETION_PROTECTION, kafka, values};
 
 use super::entry::{self, BROKER, ConfigEntry, ConfigType, SOURCE_TOPIC, TOPIC};
 use super::{brokers, groups};
@@ -172,13 +172,14 @@ async fn alter_topic(
             None => _ = deleted.insert(key),
         }
     }
-    // Only the topic's own overrides are unset: an inherited `min.insync.replicas` stays.
+    // Only the topic's own overrides are unset: an inherited `min.insync.replicas` stays. So does a protection that the
+    // request does not mention.
     let own = entries
         .iter()
         .filter(|entry| entry.source == SOURCE_TOPIC && !alter.set_config.contains_key(entry.name));
     alter.unset_config = own
         .map(|entry| entry.name.to_owned())
-        .filter(|name| mode.replaces || deleted.contains(name))
+        .filter(|name| (mode.replaces && name != DELETION_PROTECTION) || deleted.contains(name))
         .collect();
     // Without a cluster default, an unset `min.insync.replicas` would be 1. It gets a new topic's value.
     let defaults = image.topic_defaults();

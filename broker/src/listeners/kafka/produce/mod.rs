@@ -18,7 +18,7 @@ use quire_engine::producer::UnknownProducerPolicy;
 use quire_protocol::batch::{self, BatchHeader, Compression, Numbering};
 use quire_protocol::stream::{Ack, Acks};
 use quire_protocol::topic_config::MessageTimestampType;
-use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition, limits};
+use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Sequence, TopicPartition, limits};
 use quire_shard::error::RequestError;
 use quire_shard::{OnceReply, Permit, ProduceReply, Reply, ReplyCollector};
 use tokio::time::{Instant, timeout_at};
@@ -254,8 +254,16 @@ impl<'a> BatchChecker<'a, '_> {
             self.client.check_leader_known(id)?;
             Ok(topic.led_partition(id.partition)?)
         });
+        let was_undeleted = topic.is_ok_and(|topic| topic.was_undeleted);
+        let is_unknown = matches!(topic, Err(errors::UNKNOWN_TOPIC_OR_PARTITION));
+        let numbering = BatchHeader::parse(&bytes).and_then(|header| header.numbering()).ok().flatten();
+        let is_other_topic = match (topic, numbering) {
+            (Ok(topic), Some(_)) => self.rejected_batches.changes_topic(to, topic.id()),
+            _ => false,
+        };
         if found.is_err()
-            && let Ok(Some(numbering)) = BatchHeader::parse(&bytes).and_then(|header| header.numbering())
+            && let Some(numbering) = numbering
+            && (numbering.base_sequence == Sequence::ZERO || was_undeleted || is_unknown || is_other_topic)
         {
             self.rejected_batches.record_rejection(Instant::now(), to, &numbering);
         }
@@ -273,6 +281,14 @@ impl<'a> BatchChecker<'a, '_> {
                 "the producer's first batch was refused, and must come first",
             )
             .into());
+        }
+        // The newcomer may still reject earlier batches. After this error the producer sends them again in order, with new metadata.
+        if let Some(numbering) = &numbering
+            && is_other_topic
+            && was_undeleted
+        {
+            self.rejected_batches.record_rejection(Instant::now(), to, numbering);
+            return Err(errors::UNKNOWN_TOPIC_OR_PARTITION.into());
         }
         // Kafka's clients treat it as fatal when the state of an idle producer has expired.
         let mut unknown_producer = UnknownProducerPolicy::Append;

@@ -7,6 +7,9 @@
 //!   numbers, which duplicates those that were appended.
 //!
 //! In both cases the later batches get a retriable error.
+//!
+//! When a name passes to another topic, the first batch for that topic can have any sequence number. It must not be overtaken either,
+//! because librdkafka counts it as delivered once a later batch is.
 
 use std::collections::HashMap;
 use std::hash::BuildHasher;
@@ -14,7 +17,7 @@ use std::time::Duration;
 
 use kafka_protocol::error::ResponseError;
 use quire_protocol::batch::Numbering;
-use quire_protocol::{Sequence, limits};
+use quire_protocol::{Sequence, TopicId, limits};
 use tokio::time::Instant;
 
 use super::request::ProduceTarget;
@@ -27,23 +30,33 @@ const ENTRIES_MAX: usize = limits::BROKER_PARTITIONS_MAX as usize;
 /// A connection's recent rejections, keyed by a hash of producer and partition.
 #[derive(Debug, Default)]
 pub(in crate::listeners::kafka) struct RejectedBatches {
-    /// When a first batch was rejected.
-    first: HashMap<u64, Instant>,
+    /// The first batch for a partition, if it was rejected.
+    first: HashMap<u64, (Instant, Sequence)>,
+    /// The topic that last had each name, by a hash of name and partition.
+    topics: HashMap<u64, TopicId>,
     /// The latest batch whose response had a retriable error.
     retriable: HashMap<u64, (Instant, Sequence)>,
 }
 
 impl RejectedBatches {
     pub(super) fn expire(&mut self, now: Instant) {
-        self.first.retain(|_, rejected_at| now < *rejected_at + REJECTION_TTL);
+        self.first.retain(|_, (rejected_at, _)| now < *rejected_at + REJECTION_TTL);
         self.retriable.retain(|_, (rejected_at, _)| now < *rejected_at + REJECTION_TTL);
     }
 
-    /// Records a batch that was rejected because this broker does not lead the partition.
+    /// Records a batch that was rejected before it reached its partition, and that may be the producer's first one there.
     pub(super) fn record_rejection(&mut self, now: Instant, to: (&ProduceTarget, i32), batch: &Numbering) {
-        if batch.base_sequence == Sequence::ZERO && self.first.len() < ENTRIES_MAX {
-            self.first.insert(self.producer_hash(to, batch), now);
+        if self.may_append(to, batch) && self.first.len() < ENTRIES_MAX {
+            self.first.insert(self.producer_hash(to, batch), (now, batch.base_sequence));
         }
+    }
+
+    /// Records the topic of a batch. Returns whether the previous batch for this name went to another topic.
+    pub(super) fn changes_topic(&mut self, to: (&ProduceTarget, i32), topic: TopicId) -> bool {
+        if self.topics.len() > ENTRIES_MAX {
+            self.topics.clear();
+        }
+        self.topics.insert(self.first.hasher().hash_one(to), topic).is_some_and(|previous| previous != topic)
     }
 
     /// Whether a batch may go to its partition.
@@ -52,7 +65,7 @@ impl RejectedBatches {
             return true;
         }
         let key = self.producer_hash(to, batch);
-        if batch.base_sequence == Sequence::ZERO {
+        if self.first.get(&key).is_some_and(|(_, rejected)| rejected.after(batch.base_sequence).is_some()) {
             self.first.remove(&key);
         }
         !self.first.contains_key(&key)

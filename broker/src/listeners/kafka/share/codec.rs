@@ -10,6 +10,7 @@ use kafka_protocol::messages::share_acknowledge_request::{AcknowledgeTopic, Ackn
 use kafka_protocol::messages::share_fetch_request::ForgottenTopic;
 use kafka_protocol::messages::{DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse};
 use kafka_protocol::protocol::{Decodable, StrBytes};
+use quire_engine::controller::Image;
 use quire_engine::share::Acquired;
 use quire_protocol::TopicPartition;
 
@@ -88,6 +89,7 @@ impl PartitionResult {
 }
 
 pub(in crate::listeners::kafka) fn decode_fetch(
+    image: &Image,
     body: Bytes,
     version: i16,
 ) -> Option<(SessionRequest, FetchOptions)> {
@@ -100,11 +102,12 @@ pub(in crate::listeners::kafka) fn decode_fetch(
     let is_exact = version >= RENEWAL_VERSION && fields.read_int8()? == ACQUIRE_MODE_RECORD_LIMIT;
     let is_renewal = version >= RENEWAL_VERSION && fields.read_int8()? != 0;
     let request =
-        SessionRequest { group, member, epoch, is_renewal, partitions: read_partitions(&mut fields)? };
+        SessionRequest { group, member, epoch, is_renewal, partitions: read_partitions(image, &mut fields)? };
     let mut forgotten = BTreeSet::new();
     for topic in fields.read_structures::<ForgottenTopic>(1)? {
-        forgotten
-            .extend(topic.partitions.iter().map(|index| topic_partition(topic_id(topic.topic_id), *index)));
+        forgotten.extend(
+            topic.partitions.iter().map(|index| topic_partition(topic_id(image, topic.topic_id), *index)),
+        );
     }
     fields.end_request((
         request,
@@ -112,11 +115,15 @@ pub(in crate::listeners::kafka) fn decode_fetch(
     ))
 }
 
-pub(in crate::listeners::kafka) fn decode_acknowledge(body: Bytes, version: i16) -> Option<SessionRequest> {
+pub(in crate::listeners::kafka) fn decode_acknowledge(
+    image: &Image,
+    body: Bytes,
+    version: i16,
+) -> Option<SessionRequest> {
     let mut fields = FlexibleFields(body);
     let (group, member, epoch) = (fields.read_text()?, fields.read_text()?, fields.read_int32()?);
     let is_renewal = version >= RENEWAL_VERSION && fields.read_int8()? != 0;
-    let partitions = read_partitions(&mut fields)?;
+    let partitions = read_partitions(image, &mut fields)?;
     fields.end_request(SessionRequest { group, member, epoch, is_renewal, partitions })
 }
 
@@ -136,7 +143,7 @@ pub(in crate::listeners::kafka) fn encode_session_response<'a>(
     let topics = Vec::from_iter(partitions.chunk_by_mut(|(one, _), (next, _)| one.topic == next.topic));
     out.put_length(topics.len());
     for partitions in topics {
-        out.bytes.put_slice(topic_uuid(partitions[0].0.topic).as_bytes());
+        out.bytes.put_slice(topic_uuid(&client.caller.image(), partitions[0].0.topic).as_bytes());
         out.put_length(partitions.len());
         for (id, result) in partitions {
             let leader = result.other_leader(client, *id);
@@ -197,12 +204,13 @@ pub(in crate::listeners::kafka) fn encode_describe_offsets(
 
 /// Reads the topics, which have the same fields in both requests and both versions.
 fn read_partitions(
+    image: &Image,
     fields: &mut FlexibleFields,
 ) -> Option<BTreeMap<TopicPartition, Vec<AcknowledgementBatch>>> {
     let mut partitions = BTreeMap::<_, Vec<_>>::new();
     for topic in fields.read_structures::<AcknowledgeTopic>(1)? {
         for partition in topic.partitions {
-            let id = topic_partition(topic_id(topic.topic_id), partition.partition_index);
+            let id = topic_partition(topic_id(image, topic.topic_id), partition.partition_index);
             partitions.entry(id).or_default().extend(partition.acknowledgement_batches);
         }
     }

@@ -39,7 +39,7 @@ pub(in crate::listeners::kafka) async fn heartbeat(
     };
     let empty = ShareGroupHeartbeatResponse::default();
     match result {
-        Ok(Some(response)) => encode_response(&response),
+        Ok(Some(response)) => encode_response(&client.caller.image(), &response),
         Ok(None) => empty.with_member_id(Some(request.member_id)).with_member_epoch(request.member_epoch),
         Err(failure) => {
             empty.with_error_code(failure.error_code).with_error_message(Some(failure.message.into()))
@@ -84,10 +84,12 @@ fn decode_heartbeat(client: &Client, client_id: &str, request: &ShareGroupHeartb
     }
 }
 
-fn encode_response(response: &HeartbeatResponse) -> ShareGroupHeartbeatResponse {
+fn encode_response(image: &Image, response: &HeartbeatResponse) -> ShareGroupHeartbeatResponse {
     let assignment = response.assignment.as_ref().map(|partitions| {
         let topics = by_topic(partitions).into_iter().map(|(topic, indexes)| {
-            assigned::TopicPartitions::default().with_topic_id(topic_uuid(topic)).with_partitions(indexes)
+            assigned::TopicPartitions::default()
+                .with_topic_id(topic_uuid(image, topic))
+                .with_partitions(indexes)
         });
         assigned::Assignment::default().with_topic_partitions(topics.collect())
     });
@@ -148,8 +150,9 @@ async fn describe_group(client: &Client, name: &str) -> Result<described::Descri
 fn encode_member(image: &Image, member: &MemberDescription) -> described::Member {
     let record = &member.record;
     let topics = by_topic(&member.assigned).into_iter().filter_map(|(topic, indexes)| {
-        let encoded =
-            described::TopicPartitions::default().with_topic_id(topic_uuid(topic)).with_partitions(indexes);
+        let encoded = described::TopicPartitions::default()
+            .with_topic_id(topic_uuid(image, topic))
+            .with_partitions(indexes);
         Some(encoded.with_topic_name(TopicName(str_bytes(&image.topic(topic)?.name))))
     });
     described::Member::default()

@@ -26,7 +26,7 @@ use crate::listeners::kafka::classic_group::{GroupError, send_to_group};
 use crate::listeners::kafka::client::Client;
 use crate::listeners::kafka::concurrently::concurrently;
 use crate::listeners::kafka::errors::{self, Failure, RequestKind};
-use crate::listeners::kafka::metadata::str_bytes;
+use crate::listeners::kafka::metadata::{str_bytes, topic_uuid};
 use crate::listeners::kafka::partitions::{authorize_consume, authorize_describe, topic_partition};
 
 /// The start offset and lag of a partition without state. A reset to it removes the state.
@@ -93,7 +93,7 @@ async fn describe_group(
                 .with_error_code(refusal.unwrap_or(errors::NONE))
         });
         let topic = DescribeShareGroupOffsetsResponseTopic::default().with_partitions(partitions.collect());
-        topics.push(topic.with_topic_name(name).with_topic_id(uuid_or_nil(found)));
+        topics.push(topic.with_topic_name(name).with_topic_id(uuid_or_nil(client, found)));
     }
     Ok((topics, lags))
 }
@@ -141,7 +141,7 @@ async fn alter_topics(
                 .with_error_code(add(it.partition_index, it.start_offset).err().unwrap_or(errors::NONE))
         });
         let result = AlterShareGroupOffsetsResponseTopic::default().with_partitions(partitions.collect());
-        topics.push(result.with_topic_name(topic.topic_name).with_topic_id(uuid_or_nil(found)));
+        topics.push(result.with_topic_name(topic.topic_name).with_topic_id(uuid_or_nil(client, found)));
     }
     let (group, principal) = (request.group_id.as_str().into(), client.caller.principal.as_str().into());
     let epochs = offsets::current_epochs(&client.caller, &starts);
@@ -182,7 +182,7 @@ async fn delete_topics(
     let results = request.topics.into_iter().zip(found).map(|(topic, found)| {
         let result = DeleteShareGroupOffsetsResponseTopic::default().with_topic_name(topic.topic_name);
         match found {
-            Ok(id) if deleted.contains(&id) => result.with_topic_id(uuid_or_nil(found)),
+            Ok(id) if deleted.contains(&id) => result.with_topic_id(uuid_or_nil(client, found)),
             Ok(_) => result
                 .with_error_code(errors::UNKNOWN_TOPIC_OR_PARTITION)
                 .with_error_message(Some("the group has no offsets in this topic".into())),
@@ -213,8 +213,8 @@ async fn send_share_request(client: &Client, request: ShareRequest) -> Result<Sh
     }
 }
 
-fn uuid_or_nil(found: Result<TopicId, i16>) -> Uuid {
-    found.map_or(Uuid::nil(), |id| Uuid::from_bytes(id.0))
+fn uuid_or_nil(client: &Client, found: Result<TopicId, i16>) -> Uuid {
+    found.map_or(Uuid::nil(), |id| topic_uuid(&client.caller.image(), id))
 }
 
 fn unexpected_response() -> Failure {

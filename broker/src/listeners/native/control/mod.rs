@@ -45,7 +45,7 @@ pub(super) async fn respond(session: &Session, request: Request) -> Result<Respo
         Request::DeleteTopic(request) => Response::DeleteTopic(topics::delete(caller, request).await?),
         Request::PurgeTopic(request) => Response::PurgeTopic(topics::purge(caller, request).await?),
         Request::UndeleteTopic(request) => Response::UndeleteTopic(topics::undelete(caller, request).await?),
-        Request::ListDeletedTopics(_) => Response::ListDeletedTopics(topics::list_deleted(caller)),
+        Request::ListDeletedTopics(_) => Response::ListDeletedTopics(topics::list_deleted(caller).await),
         Request::TrimTopic(request) => Response::TrimTopic(offsets::trim_topic(caller, request).await?),
         Request::CreateJoinToken(request) => {
             Response::CreateJoinToken(cluster::create_join_token(caller, request).await?)

@@ -1,5 +1,6 @@
 //! Messages about topics.
 
+use quire_engine::controller::undeletion::SetAside;
 use quire_engine::controller::{AlterTopic, CreateTopic, image};
 use quire_protocol::rpc::control::{
     self, AlterTopicRequest, AlterTopicResponse, CreateTopicRequest, CreateTopicResponse, DeleteTopicRequest,
@@ -46,6 +47,7 @@ pub(super) async fn create(caller: &Caller, request: CreateTopicRequest) -> Resu
         config: request.config.into_iter().collect(),
         validate_only: request.validate_only,
         creator: None,
+        is_automatic: false,
     };
     let topic = topics::create(caller, wanted).await?;
     Ok(CreateTopicResponse { topic: Some(encode_topic(&topic, logs)) })
@@ -77,11 +79,16 @@ pub(super) async fn handle_topic_defaults(
 }
 
 pub(super) async fn delete(caller: &Caller, request: DeleteTopicRequest) -> Result<DeleteTopicResponse> {
-    deletion::delete(caller, &request.name).await.map(|()| DeleteTopicResponse {})
+    deletion::delete(caller, &request.name).await.map(|()| DeleteTopicResponse::default())
 }
 
 pub(super) async fn purge(caller: &Caller, request: DeleteTopicRequest) -> Result<DeleteTopicResponse> {
-    deletion::purge(caller, &request.name).await.map(|()| DeleteTopicResponse {})
+    let remains = deletion::purge(caller, &request.name).await?;
+    Ok(DeleteTopicResponse {
+        absent_brokers: remains.absent_brokers.iter().map(|id| id.0).collect(),
+        is_archive_checked: remains.archive_clusters.is_some(),
+        archive_clusters: remains.archive_clusters.unwrap_or_default(),
+    })
 }
 
 pub(super) async fn undelete(
@@ -90,20 +97,44 @@ pub(super) async fn undelete(
 ) -> Result<control::UndeleteTopicResponse> {
     let id = TopicId::from_slice(&request.topic_id)
         .ok_or_else(|| RequestError::invalid("a topic id has 16 bytes"))?;
-    let topic = deletion::undelete(caller, id, request.name).await?;
+    let set_aside = request.set_aside_as.map(|name| SetAside { name, is_forced: request.is_forced });
+    let topic = deletion::undelete(caller, id, request.name, set_aside).await?;
     Ok(control::UndeleteTopicResponse { topic: Some(encode_topic(&topic, Some(&*caller.context))) })
 }
 
-pub(super) fn list_deleted(caller: &Caller) -> control::ListDeletedTopicsResponse {
-    let topics = deletion::list(caller).into_iter().map(|(topic, deletion)| control::DeletedTopic {
+pub(super) async fn list_deleted(caller: &Caller) -> control::ListDeletedTopicsResponse {
+    let topics = deletion::list(caller).await.into_iter().map(|(topic, deletion)| control::DeletedTopic {
         name: topic.name.to_string(),
         id: topic.id.as_bytes().to_vec(),
         partitions: topic.partitions.len() as u32,
         deleted_at: deletion.deleted_at.0,
         expires_at: deletion.expires_at.0,
+        offsets: deletion.size.map(|size| size.offsets),
+        size_bytes: deletion.size.map(|size| size.bytes),
     });
     let undelete_ms = deletion::undelete_time(&caller.context).as_millis() as u64;
-    control::ListDeletedTopicsResponse { topics: topics.collect(), undelete_ms }
+    let image = caller.image();
+    let undeleted =
+        describe::visible_topics(caller, &image).filter_map(|topic| encode_undeleted(&image, topic));
+    control::ListDeletedTopicsResponse {
+        topics: topics.collect(),
+        undelete_ms,
+        undeleted: undeleted.collect(),
+    }
+}
+
+fn encode_undeleted(image: &image::Image, topic: &image::Topic) -> Option<control::UndeletedTopic> {
+    let undeletion = topic.undeletion.as_ref()?;
+    let set_aside = undeletion.set_aside.and_then(|id| image.topic(id));
+    let offsets = set_aside.into_iter().flat_map(|_| &undeletion.offsets);
+    Some(control::UndeletedTopic {
+        name: topic.name.to_string(),
+        id: topic.id.as_bytes().to_vec(),
+        retention_delay_ms: undeletion.retention_delay.as_millis() as u64,
+        replicas: undeletion.replicas,
+        set_aside: set_aside.map(|newcomer| newcomer.name.to_string()),
+        end_offsets: offsets.map(|(index, log)| (index.0, log.end.0)).collect(),
+    })
 }
 
 fn encode_summary(topic: &image::Topic) -> TopicSummary {

@@ -251,7 +251,15 @@ impl World {
 
     fn create_transaction_topic(&mut self, name: &str, partitions: u32, config: BTreeMap<String, String>) {
         let (name, replicas) = (name.to_owned(), Some(3));
-        let topic = CreateTopic { name, partitions, replicas, config, validate_only: false, creator: None };
+        let topic = CreateTopic {
+            name,
+            partitions,
+            replicas,
+            config,
+            validate_only: false,
+            creator: None,
+            is_automatic: false,
+        };
         self.submit(Request::CreateTopic(topic));
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use maud::{Markup, html};
 use quire_command::failure::Failure;
-use quire_command::output::counted;
+use quire_command::output::{bytes, counted};
 use quire_command::topic::partitions::record_count;
 use quire_command::{connect, time};
 use serde::{Deserialize, Serialize};
@@ -40,6 +40,11 @@ impl Change for DeleteTopic {
         self.topic_id = topic.id.to_string();
         let command = CommandLine::new(&context.options.choice, "topic delete").argument(&self.topic);
         let kept_for = context.client.admin().list_deleted_topics().await.unwrap_or_default().undelete_time;
+        let disk_bytes = topic
+            .partitions
+            .iter()
+            .map(|partition| partition.size_bytes * partition.replicas.len() as u64)
+            .sum();
         Ok(Preview {
             title: format!("Delete topic {}?", self.topic),
             effect: html! {
@@ -49,7 +54,8 @@ impl Change for DeleteTopic {
                     @if kept_for.is_zero() {
                         "They cannot be brought back."
                     } @else {
-                        "The topic can be undeleted for " (time::format_duration(kept_for)) ", unless a disk fills up."
+                        "The topic can be undeleted for " (time::format_duration(kept_for)) ", unless a disk fills up. "
+                        "It keeps " (bytes(disk_bytes)) " on the disks until then; " code { "--purge" } " erases it at once."
                     }
                 }
             },

@@ -8,6 +8,7 @@ mod list;
 mod lookup;
 mod partitions;
 mod produce;
+mod purge;
 mod resize;
 mod settings;
 mod trim;
@@ -40,6 +41,7 @@ pub fn routes() -> Routes {
         .merge(change::routes::<resize::ChangeReplicas>())
         .merge(change::routes::<trim::TrimTopic>())
         .merge(change::routes::<delete::DeleteTopic>())
+        .merge(change::routes::<purge::PurgeTopic>())
         .merge(change::routes::<undelete::UndeleteTopic>())
         .merge(change::routes::<produce::ProduceRecord>())
 }

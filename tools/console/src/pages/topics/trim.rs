@@ -81,6 +81,8 @@ impl Change for TrimTopic {
             Position::Timestamp(at) => time::show(at),
             _ => self.before.trim().to_owned(),
         };
+        // Such a command deletes more each time, so it must ask.
+        let is_relative = matches!(before, Position::BeforeEnd(_)) || plan.reaches_log_end();
         let effect = html! {
             @if changed.is_empty() {
                 p { "The trim would delete no records." }
@@ -91,7 +93,7 @@ impl Change for TrimTopic {
                 }
                 (plan_table(&COLUMNS, rows))
             }
-            @if matches!(before, Position::BeforeEnd(_)) || plan.reaches_log_end() {
+            @if is_relative {
                 p.muted { "The command finds the position again when it runs, so it can delete more than this preview shows." }
             }
             @if let Some(note) = plan.kept_note() { p.muted { (note) "." } }
@@ -101,7 +103,10 @@ impl Change for TrimTopic {
             title: format!("Trim {} before {position}?", self.topic),
             effect,
             command: Some(
-                command.option("--before", position).optional("--partition", selection).flag("--yes", true),
+                command
+                    .option("--before", position)
+                    .optional("--partition", selection)
+                    .flag("--yes", !is_relative),
             ),
             confirmation: match changed.is_empty() {
                 true => Confirmation::NothingToDo,

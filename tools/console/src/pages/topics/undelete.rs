@@ -6,12 +6,15 @@ use std::time::Duration;
 
 use axum::extract::State;
 use maud::{Markup, html};
-use quire_client::DeletedTopic;
+use quire_client::{DeletedTopic, UndeletedTopic};
 use quire_command::failure::Failure;
-use quire_command::output::{counted, thousands};
+use quire_command::output::{bytes, counted, thousands};
 use quire_command::time;
+use quire_command::topic::partitions::record_count;
+use quire_command::topic::undeletion;
 use serde::{Deserialize, Serialize};
 
+use super::purge::PurgeTopic;
 use crate::address;
 use crate::change::{self, Change, Confirmation, Outcome, Preview};
 use crate::command_line::CommandLine;
@@ -21,13 +24,26 @@ use crate::view::{self, Page, PageError, Section};
 /// The path is not under `/topics`, where it would hide the page of a topic with the same name.
 pub const PATH: &str = "/deleted-topics";
 const TITLE: &str = "Deleted topics";
-const COLUMNS: [(&str, &str); 4] =
-    [("Topic", "wide"), ("Partitions", "number optional"), ("Deleted (UTC)", "optional"), ("Kept for", "")];
+/// A read-only console leaves out the last one.
+const COLUMNS: [(&str, &str); 7] = [
+    ("Topic", "wide"),
+    ("Partitions", "number optional"),
+    ("Records", "number optional"),
+    ("On disks", "number"),
+    ("Deleted (UTC)", "optional"),
+    ("Kept for", "optional"),
+    ("Actions", ""),
+];
 
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct UndeleteTopic {
     topic_id: String,
+    /// Empty for the topic's own name.
+    #[serde(default)]
     name: String,
+    /// Whether the preview has shown the newer topic that has the name.
+    #[serde(default)]
+    sets_aside: bool,
 }
 
 pub async fn page(State(context): State<Arc<Context>>) -> Result<Page, PageError> {
@@ -36,79 +52,147 @@ pub async fn page(State(context): State<Arc<Context>>) -> Result<Page, PageError
     let taken = BTreeSet::from_iter(
         admin.list_topics().await.map_err(Failure::from)?.into_iter().map(|topic| topic.name),
     );
+
+    let columns = &COLUMNS[..COLUMNS.len() - usize::from(!context.allows_changes())];
     let rows = html! { @for topic in deleted.topics.iter().rev() { (render_row(&context, topic, taken.contains(&topic.name))) } };
+    let total = deleted.topics.iter().filter_map(|topic| topic.size_bytes).sum();
     let body = html! {
         (view::heading(TITLE, html! {}))
+        @for topic in &deleted.undeleted { (render_newcomer(&context, topic)) }
         @if deleted.topics.is_empty() {
             (view::empty_state("No deleted topic is kept, or none that you may see."))
         } @else {
-            .panel { (view::table(TITLE, &COLUMNS, rows)) }
-            p.muted { "A topic is removed earlier if a disk fills up, or if many more are deleted." }
+            .panel { (view::table(TITLE, columns, rows)) }
+            p.muted {
+                "These topics keep " (bytes(total)) " on the disks. " code { "quire topic delete ID --purge" } " erases one at once. "
+                "A topic is also removed early if a disk fills up, or if many more are deleted."
+            }
+            @if context.allows_changes() { (render_renaming(&context, &deleted.topics)) }
         }
     };
     Ok(Page::new(Section::Topics, TITLE, body))
 }
 
+pub(super) async fn find_deleted(context: &Context, id: &str) -> Result<DeletedTopic, Failure> {
+    let mut deleted = context.client.admin().list_deleted_topics().await?.topics.into_iter();
+    deleted
+        .find(|topic| topic.id.to_string() == id)
+        .ok_or_else(|| Failure::failed("this deleted topic is no longer kept"))
+}
+
 fn render_row(context: &Context, topic: &DeletedTopic, is_name_taken: bool) -> Markup {
     let left = Duration::from_millis(topic.expires_at.0.saturating_sub(time::now().0).max(0) as u64);
-    let fields = html! {
-        input type="hidden" name="topic_id" value=(topic.id);
-        @if is_name_taken {
-            (view::field("Its name is taken; new name", html! { input name="name" required autocomplete="off"; }))
-        } @else {
-            input type="hidden" name="name" value=(topic.name);
-        }
-        button { "Undelete" }
-    };
+    let figure = |text: Option<String>| text.map_or_else(|| view::absent("unknown"), |text| html! { (text) });
     html! {
         tr {
-            td.wide { (view::text(&topic.name)) (change::form::<UndeleteTopic>(context, fields)) }
+            td.wide title={ "id " (topic.id) } { (view::text(&topic.name)) @if is_name_taken { " " (view::absent("name in use")) } }
             td.number.optional { (thousands(topic.partitions.into())) }
+            td.number.optional { (figure(topic.records.map(thousands))) }
+            td.number { (figure(topic.size_bytes.map(bytes))) }
             td.optional { (view::timestamp(topic.deleted_at)) }
-            td title={ "until " (time::show_seconds(topic.expires_at)) } { (time::format_duration(left)) }
+            td.optional title={ "until " (time::show_seconds(topic.expires_at)) } { (time::format_duration(left)) }
+            @if context.allows_changes() {
+                td {
+                    (change::button(context, &UndeleteTopic { topic_id: topic.id.to_string(), ..Default::default() }, "Undelete")) " "
+                    (change::button(context, &PurgeTopic { topic_id: topic.id.to_string() }, "Purge"))
+                }
+            }
         }
     }
 }
 
-impl UndeleteTopic {
-    async fn find(&self, context: &Context) -> Result<DeletedTopic, Failure> {
-        let mut deleted = context.client.admin().list_deleted_topics().await?.topics.into_iter();
-        deleted
-            .find(|topic| topic.id.to_string() == self.topic_id)
-            .ok_or_else(|| Failure::failed("this deleted topic is no longer kept"))
-    }
+fn render_renaming(context: &Context, topics: &[DeletedTopic]) -> Markup {
+    let choice = html! {
+        select name="topic_id" {
+            @for topic in topics.iter().rev() {
+                option value=(topic.id) { (topic.name) ", " (time::show_seconds(topic.deleted_at)) }
+            }
+        }
+    };
+    let fields = html! {
+        (view::field("Deleted topic", choice))
+        (view::field("New name", html! { input name="name" required autocomplete="off"; }))
+        button { "Undelete under this name" }
+    };
+    view::panel(
+        "Undelete under another name",
+        html! { .padded { (change::form::<UndeleteTopic>(context, fields)) } },
+    )
+}
+
+fn render_newcomer(context: &Context, topic: &UndeletedTopic) -> Markup {
+    let Some(newcomer) = &topic.set_aside else { return html! {} };
+    let command =
+        CommandLine::new(&context.options.choice, "replay").argument(newcomer).option("--into", &topic.name);
+    let command = command.flag("--flat-out", true).option("--skip-copied", undeletion::replay_offsets(topic));
+    let body = html! {
+        .padded {
+            p {
+                a href=(address::topic(newcomer)) { (view::text(newcomer)) } " has the records that were sent while "
+                a href=(address::topic(&topic.name)) { (view::text(&topic.name)) } " was deleted. Append them, and then delete it."
+            }
+            (command)
+        }
+    };
+    view::panel("Set aside", body)
 }
 
 impl Change for UndeleteTopic {
     const PATH: &'static str = "/changes/undelete-topic";
 
     async fn preview(&mut self, context: &Arc<Context>) -> Result<Preview, Failure> {
-        let topic = self.find(context).await?;
+        let topic = find_deleted(context, &self.topic_id).await?;
         self.name = self.name.trim().to_owned();
-        let mut command =
-            CommandLine::new(&context.options.choice, "topic undelete").argument(&self.topic_id);
-        if self.name != topic.name {
-            command = command.option("--as", &self.name);
-        }
+        let new_name = Some(&self.name).filter(|name| !name.is_empty());
+        let newcomer = match new_name {
+            Some(_) => None,
+            None => context.client.admin().describe_topic_at_leaders(&topic.name).await.ok(),
+        };
+        self.sets_aside = newcomer.is_some();
+        let command = CommandLine::new(&context.options.choice, "topic undelete").argument(topic.id);
         Ok(Preview {
             title: format!("Undelete topic {}?", topic.name),
             effect: html! {
                 p {
-                    "This brings back " (counted(topic.partitions.into(), "partition")) " as " strong { (view::text(&self.name)) }
-                    ", with their records and settings. Each group continues at its next record."
+                    "This brings back " (counted(topic.partitions.into(), "partition"))
+                    @if let Some(name) = new_name { " as " strong { (view::text(name)) } }
+                    ", with the records and settings. Each group continues at its committed offsets."
+                }
+                @if let Some(newcomer) = &newcomer {
+                    p {
+                        "A newer topic has this name (" (record_count(newcomer)) "). It becomes "
+                        strong { (view::text(&undeletion::set_aside_name(&topic))) } ", and its clients move to the undeleted topic."
+                    }
                 }
             },
-            command: Some(command),
+            command: Some(command.flag("--set-aside", self.sets_aside).optional("--as", new_name)),
             confirmation: Confirmation::Normal("Undelete"),
         })
     }
 
     async fn apply(self, context: &Arc<Context>) -> Result<Outcome, Failure> {
-        let id = self.find(context).await?.id;
-        context.client.admin().undelete_topic(id, &self.name).await?;
-        Ok(Outcome {
-            message: format!("Undeleted topic {}.", self.name),
-            address: Some(address::topic(&self.name)),
-        })
+        let admin = context.client.admin();
+        let deleted = find_deleted(context, &self.topic_id).await?;
+        let aside = undeletion::set_aside_name(&deleted);
+        let topic = match self.name.as_str() {
+            "" => admin.undelete_topic_in_place(&deleted, &aside, self.sets_aside).await?,
+            name => admin.undelete_topic(deleted.id, name).await?,
+        };
+
+        let topic = admin.describe_topic_at_leaders(&topic.name).await.unwrap_or(topic);
+        let undeleted = admin
+            .list_deleted_topics()
+            .await?
+            .undeleted
+            .into_iter()
+            .find(|undeleted| undeleted.id == topic.id);
+        let mut sentences = vec![format!("Undeleted topic {}", topic.name)];
+        sentences.extend(undeletion::list_topic_warnings(&topic, undeleted.as_ref()));
+        sentences.extend(undeletion::wait_for_groups(&admin, &topic, Duration::ZERO).await);
+
+        // This page shows the replay of the newer topic.
+        let has_newcomer = undeleted.is_some_and(|undeleted| undeleted.set_aside.is_some());
+        let address = if has_newcomer { PATH.to_owned() } else { address::topic(&topic.name) };
+        Ok(Outcome { message: sentences.join("; ") + ".", address: Some(address) })
     }
 }

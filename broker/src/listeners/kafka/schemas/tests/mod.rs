@@ -104,8 +104,10 @@ fn decodes_by_hand(api: &Api, version: i16, body: &[u8]) -> Option<bool> {
         ("OffsetFetch", 10) => Some(offset_codec::decode_fetch(body).is_some()),
         ("TxnOffsetCommit", 6) => Some(offset_codec::decode_txn_commit(body).is_some()),
         ("DescribeShareGroupOffsets", 1) => Some(share::codec::decode_describe_offsets(body).is_some()),
-        ("ShareFetch", _) => Some(share::codec::decode_fetch(body, version).is_some()),
-        ("ShareAcknowledge", _) => Some(share::codec::decode_acknowledge(body, version).is_some()),
+        ("ShareFetch", _) => Some(share::codec::decode_fetch(&Default::default(), body, version).is_some()),
+        ("ShareAcknowledge", _) => {
+            Some(share::codec::decode_acknowledge(&Default::default(), body, version).is_some())
+        }
         _ => None,
     }
 }

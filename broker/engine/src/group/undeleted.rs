@@ -1,0 +1,118 @@
+//! Returns running groups to an undeleted topic.
+//!
+//! Kafka's consumers keep their positions by topic name. If another topic had the name meanwhile, they would continue at its offsets, and
+//! commit those. So the coordinator starts a live reset to the stored offsets, before it handles the group's next request.
+
+use std::sync::Arc;
+
+use quire_protocol::{Offset, Timestamp, TopicId, TopicPartition};
+
+use super::records::{CommittedOffset, Positions, Record};
+use super::request::{HoldAction, HoldRequest, OffsetChange, OffsetToCommit};
+use super::{GroupUpdate, Groups};
+use crate::controller::undeletion::Undeletion;
+
+/// The principal of these resets.
+pub(super) const UNDELETION_PRINCIPAL: &str = "(an undeletion)";
+
+impl Groups {
+    /// Returns the group's records; `None` if no member subscribes to the topic. The caller must rebalance a classic group, whose leader
+    /// would otherwise find the topic only at its next refresh of the metadata.
+    pub(super) fn follow_undeletion(
+        &mut self,
+        now: Timestamp,
+        group: &Arc<str>,
+        topic: TopicId,
+    ) -> Option<Vec<Record>> {
+        let topics = Arc::clone(&self.topics);
+        let (state, topic) = (self.group(group)?, topics.topic(topic)?);
+        let undeletion = topic.undeletion.as_ref()?;
+        if state.is_share() || !state.subscribed_names().contains(&topic.name) {
+            return None;
+        }
+        let has_kafka_members = !state.classic().is_empty()
+            || state.native().members.keys().any(|member| self.is_consumer(group, member));
+
+        let mut change = GroupUpdate::of(self, group, now);
+        change.init_missing_offsets(topic.id, undeletion);
+        let mut records = change.finish();
+
+        if undeletion.had_newcomer() && has_kafka_members {
+            let state = self.group(group).expect("the group has members");
+            let positions = state.positions(Vec::from_iter(topic.partitions()).iter());
+            records.extend(self.reset_to(now, group, positions));
+        }
+        Some(records)
+    }
+
+    /// Returns the groups that may need a reset which the previous coordinator did not start. A reset renews the offsets' times.
+    pub(super) fn missed_undeletions(&self) -> Vec<(Arc<str>, Vec<TopicId>)> {
+        let missed = self.groups.iter().map(|(id, group)| {
+            let is_missed = |topic: &TopicId| {
+                let undeletion = self.topics.topic(*topic).and_then(|topic| topic.undeletion.as_ref());
+                undeletion.is_some_and(|undeletion| {
+                    undeletion.had_newcomer()
+                        && group.topic_offsets(*topic).all(|(_, offset)| offset.committed_at < undeletion.at)
+                })
+            };
+            (id.clone(), Vec::from_iter(group.committed_topics().filter(is_missed)))
+        });
+        missed.filter(|(_, topics)| !topics.is_empty()).collect()
+    }
+
+    fn reset_to(&mut self, now: Timestamp, group: &Arc<str>, mut positions: Positions) -> Vec<Record> {
+        let mut hold = self.group(group).and_then(|state| state.hold.as_deref()).cloned().unwrap_or_default();
+        // A group has one reset at a time, so a pending one takes these partitions too.
+        if let Some(pending) = hold.reset.as_mut().filter(|reset| !reset.is_applied) {
+            positions.append(&mut pending.positions);
+            (pending.positions, pending.is_skip) = (positions, false);
+            let mut change = GroupUpdate::of(self, group, now);
+            change.put_hold(Some(hold));
+            if !change.state().native().members.is_empty() {
+                change.start_generation();
+            }
+            return change.finish();
+        }
+
+        let (mut offsets, mut forget) = (Vec::new(), Vec::new());
+        for (partition, position) in positions {
+            match position {
+                Some(offset) => offsets.push(offset_to_commit(partition, offset)),
+                None => forget.push(partition),
+            }
+        }
+        let action = HoldAction::Reset { id: now.0 as u64, is_skip: false, offsets, forget };
+        let request = HoldRequest { group: group.clone(), principal: UNDELETION_PRINCIPAL.into(), action };
+        // Some frameworks cannot be moved. They still get the rebalance.
+        self.decide_hold(now, request).unwrap_or_default()
+    }
+}
+
+impl GroupUpdate<'_> {
+    /// Commits the log start of each partition without an offset. A member that starts at the log end would otherwise skip the records
+    /// that arrive before it has the partition again.
+    fn init_missing_offsets(&mut self, topic: TopicId, undeletion: &Undeletion) {
+        for (index, log) in &undeletion.offsets {
+            let partition = TopicPartition { topic, partition: *index };
+            let value = CommittedOffset {
+                is_copied: self.groups.topics.is_copying(topic),
+                ..CommittedOffset::at(log.start, self.now)
+            };
+            let fits = self.state().has_room_for(partition)
+                && self.groups.additions_fit_quota(&self.id, value.stored_bytes());
+            if fits && !self.state().offsets.contains_key(&partition) {
+                self.store_offset(partition, value);
+            }
+        }
+    }
+}
+
+fn offset_to_commit(partition: TopicPartition, offset: Offset) -> OffsetToCommit {
+    OffsetToCommit {
+        partition,
+        offset,
+        leader_epoch: None,
+        metadata: Arc::default(),
+        change: OffsetChange::Set,
+    }
+}

@@ -1,0 +1,71 @@
+//! Running groups whose topic is undeleted.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quire_engine::controller::undeletion::Undeletion;
+use quire_engine::coordination::Event;
+use quire_engine::group::Topics;
+use quire_engine::group::coordinator::Input;
+use quire_engine::group::topics::Topic;
+use quire_protocol::{LeaderEpoch, Offset, PartitionIndex};
+
+use super::classic::rig::{ClassicRig, leaving_member, member_ref, rebalancing_error, stable_group};
+use super::rig::{offset, partition, topic, topics};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Returns a group that committed offset 40 in partition 0 before the deletion.
+fn group_of_deleted_topic() -> (ClassicRig, Arc<str>, i32) {
+    let (mut classic, mut members, generation) = stable_group(1);
+    classic
+        .commit(Some(member_ref(&members[0], generation)), vec![offset(partition("a", 0), 40)])
+        .expect("it is a member");
+    classic.handle(Input::Topics(topics(&[])));
+    classic.wait(SECOND);
+    (classic, members.remove(0), generation)
+}
+
+/// Partition 1 is empty, at offset 7.
+fn undelete(classic: &mut ClassicRig, first_epochs: Vec<LeaderEpoch>) {
+    let offsets =
+        [(PartitionIndex(0), Offset(0)..Offset(50)), (PartitionIndex(1), Offset(7)..Offset(7))].into();
+    let undeletion = Undeletion { at: classic.rig.now.wall, first_epochs, offsets, ..Undeletion::default() };
+    classic.handle(Input::Topics(Arc::new(Topics::new(
+        [Topic { undeletion: Some(Arc::new(undeletion)), ..topic("a", 2) }],
+        [],
+    ))));
+}
+
+#[test]
+fn a_position_in_the_newcomer_does_not_replace_the_offset_even_if_the_coordinator_changes() {
+    for changes_coordinator in [false, true] {
+        let (mut classic, member, generation) = group_of_deleted_topic();
+        if changes_coordinator {
+            classic.rig.handle_event(Event::Partition(None));
+        }
+        undelete(&mut classic, vec![LeaderEpoch(2); 2]);
+        if changes_coordinator {
+            classic.rig.become_leader();
+        }
+
+        let _ = classic.commit(Some(member_ref(&member, generation)), vec![offset(partition("a", 0), 900)]);
+        assert_eq!(classic.heartbeat(&member, generation), rebalancing_error());
+        classic.leave(vec![leaving_member(&member)]);
+        classic.wait(SECOND);
+        assert_eq!(classic.rig.offsets(), [(partition("a", 0), 40), (partition("a", 1), 7)].into());
+        assert!(
+            classic.rig.describe().last_reset.is_none(),
+            "an undo must not lead to the newcomer's position"
+        );
+    }
+}
+
+#[test]
+fn without_a_newcomer_the_group_only_rebalances() {
+    let (mut classic, member, generation) = group_of_deleted_topic();
+    undelete(&mut classic, Vec::new());
+    assert_eq!(classic.heartbeat(&member, generation), rebalancing_error());
+    assert!(classic.rig.describe().hold.is_none());
+    assert_eq!(classic.rig.offsets(), [(partition("a", 0), 40), (partition("a", 1), 7)].into());
+}

@@ -1,0 +1,82 @@
+//! Kafka's clients of a topic that is deleted, created again and undeleted.
+
+use anyhow::Result;
+use kafka_protocol::messages::{DeleteTopicsRequest, InitProducerIdRequest};
+use quire_protocol::rpc::control::{UndeleteTopicRequest, request};
+use uuid::Uuid;
+
+use super::records::{TOPIC, batch, fetch_request, idempotent_batch, produce_request};
+use super::{Client, metadata_request, start_with_topic, topic_name};
+use crate::support::RawClient;
+
+const UNKNOWN_TOPIC_ID: i16 = 100;
+
+async fn delete(client: &mut Client) -> Result<i16> {
+    let request =
+        DeleteTopicsRequest::default().with_topic_names(vec![topic_name(TOPIC)]).with_timeout_ms(30_000);
+    Ok(client.call(5, &request).await?.responses[0].error_code)
+}
+
+/// Returns the error codes of a produce and a fetch.
+async fn use_id(client: &mut Client, id: Uuid) -> Result<[i16; 2]> {
+    let produced = client.call(13, &produce_request(13, id, -1, batch(1, &["a"]))).await?;
+    let fetched = client.call(13, &fetch_request(13, id, 0)).await?;
+    Ok([
+        produced.responses[0].partition_responses[0].error_code,
+        fetched.responses[0].partitions[0].error_code,
+    ])
+}
+
+#[tokio::test]
+async fn the_newcomers_id_ends_with_its_name_and_an_idempotent_producer_continues() -> Result<()> {
+    let (broker, mut client) = start_with_topic(&[]).await?;
+    let old = client.topic_metadata(TOPIC).await?.topic_id;
+    let producer = client.call(4, &InitProducerIdRequest::default()).await?.producer_id.0;
+    assert_eq!(client.produce(idempotent_batch(producer, 0, 0)).await?.error_code, 0);
+    assert_eq!(delete(&mut client).await?, 0);
+    assert_ne!(client.produce(idempotent_batch(producer, 0, 1)).await?.error_code, 0);
+    let new = client.call(12, &metadata_request(TOPIC, true)).await?.topics[0].topic_id;
+    assert_ne!(client.produce(idempotent_batch(producer, 0, 2)).await?.error_code, 0, "2 overtakes 1");
+    assert_eq!(client.produce(idempotent_batch(producer, 0, 1)).await?.error_code, 0);
+
+    let request = UndeleteTopicRequest {
+        topic_id: old.as_bytes().to_vec(),
+        name: TOPIC.into(),
+        set_aside_as: Some("aside".into()),
+        is_forced: false,
+    };
+    RawClient::connect(&broker.broker).await?.rpc(request::Body::UndeleteTopic(request)).await?;
+    assert_eq!(use_id(&mut client, new).await?, [UNKNOWN_TOPIC_ID; 2]);
+
+    // The partitions start their new leader epochs a moment later.
+    let aside = client.topic_metadata("aside").await?.topic_id;
+    quire_test_support::wait_until("the new id works", async || {
+        Ok(use_id(&mut client, aside).await? == [0; 2])
+    })
+    .await?;
+
+    // librdkafka would count a rejected batch as delivered once a later one is.
+    for sequence in [3, 4] {
+        assert_ne!(
+            client.produce(idempotent_batch(producer, 0, sequence)).await?.error_code,
+            0,
+            "{sequence} overtakes 2"
+        );
+    }
+    quire_test_support::wait_until("the gap is accepted", async || {
+        let response = client.produce(idempotent_batch(producer, 0, 2)).await?;
+        assert_ne!(response.error_code, 45, "librdkafka treats this error as fatal");
+        Ok(response.base_offset == 1)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn replacing_all_settings_keeps_a_protection_that_is_not_mentioned() -> Result<()> {
+    let (_broker, mut client) = start_with_topic(&[("deletion.protection.enable", "true")]).await?;
+    client.alter_configs(&["max.message.bytes=2000000".to_owned()]).await?;
+    assert_ne!(delete(&mut client).await?, 0);
+    client.alter_configs(&["deletion.protection.enable=false".to_owned()]).await?;
+    assert_eq!(delete(&mut client).await?, 0);
+    Ok(())
+}

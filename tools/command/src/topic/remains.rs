@@ -1,0 +1,66 @@
+//! Purges a topic, and names the copies of its records that remain.
+
+use quire_client::{Admin, Error};
+
+use super::undeletion::SET_ASIDE_INFIX;
+use crate::archive;
+use crate::output::{one_line, shell_command, shell_option};
+
+const JOURNAL_NOTE: &str =
+    "a broker's journal keeps recent records until it overwrites them or stops cleanly";
+const COPIES_NOTE: &str =
+    "mirrors, dead letters, and topics that were replayed or restored from it keep their copies";
+const VERSIONS_NOTE: &str = "a bucket with versioning keeps old versions";
+const UNCHECKED_NOTE: &str =
+    "the bucket could not be checked: restored records may stay in the lost cluster's folder";
+
+/// Purges the topics of a name, or a deleted topic by its id. Returns a sentence for each remaining copy.
+///
+/// # Errors
+/// If the purge fails.
+pub async fn purge(admin: &Admin, name: &str) -> Result<Vec<String>, Error> {
+    let remains = admin.purge_topic_with_remains(name).await?;
+    let absent = remains.absent_brokers.iter();
+    let mut notes =
+        Vec::from_iter(absent.map(|id| format!("broker {id} is down, and keeps its files until it returns")));
+
+    let prefix = format!("{name}{SET_ASIDE_INFIX}");
+    let live = admin.list_topics().await.unwrap_or_default().into_iter().map(|topic| topic.name);
+    let deleted =
+        admin.list_deleted_topics().await.unwrap_or_default().topics.into_iter().map(|topic| topic.name);
+    let set_aside = live.chain(deleted).filter(|other| other.starts_with(&prefix));
+    notes.extend(
+        set_aside
+            .map(|other| format!("topic {other} keeps the records that were sent while {name} was deleted")),
+    );
+
+    let status = archive::find_enabled(admin).await;
+    let url = status.as_ref().and_then(|status| status.url.as_deref());
+    notes.extend(remains.archive_clusters.iter().flatten().map(|cluster| describe_folder(url, cluster)));
+    if let Some(status) = status {
+        if remains.archive_clusters.is_none() {
+            notes.push(UNCHECKED_NOTE.to_owned());
+        }
+        notes.extend(
+            status
+                .problems
+                .iter()
+                .map(|problem| format!("the bucket's objects may stay: {}", one_line(problem))),
+        );
+        notes.push(VERSIONS_NOTE.to_owned());
+    }
+    notes.extend([JOURNAL_NOTE, COPIES_NOTE].map(str::to_owned));
+    Ok(notes)
+}
+
+/// The command is a dry run, because a prune also removes that cluster's backup.
+fn describe_folder(url: Option<&str>, cluster: &str) -> String {
+    let fact = format!(
+        "records stay in the archive's folder of cluster {}, until that folder is pruned",
+        one_line(cluster)
+    );
+    // Only administrators get the URL.
+    let Some(url) = url else { return fact };
+    let flags = format!("{} --dry-run", shell_option("--cluster", cluster));
+    format!("{fact}; see: {}", shell_command("quire archive prune", url, &flags))
+}

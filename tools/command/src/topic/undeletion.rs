@@ -1,0 +1,140 @@
+//! The names, commands and warnings around a deleted topic and its undeletion.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quire_client::{Admin, DeletedTopic, GroupReport, GroupState, TopicDescription, UndeletedTopic};
+use quire_protocol::limits;
+use tokio::time::{Instant, sleep};
+
+use super::settings::{is_compacted, setting_of};
+use crate::offset_list::OffsetList;
+use crate::output::{counted, one_line};
+use crate::time;
+
+/// Joins a topic's name and a time in the name of a topic that was set aside.
+pub const SET_ASIDE_INFIX: &str = "-set-aside-";
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const NAMED_PARTITIONS_MAX: usize = 20;
+
+/// Returns the name for a newer topic that gives way to this one. It keeps the prefix, so that permissions on prefixes cover it.
+pub fn set_aside_name(topic: &DeletedTopic) -> String {
+    let digits = String::from_iter(time::show(topic.deleted_at).chars().filter(char::is_ascii_digit));
+    with_suffix(&topic.name, &format!("{SET_ASIDE_INFIX}{digits}"))
+}
+
+/// Appends a suffix to a topic's name, which is shortened if necessary.
+pub fn with_suffix(name: &str, suffix: &str) -> String {
+    name.chars().take(limits::TOPIC_NAME_BYTES_MAX - suffix.len()).chain(suffix.chars()).collect()
+}
+
+/// Returns the command that erases a deleted topic. It has the id, because the name would also erase a newer topic.
+pub fn purge_command(topic: &DeletedTopic) -> String {
+    format!("quire topic delete {} --purge --if-exists", topic.id)
+}
+
+/// Returns the offsets from which a replay of the newer topic looks for its earlier copies.
+pub fn replay_offsets(topic: &UndeletedTopic) -> OffsetList {
+    let mut offsets = topic.end_offsets.clone();
+    // The flag needs a value. A partition without one is read from its beginning.
+    offsets.entry(quire_client::PartitionIndex(0)).or_default();
+    OffsetList(offsets)
+}
+
+/// Says in which ways an undeleted topic differs from the deleted one. `undeletion` is `None` while older brokers are registered.
+pub fn list_topic_warnings(topic: &TopicDescription, undeletion: Option<&UndeletedTopic>) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let offline = topic.partitions.iter().filter(|partition| partition.leader.is_none()).count();
+    if offline > 0 {
+        warnings.push(format!(
+            "no broker leads {}; see: quire cluster status",
+            counted(offline as u64, "partition")
+        ));
+    }
+    let Some(undeletion) = undeletion else {
+        warnings.push(
+            "not every broker is upgraded, so records that passed their retention meanwhile have expired"
+                .to_owned(),
+        );
+        return warnings;
+    };
+
+    let replicas = topic.partitions.iter().map(|partition| partition.replicas.len()).min().unwrap_or(0);
+    if replicas < undeletion.replicas as usize {
+        warnings.push(format!(
+            "it had {} replicas and now has {replicas}, because brokers were removed",
+            undeletion.replicas
+        ));
+    }
+    // A tombstone's deadline is stored in its batch, so it cannot be delayed.
+    let tombstone_time = setting_of(topic, "delete.retention.ms").parse().map(Duration::from_millis);
+    if is_compacted(topic) && tombstone_time.is_ok_and(|time| undeletion.retention_delay >= time / 2) {
+        warnings.push(
+            "delete.retention.ms went on meanwhile, so a group that is behind may miss expired tombstones"
+                .to_owned(),
+        );
+    }
+    warnings
+}
+
+/// Waits until the topic's running groups have its partitions, and returns the warnings about them.
+pub async fn wait_for_groups(admin: &Admin, topic: &TopicDescription, wait: Duration) -> Vec<String> {
+    let deadline = Instant::now() + wait;
+    let mut warnings = BTreeSet::new();
+    let mut is_first = true;
+    loop {
+        let all = admin.all_group_reports().await.ok();
+        let is_complete = all.as_ref().is_some_and(|all| all.unknown.is_empty());
+        let running = Vec::from_iter(all.iter().flat_map(|all| &all.reports).filter(|report| {
+            let summary = &report.description.summary;
+            summary.members > 0 && summary.topics.contains(&topic.name)
+        }));
+        if is_first {
+            warnings.extend(running.iter().filter_map(|report| describe_first_offsets(report, topic)));
+        }
+
+        let moving = Vec::from_iter(running.iter().filter(|report| is_moving(report)));
+        // At the first look, a coordinator may not have the undeletion in its metadata yet.
+        let is_done = running.is_empty() || (moving.is_empty() && !is_first);
+        if is_done || Instant::now() >= deadline {
+            let names = moving.iter().map(|report| one_line(&report.description.summary.name));
+            warnings.extend(names.map(|name| {
+                format!("group {name} is still rebalancing; it continues at its offsets afterwards")
+            }));
+            if !is_complete {
+                warnings.insert("some groups could not be checked; see: quire group list".to_owned());
+            }
+            return Vec::from_iter(warnings);
+        }
+        is_first = false;
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn is_moving(report: &GroupReport) -> bool {
+    report.pending_change.is_some() || report.description.summary.state == GroupState::Reconciling
+}
+
+/// The coordinator commits the log start where a running group has no offset, so that the group skips nothing.
+fn describe_first_offsets(report: &GroupReport, topic: &TopicDescription) -> Option<String> {
+    let group = &report.description;
+    let offsets = group.offsets.iter().filter(|offset| offset.id.topic == topic.id);
+    let committed = BTreeMap::from_iter(offsets.map(|offset| (offset.id.partition, offset.offset)));
+    let at_start = topic.partitions.iter().filter(|partition| {
+        partition.log_start < partition.high_watermark
+            && committed.get(&partition.partition) == Some(&partition.log_start)
+    });
+    let missing = Vec::from_iter(at_start.map(|partition| partition.partition));
+    if missing.is_empty() {
+        return None;
+    }
+
+    let named = Vec::from_iter(missing.iter().take(NAMED_PARTITIONS_MAX).map(ToString::to_string));
+    Some(format!(
+        "group {} had committed no record of {} {}{}, so it starts at the first one there",
+        one_line(&group.summary.name),
+        if missing.len() == 1 { "partition" } else { "partitions" },
+        named.join(", "),
+        if missing.len() > named.len() { " and more" } else { "" }
+    ))
+}
