@@ -329,7 +329,14 @@ pub(crate) async fn hold(caller: &Caller, group: &str, action: HoldAction) -> Re
         audit::propose(caller, controller::Request::enable_feature(Feature::GroupHolds)).await?;
     }
 
-    let starts = Box::pin(find_starts(&caller.context, &description, &action)).await;
+    let mut starts = Box::pin(find_starts(&caller.context, &description, &action)).await;
+    // A reset's permission was checked only for the topics that it names.
+    starts.retain(|(id, _)| {
+        let image = caller.image();
+        image.topic(id.topic).is_some_and(|topic| {
+            access::is_allowed(&image, caller.requester(), Operation::Read, Resource::Topic(&topic.name))
+        })
+    });
     let request =
         HoldRequest { group: group.into(), principal: caller.principal.as_str().into(), action, starts };
     match authorized.send(Request::Hold(request)).await? {

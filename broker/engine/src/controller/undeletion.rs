@@ -53,7 +53,7 @@ pub struct Undeletion {
     pub at: Timestamp,
     /// The time for which the topic was deleted, including earlier deletions that still delayed its retention.
     pub retention_delay: Duration,
-    /// The first leader epoch of each partition after the undeletion. Empty unless the topic had a newcomer.
+    /// The first leader epoch of each partition after the undeletion. Empty if the topic was renamed.
     pub first_epochs: Vec<LeaderEpoch>,
     /// The newcomer that this undeletion renamed.
     pub set_aside: Option<TopicId>,
@@ -64,8 +64,8 @@ pub struct Undeletion {
 }
 
 impl Undeletion {
-    /// Whether another topic had the name meanwhile. The clients' positions and sequence numbers may then belong to that topic.
-    pub fn had_newcomer(&self) -> bool {
+    /// Whether another topic may have had the name meanwhile. The clients' positions and sequence numbers then belong to that topic.
+    pub fn may_have_had_newcomer(&self) -> bool {
         !self.first_epochs.is_empty()
     }
 
@@ -118,14 +118,9 @@ pub(super) fn undelete(
     };
     quotas::check_partitions(image, topic.creator.as_deref(), topic.partitions.len() as u32)?;
 
-    // Any other topic of this name that was deleted later has also had the clients.
-    let is_successor = |other: &Arc<Topic>| {
-        other.id != id
-            && other.name == topic.name
-            && other.soft_deletion.is_some_and(|later| later.deleted_at >= deletion.deleted_at)
-    };
+    // A free name proves nothing: a newcomer may have had the clients, and have been purged since.
     let mut first_epochs = Vec::new();
-    if keeps_name && (newcomer.is_some() || image.soft_deleted_topics().any(is_successor)) {
+    if keeps_name && image.supports(Feature::UndeletionNotes) {
         let raised =
             Vec::from_iter(topic.partitions.iter().map(|partition| in_first_epoch(partition, newcomer)));
         first_epochs.extend(raised.iter().map(|partition| partition.leader_epoch));

@@ -27,6 +27,7 @@ use super::records::{
 };
 use super::request::{HoldAction, HoldRequest, ResetOffsets};
 use super::state::{Group, positions_bytes};
+use super::undeleted::UNDELETION_PRINCIPAL;
 use super::{CoordinatorError, GroupUpdate, Groups, Partitions, Topics};
 use crate::mutant::{self, Mutant};
 
@@ -40,6 +41,7 @@ impl Groups {
         let state = self.existing_group(&group)?;
         let mut hold = state.hold.as_deref().cloned().unwrap_or_default();
         let paused_at = hold.pause.as_ref().map(|pause| pause.at);
+        let follows_undeletion = hold.pending_reset().is_some_and(|reset| *reset.by == *UNDELETION_PRINCIPAL);
         match action {
             HoldAction::Pause if hold.pause.is_some() => return Ok(Vec::new()),
             HoldAction::Pause => {
@@ -57,6 +59,11 @@ impl Groups {
             HoldAction::CancelReset { id } if hold.pending_reset().is_none_or(|it| it.id != id) => {
                 return Ok(Vec::new());
             }
+            // The members may have committed their positions in the newcomer.
+            HoldAction::CancelReset { .. } if follows_undeletion => {
+                let why = "it is returning to its offsets in an undeleted topic; wait for that";
+                return Err(CoordinatorError::CannotHold { group, why });
+            }
             HoldAction::CancelReset { .. } => hold.reset = None,
             HoldAction::Reset { id, .. } if state.has_reset(id) => return Ok(Vec::new()),
             HoldAction::Reset { id, is_skip, offsets, forget } => {
@@ -68,11 +75,10 @@ impl Groups {
                     .pending_reset()
                     .is_some_and(|it| it.positions.keys().any(|id| !positions.contains_key(id)))
                 {
-                    let why = match hold.pause {
-                        Some(_) => "a reset of other partitions has not finished; wait for it",
-                        None => {
-                            "a reset of other partitions has not finished; wait for it, or cancel it with 'quire group resume'"
-                        }
+                    let why = if hold.pause.is_some() || follows_undeletion {
+                        "a reset of other partitions has not finished; wait for it"
+                    } else {
+                        "a reset of other partitions has not finished; wait for it, or cancel it with 'quire group resume'"
                     };
                     return Err(CoordinatorError::CannotHold { group, why });
                 }

@@ -37,7 +37,7 @@ impl Groups {
         change.init_missing_offsets(topic.id, undeletion);
         let mut records = change.finish();
 
-        if undeletion.had_newcomer() && has_kafka_members {
+        if undeletion.may_have_had_newcomer() && has_kafka_members {
             let state = self.group(group).expect("the group has members");
             let positions = state.positions(Vec::from_iter(topic.partitions()).iter());
             records.extend(self.reset_to(now, group, positions));
@@ -51,7 +51,7 @@ impl Groups {
             let is_missed = |topic: &TopicId| {
                 let undeletion = self.topics.topic(*topic).and_then(|topic| topic.undeletion.as_ref());
                 undeletion.is_some_and(|undeletion| {
-                    undeletion.had_newcomer()
+                    undeletion.may_have_had_newcomer()
                         && group.topic_offsets(*topic).all(|(_, offset)| offset.committed_at < undeletion.at)
                 })
             };
@@ -66,6 +66,7 @@ impl Groups {
         if let Some(pending) = hold.reset.as_mut().filter(|reset| !reset.is_applied) {
             positions.append(&mut pending.positions);
             (pending.positions, pending.is_skip) = (positions, false);
+            pending.by = UNDELETION_PRINCIPAL.into();
             let mut change = GroupUpdate::of(self, group, now);
             change.put_hold(Some(hold));
             if !change.state().native().members.is_empty() {
@@ -82,7 +83,12 @@ impl Groups {
             }
         }
         let action = HoldAction::Reset { id: now.0 as u64, is_skip: false, offsets, forget };
-        let request = HoldRequest { group: group.clone(), principal: UNDELETION_PRINCIPAL.into(), action };
+        let request = HoldRequest {
+            group: group.clone(),
+            principal: UNDELETION_PRINCIPAL.into(),
+            action,
+            starts: Vec::new(),
+        };
         // Some frameworks cannot be moved. They still get the rebalance.
         self.decide_hold(now, request).unwrap_or_default()
     }

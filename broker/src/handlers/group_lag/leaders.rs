@@ -41,7 +41,7 @@ pub(super) async fn fetch_backlogs(peers: &Peers, positions: PositionsByLeader) 
     join_all(positions.into_iter().map(|(leader, positions)| fetch_from(peers, leader, positions))).await
 }
 
-async fn fetch_from(peers: &Peers, leader: BrokerId, positions: BTreeSet<Position>) -> Backlogs {
+pub(super) async fn fetch_from(peers: &Peers, leader: BrokerId, positions: BTreeSet<Position>) -> Backlogs {
     let mut found = Backlogs::new();
     let positions = Vec::from_iter(positions);
     let mut rest = &positions[..];

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use quire_engine::controller::Image;
 use quire_engine::group::description::GroupDescription;
 use quire_engine::group::records::Protocol;
@@ -10,10 +11,10 @@ use quire_engine::group::request::HoldAction;
 use quire_protocol::{Offset, PartitionIndex, TopicPartition};
 use tokio::time::timeout;
 
-use super::leaders::{Backlogs, fetch_backlogs, positions_by_leader};
+use super::leaders::{Backlogs, fetch_from, positions_by_leader};
 use crate::handlers::context::Context;
 
-/// A group must be paused in an outage too, so the request continues without the leaders after this time.
+/// A group must be paused in an outage too, so the request continues without a silent leader after this time.
 const LOOKUP_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// Returns the `starts` of a hold's request.
@@ -25,8 +26,11 @@ pub(crate) async fn find_starts(
     let image = context.image();
     let partitions = select_partitions(&image, group, action);
     let positions = positions_by_leader(partitions.iter().map(|id| (*id, Offset::ZERO)), &image);
-    let fetched = timeout(LOOKUP_TIME_MAX, fetch_backlogs(&context.cluster.peers, positions)).await;
-    let backlogs = Backlogs::from_iter(fetched.unwrap_or_default().into_iter().flatten());
+    let lookups = positions.into_iter().map(|(leader, positions)| {
+        timeout(LOOKUP_TIME_MAX, fetch_from(&context.cluster.peers, leader, positions))
+    });
+    let backlogs =
+        Backlogs::from_iter(join_all(lookups).await.into_iter().flat_map(Result::unwrap_or_default));
 
     let starts = partitions.into_iter().filter_map(|id| match (backlogs.get(&(id, Offset::ZERO)), action) {
         // The members continue at once, so the operator could not prevent a replay of the whole partition.

@@ -11,7 +11,7 @@ use crate::output::{one_line, shell_command, shell_option};
 const KNOWN_ASSIGNORS: [&str; 6] =
     ["range", "roundrobin", "sticky", "cooperative-sticky", "RoundRobinAssigner", "rack-affinity"];
 /// The coordinator refuses to change these groups, and gives the reason.
-const REFUSED_ASSIGNORS: [&str; 2] = ["stream", "faust"];
+pub(crate) const REFUSED_ASSIGNORS: [&str; 2] = ["stream", "faust"];
 
 /// Returns the warnings to show before a pause.
 pub fn before_pause(group: &Snapshot) -> Vec<String> {

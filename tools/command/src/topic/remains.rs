@@ -19,7 +19,10 @@ const UNCHECKED_NOTE: &str =
 /// # Errors
 /// If the purge fails.
 pub async fn purge(admin: &Admin, name: &str) -> Result<Vec<String>, Error> {
+    let before = admin.list_deleted_topics().await.unwrap_or_default().topics;
     let remains = admin.purge_topic_with_remains(name).await?;
+    let name = before.iter().find(|topic| topic.id.to_string() == name).map_or(name, |topic| &topic.name);
+
     let absent = remains.absent_brokers.iter();
     let mut notes =
         Vec::from_iter(absent.map(|id| format!("broker {id} is down, and keeps its files until it returns")));

@@ -8,6 +8,7 @@ use quire_protocol::limits;
 use tokio::time::{Instant, sleep};
 
 use super::settings::{is_compacted, setting_of};
+use crate::group::warnings::REFUSED_ASSIGNORS;
 use crate::offset_list::OffsetList;
 use crate::output::{counted, one_line};
 use crate::time;
@@ -91,6 +92,7 @@ pub async fn wait_for_groups(admin: &Admin, topic: &TopicDescription, wait: Dura
         }));
         if is_first {
             warnings.extend(running.iter().filter_map(|report| describe_first_offsets(report, topic)));
+            warnings.extend(running.iter().filter_map(|report| describe_unmoved(report)));
         }
 
         let moving = Vec::from_iter(running.iter().filter(|report| is_moving(report)));
@@ -109,6 +111,18 @@ pub async fn wait_for_groups(admin: &Admin, topic: &TopicDescription, wait: Dura
         is_first = false;
         sleep(POLL_INTERVAL).await;
     }
+}
+
+/// The coordinator does not move Kafka Streams, Faust and Connect's sinks.
+fn describe_unmoved(GroupReport { description: group, .. }: &GroupReport) -> Option<String> {
+    let is_sink = group.members.iter().any(|member| member.client_name.starts_with("connector-consumer-"));
+    if !is_sink && !REFUSED_ASSIGNORS.contains(&group.assignor.as_str()) {
+        return None;
+    }
+    Some(format!(
+        "group {} cannot be moved while it runs. If it has read a newer topic of this name, it may skip records: stop it, and reset it",
+        one_line(&group.summary.name)
+    ))
 }
 
 fn is_moving(report: &GroupReport) -> bool {

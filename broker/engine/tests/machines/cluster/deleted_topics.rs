@@ -305,3 +305,14 @@ fn the_leader_epoch_of_a_name_does_not_go_back() {
     assert!(cluster.partition(old).leader_epoch > seen);
     check_replay(&cluster, 0);
 }
+
+/// A purged newcomer leaves no trace in the metadata.
+#[test]
+fn a_free_name_may_have_had_a_newcomer() {
+    let mut cluster = upgraded(1);
+    let id = cluster.create_topic(small_topic("flights"));
+    cluster.request(soft_delete("flights"));
+    cluster.request(undelete(id, "flights"));
+    let undeletion = cluster.image().topic(id.topic).expect("it is back").undeletion.clone();
+    assert!(undeletion.is_some_and(|undeletion| undeletion.may_have_had_newcomer()));
+}

@@ -7,11 +7,12 @@ use quire_engine::controller::undeletion::Undeletion;
 use quire_engine::coordination::Event;
 use quire_engine::group::Topics;
 use quire_engine::group::coordinator::Input;
+use quire_engine::group::request::{HoldAction, HoldRequest, Request};
 use quire_engine::group::topics::Topic;
 use quire_protocol::{LeaderEpoch, Offset, PartitionIndex};
 
 use super::classic::rig::{ClassicRig, leaving_member, member_ref, rebalancing_error, stable_group};
-use super::rig::{offset, partition, topic, topics};
+use super::rig::{GROUP, offset, partition, topic, topics};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -62,10 +63,24 @@ fn a_position_in_the_newcomer_does_not_replace_the_offset_even_if_the_coordinato
 }
 
 #[test]
-fn without_a_newcomer_the_group_only_rebalances() {
+fn under_another_name_the_group_only_rebalances() {
     let (mut classic, member, generation) = group_of_deleted_topic();
     undelete(&mut classic, Vec::new());
     assert_eq!(classic.heartbeat(&member, generation), rebalancing_error());
     assert!(classic.rig.describe().hold.is_none());
     assert_eq!(classic.rig.offsets(), [(partition("a", 0), 40), (partition("a", 1), 7)].into());
+}
+
+#[test]
+fn the_return_to_the_offsets_cannot_be_cancelled() {
+    let (mut classic, ..) = group_of_deleted_topic();
+    let action = HoldAction::CancelReset { id: classic.rig.now.wall.0 as u64 };
+    undelete(&mut classic, vec![LeaderEpoch(2); 2]);
+    let cancel = HoldRequest { group: GROUP.into(), principal: "ada".into(), action, starts: Vec::new() };
+    assert!(
+        classic
+            .rig
+            .request(Request::Hold(cancel))
+            .is_err_and(|error| error.to_string().contains("undeleted"))
+    );
 }

@@ -105,9 +105,9 @@ pub(in crate::listeners::kafka) fn decode_fetch(
         SessionRequest { group, member, epoch, is_renewal, partitions: read_partitions(image, &mut fields)? };
     let mut forgotten = BTreeSet::new();
     for topic in fields.read_structures::<ForgottenTopic>(1)? {
-        forgotten.extend(
-            topic.partitions.iter().map(|index| topic_partition(topic_id(image, topic.topic_id), *index)),
-        );
+        // The session may have got the topic under its id from before a renaming.
+        let stored = image.stored_id(topic_id(image, topic.topic_id));
+        forgotten.extend(topic.partitions.iter().map(|index| topic_partition(stored, *index)));
     }
     fields.end_request((
         request,
