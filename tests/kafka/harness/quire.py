@@ -50,7 +50,7 @@ class Quire:
     def __exit__(self, has_failed: object, *_: object) -> None:
         ended = [number for number, process in self.processes.items() if process.poll() is not None]
         try:
-            if not has_failed:
+            if self.processes and not has_failed:
                 assert not ended, f"{self.name}: brokers {ended} ended by themselves"
                 self.processes[1].terminate()
                 assert self.processes[1].wait(SECONDS_MAX) == 0, f"{self.name}: broker 1 did not stop cleanly"
@@ -63,8 +63,13 @@ class Quire:
     def start_process(self, number: int, *words: object, variables: dict[str, str] = {}, **options: Any) -> Process:
         """Runs `quire` with these words as broker `number`. Clients do not get the `variables`."""
         log = self.folder / f"broker-{number}.log"
-        self.processes[number] = start([binary(), *words], log, env=self.env | variables, cwd=self.folder, **options)
+        command = [*self.command_prefix(number), binary(), *words]
+        self.processes[number] = start(command, log, env=self.env | variables, cwd=self.folder, **options)
         return self.processes[number]
+
+    def command_prefix(self, number: int) -> list[str]:
+        """The command under which this broker runs."""
+        return []
 
     def start_broker(self, number: int, *options: object, variables: dict[str, str] = {}) -> Process:
         return self.start_process(number, "broker", "--stop-on-eof", *options, variables=variables)

@@ -1,0 +1,193 @@
+"""One run: clients start, faults are dealt and healed, and then each replica is read as the leader."""
+import contextlib
+import os
+import signal
+import subprocess
+import time
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from pathlib import Path
+from random import Random
+
+from harness import installs
+from harness.processes import SECONDS_MAX, Process, start, wait_for
+from harness.quire import binary
+from moving.side import library
+
+from .events import Recorder
+from .faults import REPLICA_LOSSES, Faults
+from .hosts import HOSTS, Hosts
+from .model import COPYING_GROUPS, INTERNAL_TOPICS, PARTITIONS, TOPICS
+
+# The clients' names, with their functions in clients.py.
+WRITERS = {
+    **dict.fromkeys(["idem1", "idem2"], "idempotent"),
+    **dict.fromkeys(["txn1", "txn2", "txn3-a", "txn3-b"], "transactional"),
+    **dict.fromkeys(["tcp.cas1", "tcp.cas2", "quic.cas3"], "conditional"),
+}
+MEMBERS = {
+    **dict.fromkeys(["classic.1", "classic.2", "consumer.1", "consumer.2"], "transform"),
+    **dict.fromkeys(["plain1", "plain2"], "grouped"),
+}
+READERS = {"reader": "reader", **dict.fromkeys(["tcp.outcomes", "tcp.compacted", "quic.outcomes"], "native_reader")}
+PLACES = [(topic, partition) for topic, count in PARTITIONS.items() for partition in range(count)]
+RECOVERY_SECONDS_MAX = 180
+
+
+@installs.installed("history/*.java", "clients/java/pom.xml")
+def history_classes(folder: Path) -> None:
+    installs.compile_java(installs.jars(), folder, "history/*.java")
+
+
+@dataclass
+class Plan:
+    seed: int
+    seconds: float
+    faults: list[str]
+    fault_seconds: list[float]
+    rest_seconds: list[float]
+    topic_settings: dict[str, str]
+
+
+class Trial:
+    def __init__(self, plan: Plan, cluster: Hosts) -> None:
+        self.plan = plan
+        self.cluster = cluster
+        self.clients: dict[str, Process] = {}
+        self.record = Recorder(cluster.folder, "run")
+
+    def run(self) -> None:
+        for topic, (partitions, settings) in TOPICS.items():
+            options = [f"--config={name}={value}" for name, value in (settings | self.plan.topic_settings).items()]
+            self.cluster("topic", "create", topic, "--partitions", partitions, "--replicas", 3, *options)
+        try:
+            self.start_clients()
+            for topic in INTERNAL_TOPICS:
+                wait_for(topic, lambda: self.cluster.succeeds("topic", "alter", topic, "--config", "segment.bytes=65536"))
+            self.deal_faults()
+            self.let_clients_finish()
+        finally:
+            self.stop_clients(list(self.clients), seconds=0)
+
+        for host in HOSTS:
+            if self.expect(f"host {host} leads", lambda: self.lead_everything(host)):
+                self.read_replicas(host)
+        self.verify_logs()
+
+    def start_clients(self) -> None:
+        cluster = self.cluster
+        commands = {"java": installs.java("Transactions", more=[history_classes()])}
+        for name, kind in (WRITERS | MEMBERS | READERS).items():
+            commands[name] = installs.python_command(installs.python(), "-m", "history.clients", kind, name, binary())
+        for name, command in commands.items():
+            words = [*command, self.plan.seed, cluster.address, cluster.folder]
+            self.clients[name] = start(words, cluster.folder / f"{name}.log", env=cluster.env, cwd=installs.HERE, process_group=0)
+
+    def stop_clients(self, names: Iterable[str], seconds: float = 40) -> None:
+        stopping = {name: self.clients.pop(name) for name in names}
+        for name, process in stopping.items():
+            if process.poll() is not None:
+                self.note("died", who=name, code=process.returncode)
+            process.terminate()
+
+        deadline = time.monotonic() + seconds
+        for process in stopping.values():
+            try:
+                process.wait(deadline - time.monotonic())
+            except subprocess.TimeoutExpired:
+                os.killpg(process.pid, signal.SIGKILL)
+                process.wait()
+
+    def deal_faults(self) -> None:
+        plan = self.plan
+        random = Random(plan.seed)
+        faults = Faults(self.cluster, random, self.clients)
+        deck: list[str] = []
+        end = time.monotonic() + plan.seconds
+
+        while time.monotonic() < end:
+            deck = deck or random.sample(plan.faults, len(plan.faults))
+            kind = deck.pop()
+            self.note("fault", kind=kind)
+            for description in getattr(faults, kind)():
+                self.note("holding", what=description)
+                time.sleep(random.choice(plan.fault_seconds))
+            self.note("healed")
+
+            if kind in REPLICA_LOSSES and not self.expect(f"all replicas in sync after {kind}", self.cluster.is_ready):
+                return
+            time.sleep(random.choice(plan.rest_seconds))
+            for host, process in self.cluster.processes.items():
+                if process.poll() is not None:
+                    self.note("died", who=f"broker {host}", code=process.returncode)
+                    self.cluster.launch(host)
+
+    def let_clients_finish(self) -> None:
+        cluster = self.cluster
+        self.expect("all replicas in sync", cluster.is_ready)
+        time.sleep(5)
+        self.stop_clients([*WRITERS, "java"])
+
+        no_lag = [0] * PARTITIONS["input"]
+        for group in [*COPYING_GROUPS, "plain"]:
+            self.expect(f"group {group} at the end", lambda: [row["lag"] for row in cluster.group(group)["partitions"]] == no_lag)
+        self.stop_clients(MEMBERS)
+
+        self.expect("no open transaction", lambda: not any(cluster.json("transaction", "list", "--topic", name) for name in TOPICS))
+        time.sleep(5)
+        self.stop_clients(READERS)
+
+    def lead_everything(self, host: int) -> bool:
+        """Returns whether the host leads every partition already, and otherwise asks for that."""
+        cluster = self.cluster
+        has_all = True
+        for topic in TOPICS:
+            rows = [row for row in cluster.partitions(topic) if {row["leader"], row["replicas"][0]} != {cluster.ids[host]}]
+            for row in rows:
+                cluster.reassign(topic, row["partition"], sorted(HOSTS, key=lambda other: other != host))
+            if rows:
+                cluster.succeeds("topic", "elect", topic)
+                has_all = False
+        return has_all
+
+    def read_replicas(self, host: int) -> None:
+        kafka = library()
+        settings = {"enable.auto.commit": False, "enable.partition.eof": True, "check.crcs": True, "auto.offset.reset": "earliest"}
+        records: dict[tuple[str, int], list[tuple[int, str]]] = {place: [] for place in PLACES}
+        stable: dict[tuple[str, int], int] = {}
+        deadline = time.monotonic() + SECONDS_MAX
+
+        with kafka.Consumer(settings | {"bootstrap.servers": self.cluster.address, "group.id": "unused"}) as consumer:
+            consumer.assign([kafka.TopicPartition(*place, kafka.OFFSET_BEGINNING) for place in PLACES])
+            while len(stable) < len(PLACES) and time.monotonic() < deadline:
+                for message in consumer.consume(1000, 0.2):
+                    place = message.topic(), message.partition()
+                    if not message.error():
+                        id = message.value() if message.topic() == "indexed" else dict(message.headers())["id"]
+                        records[place].append((message.offset(), id.decode()))
+                    elif message.error().code() == kafka.KafkaError._PARTITION_EOF:
+                        stable[place] = message.offset()
+
+        for topic in TOPICS:
+            for row in self.cluster.partitions(topic):
+                place = topic, row["partition"]
+                offsets = {"start": row["log_start"], "end": row["high_watermark"], "stable": stable.get(place)}
+                self.record("final", replica=host, topic=topic, partition=row["partition"], records=records[place], **offsets)
+
+    def verify_logs(self) -> None:
+        self.cluster.stop(HOSTS, signal.SIGTERM)
+        for host in HOSTS:
+            if not self.cluster.succeeds("log", "verify", self.cluster.data(host), timeout=SECONDS_MAX):
+                self.note("stuck", what=f"log verify of host {host}")
+
+    def expect(self, what: str, condition: Callable[[], bool]) -> bool:
+        began = time.monotonic()
+        is_met = False
+        with contextlib.suppress(AssertionError):
+            is_met = wait_for(what, condition, RECOVERY_SECONDS_MAX)
+        self.note("recovered" if is_met else "stuck", what=what, seconds=round(time.monotonic() - began, 1))
+        return is_met
+
+    def note(self, op: str, **fields: object) -> None:
+        self.record(op, **fields)
+        print(time.strftime("%H:%M:%S"), op, *fields.values(), flush=True)
