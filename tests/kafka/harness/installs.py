@@ -3,13 +3,13 @@
 A missing language or an unreachable registry skips a client. A driver that does not compile is a failure.
 """
 import contextlib
+import fcntl
 import functools
 import hashlib
 import os
 import shutil
 import subprocess
 import sys
-import threading
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
@@ -22,6 +22,7 @@ TARGET = HERE.parent.parent / "target"
 INSTALL_SECONDS_MAX = 1200
 # Short runs are cheaper without the optimizing compiler.
 LIGHT_JVM = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx512m"]
+UNOPTIMIZED_GO = "-gcflags=all=-N -l -dwarf=false"
 
 build = functools.partial(run, timeout=INSTALL_SECONDS_MAX)
 
@@ -53,13 +54,16 @@ def installed(*patterns: str) -> Callable[[Callable[[Path], None]], Callable[[],
     """Turns `install(folder)` into a function that returns the folder, up to date with these sources."""
 
     def decorate(install: Callable[[Path], None]) -> Callable[[], Path]:
-        folder, lock = TARGET / "kafka" / install.__name__, threading.Lock()
+        folder = TARGET / "kafka" / install.__name__
 
         def ensure() -> Path:
             sources = sorted(path for pattern in patterns for path in HERE.glob(pattern) if path.is_file())
             digest = hashlib.sha256(b"".join(path.read_bytes() for path in sources)).hexdigest()
             stamp = folder / "installed"
-            with lock:
+            folder.parent.mkdir(parents=True, exist_ok=True)
+            # Threads install at the same time, and so do the gate's steps.
+            with open(folder.with_suffix(".lock"), "w") as lock:
+                fcntl.flock(lock, fcntl.LOCK_EX)
                 if not stamp.exists() or stamp.read_text() != digest:
                     with contextlib.suppress(FileNotFoundError):
                         shutil.rmtree(folder)
@@ -138,7 +142,7 @@ def java(main: str, *, jvm: Iterable[str] = LIGHT_JVM, jars: Callable[[], Path] 
 
 def build_go(folder: Path, output: str, *packages: str, modfile: str = "go.mod") -> None:
     download("go", "mod", "download", f"-modfile={modfile}", cwd=folder)
-    options = ("-buildvcs=false", "-gcflags=all=-N -l -dwarf=false", f"-modfile={modfile}")
+    options = ("-buildvcs=false", UNOPTIMIZED_GO, f"-modfile={modfile}")
     build("go", "build", *options, "-o", output, *packages, cwd=folder, env=os.environ | {"CGO_ENABLED": "0"})
 
 

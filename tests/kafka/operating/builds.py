@@ -1,0 +1,32 @@
+"""Installs the services."""
+import os
+import shutil
+from pathlib import Path
+
+from harness import installs
+from harness.installs import HERE, TARGET, installed
+
+
+def service_commands() -> dict[str, list[object]]:
+    """The command for each library. It takes the brokers' addresses as its last argument."""
+    rust = Path(os.environ.get("QUIRE_SERVICE", TARGET / "debug/service")).absolute()
+    if not rust.exists():
+        raise installs.Skipped(f"{rust} is missing: run `cargo build --workspace --bins`, or set QUIRE_SERVICE")
+    return {
+        "java": installs.java("Service", more=[service_classes()]),
+        "librdkafka": installs.python_command(installs.python(), HERE / "operating/services/librdkafka.py"),
+        "kafka-go": [kafka_go_service() / "bin/service"],
+        "rust": [rust],
+    }
+
+
+@installed("operating/services/*.java", "clients/java/pom.xml")
+def service_classes(folder: Path) -> None:
+    installs.compile_java(installs.jars(), folder, "operating/services/*.java")
+
+
+@installed("programs/kafka_go/go.*", "programs/kafka_go/service/*")
+def kafka_go_service(folder: Path) -> None:
+    installs.need("go")
+    shutil.copytree(HERE / "programs/kafka_go", folder, dirs_exist_ok=True)
+    installs.build_go(folder, "bin/", "./service")

@@ -1,0 +1,242 @@
+"""Chores that pause, move and delete the groups of a topic."""
+import threading
+import time
+from collections.abc import Iterator
+from itertools import pairwise
+from random import Random
+
+from harness.processes import wait_for
+
+from ..audit import committed_offsets, lasting, wait_for_running_groups
+from ..terminal import INTERRUPTED, PATIENCE_SECONDS, Result, settle
+from ..topic import Group, Topic
+
+TARGETS = [("--to", "beginning"), ("--to", "3"), ("--to", "15s"), ("--to", "end"), ("--shift", "-10"), ("--shift", "+2")]
+# `quire group explain` reports a partition after ten seconds without a commit.
+STALL_SECONDS = 12
+# A handler hangs for this long after the start of an undo.
+UNDO_SECONDS = 5
+
+
+def some_groups(topic: Topic, random: Random) -> list[Group]:
+    return random.sample(topic.groups, random.randint(2, len(topic.groups)))
+
+
+def pause(topic: Topic, random: Random) -> Iterator[None]:
+    groups = some_groups(topic, random)
+    interrupt_after = random.choice([None, None, random.uniform(0, 2)])
+    topic.for_each(groups, lambda group: pause_group(topic, group, interrupt_after))
+    topic.burst()
+    yield
+
+    if random.random() < 0.3:
+        topic.for_each(groups, lambda group: follow_explanation(topic, group))
+    topic.for_each(groups, lambda group: resume_group(topic, group))
+    wait_for_running_groups(topic)
+    yield
+
+
+def pause_group(topic: Topic, group: Group, interrupt_after: float | None) -> None:
+    before = topic.describe(group)
+    if not before["partitions"]:
+        return
+    if interrupt_after is not None:
+        topic.terminal.interrupt(interrupt_after, "group", "pause", group.name)
+    topic.terminal.must("group", "pause", group.name)
+
+    ends = {}
+    if group.is_consuming and not topic.ledger.is_deleted:
+        stored_ends = topic.ledger.log_starts | {record.partition: record.offset + 1 for record in topic.terminal.read(topic.name)}
+        quiet = [row["partition"] for row in before["partitions"] if row["member"] and row["committed"] is None]
+        ends = {partition: stored_ends.get(partition, 0) for partition in quiet}
+    group.progress.pause(ends, time.monotonic())
+
+
+def resume_group(topic: Topic, group: Group) -> None:
+    if group.progress.is_paused:
+        group.progress.resume()
+        topic.terminal.must("group", "resume", group.name)
+
+
+def reset(topic: Topic, random: Random) -> Iterator[None]:
+    groups = some_groups(topic, random)
+    target = ("--topic", topic.name, *random.choice(TARGETS))
+    manner = random.choice(["plain", "plain", "forgetful", "interrupted", "repeated"])
+    seconds = random.uniform(0, 2)
+
+    def move(group: Group) -> None:
+        # A shift needs a committed offset.
+        if topic.ledger.is_deleted or not committed_offsets(topic, group):
+            return
+        if manner == "forgetful":
+            paste_advice(topic, group, reset_group(topic, group, *target))
+        elif manner == "interrupted":
+            topic.terminal.interrupt(seconds, "group", "reset", group.name, *target, "--live")
+        for _ in range(2 if manner == "repeated" else 1):
+            reset_group(topic, group, *target, "--live", may_be_refused=False)
+
+    topic.for_each(groups, move)
+    yield
+
+    if random.random() < 0.5 and not topic.ledger.is_deleted:
+        topic.for_each(groups, lambda group: reset_group(topic, group, "--undo", "--live"))
+    yield
+
+
+def reset_group(topic: Topic, group: Group, *options: str, may_be_refused: bool = True) -> Result:
+    """The group continues at the offsets that the command prints. A refused reset moves nothing."""
+    began = time.monotonic()
+    run = topic.terminal.may if may_be_refused else topic.terminal.must
+    result = run("group", "reset", group.name, *options, "--json")
+    if result.code != 0:
+        return result
+
+    for row in result.rows:
+        if row["topic"] != topic.name or row["dry_run"]:
+            continue
+        if row["to"] is None:
+            group.progress.positions.pop(row["partition"], None)
+        else:
+            group.progress.reset(row["partition"], before=row["from"], to=row["to"], at=began)
+    topic.ledger.forget_trimmed_positions()
+    return result
+
+
+def cancel(topic: Topic, random: Random) -> Iterator[None]:
+    """A wrong reset waits for a busy member, and gets Ctrl-C and then `--undo`."""
+    yield from reset(topic, random)
+    topic.for_each(groups_that_can_hang(topic), lambda group: cancel_reset(topic, group))
+    yield
+
+
+def cancel_reset(topic: Topic, group: Group) -> None:
+    def is_under_way() -> bool:
+        return "is under way" in topic.terminal.execute("group", "explain", group.name).output
+
+    timer = threading.Timer(UNDO_SECONDS, release, [group])
+    try:
+        hang(topic, group)
+        before = committed_offsets(topic, group)
+        # A reset that moves nothing does not count for an undo.
+        if all(offset <= topic.ledger.log_starts.get(partition, 0) for partition, offset in before.items()):
+            return
+        command = ("group", "reset", group.name, "--topic", topic.name, "--to", "beginning", "--live")
+        mistake = topic.terminal.run(*command, interrupt_if=is_under_way)
+        timer.start()
+        began = time.monotonic()
+        is_known = mistake.code in (0, *INTERRUPTED)
+        result = topic.terminal.run("group", "reset", group.name, "--undo", "--live", "--json") if is_known else mistake
+    finally:
+        timer.cancel()
+        release(group)
+
+    # A repeated command would change what the undo refers to, so an unknown outcome ends the check.
+    if result.code != 0:
+        topic.terminal.must("group", "resume", group.name)
+        return
+    moves = [row for row in result.rows if row.get("topic") == topic.name and row["to"] is not None]
+    if any(row["to"] < before.get(row["partition"], 0) for row in moves):
+        topic.transcript.find(f"{group.name} was at {before}, and the undo of an interrupted reset takes back an older one")
+        for row in moves:
+            group.progress.reset(row["partition"], before=row["from"], to=row["to"], at=began)
+
+
+def stall(topic: Topic, _random: Random) -> Iterator[None]:
+    """A handler hangs at a record. The operator asks why, stops the service, and pastes the advice."""
+
+    def unblock(group: Group) -> None:
+        try:
+            hang(topic, group)
+            time.sleep(STALL_SECONDS)
+            explanation = topic.terminal.may("group", "explain", group.name)
+            topic.stop(group)
+            time.sleep(3)  # More records arrive.
+            paste_advice(topic, group, explanation)
+        finally:
+            release(group)
+            topic.start(group)
+
+    topic.for_each(groups_that_can_hang(topic), unblock)
+    yield
+
+
+def groups_that_can_hang(topic: Topic) -> list[Group]:
+    """kafka-go rebalances while its handler works, and the manual lets a commit count that arrives after that."""
+    return [group for group in topic.groups if group.is_consuming and group.library != "kafka-go" and not topic.ledger.is_deleted]
+
+
+def hang(topic: Topic, group: Group) -> None:
+    topic.transcript.note(f"the handlers of {group.name} hang")
+    for member in group.members:
+        member.should_hang = True
+    wait_for(f"{group.name} to receive a record", lambda: any(member.is_hanging for member in group.members), PATIENCE_SECONDS)
+
+
+def release(group: Group) -> None:
+    for member in group.members:
+        member.release()
+
+
+def outage(topic: Topic, random: Random) -> Iterator[None]:
+    """Services stop while records arrive. The operator asks about their groups, or deletes them."""
+    groups = some_groups(topic, random)
+    topic.for_each(groups, topic.stop)
+    topic.burst()
+    yield
+
+    action = random.choice([follow_explanation, follow_explanation, delete_group, delete_group_as_kafka_tool])
+    topic.for_each(groups, lambda group: action(topic, group))
+    yield
+
+    topic.for_each(groups, topic.start)
+    yield
+
+
+def delete_group(topic: Topic, group: Group) -> None:
+    check_deletion(topic, group, topic.terminal.may("group", "delete", group.name))
+
+
+def delete_group_as_kafka_tool(topic: Topic, group: Group) -> None:
+    check_deletion(topic, group, settle(lambda: topic.terminal.kafka("delete_consumer_groups", group.name, group.name)))
+
+
+def check_deletion(topic: Topic, group: Group, result: Result) -> None:
+    """The deletion is refused while the session of a member lasts whose request to leave was lost."""
+    if result.code == 0 or "UNKNOWN_GROUP" in result.messages or "NOT_FOUND" in result.messages:
+        group.progress.delete()
+        assert not lasting(lambda: committed_offsets(topic, group)), f"{group.name} keeps its offsets, although {result}"
+
+
+def follow_explanation(topic: Topic, group: Group) -> None:
+    if not topic.ledger.is_deleted:
+        paste_advice(topic, group, topic.terminal.may("group", "explain", group.name))
+
+
+def paste_advice(topic: Topic, group: Group, result: Result) -> None:
+    """Advice works in the state that made Quire print it, and does no harm if it is run twice."""
+    for advice in result.advice:
+        match advice:
+            case ["group", "resume", _]:
+                group.progress.resume()
+                topic.terminal.must(*advice)
+                topic.terminal.must(*advice)
+            case ["group", "reset", _, *options]:
+                paste_reset(topic, group, options)
+            case _:
+                # Such advice announces no change, so the next audit reports any.
+                pasted = topic.terminal.interrupt(15, *advice)
+                assert pasted.code != 2, f"the advice {pasted}"
+
+
+def paste_reset(topic: Topic, group: Group, options: list[str]) -> None:
+    first = reset_group(topic, group, *options, may_be_refused=False)
+    second = reset_group(topic, group, *options)
+    values = dict(pairwise(options))
+    if "--partition" not in values or "--dry-run" in options:
+        return
+
+    # The advice itself announces the skip. After an attempt with an unknown outcome, the command prints no move.
+    if "--forward-only" in options:
+        group.progress.advance(int(values["--partition"]), int(values["--to"]))
+    skips_more = any(row["from"] is not None and row["to"] > row["from"] for row in second.rows)
+    assert not skips_more, f"the advice `{first.command}` skips another record when repeated"

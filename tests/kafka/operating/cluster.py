@@ -1,0 +1,42 @@
+"""Three brokers with an archive in a folder. Only the settings that describe the machine differ from the defaults."""
+import shutil
+import tomllib
+
+from harness.processes import SECONDS_MAX, reserve_address
+from harness.quire import Cluster
+
+
+class DefaultCluster(Cluster):
+    """A broker's number stands for its machine. A replacement has the same number and addresses, and a new id."""
+
+    CONFIG = """
+        broker = {{ data_dir = "data-{number}", shards = 1 }}
+        network = {{ listen = "{native}", peer_listen = "{peer}" }}
+        admin = {{ listen = "127.0.0.1:0" }}
+        # With the default timers, brokers that wait for a processor fail over without end.
+        cluster = {{ session_ms = 6000, round_trip_ms_max = 250 }}
+        [kafka]
+    """
+
+    def start(self) -> None:
+        self.bucket = self.folder / "data-bucket"
+        self.bucket.mkdir()
+        self.env["QUIRE_ARCHIVE_URL"] = str(self.bucket)
+        super().start()
+
+    def listeners(self) -> dict[str, dict[str, str]]:
+        self.direct.append(reserve_address())
+        return {"listen": {"direct": self.direct[-1]}}
+
+    def native_address(self, number: int) -> str:
+        return str(tomllib.loads((self.folder / f"{number}.toml").read_text())["network"]["listen"])
+
+    def stop(self, number: int) -> int:
+        """Returns the broker's exit code."""
+        self.processes[number].terminate()
+        self.processes[number].wait(SECONDS_MAX)
+        return self.processes.pop(number).returncode
+
+    def replace(self, number: int, token: str) -> None:
+        shutil.rmtree(self.folder / f"data-{number}")
+        self.launch(number, "--join", self.native_address(min(self.processes)), "--token", token)

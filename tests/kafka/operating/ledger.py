@@ -1,0 +1,152 @@
+"""The manual's promises for one topic name, as a model without I/O.
+
+The services enter acknowledgements and deliveries. The operator enters only the changes that a command has announced.
+Every record has a value of its own, which identifies it. Times are seconds of the monotonic clock.
+"""
+import math
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+# A broker applies a deletion later than the controller, and accepts records until then.
+METADATA_LAG_SECONDS_MAX = 10
+LATE_SECONDS = 5
+
+
+class Stored(NamedTuple):
+    partition: int
+    offset: int
+    value: str
+
+
+class Acknowledged(NamedTuple):
+    record: Stored
+    sent_at: float
+    acknowledged_at: float
+
+
+class Period(NamedTuple):
+    """The time during which a topic had the name."""
+
+    start: float
+    end: float
+
+    def overlaps(self, write: Acknowledged) -> bool:
+        return self.start <= write.acknowledged_at and write.sent_at <= self.end + METADATA_LAG_SECONDS_MAX
+
+
+class Position(NamedTuple):
+    """A group must receive every record from `offset` on. Deliveries before `rewound_at` do not count."""
+
+    offset: int
+    rewound_at: float = 0
+
+
+@dataclass
+class Progress:
+    """One group's part of the ledger.
+
+    A partition has no position before the group's first commit there. Until then `auto.offset.reset=latest` may skip its records.
+    """
+
+    positions: dict[int, Position] = field(default_factory=dict)
+    received_at: dict[Stored, float] = field(default_factory=dict)
+    paused_at: float = math.inf
+
+    @property
+    def is_paused(self) -> bool:
+        return self.paused_at < math.inf
+
+    def advance(self, partition: int, committed: int) -> None:
+        known = self.positions.get(partition, Position(committed))
+        self.positions[partition] = known._replace(offset=max(known.offset, committed))
+
+    def reset(self, partition: int, *, before: int | None, to: int, at: float) -> None:
+        """A rewound group receives its records again."""
+        is_rewind = before is not None and to < before
+        self.positions[partition] = Position(to, at if is_rewind else 0)
+
+    def pause(self, ends: Mapping[int, int], at: float) -> None:
+        """Records that arrive during a pause are never skipped."""
+        self.paused_at = at
+        for partition, end in ends.items():
+            self.positions.setdefault(partition, Position(end))
+
+    def resume(self) -> None:
+        self.paused_at = math.inf
+
+    def delete(self) -> None:
+        self.positions.clear()
+        self.resume()
+
+    def unreceived(self, records: Iterable[Stored]) -> Iterator[Stored]:
+        for record in records:
+            position = self.positions.get(record.partition)
+            if position and record.offset >= position.offset and self.received_at.get(record, -1) < position.rewound_at:
+                yield record
+
+
+@dataclass
+class Ledger:
+    sent_at: dict[str, float] = field(default_factory=dict)
+    acknowledged: dict[str, Acknowledged] = field(default_factory=dict)
+    groups: dict[str, Progress] = field(default_factory=dict)
+    is_protected: bool = False
+    is_deleted: bool = False
+    created_at: float = 0
+    log_starts: dict[int, int] = field(default_factory=dict)
+    trims: list[tuple[Period, dict[int, int]]] = field(default_factory=list)
+    purges: list[Period] = field(default_factory=list)
+    purged_values: set[str] = field(default_factory=set)
+    renamed: dict[str, Period] = field(default_factory=dict)
+
+    def acknowledge(self, record: Stored, at: float) -> None:
+        self.acknowledged[record.value] = Acknowledged(record, self.sent_at[record.value], at)
+
+    def trim(self, log_starts: dict[int, int], at: float) -> None:
+        """A group whose position is trimmed follows its `auto.offset.reset`."""
+        for partition, offset in log_starts.items():
+            self.log_starts[partition] = max(offset, self.log_starts.get(partition, 0))
+        self.trims.append((Period(self.created_at, at), log_starts))
+        self.forget_trimmed_positions()
+
+    def forget_trimmed_positions(self) -> None:
+        for group in self.groups.values():
+            for partition, position in list(group.positions.items()):
+                if position.offset < self.log_starts.get(partition, 0):
+                    del group.positions[partition]
+
+    def purge(self, *, began: float, ended: float) -> None:
+        """Purged records never return."""
+        self.purges.append(Period(self.created_at, ended))
+        self.purged_values |= {write.record.value for write in self.acknowledged_before(began)}
+
+    def create_again(self, at: float) -> None:
+        """A new topic inherits only the name."""
+        self.created_at = at
+        self.is_deleted = False
+        self.log_starts = {}
+        for group in self.groups.values():
+            group.positions.clear()
+
+    def acknowledged_before(self, time: float) -> list[Acknowledged]:
+        return [write for write in list(self.acknowledged.values()) if write.acknowledged_at < time]
+
+    def missing(self, records: Iterable[Stored], read_at: float) -> list[Acknowledged]:
+        """The acknowledged records that a read lacks, although no command has dropped them."""
+        values = {record.value for record in records}
+        absent = (write for write in self.acknowledged_before(read_at) if write.record.value not in values)
+        return [write for write in absent if not self.is_dropped(write)]
+
+    def is_dropped(self, write: Acknowledged) -> bool:
+        partition, offset, _ = write.record
+        is_trimmed = any(period.overlaps(write) and offset < starts.get(partition, 0) for period, starts in self.trims)
+        return is_trimmed or any(period.overlaps(write) for period in self.purges)
+
+    def has_late_deliveries(self, since: float) -> bool:
+        deliveries = (delivery for group in self.groups.values() for delivery in list(group.received_at.items()))
+        return any(at > since and at > self.sent_at[record.value] + LATE_SECONDS for record, at in deliveries)
+
+    def received_during_pause(self, group: Progress) -> list[Stored]:
+        """A paused service still handles the records that it has buffered, but no newer ones."""
+        return [record for record in list(group.received_at) if self.sent_at[record.value] > group.paused_at]

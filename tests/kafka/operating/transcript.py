@@ -1,0 +1,39 @@
+"""The commands and findings of one seed, in the order of time."""
+import contextlib
+import textwrap
+import time
+import traceback
+from collections.abc import Iterator
+from pathlib import Path
+
+
+class Transcript:
+    def __init__(self, seed: int, path: Path) -> None:
+        self.seed = seed
+        self.path = path
+        self.began = time.monotonic()
+        self.lines: list[str] = []
+        self.findings: list[str] = []
+
+    def note(self, text: str, details: str = "") -> None:
+        """Only the file gets the details."""
+        line = f"{time.monotonic() - self.began:6.1f}  {text}"
+        self.lines.append(line)
+        with open(self.path, "a", encoding="utf-8") as file:
+            file.write(f"{line}\n{textwrap.indent(details, ' ' * 12)}".rstrip() + "\n")
+
+    def find(self, text: str) -> None:
+        if text not in self.findings:
+            self.findings.append(text)
+            self.note(f"FINDING {text}")
+            print(f"FAILED seed {self.seed}: {text}", flush=True)
+
+    @contextlib.contextmanager
+    def catching(self) -> Iterator[None]:
+        """Turns a failure into a finding, so that the run continues."""
+        try:
+            yield
+        except AssertionError as error:
+            self.find(str(error))
+        except Exception:
+            self.find(traceback.format_exc())
