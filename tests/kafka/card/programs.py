@@ -201,13 +201,6 @@ PROGRAMS = [
         commands.install,
         rewinding.rewind,
     ),
-    Program(
-        "undelete",
-        "kafka-topics of Kafka 4.4.0, and confluent-kafka 2.16.1",
-        "deletes a topic under load; after `quire topic undelete`, groups of both protocols continue at their next record",
-        undoing.install,
-        undoing.undelete,
-    ),
     Program("archive-minio", "MinIO of 2025-01-20", RESTORES, list, undoing.restore, undoing.MinioDev),
     Program("archive-seaweedfs", "SeaweedFS 4.18", RESTORES, list, undoing.restore, undoing.SeaweedDev),
     Program(

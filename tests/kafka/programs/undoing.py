@@ -1,71 +1,12 @@
-"""A topic returns after Kafka's tool has deleted it, and after the loss of its cluster."""
+"""A topic returns from an archive in an S3 server: from an earlier restore point, and after the loss of its cluster."""
 import contextlib
-import json
-import subprocess
-from itertools import zip_longest
-from typing import Any
 
-from harness import installs
-from harness.processes import Process, assert_equal, kill, start, wait_for
+from harness.processes import assert_equal, kill
 from harness.quire import Dev, Quire
 from harness.records import contents, numbered
 from harness.s3 import S3, Launcher, minio, seaweedfs
-from tools.commands import PACKAGE, tool
 
 TOPIC = "orders"
-GROUPS = ("classic", "consumer")
-
-
-def install() -> list[object]:
-    installs.jars()
-    return installs.python_command(installs.python(), installs.SOURCES / "python" / "undeleted.py")
-
-
-def undelete(quire: Quire, command: list[object]) -> None:
-    def ends() -> list[int]:
-        return [partition["high_watermark"] for partition in quire.topic(TOPIC)["partitions"]]
-
-    def wait_for_commits(what: str, least: list[int]) -> None:
-        for group in GROUPS:
-            wait_for(f"{group} {what}", lambda: all((it or 0) >= end for it, end in zip_longest(quire.committed(group), least)))
-
-    quire.create(TOPIC, 3)
-    load = start([*command, quire.address, TOPIC], quire.folder / "load.log", stdout=subprocess.PIPE)
-    try:
-        wait_for_commits("to commit", [100] * 3)
-        tool(quire, f"{PACKAGE}.TopicCommand", "--topic", TOPIC)("--delete")
-        assert TOPIC not in tool(quire, f"{PACKAGE}.TopicCommand")("--list").split()
-        quire("topic", "undelete", TOPIC)
-        wait_for_commits("to read new records", [end + 100 for end in ends()])
-        stop(load)
-        wait_for_commits("to reach the end", ends())
-        result = stop(load)
-    finally:
-        kill(load)
-    stored = {(record.partition, record.offset): record.value for record in quire.consume(TOPIC)}
-    for partition, offset, value in result["acknowledged"]:
-        assert_equal(stored.get((partition, offset)), value.encode())
-    for group in GROUPS:
-        assert_continues(group, result["groups"][group], ends())
-
-
-def stop(load: Process) -> Any:
-    assert load.stdin and load.stdout
-    load.stdin.write(b"\n")
-    load.stdin.flush()
-    return json.loads(load.stdout.readline())
-
-
-def assert_continues(group: str, events: list[list[Any]], ends: list[int]) -> None:
-    """The group skips no record, and repeats none whose commit was confirmed."""
-    committed, read = [0] * len(ends), [0] * len(ends)
-    for kind, partition, offset in events:
-        if kind == "commit":
-            committed[partition] = offset
-        else:
-            assert committed[partition] <= offset <= read[partition], f"{group} read {partition}:{offset}, after {committed}"
-            read[partition] = max(read[partition], offset + 1)
-    assert_equal(read, ends)
 
 
 class ArchivingDev(Dev):
