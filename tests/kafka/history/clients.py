@@ -44,7 +44,8 @@ is_running = True
 
 def idempotent() -> None:
     while is_running:
-        producer = Producer(PRODUCER | {"enable.idempotence": True, "message.timeout.ms": 30_000})
+        # After a record times out, librdkafka repeats the others under a new epoch, which can duplicate them.
+        producer = Producer(PRODUCER | {"enable.idempotence": True, "message.timeout.ms": 0})
         try:
             while is_running:
                 topic = random.choice(["input", "input", "outcomes", "expiring"])

@@ -26,7 +26,7 @@ class Transcript:
         if text not in self.findings:
             self.findings.append(text)
             self.note(f"FINDING {text}")
-            print(f"FAILED seed {self.seed}: {text}", flush=True)
+            print(f"FAILED seed {self.seed}: {text}\n", end="", flush=True)
 
     @contextlib.contextmanager
     def catching(self) -> Iterator[None]:

@@ -236,7 +236,7 @@ def paste_reset(topic: Topic, group: Group, options: list[str]) -> None:
         return
 
     # The advice itself announces the skip. After an attempt with an unknown outcome, the command prints no move.
-    if "--forward-only" in options:
+    if "--forward-only" in options and values["--topic"] == topic.name:
         group.progress.advance(int(values["--partition"]), int(values["--to"]))
     skips_more = any(row["from"] is not None and row["to"] > row["from"] for row in second.rows)
     assert not skips_more, f"the advice `{first.command}` skips another record when repeated"
