@@ -129,6 +129,8 @@ impl StartOffsetLookup {
         let (known, answers) =
             offsets::list_with_warnings(waiting, &self.client, name, &asked, self.isolation).await?;
         if known.id != topic {
+            // The cache may be the stale side: a topic that an undeletion has renamed still responds to its id.
+            self.client.metadata().forget(name);
             let message = format!("\"{name}\" was deleted and created again; a new assignment follows");
             return Err(LookupError::Retriable(Error::broker(ErrorCode::UnknownTopic, message)));
         }

@@ -119,3 +119,26 @@ async fn a_producer_follows_its_name_to_a_newer_topic_and_back() -> Result<()> {
     }
     Ok(())
 }
+
+/// With equal partition counts, no request failed that would have refreshed the member's cached topic.
+#[tokio::test]
+async fn a_member_follows_its_name_to_a_newer_topic_and_back() -> Result<()> {
+    let (broker, client) = start(1).await?;
+    let admin = broker.client().admin();
+    let mut member = client.consumer().group("g").topics(["t"]).start().await?;
+    let mut send_and_receive = async |value: &'static str| {
+        broker.client().producer().build().send("t", record(value)).await?;
+        let receive =
+            async { while !member.next().await.is_ok_and(|next| next.value_str() == Some(value)) {} };
+        anyhow::Ok(tokio::time::timeout(2 * crate::support::TIMEOUT, receive).await?)
+    };
+    send_and_receive("before").await?;
+
+    admin.delete_topic("t").await?;
+    admin.create_topic(NewTopic::new("t")).await?;
+    send_and_receive("in the newer topic").await?;
+
+    let deleted = admin.list_deleted_topics().await?.topics.remove(0);
+    admin.undelete_topic_in_place(&deleted, "aside", true).await?;
+    send_and_receive("after").await
+}
