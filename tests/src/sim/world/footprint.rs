@@ -40,7 +40,11 @@ impl World {
             // Leader epochs and index entries, with their fields, are bounded by the sizes of the logs below.
             let of_logs = [("EpochStart {", 2), ("OffsetEntry {", 2), ("TimeEntry {", 3)];
             let of_logs = of_logs.map(|(name, fields)| fields * shard.matches(name).count() as u64);
-            note("other values in a shard", count_debug_values(&shard) - of_logs.iter().sum::<u64>());
+            // Every partition has these flags, and its other fields already count it.
+            let flags = [", is_deleted: ", ", undeletion: None", ", has_partial_producers: "];
+            let flags = flags.map(|flag| shard.matches(flag).count() as u64);
+            let counted_elsewhere: u64 = of_logs.iter().chain(&flags).sum();
+            note("other values in a shard", count_debug_values(&shard) - counted_elsewhere);
             // Every offset and topic has flags for mirrors and restores, and every group for resets. Their other fields already count them.
             let flags = [
                 ", is_copied: ",
