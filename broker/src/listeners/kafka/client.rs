@@ -82,7 +82,8 @@ pub(super) struct Client {
     pub(super) fetch_state: Mutex<FetchState>,
     pub(super) fetch_session: Mutex<SessionSlot>,
     pub(super) share_sessions: ConnectionSessions,
-    pub(super) rejected_batches: Mutex<RejectedBatches>,
+    /// The lock must not be async: a pending response can yield while it has tokio's, and is not polled while the next request starts.
+    pub(super) rejected_batches: std::sync::Mutex<RejectedBatches>,
 }
 
 impl Client {
@@ -110,7 +111,7 @@ impl Client {
             fetch_interrupt: FetchInterrupt::default(),
             close_soon: Notify::new(),
             fetch_state: Mutex::default(),
-            rejected_batches: Mutex::default(),
+            rejected_batches: Default::default(),
         }
     }
 }

@@ -17,6 +17,7 @@ use kafka_protocol::messages::produce_response::{
 use quire_engine::producer::UnknownProducerPolicy;
 use quire_protocol::batch::{self, BatchHeader, Compression, Numbering};
 use quire_protocol::stream::{Ack, Acks};
+use quire_protocol::sync::lock;
 use quire_protocol::topic_config::MessageTimestampType;
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Sequence, TopicPartition, limits};
 use quire_shard::error::RequestError;
@@ -91,27 +92,34 @@ pub(super) async fn start_produce<'a>(
     let received = Instant::now();
     let memory =
         Permit::from(request.memory.expect("records are received into memory that was taken for them"));
-    let mut rejected_batches = client.rejected_batches.lock().await;
-    rejected_batches.expire(received);
-    let mut checker = BatchChecker {
-        client,
-        version: head.version,
-        acks,
-        memory,
-        rejected_batches: &mut rejected_batches,
-        transaction: RequestTransaction::new(
+
+    let (mut topics, passed, mut transaction) = {
+        let mut rejected_batches = lock(&client.rejected_batches);
+        rejected_batches.expire(received);
+        let mut checker = BatchChecker {
             client,
-            head.version,
-            message.transactional_id,
-            message.topics.iter().flat_map(|(_, batches)| batches).map(|(_, bytes)| &bytes[..]),
-        ),
-        passed: Vec::new(),
+            version: head.version,
+            acks,
+            memory,
+            rejected_batches: &mut rejected_batches,
+            transaction: RequestTransaction::new(
+                client,
+                head.version,
+                message.transactional_id,
+                message.topics.iter().flat_map(|(_, batches)| batches).map(|(_, bytes)| &bytes[..]),
+            ),
+            passed: Vec::new(),
+        };
+        let topics: Vec<_> = message
+            .topics
+            .into_iter()
+            .map(|(target, batches)| checker.check_topic(target, batches))
+            .collect();
+        (topics, checker.passed, checker.transaction)
     };
-    let mut topics: Vec<_> =
-        message.topics.into_iter().map(|(target, batches)| checker.check_topic(target, batches)).collect();
+
     // Validate all batches before sending the first, so that a shard wakes once and syncs them in one round.
-    let mut passed = validate_batches(client, checker.passed, &mut topics).await?;
-    let mut transaction = checker.transaction;
+    let mut passed = validate_batches(client, passed, &mut topics).await?;
     transaction.enlist(client, head.version, &mut passed, &mut topics).await;
     let (collected, slots) = ReplyCollector::new(passed.len());
     let traces = passed
@@ -142,7 +150,7 @@ pub(super) async fn start_produce<'a>(
         if acks == Some(Acks::None) {
             return close_if_acks0_failed(&topics, &replies).map(|()| None);
         }
-        let mut rejected = client.rejected_batches.lock().await;
+        let mut rejected = lock(&client.rejected_batches);
         let response = build_response(client, head.version, topics, replies, &mut rejected);
         head.encode(&response.with_throttle_time_ms(throttle_time_ms(throttle_time.saturating_sub(elapsed))))
             .map(Some)
