@@ -20,7 +20,8 @@ impl GroupUpdate<'_> {
             return;
         }
         for &(partition, start) in starts {
-            let (state, topics) = (self.state(), &self.groups.topics);
+            let state = self.state();
+            let topics = &self.groups.topics;
             let is_wanted = match state.offsets.get(&partition) {
                 Some(known) if known.position().is_none() => true,
                 Some(known) => Some(known.committed_at) == paused_at && known.offset < start,

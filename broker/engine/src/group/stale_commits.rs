@@ -6,7 +6,7 @@
 
 use super::error::Result;
 use super::records::{Generation, Phase};
-use super::request::Commit;
+use super::request::{Commit, MemberRef};
 use super::state::Group;
 use super::{CoordinatorError, Groups, Partitions};
 use crate::mutant::{self, Mutant};
@@ -53,7 +53,8 @@ impl Groups {
         }
 
         // Each protocol gets the error of a commit that a rebalance has overtaken.
-        let (member, have, given) = (sender.member, state.generation(), sender.epoch);
+        let MemberRef { member, epoch: given, .. } = sender;
+        let have = state.generation();
         Err(if self.is_consumer(&request.group, &member) {
             CoordinatorError::StaleConsumerEpoch { member, have, given }
         } else if is_transactional {

@@ -25,7 +25,8 @@ impl Groups {
         topic: TopicId,
     ) -> Option<Vec<Record>> {
         let topics = Arc::clone(&self.topics);
-        let (state, topic) = (self.group(group)?, topics.topic(topic)?);
+        let state = self.group(group)?;
+        let topic = topics.topic(topic)?;
         let undeletion = topic.undeletion.as_ref()?;
         if state.is_share() || !state.subscribed_names().contains(&topic.name) {
             return None;
@@ -75,7 +76,8 @@ impl Groups {
             return change.finish();
         }
 
-        let (mut offsets, mut forget) = (Vec::new(), Vec::new());
+        let mut offsets = Vec::new();
+        let mut forget = Vec::new();
         for (partition, position) in positions {
             match position {
                 Some(offset) => offsets.push(offset_to_commit(partition, offset)),

@@ -32,6 +32,7 @@ mod connection;
 mod consumer_group;
 mod consumer_protocol;
 mod delete_records;
+mod deleted_assignment;
 mod elections;
 mod epochs;
 mod errors;

@@ -32,10 +32,10 @@ use uuid::Uuid;
 use super::classic_group::{GroupError, member_identity, send_to_group};
 use super::client::Client;
 use super::concurrently::concurrently;
-use super::errors;
 use super::metadata::str_bytes;
 use super::offset_codec::TOPIC_ID_VERSION;
 use super::partitions::{self, topic_partition};
+use super::{deleted_assignment, errors};
 use crate::handlers::authorized::{ToConsume, ToDescribe};
 
 /// The first OffsetFetch version with a top-level error code, and the first with several groups.
@@ -127,7 +127,12 @@ pub(super) async fn commit(
         let results = results.collect();
         OffsetCommitResponseTopic::default().with_name(name).with_topic_id(id).with_partitions(results)
     });
-    OffsetCommitResponse::default().with_topics(topics.collect())
+    let mut response = OffsetCommitResponse::default().with_topics(topics.collect());
+
+    if !is_memberless && outcomes.is_ok() {
+        deleted_assignment::acknowledge(client, &request.group_id, &request.member_id, &mut response).await;
+    }
+    response
 }
 
 /// Converts a partition's commit.

@@ -237,6 +237,40 @@ async fn commits_are_accepted_while_members_rejoin_but_not_while_the_leader_assi
     wait_until("the commit is accepted", async || Ok(outcome().await? == 0)).await
 }
 
+/// Java's consumer repeated this commit for five minutes instead of rejoining, and its group waited.
+#[tokio::test]
+async fn a_commit_for_an_assigned_partition_is_acknowledged_after_its_deletion() -> Result<()> {
+    let (_broker, mut client) = start_with_coordinator().await?;
+    let joined = client.join(5).await?;
+    let partition_5 =
+        [&[0, 0, 0, 0, 0, 1, 0, TOPIC.len() as u8], TOPIC.as_bytes(), &[0, 0, 0, 1, 0, 0, 0, 5, 0, 0, 0, 0]];
+    let assignment = SyncGroupRequestAssignment::default()
+        .with_member_id(joined.member_id.clone())
+        .with_assignment(partition_5.concat().into());
+    let sync = SyncGroupRequest::default()
+        .with_group_id(group_id())
+        .with_generation_id(joined.generation_id)
+        .with_member_id(joined.member_id.clone())
+        .with_assignments(vec![assignment]);
+    assert_eq!(client.call(3, &sync).await?.error_code, 0);
+
+    let mut request = commit_request(1)
+        .with_member_id(joined.member_id)
+        .with_generation_id_or_member_epoch(joined.generation_id);
+    request.topics[0].partitions =
+        [5, 6].map(|index| OffsetCommitRequestPartition::default().with_partition_index(index)).into();
+    let codes = async |client: &mut Client| {
+        let response = client.call(7, &request).await?;
+        anyhow::Ok(Vec::from_iter(response.topics[0].partitions.iter().map(|result| result.error_code)))
+    };
+
+    client.call(5, &DeleteTopicsRequest::default().with_topic_names(vec![topic_name(TOPIC)])).await?;
+    assert_eq!(codes(&mut client).await?, [0, 3]);
+    client.create_topic(TOPIC, &[]).await?;
+    assert_eq!(codes(&mut client).await?, [0, 3], "the new topic has fewer partitions");
+    Ok(())
+}
+
 /// KafkaJS commits −1 or −2 when its position is out of range, and crashed at every start. It also resets a group
 /// to the earliest offset with −2, and skipped every record when it read −1 back.
 #[tokio::test]

@@ -134,6 +134,21 @@ pub fn decode_partitions(assignment: &[u8], topics: &Topics) -> Option<Partition
     fields.read_partitions(topics)
 }
 
+/// Decodes an assignment's topic names and partition indexes, whether they exist or not; `None` if it is not a consumer's.
+pub fn decode_named_partitions(assignment: &[u8]) -> Option<BTreeSet<(&str, i32)>> {
+    let mut fields = FieldReader(assignment);
+    fields.read_version()?;
+
+    let mut partitions = BTreeSet::new();
+    for _ in 0..fields.read_count()? {
+        let topic = fields.read_string()?;
+        for _ in 0..fields.read_count()? {
+            partitions.insert((topic, i32::from_be_bytes(fields.read_array()?)));
+        }
+    }
+    Some(partitions)
+}
+
 impl ClassicMember {
     /// Returns the member's metadata for a protocol.
     pub fn metadata(&self, protocol: &str) -> Option<&Bytes> {
