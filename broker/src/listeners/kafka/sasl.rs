@@ -33,6 +33,8 @@ use crate::tls::authority;
 
 /// The mechanism's name in the audit log until one is negotiated.
 const NO_MECHANISM: &str = "none";
+/// The longest string of Kafka's protocol (bytes).
+const CLIENT_ID_BYTES_MAX: usize = i16::MAX as usize;
 const NO_LOGIN_MESSAGE: &str = "this listener needs a login: \
     set security.protocol to SASL_SSL or SASL_PLAINTEXT, a mechanism, a user and a password";
 
@@ -292,7 +294,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'a, S> {
 
     async fn read_token(&mut self) -> Result<String, LoginError> {
         let bytes = if self.is_bare {
-            self.read_frame().await?
+            self.read_frame(0).await?
         } else {
             let mut request = self.read_request().await?;
             if matches!(request.api.key, api::SASL_HANDSHAKE | api::API_VERSIONS)
@@ -326,28 +328,40 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'a, S> {
     }
 
     async fn read_request(&mut self) -> Result<Request, CloseReason> {
-        let mut frame = self.read_frame().await?;
+        let mut frame = self.read_frame(CLIENT_ID_BYTES_MAX).await?;
         let (Ok(Some(api)), Ok(version)) = (frame.try_get_i16().map(api::find_api), frame.try_get_i16())
         else {
             return Err(CloseReason::rejected(NO_LOGIN_MESSAGE));
         };
-        frames::parse_header(api, version, frame.into(), None)
+        let request = frames::parse_header(api, version, frame.into(), None)?;
+        self.check_len(request.body.len())?;
+        Ok(request)
     }
 
-    async fn read_frame(&mut self) -> Result<Bytes, CloseReason> {
+    /// The frame may exceed its limit by `header_bytes_max`.
+    async fn read_frame(&mut self, header_bytes_max: usize) -> Result<Bytes, CloseReason> {
         let length = self.stream.read_u32().await?;
         frames::reject_tls_or_http(&length.to_be_bytes())?;
-        if length as usize > self.frame_bytes_max {
-            return Err(CloseReason::rejected(match self.frame_bytes_max {
-                limits::HELLO_BYTES_MAX => NO_LOGIN_MESSAGE.to_owned(),
-                max => format!(
-                    "the request with the token has more than {max} bytes: let the issuer add fewer claims"
-                ),
-            }));
+        self.check_len((length as usize).saturating_sub(header_bytes_max))?;
+
+        // The buffer grows with the bytes that arrive, because the client has not logged in.
+        let mut frame = Vec::new();
+        if (&mut *self.stream).take(length.into()).read_to_end(&mut frame).await? < length as usize {
+            return Err(CloseReason::Gone);
         }
-        let mut frame = vec![0; length as usize];
-        self.stream.read_exact(&mut frame).await?;
         Ok(frame.into())
+    }
+
+    fn check_len(&self, len: usize) -> Result<(), CloseReason> {
+        if len <= self.frame_bytes_max {
+            return Ok(());
+        }
+        Err(CloseReason::rejected(match self.frame_bytes_max {
+            limits::HELLO_BYTES_MAX => NO_LOGIN_MESSAGE.to_owned(),
+            max => format!(
+                "the request with the token has more than {max} bytes: let the issuer add fewer claims"
+            ),
+        }))
     }
 }
 

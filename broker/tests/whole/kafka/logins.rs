@@ -243,6 +243,18 @@ async fn failed_login_gets_an_error_and_is_closed() -> Result<()> {
 }
 
 #[tokio::test]
+async fn login_accepts_the_longest_client_id() -> Result<()> {
+    let broker = start("sasl_plaintext").await?;
+    let mut client = Client::connect(&broker).await?;
+    let handshake =
+        [&[0, 17, 0, 1, 0, 0, 0, 0, 0x7f, 0xff][..], &[b'c'; 0x7fff], b"\0\x0dSCRAM-SHA-256"].concat();
+    client.stream.write_u32(handshake.len() as u32).await?;
+    client.stream.write_all(&handshake).await?;
+    assert_eq!(client.read::<SaslHandshakeRequest>(1).await?.error_code, 0);
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_second_handshake_gets_an_error_before_the_close() -> Result<()> {
     let broker = start("sasl_plaintext").await?;
     let mut client = Client::connect(&broker).await?;
