@@ -24,9 +24,6 @@ use crate::audit::Event;
 use crate::coordinator::{CoordinatorLocation, topic};
 use crate::transactions::unexpected_response;
 
-/// The estimated size of a listed id without its strings.
-const LISTED_ID_BYTES: usize = 64;
-
 /// Returns the coordinator of a transactional id. The first call of a producer enables transactions in the cluster.
 pub(crate) async fn find_coordinator(caller: &Caller, transactional_id: &str) -> Result<CoordinatorLocation> {
     let resource = Resource::TransactionalId(transactional_id);
@@ -193,12 +190,6 @@ pub(crate) async fn list(caller: &Caller, filter: TransactionFilter) -> Result<V
             Resource::TransactionalId(&it.transactional_id),
         )
     });
-    let bytes = listed.iter().map(|it| LISTED_ID_BYTES + it.transactional_id.len() + it.principal.len());
-    if bytes.sum::<usize>() > limits::TRANSACTION_LIST_BYTES_MAX {
-        let message =
-            format!("{} transactional ids are too many for one response; filter them by state", listed.len());
-        return Err(RequestError::new(ErrorCode::NotPossible, message));
-    }
     Ok(listed)
 }
 

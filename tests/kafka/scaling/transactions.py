@@ -7,7 +7,7 @@ from .wire import Request
 
 # A user may have 16 MiB on each of 16 partitions, and an id counts as about 530 bytes.
 IDS = 480_000
-# A broker lists at most 16 MiB of ids.
+# The list is measured before all ids exist, because the harness must decode it.
 LISTED_IDS = 160_000
 
 

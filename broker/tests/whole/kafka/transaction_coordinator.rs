@@ -190,3 +190,20 @@ async fn each_request_needs_its_permission() -> Result<()> {
     assert_eq!(client.call(1, &list).await?.transaction_states.len(), 1);
     Ok(())
 }
+
+#[tokio::test]
+async fn list_is_not_limited_like_the_native_one() -> Result<()> {
+    let (_broker, mut client) = start_with_topic(&[]).await?;
+    init_when_ready(&mut client).await?;
+    let count = limits::TRANSACTION_LIST_BYTES_MAX / 32_000 + 1;
+    for number in 0..count {
+        let id = TransactionalId(str_bytes(&format!("{number:032000}")));
+        let request = InitProducerIdRequest::default().with_transactional_id(Some(id));
+        let request = request.with_transaction_timeout_ms(60_000);
+        wait_until("its coordinator", async || Ok(client.call(4, &request).await?.error_code == 0)).await?;
+    }
+
+    let listed = client.call(0, &ListTransactionsRequest::default()).await?;
+    assert_eq!((listed.error_code, listed.transaction_states.len()), (0, count + 1));
+    Ok(())
+}

@@ -12,7 +12,7 @@ use quire_engine::transaction::request::{
 use quire_protocol::batch::ProducerIdentity;
 use quire_protocol::rpc::control;
 use quire_protocol::transaction::TransactionOutcome;
-use quire_protocol::{PartitionIndex, ProducerEpoch, ProducerId, TopicPartition};
+use quire_protocol::{ErrorCode, PartitionIndex, ProducerEpoch, ProducerId, TopicPartition, limits};
 use quire_shard::clock::Clock;
 use quire_shard::error::{RequestError, Result};
 
@@ -23,6 +23,8 @@ use crate::handlers::{hanging_transactions, transactional_offsets, transactions}
 
 /// A description names at most this many missing markers, because each may have a reason of its own.
 const MISSING_MARKERS_MAX: usize = 1000;
+/// The estimated size of a listed id without its strings.
+const LISTED_ID_BYTES: usize = 64;
 
 pub(super) async fn find_coordinator(
     caller: &Caller,
@@ -83,6 +85,13 @@ pub(super) async fn list(
         older_than: request.older_than_ms.map(Duration::from_millis),
     };
     let listed = transactions::list(caller, filter).await?;
+    let bytes = listed.iter().map(|it| LISTED_ID_BYTES + it.transactional_id.len() + it.principal.len());
+    if bytes.sum::<usize>() > limits::TRANSACTION_LIST_BYTES_MAX {
+        let message =
+            format!("{} transactional ids are too many for one response; filter them by state", listed.len());
+        return Err(RequestError::new(ErrorCode::NotPossible, message));
+    }
+
     let transactions = listed.iter().map(|description| encode_description(caller, description)).collect();
     Ok(control::ListTransactionsResponse { transactions })
 }
