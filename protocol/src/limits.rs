@@ -50,8 +50,8 @@ pub const HELLO_BYTES_MAX: usize = 4096;
 /// Longest error text on a stream (bytes).
 pub const ERROR_TEXT_BYTES_MAX: usize = 1024;
 
-/// Longest Kafka Produce request (bytes). Other requests are limited to [`RPC_BYTES_MAX`].
-pub const KAFKA_PRODUCE_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Longest Kafka Produce request (bytes). It is the default of `socket.request.max.bytes` in Kafka.
+pub const KAFKA_PRODUCE_BYTES_MAX: usize = 100 * 1024 * 1024;
 /// Most bytes of batches in one Kafka Fetch response, whatever the client requests.
 pub const KAFKA_FETCH_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Most array elements in one Kafka request. The response has about as many, each taking more memory.
@@ -658,7 +658,7 @@ pub const TRANSACTIONS_PARTITIONS: u32 = 16;
 pub const TRANSACTIONS_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// One user's quota is [`TRANSACTIONS_BYTES_MAX`] divided by this. One quota is reserved for small users ([`GROUP_SMALL_USER_DIVISOR`]).
 pub const TRANSACTION_USER_QUOTAS: usize = 4;
-/// Largest list of transactional ids that one broker returns (bytes).
+/// Largest list of transactional ids that one broker builds for a native client (bytes).
 pub const TRANSACTION_LIST_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Longest delay of a commit's markers for a cut of the archive. The cut is then given up.
 pub const CUT_HOLD_TIME_MAX: Duration = Duration::from_millis(250);
@@ -731,7 +731,6 @@ const _: () = {
     assert!(FETCH_CREDIT_BYTES_MAX <= REPLICA_MEMORY_BYTES);
     assert!(BATCH_BYTES_MAX <= PRODUCE_MEMORY_BYTES_DEFAULT);
     assert!(BATCH_BYTES_MAX < KAFKA_PRODUCE_BYTES_MAX);
-    assert!(KAFKA_PRODUCE_BYTES_MAX <= PRODUCE_MEMORY_BYTES_DEFAULT);
     // One Kafka request can name every partition of a broker, even if each is in a topic of its own.
     assert!(2 * BROKER_PARTITIONS_MAX as usize <= KAFKA_REQUEST_ITEMS_MAX);
     assert!(READ_BYTES_MAX <= KAFKA_FETCH_BYTES_MAX && RPC_BYTES_MAX <= KAFKA_PRODUCE_BYTES_MAX);

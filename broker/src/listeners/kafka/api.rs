@@ -213,6 +213,25 @@ impl Api {
         (self.since..=self.until).contains(&version)
     }
 
+    /// Returns the length of the longest request (bytes).
+    pub(super) fn request_bytes_max(&self) -> usize {
+        match self.key {
+            PRODUCE => limits::KAFKA_PRODUCE_BYTES_MAX,
+            // These can name each partition of a broker in a topic of its own. The limit is half of the smallest budget.
+            FETCH
+            | LIST_OFFSETS
+            | METADATA
+            | OFFSET_FETCH
+            | OFFSET_FOR_LEADER_EPOCH
+            | DESCRIBE_CONFIGS
+            | DESCRIBE_LOG_DIRS
+            | DESCRIBE_PRODUCERS
+            | DESCRIBE_TOPIC_PARTITIONS => limits::RPC_CONNECTION_BYTES,
+            // A change must fit into one batch of a coordinator, or one message to the controller.
+            _ => limits::RPC_BYTES_MAX,
+        }
+    }
+
     fn is_flexible(&self, version: i16) -> bool {
         version >= self.schema.flexible_from
     }
@@ -324,8 +343,11 @@ pub(super) async fn respond(
     let response = offload(threads, pin!(dispatch(client, &mut request))).await?;
     // Release the request's memory before acquiring the response's.
     let is_fetch = matches!(request.api.key, FETCH | SHARE_FETCH);
+    // A list of transactional ids has no limit of its own, so it counts in full.
+    let counted_max = if request.api.key == LIST_TRANSACTIONS { usize::MAX } else { limits::RPC_BYTES_MAX };
     drop(request);
-    let len = response.pieces.iter().map(Bytes::len).sum::<usize>().min(limits::RPC_BYTES_MAX);
+
+    let len = response.pieces.iter().map(Bytes::len).sum::<usize>().min(counted_max);
     // Short responses need no budget, and fetched records are slices of the log.
     if is_fetch || len <= limits::HELLO_BYTES_MAX {
         return Ok(response);

@@ -38,6 +38,8 @@ pub(super) struct ListenerState {
     pub(super) responses: Arc<Budget>,
     /// Memory for long responses that wait for `responses` (bytes).
     pub(super) waiting_responses: Arc<Budget>,
+    /// Memory for the results of long Produce requests with many partitions, while they arrive (bytes).
+    pub(super) produce_results: Arc<Budget>,
     /// Memory for fetch sessions (bytes).
     pub(super) fetch_sessions: Arc<Budget>,
     pub(super) share_sessions: Arc<ShareSessions>,

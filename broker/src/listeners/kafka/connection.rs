@@ -6,6 +6,7 @@
 //! ```
 //! Produce requests are pipelined: each is queued at its shards before the next one is read, so that one
 //! connection keeps group commit busy. Any other request starts once all earlier ones have their responses.
+//! So does a streamed Produce request, because the connection writes nothing while that arrives.
 
 use std::collections::VecDeque;
 use std::future::{Future, pending};
@@ -63,10 +64,8 @@ pub(super) async fn serve(
     slot: &Slot,
     session: Option<&TokenSession>,
 ) -> Result<(), CloseReason> {
-    let share = client.caller.context.memory.produce.connection_max();
     let memory = RequestMemory {
         records: &client.caller.produce,
-        records_bytes_max: share.min(limits::KAFKA_PRODUCE_BYTES_MAX),
         control: &client.requests,
         may_produce: &|| is_producer(&client.caller),
     };
@@ -101,7 +100,7 @@ async fn serve_requests(
             tracing::debug!(address = %client.address, "Kafka client re-authenticated");
         }
         if let Some(request) =
-            waiting.take_if(|request| PipelineAdmission::behind_queue(&queue).admits_api(request.api))
+            waiting.take_if(|request| PipelineAdmission::behind_queue(&queue).admits(request))
         {
             client.fetch_interrupt.set(false);
             idle_policy = idle_policy.after_request(request.api.key, request.version);
@@ -109,7 +108,7 @@ async fn serve_requests(
             let is_produce = request.api.key == api::PRODUCE;
             let metrics = &client.listener.metrics[&request.api.key];
             let at = Instant::now();
-            let len = request.body.len();
+            let len = request.body_len();
             let api = request.api.name;
             let totals = &client.caller.context.metrics;
             metrics.received_bytes.increment(len as u64);
@@ -117,9 +116,10 @@ async fn serve_requests(
                 (![api::API_VERSIONS, api::METADATA].contains(&request.api.key)).then(|| slot.mark_busy());
             let response: PendingResponse<'_> = match is_produce {
                 true => Box::pin(
-                    produce::start_produce(client, request, throttle_time)
+                    produce::start_produce(client, request, &mut *stream)
                         .await
-                        .inspect_err(|_| totals.count_kafka_response(api, None))?,
+                        .inspect_err(|_| totals.count_kafka_response(api, None))?
+                        .respond(throttle_time),
                 ),
                 false => Box::pin(async move { api::respond(client, request).await.map(Some) }),
             };
@@ -188,6 +188,10 @@ impl PipelineAdmission {
             && queue.len() < limits::PRODUCE_WINDOW_BATCHES as usize
             && queue.iter().map(|one| one.len).sum::<usize>() < IN_FLIGHT_BYTES_MAX;
         if overlaps { PipelineAdmission::Produce } else { PipelineAdmission::None }
+    }
+
+    fn admits(self, request: &Request) -> bool {
+        if request.is_streamed() { self == PipelineAdmission::Any } else { self.admits_api(request.api) }
     }
 
     fn admits_api(self, api: &Api) -> bool {

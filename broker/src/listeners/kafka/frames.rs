@@ -3,6 +3,8 @@
 //! The first eight bytes give a request's length and API. Only then is memory acquired for the rest: Produce
 //! uses the produce memory, all others the listener's own, so that no heartbeat waits for the disk. A request
 //! acquires memory only when it can start, so it holds none while it is queued behind another.
+//!
+//! A long Produce request is *streamed*: this file reads it up to its client id, and `produce/streamed.rs` reads the rest.
 
 use std::future::Future;
 
@@ -20,6 +22,8 @@ use crate::handlers::throttle::sanitize_client_id;
 const REQUEST_PREFIX_LEN: usize = 8;
 /// The size of the length field, which the length excludes.
 const LENGTH_LEN: usize = 4;
+/// The correlation id and the length of the client id.
+const HEADER_START_LEN: usize = 6;
 
 #[derive(Debug)]
 pub(super) struct Request {
@@ -30,6 +34,18 @@ pub(super) struct Request {
     pub(super) body: BytesMut,
     /// The memory that the request holds; `None` for a short one.
     pub(super) memory: Option<Reservation>,
+    /// The bytes of a streamed request that are still in the socket.
+    pub(super) unread: usize,
+}
+
+impl Request {
+    pub(super) fn is_streamed(&self) -> bool {
+        self.unread > 0
+    }
+
+    pub(super) fn body_len(&self) -> usize {
+        self.body.len() + self.unread
+    }
 }
 
 /// Why a connection ends.
@@ -75,8 +91,6 @@ pub(super) struct RequestMemory<'a> {
     pub(super) may_produce: &'a (dyn Fn() -> bool + Sync),
     /// The memory budget for Produce requests.
     pub(super) records: &'a Account,
-    /// The maximum length of a Produce request (bytes).
-    pub(super) records_bytes_max: usize,
     /// The memory budget for all requests other than Produce.
     pub(super) control: &'a Account,
 }
@@ -105,10 +119,15 @@ enum RequestBody {
     },
     /// Acquires memory once the request can start.
     Announced {
-        account: Account,
+        /// `None` if the request will be streamed.
+        account: Option<Account>,
         len: usize,
     },
     Arriving(Upload),
+    Streamed {
+        header: BytesMut,
+        len: usize,
+    },
 }
 
 impl<'a> RequestReader<'a> {
@@ -153,14 +172,20 @@ impl<'a> RequestReader<'a> {
             if !can_start(rest.api) {
                 return std::future::pending().await;
             }
-            rest.body = RequestBody::Arriving(Upload::new(account, *len, None));
+            rest.body = match account {
+                Some(account) => RequestBody::Arriving(Upload::new(account, *len, None)),
+                None => {
+                    self.due = Some(Instant::now() + limits::MESSAGE_TIME_MAX);
+                    RequestBody::Streamed { header: BytesMut::new(), len: *len }
+                }
+            };
         }
         match &mut rest.body {
-            RequestBody::Short { bytes, len } => {
-                while bytes.len() < *len {
-                    let missing = *len - bytes.len();
-                    read_before_deadline(self.due, from.read_buf(&mut (&mut *bytes).limit(missing))).await?;
-                }
+            RequestBody::Short { bytes, len } => fill(bytes, *len, from, self.due).await?,
+            RequestBody::Streamed { header, .. } => {
+                fill(header, HEADER_START_LEN, from, self.due).await?;
+                let client_id_len = (&header[size_of::<i32>()..]).get_i16().max(0) as usize;
+                fill(header, HEADER_START_LEN + client_id_len, from, self.due).await?;
             }
             RequestBody::Arriving(upload) => upload.receive(from).await?,
             RequestBody::Announced { .. } => {}
@@ -173,9 +198,34 @@ impl<'a> RequestReader<'a> {
                 let (bytes, memory) = upload.finish();
                 parse_header(api, version, bytes, Some(memory))
             }
+            Some(PartialRequest { api, version, body: RequestBody::Streamed { header, len } }) => {
+                Ok(Request {
+                    api,
+                    version,
+                    correlation: (&header[..]).get_i32(),
+                    client_id: sanitize_client_id(&header[HEADER_START_LEN..]),
+                    body: BytesMut::new(),
+                    memory: None,
+                    unread: len - header.len(),
+                })
+            }
             _ => unreachable!("its body was received"),
         }
     }
+}
+
+/// Reads until `bytes` has at least this length, and not beyond it. Cancel-safe.
+async fn fill(
+    bytes: &mut BytesMut,
+    len: usize,
+    from: &mut (impl AsyncRead + Unpin),
+    due: Option<Instant>,
+) -> Result<(), CloseReason> {
+    while bytes.len() < len {
+        let missing = len - bytes.len();
+        read_before_deadline(due, from.read_buf(&mut (&mut *bytes).limit(missing))).await?;
+    }
+    Ok(())
 }
 
 async fn read_before_deadline(
@@ -208,10 +258,8 @@ fn start_request(
             "the client sent a request with the unknown API key {key}"
         )));
     };
-    let (memory, max) = match key == api::PRODUCE && (budget.may_produce)() {
-        true => (budget.records, budget.records_bytes_max),
-        false => (budget.control, limits::RPC_BYTES_MAX),
-    };
+
+    let max = api.request_bytes_max();
     let len =
         usize::try_from(length).ok().and_then(|length| length.checked_sub(REQUEST_PREFIX_LEN - LENGTH_LEN));
     let Some(len) = len.filter(|len| *len <= max) else {
@@ -220,9 +268,15 @@ fn start_request(
             api.name
         )));
     };
+
+    let (memory, buffer_max) = match key {
+        api::PRODUCE if (budget.may_produce)() => (budget.records, limits::BATCH_BYTES_MAX),
+        api::PRODUCE => (budget.control, limits::RPC_BYTES_MAX),
+        _ => (budget.control, max),
+    };
     // Short requests need no budget, except Produce, whose batches carry their memory permit to the shard.
     let body = match key == api::PRODUCE || len > limits::HELLO_BYTES_MAX {
-        true => RequestBody::Announced { account: memory.clone(), len },
+        true => RequestBody::Announced { account: (len <= buffer_max).then(|| memory.clone()), len },
         false => RequestBody::Short { bytes: BytesMut::with_capacity(len), len },
     };
     Ok(PartialRequest { api, version, body })
@@ -253,7 +307,7 @@ pub(super) fn parse_header(
     if !api.supports_version(version) {
         // An ApiVersions request may have a version whose header this broker cannot parse.
         let client_id = String::new();
-        return Ok(Request { api, version, correlation, client_id, body, memory });
+        return Ok(Request { api, version, correlation, client_id, body, memory, unread: 0 });
     }
     let length = body.try_get_i16().map_err(|_| short())?;
     let length = usize::try_from(length).unwrap_or(0);
@@ -265,5 +319,5 @@ pub(super) fn parse_header(
         let tags = schema::tags_len(&body).ok_or_else(short)?;
         body.advance(tags);
     }
-    Ok(Request { api, version, correlation, client_id, body, memory })
+    Ok(Request { api, version, correlation, client_id, body, memory, unread: 0 })
 }

@@ -163,6 +163,7 @@ pub(crate) fn serve(
             requests: memory(),
             responses: memory(),
             waiting_responses: memory(),
+            produce_results: memory(),
             fetch_sessions: memory(),
             share_sessions: Arc::default(),
             transaction_ends: Default::default(),

@@ -50,7 +50,7 @@ impl ConnectionQuotas {
         if self.produce.limit().is_none() {
             return Ok(Duration::ZERO);
         }
-        self.produce.charge(request.body.len());
+        self.produce.charge(request.body_len());
         Ok(self.produce.delay())
     }
 

@@ -18,6 +18,7 @@ mod group_configs;
 mod groups;
 mod isolation;
 mod key_index;
+mod large_requests;
 mod leniency;
 mod logins;
 mod malformed;

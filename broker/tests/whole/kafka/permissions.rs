@@ -3,7 +3,7 @@
 use anyhow::Result;
 use kafka_protocol::messages::{
     DeleteGroupsRequest, DescribeGroupsRequest, DescribeLogDirsRequest, FetchRequest, InitProducerIdRequest,
-    OffsetDeleteRequest,
+    OffsetDeleteRequest, ProduceRequest,
 };
 use quire_broker::{Broker, Config};
 use quire_protocol::rpc::control::{Acl, AclOperation, ChangeAclRequest, request};
@@ -13,14 +13,16 @@ use uuid::Uuid;
 use super::Client;
 use super::configs::{TOPIC_RESOURCE, alter_request, create_partitions_request, describe_request};
 use super::groups::group_id;
+use super::large_requests::{error_codes, frame, request_with};
 use super::records::{TOPIC, batch, fetch_request};
+use super::sharing::budget_used;
 use crate::support::{RawClient, TIMEOUT, TestBroker};
 
 #[tokio::test]
 async fn anonymous_clients_have_no_permissions_until_they_are_given() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let (mut config, free) = (Config::new(dir.path()), "127.0.0.1:0".parse()?);
-    (config.network.listen, config.cluster.peer_listen, config.admin_listen) = (free, free, None);
+    (config.network.listen, config.cluster.peer_listen, config.admin_listen) = (free, free, Some(free));
     assert!(config.additions_mut().kafka.listen_at("0.0.0.0:9092".parse()?).is_err());
     config.additions_mut().kafka.listen_at(free)?;
     let broker = TestBroker { broker: Broker::from_config(config).await?, dir };
@@ -29,8 +31,14 @@ async fn anonymous_clients_have_no_permissions_until_they_are_given() -> Result<
     let mut client = Client::connect(&broker).await?;
     // Regression: four announced requests of 64 MiB held all produce memory.
     let mut greedy = Client::connect(&broker).await?;
-    greedy.stream.write_all(&[4, 0, 0, 0, 0, 0, 0, 9]).await?;
-    assert!(greedy.is_closed().await);
+    let long = request_with(7, Uuid::nil(), vec![vec![0; 15 << 20]; 2]);
+    let bytes = frame(&long)?;
+    let (start, end) = bytes.split_at(bytes.len() - 1);
+    greedy.stream.write_all(start).await?;
+    assert_eq!(budget_used(&broker, "produce").await?, 0);
+    greedy.stream.write_all(end).await?;
+    assert_eq!(error_codes(&greedy.read::<ProduceRequest>(7).await?), [[29, 29]]);
+
     let of_topic = [
         client.topic_metadata(TOPIC).await?.error_code,
         client.produce(batch(1, &["a"])).await?.error_code,

@@ -49,7 +49,7 @@ pub(super) async fn read_metric(broker: &TestBroker, series: &str) -> Result<usi
     Ok(value.trim().parse::<f64>()? as usize)
 }
 
-async fn budget_used(broker: &TestBroker, budget: &str) -> Result<usize> {
+pub(super) async fn budget_used(broker: &TestBroker, budget: &str) -> Result<usize> {
     read_metric(broker, &format!("quire_memory_used_bytes{{budget=\"{budget}\"}}")).await
 }
 
@@ -94,11 +94,12 @@ fn large_metadata_request(len: usize) -> MetadataRequest {
 /// Regression: four clients that announced 64 MiB each stopped all producers for 30 s.
 #[tokio::test]
 async fn announced_request_length_reserves_almost_no_memory() -> Result<()> {
-    let (broker, mut tasks) = (start("").await?, JoinSet::new());
+    let (broker, mut tasks) = (start(SMALL_MEMORY_CONFIG).await?, JoinSet::new());
     let mut client = Client::connect(&broker).await?;
     client.create_topic(TOPIC, &[]).await?;
     for _ in 0..20 {
         spawn_stalled_client(&broker, &mut tasks, PRODUCE, limits::KAFKA_PRODUCE_BYTES_MAX, 0).await?;
+        spawn_stalled_client(&broker, &mut tasks, PRODUCE, limits::BATCH_BYTES_MAX, 0).await?;
         spawn_stalled_client(&broker, &mut tasks, METADATA, limits::RPC_BYTES_MAX, 0).await?;
     }
     wait_until("they are read", async || Ok(budget_used(&broker, "produce").await? >= 20 * 4096)).await?;

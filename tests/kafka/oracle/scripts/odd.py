@@ -57,6 +57,7 @@ def odd_sizes(talk: Dialogue) -> None:
         "65,000 elements": [dict(Topic="unknown", Partitions=list(range(65_000)))],
         "70,000 elements": [dict(Topic="unknown", Partitions=list(range(70_000)))],
         "5 MiB": [dict(Topic="u" * 32_000)] * 164,
+        "9 MiB": [dict(Topic="u" * 32_000)] * 295,
     }.items():
         answer = talk.probe("DescribeLogDirs", None, Topics=topics)
         talk.record("DescribeLogDirs", step, answer if isinstance(answer, str) else {"ErrorCode": answer["ErrorCode"]})

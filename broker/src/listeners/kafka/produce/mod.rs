@@ -3,10 +3,11 @@
 pub(super) mod rejected_batches;
 mod rejection;
 pub(super) mod request;
+mod stream_reader;
+mod streamed;
 mod transaction;
 
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -22,6 +23,7 @@ use quire_protocol::topic_config::MessageTimestampType;
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Sequence, TopicPartition, limits};
 use quire_shard::error::RequestError;
 use quire_shard::{OnceReply, Permit, ProduceReply, Reply, ReplyCollector};
+use tokio::io::AsyncRead;
 use tokio::time::{Instant, timeout_at};
 
 use super::addresses::{Endpoint, NewLeader};
@@ -35,9 +37,10 @@ use super::throttle::throttle_time_ms;
 use crate::handlers::authorized::{AuthorizedTopic, ToProduce};
 use crate::handlers::produce::{self, Appender, Batch};
 use crate::handlers::validation::UnvalidatedBatch;
+use crate::traces::AppendTrace;
 use rejected_batches::RejectedBatches;
 use rejection::Rejection;
-use request::{ProduceTarget, TOPIC_ID_VERSION};
+use request::{ParsedProduce, ProduceTarget, ReceivedBatch, TOPIC_ID_VERSION};
 use transaction::{ADDS_PARTITIONS_VERSION, RequestTransaction};
 
 /// From this version on errors name the new leader.
@@ -65,96 +68,176 @@ struct CheckedBatch {
     log_start: Offset,
 }
 
-/// Queues every batch at its shard. The returned future waits for the results.
-pub(super) async fn start_produce<'a>(
+/// A request whose batches are rejected, or queued at their shards.
+pub(super) struct PendingProduce<'a> {
     client: &'a Client,
+    head: RequestHeader,
+    /// `None` if the request's value is invalid.
+    acks: Option<Acks>,
+    timeout: Duration,
+    started: Instant,
+    /// When the request's last byte arrived.
+    received: Instant,
+    transaction: RequestTransaction,
+    topics: Vec<(ProduceTarget, Vec<PartitionWrite>)>,
+    /// The number of batches that went to shards.
+    queued: usize,
+    /// The replies to those batches, in their order.
+    collectors: Vec<ReplyCollector>,
+    /// Each trace with the position of its reply.
+    traces: Vec<(usize, Box<AppendTrace>)>,
+    record_errors_left: usize,
+}
+
+/// Queues every batch at its shard. The unread bytes of a long request come from `from`.
+pub(super) async fn start_produce(
+    client: &Client,
     mut request: Request,
-    throttle_time: Duration,
-) -> Result<
-    impl Future<Output = Result<Option<EncodedResponse<'a>>, CloseReason>> + Send + use<'a>,
-    CloseReason,
-> {
-    let head = RequestHeader::of(&request);
-    if !head.api.supports_version(head.version) {
-        return Err(CloseReason::rejected(format!(
-            "Produce version {} is not served: the client sends records in a format of before Kafka 0.11",
-            head.version
-        )));
+    from: impl AsyncRead + Unpin,
+) -> Result<PendingProduce<'_>, CloseReason> {
+    if request.is_streamed() {
+        // Boxed, to keep the future of every connection small.
+        return Box::pin(streamed::receive(client, &request, from)).await;
     }
+
+    let head = supported_header(&request)?;
     let message = request::parse(api::validated_body(&mut request)?, head.version)
         .ok_or_else(|| CloseReason::rejected("malformed Produce request"))?;
-    let acks = match message.acks {
-        -1 => Some(Acks::All),
-        0 => Some(Acks::None),
-        1 => Some(Acks::Leader),
-        _ => None,
-    };
-    let received = Instant::now();
+    let mut pending = PendingProduce::new(client, head, &message);
+
+    // The batches share the request's buffer.
     let memory =
         Permit::from(request.memory.expect("records are received into memory that was taken for them"));
-
-    let (mut topics, passed, mut transaction) = {
-        let mut rejected_batches = lock(&client.rejected_batches);
-        rejected_batches.expire(received);
-        let mut checker = BatchChecker {
-            client,
-            version: head.version,
-            acks,
-            memory,
-            rejected_batches: &mut rejected_batches,
-            transaction: RequestTransaction::new(
-                client,
-                head.version,
-                message.transactional_id,
-                message.topics.iter().flat_map(|(_, batches)| batches).map(|(_, bytes)| &bytes[..]),
-            ),
-            passed: Vec::new(),
-        };
-        let topics: Vec<_> = message
+    let with_memory =
+        |(index, bytes)| ReceivedBatch { index, bytes, memory: memory.clone(), rejection: None };
+    let topics = Vec::from_iter(
+        message
             .topics
             .into_iter()
-            .map(|(target, batches)| checker.check_topic(target, batches))
-            .collect();
-        (topics, checker.passed, checker.transaction)
-    };
+            .map(|(target, batches)| (target, batches.into_iter().map(with_memory).collect())),
+    );
+    pending.queue(topics).await?;
+    Ok(pending)
+}
 
-    // Validate all batches before sending the first, so that a shard wakes once and syncs them in one round.
-    let mut passed = validate_batches(client, passed, &mut topics).await?;
-    transaction.enlist(client, head.version, &mut passed, &mut topics).await;
-    let (collected, slots) = ReplyCollector::new(passed.len());
-    let traces = passed
-        .iter()
-        .enumerate()
-        .filter_map(|(at, (appender, batch))| Some((at, appender.start_trace(batch)?)));
-    let traces: Vec<_> = traces.collect();
-    send_to_shards(passed, slots).await;
-    // The client's timeout limits only the wait for other replicas.
-    let wait = Duration::from_millis(message.timeout_ms.max(0) as u64);
-    let wait =
-        if acks == Some(Acks::All) && !wait.is_zero() { wait } else { wait.max(limits::MESSAGE_TIME_MAX) };
-    Ok(async move {
-        let _ = timeout_at(received + wait, collected.wait_for_all()).await;
-        let mut replies = collected.take();
-        transaction.explain(&mut replies);
-        for (at, trace) in traces {
+fn supported_header(request: &Request) -> Result<RequestHeader, CloseReason> {
+    if !request.api.supports_version(request.version) {
+        return Err(CloseReason::rejected(format!(
+            "Produce version {} is not served: the client sends records in a format of before Kafka 0.11",
+            request.version
+        )));
+    }
+    Ok(RequestHeader::of(request))
+}
+
+impl<'a> PendingProduce<'a> {
+    fn new(client: &'a Client, head: RequestHeader, message: &ParsedProduce) -> PendingProduce<'a> {
+        let acks = match message.acks {
+            -1 => Some(Acks::All),
+            0 => Some(Acks::None),
+            1 => Some(Acks::Leader),
+            _ => None,
+        };
+        // The client's timeout limits only the wait for other replicas.
+        let mut timeout = Duration::from_millis(message.timeout_ms.max(0) as u64);
+        if acks != Some(Acks::All) || timeout.is_zero() {
+            timeout = timeout.max(limits::MESSAGE_TIME_MAX);
+        }
+
+        let now = Instant::now();
+        lock(&client.rejected_batches).expire(now);
+        PendingProduce {
+            client,
+            head,
+            acks,
+            timeout,
+            started: now,
+            received: now,
+            transaction: RequestTransaction::new(message.transactional_id.clone()),
+            topics: Vec::new(),
+            queued: 0,
+            collectors: Vec::new(),
+            traces: Vec::new(),
+            record_errors_left: limits::RECORD_ERRORS_MAX,
+        }
+    }
+
+    /// Checks further batches of the request, and queues those that pass.
+    async fn queue(&mut self, topics: Vec<(ProduceTarget, Vec<ReceivedBatch>)>) -> Result<(), CloseReason> {
+        let first = self.topics.len();
+        let passed = self.check(topics);
+        let topics = &mut self.topics[first..];
+
+        // Validate all batches before sending the first, so that a shard wakes once and syncs them in one round.
+        let mut passed = validate_batches(self.client, passed, topics, &mut self.record_errors_left).await?;
+        self.transaction.enlist(self.client, self.head.version, &mut passed, topics).await;
+
+        for (appender, batch) in &passed {
+            self.traces.extend(appender.start_trace(batch).map(|trace| (self.queued, trace)));
+            self.queued += 1;
+        }
+        let (collector, slots) = ReplyCollector::new(passed.len());
+        self.collectors.push(collector);
+        send_to_shards(passed, slots).await;
+        Ok(())
+    }
+
+    /// Adds the topics to the request's. Returns the batches whose headers pass.
+    fn check(
+        &mut self,
+        topics: Vec<(ProduceTarget, Vec<ReceivedBatch>)>,
+    ) -> Vec<(Appender<'a>, UnvalidatedBatch)> {
+        let batches = topics.iter().flat_map(|(_, batches)| batches).map(|batch| &batch.bytes[..]);
+        self.transaction.authorize(self.client, self.head.version, batches);
+
+        let mut rejected_batches = lock(&self.client.rejected_batches);
+        let mut checker = BatchChecker {
+            client: self.client,
+            version: self.head.version,
+            acks: self.acks,
+            rejected_batches: &mut rejected_batches,
+            transaction: &mut self.transaction,
+            passed: Vec::new(),
+        };
+        self.topics.extend(topics.into_iter().map(|(target, batches)| checker.check_topic(target, batches)));
+        checker.passed
+    }
+
+    /// Waits for the shards' replies. Returns `None` if the request has no response (`acks=0`).
+    ///
+    /// The connection does not poll this while it starts another request, so it must not wait for a lock or a permit.
+    pub(super) async fn respond(
+        self,
+        throttle_time: Duration,
+    ) -> Result<Option<EncodedResponse<'a>>, CloseReason> {
+        let mut replies = Vec::with_capacity(self.queued);
+        for collector in self.collectors {
+            let _ = timeout_at(self.received + self.timeout, collector.wait_for_all()).await;
+            replies.extend(collector.take());
+        }
+        assert_eq!(replies.len(), self.queued, "each queued batch has a slot for its reply");
+        self.transaction.explain(&mut replies);
+
+        for (at, trace) in self.traces {
             if let Some(reply) = &replies[at] {
                 trace.on_reply(reply);
             }
         }
-        let metrics = &client.caller.context.metrics;
+        let metrics = &self.client.caller.context.metrics;
         metrics
             .produce_batches
             .increment(replies.iter().flatten().filter(|reply| reply.is_ok()).count() as u64);
-        let elapsed = received.elapsed();
-        metrics.produce_seconds.record(elapsed);
-        if acks == Some(Acks::None) {
-            return close_if_acks0_failed(&topics, &replies).map(|()| None);
+        let now = Instant::now();
+        metrics.produce_seconds.record(now - self.received);
+
+        if self.acks == Some(Acks::None) {
+            return close_if_acks0_failed(&self.topics, &replies).map(|()| None);
         }
-        let mut rejected = lock(&client.rejected_batches);
-        let response = build_response(client, head.version, topics, replies, &mut rejected);
-        head.encode(&response.with_throttle_time_ms(throttle_time_ms(throttle_time.saturating_sub(elapsed))))
-            .map(Some)
-    })
+        let mut rejected = lock(&self.client.rejected_batches);
+        let response = build_response(self.client, self.head.version, self.topics, replies, &mut rejected);
+        let throttle_time = throttle_time.saturating_sub(now - self.started);
+        self.head.encode(&response.with_throttle_time_ms(throttle_time_ms(throttle_time))).map(Some)
+    }
 }
 
 /// Validates the records of the batches that are not rejected yet. Returns those that pass.
@@ -162,20 +245,20 @@ async fn validate_batches<'a>(
     client: &Client,
     batches: Vec<(Appender<'a>, UnvalidatedBatch)>,
     topics: &mut [(ProduceTarget, Vec<PartitionWrite>)],
+    record_errors_left: &mut usize,
 ) -> Result<Vec<(Appender<'a>, Batch)>, CloseReason> {
     let (appenders, batches): (Vec<_>, Vec<_>) = batches.into_iter().unzip();
     let results = client.caller.validator.validate(batches).await;
     let results = results.map_err(|error| CloseReason::rejected(error.message))?;
     let sent = topics.iter_mut().flat_map(|(_, sent)| sent).filter(|sent| sent.rejection.is_none());
     let mut passed = Vec::with_capacity(results.len());
-    let mut record_errors_left = limits::RECORD_ERRORS_MAX;
     for ((sent, appender), result) in sent.zip(appenders).zip(results) {
         match result {
             Ok(batch) => passed.push((appender, batch)),
             Err(error) => {
                 let mut rejection = Rejection::of_records(error, appender.partition.log_start());
-                rejection.records.truncate(record_errors_left);
-                record_errors_left -= rejection.records.len();
+                rejection.records.truncate(*record_errors_left);
+                *record_errors_left -= rejection.records.len();
                 sent.rejection = Some(rejection);
                 client.caller.context.metrics.produce_refused.increment(1);
             }
@@ -196,10 +279,8 @@ struct BatchChecker<'a, 'b> {
     client: &'a Client,
     version: i16,
     acks: Option<Acks>,
-    /// The request's memory permit. Its batches share it.
-    memory: Permit,
     rejected_batches: &'b mut RejectedBatches,
-    transaction: RequestTransaction,
+    transaction: &'b mut RequestTransaction,
     passed: Vec<(Appender<'a>, UnvalidatedBatch)>,
 }
 
@@ -207,23 +288,25 @@ impl<'a> BatchChecker<'a, '_> {
     fn check_topic(
         &mut self,
         target: ProduceTarget,
-        batches: Vec<(i32, BytesMut)>,
+        batches: Vec<ReceivedBatch>,
     ) -> (ProduceTarget, Vec<PartitionWrite>) {
         let found = match self.version >= TOPIC_ID_VERSION && target.id.is_nil() {
             true => Err(errors::UNKNOWN_TOPIC_ID),
             false => partitions::authorize::<ToProduce>(self.client, &target.name, target.id),
         };
-        let sent = batches.into_iter().map(|(index, mut bytes)| {
+        let sent = batches.into_iter().map(|ReceivedBatch { index, mut bytes, memory, rejection }| {
             let id = found.map(|topic| partitions::topic_partition(topic.id(), index));
+            let prepared = rejection.map_or_else(|| self.prepare_batch(&mut bytes), Err);
             // Kafka reports a refused or unknown partition before an invalid field.
-            let prepared = self.prepare_batch(&mut bytes).map_err(|invalid| match id {
+            let prepared = prepared.map_err(|invalid| match id {
                 Ok(id) if self.client.caller.image().partition(id).is_some() => invalid,
                 Ok(_) => errors::UNKNOWN_TOPIC_OR_PARTITION.into(),
                 Err(error_code) => error_code.into(),
             });
             let prepared = self.transaction.check_permission().and(prepared);
             let numbering = BatchHeader::parse(&bytes).and_then(|header| header.numbering()).ok().flatten();
-            let checked = prepared.and_then(|acks| self.check_batch((&target, index), found, acks, bytes));
+            let checked =
+                prepared.and_then(|acks| self.check_batch((&target, index), found, acks, bytes, memory));
             if checked.is_err() {
                 self.client.caller.context.metrics.produce_refused.increment(1);
             }
@@ -256,6 +339,7 @@ impl<'a> BatchChecker<'a, '_> {
         topic: Result<AuthorizedTopic<'a, ToProduce>, i16>,
         acks: Acks,
         bytes: BytesMut,
+        permit: Permit,
     ) -> Result<CheckedBatch, Rejection> {
         let found = topic.map_err(Rejection::from).and_then(|topic| {
             let id = partitions::topic_partition(topic.id(), to.1);
@@ -312,7 +396,6 @@ impl<'a> BatchChecker<'a, '_> {
             is_transactional: header.is_transactional,
             log_start: partition.log_start(),
         };
-        let permit = self.memory.clone();
         let batch = UnvalidatedBatch {
             batch: Batch { header, bytes, permit },
             needs_keys: config.cleanup.compacts(),

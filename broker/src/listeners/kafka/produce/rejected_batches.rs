@@ -13,6 +13,7 @@
 
 use std::collections::HashMap;
 use std::hash::BuildHasher;
+use std::ops::Range;
 use std::time::Duration;
 
 use kafka_protocol::error::ResponseError;
@@ -42,6 +43,13 @@ impl RejectedBatches {
     pub(super) fn expire(&mut self, now: Instant) {
         self.first.retain(|_, (rejected_at, _)| now < *rejected_at + REJECTION_TTL);
         self.retriable.retain(|_, (rejected_at, _)| now < *rejected_at + REJECTION_TTL);
+    }
+
+    /// Does not count the time in which one long request arrived, because the batches in flight were waiting behind it.
+    pub(super) fn postpone_expiry(&mut self, arrival: Range<Instant>) {
+        for (rejected_at, _) in self.first.values_mut().chain(self.retriable.values_mut()) {
+            *rejected_at = arrival.end.min(*rejected_at + (arrival.end - arrival.start));
+        }
     }
 
     /// Records a batch that was rejected before it reached its partition, and that may be the producer's first one there.

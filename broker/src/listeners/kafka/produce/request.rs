@@ -5,8 +5,10 @@ use std::sync::Arc;
 use bytes::{Buf, BytesMut};
 use kafka_protocol::messages::TopicName;
 use quire_kafka::schema;
+use quire_shard::Permit;
 use uuid::Uuid;
 
+use super::rejection::Rejection;
 use crate::listeners::kafka::schemas;
 
 /// From this version on topics are named by their id.
@@ -23,10 +25,20 @@ pub(in crate::listeners::kafka) struct ParsedProduce {
 }
 
 /// A topic as the request names it: one of the two is empty.
-#[derive(Debug, Default, Hash)]
+#[derive(Debug, Clone, Default, Hash)]
 pub(in crate::listeners::kafka) struct ProduceTarget {
     pub name: TopicName,
     pub id: Uuid,
+}
+
+/// One partition's records, not checked yet.
+#[derive(Default)]
+pub(super) struct ReceivedBatch {
+    pub(super) index: i32,
+    pub(super) bytes: BytesMut,
+    pub(super) memory: Permit,
+    /// Why the records were discarded as they arrived.
+    pub(super) rejection: Option<Rejection>,
 }
 
 /// Returns `None` if the request is malformed. The schema check has bounded its counts.

@@ -21,9 +21,8 @@ pub(super) const ADDS_PARTITIONS_VERSION: i16 = 12;
 
 /// The transactional batches of one request.
 pub(super) struct RequestTransaction {
-    /// Set only if the request has such batches, and the client may use the id.
     transactional_id: Option<Arc<str>>,
-    /// Why the client may not send them. As in Kafka, every partition of the request fails then.
+    /// Why the client may not send them. As in Kafka, every partition that is not queued yet fails then.
     refusal: Option<Rejection>,
     /// The producer of the first of them.
     sender: Option<TransactionalProducer>,
@@ -32,22 +31,24 @@ pub(super) struct RequestTransaction {
 }
 
 impl RequestTransaction {
+    pub(super) fn new(transactional_id: Option<Arc<str>>) -> RequestTransaction {
+        RequestTransaction { transactional_id, refusal: None, sender: None, coordinator_error: None }
+    }
+
     /// Checks the permission for the transactional id, if a batch needs it.
-    pub(super) fn new<'a>(
+    pub(super) fn authorize<'a>(
+        &mut self,
         client: &Client,
         version: i16,
-        transactional_id: Option<Arc<str>>,
         mut batches: impl Iterator<Item = &'a [u8]>,
-    ) -> RequestTransaction {
-        let authorized = batches.any(is_transactional).then(|| {
-            let id = transactional_id.ok_or_else(missing_id_error)?;
-            produce::authorize_transaction(&client.caller, &id).map(|()| id)
-        });
-        let (transactional_id, refusal) = match authorized.transpose() {
-            Ok(id) => (id, None),
-            Err(error) => (None, Some(Rejection::of_request(error, version))),
-        };
-        RequestTransaction { transactional_id, refusal, sender: None, coordinator_error: None }
+    ) {
+        if self.refusal.is_some() || !batches.any(is_transactional) {
+            return;
+        }
+        let id = self.transactional_id.as_ref().ok_or_else(missing_id_error);
+        if let Err(error) = id.and_then(|id| produce::authorize_transaction(&client.caller, id)) {
+            self.refusal = Some(Rejection::of_request(error, version));
+        }
     }
 
     /// Only the first failure has the message, or a request of empty batches would cause a long response.
@@ -77,7 +78,12 @@ impl RequestTransaction {
         passed: &mut Vec<(Appender<'_>, Batch)>,
         topics: &mut [(ProduceTarget, Vec<PartitionWrite>)],
     ) {
-        let Some(sender) = self.sender.take() else { return };
+        let Some(sender) = self.sender.clone() else { return };
+        // The parts of a long request must not each wait for a coordinator that does not respond.
+        if self.coordinator_error.is_some() {
+            return;
+        }
+
         let is_first = |(appender, batch): &(Appender<'_>, Batch)| {
             batch.header.is_transactional && appender.needs_enlisting(sender.producer)
         };
