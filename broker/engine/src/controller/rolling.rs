@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use quire_protocol::{BrokerId, limits};
 
-use super::image::{BrokerState, Image, Partition, Topic};
+use super::image::{Broker, BrokerState, Image, Partition, Topic};
 use super::internal_topics;
 
 const WARNING_TOPICS_MAX: usize = 5;
@@ -37,6 +37,14 @@ pub enum RestartBlocker {
         /// How many more partitions lack in-sync replicas.
         more: usize,
     },
+    /// A broker has left the in-sync replicas because it is slow.
+    #[error("broker {0} is slow, so its replicas are not in sync; see: quire cluster status")]
+    Slow(BrokerId),
+    /// A broker has left the in-sync replicas because of another fault.
+    #[error(
+        "broker {0} cannot write or has a wrong clock, and its replicas are not in sync; see: quire cluster status"
+    )]
+    Relieved(BrokerId),
     /// The controller is about to add replicas to an internal topic.
     #[error("an internal topic is still getting its replicas")]
     InternalTopic,
@@ -58,6 +66,10 @@ pub fn find_restart_blocker(image: &Image, voters: &Voters) -> Option<RestartBlo
     if let Some((first, more)) = find_affected(image, |_, partition| partition.leader.is_none()) {
         return Some(RestartBlocker::Offline { first, more });
     }
+    let mut relieved = image.brokers().filter(|broker| relief_of(broker).is_some());
+    if let Some(blocker) = relieved.find_map(|broker| find_lag(image, broker.id)) {
+        return Some(blocker);
+    }
     if let Some((first, more)) =
         find_affected(image, |topic, partition| lagging_replicas(topic, partition).next().is_some())
     {
@@ -71,8 +83,9 @@ pub fn find_restart_blocker(image: &Image, voters: &Voters) -> Option<RestartBlo
 
 /// The reason to wait for the replicas of one broker, if there is one.
 pub fn find_lag(image: &Image, broker: BrokerId) -> Option<RestartBlocker> {
-    find_affected(image, |topic, partition| lagging_replicas(topic, partition).any(|id| id == broker))
-        .map(|(first, more)| RestartBlocker::Behind { first, more })
+    let (first, more) =
+        find_affected(image, |topic, partition| lagging_replicas(topic, partition).any(|id| id == broker))?;
+    Some(image.broker(broker).and_then(relief_of).unwrap_or(RestartBlocker::Behind { first, more }))
 }
 
 /// Warnings about the service that a stop interrupts even though every replica is in sync.
@@ -96,6 +109,14 @@ pub fn restart_warnings(image: &Image, voters: &Voters) -> Vec<String> {
             .push("with fewer than three voters, the cluster has no controller while one is down".to_owned());
     }
     warnings
+}
+
+/// Why the controller has relieved a broker, if it has.
+fn relief_of(broker: &Broker) -> Option<RestartBlocker> {
+    if broker.is_slow {
+        return Some(RestartBlocker::Slow(broker.id));
+    }
+    (broker.state == BrokerState::Relieved).then_some(RestartBlocker::Relieved(broker.id))
 }
 
 /// The copies of a reassignment may take hours, and matter only if the partition has no spare replica without them.

@@ -3,7 +3,7 @@
 //! Heartbeats carry two kinds of times: the sender's syncs, and its waits as a leader for each follower's acknowledgements. The active
 //! controller compares each broker with its peers, so a cluster that is slow as a whole has no slow broker. Any doubt favours the broker:
 //!
-//! - Three quarters of its times must be slow, over some seconds.
+//! - Three quarters of its times must be slow, over some seconds. Or it is slow in *spells*, which add up to a third of a longer time.
 //! - Every leader that waits for it must see it as slow, because the slow end of a link may be the leader's.
 //! - A broker that writes much more than its peers, or as much as a basic volume can, is busy, and not slow.
 //!
@@ -24,7 +24,11 @@ const SLOW_FACTOR: u32 = 4;
 /// Fewer times prove nothing: one pause of a process makes a few of them long.
 const SAMPLES_MIN: usize = 4;
 /// Times are kept for this many observation spans, so that a few very long syncs are enough for a verdict.
-const SPANS_KEPT: u32 = 4;
+const SPANS_KEPT: u32 = 5;
+/// A broker is slow if its spells fill this share of the kept spans.
+const SPELLS_SHARE_SLOW: f64 = 1.0 / 3.0;
+/// A slow broker does not return while its spells fill this share of its wait.
+const SPELLS_SHARE_RETURN: f64 = 0.1;
 /// The wait before a return is at most this multiple of the first. It resets once the broker has served for that long.
 const RETURN_FACTOR_MAX: u32 = 64;
 /// A load below this explains no slowness (bytes per second).
@@ -63,7 +67,7 @@ pub struct TimesReport {
 pub struct Slowness {
     /// The kind of time that is slow.
     pub measure: Measure,
-    /// The broker's median time.
+    /// The broker's median time, or that during its spells.
     pub time: Duration,
     /// The median time of its peers.
     pub peers: Duration,
@@ -121,6 +125,17 @@ struct Quartiles {
     median: Duration,
 }
 
+/// The times of a series that exceed a limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Spells {
+    /// The time that they cover. Their number would understate it, because a slow disk completes fewer syncs.
+    total: Duration,
+    /// The time that all samples cover.
+    observed: Duration,
+    samples: usize,
+    median: Duration,
+}
+
 /// Returns the part of a sync's time that its size does not explain.
 pub fn sync_delay(bytes: u64, took: Duration) -> Duration {
     took.saturating_sub(Duration::from_secs_f64(bytes as f64 / DISK_BYTES_PER_SECOND as f64))
@@ -149,6 +164,13 @@ impl SlownessLimits {
             return_after: Duration::from_secs(10),
         }
     }
+
+    fn floor(&self, measure: Measure) -> Duration {
+        match measure {
+            Measure::Syncs => self.sync_floor,
+            Measure::Acks => self.ack_floor,
+        }
+    }
 }
 
 impl SlowBrokers {
@@ -171,6 +193,7 @@ impl SlowBrokers {
         let found = [Measure::Syncs, Measure::Acks]
             .into_iter()
             .find_map(|measure| self.compare(now, broker, measure, was_slow))
+            .or_else(|| self.find_spells(now, broker))
             .filter(|_| was_slow || !is_excused());
         let known = self.brokers.get_mut(&broker).expect("it was just found");
         known.busy_at = busy_at;
@@ -222,18 +245,61 @@ impl SlowBrokers {
 
     /// Returns the figures if the broker is slow by this measure. One that was slow stays so while half of its times are.
     fn compare(&self, now: Time, broker: BrokerId, measure: Measure, was_slow: bool) -> Option<Slowness> {
-        let SlownessLimits { sync_floor, ack_floor, span, .. } = self.limits;
-        let quartiles = |known: &BrokerTimes| match measure {
-            Measure::Syncs => known.syncs.quartiles(now, span),
-            Measure::Acks => known.acks.values().filter_map(|waits| waits.quartiles(now, span)).min(),
-        };
+        let quartiles =
+            |known: &BrokerTimes| known.best(measure, |times| times.quartiles(now, self.limits.span));
         let own = quartiles(&self.brokers[&broker])?;
         let time = if was_slow { own.median } else { own.lower };
-        if time <= if measure == Measure::Syncs { sync_floor } else { ack_floor } {
+        if time <= self.limits.floor(measure) {
             return None;
         }
         let peers = upper_median(self.peers_of(broker).filter_map(quartiles).map(|peer| peer.median))?;
         (time > peers.saturating_mul(SLOW_FACTOR)).then_some(Slowness { measure, time: own.median, peers })
+    }
+
+    /// Returns the figures if the broker is slow in spells, and its peers are not.
+    fn find_spells(&self, now: Time, broker: BrokerId) -> Option<Slowness> {
+        let known = &self.brokers[&broker];
+        let span = self.limits.span;
+        let kept = span * SPANS_KEPT;
+        let (window, total_min) = match known.pace {
+            Pace::Normal => {
+                // Times from a busy period, or from before a return, do not count.
+                let start = known.busy_at.map(|at| at + span).max(known.returned_at);
+                (
+                    start.map_or(kept, |start| kept.min(now.since(start.min(now)))),
+                    kept.mul_f64(SPELLS_SHARE_SLOW),
+                )
+            }
+            // Only the end of the wait is checked, so that a broker that has recovered returns on time.
+            Pace::Slow(_) if now.since(known.slow_at) < known.return_after => return None,
+            Pace::Slow(_) => {
+                let window = kept.min(known.return_after);
+                (window, window.mul_f64(SPELLS_SHARE_RETURN))
+            }
+        };
+
+        [Measure::Syncs, Measure::Acks].into_iter().find_map(|measure| {
+            let spells = |of: &BrokerTimes, limit| of.best(measure, |times| times.spells(now, window, limit));
+            let own = spells(known, self.limits.floor(measure))?;
+            if own.total <= total_min || (known.pace == Pace::Normal && own.samples < SAMPLES_MIN) {
+                return None;
+            }
+
+            // On a busy machine all brokers have spells, although not of the same height or at the same time.
+            let slow_time = |peer| Some(spells(peer, own.median / SLOW_FACTOR)?.scaled_to(window));
+            if own.total <= upper_median(self.peers_of(broker).filter_map(slow_time))? * SLOW_FACTOR {
+                return None;
+            }
+
+            let median =
+                |peer: &BrokerTimes| Some(peer.best(measure, |times| times.quartiles(now, span))?.median);
+            let peers = upper_median(self.peers_of(broker).filter_map(median))?;
+            (own.median > peers.saturating_mul(SLOW_FACTOR)).then_some(Slowness {
+                measure,
+                time: own.median,
+                peers,
+            })
+        })
     }
 
     /// Whether the broker writes as much as a basic volume can, or much and a quarter more than its peers. Relief would not lighten
@@ -250,7 +316,26 @@ impl SlowBrokers {
     }
 }
 
+impl Spells {
+    /// Extrapolates the total, for a broker that has times for only a part of the window.
+    fn scaled_to(self, window: Duration) -> Duration {
+        window.mul_f64(self.total.div_duration_f64(self.observed))
+    }
+}
+
 impl BrokerTimes {
+    /// Summarizes one kind of times. Of several leaders' waits, the most favourable counts.
+    fn best<T: Ord>(
+        &self,
+        measure: Measure,
+        summarize: impl Fn(&Series<Duration>) -> Option<T>,
+    ) -> Option<T> {
+        match measure {
+            Measure::Syncs => summarize(&self.syncs),
+            Measure::Acks => self.acks.values().filter_map(summarize).min(),
+        }
+    }
+
     /// A broker without recent times counts as quick, so that an idle cluster gets all its replicas back.
     fn update_pace(&mut self, now: Time, found: Option<Slowness>, first_wait: Duration) {
         match (found, self.pace) {
@@ -299,6 +384,25 @@ impl Series<Duration> {
         }
         times.sort_unstable();
         Some(Quartiles { lower: times[(times.len() - 1) / 4], median: times[times.len() / 2] })
+    }
+
+    /// Summarizes the samples of the last `window` that exceed `limit`. Each sample covers the time since the one before it.
+    fn spells(&self, now: Time, window: Duration, limit: Duration) -> Option<Spells> {
+        let pairs = self.0.iter().zip(self.0.iter().skip(1));
+        let recent = pairs.filter(|(_, (at, _))| now.since(*at) < window);
+        let covered = recent.map(|((before, _), (at, time))| (at.since(*before), *time));
+        let observed: Duration = covered.clone().map(|(length, _)| length).sum();
+        if observed.is_zero() {
+            return None;
+        }
+
+        let slow = covered.filter(|(_, time)| *time > limit);
+        Some(Spells {
+            total: slow.clone().map(|(length, _)| length).sum(),
+            observed,
+            samples: slow.clone().count(),
+            median: upper_median(slow.map(|(_, time)| time)).unwrap_or_default(),
+        })
     }
 }
 

@@ -1,5 +1,7 @@
 //! Relieving brokers that cannot write records, for example because their disks are full.
 
+use quire_engine::controller::rolling::{RestartBlocker, Voters, find_restart_blocker};
+
 use super::*;
 
 impl Cluster {
@@ -14,6 +16,8 @@ fn relieved_broker_gives_up_leadership_and_leaves_the_isr() {
     cluster.demote_broker(0);
     assert!(cluster.fmt_partition(id).starts_with("1@"), "{}", cluster.fmt_partition(id));
     cluster.assert_state_ends(id, " 1,2 ()");
+    let blocker = find_restart_blocker(cluster.image(), &Voters::new());
+    assert_eq!(blocker, Some(RestartBlocker::Relieved(BrokerId(0))));
     let elect = || Request::ElectPreferred { partitions: vec![id] };
     assert_eq!(cluster.request(elect()), Response::Elected { partitions: 0 });
     cluster.change_in_sync(id, &[0, 1, 2]);

@@ -6,6 +6,7 @@ use quire_engine::Time;
 use quire_engine::controller::Level;
 use quire_engine::controller::clocks::ClockStatus;
 use quire_engine::controller::liveness::{Action, Heartbeat, Input, Liveness};
+use quire_engine::controller::rolling::{RestartBlocker, Voters, find_restart_blocker};
 use quire_engine::controller::slowness::{
     Measure, Pace, SlowBrokers, Slowness, SlownessLimits, TimesReport, sync_delay, sync_load,
 };
@@ -122,6 +123,8 @@ fn a_slow_leader_is_relieved_within_seconds_and_returns() {
     );
     assert_eq!(timed.state(0), Some(BrokerState::Relieved));
     timed.cluster.assert_state_ends(id, " 1,2 ()");
+    let blocker = find_restart_blocker(timed.cluster.image(), &Voters::new());
+    assert_eq!(blocker, Some(RestartBlocker::Slow(BrokerId(0))));
     assert_eq!(timed.cluster.image().level(), Level(0), "a rollback is still possible");
     assert_eq!(timed.run_until_marked(&[], &[2, 2, 3]), 13);
     timed.run_syncs(1, &[2, 2, 3]);
@@ -144,6 +147,70 @@ fn only_a_minority_that_is_far_slower_and_above_the_floor_is_slow() {
         let mut timed = TimedCluster::new(sync_ms.len() as u32);
         timed.run_syncs(60, sync_ms);
         assert_eq!(timed.marked(), marked, "{sync_ms:?}");
+    }
+}
+
+/// A disk that is slow at the start of each period. All times are in heartbeats.
+#[derive(Debug, Clone, Copy)]
+struct Spell {
+    length: u64,
+    period: u64,
+    sync: u64,
+}
+
+impl Spell {
+    fn report(self, beat: u64) -> TimesReport {
+        match beat % self.period {
+            phase if phase >= self.length => syncs(2),
+            phase if (phase + 1).is_multiple_of(self.sync) => syncs(self.sync * 1000 / HEARTBEATS_PER_SECOND),
+            _ => TimesReport::default(),
+        }
+    }
+}
+
+#[test]
+fn a_disk_that_is_slow_in_spells_is_relieved_until_they_end() {
+    for (length, period, sync) in [(18, 30, 2), (18, 30, 18), (12, 30, 1), (2, 4, 1), (20, 50, 5)] {
+        let spell = Spell { length, period, sync };
+        let mut timed = TimedCluster::new(3);
+        timed.run_syncs(40, &[2, 2, 2]);
+        for beat in 0..150 * HEARTBEATS_PER_SECOND {
+            if beat == 60 * HEARTBEATS_PER_SECOND {
+                timed.judge = new_judge();
+            }
+            let is_due = beat >= 30 * HEARTBEATS_PER_SECOND || !timed.marked().is_empty();
+            timed.beat(|broker| if broker == 2 { spell.report(beat) } else { syncs(2) });
+            assert!(!is_due || timed.marked() == [2], "{spell:?} at heartbeat {beat}");
+        }
+        let figures = Slowness { measure: Measure::Syncs, time: ms(200 * sync), peers: ms(2) };
+        assert_eq!(timed.paces[2], Pace::Slow(Some(figures)));
+
+        assert!(timed.run_until_marked(&[], &[2, 2, 2]) <= 20, "{spell:?}");
+        timed.run_syncs(1, &[2, 2, 2]);
+        assert!(timed.are_all_normal(), "old spells do not count again");
+    }
+}
+
+#[test]
+fn spells_that_are_rare_or_shared_or_caused_by_load_are_no_slowness() {
+    const SPELL: Spell = Spell { length: 18, period: 30, sync: 2 };
+    let cases: [fn(u64, u64) -> TimesReport; 6] = [
+        |_, beat| SPELL.report(beat),
+        |broker, beat| SPELL.report(beat + 10 * broker),
+        |broker, beat| Spell { length: 18 - 6 * broker, ..SPELL }.report(beat),
+        |broker, beat| syncs(if beat % 30 < 14 { 130 - 40 * broker } else { 2 }),
+        |broker, beat| if broker == 0 { Spell { period: 75, ..SPELL }.report(beat) } else { syncs(2) },
+        |broker, beat| match (broker, beat) {
+            (0, ..300) => TimesReport { load_bytes: 10 << 20, ..SPELL.report(beat) },
+            _ => syncs(2),
+        },
+    ];
+    for (case, times) in cases.into_iter().enumerate() {
+        let mut timed = TimedCluster::new(3);
+        for beat in 0..120 * HEARTBEATS_PER_SECOND {
+            timed.beat(|broker| times(broker.into(), beat));
+            assert!(timed.are_all_normal(), "case {case} at heartbeat {beat}: {:?}", timed.paces);
+        }
     }
 }
 
