@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use openraft::storage::IOFlushed;
@@ -36,6 +36,8 @@ use super::wire as convert;
 const METADATA_PARTITION: TopicPartition =
     TopicPartition { topic: TopicId::METADATA, partition: PartitionIndex(0) };
 const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// After a slower write, the several syncs of a checkpoint would delay each decision by seconds.
+const QUICK_WRITE_TIME_MAX: Duration = Duration::from_millis(100);
 
 /// The Raft log, as replayed from the journal.
 #[derive(Debug, Default)]
@@ -141,12 +143,11 @@ pub(super) fn open(
     Ok((handle, contents))
 }
 
-/// Returns the log options. Segments are small because they are deleted whole. A checkpoint follows each
-/// write, so that damage to acknowledged entries is never mistaken for a torn tail.
+/// Returns the log options. Segments are small because they are deleted whole.
 fn log_options() -> LogOptions {
     LogOptions {
         segment_bytes: limits::METADATA_SEGMENT_BYTES,
-        checkpoint_interval_bytes: 1,
+        checkpoint_interval_bytes: limits::METADATA_SEGMENT_BYTES,
         ..LogOptions::default()
     }
 }
@@ -275,7 +276,7 @@ impl Journal {
             lens.truncate(written);
             lens.extend(batches.iter().map(|batch| frame::HEADER_LEN + batch.bytes.len()));
             let appended = self.append(batches, now);
-            self.log.run_jobs(JobOptions { sync: true });
+            self.sync_and_record_end();
             if self.log.poisoning_shortage().is_some() {
                 self.reopen_when_writable(synced_end)?;
                 continue;
@@ -286,6 +287,19 @@ impl Journal {
             }
             let reason = self.log.poison_reason().map(ToString::to_string);
             return Err(reason.unwrap_or_else(|| "it was not synced".to_owned()));
+        }
+    }
+
+    /// Syncs the log and records its end, so that damage to acknowledged entries is never mistaken for a torn tail.
+    fn sync_and_record_end(&mut self) {
+        let began = Instant::now();
+        self.log.run_jobs(JobOptions { sync: true });
+
+        if began.elapsed() > QUICK_WRITE_TIME_MAX {
+            self.log.mark_durable_end();
+        } else {
+            self.log.request_checkpoint();
+            self.log.run_jobs(JobOptions { sync: true });
         }
     }
 

@@ -1,4 +1,4 @@
-//! Records the synced end offset when a close has synced everything but cannot write its checkpoint.
+//! Records the synced end offset when a checkpoint cannot be written, or would take too long.
 //!
 //! Without this note, the next recovery treats damage in the last frames as a torn write, and silently
 //! truncates acknowledged records. The offset is in the name of an empty file, which even a full disk
@@ -29,6 +29,17 @@ pub(crate) fn write_marker(disk: &dyn Disk, dir: &Path, end: Offset) {
     if let Err(error) = created.and_then(|()| disk.sync_dir(dir)) {
         tracing::warn!(log = %dir.display(), %error, "cannot note how far the log is synced");
     }
+}
+
+/// Like [`write_marker`], for a log that records one end after another.
+pub(crate) fn advance_marker(disk: &dyn Disk, dir: &Path, end: Offset) {
+    // The highest note stays, because the new one is not durable yet. A leftover note is harmless.
+    let names = disk.list(dir).unwrap_or_default();
+    let highest = highest_marked(&names);
+    for name in names.iter().filter(|name| is_marker(name) && parse(name) < highest) {
+        let _ = disk.remove(&dir.join(name));
+    }
+    write_marker(disk, dir, end);
 }
 
 /// Returns the highest synced end among these file names.

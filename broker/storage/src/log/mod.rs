@@ -347,6 +347,14 @@ impl Log {
         }
     }
 
+    /// Records the durable end with one sync, on this thread. Like a checkpoint, this keeps recovery from mistaking damage before it
+    /// for a torn tail, but it does not shorten the recovery. A failure is only logged.
+    pub fn mark_durable_end(&self) {
+        if !self.is_checkpointed() {
+            crate::synced_end::advance_marker(&*self.shared.disk, &self.shared.dir, self.durable.next_offset);
+        }
+    }
+
     /// Schedules a checkpoint, unless the last one covers everything that is synced. Recovery never mistakes
     /// damage below a checkpoint for a torn tail. A checkpoint costs the syncs of a few small files.
     pub fn request_checkpoint(&mut self) {
