@@ -256,7 +256,9 @@ impl Heartbeats {
     async fn send(&self, response_timeout: Duration, local: LocalState, handle: &HeartbeatHandle) -> Outcome {
         let Some(epoch) = *self.registration.borrow() else { return Outcome::Lost };
         let quorum = self.metadata.quorum();
-        let Some((_, controller)) = quorum.leader else { return Outcome::NotController };
+        let Some(controller) = self.metadata.newest_controller(&quorum) else {
+            return Outcome::NotController;
+        };
         let shown = self.clock.now();
         let lease_end = self.lease_end();
         let beat = HeartbeatRequest {

@@ -53,6 +53,15 @@ impl Node {
     pub(super) fn is_slow_and_replaceable(&self, image: &Image) -> bool {
         image.broker(self.member.broker).is_some_and(|own| own.is_slow && !image.is_fully_active(own.id))
             && self.pick_successor().is_some_and(|successor| voters::is_available(image, &successor))
+            && self.has_majority_of_others(image)
+    }
+
+    /// Without such a majority, a successor's election and decisions would also wait for this node.
+    fn has_majority_of_others(&self, image: &Image) -> bool {
+        let metrics = self.metrics();
+        let nodes = self.registered_nodes(&metrics, image);
+        let others = nodes.iter().filter(|node| node.role == Role::Voter && node.is_alive);
+        2 * others.count() > metrics.membership_config.voter_ids().count()
     }
 
     async fn remove_broker(&self, broker: BrokerId, deadline: Instant) -> Attempt {

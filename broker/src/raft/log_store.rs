@@ -11,9 +11,12 @@ use openraft::{LogState, OptionalSend, RaftLogReader};
 use prost::Message;
 use quire_protocol::limits;
 use quire_protocol::rpc::raft as wire;
+use quire_protocol::sync::lock;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::journal::{Command, JournalHandle, ReplayedLog, WriteCallback, stopped_error};
+use super::slow_votes::SharedSlowVotes;
 use super::types::{Entry, Types, Vote};
 use super::wire as convert;
 
@@ -21,6 +24,7 @@ use super::wire as convert;
 pub(crate) struct LogStore {
     state: Arc<Mutex<State>>,
     journal: JournalHandle,
+    slow_votes: SharedSlowVotes,
 }
 
 #[derive(Debug)]
@@ -31,7 +35,15 @@ struct State {
 
 impl LogStore {
     pub(super) fn new(journal: JournalHandle, contents: ReplayedLog, vote: Option<Vote>) -> LogStore {
-        LogStore { state: Arc::new(Mutex::new(State { contents, vote })), journal }
+        LogStore {
+            state: Arc::new(Mutex::new(State { contents, vote })),
+            journal,
+            slow_votes: Arc::default(),
+        }
+    }
+
+    pub(super) fn with_slow_votes(self, slow_votes: SharedSlowVotes) -> LogStore {
+        LogStore { slow_votes, ..self }
     }
 
     fn lock_state(&self) -> MutexGuard<'_, State> {
@@ -100,9 +112,13 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        let (done, is_done) = oneshot::channel();
-        self.journal.send(Command::Vote { vote: *vote, done }).await?;
-        is_done.await.map_err(|_| stopped_error())??;
+        if !lock(&self.slow_votes).may_skip_store(vote) {
+            let began = Instant::now();
+            let (done, is_done) = oneshot::channel();
+            self.journal.send(Command::Vote { vote: *vote, done }).await?;
+            is_done.await.map_err(|_| stopped_error())??;
+            lock(&self.slow_votes).on_stored(Instant::now(), *vote, began.elapsed());
+        }
         self.lock_state().vote = Some(*vote);
         Ok(())
     }

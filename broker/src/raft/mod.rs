@@ -13,6 +13,7 @@
 mod active;
 mod driver;
 mod files;
+mod following;
 pub(crate) mod force_quorum;
 mod founding;
 mod journal;
@@ -25,6 +26,7 @@ pub(crate) mod offline;
 pub(crate) mod progress;
 mod reserve;
 mod service;
+mod slow_votes;
 pub(crate) mod standalone;
 mod startup_check;
 pub(crate) mod transport;
@@ -139,6 +141,11 @@ impl Timing {
             snapshot_entries: limits::RAFT_SNAPSHOT_ENTRIES,
             propose: limits::PROPOSE_TIME_MAX,
         }
+    }
+
+    /// Returns how long a node's disk may take for one write before it counts as hung.
+    fn disk_wait_max(&self) -> Duration {
+        20 * self.election_min
     }
 }
 
@@ -277,6 +284,7 @@ struct Node {
     applied: watch::Receiver<u64>,
     is_stopping: watch::Sender<bool>,
     incoming_snapshot: Mutex<Option<service::IncomingSnapshot>>,
+    following: Mutex<following::Following>,
     presence: Mutex<LastHeartbeats>,
     /// The broker of the last other leader, and when its last append arrived.
     last_leader_contact: Mutex<Option<(BrokerId, Time)>>,
@@ -322,10 +330,12 @@ impl RaftMetadata {
         let applied = driver.applied();
         let driver = Arc::new(Mutex::new(driver));
         let machine = StateMachine::new(driver.clone(), files, opened.snapshot);
-        let network = network::Network::new(transport.clone(), seed, timing.election_min);
-        let raft = Raft::new(opened.id, Arc::new(config), network, opened.log, machine)
-            .await
-            .map_err(|error| RaftOpenError::Engine(error.to_string()))?;
+        let slow_votes = Arc::new(Mutex::new(slow_votes::SlowVotes::new(timing)));
+        let network = network::Network::new(transport.clone(), seed, timing, slow_votes.clone());
+        let raft =
+            Raft::new(opened.id, Arc::new(config), network, opened.log.with_slow_votes(slow_votes), machine)
+                .await
+                .map_err(|error| RaftOpenError::Engine(error.to_string()))?;
         let (heartbeats, received) = mpsc::channel(limits::METADATA_QUEUE_REQUESTS);
         let node = Arc::new(Node {
             id: opened.id,
@@ -342,6 +352,7 @@ impl RaftMetadata {
             applied,
             is_stopping: watch::Sender::new(false),
             incoming_snapshot: Mutex::new(None),
+            following: Mutex::default(),
             presence: Mutex::new(LastHeartbeats::new(session)),
             last_leader_contact: Mutex::new(None),
             settings: active::ActiveSettings {

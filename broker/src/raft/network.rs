@@ -19,7 +19,11 @@ use openraft::{RaftNetworkFactory, RaftNetworkV2};
 use prost::Message;
 use quire_protocol::limits;
 use quire_protocol::rpc::raft as wire;
+use quire_protocol::sync::lock;
+use tokio::time::Instant;
 
+use super::Timing;
+use super::slow_votes::{SharedSlowVotes, adoptable_vote};
 use super::types::{Member, Snapshot, Types, Vote};
 use super::wire as convert;
 
@@ -51,8 +55,8 @@ pub(super) struct Network {
     transport: Arc<dyn Transport>,
     /// The id of the next snapshot transfer.
     transfers: Arc<AtomicU64>,
-    /// The append timeout. openraft suggests less than a heartbeat interval, which one slow sync can exceed.
-    append_time: Duration,
+    timing: Timing,
+    slow_votes: SharedSlowVotes,
 }
 
 /// openraft's client for one node.
@@ -61,14 +65,21 @@ pub(super) struct Link {
     network: Network,
     node: u64,
     member: Member,
+    /// The append timeout, which follows the node's syncs. openraft suggests less than a heartbeat interval.
+    append_time: Duration,
 }
 
 type CallError = RPCError<Types>;
 type TransferResponse = openraft::raft::TransferLeaderResponse<Types>;
 
 impl Network {
-    pub(super) fn new(transport: Arc<dyn Transport>, seed: u64, append_time: Duration) -> Network {
-        Network { transport, transfers: Arc::new(AtomicU64::new(seed)), append_time }
+    pub(super) fn new(
+        transport: Arc<dyn Transport>,
+        seed: u64,
+        timing: Timing,
+        slow_votes: SharedSlowVotes,
+    ) -> Network {
+        Network { transport, transfers: Arc::new(AtomicU64::new(seed)), timing, slow_votes }
     }
 }
 
@@ -76,7 +87,7 @@ impl RaftNetworkFactory<Types> for Network {
     type Network = Link;
 
     async fn new_client(&mut self, node: u64, member: &Member) -> Link {
-        Link { network: self.clone(), node, member: member.clone() }
+        Link { network: self.clone(), node, member: member.clone(), append_time: self.timing.election_min }
     }
 }
 
@@ -117,10 +128,17 @@ impl RaftNetworkV2<Types> for Link {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, CallError> {
         let body = wire::request::Body::Append(convert::from_append(&request));
-        match self.call(body, option.soft_ttl().max(self.network.append_time)).await? {
-            wire::response::Body::Append(response) => Ok(convert::to_append_response(response)),
-            _ => Err(unexpected_response()),
+        let began = Instant::now();
+        let called = self.call(body, option.soft_ttl().max(self.append_time)).await;
+        let timing = self.network.timing;
+        self.append_time = (2 * began.elapsed()).clamp(timing.election_min, timing.disk_wait_max());
+
+        let wire::response::Body::Append(response) = called? else { return Err(unexpected_response()) };
+        let mut response = convert::to_append_response(response);
+        if let AppendEntriesResponse::HigherVote(theirs) = &mut response {
+            *theirs = adoptable_vote(&request.vote, self.node, *theirs);
         }
+        Ok(response)
     }
 
     async fn vote(
@@ -128,8 +146,10 @@ impl RaftNetworkV2<Types> for Link {
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, CallError> {
-        let body = wire::request::Body::Vote(convert::from_vote_request(&request));
-        self.request_vote(body, option).await
+        lock(&self.network.slow_votes).on_requested(self.node, &request.vote);
+        let response = self.request_vote(wire::request::Body::Vote, &request, &option).await?;
+        lock(&self.network.slow_votes).on_response(self.node);
+        Ok(response)
     }
 
     async fn pre_vote(
@@ -137,8 +157,17 @@ impl RaftNetworkV2<Types> for Link {
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, CallError> {
-        let body = wire::request::Body::PreVote(convert::from_vote_request(&request));
-        self.request_vote(body, option).await
+        if !lock(&self.network.slow_votes).may_campaign(Instant::now()) {
+            return Err(unreachable_error("this node waits for the result of its last vote"));
+        }
+
+        let response = self.request_vote(wire::request::Body::PreVote, &request, &option).await?;
+        if response.vote_granted
+            && lock(&self.network.slow_votes).must_request_in_advance(self.node, &request.vote)
+        {
+            return self.request_vote(wire::request::Body::Vote, &request, &option).await;
+        }
+        Ok(response)
     }
 
     async fn full_snapshot(
@@ -168,7 +197,7 @@ impl RaftNetworkV2<Types> for Link {
             let wire::response::Body::Snapshot(wire::SnapshotResponse { vote: Some(theirs) }) = reply else {
                 return Err(unexpected_response().into());
             };
-            let theirs = convert::to_vote(theirs);
+            let theirs = adoptable_vote(&vote, self.node, convert::to_vote(theirs));
             if end == bytes.len() || theirs > vote {
                 return Ok(SnapshotResponse::new(theirs));
             }
@@ -192,14 +221,17 @@ impl RaftNetworkV2<Types> for Link {
 impl Link {
     async fn request_vote(
         &self,
-        body: wire::request::Body,
-        option: RPCOption,
+        kind: fn(wire::VoteRequest) -> wire::request::Body,
+        request: &VoteRequest<Types>,
+        option: &RPCOption,
     ) -> Result<VoteResponse<Types>, CallError> {
-        match self.call(body, option.soft_ttl()).await? {
-            wire::response::Body::Vote(response) => {
-                convert::to_vote_response(response).map_err(|error| unreachable_error(&error.to_string()))
-            }
-            _ => Err(unexpected_response()),
+        let reply = self.call(kind(convert::from_vote_request(request)), option.soft_ttl()).await?;
+        let wire::response::Body::Vote(response) = reply else { return Err(unexpected_response()) };
+        let mut response =
+            convert::to_vote_response(response).map_err(|error| unreachable_error(&error.to_string()))?;
+        if !response.vote_granted {
+            response.vote = adoptable_vote(&request.vote, self.node, response.vote);
         }
+        Ok(response)
     }
 }

@@ -53,7 +53,7 @@ impl Node {
         let Some(body) = request.body else { return Err(RequestRejected("an empty request".to_owned())) };
         Ok(match body {
             Body::Append(request) => {
-                let response = self.raft.append_entries(convert::to_append(request)?).await?;
+                let response = self.append(convert::to_append(request)?).await?;
                 self.record_leader_contact();
                 form::response::Body::Append(convert::from_append_response(&response))
             }

@@ -14,6 +14,7 @@ use quire_shard::clock::SystemClock;
 use quire_shard::metadata_log::{Metadata, ProposeError};
 use quire_storage::disk::{CrashOptions, SimDisk, Survival};
 
+use super::delayed_disk::{Delayed, SyncDelay};
 use crate::raft::{
     Member, RaftMetadata, RaftMetadataOptions, RaftOpenError, Timing, Transport, TransportError,
     format_directory,
@@ -114,6 +115,7 @@ impl Transport for MeshTransport {
 pub(super) struct Host {
     pub(super) broker: u32,
     pub(super) disk: SimDisk,
+    pub(super) sync_delay: Arc<SyncDelay>,
 }
 
 impl Host {
@@ -125,7 +127,7 @@ impl Host {
     pub(super) fn with_node(broker: u32, node: u64) -> Host {
         let disk = super::empty_disk(broker.into());
         format_directory(Arc::new(disk.clone()), &super::metadata_dir(), node).expect("a new directory");
-        Host { broker, disk }
+        Host { broker, disk, sync_delay: Arc::default() }
     }
 
     pub(super) fn member(&self) -> Member {
@@ -150,7 +152,7 @@ impl Host {
     ) -> Result<RaftMetadata, RaftOpenError> {
         let port = MeshTransport { broker: self.broker, mesh: mesh.clone() };
         let opened = RaftMetadata::open(RaftMetadataOptions {
-            disk: Arc::new(self.disk.clone()),
+            disk: Arc::new(Delayed { inner: self.disk.clone(), delay: self.sync_delay.clone() }),
             dir: super::metadata_dir(),
             clock: Arc::new(SystemClock::new()),
             seed: self.broker.into(),

@@ -1,9 +1,11 @@
 //! Raft nodes in one process, on simulated disks and a lossy network.
 
 mod cluster;
+mod delayed_disk;
 mod force_quorum;
 mod members;
 mod mesh;
+mod slow;
 mod storage;
 
 use std::path::{Path, PathBuf};

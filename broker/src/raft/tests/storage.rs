@@ -1,7 +1,9 @@
 //! Runs openraft's storage suite, and tests that a node which may have lost votes or entries cannot start.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
@@ -9,7 +11,7 @@ use quire_engine::controller::{RegisterBroker, Request};
 use quire_protocol::BrokerId;
 use quire_shard::clock::SystemClock;
 use quire_shard::metadata_log::Metadata;
-use quire_storage::disk::{CrashOptions, Disk, Operation, SimDisk, Survival};
+use quire_storage::disk::{CrashOptions, Disk, OpenMode, Operation, SimDisk, Survival};
 use quire_storage::remove_log;
 use tokio::sync::mpsc;
 
@@ -122,6 +124,45 @@ async fn a_damaged_log_is_refused() {
     disk.flip_bit(&segment.expect("entries were written"), 300, 1);
     let error = open(&disk).map(drop).expect_err("it must not take part").to_string();
     assert!(error.starts_with("the metadata log is damaged: "), "{error}");
+}
+
+/// Regression: each decision waited for the syncs of a checkpoint, so a failover on a slow disk took a minute.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_slow_disk_writes_no_checkpoints_and_still_detects_damage_to_the_last_entry() {
+    for delay in [Duration::ZERO, Duration::from_millis(120)] {
+        let host = killed_founder().await;
+        let mesh = Mesh::new(1);
+        let node = host.open(&mesh, test_timing()).await.expect("nothing is lost");
+        node.propose(create_request("d")).await.expect("it decides alone");
+        host.sync_delay.set(delay);
+        host.disk.take_trace();
+        for name in ["e", "f", "the-last-topic"] {
+            node.propose(create_request(name)).await.expect("it decides alone");
+        }
+        let written: BTreeSet<_> = (host.disk.take_trace().iter())
+            .filter_map(|event| match &event.operation {
+                Operation::Write(path, _) => Some(path.clone()),
+                _ => None,
+            })
+            .collect();
+        assert!(delay.is_zero() || written.len() == 1, "{written:?}");
+        host.lose_power();
+        host.kill(&mesh).await;
+        open(&host.disk.fork(1)).map(drop).expect("an intact directory opens");
+
+        let segment =
+            written.iter().find(|path| path.extension().is_some_and(|extension| extension == "log"));
+        let segment = segment.expect("entries were written");
+        let mut bytes = vec![0; 64 * 1024];
+        host.disk
+            .open(segment, OpenMode::Read)
+            .and_then(|file| file.read_at(0, &mut bytes))
+            .expect("it is there");
+        let position = bytes.windows(14).position(|name| name == b"the-last-topic").expect("it was synced");
+        host.disk.flip_bit(segment, position as u64, 1);
+        let error = open(&host.disk).map(drop).expect_err("it must not take part").to_string();
+        assert!(error.starts_with("the metadata log is damaged: "), "{error}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
