@@ -13,7 +13,8 @@
 //! - Other brokers: `replication` tracks followed leaders, `link` has the mailboxes of the streams.
 //! - The disk: the threads of `flush` run each `task`, `scrubbing` looks for damage, `repair` fills the holes, `health` tracks whether
 //!   the broker can write, `salvage` rebuilds a log after an unclean election. Small syncs share a commit in the `journal_writer`, and
-//!   `journaling` wakes the logs that must sync their segments. `idle` paces the checkpoints of idle logs.
+//!   `journaling` wakes the logs that must sync their segments. `idle` paces the checkpoints of idle logs, and `recovery_budget`
+//!   those of busy ones.
 //! - The archive: `archived` applies its head, and `resuming` is the role of a new leader whose log does not continue it.
 //! - `assign` gives each partition its `assignment` from the metadata. `pool` starts and stops everything.
 //!
@@ -60,6 +61,7 @@ mod partitions;
 mod pool;
 mod producer_memory;
 mod producers;
+mod recovery_budget;
 mod refill;
 mod repair;
 mod replication;
@@ -110,6 +112,7 @@ pub use partitions::Partitions;
 pub use pool::{Shards, ShardsOptions};
 use producer_memory::{ProducerBudget, ProducerMemory};
 use producers::LoadedProducers;
+use recovery_budget::{RecoveryBacklog, RecoveryBudget};
 pub use refill::fetch_refill;
 pub use repair::{Holes, RepairFrames};
 use replication::FollowedLeaders;
@@ -167,6 +170,7 @@ pub struct Shard {
     compacting: CompactionPass,
     journaled: JournaledLogs,
     idle: IdleLogs,
+    backlog: RecoveryBacklog,
     producer_memory: ProducerMemory,
     closing: Option<ShardShutdown>,
     metrics: Arc<ShardMetrics>,
@@ -245,6 +249,7 @@ impl Shard {
             compacting: CompactionPass::default(),
             journaled: JournaledLogs::default(),
             idle: IdleLogs::new(limits.idle_checkpoint_pause),
+            backlog: RecoveryBacklog::new(RecoveryBudget::new(1)),
             producer_memory: ProducerMemory::new(ProducerBudget::new(usize::MAX, 1)),
             closing: None,
             metrics,
@@ -352,6 +357,7 @@ impl Shard {
                 self.deadlines.extend(due.map(|due| (due, id)));
             }
             self.journaled.set_deadline(id, partition.journal_deadline());
+            self.backlog.set_bytes(id, partition.bytes_since_checkpoint());
             tasks.extend(jobs.drain(..).map(|job| (id, job)));
             match partition.shortage() {
                 Some(shortage) => self.shortages.insert(id, shortage),
@@ -390,6 +396,7 @@ impl Shard {
         [first, scrub, self.journaled.next_check(), self.idle.deadline(), Some(self.retention_due)]
             .into_iter()
             .flatten()
+            .chain(self.backlog.deadline())
             .min()
     }
 
@@ -659,6 +666,7 @@ impl Shard {
             self.deadlines.remove(&(scheduled, id));
         }
         self.journaled.set_deadline(id, None);
+        self.backlog.set_bytes(id, 0);
         partition.shared().publish_holes(Holes::default());
         partition
     }
@@ -672,6 +680,7 @@ impl Shard {
             self.deadlines.remove(&(scheduled, id));
         }
         self.shortages.remove(&id);
+        self.backlog.set_bytes(id, 0);
         partition.fail_pending(&closing_error(&end));
         let shared = partition.shared().clone();
         match end {
@@ -749,6 +758,7 @@ impl Shard {
                 self.mark_dirty(id);
             }
         }
+        self.request_due_checkpoints(now.time);
         if self.retention_due > now.time {
             return;
         }

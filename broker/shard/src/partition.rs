@@ -642,6 +642,14 @@ impl Partition {
         self.core.log.journal_deadline()
     }
 
+    pub(super) fn bytes_since_checkpoint(&self) -> u64 {
+        self.core.log.bytes_since_checkpoint()
+    }
+
+    pub(super) fn request_checkpoint(&mut self) {
+        self.core.log.request_checkpoint();
+    }
+
     /// Applies retention and closes idle files. A follower deletes only what its leader has deleted.
     pub(super) fn apply_retention(&mut self, now: Now, idle: &mut IdleLogs) {
         // A deletion that a full disk has refused is not due again until the leader's next message.

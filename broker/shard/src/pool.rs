@@ -23,6 +23,7 @@ use super::health::DiskHealth;
 use super::idle::CHECKPOINTS_PER_CHECK;
 use super::partitions::Partitions;
 use super::producer_memory::ProducerBudget;
+use super::recovery_budget::{RecoveryBacklog, RecoveryBudget};
 use super::router::{DirectSender, Router, ShardSender};
 use super::run::{self, Inbox, Outputs};
 use super::scrubbing::ScrubOptions;
@@ -105,7 +106,9 @@ impl Shards {
             DiskHealth::new(options.shards, flusher_count + 1, options.replica_lag, Arc::clone(&metadata));
         let (queue, flushers) = Flushers::start(flusher_count, opener_count, &options.metrics, &health)?;
         let producer_budget = ProducerBudget::new(options.producer_bytes, options.shards);
-        let start = |number| start_shard(number, &options, &queue, &health, &producer_budget);
+        let recovery_budget = RecoveryBudget::new(options.shards);
+        let start =
+            |number| start_shard(number, &options, &queue, &health, &producer_budget, &recovery_budget);
         let shards = (0..options.shards).map(start).collect::<io::Result<Vec<_>>>()?;
         let queues = shards.iter().map(|shard| shard.sender.requests.clone()).collect();
         let router = Router(shards.iter().map(|shard| shard.sender.clone()).collect());
@@ -176,6 +179,7 @@ fn start_shard(
     flushers: &FlusherQueue,
     health: &Arc<DiskHealth>,
     producer_budget: &Arc<ProducerBudget>,
+    recovery_budget: &Arc<RecoveryBudget>,
 ) -> io::Result<ShardThread> {
     let (requests, requests_in) = mpsc::channel(limits::SHARD_QUEUE_EVENTS);
     let (direct, direct_in) = crossbeam_channel::unbounded();
@@ -194,6 +198,7 @@ fn start_shard(
     };
     let mut shard = Shard::new(now, options.broker, store, options.retention_interval, limits, metrics);
     shard.limit_producers(Arc::clone(producer_budget));
+    shard.backlog = RecoveryBacklog::new(Arc::clone(recovery_budget));
     if let Some(journal) = &options.journal {
         shard.use_journal(journal.clone());
     }

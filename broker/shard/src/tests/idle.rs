@@ -1,4 +1,4 @@
-//! Logs that become idle together write their checkpoints in turn.
+//! Logs write their checkpoints in turn, when they become idle together or exceed the recovery budget.
 
 use super::*;
 
@@ -14,9 +14,13 @@ fn open_log(rig: &mut Rig, index: u32) -> PartitionHandle {
 }
 
 fn append(rig: &mut Rig, log: &PartitionHandle) {
+    append_value(rig, log, "one");
+}
+
+fn append_value(rig: &mut Rig, log: &PartitionHandle, value: &str) {
     let mut stream = Stream::new(Acks::All);
     let permit = rig.budget.clone().try_acquire_owned().expect("a large budget");
-    let request = produce_request(log, &test_batch("one"), stream.acks, permit, stream.reply.clone());
+    let request = produce_request(log, &test_batch(value), stream.acks, permit, stream.reply.clone());
     rig.apply_and_run(Event::Produce(log.id(), request));
     assert!(matches!(stream.take_offsets()[..], [Ok(_)]));
 }
@@ -44,4 +48,24 @@ fn idle_logs_take_turns_and_one_that_is_written_again_gives_up_its_turn() {
     assert_eq!(next_round(&mut rig), (PAUSE, vec![3]));
     assert_eq!(next_round(&mut rig), (RETENTION_INTERVAL - 2 * PAUSE, vec![]), "an empty log needs no turn");
     assert_eq!(next_round(&mut rig), (RETENTION_INTERVAL, vec![2]));
+}
+
+/// Regression: each log had a budget of its own, so a start rewrote up to 64 MiB for every busy partition.
+#[test]
+fn busy_logs_share_one_budget_for_their_recovery() {
+    let mut rig = Rig::unopened(SimDisk::new(1), TopicConfig::default(), LeaderEpoch(1));
+    let logs = Vec::from_iter((0..3).map(|index| open_log(&mut rig, index)));
+    let value = "x".repeat(1_000_000);
+    for (log, megabytes) in logs.iter().zip([20, 30, 20]) {
+        (0..megabytes).for_each(|_| append_value(&mut rig, log, &value));
+    }
+    assert_eq!(next_round(&mut rig), (Duration::from_secs(1), vec![1]));
+
+    let recovered_megabytes = logs.iter().map(|log| {
+        let dir = test_store(&rig.disk).partition_dir(log.id());
+        let opened =
+            Log::open(Arc::new(rig.disk.fork(2)), &dir, log.id(), quire_storage::LogOptions::default());
+        opened.expect("a healthy disk").1.bytes_scanned / 1_000_000
+    });
+    assert_eq!(Vec::from_iter(recovered_megabytes), [20, 0, 20]);
 }

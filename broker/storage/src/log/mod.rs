@@ -368,6 +368,12 @@ impl Log {
         self.durable.next_offset <= self.maintenance.checkpoint.offset
     }
 
+    /// The synced bytes that a recovery would check, without those for which a checkpoint is due, runs or has failed.
+    pub fn bytes_since_checkpoint(&self) -> u64 {
+        let is_covered = self.is_checkpointed() || self.maintenance.due.contains(DueJob::Checkpoint);
+        if is_covered { 0 } else { self.maintenance.checkpoint.bytes_synced_since }
+    }
+
     /// Makes everything below `high_watermark` readable; a lower one than before changes nothing.
     ///
     /// # Panics

@@ -516,6 +516,8 @@ impl Log {
         // Cleared now and not on completion: this checkpoint must not cover frames from behind that are
         // appended while it is written.
         self.maintenance.checkpoint.is_behind &= checkpoint.is_behind;
+        // Bytes that are synced while this checkpoint is written count towards the next.
+        self.maintenance.checkpoint.bytes_synced_since = 0;
         let durable = self.durable.next_offset;
         let producers = self.producers.take_if(|known| known.covers <= durable);
         CheckpointWork {
@@ -714,7 +716,6 @@ impl Log {
                 self.maintenance.checkpoint.is_overdue = false;
                 self.maintenance.checkpoint.is_behind = checkpoint.is_behind;
                 completed.space = checkpoint.is_behind;
-                self.maintenance.checkpoint.bytes_synced_since = 0;
             }
         }
         completed
