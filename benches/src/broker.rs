@@ -43,6 +43,15 @@ impl BrokerProcess {
         Ok(self.cluster.heal().await?)
     }
 
+    /// Kills the broker and starts it again on the same data.
+    ///
+    /// # Errors
+    /// If the broker does not start again.
+    pub async fn kill_and_restart(&mut self) -> Result<()> {
+        self.cluster.nodes_mut()[0].kill()?;
+        Ok(self.cluster.heal().await?)
+    }
+
     /// The broker's process id.
     pub fn pid(&self) -> Result<u32> {
         self.cluster.nodes()[0].pid().context("the broker does not run")

@@ -85,6 +85,12 @@ pub trait DiskFile: Debug + Send + Sync {
         Ok(self.len()? == 0)
     }
 
+    /// Returns a position, at least `from`, after which the file has only space that was never written. `None` if that is unknown.
+    fn written_end(&self, from: u64) -> Option<u64> {
+        let _ = from;
+        None
+    }
+
     /// Reads at most `buf.len()` bytes at `position`; 0 only at the end.
     fn read_at(&self, position: u64, buf: &mut [u8]) -> io::Result<usize>;
 

@@ -114,6 +114,10 @@ impl DiskFile for OsFile {
         Ok(len)
     }
 
+    fn written_end(&self, from: u64) -> Option<u64> {
+        system::current().written_end(&self.file, from)
+    }
+
     fn read_at(&self, position: u64, buf: &mut [u8]) -> io::Result<usize> {
         rustix::io::retry_on_intr(|| rustix::io::pread(&self.file, &mut *buf, position)).map_err(Into::into)
     }
@@ -264,6 +268,17 @@ mod tests {
             file.read_exact_at(never_read.start, &mut bytes).expect("the file has them");
             assert_eq!(bytes, [0; 4]);
         });
+    }
+
+    #[test]
+    fn the_written_end_covers_unsynced_bytes_after_a_gap() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let file = OsDisk.open(&dir.path().join("f"), OpenMode::CreateNew).expect("created");
+        file.allocate(16 * MIB).expect("room");
+        for position in [0, 5 * MIB, 16 * MIB - 1] {
+            file.write_at(position, &[IoSlice::new(b"x")]).expect("room");
+            assert!(file.written_end(0).is_none_or(|end| end > position), "{position}");
+        }
     }
 
     #[test]

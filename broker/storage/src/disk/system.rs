@@ -36,6 +36,11 @@ pub(crate) trait System {
         Ok(())
     }
 
+    /// Returns the end of the last range after `from` that holds data, if the system reports that.
+    fn written_end(&self, _file: &File, _from: u64) -> Option<u64> {
+        None
+    }
+
     /// Stops reads from updating the file's access time, if the system allows that.
     fn skip_access_time(&self, _file: &File) {}
 
@@ -66,7 +71,7 @@ pub(crate) fn current() -> &'static dyn System {
 mod native {
     use std::num::NonZeroU64;
 
-    use rustix::fs::{Advice, FallocateFlags, OFlags};
+    use rustix::fs::{Advice, FallocateFlags, OFlags, SeekFrom};
     use rustix::io::Errno;
 
     use super::{File, Range, ReserveOutcome, System, io};
@@ -101,6 +106,17 @@ mod native {
 
         fn write_back(&self, file: &File, range: Range<u64>) -> io::Result<()> {
             crate::mmap::sync_range(file, range)
+        }
+
+        fn written_end(&self, file: &File, from: u64) -> Option<u64> {
+            let mut end = from;
+            loop {
+                let data = match rustix::fs::seek(file, SeekFrom::Data(end)) {
+                    Err(Errno::NXIO) => return Some(end),
+                    found => found.ok()?,
+                };
+                end = rustix::fs::seek(file, SeekFrom::Hole(data)).ok().filter(|hole| *hole > end)?;
+            }
         }
 
         fn skip_access_time(&self, file: &File) {

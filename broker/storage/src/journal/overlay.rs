@@ -96,6 +96,10 @@ impl DiskFile for PatchedFile {
         Ok(self.file.len()?.max(read_lock(&self.patches).last().map_or(0, Patch::end)))
     }
 
+    fn written_end(&self, from: u64) -> Option<u64> {
+        Some(self.file.written_end(from)?.max(read_lock(&self.patches).last().map_or(0, Patch::end)))
+    }
+
     fn read_at(&self, position: u64, buf: &mut [u8]) -> io::Result<usize> {
         let patches = read_lock(&self.patches);
         let Some(patch) = patches.iter().find(|patch| patch.end() > position) else {

@@ -244,6 +244,14 @@ impl Scan {
                 continue;
             }
             let bytes = piece.open(OpenMode::Read)?;
+            // The usual end of a log is megabytes of allocated space, which need not be read.
+            let from = if at == 0 { position } else { 0 };
+            if let Some(end) = bytes.0.written_end(from).filter(|end| *end < piece.limit)
+                && matches!(frames::end_of_content(&bytes, from..end), Ok(None))
+            {
+                continue;
+            }
+
             let is_in_place = |header: &FrameHeader| header.follows(self.expected);
             let mut start = match at {
                 0 => frames::skip_bad_frame(&bytes, self.seed, position..piece.limit, is_in_place)?,
@@ -347,7 +355,9 @@ impl ScannedSegment<'_> {
         if self.is_missing {
             return Ok(None);
         }
-        frames::end_of_content(&self.open(OpenMode::Read)?, position..self.limit.max(position))
+        let bytes = self.open(OpenMode::Read)?;
+        let end = bytes.0.written_end(position).map_or(self.limit, |end| end.min(self.limit));
+        frames::end_of_content(&bytes, position..end.max(position))
     }
 
     /// Returns evidence that the bad frame at `position` is not a torn write. A disk writes sectors in any
