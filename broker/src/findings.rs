@@ -26,6 +26,7 @@ pub(crate) enum HealthCheck {
     ArchiveUploads,
     ArchiveUsers,
     Cuts,
+    Journal,
     Links,
     Mirrors,
     Outages,

@@ -1,15 +1,27 @@
 //! Opens and closes the journal of the partitions, and keeps earlier releases out of the data directory while it has records.
+//! In between, it advances the journal's marker, and reports a loss that no other replica can repair.
 
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
-use quire_base::tasks::spawn_blocking;
-use quire_storage::disk::Disk;
+use quire_base::tasks::{blocking, spawn_blocking};
+use quire_engine::controller::Image;
+use quire_protocol::BrokerId;
+use quire_shard::metadata_log::Metadata;
+use quire_storage::disk::{Disk, OpenMode};
 use quire_storage::{Journal, JournalOptions};
 
+use crate::cluster::Cluster;
 use crate::config::Settings;
+use crate::findings::{Finding, HealthCheck};
 use crate::identity::{BrokerIdentity, DataDirectoryError};
+
+/// How often the marker advances. After a power loss, damage to later commits looks like a torn write.
+const MARKER_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a broker that reports a loss checks whether the operator has deleted the note.
+const LOSS_NOTE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct OpenJournal {
     pub(super) journal: Journal,
@@ -41,6 +53,56 @@ impl OpenJournal {
         }
     }
 
+    /// Starts the task that advances the marker.
+    pub(super) fn start_marking(&self, cluster: &mut Cluster) {
+        let journal = self.journal.clone();
+        cluster.spawn(async move {
+            loop {
+                tokio::time::sleep(MARKER_INTERVAL).await;
+                if journal.is_marker_behind() {
+                    let journal = journal.clone();
+                    blocking(move || journal.advance_marker()).await;
+                }
+            }
+        });
+    }
+
+    /// Reports a loss of commits until the operator deletes its note. The metadata must be current.
+    pub(super) async fn report_loss(&self, cluster: &mut Cluster) {
+        let note = Journal::loss_note_path(&self.dir);
+        let disk = Arc::clone(&self.disk);
+        if !exists(Arc::clone(&disk), note.clone()).await {
+            return;
+        }
+
+        let broker = self.identity.broker;
+        if !has_sole_replica(&Metadata::image(&cluster.metadata), broker) {
+            // The status lists the suspect replicas until they have caught up.
+            if let Err(error) = blocking(move || disk.remove(&note)).await {
+                tracing::warn!(%error, "cannot remove the note of the journal's loss");
+            }
+            return;
+        }
+
+        let finding = Finding {
+            summary: format!("broker {broker} may have lost acknowledged records with its journal"),
+            detail: format!(
+                "the journal was damaged or missing after a crash, so partitions with one replica may lack their last records before \
+                 that crash; to accept that, delete {} on that broker",
+                note.display()
+            ),
+            needs_action: true,
+        };
+        let findings = cluster.view.findings.clone();
+        findings.report(HealthCheck::Journal, vec![finding]);
+        cluster.spawn(async move {
+            while exists(Arc::clone(&disk), note.clone()).await {
+                tokio::time::sleep(LOSS_NOTE_INTERVAL).await;
+            }
+            findings.report(HealthCheck::Journal, Vec::new());
+        });
+    }
+
     /// Removes the journal, once all logs are closed. If it has to stay, the next start replays it.
     pub(super) async fn close(self) {
         let close = move || match self.journal.close()? {
@@ -51,4 +113,16 @@ impl OpenJournal {
             tracing::warn!(%error, "the journal was not closed: only this release or a later one can use the data directory");
         }
     }
+}
+
+fn has_sole_replica(image: &Image, broker: BrokerId) -> bool {
+    image.topics().flat_map(|topic| &topic.partitions).any(|partition| partition.replicas == [broker])
+}
+
+/// Returns `false` only if the file is certainly absent.
+async fn exists(disk: Arc<dyn Disk>, path: PathBuf) -> bool {
+    blocking(move || {
+        !disk.open(&path, OpenMode::Read).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+    })
+    .await
 }

@@ -123,6 +123,8 @@ impl LogOpener<'_> {
         move_ca_key_to_metadata(&cluster, self.settings, &self.directory.identity, member).await?;
         start_certificate_renewal(&mut cluster, &early.certificates, self.settings).await;
         cluster.wait_until_unfenced().await;
+        journal.start_marking(&mut cluster);
+        journal.report_loss(&mut cluster).await;
         Ok((
             OpenStorage { clock, shards, journal, cluster: Box::new(cluster), directory: self.directory },
             early,

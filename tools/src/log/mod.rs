@@ -14,9 +14,9 @@ use quire_command::failure::{Exit, Failure, describe_io};
 use quire_command::flags::{JsonArg, path_parser};
 use quire_command::output;
 use quire_protocol::frame::Chain;
-use quire_storage::JournalView;
 use quire_storage::disk::OsDisk;
 use quire_storage::inspect::InspectError;
+use quire_storage::{Journal, JournalView};
 
 /// What to do with logs on this machine's disk. The broker need not run.
 #[derive(Debug, Subcommand)]
@@ -84,7 +84,8 @@ pub fn run(command: &LogCommand) -> Result<Exit, Failure> {
         LogCommand::Verify(args) => {
             let (logs, journal) = find_logs(&args.dir)?;
             let exit = verify::run(&*journal.disk, &logs, args.output.json)?;
-            Ok(if journal.is_damaged { Exit::Failed } else { exit })
+            let has_earlier_loss = report_earlier_loss(&args.dir);
+            Ok(if journal.is_damaged || has_earlier_loss { Exit::Failed } else { exit })
         }
         LogCommand::Export(args) => export::run(args),
     }
@@ -105,10 +106,24 @@ fn read_journal(dir: &Path) -> Result<JournalView, Failure> {
     let journal = directory::with_journal(dir)?;
     if journal.is_damaged {
         output::note(
-            "the broker's journal is damaged: logs that were not closed cleanly may lack their last acknowledged records",
+            "the broker's journal is damaged or missing: logs that were not closed cleanly may lack their last acknowledged records",
         );
     }
     Ok(journal)
+}
+
+/// Reports whether a start has found the journal damaged. The logs no longer show that.
+fn report_earlier_loss(dir: &Path) -> bool {
+    let note = Journal::loss_note_path(dir);
+    let exists = note.exists();
+    if exists {
+        output::note(&format!(
+            "the journal was damaged or missing at an earlier start, so partitions with one replica may lack acknowledged records; \
+             to accept that, delete {}",
+            note.display()
+        ));
+    }
+    exists
 }
 
 fn never_written_note(name: &str) -> String {

@@ -57,12 +57,13 @@ fn consume_values(home: &Home, count: &str) -> String {
 }
 
 /// Leaves the segments as each broker's only copy. Recovery would otherwise replace a damaged record with that in the journal.
+/// The journals' markers go too, so that only the damage makes a replica suspect.
 fn kill_all_and_remove_journals(three: &mut ThreeBrokers) {
     (1..=3).for_each(|broker| three.kill(broker));
     for broker in 1..=3 {
         let files =
             fs::read_dir(three.data(broker)).expect("a directory").map(|entry| entry.expect("an entry"));
-        for journal in files.filter(|file| file.file_name().to_string_lossy().starts_with("journal-")) {
+        for journal in files.filter(|file| file.file_name().to_string_lossy().contains("journal-")) {
             fs::remove_file(journal.path()).expect("it is writable");
         }
     }

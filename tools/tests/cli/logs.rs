@@ -64,6 +64,41 @@ fn a_whole_data_directory_is_inspected_and_verified() {
     );
 }
 
+/// Regression: a broker whose journal was deleted after a crash said "all well".
+#[test]
+fn a_missing_journal_is_reported_until_the_operator_accepts_the_loss() {
+    let data = Home::new();
+    let flags = ["--data", path(data.path())];
+    let verify = ["log", "verify", path(data.path())];
+    let dev = Dev::start_in(Home::new(), &flags);
+    dev.create_topic("orders", "1");
+    for value in ["first\n", "second\n"] {
+        dev.home.run_with_stdin(&["produce", "orders"], value);
+    }
+    dev.broker.signal(rustix::process::Signal::KILL);
+    dev.broker.end();
+    let mut files = std::fs::read_dir(data.path()).expect("it is there").map(|entry| entry.expect("listed"));
+    let ring = files.find(|file| file.file_name().to_string_lossy().starts_with("journal-"));
+    std::fs::remove_file(ring.expect("a crash leaves it").path()).expect("it is writable");
+    assert!(dev.home.output(&verify, 1).1.contains("journal is damaged or missing"));
+
+    let (home, _) = Dev::start_in(dev.home, &flags).stop();
+    let note = data.path().join("records-may-be-lost");
+    assert!(home.output(&verify, 1).1.contains(path(&note)));
+    let dev = Dev::start_in(home, &flags);
+    let is_reported = || dev.home.status(&[]).to_string().contains("may have lost acknowledged records");
+    assert!(is_reported());
+    assert_eq!(dev.home.status(&[])["is_well"], false);
+
+    std::fs::remove_file(note).expect("it is writable");
+    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
+    while is_reported() {
+        assert!(std::time::Instant::now() < deadline, "the report ends");
+        std::thread::sleep(std::time::Duration::from_millis(100));
+    }
+    dev.stop().0.output(&verify, 0);
+}
+
 /// A power loss takes the pages of a segment that only the journal has made durable.
 #[test]
 fn records_that_are_only_in_the_journal_are_read_and_recovered() {
@@ -92,7 +127,7 @@ fn records_that_are_only_in_the_journal_are_read_and_recovered() {
     let (home, _) = Dev::start_in(dev.home, &flags).stop();
     let mut names =
         std::fs::read_dir(data.path()).expect("it is there").map(|entry| entry.expect("listed").file_name());
-    assert!(!names.any(|name| name.to_string_lossy().starts_with("journal-")));
+    assert!(!names.any(|name| name.to_string_lossy().contains("journal-")));
     assert_eq!(identity_version(), 2, "a clean stop allows a rollback");
     assert_eq!(home.stdout(&["log", "export", path(data.path()), "orders"]), exported);
 }

@@ -8,8 +8,8 @@ use quire_protocol::ids::TopicPartition;
 use quire_protocol::sync::lock;
 
 use super::entry::{self, Entry, EntryKind, FramePlace};
-use super::ring::{COMMIT_BYTES_MAX, CommitBuffer, Ring, RingName, SECTOR_BYTES};
-use super::{Journal, Status};
+use super::ring::{BLOCK_BYTES, COMMIT_BYTES_MAX, CommitBuffer, Ring, RingName};
+use super::{Journal, Status, marker};
 use crate::disk::{DiskFile, OpenMode};
 use crate::small_file;
 
@@ -69,6 +69,11 @@ impl Journal {
             }));
         }
         self.write(writer, ring, commit)?;
+        if position == 0 {
+            // No record is acknowledged before a start would miss the ring.
+            self.store_marker()?;
+        }
+
         let mut state = self.state();
         let due = works.iter().zip(locations).map(|(work, location)| {
             let first_commit = state.index.add(work.partition, position, location?);
@@ -93,8 +98,8 @@ impl Journal {
         }
         let Some(ring) = state.ring.clone() else { return Ok(()) };
         let (position, free) = state.free_space(ring.name.capacity);
-        // The last sector is for the commit that moves the tail.
-        if matches!(state.status, Status::Failed | Status::Retrying) || free < 2 * SECTOR_BYTES {
+        // The last block is for the commit that moves the tail.
+        if matches!(state.status, Status::Failed | Status::Retrying) || free < 2 * BLOCK_BYTES {
             let oldest = state.index.partitions().next().unwrap_or(partition);
             return Err(io::Error::other(format!("it waits for the log of {oldest} to sync its segments")));
         }
@@ -107,7 +112,7 @@ impl Journal {
     }
 
     /// Writes a commit, unless it would say nothing new.
-    fn write(&self, _: &Writer<'_>, ring: &Ring, commit: CommitBuffer) -> io::Result<()> {
+    fn write(&self, _: &Writer<'_>, ring: &Ring, mut commit: CommitBuffer) -> io::Result<()> {
         let state = self.state();
         let position = state.head;
         let tail = state.index.tail().unwrap_or(position);
@@ -116,12 +121,20 @@ impl Journal {
         if commit.is_empty() && tail == state.stored_tail {
             return Ok(());
         }
+        let end = position + commit.padded_len_with(0);
+        assert!(state.stored_tail <= tail, "the tail never moves back");
+        assert!(
+            end - state.stored_tail <= ring.name.capacity,
+            "a commit overwrites nothing that a recovery reads"
+        );
         drop(state);
-        let bytes = commit.finish(tail);
-        ring.write(position, &bytes)?;
+
+        commit.pad_to_block();
+        ring.write(position, &commit.finish(tail))?;
+
         let mut state = self.state();
-        state.head = position + bytes.len() as u64;
-        state.stored_tail = tail;
+        assert_eq!(state.head, position, "only the writer moves the head");
+        state.set_positions(tail..end);
         Ok(())
     }
 
@@ -138,8 +151,7 @@ impl Journal {
         self.remove_ring(writer)?;
         (self.0.options.before_create)()?;
         let (disk, dir) = (&*self.0.options.disk, &self.0.options.data_dir);
-        let id = u128::from_le_bytes(disk.random_seed()) as u64;
-        let name = RingName { id, capacity: self.0.options.capacity };
+        let name = RingName::generate(disk, self.0.options.capacity);
         let ring = Arc::new(Ring::open(disk, dir, name, OpenMode::CreateNew)?);
         self.state().ring = Some(Arc::clone(&ring));
         disk.sync_dir(dir)?;
@@ -150,11 +162,16 @@ impl Journal {
     /// Durably removes a ring that has no live entries.
     pub(super) fn remove_ring(&self, _: &Writer<'_>) -> io::Result<()> {
         let Some(ring) = self.state().ring.clone() else { return Ok(()) };
+        assert!(self.state().index.tail().is_none(), "no log needs a ring that is removed");
+
+        // The marker goes first, because a marker without its ring means a loss.
+        let _marking = lock(&self.0.marking);
+        marker::remove_all(&*self.0.options.disk, &self.0.options.data_dir)?;
         small_file::remove(&*self.0.options.disk, &self.0.options.data_dir, &ring.name.file_name())?;
         let mut state = self.state();
         state.ring = None;
-        state.head = 0;
-        state.stored_tail = 0;
+        state.set_positions(0..0);
+        state.marked_head = 0;
         state.index.forget_before(u64::MAX);
         Ok(())
     }

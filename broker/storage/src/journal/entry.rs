@@ -18,7 +18,7 @@ pub(super) enum EntryKind {
     Next = 1,
     /// Their frames are synced in the segments.
     First = 2,
-    /// They must never be replayed. This entry has no frames.
+    /// They must never be replayed. Any bytes of this entry are padding.
     Void = 3,
 }
 
@@ -57,6 +57,12 @@ impl<'a> Entry<'a> {
         let segment = SegmentName { base_offset: Offset::ZERO, serial: 0 };
         let place = FramePlace { segment, position: 0, previous: None };
         Entry { kind: EntryKind::Void, partition, place, frames: &[] }
+    }
+
+    /// Returns an entry that only takes space. It voids a log that cannot exist, so release 0.1.4 ignores it too.
+    pub(super) fn padding(zeros: &'a [u8]) -> Entry<'a> {
+        let partition = TopicPartition { topic: TopicId([0; 16]), partition: PartitionIndex(u32::MAX) };
+        Entry { frames: zeros, ..Entry::void(partition) }
     }
 
     pub(super) fn len(&self) -> usize {

@@ -66,6 +66,12 @@ impl Index {
     /// Adds a live entry, and returns the commit of the log's first one.
     pub(super) fn add(&mut self, partition: TopicPartition, commit: u64, location: EntryLocation) -> u64 {
         let log = self.logs.entry(partition).or_default();
+        assert!(commit < location.position, "an entry follows the header of its commit");
+        assert!(
+            log.live.last().is_none_or(|last| last.position < location.position),
+            "a log's entries are in order"
+        );
+
         if log.live.is_empty() {
             log.first_commit = commit;
             log.has_failed = false;

@@ -8,19 +8,22 @@
 //!
 //! `commit` writes to the `ring`, whose `entry`s the `index` tracks. After a crash `scan` rebuilds the index, `replay` loads the frames
 //! of one log, and recovery reads them through an `overlay`. A `lease` makes an open log responsible for syncing its segments.
+//! The `marker` records how far the ring is synced, so that a start notices the `loss` of commits.
 
 mod commit;
 mod entry;
 mod index;
 mod lease;
+mod loss;
+mod marker;
 mod overlay;
 mod replay;
 mod ring;
 mod scan;
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -28,12 +31,10 @@ use quire_protocol::ids::TopicPartition;
 use quire_protocol::sync::lock;
 
 use self::index::Index;
+use self::loss::JournalFiles;
 use self::replay::Replay;
-use self::ring::{Ring, RingName, SECTOR_BYTES};
-use self::scan::Damage;
+use self::ring::{BLOCK_BYTES, Ring, RingName};
 use crate::disk::{Disk, OpenMode};
-use crate::suspicion::Suspicion;
-use crate::{checkpoint, manifest};
 
 pub(crate) use commit::JournalWork;
 pub(crate) use entry::{FrameMark, FramePlace};
@@ -42,7 +43,7 @@ pub use lease::WriteBack;
 pub(crate) use overlay::Overlay;
 
 /// The smallest ring (bytes). A smaller capacity turns the journal off.
-const CAPACITY_MIN: u64 = 32 * SECTOR_BYTES;
+const CAPACITY_MIN: u64 = 32 * BLOCK_BYTES;
 /// The ring takes at most this part of its file system.
 const DISK_PART: u64 = 16;
 
@@ -68,7 +69,7 @@ pub struct Journal(Arc<SharedJournal>);
 pub struct JournalView {
     /// A disk on which the segments have the journal's frames. Only use it for reading.
     pub disk: Arc<dyn Disk>,
-    /// Whether synced commits are damaged, so that any log may lack its last records.
+    /// Whether synced commits are damaged or missing, so that logs may lack their last records.
     pub is_damaged: bool,
 }
 
@@ -76,6 +77,8 @@ struct SharedJournal {
     options: JournalOptions,
     /// Held while the ring's file is written, created or removed.
     writer: Mutex<()>,
+    /// Held while the marker is stored or removed.
+    marking: Mutex<()>,
     /// Held during a write-back, so that its log is not opened meanwhile.
     writing_back: Mutex<()>,
     /// Never held during I/O.
@@ -91,6 +94,8 @@ struct State {
     head: u64,
     /// The tail in the last synced commit. A recovery reads from here, so nothing after it may be overwritten.
     stored_tail: u64,
+    /// The head in the stored marker.
+    marked_head: u64,
     leases: u64,
     /// The failed log that was last reported to keep the journal from being used.
     blocker: Option<TopicPartition>,
@@ -127,7 +132,7 @@ impl JournalOptions {
 
 impl Journal {
     /// Opens the journal, and reads the ring that an unclean stop has left. Call it before any log is opened: each log replays its own
-    /// entries. If the ring is damaged, the logs that may have lost records become suspect. Blocks on the disk.
+    /// entries. If the ring is damaged or missing, the logs that may have lost records become suspect. Blocks on the disk.
     ///
     /// # Errors
     /// On an I/O error, or if the directory has two rings.
@@ -135,25 +140,26 @@ impl Journal {
         let (disk, dir) = (&*options.disk, options.data_dir.as_path());
         let capacity =
             options.capacity.min(disk.total_bytes(dir).map_or(u64::MAX, |total| total / DISK_PART));
-        let mut state = State::default();
-        let mut synced = Ok(());
-        if let Some(name) = RingName::find(disk, dir)? {
-            let ring = Ring::open(disk, dir, name, OpenMode::ReadWrite)?;
-            // A killed process may have left a commit unsynced, and the next one must not become durable before it.
-            synced = ring.file.sync_data();
-            let scanned = scan::scan(&ring)?;
-            if let Some(damage) = &scanned.damage {
-                mark_logs_suspect(&options, name, damage)?;
-            }
-            state.ring = Some(Arc::new(ring));
-            state.index = scanned.index;
-            state.head = scanned.head;
-            state.stored_tail = scanned.tail;
+
+        let files = JournalFiles::open(disk, dir, OpenMode::ReadWrite)?;
+        // A killed process may have left a commit unsynced, and the next one must not become durable before it.
+        let synced = files.ring.as_ref().map_or(Ok(()), |ring| ring.file.sync_data());
+        let scanned = files.scan()?;
+        if let Some(damage) = &scanned.damage {
+            files.record_loss(damage)?;
         }
-        options.capacity = if capacity < CAPACITY_MIN { 0 } else { capacity - capacity % SECTOR_BYTES };
+
+        let mut state = State { ring: files.ring.map(Arc::new), index: scanned.index, ..State::default() };
+        state.set_positions(scanned.tail..scanned.head);
+        options.capacity = if capacity < CAPACITY_MIN { 0 } else { capacity - capacity % BLOCK_BYTES };
         let state = Mutex::new(state);
-        let shared =
-            SharedJournal { options, writer: Mutex::default(), writing_back: Mutex::default(), state };
+        let shared = SharedJournal {
+            options,
+            writer: Mutex::default(),
+            marking: Mutex::default(),
+            writing_back: Mutex::default(),
+            state,
+        };
         let journal = Journal(Arc::new(shared));
         if let Err(error) = synced {
             journal.fail(&error);
@@ -178,18 +184,21 @@ impl Journal {
         data_dir: &Path,
         dir_of: impl Fn(TopicPartition) -> Option<PathBuf>,
     ) -> io::Result<JournalView> {
-        let Some(name) = RingName::find(&*disk, data_dir)? else {
-            return Ok(JournalView { disk, is_damaged: false });
+        let files = JournalFiles::open(&*disk, data_dir, OpenMode::Read)?;
+        let scanned = files.scan()?;
+        let is_damaged = match &scanned.damage {
+            Some(damage) => !files.affected_logs(damage)?.is_empty(),
+            None => false,
         };
-        let ring = Ring::open(&*disk, data_dir, name, OpenMode::Read)?;
-        let scanned = scan::scan(&ring)?;
+        let Some(ring) = files.ring else { return Ok(JournalView { disk, is_damaged }) };
+
         let mut replays = Vec::new();
         for partition in scanned.index.partitions() {
             if let Some(dir) = dir_of(partition) {
                 replays.push(Replay::load(&*disk, &dir, &ring, scanned.index.live(partition))?);
             }
         }
-        Ok(JournalView { disk: Arc::new(Overlay::new(disk, replays)), is_damaged: scanned.damage.is_some() })
+        Ok(JournalView { disk: Arc::new(Overlay::new(disk, replays)), is_damaged })
     }
 
     /// Returns how far the ring has advanced. A log whose [`crate::Log::journal_deadline`] is at most this has a sync due.
@@ -230,6 +239,19 @@ impl Journal {
 }
 
 impl State {
+    /// Sets the stored tail and the head.
+    fn set_positions(&mut self, needed: Range<u64>) {
+        let capacity = self.ring.as_ref().map_or(0, |ring| ring.name.capacity);
+        assert!(needed.start <= needed.end, "the tail is not beyond the head");
+        assert!(needed.end - needed.start <= capacity, "the needed commits fit in one lap");
+        assert!(
+            self.index.tail().is_none_or(|oldest| oldest < needed.end),
+            "live entries are before the head"
+        );
+        self.stored_tail = needed.start;
+        self.head = needed.end;
+    }
+
     fn used_bytes(&self) -> u64 {
         self.index.tail().map_or(0, |tail| self.head - tail)
     }
@@ -251,37 +273,6 @@ impl State {
     fn may_replay(&mut self, partition: TopicPartition) -> bool {
         self.index.log(partition).last_commit.is_some_and(|commit| commit >= self.stored_tail)
     }
-}
-
-/// Marks the logs whose last records may have been in the damaged commits. That is stored at once, because the ring will be replaced.
-fn mark_logs_suspect(options: &JournalOptions, ring: RingName, damage: &Damage) -> io::Result<()> {
-    let disk = &*options.disk;
-    let list = |dir: &Path| match disk.list(dir) {
-        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
-            Ok(Vec::new())
-        }
-        listed => listed,
-    };
-    let topics_dir = options.topics_dir();
-    let spared: BTreeSet<_> = damage.spared.iter().map(|id| log_dir(&topics_dir, *id)).collect();
-    let mut logs = 0;
-    for topic in list(&topics_dir)? {
-        for partition in list(&topics_dir.join(&topic))? {
-            let dir = topics_dir.join(&topic).join(partition);
-            let names = list(&dir)?;
-            let has = |wanted: &str| names.iter().any(|name| name == wanted);
-            if has(manifest::FILE_NAME) && !has(checkpoint::CLEAN_MARKER_NAME) && !spared.contains(&dir) {
-                Suspicion::UNCLEAN.add_if_possible(disk, &dir);
-                tracing::warn!(log = %dir.display(), "the last acknowledged records of this log may be lost with the journal");
-                logs += 1;
-            }
-        }
-    }
-    tracing::error!(
-        journal = %options.data_dir.join(ring.file_name()).display(), logs,
-        "the journal is damaged: logs may lack their last acknowledged records, and fetch them again if they have other replicas"
-    );
-    Ok(())
 }
 
 impl fmt::Debug for Journal {

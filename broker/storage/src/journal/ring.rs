@@ -5,14 +5,18 @@
 use std::io::{self, IoSlice};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::{Buf, BufMut};
 
-use super::entry::Entry;
+use super::entry::{self, Entry};
 use crate::disk::{Disk, DiskFile, OpenMode};
 
-/// A commit starts at a multiple of this, so that a search finds it, and a torn write cannot change an earlier one (bytes).
+/// A search finds commits at multiples of this, where release 0.1.4 starts them (bytes).
 pub(super) const SECTOR_BYTES: u64 = 512;
+/// A commit ends at a multiple of this (bytes). A power loss can garble the whole block that is being written, so the next commit
+/// must not share one with acknowledged records.
+pub(super) const BLOCK_BYTES: u64 = 4096;
 pub(super) const HEADER_LEN: usize = 28;
 /// The largest commit (bytes).
 pub(super) const COMMIT_BYTES_MAX: u64 = 8 * 1024 * 1024;
@@ -21,11 +25,15 @@ pub(super) const COMMIT_BYTES_MAX: u64 = 8 * 1024 * 1024;
 const GROWTH_BYTES: u64 = 256 * 1024;
 const MAGIC: [u8; 4] = *b"QJRN";
 const FILE_PREFIX: &str = "journal-";
+/// The high bits of the id of a ring that keeps a marker and a spare block. Release 0.1.4 keeps neither, and draws all bits.
+const ID_TAG: u64 = 0x51_4a_32;
+const ID_RANDOM_BITS: u32 = 40;
 
 #[derive(Debug)]
 pub(super) struct Ring {
     pub(super) name: RingName,
     pub(super) file: Arc<dyn DiskFile>,
+    file_len: AtomicU64,
 }
 
 /// The ring's parameters. They are in the file's name, where no damage to the file reaches them.
@@ -60,6 +68,17 @@ pub(super) struct CommitBuffer {
 }
 
 impl RingName {
+    pub(super) fn generate(disk: &dyn Disk, capacity: u64) -> RingName {
+        assert!(capacity.is_multiple_of(BLOCK_BYTES), "commits stay aligned in every lap");
+        let random = u128::from_le_bytes(disk.random_seed()) as u64 % (1 << ID_RANDOM_BITS);
+        RingName { id: (ID_TAG << ID_RANDOM_BITS) | random, capacity }
+    }
+
+    /// Whether the ring's writer keeps a marker and a spare block.
+    pub(super) fn is_tagged(self) -> bool {
+        self.id >> ID_RANDOM_BITS == ID_TAG
+    }
+
     /// Returns the ring in a data directory, if there is one.
     pub(super) fn find(disk: &dyn Disk, data_dir: &Path) -> io::Result<Option<RingName>> {
         let names = disk.list(data_dir)?;
@@ -74,7 +93,7 @@ impl RingName {
         }
     }
 
-    fn parse(name: &str) -> Option<RingName> {
+    pub(super) fn parse(name: &str) -> Option<RingName> {
         let (id, capacity) = name.strip_prefix(FILE_PREFIX)?.split_once('-')?;
         let parsed = RingName { id: u64::from_str_radix(id, 16).ok()?, capacity: capacity.parse().ok()? };
         let is_possible = parsed.capacity > 0 && parsed.capacity.is_multiple_of(SECTOR_BYTES);
@@ -96,7 +115,14 @@ impl RingName {
 
 impl Ring {
     pub(super) fn open(disk: &dyn Disk, data_dir: &Path, name: RingName, mode: OpenMode) -> io::Result<Ring> {
-        Ok(Ring { name, file: disk.open(&data_dir.join(name.file_name()), mode)? })
+        let file = disk.open(&data_dir.join(name.file_name()), mode)?;
+        Ok(Ring { name, file_len: AtomicU64::new(file.len()?), file })
+    }
+
+    /// Whether the file reaches a block beyond this position, or has its full size. That is durable before a commit is written, so a
+    /// file that ends closer to its newest commit was truncated.
+    pub(super) fn has_spare_block_after(&self, position: u64) -> bool {
+        self.file_len.load(Ordering::Relaxed) >= (position + BLOCK_BYTES).min(self.name.capacity)
     }
 
     /// Reads `len` bytes at a position. Bytes beyond the end of the file are zeros.
@@ -116,6 +142,16 @@ impl Ring {
 
     /// Writes and syncs a commit.
     pub(super) fn write(&self, position: u64, bytes: &[u8]) -> io::Result<()> {
+        let end = position + bytes.len() as u64;
+        assert!(end.is_multiple_of(BLOCK_BYTES), "the next commit starts in a block of its own");
+
+        // The file grows early, so that only a large commit needs a sync for that.
+        let is_long_enough = self.has_spare_block_after(end);
+        self.grow_to(end + GROWTH_BYTES / 2)?;
+        if !is_long_enough {
+            self.file.sync_data()?;
+        }
+
         let capacity = self.name.capacity;
         let at = position % capacity;
         let (front, wrapped) = bytes.split_at(bytes.len().min((capacity - at) as usize));
@@ -123,11 +159,17 @@ impl Ring {
         if !wrapped.is_empty() {
             self.file.write_at(0, &[IoSlice::new(wrapped)])?;
         }
-        let end = position + bytes.len() as u64;
-        if end > position.next_multiple_of(GROWTH_BYTES) && end < capacity {
-            self.file.zero_for_small_writes(end..end.next_multiple_of(GROWTH_BYTES).min(capacity))?;
-        }
         self.file.sync_data()
+    }
+
+    fn grow_to(&self, len_min: u64) -> io::Result<()> {
+        let len = self.file_len.load(Ordering::Relaxed);
+        let wanted = len_min.next_multiple_of(GROWTH_BYTES).min(self.name.capacity);
+        if len < wanted {
+            self.file.zero_for_small_writes(len..wanted)?;
+            self.file_len.store(wanted, Ordering::Relaxed);
+        }
+        Ok(())
     }
 }
 
@@ -172,7 +214,7 @@ impl CommitBuffer {
 
     /// The bytes that the commit takes in the ring after `more` are added.
     pub(super) fn padded_len_with(&self, more: u64) -> u64 {
-        (self.bytes.len() as u64 + more).next_multiple_of(SECTOR_BYTES)
+        (self.position + self.bytes.len() as u64 + more).next_multiple_of(BLOCK_BYTES) - self.position
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -185,10 +227,21 @@ impl CommitBuffer {
         EntryLocation { position, len: entry.len() as u32 }
     }
 
+    /// Extends the entries into the last sector of their block, because a scan expects the next commit in the sector after them.
+    pub(super) fn pad_to_block(&mut self) {
+        static ZEROS: [u8; BLOCK_BYTES as usize] = [0; BLOCK_BYTES as usize];
+        let gap = self.padded_len_with(0) as usize - self.bytes.len();
+        if gap >= SECTOR_BYTES as usize {
+            self.push(&Entry::padding(&ZEROS[..gap - entry::HEADER_LEN]));
+        }
+    }
+
     pub(super) fn finish(mut self, tail: u64) -> Vec<u8> {
+        assert!(tail <= self.position, "a recovery needs the newest commit");
+        assert!(self.bytes.len() as u64 <= COMMIT_BYTES_MAX, "a scan accepts the commit's length");
         let header = CommitHeader { position: self.position, len: self.bytes.len() as u32, tail };
         self.bytes[..HEADER_LEN].copy_from_slice(&header.encode(self.name));
-        self.bytes.resize(self.padded_len_with(0) as usize, 0);
+        self.bytes.resize((header.end() - self.position) as usize, 0);
         self.bytes
     }
 }
@@ -232,6 +285,17 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn a_padded_commit_ends_with_its_block(sector in 0..16u64, len in 0..9000usize) {
+            let position = sector * SECTOR_BYTES;
+            let mut commit = CommitBuffer::new(NAME, position);
+            commit.push(&Entry::padding(&vec![0; len]));
+            let end = position + commit.padded_len_with(0);
+            commit.pad_to_block();
+            let header = CommitHeader::decode(NAME, &commit.finish(0)).expect("it is intact");
+            prop_assert_eq!((header.end(), end % BLOCK_BYTES), (end, 0));
+        }
+
         #[test]
         fn arbitrary_fields_are_no_header(fields in prop::collection::vec(any::<u8>(), 0..40)) {
             prop_assert_eq!(CommitHeader::decode(NAME, &[&MAGIC[..], &fields].concat()), None);

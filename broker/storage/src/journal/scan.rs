@@ -34,7 +34,9 @@ pub(super) struct Damage {
 pub(super) fn scan(ring: &Ring) -> io::Result<ScannedRing> {
     let (newest, is_readable) = find_newest_commit(ring)?;
     let mut scanned = ScannedRing::default();
+    let mut is_truncated = false;
     if let Some(newest) = newest {
+        is_truncated = ring.name.is_tagged() && !ring.has_spare_block_after(newest.end());
         let is_torn = !visit_entries(ring, &newest, |_, _| {})?;
         scanned.tail = newest.tail;
         scanned.head = if is_torn { newest.position } else { newest.end() };
@@ -52,8 +54,8 @@ pub(super) fn scan(ring: &Ring) -> io::Result<ScannedRing> {
         }
         position = header.map_or(position + SECTOR_BYTES, |header| header.end());
     }
-    // The disk may hide newer commits.
-    if !is_readable {
+    // There may have been newer commits.
+    if !is_readable || is_truncated {
         scanned.damage = Some(Damage::default());
     }
     Ok(scanned)

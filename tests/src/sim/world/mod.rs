@@ -168,7 +168,7 @@ impl Options {
 
     /// The size of the brokers' journals, if they have any. The smallest is often full, and the largest seldom wraps.
     pub fn journal_bytes(&self) -> Option<u64> {
-        (self.seed & JOURNAL_SEED_BIT != 0).then_some([16, 64, 1024][(self.seed % 3) as usize] * 1024)
+        (self.seed & JOURNAL_SEED_BIT != 0).then_some([128, 256, 2048][(self.seed % 3) as usize] * 1024)
     }
 
     /// Whether writers race with conditional appends.

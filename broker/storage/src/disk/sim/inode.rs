@@ -8,6 +8,9 @@ use quire_protocol::rng::SplitMix64;
 use super::Survival;
 use super::sectors::{SECTOR_LEN, Sector, Sectors};
 
+/// The sectors in a physical block of 4 KiB.
+const BLOCK_SECTORS: u64 = 8;
+
 /// A file's content. Sectors that were never written are zeros.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Inode {
@@ -165,6 +168,19 @@ impl Inode {
         self.cached = self.stored.clone();
         self.misplaced.clear();
         self.is_diverged = false;
+    }
+
+    /// Stores noise in one block that has a dirty sector. A power loss must follow.
+    pub(super) fn garble_dirty_block(&mut self, rng: &mut SplitMix64) {
+        if self.dirty.is_empty() {
+            return;
+        }
+        let block = self.dirty[rng.below(self.dirty.len() as u64) as usize].number / BLOCK_SECTORS;
+        self.dirty.retain(|version| version.number / BLOCK_SECTORS != block);
+        for number in block * BLOCK_SECTORS..(block + 1) * BLOCK_SECTORS {
+            self.stored.entry(number).bytes_mut().fill_with(|| rng.below(256) as u8);
+        }
+        self.is_diverged = true;
     }
 
     /// Flips a bit, wherever the byte is held.

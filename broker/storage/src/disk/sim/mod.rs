@@ -175,6 +175,20 @@ impl SimDisk {
         state.end_process();
     }
 
+    /// Like [`SimDisk::crash`], while the device writes one of this file's unsynced blocks of 4 KiB. That block becomes noise, also its
+    /// bytes that were synced earlier.
+    ///
+    /// # Panics
+    /// If there is no such file.
+    pub fn crash_and_garble(&self, options: &CrashOptions, path: &Path) {
+        let mut state = self.lock_state();
+        let mut rng = SplitMix64::new(state.rng.next_u64());
+        let inode = state.inode_at(path);
+        state.inode_mut(inode).garble_dirty_block(&mut rng);
+        drop(state);
+        self.crash(options);
+    }
+
     /// Kills the process. Its writes stay in the page cache, unsynced.
     pub fn kill(&self) {
         self.lock_state().end_process();

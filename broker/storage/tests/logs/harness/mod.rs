@@ -115,7 +115,7 @@ pub fn open(disk: &SimDisk, options: &LogOptions) -> Result<(Log, RecoveryReport
 }
 
 fn open_journal(disk: &SimDisk) -> Result<Journal, OpenError> {
-    Journal::open(JournalOptions::new(Arc::new(disk.clone()), Path::new("/"), 16 * 1024))
+    Journal::open(JournalOptions::new(Arc::new(disk.clone()), Path::new("/"), 128 * 1024))
         .map_err(|source| OpenError::Io { operation: "reading the journal in", path: "/".into(), source })
 }
 

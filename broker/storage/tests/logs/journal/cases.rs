@@ -5,14 +5,14 @@ use quire_storage::{WriteBack, inspect};
 
 use super::*;
 
-const CAPACITY: u64 = 64 * 1024;
+const CAPACITY: u64 = 512 * 1024;
 
-fn start(disk: &SimDisk, logs: usize) -> Broker {
+pub(super) fn start(disk: &SimDisk, logs: usize) -> Broker {
     Broker::start(disk, logs, CAPACITY, &LogOptions::default()).expect("it opens")
 }
 
 /// Starts a broker whose logs each have one record in a synced segment.
-fn started(logs: usize) -> Broker {
+pub(super) fn started(logs: usize) -> Broker {
     let mut broker = start(&new_disk(1), logs);
     for number in 0..logs {
         broker.append(number, 100, 1).expect("room");
@@ -23,7 +23,7 @@ fn started(logs: usize) -> Broker {
     broker
 }
 
-fn commit(broker: &mut Broker, number: usize, len: usize) {
+pub(super) fn commit(broker: &mut Broker, number: usize, len: usize) {
     broker.append(number, len, 7).expect("room");
     broker.sync();
     assert_eq!(broker.logs[number].durable_end(), broker.logs[number].end_offset());
@@ -38,11 +38,11 @@ fn synced_files(disk: &SimDisk) -> Vec<PathBuf> {
     synced.collect()
 }
 
-fn segment(number: usize) -> PathBuf {
+pub(super) fn segment(number: usize) -> PathBuf {
     dir(number).join("00000000000000000000-00000000.log")
 }
 
-fn copy_file(from: &SimDisk, to: &SimDisk, path: &Path) {
+pub(super) fn copy_file(from: &SimDisk, to: &SimDisk, path: &Path) {
     let source = from.open(path, OpenMode::Read).expect("it exists");
     let mut bytes = vec![0; source.len().expect("it exists") as usize];
     source.read_exact_at(0, &mut bytes).expect("it is readable");
@@ -50,7 +50,7 @@ fn copy_file(from: &SimDisk, to: &SimDisk, path: &Path) {
     copy.write_at(0, &[io::IoSlice::new(&bytes)]).expect("room");
 }
 
-fn after_power_loss(broker: &Broker) -> Broker {
+pub(super) fn after_power_loss(broker: &Broker) -> Broker {
     broker.disk.crash(&LOSE_EVERYTHING);
     start(&broker.disk, broker.logs.len())
 }
@@ -167,7 +167,7 @@ fn a_journal_that_is_turned_off_still_replays_its_ring() {
     assert_eq!((broker.ends(), broker.logs[0].journal_deadline()), (vec![Offset(3)], None));
 }
 
-/// Damage to the last commit looks like a torn write, as it does at the end of a segment.
+/// Until the marker covers it, damage to the last commit looks like a torn write, as it does at the end of a segment.
 #[test]
 fn a_log_that_loses_records_to_damage_before_the_last_commit_is_suspect() {
     let mut broker = started(3);
@@ -177,7 +177,7 @@ fn a_log_that_loses_records_to_damage_before_the_last_commit_is_suspect() {
     commit(&mut broker, 2, 100);
     let ring = ring_file(&broker.disk).expect("it was written");
     let mut losses = 0;
-    for position in (first..last).step_by(23) {
+    for position in (first..last).step_by(23).filter(|position| position % 4096 < 512) {
         let disk = broker.disk.fork(position);
         disk.crash(&LOSE_EVERYTHING);
         match position % 2 {

@@ -9,8 +9,8 @@ use super::*;
 use crate::harness::{scaled_rounds, small_options};
 
 const LOGS: usize = 4;
-/// About 25 commits make a lap.
-const CAPACITY: u64 = 16 * 1024;
+/// About 30 commits make a lap.
+const CAPACITY: u64 = 128 * 1024;
 
 /// The frames that a log may hold after a stop, and the end that it must reach.
 #[derive(Default)]
@@ -34,7 +34,8 @@ impl Run {
         let number = self.rng.below(LOGS as u64) as usize;
         match self.rng.below(100) {
             0..50 => self.append(number),
-            50..80 => self.broker.sync(),
+            50..77 => self.broker.sync(),
+            77..80 => self.broker.journal.advance_marker(),
             80..82 => self.truncate(number),
             82..85 => self.create_again(number),
             85..88 => self.broker.logs[number].request_checkpoint(),
@@ -131,9 +132,11 @@ impl Run {
     fn restart(&mut self) -> Result<(), String> {
         let disk = self.broker.disk.clone();
         loop {
-            match self.rng.below(3) {
-                0 => disk.kill(),
-                1 => disk.crash(&LOSE_EVERYTHING),
+            disk.kill();
+            match (self.rng.below(4), ring_file(&disk)) {
+                (0, _) => {}
+                (1, Some(ring)) => disk.crash_and_garble(&CrashOptions::default(), &ring),
+                (2, _) => disk.crash(&LOSE_EVERYTHING),
                 _ => disk.crash(&CrashOptions::default()),
             }
             disk.heal();
