@@ -57,6 +57,8 @@ fn busy_logs_share_one_budget_for_their_recovery() {
     let logs = Vec::from_iter((0..3).map(|index| open_log(&mut rig, index)));
     let value = "x".repeat(1_000_000);
     for (log, megabytes) in logs.iter().zip([20, 30, 20]) {
+        // The checkpoint of the new leader epoch covers the first append.
+        append(&mut rig, log);
         (0..megabytes).for_each(|_| append_value(&mut rig, log, &value));
     }
     assert_eq!(next_round(&mut rig), (Duration::from_secs(1), vec![1]));
