@@ -25,7 +25,7 @@ pub(crate) struct Finding {
 pub(crate) enum HealthCheck {
     ArchiveUploads,
     ArchiveUsers,
-    Cuts,
+    RestorePoints,
     Journal,
     Links,
     Mirrors,

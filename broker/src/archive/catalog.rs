@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use quire_archive::catalog::{self, Catalog, CatalogPartition, CatalogTopic};
 use quire_archive::{ArchiveError, Bucket, names};
-use quire_engine::archive::cut::{archived_start, carry_forward};
 use quire_engine::controller::archive::OUTDATED_CUT_TIME;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::recovery::EPOCHS_SKIPPED;
 use quire_engine::controller::{Image, Record, Request};
+use quire_engine::restore_point::{archived_start, carry_forward};
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::archive_job::UploadLimits;
 use quire_protocol::cut::Cut;
@@ -56,13 +56,13 @@ pub struct CatalogWriter {
     index_min: u64,
     /// A catalog whose put has failed. It is repeated unchanged, because that put may still take effect.
     unconfirmed: Option<Catalog>,
-    /// Each topic's newest cut that is wholly uploaded.
+    /// Each topic's newest point that is wholly uploaded.
     latest: Option<Cut>,
-    /// The same cut with the times of its last change, so that an idle cluster writes nothing.
+    /// The same point with the times of its last change, so that an idle cluster writes nothing.
     cut: Option<Cut>,
-    /// Whether an operator has asked for that cut, and no catalog has it yet.
+    /// Whether an operator has asked for that point, and no catalog has it yet.
     is_checkpoint: bool,
-    /// The newest heads that still have all records of that cut. Catalogs keep them, so that a restore undoes later trims.
+    /// The newest heads that still have all records of that point. Catalogs keep them, so that a restore undoes later trims.
     heads: BTreeMap<TopicPartition, KeptHead>,
     /// Until when the stored catalog had only current heads.
     currency: Currency,
@@ -106,7 +106,7 @@ impl CatalogWriter {
         };
         let (position, image) = host.metadata();
         let newest = stored.as_ref().filter(|it| it.index == last_index);
-        // A stale list shows an earlier catalog. Its cut must not replace the one that the metadata reports, and leaders may already
+        // A stale list shows an earlier catalog. Its point must not replace the one that the metadata reports, and leaders may already
         // remove the objects of its heads.
         let reported = image.archive().and_then(|state| state.cut_time);
         let revision = image.archive().map_or(0, |state| state.catalog_index);
@@ -143,13 +143,13 @@ impl CatalogWriter {
         })
     }
 
-    /// Returns each topic's newest uploaded cut. After [`CatalogWriter::update`], the bucket restores the same records.
-    pub fn latest_cut(&self) -> Option<&Cut> {
+    /// Returns each topic's newest uploaded point. After [`CatalogWriter::update`], the bucket restores the same records.
+    pub fn latest_point(&self) -> Option<&Cut> {
         self.latest.as_ref()
     }
 
-    /// Takes the uploaded cut of some topics. Unless it `is_checkpoint`, one that differs only in its times causes no catalog.
-    pub fn add_cut(&mut self, part: Cut, host: &impl CatalogHost, is_checkpoint: bool) {
+    /// Takes the uploaded point of some topics. Unless it `is_checkpoint`, one that differs only in its times causes no catalog.
+    pub fn add_point(&mut self, part: Cut, host: &impl CatalogHost, is_checkpoint: bool) {
         let (_, image) = host.metadata();
         let currency =
             Currency { revision: image.archive().map_or(0, |state| state.revision), at: host.now() };
@@ -215,7 +215,7 @@ impl CatalogWriter {
         self.latest.iter_mut().for_each(|latest| carry_forward(latest, &image));
         let currency = self.undo_trims(&mut next, Currency { revision: state.revision, at: host.now() });
         next.revision = Some(currency.revision);
-        // After a damaged catalog or a stale list, this controller has no cut, or one that compaction may have passed.
+        // After a damaged catalog or a stale list, this controller has no point, or one that compaction may have passed.
         let is_lost = state.cut_time.is_some() && next.cut.is_none();
         let is_behind = |id| {
             is_lost
@@ -278,7 +278,7 @@ impl CatalogWriter {
         next
     }
 
-    /// Replaces the heads that have lost records since their cut. The heads of `next` are `current`; returns until when all were.
+    /// Replaces the heads that have lost records since their point. The heads of `next` are `current`; returns until when all were.
     fn undo_trims(&mut self, next: &mut Catalog, current: Currency) -> Currency {
         self.heads.retain(|id, _| next.cut.as_ref().is_some_and(|cut| cut.partitions.contains_key(id)));
         let mut all = current;
@@ -340,7 +340,7 @@ impl CatalogHost for Archive {
     }
 }
 
-/// Returns the catalog of an image, without an index and a time. The image's heads must have reached the cut.
+/// Returns the catalog of an image, without an index and a time. The image's heads must have reached the point.
 pub fn build_catalog(image: &Image, mut cut: Option<Cut>) -> Catalog {
     let cluster_id = image.cluster_id().unwrap_or_default();
     let topics = image.archived_topics().map(|topic| {

@@ -1,7 +1,7 @@
 //! The archive: partitions' history in a bucket, and the catalog from which a cluster can be restored.
 
 pub(crate) mod catalog;
-mod cuts;
+mod catalog_task;
 mod enable;
 pub(crate) mod lost_markers;
 mod presence;
@@ -27,7 +27,7 @@ use crate::cluster::ClusterView;
 use crate::config::Settings;
 use crate::coordinator::Coordinators;
 use crate::shutdown::Stopping;
-pub(crate) use cuts::CheckpointState;
+pub(crate) use catalog_task::CheckpointState;
 use watched::WatchedBucket;
 
 /// The state that a broker's tasks for the archive share.
@@ -37,8 +37,8 @@ pub(crate) struct Archive {
     cluster_id: Arc<str>,
     partitions: Partitions,
     coordinators: Coordinators,
-    cutter: Arc<crate::cuts::Cuts>,
-    cuts: cuts::Cuts,
+    restore_points: Arc<crate::restore_point::RestorePoints>,
+    catalog_state: catalog_task::CatalogState,
     pub(crate) reader: Arc<reader::ArchiveReader>,
     restores: restore::Restores,
     clock: SystemClock,
@@ -61,13 +61,14 @@ pub(crate) struct ArchiveOptions<'a> {
     pub(crate) cluster_id: &'a str,
     pub(crate) partitions: Partitions,
     pub(crate) coordinators: Coordinators,
-    pub(crate) cutter: Arc<crate::cuts::Cuts>,
+    pub(crate) restore_points: Arc<crate::restore_point::RestorePoints>,
     pub(crate) clock: SystemClock,
 }
 
 /// Starts the tasks. They use the bucket only once the archive is enabled.
 pub(crate) fn start(options: ArchiveOptions<'_>, stopping: &Stopping) -> Arc<Archive> {
-    let ArchiveOptions { settings, cluster, cluster_id, partitions, coordinators, cutter, clock } = options;
+    let ArchiveOptions { settings, cluster, cluster_id, partitions, coordinators, restore_points, clock } =
+        options;
     let bucket = settings
         .archive
         .open()
@@ -81,8 +82,8 @@ pub(crate) fn start(options: ArchiveOptions<'_>, stopping: &Stopping) -> Arc<Arc
         cluster_id: cluster_id.into(),
         partitions,
         coordinators,
-        cutter,
-        cuts: cuts::Cuts::default(),
+        restore_points,
+        catalog_state: catalog_task::CatalogState::default(),
         restores: restore::Restores::new(stopping.clone()),
         reader: reader::ArchiveReader::new(
             bucket.clone(),
@@ -111,7 +112,7 @@ pub(crate) fn start(options: ArchiveOptions<'_>, stopping: &Stopping) -> Arc<Arc
     quire_base::threads::spawn_task("archive-upload", uploader::run(archive.clone(), stopping.clone()));
     status::start(&archive, stopping.clone());
     presence::start(&archive, stopping.clone());
-    cuts::start(&archive, stopping);
+    catalog_task::start(&archive, stopping);
     let reader = archive.reader.clone();
     let mut stopping = stopping.clone();
     spawn(async move {

@@ -184,8 +184,8 @@ impl Archive {
             },
         );
         let problem = |why| shortened(&format!("broker {} {BUCKET_FAILED}: {why}", self.cluster.broker));
-        let findings =
-            [HealthCheck::ArchiveUsers, HealthCheck::Cuts].map(|check| self.cluster.findings.of(check));
+        let findings = [HealthCheck::ArchiveUsers, HealthCheck::RestorePoints]
+            .map(|check| self.cluster.findings.of(check));
         let finding = findings.into_iter().flatten().chain(self.damage_finding()).next();
         ArchiveStatusResponse {
             partitions: partitions.map(Option::unwrap_or_default).collect(),
@@ -194,7 +194,7 @@ impl Archive {
                 .failure
                 .map(problem)
                 .or(finding.map(|it| format!("{}: {}", it.summary, it.detail))),
-            restore_time: self.cuts.restore_time().map(|time| time.0),
+            restore_time: self.catalog_state.restore_time().map(|time| time.0),
         }
     }
 

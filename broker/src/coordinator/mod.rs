@@ -163,11 +163,11 @@ impl Coordinators {
     }
 
     /// Returns all groups of these coordinators, for a cut.
-    pub(crate) async fn offsets_for_cut(
+    pub(crate) async fn offsets_for_point(
         &self,
         coordinators: &[(TopicPartition, LeaderEpoch)],
     ) -> Result<Vec<(Arc<str>, GroupCut)>> {
-        let found = self.groups.inspect_each(coordinators, |it| it.groups().offsets_for_cut()).await?;
+        let found = self.groups.inspect_each(coordinators, |it| it.groups().offsets_for_point()).await?;
         Ok(found.into_iter().flatten().collect())
     }
 

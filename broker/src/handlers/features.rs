@@ -9,9 +9,9 @@ use crate::archive::Archive;
 use crate::audit::AuditLog;
 use crate::cluster::join::admit::JoinServer;
 use crate::coordinator::Coordinators;
-use crate::cuts::Cuts;
 use crate::mirror::admin::MirrorAdmin;
 use crate::producer_ids::ProducerIds;
+use crate::restore_point::RestorePoints;
 use crate::share::Shares;
 use crate::status::BrokerStatus;
 use crate::tls::live::Certificates;
@@ -27,7 +27,7 @@ pub(crate) struct Features {
     pub(crate) joins: Arc<JoinServer>,
     pub(crate) lag: LagMeter,
     pub(crate) logins: LoginState,
-    pub(crate) cuts: Arc<Cuts>,
+    pub(crate) restore_points: Arc<RestorePoints>,
     pub(crate) mirrors: Arc<MirrorAdmin>,
     pub(crate) producer_ids: Arc<ProducerIds>,
     pub(crate) quotas: QuotaUsage,

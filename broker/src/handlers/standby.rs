@@ -29,7 +29,7 @@ pub(crate) async fn restore_point(caller: &Caller, topics: BTreeSet<TopicId>) ->
         .partition(|id| image.topic(*id).is_some_and(|topic| topic.active_mirror().is_some()));
     let mut point = match readable.is_empty() {
         true => SourcePoint::default(),
-        false => caller.context.features.cuts.source_point(&readable).await?,
+        false => caller.context.features.restore_points.source_point(&readable).await?,
     };
     point.retain_groups(|group| {
         access::is_allowed(&image, caller.requester(), Operation::Describe, Resource::Group(group))

@@ -72,7 +72,7 @@ pub(crate) async fn trim(caller: &Caller, request: TrimRequest) -> Result<Vec<Re
     let deletes_records = found.iter().flatten().any(|(partition, to)| *to > partition.log_start());
     if deletes_records && !request.validate_only && image.is_archived(known) {
         let time = request.follower_timeout.map_or(WAIT_TIME_MAX, |time| time / 2);
-        caller.context.features.archive.wait_for_cut(time).await;
+        caller.context.features.archive.wait_for_point(time).await;
         for found in &mut found {
             if let Ok((partition, to)) = found {
                 *found = find_new_log_start(caller, partition.id(), TrimPoint::Offset(*to), false).await;

@@ -6,7 +6,7 @@ mod following;
 pub(crate) mod groups;
 pub(crate) mod monitor;
 mod peer;
-mod points;
+mod point_task;
 pub(crate) mod promote;
 pub(crate) mod returning;
 pub(crate) mod settings;
@@ -40,7 +40,7 @@ pub(crate) struct Mirrors {
     sources: BTreeMap<String, Arc<Source>>,
     /// The mirrored partitions that this broker leads.
     progress: Mutex<BTreeMap<TopicPartition, CopyProgress>>,
-    points: points::Points,
+    points: point_task::Points,
 }
 
 /// Starts the tasks. They connect to a source only while it has mirrors.

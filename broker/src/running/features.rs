@@ -13,11 +13,11 @@ use crate::audit::{self, AuditLog, AuditWriter};
 use crate::cluster::{Cluster, ClusterOptions};
 use crate::config::Settings;
 use crate::coordinator::Coordinators;
-use crate::cuts::Cuts;
 use crate::handlers::features::Features;
 use crate::handlers::{group_lag, login};
 use crate::metrics::Metrics;
 use crate::producer_ids::ProducerIds;
+use crate::restore_point::RestorePoints;
 use crate::share::{ShareOptions, Shares};
 use crate::shutdown::Stopping;
 use crate::status::BrokerStatus;
@@ -99,14 +99,20 @@ pub(super) fn start(
     );
     let transactions =
         Transactions::start(cluster, partitions.clone(), groups.clone(), clock.clone(), stopping.clone());
-    let cuts = Cuts::start(cluster, partitions.clone(), groups.clone(), transactions.clone(), clock.clone());
+    let restore_points = RestorePoints::start(
+        cluster,
+        partitions.clone(),
+        groups.clone(),
+        transactions.clone(),
+        clock.clone(),
+    );
     let archive = ArchiveOptions {
         settings,
         cluster,
         cluster_id: &logs.directory.identity.cluster_id,
         partitions: partitions.clone(),
         coordinators: groups.clone(),
-        cutter: cuts.clone(),
+        restore_points: restore_points.clone(),
         clock: clock.clone(),
     };
     let archive = archive::start(archive, stopping);
@@ -121,7 +127,7 @@ pub(super) fn start(
     };
     let features = Features {
         archive,
-        cuts,
+        restore_points,
         shares: Shares::start(shares, stopping),
         coordinators: groups.clone(),
         mirrors: mirror::start(

@@ -1,7 +1,7 @@
-//! Holds back and releases the commits of this broker's coordinators, for a cut.
+//! Holds back and releases the commits of this broker's coordinators, for a restore point.
 
 use quire_base::tasks::join_all;
-use quire_engine::restore_point::CutId;
+use quire_engine::restore_point::PointId;
 use quire_engine::transaction::request::{Request, Response};
 use quire_protocol::cut::TransactionLinks;
 use quire_protocol::{LeaderEpoch, TopicPartition};
@@ -13,22 +13,22 @@ impl Transactions {
     /// Returns once no commit of these coordinators has only some of its markers.
     pub(crate) async fn hold_commits(
         &self,
-        cut: CutId,
+        point: PointId,
         coordinators: &[(TopicPartition, LeaderEpoch)],
         is_by_set: bool,
     ) -> Result<()> {
         self.runners.inspect_each(coordinators, |_| ()).await?;
-        let request = if is_by_set { Request::HoldCommitsBySet(cut) } else { Request::HoldCommits(cut) };
+        let request = if is_by_set { Request::HoldCommitsBySet(point) } else { Request::HoldCommits(point) };
         self.send_to_each(coordinators, request).await.map(drop)
     }
 
     /// Fails unless every hold has lasted until now. Returns the coordinators' links, if the hold was by set.
     pub(crate) async fn release_commits(
         &self,
-        cut: CutId,
+        point: PointId,
         coordinators: &[(TopicPartition, LeaderEpoch)],
     ) -> Result<Vec<TransactionLinks>> {
-        let responses = self.send_to_each(coordinators, Request::ReleaseCommits(cut)).await?;
+        let responses = self.send_to_each(coordinators, Request::ReleaseCommits(point)).await?;
         let links = responses.into_iter().filter_map(|response| match response {
             Response::Links(links) => Some(links),
             _ => None,

@@ -14,7 +14,7 @@ const MODULE_LAYERS: &[&[&str]] = &[
     &["handlers"],
     &["mirror", "share"],
     &["archive"],
-    &["cuts"],
+    &["restore_point"],
     &["audit", "elections", "rebuild", "transactions"],
     &["cluster"],
     &["coordinator", "oauth", "replication", "status", "traces", "usage"],

@@ -1,8 +1,6 @@
-//! Decides the uploads to the archive, and the cuts from which a cluster is restored.
+//! Decides the uploads to the archive. [`crate::restore_point`] decides its restore points.
 
-pub mod cut;
 pub mod presence;
-pub mod schedule;
 mod upload;
 mod view;
 

@@ -5,7 +5,6 @@
 mod batches;
 mod copy;
 mod halts;
-mod points;
 mod progress;
 mod promoting;
 pub mod promotion;
@@ -17,7 +16,6 @@ mod trim_gate;
 pub use batches::SourceBatches;
 pub use copy::PartitionCopy;
 pub use halts::{SourceIdentity, find_mismatch};
-pub use points::{CopiedEnd, PlannedPoints, PointStatus, PointTracker, follows_points};
 pub use progress::CopyProgress;
 pub use promoting::{PromotedLog, next_promotion_step};
 pub use steps::{

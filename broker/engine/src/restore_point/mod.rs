@@ -1,13 +1,22 @@
-//! The cut from which every restore point is made, for the archive and for a standby.
+//! Decides restore points, for the archive and for a standby. A point is taken, then copied, and counts once it is stored.
 //!
-//! `plan` has its steps, and `topic_sets` finds the topics that must share a moment. `served` turns a cut into a standby's point.
-//! [`crate::archive::schedule`] and [`crate::mirror::PointTracker`] then wait until their copies have reached it.
+//! ```text
+//!   archive:  schedule ──► plan ──► pending, until it is uploaded ──► a catalog in the bucket
+//!   standby:  served   ──► plan ──► tracker, until it is copied   ──► the standby's metadata
+//! ```
+//! `plan` has the steps that take a point, and `topic_sets` finds the topics that must share a moment.
 
+mod pending;
 mod plan;
+mod schedule;
 mod served;
 mod topic_sets;
+mod tracker;
 
-pub(crate) use plan::leaderships;
-pub use plan::{CUT_TIME_MAX, CutError, CutId, CutPlan, CutStep, Leaderships};
+pub use pending::{archived_start, carry_forward, is_overtaken};
+use plan::leaderships;
+pub use plan::{Leaderships, POINT_TIME_MAX, PointError, PointId, PointPlan, PointStep};
+pub use schedule::PointSchedule;
 pub use served::{plan_for_standby, point_for_standby};
-pub(crate) use topic_sets::{TopicLinks, TopicSet};
+use topic_sets::{TopicLinks, TopicSet};
+pub use tracker::{CopiedEnd, PlannedPoints, PointStatus, PointTracker, follows_points};

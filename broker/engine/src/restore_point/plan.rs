@@ -1,7 +1,7 @@
-//! The steps of one cut.
+//! The steps of one restore point.
 //!
 //! ```text
-//!  CutPlan ── each CutStep on all brokers ──► their CutNotes ──► the notes of the cluster
+//!  PointPlan ── each PointStep on all brokers ──► their CutNotes ──► the notes of the cluster
 //! ```
 //! A step begins only after every broker has finished the one before. No commit marker is written from the end of the first step until
 //! the release, so each transaction is committed everywhere or nowhere. Offsets are noted before ends, so the records that a group has
@@ -19,15 +19,15 @@ use crate::controller::image::Topic;
 use crate::controller::{Feature, Image};
 
 /// Longest time from the hold to the release, if it delays no commit.
-pub const CUT_TIME_MAX: Duration = Duration::from_secs(5);
+pub const POINT_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// Identifies one attempt at a cut. It is random.
+/// Identifies one attempt at a point. It is random.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct CutId(pub u64);
+pub struct PointId(pub u64);
 
-/// The steps of a cut, with their numbers on the wire.
+/// The steps of a point, with their numbers on the wire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CutStep {
+pub enum PointStep {
     /// Transaction coordinators finish the commits that have begun their markers, and hold back the others.
     Hold = 1,
     /// Every broker begins its notes, with the offsets of its group coordinators.
@@ -43,19 +43,19 @@ pub enum CutStep {
 /// The partitions that each broker leads, and their leader epochs.
 pub type Leaderships = BTreeMap<BrokerId, Vec<(TopicPartition, LeaderEpoch)>>;
 
-/// The leaders that take part in a cut.
+/// The leaders that take part in a point.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CutPlan {
+pub struct PointPlan {
     transactions: Leaderships,
     groups: Leaderships,
     partitions: Leaderships,
-    pub(crate) topics: BTreeSet<TopicId>,
+    pub(super) topics: BTreeSet<TopicId>,
     is_by_set: bool,
 }
 
-/// Why a cut is given up.
+/// Why a point is given up.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum CutError {
+pub enum PointError {
     /// Holds the partition's name.
     #[error("partition {0} has no leader")]
     NoLeader(String),
@@ -75,20 +75,26 @@ pub enum CutError {
     Overtaken,
 }
 
-impl CutStep {
+impl PointStep {
     /// The steps in their order.
-    pub const ALL: [CutStep; 5] =
-        [CutStep::Hold, CutStep::NoteOffsets, CutStep::NoteEnds, CutStep::Release, CutStep::Collect];
+    pub const ALL: [PointStep; 5] = [
+        PointStep::Hold,
+        PointStep::NoteOffsets,
+        PointStep::NoteEnds,
+        PointStep::Release,
+        PointStep::Collect,
+    ];
 }
 
-impl CutPlan {
-    /// Plans a cut of these topics, in which the leaders of `partitions` note their ends. Fails if a coordinator's partition has no leader.
-    pub(crate) fn new(
+impl PointPlan {
+    /// Plans a point of these topics, in which the leaders of `partitions` note their ends.
+    /// Fails if a coordinator's partition has no leader.
+    pub(super) fn new(
         image: &Image,
         topics: BTreeSet<TopicId>,
         partitions: Leaderships,
-    ) -> Result<CutPlan, CutError> {
-        Ok(CutPlan {
+    ) -> Result<PointPlan, PointError> {
+        Ok(PointPlan {
             transactions: coordinators(image, TRANSACTIONS_TOPIC)?,
             groups: coordinators(image, OFFSETS_TOPIC)?,
             partitions,
@@ -103,14 +109,14 @@ impl CutPlan {
     }
 
     /// Returns the brokers that get a step, and the partitions that it concerns.
-    pub fn requests(&self, step: CutStep) -> Leaderships {
+    pub fn requests(&self, step: PointStep) -> Leaderships {
         match step {
-            CutStep::Hold | CutStep::Release => self.transactions.clone(),
-            CutStep::NoteOffsets => {
-                self.requests(CutStep::Collect).into_iter().chain(self.groups.clone()).collect()
+            PointStep::Hold | PointStep::Release => self.transactions.clone(),
+            PointStep::NoteOffsets => {
+                self.requests(PointStep::Collect).into_iter().chain(self.groups.clone()).collect()
             }
-            CutStep::NoteEnds => self.partitions.clone(),
-            CutStep::Collect => {
+            PointStep::NoteEnds => self.partitions.clone(),
+            PointStep::Collect => {
                 let brokers =
                     self.groups.keys().chain(self.partitions.keys()).chain(self.transactions.keys());
                 brokers.map(|id| (*id, Vec::new())).collect()
@@ -118,13 +124,13 @@ impl CutPlan {
         }
     }
 
-    /// Joins the brokers' notes of a cut that began at `time`. Fails if a coordinator's are incomplete or may be a deposed leader's.
-    pub(crate) fn join_notes(
+    /// Joins the brokers' notes of a point that began at `time`. Fails if a coordinator's are incomplete or may be a deposed leader's.
+    pub(super) fn join_notes(
         &self,
         image: &Image,
         time: Timestamp,
         notes: Vec<CutNotes>,
-    ) -> Result<CutNotes, CutError> {
+    ) -> Result<CutNotes, PointError> {
         let mut all = CutNotes { cut: Cut { time, ..Cut::default() }, ..CutNotes::default() };
         for CutNotes { cut, links, transactional } in notes {
             all.cut.partitions.extend(cut.partitions);
@@ -134,34 +140,34 @@ impl CutPlan {
         }
         // The topics of those offsets are unknown.
         if all.links.iter().any(|report| !report.unsettled.groups.is_empty()) {
-            return Err(CutError::Unsettled(OFFSETS_TOPIC.to_owned()));
+            return Err(PointError::Unsettled(OFFSETS_TOPIC.to_owned()));
         }
         let is_unchanged = coordinators(image, TRANSACTIONS_TOPIC)? == self.transactions
             && coordinators(image, OFFSETS_TOPIC)? == self.groups
             && (!self.is_by_set
                 || all.links.len() == self.transactions.values().map(Vec::len).sum::<usize>());
-        is_unchanged.then_some(all).ok_or(CutError::Changed)
+        is_unchanged.then_some(all).ok_or(PointError::Changed)
     }
 
     /// Returns the check that a topic's part of the joined notes counts. `image` must have every change from before the release.
-    pub(crate) fn topic_check<'a>(
+    pub(super) fn topic_check<'a>(
         &self,
         image: &'a Image,
         notes: &CutNotes,
-    ) -> impl Fn(&Topic) -> Result<(), CutError> + use<'a> {
+    ) -> impl Fn(&Topic) -> Result<(), PointError> + use<'a> {
         let unsettled = BTreeSet::from_iter(notes.links.iter().flat_map(|it| &it.unsettled.topics).copied());
         let planned = self.partitions.values().flatten();
         let planned = planned.map(|(id, epoch)| (*id, (*epoch, notes.cut.partitions.contains_key(id))));
         let planned = BTreeMap::from_iter(planned);
         move |topic| {
             if unsettled.contains(&topic.id) {
-                return Err(CutError::Unsettled(topic.name.to_string()));
+                return Err(PointError::Unsettled(topic.name.to_string()));
             }
             for (id, epoch) in leaderships(image, [topic].into_iter())?.into_values().flatten() {
                 match planned.get(&id).filter(|(planned, _)| *planned == epoch) {
                     Some((_, true)) => {}
-                    Some((_, false)) => return Err(CutError::NotReady(image.partition_name(id))),
-                    None => return Err(CutError::Changed),
+                    Some((_, false)) => return Err(PointError::NotReady(image.partition_name(id))),
+                    None => return Err(PointError::Changed),
                 }
             }
             Ok(())
@@ -169,20 +175,20 @@ impl CutPlan {
     }
 }
 
-fn coordinators(image: &Image, topic: &str) -> Result<Leaderships, CutError> {
+fn coordinators(image: &Image, topic: &str) -> Result<Leaderships, PointError> {
     leaderships(image, image.topic_named(topic).into_iter().map(|topic| &**topic))
 }
 
 /// Fails if a partition has no leader.
-pub(crate) fn leaderships<'a>(
+pub(super) fn leaderships<'a>(
     image: &Image,
     topics: impl Iterator<Item = &'a Topic>,
-) -> Result<Leaderships, CutError> {
+) -> Result<Leaderships, PointError> {
     let mut all = Leaderships::new();
     for topic in topics {
         for partition in topic.partitions.iter() {
             let id = TopicPartition { topic: topic.id, partition: partition.index };
-            let leader = partition.leader.ok_or_else(|| CutError::NoLeader(image.partition_name(id)))?;
+            let leader = partition.leader.ok_or_else(|| PointError::NoLeader(image.partition_name(id)))?;
             all.entry(leader).or_default().push((id, partition.leader_epoch));
         }
     }

@@ -6,33 +6,33 @@ use quire_protocol::cut::{CutNotes, Participants, SourcePoint, TransactionLinks}
 use quire_protocol::{Timestamp, TopicId};
 
 use super::topic_sets::topics_of;
-use super::{CutError, CutPlan, Leaderships, leaderships};
+use super::{Leaderships, PointError, PointPlan, leaderships};
 use crate::controller::Image;
 
-/// Plans a cut of these topics. One with a leaderless partition is left out, so that it holds back no other.
+/// Plans a point of these topics. One with a leaderless partition is left out, so that it holds back no other.
 ///
 /// # Errors
 /// If a coordinator's partition has no leader.
-pub fn plan_for_standby(image: &Image, topics: BTreeSet<TopicId>) -> Result<CutPlan, CutError> {
+pub fn plan_for_standby(image: &Image, topics: BTreeSet<TopicId>) -> Result<PointPlan, PointError> {
     let mut all = Leaderships::new();
     for topic in topics.iter().filter_map(|id| image.topic(*id)) {
         for (broker, led) in leaderships(image, [&**topic].into_iter()).unwrap_or_default() {
             all.entry(broker).or_default().extend(led);
         }
     }
-    CutPlan::new(image, topics, all)
+    PointPlan::new(image, topics, all)
 }
 
-/// Joins the brokers' notes of a cut that began at `time`. `image` must have every change from before the release.
+/// Joins the brokers' notes of a point that began at `time`. `image` must have every change from before the release.
 ///
 /// # Errors
 /// If a coordinator's notes do not count.
 pub fn point_for_standby(
-    plan: &CutPlan,
+    plan: &PointPlan,
     image: &Image,
     time: Timestamp,
     notes: Vec<CutNotes>,
-) -> Result<SourcePoint, CutError> {
+) -> Result<SourcePoint, PointError> {
     let mut notes = plan.join_notes(image, time, notes)?;
     let check = plan.topic_check(image, &notes);
     let missing = BTreeMap::from_iter(plan.topics.iter().filter_map(|id| {

@@ -1,7 +1,7 @@
 //! Groups topics into sets that share transactions.
 //!
-//! A restore tears a transaction only if it was committed between the cuts of two of its topics. So a link lasts until all its topics have
-//! been cut after it was last reported.
+//! A restore tears a transaction only if it was committed between the points of two of its topics. So a link lasts until all its topics
+//! have had a point after it was last reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,25 +13,25 @@ use crate::mutant::{self, Mutant};
 /// Covers the difference between the clocks of a coordinator and the controller.
 const CLOCK_MARGIN_MS: i64 = 60_000;
 
-pub(crate) type TopicSet = BTreeSet<TopicId>;
+pub(super) type TopicSet = BTreeSet<TopicId>;
 
 #[derive(Debug, Default)]
-pub(crate) struct TopicLinks {
-    /// The number of the last cut at which each link was reported.
+pub(super) struct TopicLinks {
+    /// The number of the last point at which each link was reported.
     reported_at: BTreeMap<TopicSet, u64>,
-    /// The links cover the commits up to this time; `None` before the first cut, when no topic can be behind another.
+    /// The links cover the commits up to this time; `None` before the first point, when no topic can be behind another.
     covered_to: Option<Timestamp>,
 }
 
 impl TopicLinks {
-    /// Continues from the stored cut.
-    pub(crate) fn of(stored: &Cut) -> TopicLinks {
+    /// Continues from the stored point.
+    pub(super) fn of(stored: &Cut) -> TopicLinks {
         let reported_at = stored.links.iter().map(|link| (link.clone(), 0)).collect();
         TopicLinks { reported_at, covered_to: Some(stored.newest_time()) }
     }
 
-    /// Adds the coordinators' reports for the cut `number`. `copied` has all topics that have restore points.
-    pub(crate) fn add(&mut self, number: u64, notes: &CutNotes, copied: TopicSet) {
+    /// Adds the coordinators' reports for the point `number`. `copied` has all topics that have restore points.
+    pub(super) fn add(&mut self, number: u64, notes: &CutNotes, copied: TopicSet) {
         let (reports, notes) = (&notes.links, &notes.cut);
         let committed = BTreeSet::from_iter(reports.iter().flat_map(|report| &report.committed));
         for link in committed.into_iter().map(|participants| topics_of(participants, notes)) {
@@ -43,21 +43,21 @@ impl TopicLinks {
             self.covered_to.is_some_and(|to| report.complete_after.0.saturating_add(CLOCK_MARGIN_MS) > to.0)
         };
         if reports.iter().any(has_gap) {
-            // Any topics may share the missing commits. This cut already covers them, so the link ends with it.
+            // Any topics may share the missing commits. This point already covers them, so the link ends with it.
             let reported_at = self.reported_at.entry(copied).or_default();
             *reported_at = (number - 1).max(*reported_at);
         }
         self.covered_to = Some(notes.time);
     }
 
-    /// Drops the links whose topics have all been cut since. `reached` returns the number of a topic's last cut.
-    pub(crate) fn forget_passed(&mut self, reached: impl Fn(TopicId) -> Option<u64>) {
+    /// Drops the links whose topics have all had a point since. `reached` returns the number of a topic's last point.
+    pub(super) fn forget_passed(&mut self, reached: impl Fn(TopicId) -> Option<u64>) {
         self.reported_at
             .retain(|link, at| link.iter().filter_map(|topic| reached(*topic)).any(|it| it <= *at));
     }
 
     /// Divides `topics` into sets that no link connects.
-    pub(crate) fn sets(&self, topics: impl Iterator<Item = TopicId>) -> Vec<TopicSet> {
+    pub(super) fn sets(&self, topics: impl Iterator<Item = TopicId>) -> Vec<TopicSet> {
         let mut set_of = BTreeMap::from_iter(topics.zip(0usize..));
         let mut sets = Vec::from_iter(set_of.keys().map(|_| TopicSet::new()));
         set_of.iter().for_each(|(topic, at)| _ = sets[*at].insert(*topic));

@@ -1,4 +1,4 @@
-//! Holds back commit markers while a cut is taken, so that every transaction has all of its commit markers or none.
+//! Holds back commit markers while a restore point is taken, so that every transaction has all of its commit markers or none.
 //!
 //! Commits are still decided and stored. A restore has no coordinator's log, so only markers count for it.
 
@@ -11,11 +11,11 @@ use quire_protocol::limits;
 use super::ending::Ending;
 use crate::Time;
 use crate::coordination::RequestId;
-use crate::restore_point::{CUT_TIME_MAX, CutId};
+use crate::restore_point::{POINT_TIME_MAX, PointId};
 
 #[derive(Debug)]
 pub(super) struct Hold {
-    pub(super) cut: CutId,
+    pub(super) cut: PointId,
     /// When the hold lapses.
     pub(super) until: Time,
     /// The request that waits for the markers of earlier commits.
@@ -27,9 +27,9 @@ pub(super) struct Hold {
 }
 
 impl Hold {
-    pub(super) fn new(now: Time, cut: CutId, request: RequestId, is_by_set: bool) -> Hold {
+    pub(super) fn new(now: Time, cut: PointId, request: RequestId, is_by_set: bool) -> Hold {
         let unsettled = is_by_set.then(Participants::default);
-        Hold { cut, until: now + CUT_TIME_MAX, waiting: Some(request), held: BTreeSet::new(), unsettled }
+        Hold { cut, until: now + POINT_TIME_MAX, waiting: Some(request), held: BTreeSet::new(), unsettled }
     }
 
     /// Holds back a commit. The hold lapses before the producer gets its response, because the application may then commit its input.

@@ -1,4 +1,4 @@
-//! Remembers which topics and groups recent commits had in common, so that they are cut together.
+//! Remembers which topics and groups recent commits had in common, so that they share their restore points.
 //!
 //! Nothing new is stored: a coordinator finds the commits in its log. If compaction or a limit has removed some, the report says so.
 
@@ -11,7 +11,7 @@ use quire_protocol::{ProducerEpoch, Timestamp};
 use super::record::TransactionRecord;
 use super::request::{Participant, TransactionState};
 
-/// Topics stay linked this long after their last common commit. It is several times the usual interval of cuts.
+/// Topics stay linked this long after their last common commit. It is several times the usual interval of points.
 const RETENTION_MS: i64 = 3_600_000;
 /// The most topics and groups in all links together.
 const PARTICIPANTS_MAX: usize = 16_384;

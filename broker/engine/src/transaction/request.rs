@@ -9,7 +9,7 @@ use quire_protocol::cut::TransactionLinks;
 use quire_protocol::transaction::{TransactionNumber, TransactionOutcome};
 use quire_protocol::{ProducerId, Timestamp, TopicPartition};
 
-use crate::restore_point::CutId;
+use crate::restore_point::PointId;
 
 /// A partition or group that gets a marker when the transaction ends.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -95,13 +95,13 @@ pub enum Request {
     },
     /// Lists transactional ids, without their participants. The response is [`Response::Transactions`].
     List(TransactionFilter),
-    /// Holds back the markers of new commits for a cut. The response is [`Response::Done`], once earlier commits have all their markers.
-    HoldCommits(CutId),
+    /// Holds back the markers of new commits for a point. The response is [`Response::Done`], once earlier commits have all their markers.
+    HoldCommits(PointId),
     /// Like [`Request::HoldCommits`], but does not wait for markers that have failed. The release reports their participants.
-    HoldCommitsBySet(CutId),
+    HoldCommitsBySet(PointId),
     /// Ends the hold, and fails unless it has lasted until now. The response is [`Response::Links`] after a hold by set, and else
     /// [`Response::Done`].
-    ReleaseCommits(CutId),
+    ReleaseCommits(PointId),
     /// Reports on markers that the coordinator has asked for. The response is [`Response::Done`].
     MarkerResult {
         /// The markers, for any of the participants.

@@ -80,7 +80,7 @@ impl Archive {
 }
 
 fn due_topics(archive: &Archive) -> Vec<TopicId> {
-    let removable = archive.cuts.removable_topics();
+    let removable = archive.catalog_state.removable_topics();
     match archive.cluster.is_controller() {
         true => {
             archive.cluster.metadata.image().archive_removals().filter(|id| removable.contains(id)).collect()

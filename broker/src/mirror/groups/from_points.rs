@@ -50,7 +50,7 @@ impl GroupCopier {
         if snapshot.led != self.led_partitions(&metadata.image()) {
             return Err("a group coordinator has moved".to_owned());
         }
-        snapshot.add_cut(
+        snapshot.add_point(
             &cut,
             OffsetsByGroup::from_iter(self.coordinators.inspect_all(Groups::copied_offsets).await),
         );
@@ -132,8 +132,8 @@ impl GroupCopier {
 }
 
 impl Snapshot {
-    /// Takes a cut's offsets, and removes the `stored` ones that it lacks.
-    fn add_cut(&mut self, cut: &Cut, stored: OffsetsByGroup) {
+    /// Takes a point's offsets, and removes the `stored` ones that it lacks.
+    fn add_point(&mut self, cut: &Cut, stored: OffsetsByGroup) {
         let topics = cut.topics();
         for (group, offsets) in stored {
             let removed = offsets.into_keys().filter(|id| topics.contains(&id.topic)).map(|id| (id, None));

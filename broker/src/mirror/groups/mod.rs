@@ -103,7 +103,7 @@ impl GroupCopier {
                     () = copier.run(&source, RoundKind::Source) => {}
                     () = copier.run(&source, RoundKind::Points) => {}
                     () = copier.run(&source, RoundKind::ShareSettings) => {}
-                    () = super::points::follow(&copier, &source) => {}
+                    () = super::point_task::follow(&copier, &source) => {}
                     () = stopping.wait_for_stop() => {}
                 }
             });
@@ -111,7 +111,7 @@ impl GroupCopier {
         let (running, mut stopping) = (copier.clone(), stopping.clone());
         threads::spawn_task("mirror-promotions", async move {
             tokio::select! {
-                () = super::points::set_promoted_offsets(&running) => {}
+                () = super::point_task::set_promoted_offsets(&running) => {}
                 () = stopping.wait_for_stop() => {}
             }
         });

@@ -7,7 +7,7 @@ use quire_protocol::{BrokerId, Offset, PartitionIndex, Timestamp, TopicId, is_in
 
 use super::{
     DISTANT_PRODUCER_IDS, MirrorChange, MirrorEvent, MirrorReport, MirrorRequest, MirrorState, StartMirror,
-    TopicMirror, points, returning, tracking,
+    TopicMirror, returning, stored_point, tracking,
 };
 use crate::Random;
 use crate::controller::image::{Image, Topic};
@@ -47,8 +47,8 @@ pub(in crate::controller) fn decide(
             }
             Ok(vec![topics::add_partitions(image, random, topic, partitions, None)?])
         }
-        MirrorRequest::StorePoints(points) => points::store(image, points),
-        MirrorRequest::OffsetsSet(topics) => Ok(points::finish_offsets(image, topics)),
+        MirrorRequest::StorePoints(points) => stored_point::store(image, points),
+        MirrorRequest::OffsetsSet(topics) => Ok(stored_point::finish_offsets(image, topics)),
         MirrorRequest::BeginReturn(start) => returning::begin(image, now, random, start),
         MirrorRequest::FinishReturn { start, dropped } => returning::finish(image, now, &start, dropped),
         MirrorRequest::Promote { topics, is_forced, keeps_all } => {

@@ -9,8 +9,8 @@
 //! A record holds a change and never a whole mirror, so its size does not depend on the halts and gaps that are stored.
 
 mod decide;
-mod points;
 mod returning;
+mod stored_point;
 mod tracking;
 mod wire;
 
@@ -26,7 +26,7 @@ use super::CreateTopic;
 use super::image::Topic;
 use crate::shared_map::SharedMap;
 pub(super) use decide::{check_alteration, decide, report};
-pub use points::{MirrorPoint, PointEnd};
+pub use stored_point::{MirrorPoint, PointEnd};
 pub use tracking::SourceTracking;
 
 /// Producer ids continue at a random point of this range once a cluster has a mirror, because its source also counts from 0.

@@ -3,13 +3,13 @@
 mod acls;
 mod archive;
 mod copies;
-mod cuts;
 mod deleted_topics;
 mod election;
 mod features;
 mod group_configs;
 mod membership;
 mod mirrors;
+mod point_schedule;
 mod quotas;
 mod reassignments;
 mod rebalance_plans;

@@ -9,7 +9,7 @@ use quire_engine::controller::mirrors::{
     Halt, HaltKind, MirrorEvent, MirrorPoint, MirrorReport, MirrorRequest, MirrorState, StartMirror,
     TopicMirror, Truncation,
 };
-use quire_engine::mirror::{CopiedEnd, PointTracker};
+use quire_engine::restore_point::{CopiedEnd, PointTracker};
 use quire_protocol::Offset;
 use quire_protocol::cut::{CutOffset, Participants, PartitionCut, SourcePoint, TransactionLinks};
 

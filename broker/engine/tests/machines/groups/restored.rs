@@ -49,5 +49,5 @@ fn a_restored_share_group_keeps_its_type_and_start_offset() {
     }
     rig.become_leader();
     rig.handle(Input::Topics(Arc::new(Topics::new([Topic { is_restored: true, ..topic("a", 1) }], []))));
-    assert_eq!(rig.replay_log(topics(&[("a", 1)])).offsets_for_cut(), [(GROUP.into(), cut)]);
+    assert_eq!(rig.replay_log(topics(&[("a", 1)])).offsets_for_point(), [(GROUP.into(), cut)]);
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quire_engine::restore_point::{CUT_TIME_MAX, CutId};
+use quire_engine::restore_point::{POINT_TIME_MAX, PointId};
 use quire_engine::transaction::request::TransactionProtocol::V2;
 use quire_engine::transaction::request::{Markers, Request, Response};
 use quire_protocol::limits;
@@ -10,8 +10,8 @@ use quire_protocol::transaction::TransactionOutcome::{Abort, Commit};
 
 use super::rig::{Rig, add, end, identity, partition, producer};
 
-const HOLD: Request = Request::HoldCommits(CutId(1));
-const RELEASE: Request = Request::ReleaseCommits(CutId(1));
+const HOLD: Request = Request::HoldCommits(PointId(1));
+const RELEASE: Request = Request::ReleaseCommits(PointId(1));
 const MILLISECOND: Duration = Duration::from_millis(1);
 
 fn open() -> Rig {
@@ -26,7 +26,7 @@ fn a_hold_begins_once_earlier_commits_have_every_marker() {
     rig.send(end(identity(1, 0), Commit, V2));
     rig.commit_all();
     let too_early = rig.send(HOLD);
-    rig.pass(CUT_TIME_MAX);
+    rig.pass(POINT_TIME_MAX);
     assert!(rig.replies[&too_early].as_ref().is_err_and(|error| error.to_string().contains("lacks markers")));
     let (hold, markers) = (rig.send(HOLD), rig.markers.remove(0));
     for index in 0..2 {
@@ -48,7 +48,7 @@ fn a_hold_delays_commits_until_its_release_and_no_abort() {
     let commit = rig.send(end(identity(1, 1), Commit, V2));
     rig.commit_all();
     rig.pass(limits::CUT_HOLD_TIME_MAX - MILLISECOND);
-    assert!(rig.call(Request::ReleaseCommits(CutId(2))).is_err());
+    assert!(rig.call(Request::ReleaseCommits(PointId(2))).is_err());
     assert!(!rig.replies.contains_key(&commit));
     assert_eq!(rig.call(RELEASE), Ok(Response::Done));
     assert_eq!(rig.replies[&commit], producer(1, 2));
@@ -60,7 +60,7 @@ fn a_release_fails_if_a_held_commit_has_gone_on() {
     let interruptions: [(Duration, Interrupt); 4] = [
         (Duration::ZERO, |rig| rig.pass(limits::CUT_HOLD_TIME_MAX)),
         (Duration::ZERO, Rig::fail_over),
-        (Duration::ZERO, |rig| _ = rig.send(Request::HoldCommits(CutId(2)))),
+        (Duration::ZERO, |rig| _ = rig.send(Request::HoldCommits(PointId(2)))),
         // The producer gets its response now, with or without markers.
         (limits::TRANSACTION_WAIT_MAX - MILLISECOND, |rig| rig.pass(MILLISECOND)),
     ];
@@ -82,7 +82,7 @@ fn a_hold_by_set_reports_a_marker_that_has_failed_instead_of_waiting_for_it() {
     let mut rig = open();
     rig.send(end(identity(1, 0), Commit, V2));
     rig.commit_all();
-    let (hold, markers) = (rig.send(Request::HoldCommitsBySet(CutId(1))), rig.markers.remove(0));
+    let (hold, markers) = (rig.send(Request::HoldCommitsBySet(PointId(1))), rig.markers.remove(0));
     for (index, is_written) in [(0, true), (1, false)] {
         assert!(!rig.replies.contains_key(&hold));
         rig.report(Markers { participants: vec![partition(index)], ..markers.clone() }, is_written);

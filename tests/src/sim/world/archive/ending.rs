@@ -6,7 +6,7 @@ use quire_archive::catalog::Catalog;
 use quire_archive::names::{self, ObjectName};
 use quire_archive::verify::verify_partition;
 use quire_archive::{ArchiveError, Bucket, load_manifest};
-use quire_engine::archive::cut::archived_start;
+use quire_engine::restore_point::archived_start;
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{Offset, TopicPartition};
 

@@ -4,7 +4,7 @@
 //! do not continue the archive. `heads` checks every head, `restores` every catalog, and `ending` the recovered cluster.
 
 mod bucket;
-mod cuts;
+mod catalog_task;
 mod disasters;
 mod ending;
 mod heads;
@@ -54,7 +54,7 @@ pub(super) struct Archive {
     service: Option<Service>,
     leaders: BTreeMap<(Process, TopicPartition), uploads::LedPartition>,
     refills: Vec<uploads::Refill>,
-    terms: BTreeMap<Node, cuts::Term>,
+    terms: BTreeMap<Node, catalog_task::Term>,
     disaster: disasters::Disaster,
     histories: BTreeMap<TopicPartition, heads::ArchiveHistory>,
     /// The newest catalog in the bucket.
@@ -151,7 +151,7 @@ impl World {
         self.run_disasters()?;
         self.run_uploads()?;
         self.run_refills()?;
-        self.run_cuts()
+        self.run_points()
     }
 
     fn archived_partitions(&self) -> Vec<TopicPartition> {

@@ -9,9 +9,10 @@ use quire_engine::controller::image::Topic;
 use quire_engine::controller::mirrors::{MirrorEvent, MirrorReport, MirrorState};
 use quire_engine::mirror::promotion::LocalCopy;
 use quire_engine::mirror::{
-    CopiedEnd, CopyContext, CopyStep, CopyWrite, PartitionCopy, PromotedLog, SourceAnswer, WriteContent,
+    CopyContext, CopyStep, CopyWrite, PartitionCopy, PromotedLog, SourceAnswer, WriteContent,
     next_promotion_step,
 };
+use quire_engine::restore_point::CopiedEnd;
 use quire_protocol::batch::BatchHeader;
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Timestamp, frame};
 use quire_storage::{NewBatch, ReadError, Residency};

@@ -10,7 +10,7 @@ use quire_engine::Time;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::mirrors::{MirrorRequest, MirrorState};
 use quire_engine::controller::{Image, Request};
-use quire_engine::mirror::{CopiedEnd, PlannedPoints, PointTracker};
+use quire_engine::restore_point::{CopiedEnd, PlannedPoints, PointTracker};
 use quire_protocol::cut::{CutOffset, GroupCut, Participants, SourcePoint, TransactionLinks};
 use quire_protocol::transaction::TransactionOutcome;
 use quire_protocol::{BrokerId, Offset, Timestamp, TopicId, TopicPartition};

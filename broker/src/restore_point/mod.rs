@@ -1,6 +1,6 @@
-//! Takes the cuts from which restore points are made, for the archive and for standbys.
+//! Takes restore points, for the archive and for standbys.
 //!
-//! `steps` carries a cut out between brokers, and `served` takes one whenever a standby asks.
+//! `steps` runs the steps on all brokers, and `served` takes one whenever a standby asks.
 
 mod served;
 mod steps;
@@ -18,25 +18,25 @@ use crate::coordinator::Coordinators;
 use crate::peers::{failure, request_kind};
 use crate::transactions::Transactions;
 
-/// This broker's part in cuts.
-pub(crate) struct Cuts {
+/// This broker's part in points.
+pub(crate) struct RestorePoints {
     cluster: ClusterView,
     partitions: Partitions,
     coordinators: Coordinators,
     transactions: Arc<Transactions>,
     clock: SystemClock,
-    /// Held during a cut, because a second one would end the first one's holds and replace its notes.
+    /// Held during a point, because a second one would end the first one's holds and replace its notes.
     turn: tokio::sync::Mutex<()>,
     notes: Mutex<Option<steps::Notes>>,
     served: served::ServedPoints,
-    /// Set while this controller's cut for the archive is being taken or uploaded.
+    /// Set while this controller's point for the archive is being taken or uploaded.
     pub(crate) trims_held_until: watch::Sender<Option<Instant>>,
     /// One trim at a time waits at the controller, because markers use the same connection.
     trim_turn: tokio::sync::Mutex<()>,
     uploader: OnceLock<Weak<dyn Uploader>>,
 }
 
-/// The recipient of a cut.
+/// The recipient of a point.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Archive,
@@ -45,21 +45,21 @@ pub(crate) enum Purpose {
 
 /// The archive's uploads on this broker.
 pub(crate) trait Uploader: Send + Sync {
-    /// Uploads a partition up to the end of a cut.
+    /// Uploads a partition up to the end of a point.
     fn flush(&self, partition: TopicPartition, end: Offset);
     /// Uploads these partitions' missing objects again.
     fn check_objects(&self, partitions: Vec<TopicPartition>);
 }
 
-impl Cuts {
+impl RestorePoints {
     pub(crate) fn start(
         cluster: &ClusterView,
         partitions: Partitions,
         coordinators: Coordinators,
         transactions: Arc<Transactions>,
         clock: SystemClock,
-    ) -> Arc<Cuts> {
-        let cuts = Arc::new(Cuts {
+    ) -> Arc<RestorePoints> {
+        let points = Arc::new(RestorePoints {
             cluster: cluster.clone(),
             partitions,
             coordinators,
@@ -72,11 +72,11 @@ impl Cuts {
             trim_turn: Default::default(),
             uploader: OnceLock::new(),
         });
-        cluster.peers.register(request_kind!(Cut), cuts.clone(), steps::respond);
-        cluster.peers.register(request_kind!(SourcePoint), cuts.clone(), |cuts, _, request| async move {
-            served::respond(cuts, request).await.unwrap_or_else(|error| failure(error.code, error.message))
+        cluster.peers.register(request_kind!(Cut), points.clone(), steps::respond);
+        cluster.peers.register(request_kind!(SourcePoint), points.clone(), |points, _, request| async move {
+            served::respond(points, request).await.unwrap_or_else(|error| failure(error.code, error.message))
         });
-        cuts
+        points
     }
 
     pub(crate) fn set_uploader(&self, uploader: Weak<dyn Uploader>) {

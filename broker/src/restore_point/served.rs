@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use prost::Message;
 use quire_base::tasks::spawn;
-use quire_engine::restore_point::{CUT_TIME_MAX, plan_for_standby, point_for_standby};
+use quire_engine::restore_point::{POINT_TIME_MAX, plan_for_standby, point_for_standby};
 use quire_protocol::cut::SourcePoint;
 use quire_protocol::rpc::peer::{SourcePointRequest, SourcePointResponse, request, response};
 use quire_protocol::sync::lock;
@@ -16,12 +16,12 @@ use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep_until};
 
-use super::{Cuts, Purpose};
+use super::{Purpose, RestorePoints};
 use crate::peers::PeerError;
 
-/// The shortest time between two cuts for standbys. Each holds commits back for a moment, and any reader may ask for one.
+/// The shortest time between two points for standbys. Each holds commits back for a moment, and any reader may ask for one.
 const PAUSE_MIN: Duration = Duration::from_millis(400);
-/// A cut has the topics that were requested within this time.
+/// A point has the topics that were requested within this time.
 const WANTED_FOR: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
@@ -37,7 +37,7 @@ struct TakenPoint {
     result: Result<Arc<SourcePoint>, String>,
 }
 
-impl Cuts {
+impl RestorePoints {
     /// Returns a restore point of these topics, with all their groups. It begins after the call.
     pub(crate) async fn source_point(&self, topics: &BTreeSet<TopicId>) -> Result<SourcePoint> {
         let controller =
@@ -47,7 +47,7 @@ impl Cuts {
         match self
             .cluster
             .peers
-            .call_for_clients(controller, request::Body::SourcePoint(request), CUT_TIME_MAX)
+            .call_for_clients(controller, request::Body::SourcePoint(request), POINT_TIME_MAX)
             .await
         {
             Ok(response::Body::SourcePoint(response)) => Message::decode(response.point)
@@ -92,13 +92,16 @@ impl Cuts {
     }
 }
 
-pub(super) async fn respond(cuts: Arc<Cuts>, request: SourcePointRequest) -> Result<response::Body> {
+pub(super) async fn respond(
+    points: Arc<RestorePoints>,
+    request: SourcePointRequest,
+) -> Result<response::Body> {
     let topics = BTreeSet::from_iter(request.topic_ids.iter().filter_map(|id| TopicId::from_slice(id)));
     let now = Instant::now();
-    lock(&cuts.served.wanted).extend(topics.iter().map(|id| (*id, now)));
+    lock(&points.served.wanted).extend(topics.iter().map(|id| (*id, now)));
     let asked_at = Instant::now();
-    // A request that is abandoned must not abandon the cut before its release.
-    let point = spawn(async move { cuts.point_after(asked_at).await })
+    // A request that is abandoned must not abandon the point before its release.
+    let point = spawn(async move { points.point_after(asked_at).await })
         .await
         .map_err(|_| RequestError::shutting_down())?;
     let point = point.map_err(|why| RequestError::unavailable(&why))?;

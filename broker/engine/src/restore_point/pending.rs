@@ -1,29 +1,29 @@
-//! A cut of the archive, until the heads have reached its ends. [`crate::restore_point`] takes it.
+//! A restore point of the archive, until the heads have reached its ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quire_protocol::cut::{Cut, PartitionCut};
 use quire_protocol::{LeaderEpoch, Offset, TopicId, TopicPartition};
 
+use super::{Leaderships, PointError, leaderships};
 use crate::controller::Image;
 use crate::controller::image::Topic;
-use crate::restore_point::{CutError, Leaderships, leaderships};
 
-/// A cut whose records are still being uploaded.
+/// A point whose records are still being uploaded.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct PendingCut {
+pub(super) struct PendingPoint {
     pub(super) cut: Cut,
-    /// The partitions whose heads have not reached the cut, and the leader epochs in which their ends were noted.
+    /// The partitions whose heads have not reached the point, and the leader epochs in which their ends were noted.
     awaited: BTreeMap<TopicPartition, LeaderEpoch>,
 }
 
-impl PendingCut {
+impl PendingPoint {
     /// Takes a set of topics from the checked notes, whose groups have only offsets for these topics.
     pub(super) fn new(
         image: &Image,
         topics: &BTreeSet<TopicId>,
         mut cut: Cut,
-    ) -> Result<PendingCut, CutError> {
+    ) -> Result<PendingPoint, PointError> {
         let awaited = BTreeMap::from_iter(uploading_leaders(image, topics)?.into_values().flatten());
         // A topic whose uploads are turned off ends with its archive, and so do the groups that read it.
         let stopped = topics.iter().filter_map(|id| image.topic(*id)).filter(|it| !is_copying(image, it));
@@ -36,25 +36,25 @@ impl PendingCut {
             }
         }
         cut.retain(|_, _| true);
-        Ok(PendingCut { cut, awaited })
+        Ok(PendingPoint { cut, awaited })
     }
 
-    /// Describes a partition whose head has not reached the cut; `None` once the cut is wholly uploaded. Fails if such a partition has a
+    /// Describes a partition whose head has not reached the point; `None` once it is wholly uploaded. Fails if such a partition has a
     /// new leader epoch, or is no longer uploaded.
-    pub(super) fn check(&mut self, image: &Image) -> Result<Option<String>, CutError> {
+    pub(super) fn check(&mut self, image: &Image) -> Result<Option<String>, PointError> {
         let is_unchanged = |(id, epoch): (&TopicPartition, &LeaderEpoch)| {
             image.partition(*id).is_some_and(|partition| partition.leader_epoch == *epoch)
                 && image.topic(id.topic).is_some_and(|topic| is_copying(image, topic))
         };
         if !self.awaited.iter().all(is_unchanged) {
-            return Err(CutError::Changed);
+            return Err(PointError::Changed);
         }
         self.awaited.retain(|id, _| archived_end(image, *id) < self.cut.partitions[id].end);
         Ok(self.awaited.keys().next().map(|id| describe_wait(image, *id, &self.cut.partitions[id])))
     }
 }
 
-/// Removes the partitions whose archives were deleted after the cut.
+/// Removes the partitions whose archives were deleted after the point.
 pub fn carry_forward(cut: &mut Cut, image: &Image) {
     cut.retain(|id, partition| {
         image.topic(id.topic).is_some_and(|topic| image.archive_policy(topic).is_some())
@@ -62,10 +62,10 @@ pub fn carry_forward(cut: &mut Cut, image: &Image) {
     });
 }
 
-/// Whether records that a group had yet to read at the cut were deleted between two images.
+/// Whether records that a group had yet to read at the point were deleted between two images.
 pub fn is_overtaken(cut: &Cut, before: &Image, after: &Image) -> bool {
     let committed = cut.groups.values().flat_map(|group| &group.offsets).map(|(id, it)| (id, it.offset));
-    // A group may have made its first commit after the cut. The cut has no log starts, so this covers only a partition's first trim.
+    // A group may have made its first commit after the point. The point has no log starts, so this covers only a partition's first trim.
     committed.chain(cut.partitions.keys().map(|id| (id, Offset::ZERO))).any(|(id, next)| {
         cut.partitions.get(id).is_some_and(|partition| next < partition.end)
             && (archived_start(before, *id)..archived_start(after, *id)).contains(&next)
@@ -78,7 +78,10 @@ pub fn archived_start(image: &Image, id: TopicPartition) -> Offset {
 }
 
 /// Returns the leaders of those topics that are being uploaded.
-pub(super) fn uploading_leaders(image: &Image, topics: &BTreeSet<TopicId>) -> Result<Leaderships, CutError> {
+pub(super) fn uploading_leaders(
+    image: &Image,
+    topics: &BTreeSet<TopicId>,
+) -> Result<Leaderships, PointError> {
     let topics = topics.iter().filter_map(|id| image.topic(*id)).filter(|topic| is_copying(image, topic));
     leaderships(image, topics.map(|topic| &**topic))
 }

@@ -1,4 +1,4 @@
-//! Carries out the steps of a cut: the controller sends them, and each leader keeps its notes until they are collected.
+//! Carries out the steps of a point: the controller sends them, and each leader keeps its notes until they are collected.
 
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
@@ -8,7 +8,7 @@ use futures_util::future::try_join_all;
 use prost::Message;
 use quire_base::random::random;
 use quire_base::tasks::join_all;
-use quire_engine::restore_point::{CUT_TIME_MAX, CutId, CutPlan, CutStep, Leaderships};
+use quire_engine::restore_point::{Leaderships, POINT_TIME_MAX, PointId, PointPlan, PointStep};
 use quire_protocol::cut::{Cut, CutNotes};
 use quire_protocol::rpc::peer::{CutLeadership, CutRequest, CutResponse, request, response};
 use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, TopicId, TopicPartition};
@@ -16,7 +16,7 @@ use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Metadata;
 use tokio::time::{timeout, timeout_at};
 
-use super::{Cuts, Purpose};
+use super::{Purpose, RestorePoints};
 use crate::peers::{PeerError, failure};
 
 /// Notes are sent in pieces of this size, because markers use the same connection.
@@ -26,24 +26,24 @@ const AWAIT_CUT: u32 = 6;
 /// The controller sends this in place of a step, to a leader whose partitions lack objects.
 const CHECK_OBJECTS: u32 = 7;
 
-/// This broker's part of one cut.
+/// This broker's part of one point.
 pub(super) struct Notes {
-    id: CutId,
+    id: PointId,
     noted: CutNotes,
     /// Replaces `noted` when the controller begins to collect it.
     encoded: Option<Bytes>,
 }
 
-impl Cuts {
-    /// Takes a cut as the controller of `term`, and returns the brokers' notes.
+impl RestorePoints {
+    /// Takes a point as the controller of `term`, and returns the brokers' notes.
     pub(crate) async fn take(
         &self,
         term: u64,
-        plan: &CutPlan,
+        plan: &PointPlan,
         purpose: Purpose,
     ) -> Result<Vec<CutNotes>, String> {
         let _turn = self.turn.lock().await;
-        let id = CutId(u64::from_le_bytes(random()));
+        let id = PointId(u64::from_le_bytes(random()));
         let request = CutRequest {
             cut_id: id.0,
             is_by_set: plan.is_by_set(),
@@ -51,26 +51,26 @@ impl Cuts {
             ..CutRequest::default()
         };
         let noted = async {
-            send_step(self, &request, plan, CutStep::Hold).await?;
-            send_step(self, &request, plan, CutStep::NoteOffsets).await?;
-            send_step(self, &request, plan, CutStep::NoteEnds).await
+            send_step(self, &request, plan, PointStep::Hold).await?;
+            send_step(self, &request, plan, PointStep::NoteOffsets).await?;
+            send_step(self, &request, plan, PointStep::NoteEnds).await
         };
         let noted = noted.await;
-        noted.and(send_step(self, &request, plan, CutStep::Release).await)?;
-        let brokers = plan.requests(CutStep::Collect).into_keys();
+        noted.and(send_step(self, &request, plan, PointStep::Release).await)?;
+        let brokers = plan.requests(PointStep::Collect).into_keys();
         let notes = try_join_all(brokers.map(|broker| collect(self, &request, broker))).await?;
         self.confirm_controller(term).await?;
         Ok(notes)
     }
 
-    /// Gives a cut that is under way some time to upload the records that a trim is about to delete.
+    /// Gives a point that is under way some time to upload the records that a trim is about to delete.
     pub(crate) async fn wait_for_upload(&self, time_max: Duration) {
         let wait = async {
             let _turn = self.trim_turn.lock().await;
             let (_, controller) = self.cluster.metadata.quorum().leader?;
             call(self, controller, CutRequest { step: AWAIT_CUT, ..CutRequest::default() }).await.ok()
         };
-        // After a failure the trim goes on, and the controller repeats the cut if necessary.
+        // After a failure the trim goes on, and the controller repeats the point if necessary.
         let _ = timeout(time_max, Box::pin(wait)).await;
     }
 
@@ -81,28 +81,37 @@ impl Cuts {
 }
 
 /// Waits for every response, so that a release does not overtake a hold.
-async fn send_step(cuts: &Cuts, request: &CutRequest, plan: &CutPlan, step: CutStep) -> Result<(), String> {
-    send_to_leaders(cuts, plan.requests(step), &CutRequest { step: step as u32, ..request.clone() }).await
+async fn send_step(
+    points: &RestorePoints,
+    request: &CutRequest,
+    plan: &PointPlan,
+    step: PointStep,
+) -> Result<(), String> {
+    send_to_leaders(points, plan.requests(step), &CutRequest { step: step as u32, ..request.clone() }).await
 }
 
-async fn send_to_leaders(cuts: &Cuts, leaders: Leaderships, request: &CutRequest) -> Result<(), String> {
+async fn send_to_leaders(
+    points: &RestorePoints,
+    leaders: Leaderships,
+    request: &CutRequest,
+) -> Result<(), String> {
     let calls = leaders.into_iter().map(|(broker, led)| {
         let partitions = led.into_iter().map(|(id, epoch)| CutLeadership {
             topic_id: Bytes::copy_from_slice(id.topic.as_bytes()),
             partition: id.partition.0,
             leader_epoch: epoch.0,
         });
-        call(cuts, broker, CutRequest { partitions: partitions.collect(), ..request.clone() })
+        call(points, broker, CutRequest { partitions: partitions.collect(), ..request.clone() })
     });
     join_all(calls).await.into_iter().try_for_each(|result| result.map(drop))
 }
 
-async fn collect(cuts: &Cuts, request: &CutRequest, broker: BrokerId) -> Result<CutNotes, String> {
+async fn collect(points: &RestorePoints, request: &CutRequest, broker: BrokerId) -> Result<CutNotes, String> {
     let mut bytes = Vec::new();
     loop {
-        let step = CutStep::Collect as u32;
+        let step = PointStep::Collect as u32;
         let position = bytes.len() as u64;
-        let piece = call(cuts, broker, CutRequest { step, position, ..request.clone() }).await?;
+        let piece = call(points, broker, CutRequest { step, position, ..request.clone() }).await?;
         bytes.extend_from_slice(&piece.notes);
         if !piece.has_more {
             let cut = Message::decode(bytes.as_slice()).ok().and_then(CutNotes::from_stored);
@@ -111,9 +120,10 @@ async fn collect(cuts: &Cuts, request: &CutRequest, broker: BrokerId) -> Result<
     }
 }
 
-async fn call(cuts: &Cuts, broker: BrokerId, request: CutRequest) -> Result<CutResponse, String> {
+async fn call(points: &RestorePoints, broker: BrokerId, request: CutRequest) -> Result<CutResponse, String> {
     // A hold lapses first, so that its response can name the cause.
-    match cuts.cluster.peers.call_for_clients(broker, request::Body::Cut(request), 2 * CUT_TIME_MAX).await {
+    match points.cluster.peers.call_for_clients(broker, request::Body::Cut(request), 2 * POINT_TIME_MAX).await
+    {
         Ok(response::Body::Cut(response)) => Ok(response),
         Ok(_) => Err(format!("broker {broker} sent an unexpected response")),
         Err(PeerError::Failed { message, .. }) => Err(format!("broker {broker}: {message}")),
@@ -122,15 +132,15 @@ async fn call(cuts: &Cuts, broker: BrokerId, request: CutRequest) -> Result<CutR
 }
 
 /// Serves the controller's request.
-pub(super) async fn respond(cuts: Arc<Cuts>, _: BrokerId, request: CutRequest) -> response::Body {
-    run_step(&cuts, request)
+pub(super) async fn respond(points: Arc<RestorePoints>, _: BrokerId, request: CutRequest) -> response::Body {
+    run_step(&points, request)
         .await
         .map_or_else(|error| failure(error.code, error.message), response::Body::Cut)
 }
 
-async fn run_step(cuts: &Cuts, request: CutRequest) -> Result<CutResponse> {
+async fn run_step(points: &RestorePoints, request: CutRequest) -> Result<CutResponse> {
     if request.step == AWAIT_CUT {
-        let mut hold = cuts.trims_held_until.subscribe();
+        let mut hold = points.trims_held_until.subscribe();
         let until = *hold.borrow_and_update();
         if let Some(until) = until {
             // Trims must also work while the bucket is away.
@@ -141,57 +151,57 @@ async fn run_step(cuts: &Cuts, request: CutRequest) -> Result<CutResponse> {
     let led: Option<Vec<_>> = request.partitions.iter().map(decode_leadership).collect();
     if request.step == CHECK_OBJECTS {
         let partitions = led.into_iter().flatten().map(|(id, _)| id).collect();
-        cuts.uploader().ok_or_else(RequestError::shutting_down)?.check_objects(partitions);
+        points.uploader().ok_or_else(RequestError::shutting_down)?.check_objects(partitions);
         return Ok(CutResponse::default());
     }
-    let step = CutStep::ALL.into_iter().find(|step| *step as u32 == request.step);
+    let step = PointStep::ALL.into_iter().find(|step| *step as u32 == request.step);
     let (step, led) =
         step.zip(led).ok_or_else(|| RequestError::invalid("the step of the cut is malformed"))?;
-    let id = CutId(request.cut_id);
+    let id = PointId(request.cut_id);
     match step {
-        CutStep::Hold => cuts.transactions.hold_commits(id, &led, request.is_by_set).await?,
-        CutStep::NoteOffsets => {
-            let groups = cuts.coordinators.offsets_for_cut(&led).await?;
+        PointStep::Hold => points.transactions.hold_commits(id, &led, request.is_by_set).await?,
+        PointStep::NoteOffsets => {
+            let groups = points.coordinators.offsets_for_point(&led).await?;
             let cut = Cut { groups: groups.into_iter().collect(), ..Cut::default() };
-            *lock_notes(cuts) =
+            *lock_notes(points) =
                 Some(Notes { id, noted: CutNotes { cut, ..CutNotes::default() }, encoded: None });
         }
-        CutStep::NoteEnds => {
+        PointStep::NoteEnds => {
             let mut noted = CutNotes::default();
             for (partition, epoch) in led {
-                let result = note_end(cuts, (partition, epoch), &request, &mut noted);
+                let result = note_end(points, (partition, epoch), &request, &mut noted);
                 result.or_else(|error| if request.is_by_set { Ok(()) } else { Err(error) })?;
             }
-            let mut notes = lock_notes(cuts);
+            let mut notes = lock_notes(points);
             let all = &mut notes.as_mut().filter(|notes| notes.id == id).ok_or_else(notes_lost)?.noted;
             (all.cut.partitions, all.transactional) = (noted.cut.partitions, noted.transactional);
         }
-        CutStep::Release => {
-            let links = cuts.transactions.release_commits(id, &led).await?;
+        PointStep::Release => {
+            let links = points.transactions.release_commits(id, &led).await?;
             // After a failed step there are no notes, and the controller collects none.
-            if let Some(notes) = lock_notes(cuts).as_mut().filter(|notes| notes.id == id) {
+            if let Some(notes) = lock_notes(points).as_mut().filter(|notes| notes.id == id) {
                 notes.noted.links = links;
             }
         }
-        CutStep::Collect => return next_piece(cuts, id, &request),
+        PointStep::Collect => return next_piece(points, id, &request),
     }
     Ok(CutResponse::default())
 }
 
 fn note_end(
-    cuts: &Cuts,
+    points: &RestorePoints,
     (id, epoch): (TopicPartition, LeaderEpoch),
     request: &CutRequest,
     notes: &mut CutNotes,
 ) -> Result<()> {
-    let image = cuts.cluster.metadata.image();
+    let image = points.cluster.metadata.image();
     let not_ready =
         || RequestError::unavailable(&format!("the leader of {} is not ready", image.partition_name(id)));
     // The uploader ignores the flush of a topic that is not archived in its metadata.
     let is_known =
         request.is_for_standby || image.topic(id.topic).is_some_and(|topic| image.is_archived(topic));
     // A new leader's high watermark may lie before committed records, and its log may yet give way to the archive.
-    let leader = cuts.partitions.leader_replica(id).ok().filter(|partition| {
+    let leader = points.partitions.leader_replica(id).ok().filter(|partition| {
         let role = partition.role();
         is_known && role.leader_epoch == epoch && role.is_settled && partition.is_continuing_archive()
     });
@@ -201,12 +211,12 @@ fn note_end(
     Ok(())
 }
 
-fn next_piece(cuts: &Cuts, id: CutId, request: &CutRequest) -> Result<CutResponse> {
-    let mut slot = lock_notes(cuts);
+fn next_piece(points: &RestorePoints, id: PointId, request: &CutRequest) -> Result<CutResponse> {
+    let mut slot = lock_notes(points);
     let notes = slot.as_mut().filter(|notes| notes.id == id).ok_or_else(notes_lost)?;
     let encoded = notes.encoded.get_or_insert_with(|| {
         let noted = std::mem::take(&mut notes.noted);
-        if let Some(uploader) = cuts.uploader().filter(|_| !request.is_for_standby) {
+        if let Some(uploader) = points.uploader().filter(|_| !request.is_for_standby) {
             noted.cut.partitions.iter().for_each(|(partition, it)| uploader.flush(*partition, it.end));
         }
         noted.to_stored().encode_to_vec().into()
@@ -223,8 +233,8 @@ fn notes_lost() -> RequestError {
     RequestError::unavailable("another cut has replaced this one")
 }
 
-fn lock_notes(cuts: &Cuts) -> MutexGuard<'_, Option<Notes>> {
-    cuts.notes.lock().expect("the lock is not poisoned")
+fn lock_notes(points: &RestorePoints) -> MutexGuard<'_, Option<Notes>> {
+    points.notes.lock().expect("the lock is not poisoned")
 }
 
 fn decode_leadership(it: &CutLeadership) -> Option<(TopicPartition, LeaderEpoch)> {

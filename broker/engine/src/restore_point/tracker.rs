@@ -13,13 +13,13 @@ use std::time::Duration;
 use quire_protocol::cut::{Cut, PartitionCut, SourcePoint};
 use quire_protocol::{Offset, Timestamp, TopicId, TopicPartition};
 
+use super::{TopicLinks, TopicSet};
 use crate::Time;
 use crate::controller::Image;
 use crate::controller::image::Topic;
 use crate::controller::mirrors::{HaltKind, MirrorPoint, MirrorRequest, MirrorState, PointEnd, TopicMirror};
 use crate::group::request::SourceOffset;
 use crate::mutant::{self, Mutant};
-use crate::restore_point::{TopicLinks, TopicSet};
 
 /// How long offsets wait for records outside their own set. A first copy can take days, and must not stop the offsets of other topics.
 const RECORDS_WAIT_MAX: Duration = Duration::from_secs(30);
@@ -53,7 +53,7 @@ pub struct CopiedEnd {
     pub end: Offset,
     /// The source has no records between `end` and this offset.
     pub gap_end: Offset,
-    /// See [`super::CopyProgress::unbroken_since`]. It is on the controller's clock, and may be too late.
+    /// See [`crate::mirror::CopyProgress::unbroken_since`]. It is on the controller's clock, and may be too late.
     pub unbroken_since: Time,
 }
 

@@ -1,10 +1,10 @@
-//! Decides which topics the active controller cuts, and when their cuts count.
+//! Decides of which topics the active controller takes points for the archive, and when their points count.
 //!
 //! ```text
-//!   plan ──► the steps of the cut ──► finish ──► the uploads ──► take_uploaded
+//!   plan ──► the steps of the point ──► finish ──► the uploads ──► take_uploaded
 //! ```
 //! Topics that share transactions form a set, which advances as a whole or not at all. A set that stalls holds back no other. Sets with
-//! the same interval are cut at the same moment, so that a cluster with one interval and no stalled topic has one time.
+//! the same interval get their points at the same moment, so that a cluster with one interval and no stalled topic has one time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,24 +14,24 @@ use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::cut::{Cut, CutNotes, GroupCut};
 use quire_protocol::{Timestamp, TopicId};
 
-use super::cut::{PendingCut, is_copying, is_overtaken, uploading_leaders};
+use super::pending::{PendingPoint, is_copying, is_overtaken, uploading_leaders};
+use super::{PointError, PointPlan, TopicLinks, TopicSet};
 use crate::Time;
 use crate::controller::{Feature, Image};
-use crate::restore_point::{CutError, CutPlan, TopicLinks, TopicSet};
 
-/// An uploaded set waits at most this long, or its interval, for the other sets of its cut.
+/// An uploaded set waits at most this long, or its interval, for the other sets of its point.
 const PATIENCE_MAX: Duration = Duration::from_secs(10);
-/// After so many cuts in a row that a trim has overtaken, the next one counts, because a restore would otherwise lose ever more.
+/// After so many points in a row that a trim has overtaken, the next one counts, because a restore would otherwise lose ever more.
 const OVERTAKEN_MAX: u32 = 3;
 
-/// The cuts of one term of the active controller. They are numbered from 1.
+/// The points of one term of the active controller. They are numbered from 1.
 #[derive(Debug)]
-pub struct CutSchedule {
+pub struct PointSchedule {
     interval_min: Duration,
     /// The pause after a failure doubles, because each attempt may delay commits.
     backoff: ExponentialBackoff,
     last_number: u64,
-    /// The time of the last cut, by the wall clock.
+    /// The time of the last point, by the wall clock.
     last_time: Option<Timestamp>,
     /// When the sets with each interval were last due.
     ticks: BTreeMap<Duration, Time>,
@@ -42,7 +42,7 @@ pub struct CutSchedule {
 
 #[derive(Debug, Default)]
 struct TopicState {
-    /// The topic is due until it has reached a cut with this number.
+    /// The topic is due until it has reached a point with this number.
     wanted: u64,
     reached: u64,
     is_pending: bool,
@@ -57,17 +57,17 @@ struct TopicState {
 struct PendingSet {
     number: u64,
     topics: TopicSet,
-    cut: PendingCut,
-    /// The image from before the cut began.
+    cut: PendingPoint,
+    /// The image from before the point began.
     before: Arc<Image>,
     waits_for_others_until: Time,
     is_uploaded: bool,
 }
 
-impl CutSchedule {
-    /// Continues from the cut in the bucket. `interval_min` is the floor under the topics' intervals.
-    pub fn new(stored: Option<&Cut>, interval_min: Duration, backoff: ExponentialBackoff) -> CutSchedule {
-        CutSchedule {
+impl PointSchedule {
+    /// Continues from the point in the bucket. `interval_min` is the floor under the topics' intervals.
+    pub fn new(stored: Option<&Cut>, interval_min: Duration, backoff: ExponentialBackoff) -> PointSchedule {
+        PointSchedule {
             interval_min,
             backoff,
             last_number: 0,
@@ -79,7 +79,7 @@ impl CutSchedule {
         }
     }
 
-    /// Makes every topic due now. Returns the number for [`CutSchedule::has_reached`].
+    /// Makes every topic due now. Returns the number for [`PointSchedule::has_reached`].
     pub fn request_all(&mut self, image: &Image) -> u64 {
         self.follow_topics(image);
         for state in self.topics.values_mut() {
@@ -88,17 +88,17 @@ impl CutSchedule {
         self.last_number + 1
     }
 
-    /// Whether every topic has been uploaded to the cut with this number, or a later one.
+    /// Whether every topic has been uploaded to the point with this number, or a later one.
     pub fn has_reached(&self, number: u64) -> bool {
         self.topics.values().all(|state| state.reached >= number.min(state.wanted))
     }
 
-    /// Whether the last cut still waits for uploads.
+    /// Whether the last point still waits for uploads.
     pub fn is_uploading(&self) -> bool {
         self.pending.iter().any(|set| set.number == self.last_number)
     }
 
-    /// Whether any cut waits for uploads.
+    /// Whether any point waits for uploads.
     pub fn has_pending(&self) -> bool {
         !self.pending.is_empty()
     }
@@ -109,15 +109,15 @@ impl CutSchedule {
         delays.map(|(since, why)| (*since, &**why)).min_by_key(|(since, _)| *since)
     }
 
-    /// Returns when a set is due next, or a failed cut is repeated.
+    /// Returns when a set is due next, or a failed point is repeated.
     pub fn deadline(&self, now: Time) -> Option<Time> {
         let ticks = self.ticks.iter().map(|(interval, at)| *at + *interval);
         let retries = self.topics.values().filter_map(|state| Some(state.retry?.0));
         ticks.chain(retries).filter(|at| *at > now).min()
     }
 
-    /// Returns the plan of a cut of the due sets, if there are any. [`CutSchedule::finish`] or [`CutSchedule::give_up`] must follow.
-    pub fn plan(&mut self, image: &Image, now: Time) -> Option<CutPlan> {
+    /// Returns the plan of a point of the due sets, if there are any. [`PointSchedule::finish`] or [`PointSchedule::give_up`] must follow.
+    pub fn plan(&mut self, image: &Image, now: Time) -> Option<PointPlan> {
         self.follow_topics(image);
         let sets = self.sets(image);
         self.mark_due(image, &sets, now);
@@ -132,22 +132,22 @@ impl CutSchedule {
             return None;
         }
         let plan =
-            uploading_leaders(image, &due).and_then(|leaders| CutPlan::new(image, due.clone(), leaders));
+            uploading_leaders(image, &due).and_then(|leaders| PointPlan::new(image, due.clone(), leaders));
         let plan = plan.map_err(|error| self.note_delay(&due, now, &error.to_string()));
         self.last_number += u64::from(plan.is_ok());
         plan.ok()
     }
 
-    /// Notes that a step of the cut has failed.
-    pub fn give_up(&mut self, plan: &CutPlan, now: Time, why: &str) {
+    /// Notes that a step of the point has failed.
+    pub fn give_up(&mut self, plan: &PointPlan, now: Time, why: &str) {
         self.postpone(&plan.topics, now, why);
     }
 
-    /// Takes the brokers' notes of a cut that began at `time`. `before` is the image of the plan, and `image` must have every change from
+    /// Takes the brokers' notes of a point that began at `time`. `before` is the image of the plan, and `image` must have every change from
     /// before the release.
     pub fn finish(
         &mut self,
-        plan: &CutPlan,
+        plan: &PointPlan,
         [before, image]: [&Arc<Image>; 2],
         (now, time): (Time, Timestamp),
         notes: Vec<CutNotes>,
@@ -171,7 +171,7 @@ impl CutSchedule {
                 topics.iter().filter_map(|id| image.topic(*id)).filter(|it| is_copying(image, it));
             match uploading
                 .try_for_each(|topic| check(topic))
-                .and_then(|()| PendingCut::new(image, topics, cut))
+                .and_then(|()| PendingPoint::new(image, topics, cut))
             {
                 Ok(cut) => {
                     self.update(topics, |state| state.is_pending = true);
@@ -189,7 +189,7 @@ impl CutSchedule {
         }
     }
 
-    /// Returns the sets whose heads have reached their cuts, with all current links.
+    /// Returns the sets whose heads have reached their points, with all current links.
     pub fn take_uploaded(&mut self, image: &Image, now: Time) -> Option<Cut> {
         for mut set in std::mem::take(&mut self.pending) {
             match self.check_uploads(&mut set, image) {
@@ -205,7 +205,7 @@ impl CutSchedule {
             set.is_uploaded && (now >= set.waits_for_others_until || !unfinished.contains(&set.number))
         };
         let mut by_number = BTreeMap::<u64, Cut>::new();
-        for PendingSet { number, topics, cut: PendingCut { cut, .. }, .. } in
+        for PendingSet { number, topics, cut: PendingPoint { cut, .. }, .. } in
             Vec::from_iter(self.pending.extract_if(.., is_ready))
         {
             self.update(&topics, |state| {
@@ -226,13 +226,13 @@ impl CutSchedule {
         Some(uploaded)
     }
 
-    fn check_uploads(&mut self, set: &mut PendingSet, image: &Image) -> Result<Option<String>, CutError> {
+    fn check_uploads(&mut self, set: &mut PendingSet, image: &Image) -> Result<Option<String>, PointError> {
         let awaited = set.cut.check(image)?;
         let may_repeat =
             set.topics.iter().filter_map(|id| self.topics.get(id)).all(|it| it.overtaken < OVERTAKEN_MAX);
         if awaited.is_none() && may_repeat && is_overtaken(&set.cut.cut, &set.before, image) {
             self.update(&set.topics, |state| state.overtaken += 1);
-            return Err(CutError::Overtaken);
+            return Err(PointError::Overtaken);
         }
         Ok(awaited)
     }
@@ -244,7 +244,7 @@ impl CutSchedule {
                 continue;
             }
             self.topics.insert(topic.id, TopicState::default());
-            // The topic had records at the last cut, which lacks them. A topic that was created since waits for its interval.
+            // The topic had records at the last point, which lacks them. A topic that was created since waits for its interval.
             if Some(topic.created_at) < self.last_time {
                 self.ticks.remove(&self.interval(image, &[topic.id].into()));
             }

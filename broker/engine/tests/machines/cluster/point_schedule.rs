@@ -4,10 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_engine::archive::cut::{carry_forward, is_overtaken};
-use quire_engine::archive::schedule::CutSchedule;
 use quire_engine::controller::Level;
-use quire_engine::restore_point::{CutPlan, CutStep};
+use quire_engine::restore_point::{PointPlan, PointSchedule, PointStep, carry_forward, is_overtaken};
 use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::cut::{Cut, CutNotes, CutOffset, GroupCut, Participants, PartitionCut, TransactionLinks};
 use quire_protocol::{Offset, TRANSACTIONS_TOPIC};
@@ -20,7 +18,7 @@ const CHANGED: &str = "a leader or a topic changed during the cut";
 /// A cluster with one broker, and its controller's schedule.
 struct Archiving {
     cluster: Cluster,
-    schedule: CutSchedule,
+    schedule: PointSchedule,
     now: Time,
 }
 
@@ -31,7 +29,8 @@ impl Archiving {
         cluster.request(Request::RegisterBroker(registration));
         cluster.unfence(0);
         cluster.request(Request::EnableArchive);
-        let schedule = CutSchedule::new(None, SECOND, ExponentialBackoff { first: SECOND, longest: SECOND });
+        let schedule =
+            PointSchedule::new(None, SECOND, ExponentialBackoff { first: SECOND, longest: SECOND });
         let mut archiving = Archiving { cluster, schedule, now: Time::ZERO };
         let id = archiving.create("flights", "60000");
         (archiving, id)
@@ -43,12 +42,12 @@ impl Archiving {
         self.cluster.create_topic(CreateTopic { config, ..small_topic(name) })
     }
 
-    fn plan_after(&mut self, wait: Duration) -> Option<CutPlan> {
+    fn plan_after(&mut self, wait: Duration) -> Option<PointPlan> {
         self.now = self.now + wait;
         self.schedule.plan(self.cluster.image(), self.now)
     }
 
-    fn finish(&mut self, plan: &CutPlan, cut: Cut, links: Vec<TransactionLinks>) {
+    fn finish(&mut self, plan: &PointPlan, cut: Cut, links: Vec<TransactionLinks>) {
         let image = Arc::new(self.cluster.image().clone());
         self.schedule.finish(
             plan,
@@ -148,7 +147,7 @@ fn a_stalled_topic_holds_back_only_the_topics_that_share_transactions_with_it() 
     let links = vec![[stalled.topic, linked.topic].into()];
     assert_eq!(it.uploaded_after(10 * SECOND), Some(Cut { links, ..ends_at(&[unrelated], 10) }));
     let next = it.plan_after(60 * SECOND).expect("the unrelated topic is due again");
-    let asked = next.requests(CutStep::NoteEnds).into_values().flatten();
+    let asked = next.requests(PointStep::NoteEnds).into_values().flatten();
     assert_eq!(Vec::from_iter(asked.map(|(id, _)| id)), [unrelated]);
 }
 

@@ -11,7 +11,7 @@ use quire_base::tasks::join_all;
 use quire_engine::Time;
 use quire_engine::controller::Request;
 use quire_engine::controller::mirrors::MirrorRequest;
-use quire_engine::mirror::{CopiedEnd, PlannedPoints, PointStatus, PointTracker, follows_points};
+use quire_engine::restore_point::{CopiedEnd, PlannedPoints, PointStatus, PointTracker, follows_points};
 use quire_protocol::sync::lock;
 use quire_protocol::{Offset, TopicId, limits};
 use quire_shard::clock::Clock;

@@ -8,10 +8,9 @@ use futures_util::future::LocalBoxFuture;
 use quire_archive::Bucket;
 use quire_broker::simulation::{CatalogHost, CatalogWriter};
 use quire_engine::Time;
-use quire_engine::archive::schedule::CutSchedule;
 use quire_engine::controller::{Image, Request};
 use quire_engine::coordination::RequestId;
-use quire_engine::restore_point::{CutId, CutPlan, CutStep, Leaderships};
+use quire_engine::restore_point::{Leaderships, PointId, PointPlan, PointSchedule, PointStep};
 use quire_engine::transaction::request::{Request as TransactionRequest, Response};
 use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::cut::{Cut, CutNotes, TransactionLinks};
@@ -37,19 +36,19 @@ pub(super) struct Term {
     writer: LocalBoxFuture<'static, ()>,
     attempt: Option<Attempt>,
     /// `None` until the writer has loaded the catalog.
-    schedule: Option<CutSchedule>,
+    schedule: Option<PointSchedule>,
 }
 
 struct Attempt {
-    id: CutId,
-    plan: CutPlan,
+    id: PointId,
+    plan: PointPlan,
     /// The image of the plan.
     image: Arc<Image>,
     notes: Cut,
     links: Vec<TransactionLinks>,
     /// The end of the committed records at the start, in the partitions that cannot lose any.
     committed: BTreeMap<TopicPartition, Offset>,
-    step: CutStep,
+    step: PointStep,
     undelivered: Leaderships,
     /// The request that the transaction coordinator has not answered.
     awaited: Option<RequestId>,
@@ -71,7 +70,7 @@ struct HostState {
     /// Whether the controller leads the quorum, and has applied all committed entries.
     is_confirmed: bool,
     /// The schedule that continues from the loaded catalog, until the world takes it.
-    schedule: Option<CutSchedule>,
+    schedule: Option<PointSchedule>,
     uploaded: Vec<Cut>,
     proposals: Vec<Request>,
 }
@@ -87,10 +86,10 @@ impl Host {
                 break writer;
             }
         };
-        self.lock().schedule = Some(CutSchedule::new(writer.latest_cut(), Duration::ZERO, BACKOFF));
+        self.lock().schedule = Some(PointSchedule::new(writer.latest_point(), Duration::ZERO, BACKOFF));
         loop {
             let uploaded = std::mem::take(&mut self.lock().uploaded);
-            uploaded.into_iter().for_each(|cut| writer.add_cut(cut, &*self, false));
+            uploaded.into_iter().for_each(|cut| writer.add_point(cut, &*self, false));
             // The next round repeats what has failed.
             let _ = writer.update(&*self).await;
             let due = Timestamp(self.now().0 + CATALOG_INTERVAL_MS);
@@ -131,7 +130,7 @@ impl CatalogHost for Host {
 }
 
 impl World {
-    pub(super) fn run_cuts(&mut self) -> Result<(), Violation> {
+    pub(super) fn run_points(&mut self) -> Result<(), Violation> {
         for node in Vec::from_iter(self.controllers.keys().copied()) {
             let (term, controller) = (self.archive.terms.remove(&node), &self.controllers[&node]);
             let Some(number) =
@@ -151,7 +150,7 @@ impl World {
                 }
             });
             self.update_host(node, &mut term.host.lock());
-            self.advance_cut(&mut term)?;
+            self.advance_point(&mut term)?;
             poll_once(term.writer.as_mut());
             self.archive.terms.insert(node, term);
         }
@@ -183,7 +182,7 @@ impl World {
         state.proposals.drain(..).for_each(|request| self.submit(request));
     }
 
-    fn advance_cut(&mut self, term: &mut Term) -> Result<(), Violation> {
+    fn advance_point(&mut self, term: &mut Term) -> Result<(), Violation> {
         let (_, image) = term.host.metadata();
         let now = self.schedule.now();
         term.schedule = term.schedule.take().or_else(|| term.host.lock().schedule.take());
@@ -192,7 +191,7 @@ impl World {
             let uploaded = cuts.take_uploaded(&image, now);
             term.host.lock().uploaded.extend(uploaded);
         }
-        let Some(mut attempt) = term.attempt.take().or_else(|| self.begin_cut(cuts, &image)) else {
+        let Some(mut attempt) = term.attempt.take().or_else(|| self.begin_point(cuts, &image)) else {
             return Ok(());
         };
         self.deliver_steps(&mut attempt)?;
@@ -201,15 +200,15 @@ impl World {
         attempt.has_failed |= is_over && !is_answered;
         let next = match attempt.step {
             _ if !is_over => None,
-            CutStep::Release | CutStep::Collect if attempt.has_failed => {
+            PointStep::Release | PointStep::Collect if attempt.has_failed => {
                 cuts.give_up(&attempt.plan, now, "a step has failed");
                 return Ok(());
             }
-            CutStep::Collect if term.host.lock().is_confirmed => {
-                return self.finish_cut(cuts, attempt, &image);
+            PointStep::Collect if term.host.lock().is_confirmed => {
+                return self.finish_point(cuts, attempt, &image);
             }
-            _ if attempt.has_failed => Some(CutStep::Release),
-            step => CutStep::ALL.into_iter().skip_while(|other| *other != step).nth(1),
+            _ if attempt.has_failed => Some(PointStep::Release),
+            step => PointStep::ALL.into_iter().skip_while(|other| *other != step).nth(1),
         };
         if let Some(step) = next {
             let until = self.schedule.now() + STEP_TIME_MAX;
@@ -220,18 +219,18 @@ impl World {
         Ok(())
     }
 
-    fn begin_cut(&mut self, cuts: &mut CutSchedule, image: &Arc<Image>) -> Option<Attempt> {
+    fn begin_point(&mut self, cuts: &mut PointSchedule, image: &Arc<Image>) -> Option<Attempt> {
         let plan = self.archive.rng.chance(300).then(|| cuts.plan(image, self.schedule.now()))??;
         let durable = self.archived_partitions().into_iter().filter(|id| self.has_one_history(*id));
         let committed = durable.map(|id| (id, Offset(self.invariants.max_high_watermark(id)))).collect();
         Some(Attempt {
-            id: CutId(self.archive.rng.below(u64::MAX)),
+            id: PointId(self.archive.rng.below(u64::MAX)),
             notes: Cut { time: self.true_time(), ..Cut::default() },
             image: Arc::clone(image),
             links: Vec::new(),
             committed,
-            step: CutStep::Hold,
-            undelivered: plan.requests(CutStep::Hold),
+            step: PointStep::Hold,
+            undelivered: plan.requests(PointStep::Hold),
             plan,
             awaited: None,
             until: self.schedule.now() + STEP_TIME_MAX,
@@ -250,7 +249,7 @@ impl World {
             for (id, epoch) in led {
                 attempt.has_failed |= !self.take_step(attempt, broker, id, epoch)?;
             }
-            for (id, cut) in attempt.notes.partitions.iter().filter(|_| attempt.step == CutStep::Collect) {
+            for (id, cut) in attempt.notes.partitions.iter().filter(|_| attempt.step == PointStep::Collect) {
                 let key = (self.process_id(broker), *id);
                 self.archive.leaders.get_mut(&key).into_iter().for_each(|led| led.upload.flush(cut.end));
             }
@@ -268,12 +267,12 @@ impl World {
     ) -> Result<bool, Violation> {
         let running = self.running_broker(broker).expect("it is awake");
         let request = match attempt.step {
-            CutStep::NoteOffsets => {
+            PointStep::NoteOffsets => {
                 let groups = running.active_groups(id, epoch);
-                attempt.notes.groups.extend(groups.iter().flat_map(|groups| groups.offsets_for_cut()));
+                attempt.notes.groups.extend(groups.iter().flat_map(|groups| groups.offsets_for_point()));
                 return Ok(groups.is_some());
             }
-            CutStep::NoteEnds => {
+            PointStep::NoteEnds => {
                 let leader = running
                     .partition(id)
                     .filter(|it| it.role().leader_epoch == epoch && it.role().is_settled);
@@ -286,11 +285,11 @@ impl World {
                 let is_noted = cut.map(|cut| attempt.notes.partitions.insert(id, cut)).is_some();
                 return Ok(is_noted || attempt.plan.is_by_set());
             }
-            CutStep::Collect => return Ok(true),
+            PointStep::Collect => return Ok(true),
             _ if !running.coordinates_transactions(id, epoch) => return Ok(false),
-            CutStep::Hold if attempt.plan.is_by_set() => TransactionRequest::HoldCommitsBySet(attempt.id),
-            CutStep::Hold => TransactionRequest::HoldCommits(attempt.id),
-            CutStep::Release => TransactionRequest::ReleaseCommits(attempt.id),
+            PointStep::Hold if attempt.plan.is_by_set() => TransactionRequest::HoldCommitsBySet(attempt.id),
+            PointStep::Hold => TransactionRequest::HoldCommits(attempt.id),
+            PointStep::Release => TransactionRequest::ReleaseCommits(attempt.id),
         };
         self.next_request += 1;
         let number = *attempt.awaited.insert(RequestId(self.next_request));
@@ -302,9 +301,9 @@ impl World {
     }
 
     /// A cut must have every record that was committed before it began.
-    fn finish_cut(
+    fn finish_point(
         &mut self,
-        cuts: &mut CutSchedule,
+        cuts: &mut PointSchedule,
         attempt: Attempt,
         image: &Arc<Image>,
     ) -> Result<(), Violation> {

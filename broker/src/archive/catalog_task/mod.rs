@@ -1,6 +1,6 @@
-//! The active controller's task that takes cuts, waits for their uploads, and writes the catalog.
+//! The active controller's task that takes points, waits for their uploads, and writes the catalog.
 //!
-//! `quire_engine::archive::schedule` decides the cuts. `crate::cuts` takes them, and `checkpoint` lets an operator ask for one.
+//! The engine's [`PointSchedule`] decides the points. `crate::restore_point` takes them, and `checkpoint` lets an operator ask for one.
 
 mod checkpoint;
 
@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use quire_base::threads;
 use quire_engine::Time;
-use quire_engine::archive::schedule::CutSchedule;
 use quire_engine::controller::Image;
+use quire_engine::restore_point::PointSchedule;
 use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::cut::Cut;
 use quire_protocol::sync::lock;
@@ -23,9 +23,9 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Archive;
 use super::catalog::{CatalogWriter, OUTDATED, check_ready};
 use super::presence::{CONFLICT, Ownership};
-use crate::cuts::{Purpose, Uploader};
 use crate::findings::{Finding, HealthCheck, RoundedDuration};
 use crate::peers::request_kind;
+use crate::restore_point::{Purpose, Uploader};
 use crate::shutdown::Stopping;
 pub(crate) use checkpoint::CheckpointState;
 use checkpoint::Checkpoints;
@@ -35,16 +35,16 @@ const CATALOG_INTERVAL: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const BACKOFF: ExponentialBackoff =
     ExponentialBackoff { first: Duration::from_millis(50), longest: Duration::from_secs(30) };
-/// A cut or catalog that is this late is reported to operators.
+/// A point or catalog that is this late is reported to operators.
 const REPORT_AFTER: Duration = Duration::from_secs(120);
 /// This exceeds the longest timeout of a transaction, which would end the delay by itself.
 const ACTION_AFTER: Duration = limits::TRANSACTION_TIMEOUT_MAX.saturating_mul(2);
-/// Trims wait this long after the start of a cut, because they could delete its records before their upload.
+/// Trims wait this long after the start of a point, because they could delete its records before their upload.
 const TRIM_HOLD_MAX: Duration = Duration::from_secs(8);
 
 /// The controller's checkpoints, and what it has stored.
 #[derive(Default)]
-pub(super) struct Cuts {
+pub(super) struct CatalogState {
     checkpoints: Checkpoints,
     stored: Mutex<StoredState>,
 }
@@ -64,10 +64,10 @@ struct StoredState {
 #[derive(Default)]
 struct Term {
     term: u64,
-    loaded: Option<(CatalogWriter, CutSchedule)>,
-    /// The last checkpoint that the schedule has been given, and the number of its cut.
+    loaded: Option<(CatalogWriter, PointSchedule)>,
+    /// The last checkpoint that the schedule has been given, and the number of its point.
     scheduled: (u64, u64),
-    /// The last checkpoint that the writer's cut covers.
+    /// The last checkpoint that the writer's point covers.
     covered: u64,
     catalogs: CatalogTimer,
 }
@@ -81,7 +81,7 @@ struct CatalogTimer {
 }
 
 pub(super) fn start(archive: &Arc<Archive>, stopping: &Stopping) {
-    archive.cutter.set_uploader(Arc::<Archive>::downgrade(archive));
+    archive.restore_points.set_uploader(Arc::<Archive>::downgrade(archive));
     archive.cluster.peers.register(request_kind!(Checkpoint), archive.clone(), checkpoint::respond);
     let archive = archive.clone();
     let mut stopping = stopping.clone();
@@ -97,7 +97,7 @@ pub(super) fn start(archive: &Arc<Archive>, stopping: &Stopping) {
 async fn run(archive: &Archive) {
     let metadata = &archive.cluster.metadata;
     let mut images = metadata.changes();
-    let mut requests = archive.cuts.checkpoints.requested.subscribe();
+    let mut requests = archive.catalog_state.checkpoints.requested.subscribe();
     let mut ownership = archive.presence.ownership.subscribe();
     if images.wait_for(|image| image.archive().is_some()).await.is_err() {
         return;
@@ -106,9 +106,13 @@ async fn run(archive: &Archive) {
     loop {
         let quorum = metadata.quorum();
         if state.term != quorum.term || !quorum.is_leader() {
-            state = Term { term: quorum.term, covered: archive.cuts.checkpoints.served(), ..Term::default() };
-            archive.cutter.trims_held_until.send_replace(None);
-            *lock(&archive.cuts.stored) = StoredState::default();
+            state = Term {
+                term: quorum.term,
+                covered: archive.catalog_state.checkpoints.served(),
+                ..Term::default()
+            };
+            archive.restore_points.trims_held_until.send_replace(None);
+            *lock(&archive.catalog_state.stored) = StoredState::default();
         }
         images.mark_unchanged();
         let current = ownership.borrow_and_update().clone();
@@ -121,7 +125,7 @@ async fn run(archive: &Archive) {
         let retry = state.catalogs.retry.map(|(at, _)| at).filter(|at| *at > now);
         let deadlines = retry.into_iter().chain(schedule.and_then(|it| it.deadline(now)));
         let pause = deadlines.map(|at| at.since(now)).fold(POLL_INTERVAL, Duration::min);
-        let has_pending = schedule.is_some_and(CutSchedule::has_pending);
+        let has_pending = schedule.is_some_and(PointSchedule::has_pending);
         tokio::select! {
             requested = timeout(pause, requests.changed()) => if requested.is_ok() {
                 state.catalogs.retry = None;
@@ -150,9 +154,12 @@ impl Term {
         if self.loaded.is_none() && self.catalogs.may_try(now()) {
             match CatalogWriter::load(archive, self.term).await {
                 Ok(writer) => {
-                    let schedule =
-                        CutSchedule::new(writer.latest_cut(), archive.upload_limits.interval_min, BACKOFF);
-                    lock(&archive.cuts.stored).note_times(&writer);
+                    let schedule = PointSchedule::new(
+                        writer.latest_point(),
+                        archive.upload_limits.interval_min,
+                        BACKOFF,
+                    );
+                    lock(&archive.catalog_state.stored).note_times(&writer);
                     (self.loaded, self.catalogs) = (Some((writer, schedule)), CatalogTimer::default());
                 }
                 Err(why) => self.catalogs.on_failure(now(), why),
@@ -161,43 +168,43 @@ impl Term {
         if self.loaded.as_mut().is_some_and(|(writer, _)| writer.observe_topics(archive)) {
             self.catalogs.last_done = None;
         }
-        self.advance_cuts(archive).await;
+        self.advance_points(archive).await;
         let Some((writer, _)) = &mut self.loaded else { return };
         let image = archive.cluster.metadata.image();
         // A checkpoint that lacks objects waits for the catalog with their replacements, and a purge for one without its topic.
-        let is_awaited = (self.covered > archive.cuts.checkpoints.served()
-            && archive.cuts.checkpoints.has_client())
-            || !lock(&archive.cuts.stored).is_settled(&image);
+        let is_awaited = (self.covered > archive.catalog_state.checkpoints.served()
+            && archive.catalog_state.checkpoints.has_client())
+            || !lock(&archive.catalog_state.stored).is_settled(&image);
         if !self.catalogs.is_due(now(), if is_awaited { POLL_INTERVAL } else { CATALOG_INTERVAL }) {
             return;
         }
         match writer.update(archive).await {
             Ok(()) => {
                 self.catalogs = CatalogTimer { last_done: Some(now()), ..CatalogTimer::default() };
-                let mut stored = lock(&archive.cuts.stored);
+                let mut stored = lock(&archive.catalog_state.stored);
                 stored.note_times(writer);
                 stored.removable = writer.removable_topics();
-                archive.cuts.checkpoints.on_stored(self.covered, writer.stored.as_ref());
+                archive.catalog_state.checkpoints.on_stored(self.covered, writer.stored.as_ref());
             }
             Err(why) => self.catalogs.on_failure(now(), why),
         }
     }
 
-    async fn advance_cuts(&mut self, archive: &Archive) {
+    async fn advance_points(&mut self, archive: &Archive) {
         let Some((writer, schedule)) = self.loaded.as_mut().filter(|(writer, _)| !writer.is_outdated) else {
             return;
         };
         let metadata = &archive.cluster.metadata;
         let before = metadata.image();
-        let requested = *archive.cuts.checkpoints.requested.borrow();
+        let requested = *archive.catalog_state.checkpoints.requested.borrow();
         if requested > self.scheduled.0.max(self.covered) {
             self.scheduled = (requested, schedule.request_all(&before));
         }
         let now = archive.clock.now();
         // The update of the catalog reports why the metadata is not ready.
         if let Some(plan) = check_ready(&before).ok().and_then(|()| schedule.plan(&before, now.time)) {
-            archive.cutter.trims_held_until.send_replace(Some(Instant::now() + TRIM_HOLD_MAX));
-            let notes = archive.cutter.take(self.term, &plan, Purpose::Archive).await;
+            archive.restore_points.trims_held_until.send_replace(Some(Instant::now() + TRIM_HOLD_MAX));
+            let notes = archive.restore_points.take(self.term, &plan, Purpose::Archive).await;
             let ended_at = archive.clock.now().time;
             match notes {
                 Ok(notes) => {
@@ -216,19 +223,19 @@ impl Term {
         }
         // A checkpoint can also become complete when a stalled topic is deleted.
         let nothing = |latest: &Cut| Cut { links: latest.links.clone(), ..Cut::default() };
-        if let Some(cut) = uploaded.or_else(|| writer.latest_cut().filter(|_| is_checkpoint).map(nothing)) {
-            writer.add_cut(cut, archive, is_checkpoint);
+        if let Some(cut) = uploaded.or_else(|| writer.latest_point().filter(|_| is_checkpoint).map(nothing)) {
+            writer.add_point(cut, archive, is_checkpoint);
             self.catalogs.last_done = None;
         }
         if !schedule.is_uploading() {
-            archive.cutter.trims_held_until.send_replace(None);
+            archive.restore_points.trims_held_until.send_replace(None);
         }
     }
 
     fn report(&self, archive: &Archive) {
         let of_catalog = self.catalogs.delay.as_ref().map(|(since, why)| (*since, why.as_str()));
-        let of_cuts = self.loaded.as_ref().and_then(|(_, schedule)| schedule.longest_delay());
-        let delays = Vec::from_iter(of_catalog.into_iter().chain(of_cuts));
+        let of_points = self.loaded.as_ref().and_then(|(_, schedule)| schedule.longest_delay());
+        let delays = Vec::from_iter(of_catalog.into_iter().chain(of_points));
         let why = Vec::from_iter(delays.iter().map(|(_, why)| *why)).join("; ");
         let now = archive.clock.now().time;
         let late =
@@ -249,8 +256,8 @@ impl Term {
             detail: OUTDATED.to_owned(),
             needs_action: true,
         });
-        archive.cluster.findings.report(HealthCheck::Cuts, Vec::from_iter(outdated.or(finding)));
-        archive.cuts.checkpoints.set_delay(why);
+        archive.cluster.findings.report(HealthCheck::RestorePoints, Vec::from_iter(outdated.or(finding)));
+        archive.catalog_state.checkpoints.set_delay(why);
     }
 }
 
@@ -277,7 +284,7 @@ impl CatalogTimer {
 
 impl StoredState {
     fn note_times(&mut self, writer: &CatalogWriter) {
-        let Some(latest) = writer.latest_cut() else { return };
+        let Some(latest) = writer.latest_point() else { return };
         self.restore_time = writer.stored.as_ref().and_then(|it| Some(it.cut.as_ref()?.time));
         self.times = latest.topics().into_iter().map(|topic| (topic, latest.time_of(topic))).collect();
     }
@@ -288,7 +295,7 @@ impl StoredState {
     }
 }
 
-impl Cuts {
+impl CatalogState {
     /// On the controller, returns the time of the newest restore point's oldest topic.
     pub(super) fn restore_time(&self) -> Option<Timestamp> {
         lock(&self.stored).restore_time
@@ -311,19 +318,19 @@ impl Uploader for Archive {
 }
 
 impl Archive {
-    /// Gives a cut that is under way some time to upload the records that a trim is about to delete.
-    pub(crate) async fn wait_for_cut(&self, time_max: Duration) {
-        self.cutter.wait_for_upload(time_max.min(TRIM_HOLD_MAX)).await;
+    /// Gives a point that is under way some time to upload the records that a trim is about to delete.
+    pub(crate) async fn wait_for_point(&self, time_max: Duration) {
+        self.restore_points.wait_for_upload(time_max.min(TRIM_HOLD_MAX)).await;
     }
 
     pub(super) async fn confirm_controller(&self, term: u64) -> Result<(), String> {
-        self.cutter.confirm_controller(term).await
+        self.restore_points.confirm_controller(term).await
     }
 
     /// On the controller, returns how much a restore would lose of the oldest topic, and the most by which that exceeds a topic's interval.
     pub(super) fn restore_point_age(&self, image: &Image) -> Option<(Duration, Duration)> {
         self.cluster.is_controller().then_some(())?;
-        let (stored, now) = (lock(&self.cuts.stored), self.clock.now().timestamp);
+        let (stored, now) = (lock(&self.catalog_state.stored), self.clock.now().timestamp);
         let ages = image.archived_topics().filter_map(|topic| {
             let policy = image.archive_policy(topic).filter(|policy| policy.is_copying)?;
             let time = stored.times.get(&topic.id).copied().unwrap_or(topic.created_at);

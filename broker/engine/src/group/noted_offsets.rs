@@ -1,4 +1,4 @@
-//! The groups' part of a cut.
+//! The groups' part of a restore point.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ impl Groups {
     /// Returns every group's offsets, without those of open transactions. A plain commit counts before it is committed in the log,
     /// because the application has already processed its records. A share group has only its start offsets, so a restore delivers
     /// the finished records after them again.
-    pub fn offsets_for_cut(&self) -> Vec<(Arc<str>, GroupCut)> {
+    pub fn offsets_for_point(&self) -> Vec<(Arc<str>, GroupCut)> {
         let groups = self.groups.iter().map(|(group, state)| {
             let offsets = state.offsets.iter().map(|(id, it)| {
                 (*id, CutOffset { offset: it.offset, negative: it.negative, metadata: it.metadata.clone() })

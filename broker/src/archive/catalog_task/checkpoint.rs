@@ -1,4 +1,4 @@
-//! Takes a cut for an operator. Its uploads may outlast a request, so the client waits with a ticket.
+//! Takes a restore point for an operator. Its uploads may outlast a request, so the client waits with a ticket.
 //!
 //! A checkpoint is complete once the bucket has been found to hold every object that its catalog needs.
 
@@ -155,7 +155,7 @@ impl Checkpoints {
 }
 
 impl Archive {
-    /// Asks the active controller for a cut, or with a ticket for the state of an earlier one.
+    /// Asks the active controller for a point, or with a ticket for the state of an earlier one.
     pub(crate) async fn checkpoint(&self, mut ticket: Vec<u8>) -> Result<CheckpointState> {
         let (_, controller) = self.cluster.metadata.quorum().leader.ok_or_else(no_controller)?;
         ticket.truncate(TICKET_BYTES);
@@ -179,9 +179,9 @@ impl Archive {
     }
 }
 
-/// Checks the objects of stored checkpoints while a client waits. It runs beside the cuts, because a long history takes many lists.
+/// Checks the objects of stored checkpoints while a client waits. It runs beside the points, because a long history takes many lists.
 pub(super) async fn check_stored(archive: &Archive) {
-    let checkpoints = &archive.cuts.checkpoints;
+    let checkpoints = &archive.catalog_state.checkpoints;
     let (mut catalogs, mut asked) = (checkpoints.unchecked.subscribe(), checkpoints.asked_at.subscribe());
     let mut pause = BACKOFF.first;
     loop {
@@ -229,7 +229,7 @@ async fn check_objects(archive: &Archive, catalog: &Catalog) -> Result<(), Strin
             .for_each(|leader| leaders.entry(leader).or_default().push((id, partition.leader_epoch)));
     }
     // An older leader refuses the request, and the damage is the more useful cause.
-    let _ = archive.cutter.request_checks(leaders).await;
+    let _ = archive.restore_points.request_checks(leaders).await;
     Err(format!(
         "{}: {damage}; the leader uploads it again if its disk has the records, or else put the object back or trim past it",
         image.partition_name(*first)
@@ -245,7 +245,7 @@ pub(super) async fn respond(
     if let Err(error) = check_possible(&archive) {
         return failure(error.code, error.message);
     }
-    let response = archive.cuts.checkpoints.wait(&request.ticket).await;
+    let response = archive.catalog_state.checkpoints.wait(&request.ticket).await;
     response::Body::Checkpoint(CheckpointResponse { response: response.encode_to_vec().into() })
 }
 
