@@ -1,9 +1,12 @@
 //! Takes restore points, for the archive and for standbys.
 //!
-//! `steps` runs the steps on all brokers, and `served` takes one whenever a standby asks.
+//! `steps` runs the steps on all brokers, and `served` takes one whenever a standby asks. `uploads` has the archive's other two
+//! requests, and `peer` encodes and routes them and the steps.
 
+mod peer;
 mod served;
 mod steps;
+mod uploads;
 
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
@@ -72,7 +75,7 @@ impl RestorePoints {
             trim_turn: Default::default(),
             uploader: OnceLock::new(),
         });
-        cluster.peers.register(request_kind!(Cut), points.clone(), steps::respond);
+        cluster.peers.register(request_kind!(Cut), points.clone(), peer::respond);
         cluster.peers.register(request_kind!(SourcePoint), points.clone(), |points, _, request| async move {
             served::respond(points, request).await.unwrap_or_else(|error| failure(error.code, error.message))
         });

@@ -1,30 +1,23 @@
 //! Carries out the steps of a point: the controller sends them, and each leader keeps its notes until they are collected.
 
-use std::sync::{Arc, MutexGuard};
-use std::time::Duration;
+use std::sync::MutexGuard;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use prost::Message;
 use quire_base::random::random;
-use quire_base::tasks::join_all;
-use quire_engine::restore_point::{Leaderships, POINT_TIME_MAX, PointId, PointPlan, PointStep};
+use quire_engine::restore_point::{PointId, PointPlan, PointStep};
 use quire_protocol::cut::{Cut, CutNotes};
-use quire_protocol::rpc::peer::{CutLeadership, CutRequest, CutResponse, request, response};
-use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, TopicId, TopicPartition};
+use quire_protocol::rpc::peer::CutResponse;
+use quire_protocol::{BrokerId, LeaderEpoch, TopicPartition};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Metadata;
-use tokio::time::{timeout, timeout_at};
 
+use super::peer::{Attempt, PeerRequest, StepRequest};
 use super::{Purpose, RestorePoints};
-use crate::peers::{PeerError, failure};
 
 /// Notes are sent in pieces of this size, because markers use the same connection.
 const PIECE_BYTES: usize = 256 * 1024;
-/// A leader sends this in place of a step, and the controller responds once trims may go on.
-const AWAIT_CUT: u32 = 6;
-/// The controller sends this in place of a step, to a leader whose partitions lack objects.
-const CHECK_OBJECTS: u32 = 7;
 
 /// This broker's part of one point.
 pub(super) struct Notes {
@@ -44,74 +37,39 @@ impl RestorePoints {
     ) -> Result<Vec<CutNotes>, String> {
         let _turn = self.turn.lock().await;
         let id = PointId(u64::from_le_bytes(random()));
-        let request = CutRequest {
-            cut_id: id.0,
-            is_by_set: plan.is_by_set(),
-            is_for_standby: purpose == Purpose::Standby,
-            ..CutRequest::default()
-        };
+        let attempt = Attempt { id, purpose, is_by_set: plan.is_by_set() };
+
         let noted = async {
-            send_step(self, &request, plan, PointStep::Hold).await?;
-            send_step(self, &request, plan, PointStep::NoteOffsets).await?;
-            send_step(self, &request, plan, PointStep::NoteEnds).await
+            send_step(self, attempt, plan, PointStep::Hold).await?;
+            send_step(self, attempt, plan, PointStep::NoteOffsets).await?;
+            send_step(self, attempt, plan, PointStep::NoteEnds).await
         };
         let noted = noted.await;
-        noted.and(send_step(self, &request, plan, PointStep::Release).await)?;
+        noted.and(send_step(self, attempt, plan, PointStep::Release).await)?;
         let brokers = plan.requests(PointStep::Collect).into_keys();
-        let notes = try_join_all(brokers.map(|broker| collect(self, &request, broker))).await?;
+        let notes = try_join_all(brokers.map(|broker| collect(self, attempt, broker))).await?;
         self.confirm_controller(term).await?;
         Ok(notes)
-    }
-
-    /// Gives a point that is under way some time to upload the records that a trim is about to delete.
-    pub(crate) async fn wait_for_upload(&self, time_max: Duration) {
-        let wait = async {
-            let _turn = self.trim_turn.lock().await;
-            let (_, controller) = self.cluster.metadata.quorum().leader?;
-            call(self, controller, CutRequest { step: AWAIT_CUT, ..CutRequest::default() }).await.ok()
-        };
-        // After a failure the trim goes on, and the controller repeats the point if necessary.
-        let _ = timeout(time_max, Box::pin(wait)).await;
-    }
-
-    /// Asks leaders to upload these partitions' missing objects again.
-    pub(crate) async fn request_checks(&self, leaders: Leaderships) -> Result<(), String> {
-        send_to_leaders(self, leaders, &CutRequest { step: CHECK_OBJECTS, ..CutRequest::default() }).await
     }
 }
 
 /// Waits for every response, so that a release does not overtake a hold.
 async fn send_step(
     points: &RestorePoints,
-    request: &CutRequest,
+    attempt: Attempt,
     plan: &PointPlan,
     step: PointStep,
 ) -> Result<(), String> {
-    send_to_leaders(points, plan.requests(step), &CutRequest { step: step as u32, ..request.clone() }).await
+    let request = |led| PeerRequest::Step(StepRequest { attempt, step, led, position: 0 });
+    points.call_leaders(plan.requests(step), request).await
 }
 
-async fn send_to_leaders(
-    points: &RestorePoints,
-    leaders: Leaderships,
-    request: &CutRequest,
-) -> Result<(), String> {
-    let calls = leaders.into_iter().map(|(broker, led)| {
-        let partitions = led.into_iter().map(|(id, epoch)| CutLeadership {
-            topic_id: Bytes::copy_from_slice(id.topic.as_bytes()),
-            partition: id.partition.0,
-            leader_epoch: epoch.0,
-        });
-        call(points, broker, CutRequest { partitions: partitions.collect(), ..request.clone() })
-    });
-    join_all(calls).await.into_iter().try_for_each(|result| result.map(drop))
-}
-
-async fn collect(points: &RestorePoints, request: &CutRequest, broker: BrokerId) -> Result<CutNotes, String> {
+async fn collect(points: &RestorePoints, attempt: Attempt, broker: BrokerId) -> Result<CutNotes, String> {
     let mut bytes = Vec::new();
     loop {
-        let step = PointStep::Collect as u32;
         let position = bytes.len() as u64;
-        let piece = call(points, broker, CutRequest { step, position, ..request.clone() }).await?;
+        let request = StepRequest { attempt, step: PointStep::Collect, led: Vec::new(), position };
+        let piece = points.call(broker, PeerRequest::Step(request)).await?;
         bytes.extend_from_slice(&piece.notes);
         if !piece.has_more {
             let cut = Message::decode(bytes.as_slice()).ok().and_then(CutNotes::from_stored);
@@ -120,46 +78,12 @@ async fn collect(points: &RestorePoints, request: &CutRequest, broker: BrokerId)
     }
 }
 
-async fn call(points: &RestorePoints, broker: BrokerId, request: CutRequest) -> Result<CutResponse, String> {
-    // A hold lapses first, so that its response can name the cause.
-    match points.cluster.peers.call_for_clients(broker, request::Body::Cut(request), 2 * POINT_TIME_MAX).await
-    {
-        Ok(response::Body::Cut(response)) => Ok(response),
-        Ok(_) => Err(format!("broker {broker} sent an unexpected response")),
-        Err(PeerError::Failed { message, .. }) => Err(format!("broker {broker}: {message}")),
-        Err(error) => Err(error.to_string()),
-    }
-}
-
-/// Serves the controller's request.
-pub(super) async fn respond(points: Arc<RestorePoints>, _: BrokerId, request: CutRequest) -> response::Body {
-    run_step(&points, request)
-        .await
-        .map_or_else(|error| failure(error.code, error.message), response::Body::Cut)
-}
-
-async fn run_step(points: &RestorePoints, request: CutRequest) -> Result<CutResponse> {
-    if request.step == AWAIT_CUT {
-        let mut hold = points.trims_held_until.subscribe();
-        let until = *hold.borrow_and_update();
-        if let Some(until) = until {
-            // Trims must also work while the bucket is away.
-            let _ = timeout_at(until, hold.changed()).await;
-        }
-        return Ok(CutResponse::default());
-    }
-    let led: Option<Vec<_>> = request.partitions.iter().map(decode_leadership).collect();
-    if request.step == CHECK_OBJECTS {
-        let partitions = led.into_iter().flatten().map(|(id, _)| id).collect();
-        points.uploader().ok_or_else(RequestError::shutting_down)?.check_objects(partitions);
-        return Ok(CutResponse::default());
-    }
-    let step = PointStep::ALL.into_iter().find(|step| *step as u32 == request.step);
-    let (step, led) =
-        step.zip(led).ok_or_else(|| RequestError::invalid("the step of the cut is malformed"))?;
-    let id = PointId(request.cut_id);
+/// Runs one step on this broker.
+pub(super) async fn run_step(points: &RestorePoints, request: StepRequest) -> Result<CutResponse> {
+    let StepRequest { attempt, step, led, position } = request;
+    let Attempt { id, purpose, is_by_set } = attempt;
     match step {
-        PointStep::Hold => points.transactions.hold_commits(id, &led, request.is_by_set).await?,
+        PointStep::Hold => points.transactions.hold_commits(id, &led, is_by_set).await?,
         PointStep::NoteOffsets => {
             let groups = points.coordinators.offsets_for_point(&led).await?;
             let cut = Cut { groups: groups.into_iter().collect(), ..Cut::default() };
@@ -169,8 +93,8 @@ async fn run_step(points: &RestorePoints, request: CutRequest) -> Result<CutResp
         PointStep::NoteEnds => {
             let mut noted = CutNotes::default();
             for (partition, epoch) in led {
-                let result = note_end(points, (partition, epoch), &request, &mut noted);
-                result.or_else(|error| if request.is_by_set { Ok(()) } else { Err(error) })?;
+                let result = note_end(points, (partition, epoch), purpose, &mut noted);
+                result.or_else(|error| if is_by_set { Ok(()) } else { Err(error) })?;
             }
             let mut notes = lock_notes(points);
             let all = &mut notes.as_mut().filter(|notes| notes.id == id).ok_or_else(notes_lost)?.noted;
@@ -183,7 +107,7 @@ async fn run_step(points: &RestorePoints, request: CutRequest) -> Result<CutResp
                 notes.noted.links = links;
             }
         }
-        PointStep::Collect => return next_piece(points, id, &request),
+        PointStep::Collect => return next_piece(points, attempt, position),
     }
     Ok(CutResponse::default())
 }
@@ -191,7 +115,7 @@ async fn run_step(points: &RestorePoints, request: CutRequest) -> Result<CutResp
 fn note_end(
     points: &RestorePoints,
     (id, epoch): (TopicPartition, LeaderEpoch),
-    request: &CutRequest,
+    purpose: Purpose,
     notes: &mut CutNotes,
 ) -> Result<()> {
     let image = points.cluster.metadata.image();
@@ -199,7 +123,7 @@ fn note_end(
         || RequestError::unavailable(&format!("the leader of {} is not ready", image.partition_name(id)));
     // The uploader ignores the flush of a topic that is not archived in its metadata.
     let is_known =
-        request.is_for_standby || image.topic(id.topic).is_some_and(|topic| image.is_archived(topic));
+        purpose == Purpose::Standby || image.topic(id.topic).is_some_and(|topic| image.is_archived(topic));
     // A new leader's high watermark may lie before committed records, and its log may yet give way to the archive.
     let leader = points.partitions.leader_replica(id).ok().filter(|partition| {
         let role = partition.role();
@@ -211,17 +135,20 @@ fn note_end(
     Ok(())
 }
 
-fn next_piece(points: &RestorePoints, id: PointId, request: &CutRequest) -> Result<CutResponse> {
+fn next_piece(points: &RestorePoints, attempt: Attempt, position: u64) -> Result<CutResponse> {
+    let Attempt { id, purpose, .. } = attempt;
     let mut slot = lock_notes(points);
     let notes = slot.as_mut().filter(|notes| notes.id == id).ok_or_else(notes_lost)?;
     let encoded = notes.encoded.get_or_insert_with(|| {
         let noted = std::mem::take(&mut notes.noted);
-        if let Some(uploader) = points.uploader().filter(|_| !request.is_for_standby) {
+        if purpose == Purpose::Archive
+            && let Some(uploader) = points.uploader()
+        {
             noted.cut.partitions.iter().for_each(|(partition, it)| uploader.flush(*partition, it.end));
         }
         noted.to_stored().encode_to_vec().into()
     });
-    let rest = encoded.slice(request.position.min(encoded.len() as u64) as usize..);
+    let rest = encoded.slice(position.min(encoded.len() as u64) as usize..);
     let has_more = rest.len() > PIECE_BYTES;
     if !has_more {
         *slot = None;
@@ -235,10 +162,4 @@ fn notes_lost() -> RequestError {
 
 fn lock_notes(points: &RestorePoints) -> MutexGuard<'_, Option<Notes>> {
     points.notes.lock().expect("the lock is not poisoned")
-}
-
-fn decode_leadership(it: &CutLeadership) -> Option<(TopicPartition, LeaderEpoch)> {
-    let id =
-        TopicPartition { topic: TopicId::from_slice(&it.topic_id)?, partition: PartitionIndex(it.partition) };
-    Some((id, LeaderEpoch(it.leader_epoch)))
 }
