@@ -100,7 +100,7 @@ pub mod mirror_source {
 /// The internals that the simulator drives directly, without threads, network or clock.
 #[doc(hidden)]
 pub mod simulation {
-    pub use crate::archive::catalog::{CatalogHost, CatalogWriter};
+    pub use crate::archive::catalog::{CatalogError, CatalogHost, CatalogWriter};
     pub use crate::coordinator::topic::offsets_topic_config;
     pub use crate::handlers::produce::admit;
     pub use crate::replication::split;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_archive::catalog::{self, Catalog, CatalogPartition, CatalogTopic};
-use quire_archive::{ArchiveError, Bucket, names};
+use quire_archive::{ArchiveError, Bucket, BucketError, names};
 use quire_engine::controller::archive::OUTDATED_CUT_TIME;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::recovery::EPOCHS_SKIPPED;
@@ -16,9 +16,10 @@ use quire_protocol::archive_job::UploadLimits;
 use quire_protocol::cut::Cut;
 use quire_protocol::{Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, is_internal_topic, limits};
 use quire_shard::clock::Clock;
-use quire_shard::metadata_log::Metadata;
+use quire_shard::metadata_log::{Metadata, ProposeError};
 
 use super::Archive;
+use crate::restore_point::UnconfirmedController;
 use crate::tls::certificates::ADMINISTRATOR;
 
 pub(super) const OUTDATED: &str = "this cluster runs on older copies of its data directories, and keeps the bucket's newer catalog; \
@@ -32,7 +33,7 @@ pub trait CatalogHost {
     /// Returns the cluster's id.
     fn cluster_id(&self) -> &str;
     /// Returns the bucket, if the broker has one.
-    fn bucket(&self) -> Result<&dyn Bucket, String>;
+    fn bucket(&self) -> Result<&dyn Bucket, CatalogError>;
     /// Returns a position in the metadata log, and an image that covers at least that.
     fn metadata(&self) -> (u64, Arc<Image>);
     /// Returns the time that an append would get.
@@ -40,9 +41,35 @@ pub trait CatalogHost {
     /// Returns how long earlier restore points are kept; `None` while the clock cannot be trusted with that.
     fn restore_window(&self) -> Option<Duration>;
     /// Fails unless this is still the controller of `term`.
-    fn confirm_controller(&self, term: u64) -> impl Future<Output = Result<(), String>> + Send;
+    fn confirm_controller(&self, term: u64) -> impl Future<Output = Result<(), CatalogError>> + Send;
     /// Changes the metadata.
-    fn propose(&self, request: Request) -> impl Future<Output = Result<(), String>> + Send;
+    fn propose(&self, request: Request) -> impl Future<Output = Result<(), CatalogError>> + Send;
+}
+
+/// Why the catalog was not loaded or updated.
+#[derive(Debug, thiserror::Error)]
+pub enum CatalogError {
+    /// Holds the reason why this broker has no bucket.
+    #[error("{0}")]
+    NoBucket(String),
+    /// A request to the bucket failed.
+    #[error(transparent)]
+    Bucket(#[from] BucketError),
+    /// Another controller may have been elected.
+    #[error("{}", UnconfirmedController)]
+    Unconfirmed,
+    /// The metadata did not record the catalog.
+    #[error(transparent)]
+    Propose(ProposeError),
+    /// The bucket's catalog is ahead of the metadata. A retry does not help.
+    #[error("{}", OUTDATED)]
+    Outdated,
+    /// The metadata reports a later point than this controller has.
+    #[error("the bucket lacks the last cut, so the catalog waits for a new one")]
+    PointLost,
+    /// Holds the partition's name.
+    #[error("partition {0} has not found its newest manifest since the recovery")]
+    NotAdopted(String),
 }
 
 /// Writes the catalogs of one term.
@@ -92,16 +119,16 @@ pub(super) fn object_grace(window: Duration) -> Duration {
 
 impl CatalogWriter {
     /// Continues from the catalog of the previous controller.
-    pub async fn load(host: &impl CatalogHost, term: u64) -> Result<CatalogWriter, String> {
+    pub async fn load(host: &impl CatalogHost, term: u64) -> Result<CatalogWriter, CatalogError> {
         host.confirm_controller(term).await?;
         let (bucket, cluster) = (host.bucket()?, host.cluster_id());
         let (last_index, stored) = match catalog::load_newest(bucket, cluster).await {
             Ok(newest) => (newest.as_ref().map_or(0, |it| it.index), newest),
-            Err(ArchiveError::Bucket(error)) => return Err(error.message),
+            Err(ArchiveError::Bucket(error)) => return Err(error.into()),
             Err(ArchiveError::Damaged { name, why, .. }) => {
                 tracing::warn!(%name, why, "the archive's catalog is damaged; the next cut replaces it");
                 let index = names::catalog_index(&name).unwrap_or_default();
-                (index, catalog::load_intact(bucket, cluster, index).await.map_err(|error| error.message)?)
+                (index, catalog::load_intact(bucket, cluster, index).await?)
             }
         };
         let (position, image) = host.metadata();
@@ -201,9 +228,9 @@ impl CatalogWriter {
     }
 
     /// Stores a catalog if anything in it has changed, and then allows the removal of the objects that only older ones needed.
-    pub async fn update(&mut self, host: &impl CatalogHost) -> Result<(), String> {
+    pub async fn update(&mut self, host: &impl CatalogHost) -> Result<(), CatalogError> {
         if self.is_outdated {
-            return Err(OUTDATED.to_owned());
+            return Err(CatalogError::Outdated);
         }
         self.put(host).await?;
         self.observe_topics(host);
@@ -223,7 +250,7 @@ impl CatalogWriter {
                     > next.cut.as_ref().and_then(|cut| Some(cut.partitions.get(&id)?.stable_end()))
         };
         if image.archived_topics().flat_map(|topic| topic.partition_ids()).any(is_behind) {
-            return Err("the bucket lacks the last cut, so the catalog waits for a new one".to_owned());
+            return Err(CatalogError::PointLost);
         }
         let cuts = risen_cuts(&image, &next);
         let cut_time = next.cut.as_ref().map(Cut::newest_time);
@@ -298,9 +325,9 @@ impl CatalogWriter {
         all
     }
 
-    async fn put(&mut self, host: &impl CatalogHost) -> Result<(), String> {
+    async fn put(&mut self, host: &impl CatalogHost) -> Result<(), CatalogError> {
         let Some(next) = &self.unconfirmed else { return Ok(()) };
-        catalog::store(host.bucket()?, next).await.map_err(|error| error.message)?;
+        catalog::store(host.bucket()?, next).await?;
         if let Err(error) = catalog::remove_others(host.bucket()?, next).await {
             tracing::debug!(%error, "old catalogs stay until the next one is stored");
         }
@@ -314,8 +341,8 @@ impl CatalogHost for Archive {
         &self.cluster_id
     }
 
-    fn bucket(&self) -> Result<&dyn Bucket, String> {
-        Ok(&**Archive::bucket(self).map_err(|error| error.message)?)
+    fn bucket(&self) -> Result<&dyn Bucket, CatalogError> {
+        Ok(&**Archive::bucket(self).map_err(|error| CatalogError::NoBucket(error.message))?)
     }
 
     fn metadata(&self) -> (u64, Arc<Image>) {
@@ -331,12 +358,12 @@ impl CatalogHost for Archive {
         self.clock.now().is_trusted.then_some(self.restore_window)
     }
 
-    async fn confirm_controller(&self, term: u64) -> Result<(), String> {
-        Archive::confirm_controller(self, term).await
+    async fn confirm_controller(&self, term: u64) -> Result<(), CatalogError> {
+        self.restore_points.confirm_controller(term).await.map_err(|_| CatalogError::Unconfirmed)
     }
 
-    async fn propose(&self, request: Request) -> Result<(), String> {
-        self.cluster.metadata.propose(request).await.map(drop).map_err(|error| error.to_string())
+    async fn propose(&self, request: Request) -> Result<(), CatalogError> {
+        self.cluster.metadata.propose(request).await.map(drop).map_err(CatalogError::Propose)
     }
 }
 
@@ -403,12 +430,9 @@ pub fn build_catalog(image: &Image, mut cut: Option<Cut>) -> Catalog {
 }
 
 /// Fails while the metadata does not describe the whole archive.
-pub(super) fn check_ready(image: &Image) -> Result<(), String> {
+pub(super) fn check_ready(image: &Image) -> Result<(), CatalogError> {
     match image.archived_topics().flat_map(|topic| topic.partition_ids()).find(|id| image.must_adopt(*id)) {
-        Some(id) => Err(format!(
-            "partition {} has not found its newest manifest since the recovery",
-            image.partition_name(id)
-        )),
+        Some(id) => Err(CatalogError::NotAdopted(image.partition_name(id))),
         None => Ok(()),
     }
 }

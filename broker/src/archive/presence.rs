@@ -133,7 +133,7 @@ async fn run_round(
     let failed = |error: BucketError| error.message;
     let interval = watch.begin_round();
     bucket.verify().await.map_err(failed)?;
-    archive.confirm_controller(term).await?;
+    archive.restore_points.confirm_controller(term).await.map_err(|error| error.to_string())?;
     // A cluster that is behind the bucket may change nothing else, but it reads objects that the other one could delete.
     let is_writing = !archive.cluster.metadata.image().is_behind_archive();
     let renewal = Renewal { at: archive.clock.now().wall, interval, is_writing };

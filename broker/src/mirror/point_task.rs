@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Mirrors;
 use super::groups::GroupCopier;
-use super::source::{ResponseError, Source};
+use super::source::{ResponseError, Source, SourceError};
 
 const POINT_INTERVAL: Duration = Duration::from_secs(1);
 /// Larger points are requested less often, so that they take at most this much of the link.
@@ -37,7 +37,16 @@ struct TrackedSource {
     term: u64,
     tracker: PointTracker,
     /// Why the last request failed.
-    error: Option<String>,
+    error: Option<FollowError>,
+}
+
+/// Why a request for a point, or the change of the metadata after it, failed.
+#[derive(Debug, thiserror::Error)]
+enum FollowError {
+    #[error(transparent)]
+    Source(#[from] SourceError),
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
 }
 
 impl Points {
@@ -50,7 +59,8 @@ impl Points {
         let sources = lock(&self.0);
         let source = sources.get(source)?;
         let status = source.tracker.status(topic).cloned().unwrap_or_default();
-        Some(PointStatus { delay: source.error.as_deref().map(Arc::from).or(status.delay), ..status })
+        let failure = source.error.as_ref().map(|error| Arc::from(error.to_string()));
+        Some(PointStatus { delay: failure.or(status.delay), ..status })
     }
 
     /// Changes a source's state, unless another term has begun.
@@ -97,7 +107,7 @@ async fn request_points(mirrors: &Mirrors, source: &Source, term: u64) {
 }
 
 /// Returns the time until the next request.
-async fn request_point(mirrors: &Mirrors, source: &Source, term: u64) -> Result<Duration, String> {
+async fn request_point(mirrors: &Mirrors, source: &Source, term: u64) -> Result<Duration, FollowError> {
     let (metadata, name) = (&mirrors.cluster.metadata, source.name());
     let (before, asked_at) = (metadata.image(), mirrors.clock.now());
     let response = source.restore_point(&followed_topics(mirrors, source)).await;
@@ -115,7 +125,7 @@ async fn request_point(mirrors: &Mirrors, source: &Source, term: u64) -> Result<
         }
         Err(error) if error.code() == Some(ResponseError::UnsupportedVersion) => {
             // Another cluster at the source's address says nothing about the copied one.
-            let cluster_id = source.metadata(Some(&[])).await.map_err(|error| error.to_string())?.cluster_id;
+            let cluster_id = source.metadata(Some(&[])).await?.cluster_id;
             let is_copied =
                 image.mirrored_topics().flat_map(|it| &it.mirror).any(|it| *it.cluster_id == cluster_id);
             (
@@ -123,10 +133,10 @@ async fn request_point(mirrors: &Mirrors, source: &Source, term: u64) -> Result<
                 UNSUPPORTED_INTERVAL,
             )
         }
-        Err(error) => return Err(error.to_string()),
+        Err(error) => return Err(error.into()),
     };
     let Some(change) = change.flatten() else { return Ok(interval) };
-    metadata.propose(Request::Mirror(change)).await.map_err(|error| error.to_string())?;
+    metadata.propose(Request::Mirror(change)).await?;
     Ok(Duration::ZERO)
 }
 

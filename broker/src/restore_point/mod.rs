@@ -3,6 +3,7 @@
 //! `steps` runs the steps on all brokers, and `served` takes one whenever a standby asks. `uploads` has the archive's other two
 //! requests, and `peer` encodes and routes them and the steps.
 
+mod error;
 mod peer;
 mod served;
 mod steps;
@@ -20,6 +21,7 @@ use crate::cluster::ClusterView;
 use crate::coordinator::Coordinators;
 use crate::peers::{failure, request_kind};
 use crate::transactions::Transactions;
+pub(crate) use error::UnconfirmedController;
 
 /// This broker's part in points.
 pub(crate) struct RestorePoints {
@@ -87,9 +89,9 @@ impl RestorePoints {
     }
 
     /// Fails unless this broker is still the controller of `term`. Its image then has every change from before the call.
-    pub(crate) async fn confirm_controller(&self, term: u64) -> Result<(), String> {
+    pub(crate) async fn confirm_controller(&self, term: u64) -> Result<(), UnconfirmedController> {
         let is_confirmed = self.cluster.metadata.confirm_leadership(term).await;
-        is_confirmed.then_some(()).ok_or_else(|| "no majority has confirmed the controller".to_owned())
+        if is_confirmed { Ok(()) } else { Err(UnconfirmedController) }
     }
 
     fn uploader(&self) -> Option<Arc<dyn Uploader>> {

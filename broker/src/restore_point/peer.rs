@@ -9,6 +9,7 @@ use quire_protocol::rpc::peer::{CutLeadership, CutRequest, CutResponse, request,
 use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, TopicId, TopicPartition};
 use quire_shard::error::{RequestError, Result};
 
+use super::error::CallError;
 use super::{Purpose, RestorePoints, steps};
 use crate::peers::{PeerError, failure};
 
@@ -52,19 +53,23 @@ impl RestorePoints {
         &self,
         leaders: Leaderships,
         request: impl Fn(LedPartitions) -> PeerRequest,
-    ) -> Result<(), String> {
+    ) -> Result<(), CallError> {
         let calls = leaders.into_iter().map(|(broker, led)| self.call(broker, request(led)));
         join_all(calls).await.into_iter().try_for_each(|result| result.map(drop))
     }
 
-    pub(super) async fn call(&self, broker: BrokerId, request: PeerRequest) -> Result<CutResponse, String> {
+    pub(super) async fn call(
+        &self,
+        broker: BrokerId,
+        request: PeerRequest,
+    ) -> Result<CutResponse, CallError> {
         let request = request::Body::Cut(request.encode());
         // A hold lapses first, so that its response can name the cause.
         match self.cluster.peers.call_for_clients(broker, request, 2 * POINT_TIME_MAX).await {
             Ok(response::Body::Cut(response)) => Ok(response),
-            Ok(_) => Err(format!("broker {broker} sent an unexpected response")),
-            Err(PeerError::Failed { message, .. }) => Err(format!("broker {broker}: {message}")),
-            Err(error) => Err(error.to_string()),
+            Ok(_) => Err(CallError::UnexpectedResponse(broker)),
+            Err(PeerError::Failed { message, .. }) => Err(CallError::Refused { broker, message }),
+            Err(error) => Err(CallError::NoResponse(error)),
         }
     }
 }

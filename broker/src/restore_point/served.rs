@@ -16,6 +16,7 @@ use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep_until};
 
+use super::error::TakeError;
 use super::{Purpose, RestorePoints};
 use crate::peers::PeerError;
 
@@ -34,7 +35,7 @@ pub(super) struct ServedPoints {
 struct TakenPoint {
     began_at: Instant,
     ended_at: Instant,
-    result: Result<Arc<SourcePoint>, String>,
+    result: Result<Arc<SourcePoint>, TakeError>,
 }
 
 impl RestorePoints {
@@ -60,7 +61,7 @@ impl RestorePoints {
         }
     }
 
-    async fn point_after(&self, asked_at: Instant) -> Result<Arc<SourcePoint>, String> {
+    async fn point_after(&self, asked_at: Instant) -> Result<Arc<SourcePoint>, TakeError> {
         let mut last = self.served.last.lock().await;
         if let Some(taken) = &*last {
             if taken.began_at > asked_at {
@@ -74,7 +75,7 @@ impl RestorePoints {
         result
     }
 
-    async fn take_point(&self, now: Instant) -> Result<SourcePoint, String> {
+    async fn take_point(&self, now: Instant) -> Result<SourcePoint, TakeError> {
         let topics = {
             let mut wanted = lock(&self.served.wanted);
             wanted.retain(|_, at| now.saturating_duration_since(*at) < WANTED_FOR);
@@ -83,12 +84,12 @@ impl RestorePoints {
         let metadata = &self.cluster.metadata;
         let quorum = metadata.quorum();
         if !quorum.is_leader() {
-            return Err("the controller has changed".to_owned());
+            return Err(TakeError::NotController);
         }
         let time = self.clock.now().timestamp;
-        let plan = plan_for_standby(&metadata.image(), topics).map_err(|error| error.to_string())?;
+        let plan = plan_for_standby(&metadata.image(), topics)?;
         let notes = self.take(quorum.term, &plan, Purpose::Standby).await?;
-        point_for_standby(&plan, &metadata.image(), time, notes).map_err(|error| error.to_string())
+        Ok(point_for_standby(&plan, &metadata.image(), time, notes)?)
     }
 }
 
@@ -104,7 +105,7 @@ pub(super) async fn respond(
     let point = spawn(async move { points.point_after(asked_at).await })
         .await
         .map_err(|_| RequestError::shutting_down())?;
-    let point = point.map_err(|why| RequestError::unavailable(&why))?;
+    let point = point.map_err(|error| RequestError::unavailable(&error.to_string()))?;
     let point = point.select(|id| topics.contains(&id).then_some(id)).to_stored().encode_to_vec();
     if point.len() >= limits::PEER_MESSAGE_BYTES_MAX - limits::HELLO_BYTES_MAX {
         let limit = limits::PEER_MESSAGE_BYTES_MAX >> 20;

@@ -13,6 +13,7 @@ use quire_protocol::{BrokerId, LeaderEpoch, TopicPartition};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Metadata;
 
+use super::error::{CallError, TakeError};
 use super::peer::{Attempt, PeerRequest, StepRequest};
 use super::{Purpose, RestorePoints};
 
@@ -34,7 +35,7 @@ impl RestorePoints {
         term: u64,
         plan: &PointPlan,
         purpose: Purpose,
-    ) -> Result<Vec<CutNotes>, String> {
+    ) -> Result<Vec<CutNotes>, TakeError> {
         let _turn = self.turn.lock().await;
         let id = PointId(u64::from_le_bytes(random()));
         let attempt = Attempt { id, purpose, is_by_set: plan.is_by_set() };
@@ -59,12 +60,12 @@ async fn send_step(
     attempt: Attempt,
     plan: &PointPlan,
     step: PointStep,
-) -> Result<(), String> {
+) -> Result<(), CallError> {
     let request = |led| PeerRequest::Step(StepRequest { attempt, step, led, position: 0 });
     points.call_leaders(plan.requests(step), request).await
 }
 
-async fn collect(points: &RestorePoints, attempt: Attempt, broker: BrokerId) -> Result<CutNotes, String> {
+async fn collect(points: &RestorePoints, attempt: Attempt, broker: BrokerId) -> Result<CutNotes, TakeError> {
     let mut bytes = Vec::new();
     loop {
         let position = bytes.len() as u64;
@@ -72,8 +73,8 @@ async fn collect(points: &RestorePoints, attempt: Attempt, broker: BrokerId) -> 
         let piece = points.call(broker, PeerRequest::Step(request)).await?;
         bytes.extend_from_slice(&piece.notes);
         if !piece.has_more {
-            let cut = Message::decode(bytes.as_slice()).ok().and_then(CutNotes::from_stored);
-            return cut.ok_or_else(|| format!("broker {broker} sent a malformed cut"));
+            let notes = Message::decode(bytes.as_slice()).ok().and_then(CutNotes::from_stored);
+            return notes.ok_or(TakeError::MalformedNotes(broker));
         }
     }
 }

@@ -9,6 +9,7 @@ use quire_shard::metadata_log::Metadata;
 use tokio::time::{timeout, timeout_at};
 
 use super::RestorePoints;
+use super::error::CallError;
 use super::peer::PeerRequest;
 
 impl RestorePoints {
@@ -34,7 +35,7 @@ impl RestorePoints {
     }
 
     /// Asks leaders to upload these partitions' missing objects again.
-    pub(crate) async fn request_checks(&self, leaders: Leaderships) -> Result<(), String> {
+    pub(crate) async fn request_checks(&self, leaders: Leaderships) -> Result<(), CallError> {
         self.call_leaders(leaders, PeerRequest::CheckObjects).await
     }
 

@@ -91,6 +91,21 @@ struct TopicState {
     status: PointStatus,
 }
 
+/// Why the standby cannot go back to a point. An unnamed field is a partition's name.
+#[derive(Debug, thiserror::Error)]
+enum NotCopied {
+    #[error("the source's restore point lacks \"{topic}\": {why}")]
+    TopicMissing { topic: String, why: String },
+    #[error("{0} has become shorter at the source")]
+    Shortened(String),
+    #[error("{0} is not being copied")]
+    NoCopier(String),
+    #[error("{partition} is copied up to offset {copied} of {end}")]
+    Behind { partition: String, copied: Offset, end: Offset },
+    #[error("the source may have removed records of {0} before they were copied")]
+    RecordsRemoved(String),
+}
+
 #[derive(Debug)]
 struct ReceivedPoint {
     number: u64,
@@ -217,7 +232,7 @@ impl PointTracker {
                 }
                 delay = delay.or(checked.err());
             }
-            let delay = delay.map(Arc::from);
+            let delay = delay.map(|cause| Arc::from(cause.to_string()));
             for id in &set {
                 let state = self.topics.get_mut(id).expect("the sets have only these topics");
                 (state.is_halted, state.status.delay) = (is_halted, delay.clone());
@@ -347,36 +362,32 @@ impl ReceivedPoint {
         image: &Image,
         topic: &Topic,
         copies: &BTreeMap<TopicPartition, CopiedEnd>,
-    ) -> Result<(), String> {
+    ) -> Result<(), NotCopied> {
         if !self.has_topic(topic.id) {
             let why = self.missing.get(&topic.id).map_or("it is new here", String::as_str);
-            return Err(format!("the source's restore point lacks \"{}\": {why}", topic.name));
+            return Err(NotCopied::TopicMissing { topic: topic.name.to_string(), why: why.to_owned() });
         }
         let stored = topic.mirror.as_ref().and_then(|mirror| mirror.copied_point());
         for (id, partition) in self.partitions_of(topic.id) {
             let stored_end = stored.map_or(Offset::ZERO, |stored| stored.partition(id.partition).end);
             let name = || image.partition_name(*id);
             if partition.end < stored_end {
-                return Err(format!("{} has become shorter at the source", name()));
+                return Err(NotCopied::Shortened(name()));
             }
             match copies.get(id) {
                 _ if partition.end == stored_end || mutant::is_on(Mutant::PointWhollyCopied) => {}
-                None => return Err(format!("{} is not being copied", name())),
+                None => return Err(NotCopied::NoCopier(name())),
                 Some(copy) if copy.end.max(copy.gap_end) < partition.end => {
-                    return Err(format!(
-                        "{} is copied up to offset {} of {}",
-                        name(),
-                        copy.end,
-                        partition.end
-                    ));
+                    return Err(NotCopied::Behind {
+                        partition: name(),
+                        copied: copy.end,
+                        end: partition.end,
+                    });
                 }
                 Some(copy)
                     if copy.unbroken_since > self.asked_at && !mutant::is_on(Mutant::PointAfterRemovals) =>
                 {
-                    return Err(format!(
-                        "the source may have removed records of {} before they were copied",
-                        name()
-                    ));
+                    return Err(NotCopied::RecordsRemoved(name()));
                 }
                 Some(_) => {}
             }

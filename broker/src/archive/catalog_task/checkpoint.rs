@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use prost::Message;
+use quire_archive::BucketError;
 use quire_archive::catalog::Catalog;
 use quire_archive::inventory::Inventory;
 use quire_base::random::random;
@@ -73,6 +74,19 @@ struct Progress {
     delay: String,
     /// The result of the last check of objects, if it failed.
     damage: Option<String>,
+}
+
+/// Why a catalog's objects were not all found.
+#[derive(Debug, thiserror::Error)]
+enum CheckError {
+    #[error("{0}")]
+    NoBucket(String),
+    #[error(transparent)]
+    Bucket(#[from] BucketError),
+    #[error(
+        "{partition}: {damage}; the leader uploads it again if its disk has the records, or else put the object back or trim past it"
+    )]
+    Damaged { partition: String, damage: String },
 }
 
 impl Default for Checkpoints {
@@ -199,8 +213,8 @@ pub(super) async fn check_stored(archive: &Archive) {
                     .send_if_modified(|it| it.take_if(|(last, _)| *last <= covered).is_some());
                 pause = BACKOFF.first;
             }
-            Err(why) => {
-                checkpoints.progress.send_modify(|progress| progress.damage = Some(why));
+            Err(error) => {
+                checkpoints.progress.send_modify(|progress| progress.damage = Some(error.to_string()));
                 sleep(pause).await;
                 pause = BACKOFF.after(pause).min(CLIENT_SILENCE_MAX);
             }
@@ -209,8 +223,8 @@ pub(super) async fn check_stored(archive: &Archive) {
 }
 
 /// Fails with the first missing object, after asking the leaders to upload such objects again.
-async fn check_objects(archive: &Archive, catalog: &Catalog) -> Result<(), String> {
-    let bucket = &**archive.bucket().map_err(|error| error.message)?;
+async fn check_objects(archive: &Archive, catalog: &Catalog) -> Result<(), CheckError> {
+    let bucket = &**archive.bucket().map_err(|error| CheckError::NoBucket(error.message))?;
     let mut checks = Vec::new();
     for (id, head) in catalog.heads() {
         checks.push(async move {
@@ -218,7 +232,7 @@ async fn check_objects(archive: &Archive, catalog: &Catalog) -> Result<(), Strin
         });
     }
     let checked = stream::iter(checks).buffered(PARTITIONS_AT_ONCE).try_collect::<Vec<_>>().await;
-    let damaged = Vec::from_iter(checked.map_err(|error| error.message)?.into_iter().flatten());
+    let damaged = Vec::from_iter(checked?.into_iter().flatten());
     let Some((first, damage)) = damaged.first() else { return Ok(()) };
     let image = archive.cluster.metadata.image();
     let mut leaders = Leaderships::new();
@@ -230,10 +244,7 @@ async fn check_objects(archive: &Archive, catalog: &Catalog) -> Result<(), Strin
     }
     // An older leader refuses the request, and the damage is the more useful cause.
     let _ = archive.restore_points.request_checks(leaders).await;
-    Err(format!(
-        "{}: {damage}; the leader uploads it again if its disk has the records, or else put the object back or trim past it",
-        image.partition_name(*first)
-    ))
+    Err(CheckError::Damaged { partition: image.partition_name(*first), damage: damage.to_string() })
 }
 
 /// Serves the request that a broker has passed on.

@@ -21,7 +21,7 @@ use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Archive;
-use super::catalog::{CatalogWriter, OUTDATED, check_ready};
+use super::catalog::{CatalogError, CatalogWriter, OUTDATED, check_ready};
 use super::presence::{CONFLICT, Ownership};
 use crate::findings::{Finding, HealthCheck, RoundedDuration};
 use crate::peers::request_kind;
@@ -162,7 +162,7 @@ impl Term {
                     lock(&archive.catalog_state.stored).note_times(&writer);
                     (self.loaded, self.catalogs) = (Some((writer, schedule)), CatalogTimer::default());
                 }
-                Err(why) => self.catalogs.on_failure(now(), why),
+                Err(error) => self.catalogs.on_failure(now(), &error),
             }
         }
         if self.loaded.as_mut().is_some_and(|(writer, _)| writer.observe_topics(archive)) {
@@ -186,7 +186,7 @@ impl Term {
                 stored.removable = writer.removable_topics();
                 archive.catalog_state.checkpoints.on_stored(self.covered, writer.stored.as_ref());
             }
-            Err(why) => self.catalogs.on_failure(now(), why),
+            Err(error) => self.catalogs.on_failure(now(), &error),
         }
     }
 
@@ -210,7 +210,8 @@ impl Term {
                 Ok(notes) => {
                     schedule.finish(&plan, [&before, &metadata.image()], (ended_at, now.timestamp), notes)
                 }
-                Err(why) => {
+                Err(error) => {
+                    let why = error.to_string();
                     tracing::debug!(why, "the archive's cut is tried again");
                     schedule.give_up(&plan, ended_at, &why);
                 }
@@ -274,7 +275,8 @@ impl CatalogTimer {
         self.delay = Some((self.delay.take().map_or(now, |(since, _)| since), why));
     }
 
-    fn on_failure(&mut self, now: Time, why: String) {
+    fn on_failure(&mut self, now: Time, error: &CatalogError) {
+        let why = error.to_string();
         tracing::debug!(why, "the archive's catalog is tried again");
         let pause = self.retry.map_or(BACKOFF.first, |(_, pause)| BACKOFF.after(pause));
         (self.last_done, self.retry) = (None, Some((now + pause, pause)));
@@ -321,10 +323,6 @@ impl Archive {
     /// Gives a point that is under way some time to upload the records that a trim is about to delete.
     pub(crate) async fn wait_for_point(&self, time_max: Duration) {
         self.restore_points.wait_for_upload(time_max.min(TRIM_HOLD_MAX)).await;
-    }
-
-    pub(super) async fn confirm_controller(&self, term: u64) -> Result<(), String> {
-        self.restore_points.confirm_controller(term).await
     }
 
     /// On the controller, returns how much a restore would lose of the oldest topic, and the most by which that exceeds a topic's interval.

@@ -10,7 +10,7 @@ use quire_engine::group::Groups;
 use quire_engine::group::request::SourceOffset;
 use quire_protocol::cut::Cut;
 use quire_protocol::rpc::peer::{PointOffsetsRequest, PointOffsetsResponse, request, response};
-use quire_protocol::{OFFSETS_TOPIC, Offset, TopicId, TopicPartition, group_name, limits};
+use quire_protocol::{BrokerId, OFFSETS_TOPIC, Offset, TopicId, TopicPartition, group_name, limits};
 use quire_shard::clock::Clock;
 use quire_shard::metadata_log::Metadata;
 
@@ -18,6 +18,24 @@ use super::changes::{OffsetsByGroup, changed_offsets};
 use super::snapshot::{Purpose, Snapshot};
 use super::{GroupCopier, LastRound};
 use crate::coordinator::topic::{ensure_offsets_topic, partition_of};
+use crate::peers::PeerError;
+
+/// Why the groups did not get the released offsets. The next round tries again.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PointOffsetsError {
+    #[error("{0}")]
+    NoOffsetsTopic(String),
+    #[error("there is no controller")]
+    NoController,
+    #[error(transparent)]
+    Peer(PeerError),
+    #[error("broker {0} sent the response to another request")]
+    UnexpectedResponse(BrokerId),
+    #[error("the offsets are malformed")]
+    Malformed,
+    #[error("a group coordinator has moved")]
+    CoordinatorMoved,
+}
 
 impl GroupCopier {
     /// Writes the changes among the offsets that the controller has released for these topics.
@@ -25,9 +43,11 @@ impl GroupCopier {
         &self,
         source: &str,
         topics: Vec<Arc<Topic>>,
-    ) -> Result<LastRound, String> {
+    ) -> Result<LastRound, PointOffsetsError> {
         let metadata = &self.mirrors.cluster.metadata;
-        ensure_offsets_topic(metadata).await.map_err(|error| error.message)?;
+        ensure_offsets_topic(metadata)
+            .await
+            .map_err(|error| PointOffsetsError::NoOffsetsTopic(error.message))?;
         let mut snapshot = Snapshot {
             led: self.led_partitions(&metadata.image()),
             ..Snapshot::new(Purpose::Follow, topics)
@@ -37,7 +57,7 @@ impl GroupCopier {
         let mut cut = Message::decode(response.cut)
             .ok()
             .and_then(Cut::from_stored)
-            .ok_or("the offsets are malformed")?;
+            .ok_or(PointOffsetsError::Malformed)?;
         cut.retain(|id, _| snapshot.topics.contains_key(&id.topic));
         let taken_at = BTreeMap::from_iter(cut.topics().into_iter().filter_map(|topic| {
             let age = Duration::from_millis(response.now.saturating_sub(cut.time_of(topic).0).max(0) as u64);
@@ -48,7 +68,7 @@ impl GroupCopier {
 
         let written = self.written.lock().await;
         if snapshot.led != self.led_partitions(&metadata.image()) {
-            return Err("a group coordinator has moved".to_owned());
+            return Err(PointOffsetsError::CoordinatorMoved);
         }
         snapshot.add_point(
             &cut,
@@ -118,15 +138,15 @@ impl GroupCopier {
         &self,
         source: &str,
         coordinators: Vec<u32>,
-    ) -> Result<PointOffsetsResponse, String> {
+    ) -> Result<PointOffsetsResponse, PointOffsetsError> {
         let cluster = &self.mirrors.cluster;
-        let controller = cluster.controller().ok_or("there is no controller")?;
+        let controller = cluster.controller().ok_or(PointOffsetsError::NoController)?;
         let request =
             request::Body::PointOffsets(PointOffsetsRequest { source: source.to_owned(), coordinators });
         match cluster.peers.call_for_clients(controller, request, limits::PEER_MESSAGE_TIME_MAX).await {
             Ok(response::Body::PointOffsets(response)) => Ok(response),
-            Ok(_) => Err(format!("broker {controller} sent the response to another request")),
-            Err(error) => Err(error.to_string()),
+            Ok(_) => Err(PointOffsetsError::UnexpectedResponse(controller)),
+            Err(error) => Err(PointOffsetsError::Peer(error)),
         }
     }
 }

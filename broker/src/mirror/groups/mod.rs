@@ -152,7 +152,9 @@ impl GroupCopier {
                 RoundKind::Source => {
                     self.copy_once(source, topics, &mut missing).await.map(Snapshot::into_round)
                 }
-                RoundKind::Points => self.copy_from_points(source.name(), topics).await,
+                RoundKind::Points => {
+                    self.copy_from_points(source.name(), topics).await.map_err(|error| error.to_string())
+                }
                 RoundKind::ShareSettings => {
                     let warnings = self.copy_share_settings(source, &topics).await;
                     warnings.map(|warnings| LastRound { warnings, ..LastRound::default() })

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
 use quire_archive::Bucket;
-use quire_broker::simulation::{CatalogHost, CatalogWriter};
+use quire_broker::simulation::{CatalogError, CatalogHost, CatalogWriter};
 use quire_engine::Time;
 use quire_engine::controller::{Image, Request};
 use quire_engine::coordination::RequestId;
@@ -103,7 +103,7 @@ impl CatalogHost for Host {
         &self.cluster_id
     }
 
-    fn bucket(&self) -> Result<&dyn Bucket, String> {
+    fn bucket(&self) -> Result<&dyn Bucket, CatalogError> {
         Ok(&*self.bucket)
     }
 
@@ -119,11 +119,11 @@ impl CatalogHost for Host {
         Some(RESTORE_WINDOW)
     }
 
-    async fn confirm_controller(&self, _: u64) -> Result<(), String> {
+    async fn confirm_controller(&self, _: u64) -> Result<(), CatalogError> {
         wait_for(|| self.lock().is_confirmed.then_some(Ok(()))).await
     }
 
-    async fn propose(&self, request: Request) -> Result<(), String> {
+    async fn propose(&self, request: Request) -> Result<(), CatalogError> {
         self.lock().proposals.push(request);
         Ok(())
     }
