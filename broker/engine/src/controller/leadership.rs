@@ -36,7 +36,7 @@ impl<'a> ReconcileContext<'a> {
         ReconcileContext { image, topic, suspect: None, restarted: None }
     }
 
-    fn min_in_sync(&self) -> usize {
+    pub fn min_in_sync(&self) -> usize {
         self.topic.config.min_insync_replicas as usize
     }
 
@@ -61,7 +61,7 @@ pub(super) fn reconcile_partition(
         draft.suspects.retain(|id| *id != suspect);
         draft.suspects.push(suspect);
     }
-    reassignment::complete_if_in_sync(&mut draft);
+    reassignment::complete_if_in_sync(context, &mut draft);
     draft.eligible = eligible_replicas(context, before, &draft);
     if context.restarted.is_some_and(|id| draft.eligible.contains(&id)) {
         draft.witnesses =
@@ -69,7 +69,7 @@ pub(super) fn reconcile_partition(
     }
     let is_unclean = ensure_leader(context, &mut draft);
     // The election may have put the last missing target replica into the ISR.
-    reassignment::complete_if_in_sync(&mut draft);
+    reassignment::complete_if_in_sync(context, &mut draft);
     let is_enough = draft.in_sync.len() >= context.min_in_sync();
     let Partition { replicas, eligible, suspects, in_sync, .. } = &mut draft;
     eligible.retain(|id| !is_enough && replicas.contains(id));

@@ -4,7 +4,7 @@
 
 use quire_protocol::{BrokerId, limits};
 
-use super::image::{Image, Partition, Topic};
+use super::image::{BrokerState, Image, Partition, Topic};
 use super::leadership::{ReconcileContext, partitions_record, reconcile_partition};
 use super::records::Record;
 use super::refusal::Result;
@@ -35,9 +35,8 @@ fn may_lose_records(before: &Partition, after: &Partition) -> bool {
     after.eligible.is_empty() && before.replicas.iter().any(|id| !after.replicas.contains(id))
 }
 
-pub(super) fn complete_if_in_sync(partition: &mut Partition) {
-    let is_caught_up = partition.target_replicas().all(|id| partition.in_sync.contains(&id));
-    if !partition.is_reassigning() || !is_caught_up {
+pub(super) fn complete_if_in_sync(context: ReconcileContext<'_>, partition: &mut Partition) {
+    if !partition.is_reassigning() || !is_caught_up(context, partition) {
         return;
     }
     let removed = std::mem::take(&mut partition.removing);
@@ -45,6 +44,28 @@ pub(super) fn complete_if_in_sync(partition: &mut Partition) {
     partition.original.clear();
     partition.replicas.retain(|id| !removed.contains(id));
     partition.in_sync.retain(|id| !removed.contains(id));
+}
+
+/// Whether the target replicas can take over.
+///
+/// A replica that stays on a full disk cannot catch up until other moves have freed space there, so the moves would wait for
+/// each other. A reassignment ends without it if the partition can commit, and no in-sync copy goes without a replacement.
+fn is_caught_up(context: ReconcileContext<'_>, partition: &Partition) -> bool {
+    let (in_sync, behind): (Vec<_>, Vec<_>) =
+        partition.target_replicas().partition(|id| partition.in_sync.contains(id));
+    if behind.is_empty() {
+        return true;
+    }
+
+    let cannot_write = |id: BrokerId| {
+        context
+            .image
+            .broker(id)
+            .is_some_and(|broker| broker.state == BrokerState::Relieved && !broker.is_slow)
+    };
+    behind.iter().all(|id| cannot_write(*id) && !partition.adding.contains(id))
+        && in_sync.len() >= context.min_in_sync()
+        && partition.in_sync.len() - in_sync.len() <= partition.adding.len()
 }
 
 /// Returns the partition with both current and target replicas. Replicas that only an earlier target named stay until the

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use quire_protocol::{BrokerId, TopicPartition, is_internal_topic};
 
 use super::balance::{BrokerCounts, BrokerPair, ChainSearch};
-use super::image::Image;
+use super::image::{BrokerState, Image};
 use super::usage::Usage;
 
 /// A smaller difference between two brokers is not worth a copy.
@@ -77,6 +77,8 @@ struct DraftPlan<'a> {
     image: &'a Image,
     /// The brokers that can take replicas.
     destinations: Vec<BrokerId>,
+    /// The brokers with full disks. They give up replicas, and take none.
+    full: Vec<BrokerId>,
     /// The partitions that can move, topic by topic.
     partitions: Vec<PartitionDraft>,
     topics: Vec<TopicDraft>,
@@ -104,6 +106,10 @@ impl<'a> DraftPlan<'a> {
             image.brokers().map(|broker| (broker.id, BrokerLoad::default())).collect();
         let destinations =
             loads.keys().copied().filter(|id| image.is_fully_active(*id) && !without.contains(id)).collect();
+        let relieved =
+            image.brokers().filter(|broker| broker.state == BrokerState::Relieved).map(|broker| broker.id);
+        let full =
+            relieved.filter(|id| usage.disks.get(id).is_some_and(|disk| disk.spare_bytes() == 0)).collect();
         let (mut partitions, mut topics) = (Vec::new(), Vec::new());
         for topic in image.topics() {
             let first = partitions.len();
@@ -130,7 +136,7 @@ impl<'a> DraftPlan<'a> {
                 replicas,
             });
         }
-        DraftPlan { image, destinations, partitions, topics, loads }
+        DraftPlan { image, destinations, full, partitions, topics, loads }
     }
 
     /// Moves replicas off the brokers that leave, and off racks that hold more of their partition than necessary.
@@ -297,8 +303,12 @@ impl<'a> DraftPlan<'a> {
         weight: impl Fn(BrokerId) -> u64,
         mut step: impl FnMut(BrokerPair) -> Option<T>,
     ) -> Option<(T, BrokerPair)> {
-        let mut sorted: Vec<_> =
-            self.destinations.iter().map(|id| (weight(*id), self.loads[id].replicas, *id)).collect();
+        let mut sorted: Vec<_> = self
+            .destinations
+            .iter()
+            .chain(&self.full)
+            .map(|id| (weight(*id), self.loads[id].replicas, *id))
+            .collect();
         sorted.sort_unstable();
         sorted.iter().rev().find_map(|(most, _, from)| {
             let lighter = sorted.iter().take_while(|(least, ..)| least + 2 <= *most);
@@ -313,7 +323,21 @@ impl<'a> DraftPlan<'a> {
     }
 
     fn can_move(&self, at: usize, route: BrokerPair) -> bool {
-        route.can_move(self.image, &self.partitions[at].replicas)
+        let draft = &self.partitions[at];
+        if self.full.contains(&route.to)
+            || (self.full.contains(&route.from) && self.is_needed_in_sync(draft.id, route.from))
+        {
+            return false;
+        }
+        route.can_move(self.image, &draft.replicas)
+    }
+
+    /// Whether the replica is one of too few in-sync ones. Its move would not end while the others lack the space to catch up.
+    fn is_needed_in_sync(&self, id: TopicPartition, broker: BrokerId) -> bool {
+        self.image.topic(id.topic).zip(self.image.partition(id)).is_some_and(|(topic, partition)| {
+            partition.in_sync.contains(&broker)
+                && partition.in_sync.len() < topic.config.min_insync_replicas as usize
+        })
     }
 
     fn keeps_topic_balanced(&self, at: usize, route: BrokerPair) -> bool {

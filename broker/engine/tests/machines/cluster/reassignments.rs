@@ -70,6 +70,26 @@ fn a_reassignment_of_an_older_controller_is_corrected_and_cancelled() {
     assert_eq!(cluster.partition(id).replicas, broker_ids(&[0, 1, 2]));
 }
 
+/// Regression: the moves that would free full disks waited for replicas on those disks.
+#[test]
+fn a_move_does_not_wait_for_a_replica_that_stays_on_a_full_disk() {
+    for (min_in_sync, target, in_sync, has_ended) in [
+        ("2", &[0, 1, 3][..], &[0, 3][..], true),
+        ("2", &[3, 1, 2], &[0, 3], false),
+        ("1", &[0, 1, 4], &[0, 2], false),
+        ("1", &[0, 1], &[0, 2], false),
+    ] {
+        let (mut cluster, id) = Cluster::with_three_brokers(min_in_sync);
+        (3..5).for_each(|broker| cluster.start_broker(broker));
+        [1, 2, 4].into_iter().for_each(|broker| cluster.demote_broker(broker));
+        cluster.change_in_sync(id, &[0, 2]);
+
+        cluster.reassign(id, Some(target));
+        cluster.change_in_sync(id, in_sync);
+        assert_eq!(!cluster.partition(id).is_reassigning(), has_ended, "{target:?}");
+    }
+}
+
 fn random_target(random: &mut SplitMix64) -> Vec<BrokerId> {
     let mut free = Vec::from_iter((0..BROKERS).map(BrokerId));
     (0..=random.below(4)).map(|_| free.swap_remove(random.below(free.len() as u64) as usize)).collect()

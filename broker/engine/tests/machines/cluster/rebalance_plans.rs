@@ -63,6 +63,19 @@ fn rebalance_gives_a_new_broker_its_share_of_each_topic() {
     assert_eq!((cluster.replica_counts(&empty), cluster.replica_counts(&orders)), (vec![12; 4], vec![3; 4]));
 }
 
+/// Regression: full brokers are relieved, and the plan moved no replica of a relieved broker.
+#[test]
+fn rebalance_moves_replicas_off_full_brokers() {
+    let mut cluster = Cluster::on_racks("aaa");
+    let orders = cluster.add_topic("orders", 8, 3);
+    (0..3).for_each(|broker| cluster.demote_broker(broker));
+    orders.iter().for_each(|id| cluster.catch_up(*id));
+
+    cluster.add_broker('a');
+    cluster.rebalance(&disk_usage(&orders, 0));
+    assert_eq!(cluster.replica_counts(&orders), [6; 4]);
+}
+
 #[test]
 fn large_replicas_are_exchanged_for_small_ones() {
     for (topics, partitions) in [(1, 8), (8, 1)] {
