@@ -14,7 +14,7 @@ use quire_engine::Time;
 use quire_engine::machine::EventMachine;
 use quire_engine::mutant::{self, Mutant};
 use quire_engine::replication::{EpochEnd, Follower, FollowerAction, FollowerInput, FollowerStart, Join};
-use quire_protocol::frame::{self, Chain};
+use quire_protocol::frame::{self, Chain, FrameHeader};
 use quire_protocol::replicate::{LeaderMessage, Progress};
 use quire_protocol::{BrokerId, LeaderEpoch, Offset};
 use quire_storage::{AppendErrorKind, AppendFramesErrorKind, JobEffects, Residency};
@@ -443,11 +443,14 @@ impl FollowerRole {
             }
             return;
         }
+        let is_recovery =
+            core.log.is_limited_by_floor() && self.is_awaited_by_new_leader(core, &self.queued[0]);
         let bytes_max = core.append_bytes_max();
         let mut bytes = 0;
         let mut count = 0;
         for frame in &self.queued {
-            if count > 0 && bytes + frame.len() > bytes_max {
+            let ends_recovery = is_recovery && !self.is_awaited_by_new_leader(core, frame);
+            if count > 0 && (bytes + frame.len() > bytes_max || ends_recovery) {
                 break;
             }
             bytes += frame.len();
@@ -473,9 +476,20 @@ impl FollowerRole {
                 for frame in error.frames.into_iter().rev() {
                     self.queued.push_front(frame);
                 }
+                if is_recovery {
+                    core.log.allocate_from_floor();
+                }
                 self.on_append_error(core, now, &error.kind);
             }
         }
+    }
+
+    /// Whether the frame is an uncommitted one of an earlier leader epoch. Until the leader has committed those, it reports no
+    /// end offset and refuses a trim, so a full cluster could not free its disks.
+    fn is_awaited_by_new_leader(&self, core: &PartitionCore, frame: &[u8]) -> bool {
+        self.watermarks.is_some_and(|(high_watermark, _)| high_watermark <= core.log.end_offset())
+            && FrameHeader::parse(frame)
+                .is_ok_and(|header| header.leader_epoch < self.follower.leader_epoch())
     }
 
     fn on_append_error(&mut self, core: &mut PartitionCore, now: Now, kind: &AppendFramesErrorKind) {

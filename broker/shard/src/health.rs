@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use quire_engine::Time;
@@ -17,7 +17,7 @@ use quire_engine::controller::slowness::{self, TimesReport};
 use quire_engine::replication::DamageRate;
 use quire_protocol::sync::lock;
 use quire_protocol::{BrokerId, TopicPartition, limits};
-use quire_storage::{JobKind, ResourceShortage};
+use quire_storage::{JobKind, ResourceShortage, SpaceFloor};
 
 use crate::ShardMetrics;
 use crate::metadata_log::Metadata;
@@ -107,6 +107,7 @@ pub struct DiskHealth {
     patience: Duration,
     /// Each shard's [`WriteBlocker`] as a number, or 0.
     blockers: Box<[AtomicU8]>,
+    floor: OnceLock<SpaceFloor>,
     /// When each thread started to wait for the disk, in nanoseconds after `origin`; 0 if it is not waiting.
     waiting: Box<[AtomicU64]>,
     slow: Mutex<SlowDisk>,
@@ -131,6 +132,7 @@ impl DiskHealth {
             origin: Instant::now(),
             patience,
             blockers: (0..shards).map(|_| AtomicU8::new(0)).collect(),
+            floor: OnceLock::new(),
             waiting: (0..shards + flushers).map(|_| AtomicU64::new(0)).collect(),
             slow: Mutex::default(),
             damage: Mutex::default(),
@@ -139,6 +141,11 @@ impl DiskHealth {
             acks: Mutex::default(),
             metadata,
         })
+    }
+
+    /// Makes the disk count as full at this floor, even before an append has failed.
+    pub(super) fn watch_floor(&self, floor: SpaceFloor) {
+        self.floor.set(floor).expect("a broker has one floor");
     }
 
     /// Returns why the broker cannot write records, if it cannot.
@@ -152,7 +159,9 @@ impl DiskHealth {
         let blockers =
             self.blockers.iter().filter_map(|it| WriteBlocker::from_number(it.load(Ordering::Relaxed)));
         let is_damaging = lock(&self.damage).is_failing(Time::after_origin(now));
+        let is_full = self.floor.get().is_some_and(SpaceFloor::is_reached);
         blockers
+            .chain(is_full.then_some(WriteBlocker::DiskFull))
             .chain(is_slow.then_some(WriteBlocker::Slow))
             .chain(is_damaging.then_some(WriteBlocker::Damaging))
             .max()

@@ -81,6 +81,12 @@ impl Shard {
     /// Returns the options with which a partition's log is opened.
     pub(super) fn open_options(&self, shared: &SharedPartition) -> LogOptions {
         let options = log_options(&shared.config(), &shared.assignment(), &self.limits);
-        LogOptions { journal: self.journaled.journal.clone(), ..options }
+        let floor = match &self.floor {
+            Some(floor) if quire_protocol::is_internal_topic(shared.topic_name()) => {
+                Some(floor.for_internal_topic())
+            }
+            floor => floor.clone(),
+        };
+        LogOptions { journal: self.journaled.journal.clone(), floor, ..options }
     }
 }

@@ -88,7 +88,7 @@ use quire_engine::Time;
 use quire_engine::replication::{Completeness, Progress};
 use quire_protocol::{BrokerId, ErrorCode, TopicId, TopicPartition};
 use quire_storage::disk::Disk;
-use quire_storage::{CloseError, JobDone, OpenError, RecoveryReport, ResourceShortage};
+use quire_storage::{CloseError, JobDone, OpenError, RecoveryReport, ResourceShortage, SpaceFloor};
 use tokio::sync::oneshot;
 
 use crate::clock::Now;
@@ -171,6 +171,7 @@ pub struct Shard {
     journaled: JournaledLogs,
     idle: IdleLogs,
     backlog: RecoveryBacklog,
+    floor: Option<SpaceFloor>,
     producer_memory: ProducerMemory,
     closing: Option<ShardShutdown>,
     metrics: Arc<ShardMetrics>,
@@ -250,6 +251,7 @@ impl Shard {
             journaled: JournaledLogs::default(),
             idle: IdleLogs::new(limits.idle_checkpoint_pause),
             backlog: RecoveryBacklog::new(RecoveryBudget::new(1)),
+            floor: None,
             producer_memory: ProducerMemory::new(ProducerBudget::new(usize::MAX, 1)),
             closing: None,
             metrics,

@@ -10,8 +10,8 @@ use std::time::Duration;
 use quire_base::tasks::spawn_blocking;
 use quire_base::threads;
 use quire_protocol::{BrokerId, limits};
-use quire_storage::Journal;
 use quire_storage::disk::Disk;
+use quire_storage::{Journal, SpaceFloor};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::assign::Assigner;
@@ -43,6 +43,8 @@ pub struct ShardsOptions {
     pub dir: PathBuf,
     /// The journal that takes the logs' small syncs. The caller closes it after the shards.
     pub journal: Option<Journal>,
+    /// The free space that the logs leave on the disk.
+    pub floor: Option<SpaceFloor>,
     /// The number of shards, at least 1. More than the number of cores gains nothing.
     pub shards: usize,
     /// The number of flushers, and of threads that open logs; `None`: the defaults.
@@ -104,6 +106,9 @@ impl Shards {
         let opener_count = options.disk_threads.map_or(limits::OPENERS, NonZero::get);
         let health =
             DiskHealth::new(options.shards, flusher_count + 1, options.replica_lag, Arc::clone(&metadata));
+        if let Some(floor) = &options.floor {
+            health.watch_floor(floor.clone());
+        }
         let (queue, flushers) = Flushers::start(flusher_count, opener_count, &options.metrics, &health)?;
         let producer_budget = ProducerBudget::new(options.producer_bytes, options.shards);
         let recovery_budget = RecoveryBudget::new(options.shards);
@@ -197,6 +202,7 @@ fn start_shard(
         ..Limits::default()
     };
     let mut shard = Shard::new(now, options.broker, store, options.retention_interval, limits, metrics);
+    shard.floor.clone_from(&options.floor);
     shard.limit_producers(Arc::clone(producer_budget));
     shard.backlog = RecoveryBacklog::new(Arc::clone(recovery_budget));
     if let Some(journal) = &options.journal {

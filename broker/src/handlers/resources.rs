@@ -7,6 +7,7 @@ use quire_base::tasks::blocking;
 use quire_engine::controller::Image;
 use quire_engine::controller::usage::DiskSpace;
 use quire_protocol::{BrokerId, Timestamp, limits};
+use quire_shard::WriteBlocker;
 use quire_shard::clock::Clock;
 
 use super::context::Context;
@@ -31,10 +32,12 @@ pub(crate) fn update_findings(context: &Context, disk: Option<DiskSpace>) {
     let expiry = context.features.certificates.expiry();
     let longest =
         context.partitions.open_handles().iter().map(|it| (it.reader().segment_count(), it.id())).max();
+    let is_full = context.partitions.health().write_blocker() == Some(WriteBlocker::DiskFull);
     let mut findings = vec![
         context.cluster.quorum_finding(),
         context.cluster.slowness_finding(),
         disk.and_then(|disk| disk_finding(broker, disk)),
+        is_full.then(|| full_disk_finding(broker)),
         longest.and_then(|(segments, id)| segments_finding(&image.partition_name(id), segments)),
         expiry.broker.and_then(|end| expiry_warning(now, end)).map(|when| Finding {
             summary: format!("the certificate of broker {broker} was not renewed"),
@@ -75,6 +78,20 @@ fn disk_finding(broker: BrokerId, disk: DiskSpace) -> Option<Finding> {
         ),
         needs_action: false,
     })
+}
+
+/// The advice names no topic, because only the operator knows which records may go.
+fn full_disk_finding(broker: BrokerId) -> Finding {
+    Finding {
+        summary: format!("the disk of broker {broker} is full"),
+        detail: "writes resume by themselves once there is room; enlarge the disk, or add a broker and run \
+                 'quire cluster rebalance --execute'; or find a large topic with 'quire topic list', and give up its records: \
+                 'quire topic alter TOPIC --config retention.ms=MS', 'quire topic trim TOPIC --before end' or \
+                 'quire topic delete TOPIC --purge'"
+            .to_owned(),
+        // The status already counts a broker that cannot write as a fault.
+        needs_action: false,
+    }
 }
 
 fn segments_finding(partition: &str, segments: usize) -> Option<Finding> {

@@ -5,6 +5,7 @@
 
 mod credentials;
 mod deleted_topics;
+mod disk_space;
 mod error;
 mod features;
 mod journal;
@@ -21,7 +22,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quire_base::tasks::spawn;
+use quire_base::tasks::{blocking, spawn};
 use quire_base::threads;
 use quire_engine::controller::Image;
 use quire_protocol::{BrokerId, limits};
@@ -92,6 +93,8 @@ impl Running {
         descriptors::raise_limit();
         crate::raft::prebuild_histograms();
         let clock = SystemClock::for_cluster_member();
+        let reserve = disk_space::Reserve::new(Arc::clone(&disk), &settings.broker.data_dir);
+        blocking(move || reserve.release_for_start()).await;
         let (directory, member) = open_data_directory(&settings, Arc::clone(&disk), &clock).await?;
         if settings.tls.anonymous {
             tracing::warn!(

@@ -8,11 +8,12 @@ use quire_engine::controller::{Level, RegisterBroker};
 use quire_shard::clock::SystemClock;
 use quire_shard::metadata_log::Metadata;
 use quire_shard::{LatePartitions, Outgoing, ScrubOptions, Shards, ShardsOptions};
-use quire_storage::Journal;
 use quire_storage::disk::Disk;
+use quire_storage::{Journal, SpaceFloor};
 use tokio::sync::{mpsc, watch};
 
 use super::credentials::{move_ca_key_to_metadata, start_certificate_renewal};
+use super::disk_space::{Reserve, SpaceMonitor};
 use super::error::StartError;
 use super::features::{self, EarlyFeatures};
 use super::journal::OpenJournal;
@@ -31,6 +32,7 @@ pub(super) struct OpenStorage {
     pub(super) clock: SystemClock,
     pub(super) shards: Shards,
     journal: OpenJournal,
+    space: SpaceMonitor,
     pub(super) cluster: Box<Cluster>,
     pub(super) directory: DataDirectory,
 }
@@ -89,8 +91,10 @@ impl LogOpener<'_> {
         let mut cluster = Cluster::open(&options).await?;
         let late_partitions = LatePartitions::default();
         let early = features::start_early(&mut cluster, &options, &late_partitions);
-        cluster.start(options).await?;
         let metadata: Arc<dyn Metadata> = Arc::new(cluster.metadata.clone());
+        let reserve = Reserve::new(Arc::clone(&self.disk), &self.settings.broker.data_dir);
+        let space = SpaceMonitor::start(reserve, metadata.clone(), self.directory.identity.broker).await;
+        cluster.start(options).await?;
         self.progress.set_phase(StartPhase::OpeningLogs);
         let (outgoing, wanted) = mpsc::unbounded_channel();
         let broker_epoch = cluster.watch_broker_epoch();
@@ -100,6 +104,7 @@ impl LogOpener<'_> {
             broker_epoch,
             outgoing,
             journal.journal.clone(),
+            space.floor.clone(),
         )?;
         let broker = self.directory.identity.broker;
         let partitions = shards.partitions();
@@ -126,7 +131,14 @@ impl LogOpener<'_> {
         journal.start_marking(&mut cluster);
         journal.report_loss(&mut cluster).await;
         Ok((
-            OpenStorage { clock, shards, journal, cluster: Box::new(cluster), directory: self.directory },
+            OpenStorage {
+                clock,
+                shards,
+                journal,
+                space,
+                cluster: Box::new(cluster),
+                directory: self.directory,
+            },
             early,
         ))
     }
@@ -138,12 +150,14 @@ impl LogOpener<'_> {
         registration: watch::Receiver<Option<u64>>,
         outgoing: mpsc::UnboundedSender<(usize, Outgoing)>,
         journal: Journal,
+        floor: SpaceFloor,
     ) -> Result<Shards, StartError> {
         let options = ShardsOptions {
             broker: self.directory.identity.broker,
             disk: Arc::clone(&self.disk),
             dir: self.settings.broker.data_dir.join("topics"),
             journal: Some(journal),
+            floor: Some(floor),
             shards: self.settings.broker.shards,
             disk_threads: self.settings.broker.disk_threads,
             clock: Arc::new(clock),
@@ -168,6 +182,7 @@ impl OpenStorage {
     pub(super) async fn close(self, budget: StopBudget) -> ClosedLogs {
         let closed = self.shards.close().await;
         self.journal.close().await;
+        self.space.stop().await;
         let is_clean = self.cluster.close(budget).await;
         ClosedLogs {
             partitions: closed.partitions,

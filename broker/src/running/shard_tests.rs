@@ -106,6 +106,7 @@ impl Broker {
             dir: PathBuf::from("/data/topics"),
             disk_threads: None,
             journal: None,
+            floor: None,
             shards: 2,
             clock,
             retention_interval,

@@ -19,6 +19,7 @@ mod checkpoint;
 pub mod disk;
 pub mod epochs;
 mod error;
+mod floor;
 mod frames;
 #[cfg(test)]
 mod frozen;
@@ -56,6 +57,7 @@ pub use aside::{is_aside_file, set_log_aside};
 pub use error::{
     AppendError, AppendErrorKind, AppendFramesError, AppendFramesErrorKind, CloseError, OpenError, ReadError,
 };
+pub use floor::{FloorLevels, SpaceFloor};
 pub use jobs::{Job, JobDone, JobKind, shortage_of};
 pub use journal::{Journal, JournalOptions, JournalView, WriteBack, log_dir};
 pub use key_index::{KeyLookupError, KeyRecords};

@@ -129,6 +129,7 @@ impl Cluster {
             dir: PathBuf::from("/data/topics"),
             disk_threads: None,
             journal: None,
+            floor: None,
             shards: 2,
             clock: Arc::new(SystemClock::new()),
             retention_interval: self.retention_interval,

@@ -17,6 +17,7 @@ use crate::checkpoint::{self, Checkpoint};
 use crate::disk::{Disk, DiskFile, OpenMode, create_fresh};
 use crate::epochs::EpochCache;
 use crate::error::CloseError;
+use crate::floor::{Purpose, SpaceFloor, is_below_floor};
 use crate::index::SegmentIndex;
 use crate::journal::JournalWork;
 use crate::key_index::{self, Backlog, KeyIndexError, KeyIndexStep, StepKind};
@@ -124,6 +125,8 @@ pub(crate) struct JobContext {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: PathBuf,
     pub(crate) is_marked_clean: bool,
+    pub(crate) floor: Option<SpaceFloor>,
+    pub(crate) append_purpose: Purpose,
 }
 
 #[derive(Debug)]
@@ -601,7 +604,11 @@ impl JobContext {
         end: u64,
         is_zeroed: bool,
     ) -> Result<u64, Failure> {
-        let make = |end| {
+        let make = |end: u64| {
+            let purpose = if end > needed { Purpose::Preallocation } else { self.append_purpose };
+            let claim = self.floor.as_ref().map(|floor| floor.claim(end.saturating_sub(from), purpose));
+            let _claim = claim.transpose().map_err(Failure::of("allocating space"))?;
+
             file.allocate(end).map_err(Failure::of("allocating space"))?;
             if is_zeroed {
                 write_zeros(file, from, end).map_err(Failure::of("filling space with zeros"))?;
@@ -638,11 +645,16 @@ impl JobContext {
         manifest.segments.push(SegmentEntry { name, sealed: None, is_compacted: false });
         let path = self.dir.join(name.file(SegmentFile::Log));
         let file = create_fresh(&*self.disk, &path).map_err(Failure::of("creating a segment"))?;
-        let writable =
-            self.preallocate(&*file, 0, work.needed, work.end, work.is_zeroed).inspect_err(|_| {
+        let writable = match self.preallocate(&*file, 0, work.needed, work.end, work.is_zeroed) {
+            Ok(writable) => writable,
+            // Only a sealed segment can be deleted, so the seal goes on without space in the next one.
+            Err(failure) if work.needed == 0 && is_below_floor(&failure.error) => 0,
+            Err(failure) => {
                 // No manifest lists the file yet, so recovery removes it if this fails.
                 let _ = self.disk.remove(&path);
-            })?;
+                return Err(failure);
+            }
+        };
         // A manifest that lists a segment must not be durable before the segment's name is.
         self.disk.sync_dir(&self.dir).map_err(Failure::of_sync("syncing the log's directory"))?;
         self.replace_manifest(&manifest)?;

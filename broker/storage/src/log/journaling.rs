@@ -138,6 +138,8 @@ impl Log {
             && self.options.is_synced
             && self.flush.sealed.is_empty()
             && !self.journaling.was_refused
+            // The ring grows during its first lap.
+            && !self.is_floor_reached()
             && !self.is_checkpoint_due()
             && !self.is_segment_sync_due()
             && lease.journal.accepts_frames();

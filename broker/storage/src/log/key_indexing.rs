@@ -109,6 +109,7 @@ impl Log {
         }
         let (end, written, settled_end) =
             (self.tail.next_offset, self.shared.bytes_written(), self.settled_end());
+        let has_room = !self.is_floor_reached();
         let state = &mut self.key_indexing;
         let Some(index) = &state.index else {
             let is_due = !state.is_updating && !state.is_postponed;
@@ -133,7 +134,7 @@ impl Log {
                 return self.key_index_step(kind).map(Job::index_keys);
             }
         }
-        if state.backlog.needs_build && !state.is_building && !state.is_postponed {
+        if state.backlog.needs_build && !state.is_building && !state.is_postponed && has_room {
             state.is_building = true;
             return self.key_index_step(StepKind::Build).map(Job::index_keys);
         }

@@ -35,6 +35,7 @@ use crate::checkpoint::Checkpoint;
 use crate::disk::{Disk, DiskFile};
 use crate::epochs::EpochCache;
 use crate::error::{AppendError, AppendErrorKind, CloseError, OpenError, ReadError};
+use crate::floor::SpaceFloor;
 use crate::jobs::{SuspicionUpdate, shortage_of};
 use crate::journal::Journal;
 use crate::key_index::StepKind;
@@ -86,6 +87,8 @@ pub struct LogOptions {
     pub key_index_run_entries: usize,
     /// Whether the owner fills holes with frames of other replicas ([`Log::report_damage`]). The manifest then has a second copy.
     pub repairs_holes: bool,
+    /// The free space that the log leaves on its disk. Only the value at the open counts.
+    pub floor: Option<SpaceFloor>,
     /// The broker's journal, which takes the log's small syncs. Only the value at the open counts.
     pub journal: Option<Journal>,
 }
@@ -102,6 +105,7 @@ impl Default for LogOptions {
             has_key_index: false,
             key_index_run_entries: limits::KEY_INDEX_RUN_ENTRIES,
             repairs_holes: false,
+            floor: None,
             journal: None,
         }
     }
@@ -398,7 +402,7 @@ impl Log {
             self.acked_unsynced_to = self.tail.next_offset;
         }
         let is_index_switched = options.has_key_index != self.options.has_key_index;
-        self.options = options;
+        self.options = LogOptions { floor: self.options.floor.take(), ..options };
         if is_index_switched {
             self.renew_key_index();
         }
@@ -568,15 +572,19 @@ impl Log {
         self.shared.release_files();
     }
 
-    /// Whether enough space is allocated for the last rejected append, and at least a minimum reserve.
+    /// Whether enough space is allocated for the last rejected append, and at least a minimum reserve. If only the
+    /// floor limits the log, room above the floor counts too.
     pub fn has_allocated_space(&self) -> bool {
-        self.space_for(self.bytes_to_allocate(), 1).is_ok()
+        let bytes = self.bytes_to_allocate();
+        self.space_for(bytes, 1).is_ok()
+            || self.limiting_floor().is_some_and(|floor| floor.has_room_for(bytes))
     }
 
     /// Schedules a job to allocate that space although no append waits. [`JobEffects::space`] signals its end.
     pub fn request_allocation(&mut self) {
         if let Err(wanted) = self.space_for(self.bytes_to_allocate(), 1)
             && !self.maintenance.is_rolling()
+            && self.limiting_floor().is_none()
         {
             if self.has_allocation_failed() {
                 self.maintenance.allocation.status = AllocationStatus::Recovering;
@@ -588,6 +596,26 @@ impl Log {
     /// Whether the last attempt to allocate space failed.
     pub fn has_allocation_failed(&self) -> bool {
         self.maintenance.allocation.status == AllocationStatus::Failed
+    }
+
+    /// Whether the floor of free space limits this log's appends.
+    pub fn is_limited_by_floor(&self) -> bool {
+        self.is_floor_reached() || self.limiting_floor().is_some()
+    }
+
+    /// Lets the allocation for a waiting append use a part of the floor, because the partition's recovery needs those frames.
+    pub fn allocate_from_floor(&mut self) {
+        self.maintenance.allocation.may_use_floor = self.maintenance.due.space.is_some();
+    }
+
+    /// Returns the floor, if it has refused the last job that failed. The log then allocates nothing to prove that there is
+    /// space again, because hundreds of such proofs would fill the disk.
+    fn limiting_floor(&self) -> Option<&SpaceFloor> {
+        if self.maintenance.allocation.was_below_floor { self.options.floor.as_ref() } else { None }
+    }
+
+    fn is_floor_reached(&self) -> bool {
+        self.options.floor.as_ref().is_some_and(SpaceFloor::is_reached)
     }
 
     fn bytes_to_allocate(&self) -> u64 {

@@ -7,6 +7,7 @@ mod crash;
 mod creation;
 mod failed_syncs;
 mod faults;
+mod floor;
 mod harness;
 mod journal;
 mod key_index;

@@ -17,8 +17,9 @@ use super::{ActiveSegment, Log};
 use crate::checkpoint::{CLEAN_MARKER_NAME, Checkpoint};
 use crate::disk::DiskFile;
 use crate::error::{AppendErrorKind, CloseError};
+use crate::floor::{Purpose, is_below_floor};
 use crate::jobs::{
-    CheckpointWork, Failure, FailureKind, IndexToStore, Job, JobContext, JobDone, MaintenanceDone,
+    CheckpointWork, Failure, FailureKind, IndexToStore, Job, JobContext, JobDone, JobKind, MaintenanceDone,
     MaintenanceWork, OpenSegmentWork, Outcome, PreallocateWork, RetentionWork, RollWork, SuspicionUpdate,
     SyncWork, TruncateTarget,
 };
@@ -156,6 +157,9 @@ impl Log {
     fn maintenance_job(&mut self, work: MaintenanceWork) -> Job {
         let job = Job::maintenance(self.job_context(), work);
         self.maintenance.running = Some(job.kind());
+        if matches!(job.kind(), JobKind::Grow | JobKind::Roll) {
+            self.maintenance.allocation.may_use_floor = false;
+        }
         self.publish_compaction_bounds();
         job
     }
@@ -164,6 +168,12 @@ impl Log {
         JobContext {
             disk: Arc::clone(&self.shared.disk),
             dir: self.shared.dir.clone(),
+            floor: self.options.floor.clone(),
+            append_purpose: if self.maintenance.allocation.may_use_floor {
+                Purpose::Recovery
+            } else {
+                Purpose::Append
+            },
             is_marked_clean: self.maintenance.directory == DirectoryState::MarkedClean,
         }
     }
@@ -788,6 +798,7 @@ impl Log {
         // An append receives the error only if the job ran for it. Otherwise it triggers its own attempt.
         self.maintenance.allocation.error = self.maintenance.allocation.is_for_append.then_some(refusal);
         self.maintenance.allocation.status = AllocationStatus::Failed;
+        self.maintenance.allocation.was_below_floor = is_below_floor(&error);
         // Retry the checkpoint only after another interval.
         self.maintenance.checkpoint.bytes_synced_since = 0;
         JobEffects { space: true, ..JobEffects::default() }

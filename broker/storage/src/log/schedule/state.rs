@@ -119,6 +119,10 @@ pub(crate) struct Allocation {
     pub(crate) rejected_bytes: u64,
     /// A write into allocated space hit a full disk, so this file system does not reserve what it allocates.
     pub(crate) is_unreserved: bool,
+    /// The floor of free space has refused the last job that failed.
+    pub(crate) was_below_floor: bool,
+    /// The next allocation may use a part of the floor.
+    pub(crate) may_use_floor: bool,
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
