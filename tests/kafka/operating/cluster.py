@@ -1,6 +1,7 @@
 """Three brokers with an archive in a folder. Only the settings that describe the machine differ from the defaults."""
 import shutil
 import tomllib
+from pathlib import Path
 
 from harness.processes import SECONDS_MAX, reserve_address
 from harness.quire import Cluster
@@ -28,6 +29,13 @@ class DefaultCluster(Cluster):
         self.direct.append(reserve_address())
         return {"listen": {"direct": self.direct[-1]}}
 
+    def command_prefix(self, number: int) -> list[str]:
+        return ["env", f"QUIRE_DRILL_SLOW_DISK={self.slow_switch(number)}"]
+
+    def slow_switch(self, number: int) -> Path:
+        """The broker's syncs are slow while this file exists, as in `quire drill --slow-disk`."""
+        return self.folder / f"broker-{number}.slow"
+
     def native_address(self, number: int) -> str:
         return str(tomllib.loads((self.folder / f"{number}.toml").read_text())["network"]["listen"])
 
@@ -38,5 +46,7 @@ class DefaultCluster(Cluster):
         return self.processes.pop(number).returncode
 
     def replace(self, number: int, token: str) -> None:
-        shutil.rmtree(self.folder / f"data-{number}")
+        data = (self.folder / f"data-{number}").resolve()
+        shutil.rmtree(data)
+        data.mkdir(0o700)
         self.launch(number, "--join", self.native_address(min(self.processes)), "--token", token)

@@ -11,6 +11,7 @@ from harness.processes import kill, wait_for
 from . import audit, schedule
 from .chores.brokers import until_success
 from .cluster import DefaultCluster
+from .disks import SmallDiskCluster
 from .ledger import Progress
 from .service import Member, Service
 from .terminal import PATIENCE_SECONDS, Terminal
@@ -36,9 +37,10 @@ class Day:
     kinds: list[str]
     chores: int
     service_commands: dict[str, list[object]]
+    file_system: str | None
 
     def run(self, folder: Path) -> Transcript:
-        cluster = DefaultCluster(folder)
+        cluster = SmallDiskCluster(folder, self.file_system) if self.file_system else DefaultCluster(folder)
         transcript = Transcript(self.seed, folder / "transcript.txt")
         transcript.note(f"seed {self.seed}: {', '.join(self.kinds)}")
         random = Random(self.seed)

@@ -10,7 +10,7 @@ from random import Random
 from typing import NamedTuple
 
 from .audit import audit
-from .chores import brokers, deletions, groups, topics
+from .chores import brokers, deletions, disks, groups, topics
 from .topic import Topic, in_parallel
 
 KINDS_PER_SEED = 5
@@ -21,6 +21,8 @@ class Kind(NamedTuple):
     steps: Callable[[Topic, Random], Iterator[None]]
     # Open chores never share a claim. Each topic has its own claims, except for the brokers.
     claim: str
+    # No other chore is open beside it.
+    is_alone: bool = False
 
 
 KINDS = {
@@ -41,6 +43,14 @@ KINDS = {
     "drain": Kind(brokers.drain, "brokers"),
     "replace": Kind(brokers.replace, "brokers"),
 }
+# These run alone, because a full disk refuses the writes of other chores, and erases their deleted topics.
+FULL_KINDS = {
+    "full-purge": Kind(disks.full("topic delete"), "brokers", is_alone=True),
+    "full-trim": Kind(disks.full("topic trim"), "brokers", is_alone=True),
+    "full-retention": Kind(disks.full("topic alter"), "brokers", is_alone=True),
+    "full-enlarge": Kind(disks.full(disks.ENLARGE), "brokers", is_alone=True),
+}
+ALL_KINDS = KINDS | FULL_KINDS | {"slow": Kind(disks.slow, "brokers")}
 
 
 @dataclass
@@ -48,7 +58,11 @@ class Chore:
     topic: Topic
     subject: str
     claim: str
+    is_alone: bool
     steps: Iterator[None]
+
+    def excludes(self, other: "Chore") -> bool:
+        return self.claim == other.claim or self.is_alone or other.is_alone
 
     def step(self) -> bool:
         """Returns false if the chore had no step left, or has failed."""
@@ -58,18 +72,21 @@ class Chore:
         return False
 
 
-def draw_kinds(seed: int) -> list[str]:
+def draw_kinds(seed: int, has_disks: bool) -> list[str]:
     """Few kinds, so that rare pairs meet often."""
-    return Random(f"kinds {seed}").sample(list(KINDS), KINDS_PER_SEED)
+    random = Random(f"kinds {seed}")
+    kinds = random.sample(list(KINDS), KINDS_PER_SEED)
+    return [*random.sample(list(FULL_KINDS), len(FULL_KINDS)), "slow", *kinds] if has_disks else kinds
 
 
 def draw_chores(kinds: list[str], count: int, all_topics: list[Topic], random: Random) -> list[Chore]:
     chores = []
     for name in (kinds + random.choices(kinds, k=count))[:count]:
-        kind = KINDS[name]
+        kind = ALL_KINDS[name]
         (topic,) = random.choices(all_topics, [len(topic.groups) for topic in all_topics])
         subject = "brokers" if kind.claim == "brokers" else topic.name
-        chores.append(Chore(topic, subject, f"{kind.claim} of {subject}", kind.steps(topic, Random(random.random()))))
+        steps = kind.steps(topic, Random(random.random()))
+        chores.append(Chore(topic, subject, f"{kind.claim} of {subject}", kind.is_alone, steps))
     return chores
 
 
@@ -77,7 +94,7 @@ def work(waiting: list[Chore], all_topics: list[Topic], random: Random) -> None:
     opened: list[Chore] = []
     while waiting or opened:
         for chore in list(waiting):
-            if len(opened) < OPEN_CHORES_MAX and all(chore.claim != other.claim for other in opened):
+            if len(opened) < OPEN_CHORES_MAX and not any(chore.excludes(other) for other in opened):
                 waiting.remove(chore)
                 opened.append(chore)
 
