@@ -87,7 +87,7 @@ fn full_disk_finding(broker: BrokerId) -> Finding {
         detail: "writes resume by themselves once there is room; enlarge the disk, or add a broker and run \
                  'quire cluster rebalance --execute'; or find a large topic with 'quire topic list', and give up its records: \
                  'quire topic alter TOPIC --config retention.ms=MS', 'quire topic trim TOPIC --before end' or \
-                 'quire topic delete TOPIC --purge'"
+                 'quire topic delete TOPIC --purge --if-exists'"
             .to_owned(),
         // The status already counts a broker that cannot write as a fault.
         needs_action: false,

@@ -14,7 +14,7 @@ from ..topic import Topic, in_parallel
 from .brokers import broker_id, until_success
 
 PARTITIONS = 100
-RECORD = bytes(16_000)
+RECORD = b"x" * 16_000
 ENLARGE = "enlarge the disk"
 
 
@@ -131,9 +131,9 @@ def follow_advice(topic: Topic, cluster: SmallDiskCluster, remedy: str) -> None:
 
     largest = max(topic.terminal.query(*advised("topic list").split()), key=lambda row: row["size_bytes"] or 0)["name"]
     words = advised(remedy).replace("MS", "1000").replace("TOPIC", largest).split()
-    # The flag stands for the operator's answer at a terminal.
-    topic.terminal.must(*words, "--yes", has_happened=lambda: largest not in topic.terminal.topic_ids())
-    topic.terminal.may(*words, "--yes")
+    # Advice is pasted twice. The flag stands for the operator's answer at a terminal.
+    topic.terminal.must(*words, "--yes")
+    topic.terminal.must(*words, "--yes")
 
 
 def check_writes(topic: Topic) -> None:
