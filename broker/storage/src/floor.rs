@@ -42,7 +42,7 @@ pub struct FloorLevels {
 pub(crate) enum Purpose {
     Append,
     /// A follower appends records that its new leader must commit before it reports an end offset or trims.
-    Recovery,
+    InFlightRecords,
     Preallocation,
 }
 
@@ -115,6 +115,12 @@ impl SpaceFloor {
         !self.is_reached() && bytes <= self.shared.room_bytes.load(Ordering::Relaxed)
     }
 
+    /// Returns the free bytes that a compaction must leave, so that its temporary copy does not make the disk count as full. Blocking.
+    pub(crate) fn kept_by_compaction(&self) -> u64 {
+        let levels = lock(&self.shared.accounts).levels;
+        if self.is_internal { levels.internal_bytes } else { levels.bytes + levels.bytes / RESUME_DIVISOR }
+    }
+
     /// Permits an allocation, or fails with `StorageFull`. Blocking.
     pub(crate) fn claim(&self, bytes: u64, purpose: Purpose) -> io::Result<Claim<'_>> {
         let mut accounts = lock(&self.shared.accounts);
@@ -122,8 +128,8 @@ impl SpaceFloor {
         let free = self.shared.measure(levels).saturating_sub(accounts.claimed_bytes);
 
         let kept = match purpose {
-            Purpose::Append | Purpose::Recovery if self.is_internal => levels.internal_bytes,
-            Purpose::Recovery => levels.bytes.min(levels.internal_bytes + levels.internal_bytes / 2),
+            Purpose::Append | Purpose::InFlightRecords if self.is_internal => levels.internal_bytes,
+            Purpose::InFlightRecords => levels.bytes.min(levels.internal_bytes + levels.internal_bytes / 2),
             Purpose::Append => levels.bytes,
             // Space that no record needs yet must not make the disk count as full.
             Purpose::Preallocation => levels.bytes + levels.bytes / RESUME_DIVISOR,

@@ -89,20 +89,20 @@ impl<'a> JournalFiles<'a> {
     /// Marks the affected logs as suspect. That is stored at once, because the ring and its marker will be replaced.
     pub(super) fn record_loss(&self, damage: &Damage) -> io::Result<()> {
         let affected = self.affected_logs(damage)?;
-        for dir in &affected {
-            Suspicion::UNCLEAN.add_if_possible(self.disk, dir);
-            tracing::warn!(log = %dir.display(), "the last acknowledged records of this log may be lost with the journal");
-        }
         if !affected.is_empty() {
             let state = if self.ring.is_some() { "damaged" } else { "missing" };
             tracing::error!(
                 dir = %self.data_dir.display(), logs = affected.len(),
                 "the journal is {state}: logs may lack their last acknowledged records, and fetch them again if they have other replicas"
             );
-            // A full disk must not prevent the start.
+            // A full disk must not prevent the start. The note comes first, because the logs' marks can take the last blocks.
             if let Err(error) = self.write_loss_note() {
                 tracing::warn!(%error, "cannot store that the journal has lost records: the status does not report it");
             }
+        }
+        for dir in &affected {
+            Suspicion::UNCLEAN.add_if_possible(self.disk, dir);
+            tracing::warn!(log = %dir.display(), "the last acknowledged records of this log may be lost with the journal");
         }
 
         if let Some(name) = self.foreign.map(RingName::file_name) {

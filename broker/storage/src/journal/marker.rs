@@ -36,16 +36,32 @@ impl Journal {
             // The earlier marker is still true.
             tracing::debug!(%error, "cannot record how far the journal is synced");
         }
+        if let Err(error) = self.remove_failed_ring() {
+            tracing::debug!(%error, "cannot remove a failed journal");
+        }
+    }
+
+    /// Removes a failed ring once no log needs it. On an idle or full broker no commit replaces it, and after a crash its marker would
+    /// report a loss.
+    fn remove_failed_ring(&self) -> io::Result<()> {
+        let is_removable = || {
+            let state = self.state();
+            matches!(state.status, Status::Failed | Status::Retrying) && state.index.tail().is_none()
+        };
+        if !is_removable() {
+            return Ok(());
+        }
+
+        let writer = lock(&self.0.writer);
+        if is_removable() { self.remove_ring(&writer) } else { Ok(()) }
     }
 
     pub(super) fn store_marker(&self) -> io::Result<()> {
         let _marking = lock(&self.0.marking);
-        if !self.is_marker_behind() {
-            return Ok(());
-        }
+        let is_behind = self.is_marker_behind();
         let state = self.state();
-        let marker =
-            Marker { ring: state.ring.as_ref().expect("an open journal has a ring").name, head: state.head };
+        let Some(ring) = &state.ring else { return Ok(()) };
+        let marker = Marker { ring: ring.name, head: state.head };
         drop(state);
 
         let disk = &*self.0.options.disk;
@@ -55,6 +71,9 @@ impl Journal {
             let error = io::Error::other("its file was deleted");
             self.fail(&error);
             return Err(error);
+        }
+        if !is_behind {
+            return Ok(());
         }
 
         let path = dir.join(marker.file_name());

@@ -119,9 +119,18 @@ impl Ring {
         Ok(Ring { name, file_len: AtomicU64::new(file.len()?), file })
     }
 
-    /// Whether the file reaches a block beyond this position, or has its full size. That is durable before a commit is written, so a
-    /// file that ends closer to its newest commit was truncated.
-    pub(super) fn has_spare_block_after(&self, position: u64) -> bool {
+    /// Whether the file was shortened, given the end of its newest commit.
+    ///
+    /// `tar` takes a file's length before it reads the file. So the backup of a running broker can lack the spare block, but it has
+    /// a length that the ring once had.
+    pub(super) fn is_truncated(&self, head: u64) -> bool {
+        let may_be_backup =
+            head < self.name.capacity && self.file_len.load(Ordering::Relaxed).is_multiple_of(GROWTH_BYTES);
+        !self.has_spare_block_after(head) && !may_be_backup
+    }
+
+    /// Whether the file reaches a block beyond this position, or has its full size. That is durable before a commit is written.
+    fn has_spare_block_after(&self, position: u64) -> bool {
         self.file_len.load(Ordering::Relaxed) >= (position + BLOCK_BYTES).min(self.name.capacity)
     }
 

@@ -36,7 +36,7 @@ pub(super) fn scan(ring: &Ring) -> io::Result<ScannedRing> {
     let mut scanned = ScannedRing::default();
     let mut is_truncated = false;
     if let Some(newest) = newest {
-        is_truncated = ring.name.is_tagged() && !ring.has_spare_block_after(newest.end());
+        is_truncated = ring.name.is_tagged() && ring.is_truncated(newest.end());
         let is_torn = !visit_entries(ring, &newest, |_, _| {})?;
         scanned.tail = newest.tail;
         scanned.head = if is_torn { newest.position } else { newest.end() };

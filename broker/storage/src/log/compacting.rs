@@ -410,6 +410,7 @@ impl Log {
             settings.choose_segments(&self.manifest, self.count_sealed_below(self.compactable_end()), now)?;
         Some(Plan {
             shared: Arc::clone(&self.shared),
+            floor: self.options.floor.clone(),
             is_merge: true,
             compacted: if self.manifest.segments[run.start].is_compacted { run.len() } else { 0 },
             sources: self.source_segments(run),
@@ -450,6 +451,7 @@ impl Log {
         let sources = self.source_segments(0..count);
         (!sources.is_empty()).then(|| Plan {
             shared: Arc::clone(&self.shared),
+            floor: self.options.floor.clone(),
             is_merge: false,
             compacted: eligible.compacted.min(sources.len()),
             sources,

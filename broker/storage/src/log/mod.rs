@@ -784,6 +784,7 @@ impl Log {
             // The file system allocates without reserving, so the next attempt writes zeros instead.
             self.active.as_mut().expect("it was written").writable = position;
             self.maintenance.allocation.is_unreserved = true;
+            self.maintenance.allocation.was_below_floor = false;
             return AppendErrorKind::DiskFull;
         }
         AppendErrorKind::Poisoned(self.poison("write", error))

@@ -127,3 +127,16 @@ fn the_journal_does_not_grow_below_the_floor() {
         assert_eq!(next_job(&mut harness.log, SYNC, JobKind::Sync).uses_journal(), uses_journal);
     }
 }
+
+#[test]
+fn refused_preallocations_do_not_postpone_the_checkpoint() {
+    let (disk, floor) = small_disk();
+    disk.set_capacity(Some(500 * KIB));
+    let options = LogOptions { floor: Some(floor.for_internal_topic()), ..LogOptions::default() };
+    let mut harness = Harness::new(disk, options);
+    for _ in 0..10 {
+        assert_eq!(harness.append(vec![new_batch(1, 8000, 1, Timestamp(5))]), Ok(()));
+        harness.commit();
+    }
+    assert!(harness.log.bytes_since_checkpoint() >= 9 * 8000, "{}", harness.log.bytes_since_checkpoint());
+}

@@ -36,6 +36,7 @@ use quire_protocol::limits;
 use super::{Failure, FailureKind};
 use crate::disk::OpenMode;
 use crate::error::ReadError;
+use crate::floor::SpaceFloor;
 use crate::frames::{FrameCursor, WalkError};
 use crate::manifest::{SealedBounds, SegmentEntry, SegmentName};
 use crate::output::{OutputOptions, SegmentWriter};
@@ -56,6 +57,7 @@ const READ_CHUNK_BYTES: u64 = 1024 * 1024;
 #[derive(Debug)]
 pub(crate) struct Plan {
     pub(crate) shared: Arc<SharedLog>,
+    pub(crate) floor: Option<SpaceFloor>,
     pub(crate) is_merge: bool,
     /// For a compaction, the log's first segments, the last not empty. For a merge, any adjacent ones.
     pub(crate) sources: Vec<SourceSegment>,
@@ -263,7 +265,8 @@ impl Compaction {
         let free = shared.disk.free_bytes(&shared.dir).map_err(Failure::of("looking for free space"));
         let free = free.map_err(StepError::Failed)?;
         let most: u64 = self.plan.sources[first..].iter().map(|source| source.sealed.len).sum();
-        let needed = most + limits::COMPACTION_DISK_RESERVE_BYTES;
+        let floor = self.plan.floor.as_ref().map_or(0, SpaceFloor::kept_by_compaction);
+        let needed = most + floor.max(limits::COMPACTION_DISK_RESERVE_BYTES);
         if free >= needed {
             return Ok(());
         }

@@ -170,7 +170,7 @@ impl Log {
             dir: self.shared.dir.clone(),
             floor: self.options.floor.clone(),
             append_purpose: if self.maintenance.allocation.may_use_floor {
-                Purpose::Recovery
+                Purpose::InFlightRecords
             } else {
                 Purpose::Append
             },
@@ -772,7 +772,10 @@ impl Log {
 
     fn on_maintenance_failed(&mut self, failure: Failure) -> JobEffects {
         let Failure { operation, error, kind } = failure;
+        // Near the floor, each append is followed by a refused preallocation. Checkpoints and compaction must go on.
+        let is_refused_preallocation = is_below_floor(&error) && !self.maintenance.allocation.is_for_append;
         let refusal = match kind {
+            FailureKind::DiskFull if is_refused_preallocation => AppendErrorKind::DiskFull,
             FailureKind::DiskFull => {
                 // Compaction needs space before it frees any.
                 self.postpone_compaction();
@@ -799,8 +802,10 @@ impl Log {
         self.maintenance.allocation.error = self.maintenance.allocation.is_for_append.then_some(refusal);
         self.maintenance.allocation.status = AllocationStatus::Failed;
         self.maintenance.allocation.was_below_floor = is_below_floor(&error);
-        // Retry the checkpoint only after another interval.
-        self.maintenance.checkpoint.bytes_synced_since = 0;
+        if !is_refused_preallocation {
+            // Retry the checkpoint only after another interval.
+            self.maintenance.checkpoint.bytes_synced_since = 0;
+        }
         JobEffects { space: true, ..JobEffects::default() }
     }
 

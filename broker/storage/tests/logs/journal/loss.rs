@@ -151,6 +151,31 @@ fn a_ring_that_is_deleted_under_a_running_broker_is_replaced() {
     assert_eq!((recovered.ends(), recovered.reports[0].is_suspect), (vec![Offset(4)], false));
 }
 
+/// An operator deleted the journals of three full brokers, and after the next crash no partition had a leader.
+#[test]
+fn a_ring_that_is_deleted_under_an_idle_broker_loses_nothing() {
+    let mut broker = with_commits(2);
+    broker.journal.advance_marker();
+    broker.disk.remove(&ring_file(&broker.disk).expect("it was written")).expect("it exists");
+    broker.disk.sync_dir(Path::new(DATA_DIR)).expect("a healthy disk");
+
+    broker.journal.advance_marker();
+    broker.sync();
+    broker.journal.advance_marker();
+    let recovered = after_power_loss(&broker);
+    assert_eq!((recovered.ends(), recovered.reports[0].is_suspect), (vec![Offset(3)], false));
+}
+
+#[test]
+fn a_backup_of_a_growing_ring_is_not_damaged() {
+    let mut broker = with_commits(2);
+    let (_, listed) = read_ring(&broker.disk);
+    (0..70).for_each(|_| commit(&mut broker, 0, 100));
+    let (path, grown) = read_ring(&broker.disk);
+    assert!(listed.len() < grown.len());
+    assert!(!start(&with_ring(&broker, &path, &grown[..listed.len()]), 1).reports[0].is_suspect);
+}
+
 /// Release 0.1.4 leaves the marker when it replaces the ring, and when it stops cleanly.
 #[test]
 fn a_marker_from_before_a_rollback_reports_nothing() {
