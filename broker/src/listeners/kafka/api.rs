@@ -343,7 +343,7 @@ pub(super) async fn respond(
     let response = offload(threads, pin!(dispatch(client, &mut request))).await?;
     // Release the request's memory before acquiring the response's.
     let is_fetch = matches!(request.api.key, FETCH | SHARE_FETCH);
-    // A list of transactional ids has no limit of its own, so it counts in full.
+    // A list of transactional ids has no limit of its own, so it counts up to the most that one account may hold.
     let counted_max = if request.api.key == LIST_TRANSACTIONS { usize::MAX } else { limits::RPC_BYTES_MAX };
     drop(request);
 

@@ -18,7 +18,7 @@ use bytes::{Buf, Bytes};
 use futures_util::FutureExt;
 use quire_base::budget::{Account, StallDetector};
 use quire_protocol::limits;
-use tokio::io::{AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::api::{self, Api, EncodedResponse};
@@ -104,23 +104,32 @@ async fn serve_requests(
         {
             client.fetch_interrupt.set(false);
             idle_policy = idle_policy.after_request(request.api.key, request.version);
-            let throttle_time = quotas.start_request(client, &request)?;
+            let mut throttle_time = quotas.start_request(client, &request)?;
             let is_produce = request.api.key == api::PRODUCE;
             let metrics = &client.listener.metrics[&request.api.key];
             let at = Instant::now();
             let len = request.body_len();
             let api = request.api.name;
             let totals = &client.caller.context.metrics;
-            metrics.received_bytes.increment(len as u64);
+            metrics.received_bytes.increment(request.body.len() as u64);
             let work =
                 (![api::API_VERSIONS, api::METADATA].contains(&request.api.key)).then(|| slot.mark_busy());
             let response: PendingResponse<'_> = match is_produce {
-                true => Box::pin(
-                    produce::start_produce(client, request, &mut *stream)
-                        .await
-                        .inspect_err(|_| totals.count_kafka_response(api, None))?
-                        .respond(throttle_time),
-                ),
+                true => {
+                    // The rest of a long request counts only as far as it arrives.
+                    let unread = request.unread as u64;
+                    let mut rest = (&mut *stream).take(unread);
+                    let pending = produce::start_produce(client, request, &mut rest).await;
+                    if let arrived @ 1.. = unread - rest.limit() {
+                        metrics.received_bytes.increment(arrived);
+                        throttle_time = quotas.charge_produce(arrived as usize);
+                    }
+                    Box::pin(
+                        pending
+                            .inspect_err(|_| totals.count_kafka_response(api, None))?
+                            .respond(throttle_time),
+                    )
+                }
                 false => Box::pin(async move { api::respond(client, request).await.map(Some) }),
             };
             queue.push_back(InFlightRequest {
@@ -292,7 +301,7 @@ async fn run_write<T>(
 
 #[cfg(test)]
 mod tests {
-    use tokio::io::{AsyncReadExt, duplex};
+    use tokio::io::duplex;
 
     use super::*;
 

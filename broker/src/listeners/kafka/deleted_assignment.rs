@@ -22,6 +22,10 @@ pub(super) async fn acknowledge(
     if !results.any(|result| result.error_code == errors::UNKNOWN_TOPIC_OR_PARTITION) {
         return;
     }
+    // To a broker that lags, a new partition looks like a deleted one.
+    if !client.caller.context.cluster.has_current_metadata() {
+        return;
+    }
 
     let described = send_to_group(client, group, Request::Describe { group: group.into() }).await;
     let Ok(Response::Description(group)) = described else { return };

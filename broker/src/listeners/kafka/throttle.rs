@@ -47,11 +47,16 @@ impl ConnectionQuotas {
             return Ok(Duration::ZERO);
         }
         self.produce.set_client_id(&request.client_id);
+        Ok(self.charge_produce(request.body.len()))
+    }
+
+    /// Charges bytes of a Produce request that have arrived, and returns the throttle time.
+    pub(super) fn charge_produce(&mut self, bytes: usize) -> Duration {
         if self.produce.limit().is_none() {
-            return Ok(Duration::ZERO);
+            return Duration::ZERO;
         }
-        self.produce.charge(request.body_len());
-        Ok(self.produce.delay())
+        self.produce.charge(bytes);
+        self.produce.delay()
     }
 
     /// Whether the next Produce request must wait.

@@ -235,7 +235,7 @@ impl<'a> PendingProduce<'a> {
         }
         let mut rejected = lock(&self.client.rejected_batches);
         let response = build_response(self.client, self.head.version, self.topics, replies, &mut rejected);
-        let throttle_time = throttle_time.saturating_sub(now - self.started);
+        let throttle_time = throttle_time.saturating_sub(now - self.received);
         self.head.encode(&response.with_throttle_time_ms(throttle_time_ms(throttle_time))).map(Some)
     }
 }

@@ -91,6 +91,13 @@ impl RejectedBatches {
             return code;
         }
         let key = self.producer_hash(to, batch);
+        // The next request may have waited for this response.
+        if let Some((rejected_at, sequence)) = self.first.get_mut(&key)
+            && *sequence == batch.base_sequence
+        {
+            *rejected_at = now;
+        }
+
         let is_behind_rejected = self.retriable.get(&key).is_some_and(|(_, rejected)| {
             batch.base_sequence.after(*rejected).is_some_and(|distance| distance > 0)
         });
@@ -108,5 +115,33 @@ impl RejectedBatches {
 
     fn producer_hash(&self, to: (&ProduceTarget, i32), batch: &Numbering) -> u64 {
         self.first.hasher().hash_one((to, batch.producer.id.0, batch.producer.epoch.0))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_protocol::batch::ProducerIdentity;
+    use quire_protocol::{ProducerEpoch, ProducerId};
+
+    use super::*;
+
+    #[test]
+    fn a_rejection_expires_only_after_its_response() {
+        let target = ProduceTarget::default();
+        let to = (&target, 0);
+        let producer = ProducerIdentity { id: ProducerId(1), epoch: ProducerEpoch(0) };
+        let [first, second] =
+            [0, 1].map(|sequence| Numbering { producer, base_sequence: Sequence(sequence), count: 1 });
+        let mut batches = RejectedBatches::default();
+        let rejected_at = Instant::now();
+        batches.record_rejection(rejected_at, to, &first);
+
+        let responded_at = rejected_at + 2 * REJECTION_TTL;
+        batches.on_response(responded_at, to, &first, ResponseError::NotLeaderOrFollower.code());
+        batches.expire(responded_at);
+        assert!(!batches.may_append(to, &second));
+
+        batches.expire(responded_at + REJECTION_TTL);
+        assert!(batches.may_append(to, &second));
     }
 }

@@ -3,7 +3,7 @@
 use std::io;
 
 use kafka_protocol::messages::TopicName;
-use quire_base::budget::{Reservation, Upload};
+use quire_base::budget::{Account, Reservation, StallDetector, Upload};
 use quire_protocol::limits;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader, Take};
 use tokio::time::timeout;
@@ -44,6 +44,13 @@ pub(super) struct StreamReader<'a, R> {
     is_after_batch: bool,
     results_bytes: usize,
     results_memory: Option<Reservation>,
+    timer: ReadTimer,
+}
+
+/// Ends a request that stops arriving, and sooner if others wait for the memory of its results.
+struct ReadTimer {
+    results: Account,
+    pace: StallDetector,
 }
 
 impl<'a, R: AsyncRead + Unpin> StreamReader<'a, R> {
@@ -59,6 +66,10 @@ impl<'a, R: AsyncRead + Unpin> StreamReader<'a, R> {
             is_after_batch: false,
             results_bytes: 0,
             results_memory: None,
+            timer: ReadTimer {
+                results: client.listener.produce_results.open_account(&client.caller.principal),
+                pace: StallDetector::new(len),
+            },
         }
     }
 
@@ -129,6 +140,7 @@ impl<'a, R: AsyncRead + Unpin> StreamReader<'a, R> {
 
         let mut upload = Upload::new(&self.client.caller.produce, len, None);
         upload.receive(&mut self.from).await?;
+        self.timer.pace.record_progress(len);
         let (bytes, memory) = upload.finish();
         Ok(ReceivedBatch { index, bytes, memory: memory.into(), rejection: None })
     }
@@ -142,8 +154,10 @@ impl<'a, R: AsyncRead + Unpin> StreamReader<'a, R> {
             ));
         }
         if self.results_bytes > UNCOUNTED_RESULTS_BYTES && self.results_memory.is_none() {
-            let account = self.client.listener.produce_results.open_account(&self.client.caller.principal);
-            self.results_memory = Some(account.reserve(limits::RPC_BYTES_MAX).await);
+            if !self.may_produce {
+                return Err(CloseReason::rejected("a client that may not produce names too many partitions"));
+            }
+            self.results_memory = Some(self.timer.results.reserve(limits::RPC_BYTES_MAX).await);
         }
         Ok(())
     }
@@ -161,7 +175,7 @@ impl<'a, R: AsyncRead + Unpin> StreamReader<'a, R> {
 
         self.check_unread(len)?;
         let mut bytes = vec![0; len];
-        read_in_time(self.from.read_exact(&mut bytes)).await?;
+        self.timer.run(self.from.read_exact(&mut bytes)).await?;
         Ok(Some(String::from_utf8_lossy(&bytes).into_owned()))
     }
 
@@ -188,7 +202,7 @@ impl<'a, R: AsyncRead + Unpin> StreamReader<'a, R> {
     async fn read_array<const N: usize>(&mut self) -> Result<[u8; N], CloseReason> {
         self.check_unread(N)?;
         let mut bytes = [0; N];
-        read_in_time(self.from.read_exact(&mut bytes)).await?;
+        self.timer.run(self.from.read_exact(&mut bytes)).await?;
         Ok(bytes)
     }
 
@@ -209,7 +223,7 @@ impl<'a, R: AsyncRead + Unpin> StreamReader<'a, R> {
     async fn skip(&mut self, mut len: usize) -> Result<(), CloseReason> {
         self.check_unread(len)?;
         while len > 0 {
-            let skipped = read_in_time(self.from.fill_buf()).await?.len().min(len);
+            let skipped = self.timer.run(self.from.fill_buf()).await?.len().min(len);
             if skipped == 0 {
                 return Err(CloseReason::Gone);
             }
@@ -228,9 +242,11 @@ impl<'a, R: AsyncRead + Unpin> StreamReader<'a, R> {
     }
 }
 
-async fn read_in_time<T>(reading: impl Future<Output = io::Result<T>>) -> Result<T, CloseReason> {
-    let read = timeout(limits::MESSAGE_TIME_MAX, reading).await;
-    Ok(read.map_err(|_| CloseReason::rejected("a request took too long to arrive"))??)
+impl ReadTimer {
+    async fn run<T>(&self, reading: impl Future<Output = io::Result<T>>) -> Result<T, CloseReason> {
+        let read = self.pace.run_io(&[&self.results], timeout(limits::MESSAGE_TIME_MAX, reading)).await?;
+        Ok(read.map_err(|_| CloseReason::rejected("a request took too long to arrive"))??)
+    }
 }
 
 fn malformed() -> CloseReason {
