@@ -286,8 +286,10 @@ fn disk_mib(dir: &Path) -> Result<f64> {
         }
         Ok(sum)
     }
+    // The reserve is free space that the broker keeps from other programs.
+    let blocks = allocated_blocks(&dir.join("data"))? - allocated_blocks(&dir.join("data/reserve"))?;
     // `blocks` counts 512 bytes, whatever the file system's block size.
-    Ok(allocated_blocks(&dir.join("data"))? as f64 * 512.0 / 1024.0 / 1024.0)
+    Ok(blocks as f64 * 512.0 / 1024.0 / 1024.0)
 }
 
 fn median(figures: impl IntoIterator<Item = f64>) -> f64 {

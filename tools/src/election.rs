@@ -137,6 +137,11 @@ fn truncation_warning(plan: &ElectionPlan, replica: &ElectionCandidate) -> Optio
             "broker {broker} will delete the records that the new leader lacks: start it before the election, if you can\n"
         ));
     }
+    // The new leader keeps its records. Lost ones at the same offsets are another replica's.
+    if broker == plan.leader {
+        return None;
+    }
+
     let is_lost =
         |held: &Range<Offset>| plan.lost.iter().any(|lost| lost.start < held.end && held.start < lost.end);
     replica.intact.iter().any(is_lost).then(|| {

@@ -15,7 +15,7 @@ use quire_base::tasks::spawn_blocking;
 use quire_engine::controller::image::{DeletedTopic, Partition, Topic};
 use quire_engine::controller::{Image, Request};
 use quire_protocol::{BrokerId, PartitionIndex, TopicId, TopicPartition};
-use quire_storage::remove_log;
+use quire_storage::{SpaceFloor, remove_log};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::task::coop::consume_budget;
@@ -33,6 +33,7 @@ use crate::metadata_log::{Metadata, ProposalThrottle, ProposeError};
 
 /// Minimum time before a replica that moved away is removed.
 const REMOVAL_DELAY_MIN: Duration = Duration::from_millis(100);
+const FLOOR_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Keeps the shards' partitions in line with the metadata.
 #[derive(Debug)]
@@ -44,6 +45,7 @@ pub(super) struct Assigner {
     pub(super) metadata: Arc<dyn Metadata>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) deletion_grace: Duration,
+    pub(super) floor: Option<SpaceFloor>,
     /// The pause after a removal or a proposal failed.
     pub(super) retry_interval: Duration,
     /// The broker epoch, once the broker has registered.
@@ -364,7 +366,10 @@ impl Assigner {
         let age_ms = now.timestamp.0.saturating_sub(topic.deleted_at.0).max(0) as u64;
         // A wrong wall clock could skip the grace period.
         let age = if now.is_trusted { Duration::from_millis(age_ms) } else { Duration::ZERO };
-        tokio::time::sleep(self.deletion_grace.saturating_sub(age)).await;
+        // A full disk ends the grace period, because all writes wait for this space.
+        let _ =
+            tokio::time::timeout(self.deletion_grace.saturating_sub(age), self.wait_for_full_disk()).await;
+
         let id = topic.id;
         let mut has_failed = false;
         loop {
@@ -384,6 +389,12 @@ impl Assigner {
             .await
         {
             tracing::info!(topic = %topic.name, "removed the files of a deleted topic");
+        }
+    }
+
+    async fn wait_for_full_disk(&self) {
+        while !self.floor.as_ref().is_some_and(SpaceFloor::is_reached) {
+            tokio::time::sleep(FLOOR_CHECK_INTERVAL).await;
         }
     }
 

@@ -128,6 +128,7 @@ impl Shards {
             metadata,
             clock: options.clock,
             deletion_grace: options.deletion_grace,
+            floor: options.floor,
             retry_interval: options.retention_interval,
             registration: options.registration,
             reports: ProposalThrottle::new(Duration::MAX),

@@ -84,9 +84,10 @@ fn disk_finding(broker: BrokerId, disk: DiskSpace) -> Option<Finding> {
 fn full_disk_finding(broker: BrokerId) -> Finding {
     Finding {
         summary: format!("the disk of broker {broker} is full"),
-        detail: "writes resume by themselves once there is room; enlarge the disk, or add a broker and run \
-                 'quire cluster rebalance --execute'; or find a large topic with 'quire topic list', and give up its records: \
-                 'quire topic alter TOPIC --config retention.ms=MS', 'quire topic trim TOPIC --before end' or \
+        detail: "writes resume by themselves once there is room; stop the producer or program that fills it; then enlarge the disk, \
+                 delete other programs' files, or add a broker and run 'quire cluster rebalance --execute'; or find a large topic \
+                 with 'quire topic list', and give up its records: 'quire topic alter TOPIC --config retention.ms=MS', \
+                 'quire topic trim TOPIC --before end' (repeat it once) or, if those free too little, \
                  'quire topic delete TOPIC --purge --if-exists'"
             .to_owned(),
         // The status already counts a broker that cannot write as a fault.

@@ -158,6 +158,11 @@ fn suspect_replicas(context: &Context, image: &Image) -> Vec<SuspectReplica> {
                  leader's log: quire topic elect {} --unclean {}",
                 topic.name, id.partition
             ),
+            None if own.contains(&id) && partition.leader.is_none() => {
+                "it may lack records since its last stop, or since its log or journal was damaged; start the brokers that are down, \
+                 or see what an election would lose: quire cluster elect --dry-run"
+                    .to_owned()
+            }
             None if own.contains(&id) => "it may lack records since its last stop, or since its log was damaged".to_owned(),
             None if partition.leader.is_some() => {
                 "it lacked acknowledged records, and has not caught up yet".to_owned()

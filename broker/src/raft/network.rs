@@ -131,7 +131,10 @@ impl RaftNetworkV2<Types> for Link {
         let began = Instant::now();
         let called = self.call(body, option.soft_ttl().max(self.append_time)).await;
         let timing = self.network.timing;
-        self.append_time = (2 * began.elapsed()).clamp(timing.election_min, timing.disk_wait_max());
+        // A quick append without entries says nothing about the node's disk.
+        if !request.entries.is_empty() || called.is_err() {
+            self.append_time = (2 * began.elapsed()).clamp(timing.election_min, timing.disk_wait_max());
+        }
 
         let wire::response::Body::Append(response) = called? else { return Err(unexpected_response()) };
         let mut response = convert::to_append_response(response);

@@ -86,7 +86,12 @@ async fn check_regularly(check: Weak<Mutex<Option<SpaceCheck>>>) {
 
 async fn check_once(check: Arc<Mutex<Option<SpaceCheck>>>) {
     // A runtime that shuts down cancels the check.
-    let _ = spawn_blocking(move || lock(&check).iter().for_each(SpaceCheck::run)).await;
+    let _ = spawn_blocking(move || {
+        if let Some(check) = &*lock(&check) {
+            check.run();
+        }
+    })
+    .await;
 }
 
 impl SpaceCheck {
@@ -133,9 +138,9 @@ impl Reserve {
             return self.release().map(|()| 0);
         }
 
-        // Files cannot shrink.
         let available = free.saturating_add(held);
         if held > 2 * sizes.reserve {
+            // `Disk` cannot shorten a file.
             self.disk.remove(&self.path())?;
             held = 0;
         }

@@ -59,10 +59,8 @@ impl OpenJournal {
         cluster.spawn(async move {
             loop {
                 tokio::time::sleep(MARKER_INTERVAL).await;
-                if journal.is_marker_behind() {
-                    let journal = journal.clone();
-                    blocking(move || journal.advance_marker()).await;
-                }
+                let journal = journal.clone();
+                blocking(move || journal.advance_marker()).await;
             }
         });
     }

@@ -194,11 +194,19 @@ pub(super) fn demote_broker(image: &Image, broker: BrokerId, epoch: u64) -> Resu
     };
     let after = image.with_records(&records);
     records.extend(leadership::change_all_partitions(&after, |topic, partition| {
-        let mut draft = transfer_leadership(&after, partition, broker)?;
+        let context = ReconcileContext::new(&after, topic);
+        let mut draft = match transfer_leadership(&after, partition, broker) {
+            Some(draft) => draft,
+            // A reassignment may have waited only for this broker's replica.
+            None if partition.is_reassigning() => {
+                return reconcile_partition(context, partition, partition.clone());
+            }
+            None => return None,
+        };
         if draft.in_sync.len() > topic.config.min_insync_replicas as usize {
             draft.in_sync.retain(|id| *id != broker);
         }
-        reconcile_partition(ReconcileContext::new(&after, topic), partition, draft)
+        reconcile_partition(context, partition, draft)
     }));
     Ok(records)
 }

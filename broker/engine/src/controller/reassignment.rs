@@ -63,9 +63,10 @@ fn is_caught_up(context: ReconcileContext<'_>, partition: &Partition) -> bool {
             .broker(id)
             .is_some_and(|broker| broker.state == BrokerState::Relieved && !broker.is_slow)
     };
+    let in_sync_removed = partition.in_sync.len() - in_sync.len();
     behind.iter().all(|id| cannot_write(*id) && !partition.adding.contains(id))
         && in_sync.len() >= context.min_in_sync()
-        && partition.in_sync.len() - in_sync.len() <= partition.adding.len()
+        && in_sync_removed <= partition.adding.len()
 }
 
 /// Returns the partition with both current and target replicas. Replicas that only an earlier target named stay until the
