@@ -35,6 +35,7 @@ pub(crate) enum HealthCheck {
     RoundTrips,
     Traces,
     Transactions,
+    UncleanElections,
 }
 
 /// The current findings of one broker. Cheap to clone.

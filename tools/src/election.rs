@@ -5,6 +5,7 @@ use std::ops::Range;
 use quire_client::{BrokerId, Client, ElectionCandidate, ElectionPlan, Error, Offset, PartitionIndex};
 use quire_command::output::{self, Align, Palette, Table, counted};
 use quire_command::topic::settings::CLEANUP_POLICY_KEY;
+use quire_protocol::topic_config::archive;
 use serde::Serialize;
 
 /// More ranges than this are counted and not listed.
@@ -12,6 +13,12 @@ const RANGES_SHOWN: usize = 4;
 /// A replica that was copying a compacted log lacks the values that its leader had removed in favour of later ones.
 const COMPACTION_WARNING: &str = "the topic is compacted: \
     a key whose last record is lost gets an earlier value, or none if compaction has removed those\n";
+const TRANSACTION_WARNING: &str = "if lost records belong to a transaction, its other records stay committed, \
+    also on a standby and in later restore points\n";
+const ARCHIVE_WARNING: &str = "the topic is archived: the leader continues at the archive's end, \
+    and stores a producer's retry of an archived record twice\n";
+const GAP_WARNING: &str = "lost records before the end of a compacted log are not read from the archive: \
+    'quire archive restore --topic' copies them from an earlier restore point\n";
 
 /// A planned unclean election of one partition.
 pub struct Election {
@@ -22,14 +29,16 @@ pub struct Election {
     /// The leader before the election.
     leader: Option<BrokerId>,
     is_compacted: bool,
+    is_archived: bool,
 }
 
-/// An election in `--json` output. All fields are null if there is no plan.
+/// An election in `--json` output. All fields except the warnings are null if there is no plan.
 #[derive(Serialize)]
 pub struct ElectionJson<'a> {
     leader: Option<u32>,
     lost: Option<Vec<RangeJson>>,
     replicas: Option<Vec<CandidateJson<'a>>>,
+    warnings: Vec<&'static str>,
 }
 
 #[derive(Serialize)]
@@ -53,9 +62,10 @@ impl Election {
         let described = client.admin().describe_topic_metadata(topic).await?;
         let is_compacted =
             described.config.get(CLEANUP_POLICY_KEY).is_some_and(|policy| policy.contains("compact"));
+        let is_archived = described.config.get(archive::ENABLE).is_some_and(|value| value == "true");
         let leader =
             described.partitions.iter().find(|it| it.partition == partition).and_then(|it| it.leader);
-        Ok(Election { topic: topic.to_owned(), partition, plan, leader, is_compacted })
+        Ok(Election { topic: topic.to_owned(), partition, plan, leader, is_compacted, is_archived })
     }
 
     pub async fn execute(&self, client: &Client) -> Result<(), Error> {
@@ -67,11 +77,11 @@ impl Election {
 
     pub fn describe(&self, palette: Palette) -> String {
         let name = format!("{} partition {}", self.topic, self.partition);
-        let keys = if self.is_compacted { COMPACTION_WARNING } else { "" };
+        let effects = self.side_effects().concat();
         let Some(plan) = &self.plan else {
             return format!(
                 "{name}: the loss is unknown, because its leader waits for a replica that is down, \
-                 or a broker runs an older version\n{keys}"
+                 or a broker runs an older version\n{effects}"
             );
         };
         let mut table = Table::new(&[
@@ -99,7 +109,7 @@ impl Election {
         let warnings =
             String::from_iter(plan.replicas.iter().filter_map(|replica| truncation_warning(plan, replica)));
         let table = table.render(palette);
-        format!("{name}: broker {} would lead, and {loss}{unread}\n{table}{warnings}{keys}", plan.leader)
+        format!("{name}: broker {} would lead, and {loss}{unread}\n{table}{warnings}{effects}", plan.leader)
     }
 
     /// Whether the election only removes damaged records, so that the leader stays.
@@ -125,7 +135,17 @@ impl Election {
             replicas.collect()
         });
         let lost = plan.map(|plan| ranges(&plan.lost));
-        ElectionJson { leader: plan.map(|plan| plan.leader.0), lost, replicas }
+        let warnings = self.side_effects().into_iter().map(str::trim_end).collect();
+        ElectionJson { leader: plan.map(|plan| plan.leader.0), lost, replicas, warnings }
+    }
+
+    /// Lists the consequences besides the lost offsets. They apply without a known loss too, because no replica may know of it.
+    fn side_effects(&self) -> Vec<&'static str> {
+        let mut effects = vec![TRANSACTION_WARNING];
+        effects.extend(self.is_compacted.then_some(COMPACTION_WARNING));
+        effects.extend(self.is_archived.then_some(ARCHIVE_WARNING));
+        effects.extend((self.is_compacted && self.is_archived).then_some(GAP_WARNING));
+        effects
     }
 }
 

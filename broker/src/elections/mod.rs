@@ -1,5 +1,7 @@
 //! Runs unclean elections by log contents: surveys the replicas' logs, and drives the engine's [`election`].
 
+pub(crate) mod report;
+
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

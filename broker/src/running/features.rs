@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use quire_base::threads::spawn_task;
 use quire_engine::group::GroupSettings;
 use quire_shard::LatePartitions;
 use quire_shard::metadata_log::Metadata;
@@ -149,6 +150,7 @@ pub(super) fn start(
         status: early.status,
         tracer,
     };
+    spawn_task("unclean elections", elections::report::run(cluster.clone(), stopping.clone()));
     early.archive_reader.get_or_init(|| features.archive.reader.clone());
     let start_writer = |log| AuditWriter::start(log, cluster.clone(), features.producer_ids.clone());
     let audit = features.audit.clone().map(start_writer);

@@ -5,13 +5,15 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quire_client::Offset;
+use quire_client::{Client, Offset, Profile};
 use quire_storage::disk::OsDisk;
 use quire_storage::inspect::inspect;
 use quire_storage::{JobOptions, Log, LogOptions};
+use quire_test_support::block_until;
 use rustix::process::Signal;
 use serde_json::json;
 
+use crate::site::assert_contains;
 use crate::support::{Dev, Home, path, text, words};
 use crate::three::ThreeBrokers;
 
@@ -132,6 +134,9 @@ fn automatic_unclean_election_picks_fullest_replica() {
         status["brokers"].as_array().is_some_and(|brokers| brokers.iter().all(|it| it["epoch"] == 2))
     });
     check_repaired(&three);
+    three.wait_for_status(1, "the election is reported", |status| {
+        status["findings"].to_string().contains("elected uncleanly")
+    });
 }
 
 #[test]
@@ -243,6 +248,40 @@ fn damaged_sole_replica_accepts_writes_after_unclean_election() {
     assert_eq!(consume_values(home, "5"), format!("{INTACT_VALUES}5 sixth\n"));
     let (home, _) = dev.stop();
     home.stdout_unchecked(&["log", "verify", path(&data)]);
+}
+
+#[test]
+fn the_plan_and_the_status_say_what_an_unclean_election_does_to_transactions_keys_and_the_archive() {
+    let [data, bucket] = [(); 2].map(|()| Home::new());
+    let start =
+        || Dev::start_in(Home::new(), &["--data", path(data.path()), "--archive", path(bucket.path())]);
+    let dev = start();
+    dev.home.stdout(&words("topic create orders --partitions 1 -c cleanup.policy=compact"));
+    for (key, value) in VALUES.into_iter().enumerate() {
+        dev.home.stdout_unchecked(&["produce", "orders", value, "--key", &key.to_string()]);
+    }
+    tokio::runtime::Runtime::new().expect("a runtime").block_on(async {
+        let profile = Profile::load_file(Path::new(dev.ready["profile"].as_str().expect("text")));
+        let client = Client::connect_with(profile.expect("it exists")).await.expect("it connects");
+        client.producer().transactional("bank").start().await.expect("it starts");
+    });
+    dev.stop();
+    corrupt_third_value(data.path());
+
+    let dev = start();
+    let run = |line| dev.home.stdout_unchecked(&words(line));
+    dev.home.expect_failure(&words("consume orders --from beginning --no-follow"), 1);
+    for line in ["topic elect orders --unclean 0 --dry-run", "topic elect orders --unclean 0 --json"] {
+        assert_contains(
+            &run(line),
+            &["also on a standby", "an earlier value, or none", "twice", "not read from the archive"],
+        );
+    }
+    block_until("the election is reported", || run("cluster status").contains("elected uncleanly"));
+    assert_contains(
+        &run("cluster status"),
+        &["also on a standby", "an earlier value of a key", "retry twice"],
+    );
 }
 
 /// Regression: a replica being refetched exported nothing, although the election plan counted its records.
