@@ -522,6 +522,8 @@ impl PartitionCore {
                     .as_ref()
                     .and_then(|archive| archive.compactable_end())
                     .unwrap_or(Offset::MAX);
+                // The log obeys a mirror's restore point only once it has a transaction, which a lagging copy gets late.
+                let end = end.min(self.shared.assignment().stable_limit.unwrap_or(Offset::MAX));
                 self.log.compact(now.timestamp, &CompactionSettings { end, ..compaction_settings(config) });
             } else if config.retention.is_some() || config.retention_bytes.is_some() || self.archive.is_some()
             {

@@ -56,6 +56,7 @@ fn failover_keeps_transactions_whole_and_the_return_saves_the_lost_ones() {
     let (report, warnings) = standby.output("mirror promote --all --force --yes", 0);
     assert_contains(&report, &["credits, debits went back to 20", "dropped 4 copied records"]);
     assert!(!warnings.contains("may be torn"), "{warnings}");
+    assert_contains(&warnings, &["a compacted topic that is behind lacks a key"]);
     assert_eq!(standby.run("consume t"), numbered(0..4), "a topic without transactions keeps all");
     transfer(&standby, 7..8);
     let expected = numbered(0..3) + "7\n";

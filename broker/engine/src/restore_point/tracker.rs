@@ -221,10 +221,13 @@ impl PointTracker {
             let reached = || set.iter().map(|id| self.topics[id].reached);
             let first = reached().max().max(reached().min().map(|it| it + 1)).unwrap_or_default();
             let mut delay = None;
+            let mut has_transactions = false;
             for point in self.points.iter().rev().take_while(|point| point.number >= first) {
                 let checked = topics.iter().try_for_each(|topic| point.check_copied(image, topic, copies));
                 // Without transactions nothing can tear, so a topic that is far behind gets offsets up to its copy.
-                let is_plain = topics.len() == 1 && !point.transactional.contains(&topics[0].id);
+                // A later transaction counts too: a promotion drops it, and the source may have removed the values that it replaced.
+                has_transactions |= topics.iter().any(|topic| point.transactional.contains(&topic.id));
+                let is_plain = topics.len() == 1 && !has_transactions;
                 let has_waited = is_halted || now.since(point.asked_at) >= RECORDS_WAIT_MAX;
                 if checked.is_ok() || (is_plain && has_waited && point.has_topic(topics[0].id)) {
                     planned.push(point.plan(&topics, copies, checked.is_ok()));

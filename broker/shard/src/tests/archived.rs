@@ -350,6 +350,17 @@ fn compaction_stops_at_the_head_and_at_the_stored_cut() {
 }
 
 #[test]
+fn compaction_stops_at_a_mirrors_restore_point_before_the_first_transaction() {
+    let mut rig = Rig::with_records(CleanupPolicy::Compact, 1, 6, LARGE);
+    let archive = ArchiveAssignment { stored_cut: Some(Offset(5)), ..whole(&rig.head_at(5)) };
+    let mirror =
+        Assignment { stable_limit: Some(Offset(3)), ..Assignment::alone(BrokerId(0), LeaderEpoch(1)) };
+    rig.assign_archive(mirror, archive);
+    rig.run_retention();
+    assert_eq!(rig.read_offsets(), [0, 2, 3, 4, 5]);
+}
+
+#[test]
 fn records_that_a_salvage_has_lost_are_read_from_the_archive() {
     let mut rig = Rig::with_records(CleanupPolicy::Delete, 1, 1, 1);
     (0..4).for_each(|_| _ = rig.append(1, LARGE, |_| {}));

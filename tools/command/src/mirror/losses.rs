@@ -37,6 +37,13 @@ pub fn list_risks(topics: &[MirroredTopic], keeps_all: bool) -> Vec<String> {
             risks.extend(describe_without_point(&others, keeps_all));
         }
     }
+    let is_behind = |partition: &MirroredPartition| {
+        partition.lag_records() != Some(0)
+            || partition.restore_offset.is_some_and(|end| Some(end) < partition.copied_to)
+    };
+    if topics.iter().flat_map(|topic| &topic.partitions).any(is_behind) {
+        risks.push("a compacted topic that is behind lacks a key if the source removed its earlier values before the copy".to_owned());
+    }
     risks.push("new records get the offsets of the missing ones".to_owned());
     risks.extend(topic_warnings(topics));
     risks.extend(group_warnings(topics));

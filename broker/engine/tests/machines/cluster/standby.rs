@@ -205,6 +205,16 @@ fn a_point_from_before_a_possible_removal_is_not_stored() {
 }
 
 #[test]
+fn after_its_first_transaction_a_lagging_topic_gets_no_point_with_removed_records() {
+    let mut standby = Standby::new();
+    standby.receive(1, 10);
+    standby.copy(1, [10; 3]);
+    standby.receive(2, 20);
+    standby.receive_changed(3, 30, |point| _ = point.notes.transactional.insert(source_id("logs")));
+    assert_eq!(standby.copy_unbroken_since(at(39), 40, [30; 3]), [10; 3]);
+}
+
+#[test]
 fn a_halted_topic_without_transactions_stops_no_set_after_a_coordinator_has_moved() {
     let mut standby = Standby::new();
     standby.receive(1, 10);
