@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message;
 use quire_protocol::archive::ArchiveHead;
-use quire_protocol::cut::Cut;
+use quire_protocol::cut::{Cut, CutNotes, Participants, TransactionLinks};
 use quire_protocol::rpc::catalog as stored;
 use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
@@ -50,6 +50,10 @@ pub struct Catalog {
     pub revision: Option<u64>,
     /// Whether a controller of 0.1.3 wrote it. Such a controller does not show in the bucket that it runs.
     pub is_from_older_release: bool,
+    /// The cut's groups that commit in transactions; `None` if the writer did not record them.
+    pub transactional_groups: Option<BTreeSet<Arc<str>>>,
+    /// The mirrors that had transactions, but no restore point of their source.
+    pub torn_topics: BTreeSet<TopicId>,
 }
 
 /// An archived topic.
@@ -205,6 +209,19 @@ impl Catalog {
         self.topics.iter().flat_map(CatalogTopic::heads).filter_map(|(id, head)| Some((id, head?)))
     }
 
+    /// Returns the cut with the facts about its transactions.
+    fn notes(&self) -> Option<CutNotes> {
+        let report = self.transactional_groups.clone().map(|groups| TransactionLinks {
+            committed: vec![Participants { groups, ..Participants::default() }],
+            ..TransactionLinks::default()
+        });
+        Some(CutNotes {
+            cut: self.cut.clone()?,
+            links: Vec::from_iter(report),
+            transactional: self.torn_topics.clone(),
+        })
+    }
+
     fn encode(&self) -> Bytes {
         codec::seal(MAGIC, self)
     }
@@ -224,7 +241,7 @@ impl Stored for Catalog {
             unarchived_topics: self.unarchived.iter().map(ToString::to_string).collect(),
             records: self.records.clone(),
             next_producer_id: self.next_producer_id,
-            cut: self.cut.as_ref().map(Cut::to_stored),
+            cut: self.notes().as_ref().map(CutNotes::to_stored),
             time: (!self.is_from_older_release).then_some(self.time.0),
             revision: self.revision,
             is_checkpoint: self.is_checkpoint,
@@ -236,6 +253,11 @@ impl Stored for Catalog {
 
     fn take(input: &mut &[u8]) -> Option<Catalog> {
         let catalog = stored::Catalog::decode(input).ok()?;
+        let notes = match catalog.cut {
+            Some(cut) => Some(CutNotes::from_stored(cut)?),
+            None => None,
+        };
+        let committed = notes.as_ref().and_then(|notes| notes.links.first()?.committed.first());
         Some(Catalog {
             cluster_id: catalog.cluster_id.into(),
             index: catalog.index,
@@ -250,10 +272,9 @@ impl Stored for Catalog {
             is_checkpoint: catalog.is_checkpoint,
             earlier: catalog.earlier.into_iter().map(RestorePoint::from_stored).collect::<Option<_>>()?,
             users: catalog.users.into_iter().map(Arc::from).collect(),
-            cut: match catalog.cut {
-                Some(cut) => Some(Cut::from_stored(cut)?),
-                None => None,
-            },
+            transactional_groups: committed.map(|participants| participants.groups.clone()),
+            torn_topics: notes.iter().flat_map(|notes| &notes.transactional).copied().collect(),
+            cut: notes.map(|notes| notes.cut),
         })
     }
 }
@@ -370,6 +391,8 @@ mod tests {
             users: vec!["shop".into()],
             revision: Some(4),
             is_from_older_release: false,
+            transactional_groups: Some(["job".into()].into()),
+            torn_topics: [id.topic].into(),
         }
     }
 

@@ -28,6 +28,7 @@ pub mod points;
 pub mod prune;
 pub mod read;
 pub mod restore;
+pub mod rewind;
 pub mod salvage;
 pub mod select;
 pub mod users;

@@ -228,6 +228,10 @@ pub fn list_warnings(catalog: &Catalog) -> Vec<String> {
             () if is_on(&topic.inert, COPY_DISABLE) => {
                 format!("lacks the records since {COPY_DISABLE} was set")
             }
+            () if catalog.torn_topics.contains(&topic.id) => {
+                "was a mirror without a restore point: its transactions may be torn, and exactly-once jobs may repeat or skip records"
+                    .to_owned()
+            }
             () => continue,
         };
         warnings.push(format!("topic \"{}\" {why}", topic.name));
@@ -258,8 +262,7 @@ fn describe_times(cut: &Cut, topics: &BTreeMap<TopicId, &CatalogTopic>) -> Optio
     let first = topics.get(&oldest.next().filter(|_| !cut.later.is_empty())?)?;
     let others = Some(oldest.count()).filter(|count| *count > 0).map(|count| format!(" and {count} more"));
     Some(format!(
-        "the topics have different times, from {} (\"{}\"{}) to {}: transactions are whole, but a job that writes to an older topic \
-         without transactions skips output",
+        "the topics have different times, from {} (\"{}\"{}) to {}; topics that share transactions have the same",
         show_time(cut.time),
         first.name,
         others.unwrap_or_default(),

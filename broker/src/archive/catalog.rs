@@ -19,6 +19,7 @@ use quire_shard::clock::Clock;
 use quire_shard::metadata_log::{Metadata, ProposeError};
 
 use super::Archive;
+use super::transaction_facts::TransactionFacts;
 use crate::restore_point::UnconfirmedController;
 use crate::tls::certificates::ADMINISTRATOR;
 
@@ -97,6 +98,7 @@ pub struct CatalogWriter {
     topics: (Arc<Image>, Timestamp),
     /// Whether the loaded catalog is ahead of the metadata. It is then the better backup, and is not replaced.
     pub(super) is_outdated: bool,
+    pub(super) transactions: TransactionFacts,
 }
 
 struct KeptHead {
@@ -156,6 +158,7 @@ impl CatalogWriter {
         }
         Ok(CatalogWriter {
             term,
+            transactions: stored.as_ref().map(TransactionFacts::of).unwrap_or_default(),
             stored,
             last_index,
             index_min: position.max(last_index.saturating_add(1)).saturating_add(1),
@@ -239,6 +242,7 @@ impl CatalogWriter {
         let Some(state) = image.archive() else { return Ok(()) };
         let mut next = build_catalog(&image, self.cut.take());
         self.cut.clone_from(&next.cut);
+        self.transactions.fill(&mut next);
         self.latest.iter_mut().for_each(|latest| carry_forward(latest, &image));
         let currency = self.undo_trims(&mut next, Currency { revision: state.revision, at: host.now() });
         next.revision = Some(currency.revision);

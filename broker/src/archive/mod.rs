@@ -9,6 +9,7 @@ pub(crate) mod reader;
 mod refill;
 pub(crate) mod restore;
 pub(crate) mod status;
+mod transaction_facts;
 mod uploader;
 mod watched;
 

@@ -8,6 +8,7 @@ use futures_util::{StreamExt, stream};
 use quire_archive::catalog::Catalog;
 use quire_archive::erased::drop_erased;
 use quire_archive::restore::{PartitionPlan, list_lost_users, list_warnings};
+use quire_archive::rewind::rewind_groups;
 use quire_archive::salvage::skip_damage;
 use quire_archive::select::{find_whole_point, select_cluster, select_point};
 use quire_archive::{ArchiveError, Bucket, BucketUrl};
@@ -162,6 +163,7 @@ async fn choose_catalog(bucket: &dyn Bucket, args: &RestoreArgs) -> Result<(Cata
         return Err(Failure::failed(one_line(why)));
     }
     warnings.extend(erased);
+    warnings.extend(rewind_groups(bucket, &mut catalog).await.map_err(archive_failure)?);
     if args.skip_damaged {
         warnings.extend(skip_damage(bucket, &mut catalog).await.map_err(archive_failure)?);
     }

@@ -43,6 +43,7 @@ mod recover;
 mod replay;
 mod replay_terminal;
 mod replay_to_origin;
+mod restore_points;
 mod running_groups;
 mod schemas;
 mod scratch_topics;

@@ -11,7 +11,7 @@ use crate::site::{Site, assert_contains};
 use crate::support::numbered;
 
 /// Commits one transaction for each number, with a record in both `debits` and `credits`.
-fn transfer(site: &Site, numbers: Range<u32>) {
+pub fn transfer(site: &Site, numbers: Range<u32>) {
     Runtime::new().expect("a runtime").block_on(async {
         let client = site.connect().await;
         let mut producer = client.producer().transactional("bank").start().await.expect("it starts");

@@ -208,6 +208,7 @@ impl Term {
             let ended_at = archive.clock.now().time;
             match notes {
                 Ok(notes) => {
+                    writer.transactions.add(&before, now.timestamp, &notes);
                     schedule.finish(&plan, [&before, &metadata.image()], (ended_at, now.timestamp), notes)
                 }
                 Err(error) => {

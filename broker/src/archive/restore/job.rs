@@ -8,6 +8,7 @@ use futures_util::{StreamExt, stream};
 use quire_archive::catalog::{Catalog, CatalogTopic};
 use quire_archive::erased::drop_erased;
 use quire_archive::restore::{PartitionPlan, list_lost_users, list_warnings};
+use quire_archive::rewind::rewind_groups;
 use quire_archive::salvage::skip_damage;
 use quire_archive::select::find_whole_point;
 use quire_archive::{ArchiveError, names};
@@ -57,6 +58,8 @@ impl RestoreJob {
             return Err(not_possible(why));
         }
         self.warnings.extend(erased);
+        let rewound = rewind_groups(&**self.archive.bucket()?, &mut self.catalog).await;
+        self.warnings.extend(rewound.map_err(not_possible)?);
         if self.archive.is_rehearsal {
             self.warnings.push(
                 "this is a rehearsal: the cluster writes to archive.rehearsal_dir, and not to the bucket"

@@ -1,0 +1,103 @@
+//! Restores of topics that have different times, or that were mirrors.
+
+use quire_client::{Position, Record};
+use quire_test_support::block_until;
+use serde_json::Value;
+use tokio::runtime::Runtime;
+
+use crate::archive_restore::{restore, start};
+use crate::site::{Site, assert_contains};
+use crate::standby::transfer;
+use crate::support::{Dev, Home, numbered, path};
+
+fn start_archiving(bucket: &Home, source: Option<&Site>) -> Site {
+    let mut site = Site { broker: None, home: Home::new(), kafka: String::new() };
+    let source =
+        source.map(|source| format!("[mirror.sources.old]\nbootstrap = ['{}']\ntls = false\n", source.kafka));
+    let archive = format!("[archive]\nurl = '{}'\nmin_interval_ms = 100\n", path(bucket.path()));
+    site.home.file("quire.toml", archive + &source.unwrap_or_default());
+    site.resume();
+    site.run("archive enable --yes");
+    site
+}
+
+/// The exactly-once group `job` turns one record of `t` into one of `out`.
+fn process_one(site: &Site) {
+    Runtime::new().expect("a runtime").block_on(async {
+        let client = site.connect().await;
+        let job = client.consumer().group("job").topics(["t"]).from(Position::Beginning);
+        let mut job = job.commit_manually().start().await.expect("it joins");
+        let mut producer = client.producer().transactional("job").start().await.expect("it starts");
+        job.next().await.expect("it reads");
+
+        let mut transaction = producer.transaction().await.expect("it begins");
+        transaction.send("out", Record::new("k", "done")).await.expect("it is sent");
+        transaction.commit_offsets(&mut job).await.expect("it is a member");
+        transaction.commit().await.expect("it commits");
+        job.leave().await.expect("it leaves");
+    });
+}
+
+fn committed(dev: &Dev, group: &str) -> Value {
+    dev.home.json(&["group", "describe", group, "--json"])[0]["partitions"][0]["committed"].clone()
+}
+
+#[test]
+fn a_job_without_transactions_goes_back_to_the_time_of_the_oldest_topic() {
+    let bucket = Home::new();
+    let mut lost = start_archiving(&bucket, None);
+    for topic in ["t", "out", "slow"] {
+        lost.run(&format!("topic create {topic} --partitions 1 -c remote.storage.enable=true"));
+    }
+    lost.produce("t", 0..10);
+    lost.run("group reset plain --topic t --to 3 --yes");
+    process_one(&lost);
+    lost.await_output("consume out", "done");
+    lost.run("archive checkpoint");
+
+    lost.produce("slow", 3..8);
+    lost.run("group reset plain --topic t --to 8 --yes");
+    lost.run("group reset new --topic t --to 8 --yes");
+    process_one(&lost);
+    lost.await_output("consume out", "done\ndone");
+    lost.run("topic alter t -c archive.interval.ms=100");
+    let plan = || bucket.stdout_unchecked(&restore(&bucket, &["--dry-run"]));
+    block_until("the input has a newer point", || plan().contains("different times"));
+    lost.broker = None;
+
+    let planned = plan();
+    let dev = start(&bucket);
+    let report = dev.home.stdout(&restore(&bucket, &[]));
+    assert_eq!(["plain", "job", "new"].map(|group| committed(&dev, group)), [3, 2, 8]);
+    for text in [planned, report] {
+        assert_contains(&text, &["\"plain\" goes back by 5", "\"new\" cannot go back"]);
+        assert!(!text.contains("\"job\""), "{text}");
+    }
+}
+
+/// A mirror of a mirror gets no restore points, like a mirror of Kafka.
+#[test]
+fn without_a_restore_point_a_restore_and_a_forced_promotion_warn_of_torn_transactions() {
+    let (first, second) = Site::pair();
+    for topic in ["debits", "credits"] {
+        first.run(&format!("topic create {topic} --partitions 1"));
+    }
+    transfer(&first, 0..3);
+    second.admit_mirrors();
+    second.run("mirror start old --all");
+    let bucket = Home::new();
+    let third = start_archiving(&bucket, Some(&second));
+    third.run("mirror start old --all");
+    third.run("topic alter debits -c remote.storage.enable=true");
+    third.await_output("consume debits", &numbered(0..3));
+
+    let plan = || {
+        third.run("archive checkpoint");
+        bucket.stdout(&restore(&bucket, &["--dry-run"]))
+    };
+    let consequences = "transactions may be torn, and exactly-once jobs may repeat or skip records";
+    assert_contains(&plan(), &["\"debits\" was a mirror without a restore point", consequences]);
+    assert_contains(&third.output("mirror promote --all --force", 1).1, &[consequences, "--yes"]);
+    assert_contains(&third.run("mirror promote --all --force --yes --json"), &[consequences]);
+    assert!(!plan().contains(consequences));
+}
