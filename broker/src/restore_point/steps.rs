@@ -6,12 +6,17 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use prost::Message;
 use quire_base::random::random;
-use quire_engine::restore_point::{PointId, PointPlan, PointStep};
-use quire_protocol::cut::{Cut, CutNotes};
+use quire_base::tasks::blocking;
+use quire_engine::controller::Image;
+use quire_engine::controller::mirrors::PointEnd;
+use quire_engine::restore_point::{PointId, PointPlan, PointStep, binding_point};
+use quire_protocol::batch::TransactionTracker;
+use quire_protocol::cut::{Cut, CutNotes, PartitionCut};
 use quire_protocol::rpc::peer::CutResponse;
-use quire_protocol::{BrokerId, LeaderEpoch, TopicPartition};
+use quire_protocol::{BrokerId, LeaderEpoch, TopicPartition, frame};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Metadata;
+use quire_storage::LogReader;
 
 use super::error::{CallError, TakeError};
 use super::peer::{Attempt, PeerRequest, StepRequest};
@@ -93,8 +98,9 @@ pub(super) async fn run_step(points: &RestorePoints, request: StepRequest) -> Re
         }
         PointStep::NoteEnds => {
             let mut noted = CutNotes::default();
+            let image = points.cluster.metadata.image();
             for (partition, epoch) in led {
-                let result = note_end(points, (partition, epoch), purpose, &mut noted);
+                let result = note_end(points, &image, (partition, epoch), purpose, &mut noted).await;
                 result.or_else(|error| if is_by_set { Ok(()) } else { Err(error) })?;
             }
             let mut notes = lock_notes(points);
@@ -113,13 +119,13 @@ pub(super) async fn run_step(points: &RestorePoints, request: StepRequest) -> Re
     Ok(CutResponse::default())
 }
 
-fn note_end(
+async fn note_end(
     points: &RestorePoints,
+    image: &Image,
     (id, epoch): (TopicPartition, LeaderEpoch),
     purpose: Purpose,
     notes: &mut CutNotes,
 ) -> Result<()> {
-    let image = points.cluster.metadata.image();
     let not_ready =
         || RequestError::unavailable(&format!("the leader of {} is not ready", image.partition_name(id)));
     // The uploader ignores the flush of a topic that is not archived in its metadata.
@@ -131,9 +137,42 @@ fn note_end(
         is_known && role.leader_epoch == epoch && role.is_settled && partition.is_continuing_archive()
     });
     let leader = leader.ok_or_else(not_ready)?;
-    notes.cut.partitions.insert(id, leader.reader().cut().ok_or_else(not_ready)?);
-    notes.transactional.extend(leader.reader().has_transactions().then_some(id.topic));
+
+    let mut noted = leader.reader().cut().ok_or_else(not_ready)?;
+    let has_transactions = leader.reader().has_transactions();
+    if purpose == Purpose::Archive
+        && let Some(point) = image.topic(id.topic).and_then(|topic| binding_point(topic, has_transactions))
+    {
+        noted = read_at_point(leader.reader().clone(), point.partition(id.partition))
+            .await
+            .ok_or_else(not_ready)?;
+    }
+    notes.cut.partitions.insert(id, noted);
+    notes.transactional.extend(has_transactions.then_some(id.topic));
     Ok(())
+}
+
+/// Finds the transactions that were open at a mirror's restore point; `None` if the log cannot be read up to it.
+async fn read_at_point(log: LogReader, PointEnd { end, stable_end }: PointEnd) -> Option<PartitionCut> {
+    if log.high_watermark() < end {
+        return None;
+    }
+    if stable_end == end {
+        return Some(PartitionCut { end, open: Vec::new() });
+    }
+
+    let replay = move || {
+        let mut tracker = TransactionTracker::default();
+        for found in log.frames_since(stable_end) {
+            let (header, bytes) = found.ok()?;
+            if header.base_offset >= end {
+                break;
+            }
+            tracker.apply(&header, &bytes[frame::HEADER_LEN..]);
+        }
+        Some(PartitionCut { end, open: tracker.open().collect() })
+    };
+    blocking(replay).await
 }
 
 fn next_piece(points: &RestorePoints, attempt: Attempt, position: u64) -> Result<CutResponse> {

@@ -5,10 +5,10 @@ use quire_test_support::block_until;
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
-use crate::archive_restore::{restore, start};
+use crate::archive_restore::{files, restore, start};
 use crate::site::{Site, assert_contains};
 use crate::standby::transfer;
-use crate::support::{Dev, Home, numbered, path};
+use crate::support::{Dev, Home, numbered, path, words};
 
 fn start_archiving(bucket: &Home, source: Option<&Site>) -> Site {
     let mut site = Site { broker: None, home: Home::new(), kafka: String::new() };
@@ -100,4 +100,82 @@ fn without_a_restore_point_a_restore_and_a_forced_promotion_warn_of_torn_transac
     assert_contains(&third.output("mirror promote --all --force", 1).1, &[consequences, "--yes"]);
     assert_contains(&third.run("mirror promote --all --force --yes --json"), &[consequences]);
     assert!(!plan().contains(consequences));
+}
+
+#[test]
+fn a_restored_mirror_has_whole_transactions_and_the_offsets_that_belong_to_them() {
+    const TOPICS: [&str; 4] = ["debits", "credits", "t", "out"];
+    let primary = Site::start(None);
+    primary.admit_mirrors();
+    for topic in TOPICS {
+        primary.run(&format!("topic create {topic} --partitions 1"));
+    }
+    primary.produce("t", 0..5);
+    transfer(&primary, 0..3);
+    let bucket = Home::new();
+    let mut standby = start_archiving(&bucket, Some(&primary));
+    standby.run("mirror start old --all");
+    for topic in TOPICS {
+        standby.run(&format!("topic alter {topic} -c remote.storage.enable=true"));
+    }
+    standby.await_output("consume debits", &numbered(0..3));
+
+    // The standby gets only the debits of two transfers.
+    primary.run("acl add anonymous read --topic credits --deny");
+    standby.await_output("mirror status credits", "lacks a permission");
+    transfer(&primary, 3..5);
+    standby.await_status("debits", "/0/copied_to", 10);
+    process_one(&primary);
+    standby.await_output("consume out", "done");
+    standby.run("archive checkpoint");
+    standby.broker = None;
+
+    let dev = start(&bucket);
+    dev.home.stdout(&restore(&bucket, &[]));
+    for topic in ["debits", "credits"] {
+        assert_eq!(dev.home.stdout(&["consume", topic]), numbered(0..3));
+    }
+    assert_eq!(dev.home.stdout(&words("consume out")), "done\n");
+    assert_eq!(committed(&dev, "job"), 1);
+}
+
+#[test]
+fn a_restored_mirror_aborts_the_transaction_that_was_open_at_its_point() {
+    let primary = Site::start(None);
+    primary.admit_mirrors();
+    primary.run("topic create t --partitions 1");
+    primary.produce("t", 0..2);
+    let runtime = Runtime::new().expect("a runtime");
+    let client = runtime.block_on(primary.connect());
+    let mut producer =
+        runtime.block_on(async { client.producer().transactional("p").start().await }).expect("it starts");
+    let open = runtime.block_on(async {
+        let transaction = producer.transaction().await.expect("it begins");
+        transaction.send("t", Record::new("k", "open")).await.expect("it is sent");
+        transaction
+    });
+
+    let bucket = Home::new();
+    let mut standby = start_archiving(&bucket, Some(&primary));
+    standby.run("mirror start old t");
+    standby.await_status("t", "/0/copied_to", 3);
+    standby.await_output("consume t", &numbered(0..2));
+    standby.run("topic alter t -c remote.storage.enable=true");
+    // Only a point makes the leader upload before its interval.
+    block_until("the point is taken", || {
+        files(bucket.path()).iter().any(|file| path(file).ends_with(".frames"))
+    });
+    runtime.block_on(open.commit()).expect("it commits");
+    let has_point = || {
+        bucket
+            .stdout_unchecked(&restore(&bucket, &["--dry-run", "--json"]))
+            .contains("\"open_transactions\":1")
+    };
+    block_until("the point is stored", has_point);
+    standby.broker = None;
+
+    let dev = start(&bucket);
+    dev.home.stdout(&restore(&bucket, &[]));
+    dev.home.stdout_unchecked(&words("produce t 2"));
+    assert_eq!(dev.home.stdout(&words("consume t")), numbered(0..3));
 }

@@ -6,6 +6,7 @@
 //! ```
 //! `plan` has the steps that take a point, and `topic_sets` finds the topics that must share a moment.
 
+mod mirrored;
 mod pending;
 mod plan;
 mod schedule;
@@ -13,6 +14,7 @@ mod served;
 mod topic_sets;
 mod tracker;
 
+pub use mirrored::binding_point;
 pub use pending::{archived_start, carry_forward, is_overtaken};
 use plan::leaderships;
 pub use plan::{Leaderships, POINT_TIME_MAX, PointError, PointId, PointPlan, PointStep};

@@ -14,6 +14,7 @@ use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::cut::{Cut, CutNotes, GroupCut};
 use quire_protocol::{Timestamp, TopicId};
 
+use super::mirrored::apply_mirror_points;
 use super::pending::{PendingPoint, is_copying, is_overtaken, uploading_leaders};
 use super::{PointError, PointPlan, TopicLinks, TopicSet};
 use crate::Time;
@@ -152,10 +153,11 @@ impl PointSchedule {
         (now, time): (Time, Timestamp),
         notes: Vec<CutNotes>,
     ) {
-        let all = match plan.join_notes(image, time, notes) {
+        let mut all = match plan.join_notes(image, time, notes) {
             Ok(all) => all,
             Err(error) => return self.give_up(plan, now, &error.to_string()),
         };
+        apply_mirror_points(before, &mut all);
         self.follow_topics(image);
         self.last_time = Some(time);
         if plan.is_by_set() {
