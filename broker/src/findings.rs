@@ -25,6 +25,8 @@ pub(crate) struct Finding {
 pub(crate) enum HealthCheck {
     ArchiveUploads,
     ArchiveUsers,
+    CopiedArchive,
+    CopiedTransactions,
     RestorePoints,
     Journal,
     Links,

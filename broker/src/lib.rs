@@ -41,6 +41,7 @@ mod audit;
 mod cluster;
 mod coordinator;
 mod descriptors;
+mod directory_mark;
 mod elections;
 mod findings;
 mod handlers;

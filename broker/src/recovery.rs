@@ -9,6 +9,7 @@ use quire_engine::controller::recovery;
 use quire_protocol::{BrokerId, Timestamp};
 use quire_storage::disk::Disk;
 
+use crate::directory_mark::DirectoryMark;
 use crate::identity::DataDirectoryError;
 use crate::identity::{BrokerIdentity, LockedDirectory, Membership};
 use crate::raft::Member;
@@ -187,6 +188,11 @@ impl Recovery {
             }
             Plan::Finish { node } => self.offline.finish(disk, dir, node),
         };
-        done.map_err(|error| RecoveryError::Write { path: dir.clone(), what: error.to_string() })
+        done.map_err(|error| RecoveryError::Write { path: dir.clone(), what: error.to_string() })?;
+
+        // The operator has declared the original cluster lost.
+        let data_dir = dir.parent().expect("the metadata are in the data directory");
+        DirectoryMark::open(self.disk, data_dir).make_original();
+        Ok(())
     }
 }

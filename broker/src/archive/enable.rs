@@ -23,7 +23,7 @@ const REQUEST_TIME_MAX: Duration = Duration::from_secs(8);
 const SAMPLED_MANIFESTS: usize = 3;
 
 impl Archive {
-    /// Can be repeated, which also replaces a marker that was removed.
+    /// Can be repeated, which also replaces a marker that was removed, and hands the archive to copied data directories.
     pub(crate) async fn enable(&self) -> Result<()> {
         let bucket = self.unguarded_bucket()?;
         let probe = u64::from_le_bytes(random());
@@ -95,7 +95,11 @@ impl Archive {
         // Some servers take only one write a second to each name.
         let own = names::probe(&self.cluster_id, u64::from_le_bytes(random()));
         self.attempt(bucket.put(&own, vec![content])).await?;
-        self.attempt(bucket.delete(&own)).await
+        self.attempt(bucket.delete(&own)).await?;
+        if self.is_read_only() {
+            self.take_over().await;
+        }
+        Ok(())
     }
 
     async fn find(&self, bucket: &dyn Bucket, name: &str) -> Result<Option<Bytes>> {

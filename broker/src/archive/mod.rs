@@ -2,6 +2,7 @@
 
 pub(crate) mod catalog;
 mod catalog_task;
+mod copied;
 mod enable;
 pub(crate) mod lost_markers;
 mod presence;
@@ -27,6 +28,7 @@ use quire_shard::error::{RequestError, Result};
 use crate::cluster::ClusterView;
 use crate::config::Settings;
 use crate::coordinator::Coordinators;
+use crate::directory_mark::DirectoryMark;
 use crate::shutdown::Stopping;
 pub(crate) use catalog_task::CheckpointState;
 use watched::WatchedBucket;
@@ -53,6 +55,7 @@ pub(crate) struct Archive {
     /// Whether the bucket is only read, and a local directory takes the writes.
     is_rehearsal: bool,
     presence: presence::Presence,
+    mark: Arc<DirectoryMark>,
 }
 
 /// The parts of the broker that the archive uses.
@@ -60,6 +63,7 @@ pub(crate) struct ArchiveOptions<'a> {
     pub(crate) settings: &'a Settings,
     pub(crate) cluster: &'a ClusterView,
     pub(crate) cluster_id: &'a str,
+    pub(crate) mark: Arc<DirectoryMark>,
     pub(crate) partitions: Partitions,
     pub(crate) coordinators: Coordinators,
     pub(crate) restore_points: Arc<crate::restore_point::RestorePoints>,
@@ -68,15 +72,26 @@ pub(crate) struct ArchiveOptions<'a> {
 
 /// Starts the tasks. They use the bucket only once the archive is enabled.
 pub(crate) fn start(options: ArchiveOptions<'_>, stopping: &Stopping) -> Arc<Archive> {
-    let ArchiveOptions { settings, cluster, cluster_id, partitions, coordinators, restore_points, clock } =
-        options;
+    let ArchiveOptions {
+        settings,
+        cluster,
+        cluster_id,
+        mark,
+        partitions,
+        coordinators,
+        restore_points,
+        clock,
+    } = options;
     let bucket = settings
         .archive
         .open()
         .inspect_err(|why| tracing::error!("the archive's bucket cannot be opened: {why}"));
     let bucket = bucket.and_then(|it| it.ok_or_else(|| "its configuration has no archive.url".to_owned()));
-    let watched =
-        bucket.map(|it| Arc::new(WatchedBucket::new(it, Arc::new(cluster.metadata.clone()), cluster_id)));
+    // A rehearsal does not write to the bucket, so it may run on a copy.
+    let guarding_mark = settings.archive.rehearsal_dir.is_none().then(|| mark.clone());
+    let watched = bucket.map(|it| {
+        Arc::new(WatchedBucket::new(it, Arc::new(cluster.metadata.clone()), cluster_id, guarding_mark))
+    });
     let bucket = watched.clone().ok().map(|it| it as Arc<dyn Bucket>);
     let archive = Arc::new(Archive {
         cluster: cluster.clone(),
@@ -103,6 +118,7 @@ pub(crate) fn start(options: ArchiveOptions<'_>, stopping: &Stopping) -> Arc<Arc
         restore_window: settings.archive.restore_window,
         is_rehearsal: settings.archive.rehearsal_dir.is_some(),
         presence: presence::Presence::default(),
+        mark,
     });
     if let Some(dir) = &settings.archive.rehearsal_dir {
         tracing::warn!(dir = %dir.display(), "this is a rehearsal: the archive is written to this directory, and not to the bucket");
@@ -112,6 +128,7 @@ pub(crate) fn start(options: ArchiveOptions<'_>, stopping: &Stopping) -> Arc<Arc
     quire_base::threads::spawn_task("archive-refill", refill::run(archive.clone(), stopping.clone()));
     quire_base::threads::spawn_task("archive-upload", uploader::run(archive.clone(), stopping.clone()));
     status::start(&archive, stopping.clone());
+    quire_base::threads::spawn_task("archive-copied", copied::run(archive.clone(), stopping.clone()));
     presence::start(&archive, stopping.clone());
     catalog_task::start(&archive, stopping);
     let reader = archive.reader.clone();

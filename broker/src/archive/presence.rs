@@ -134,8 +134,8 @@ async fn run_round(
     let interval = watch.begin_round();
     bucket.verify().await.map_err(failed)?;
     archive.restore_points.confirm_controller(term).await.map_err(|error| error.to_string())?;
-    // A cluster that is behind the bucket may change nothing else, but it reads objects that the other one could delete.
-    let is_writing = !archive.cluster.metadata.image().is_behind_archive();
+    // A cluster that is a copy, or behind the bucket, may change nothing else, but it reads objects that the other one could delete.
+    let is_writing = !archive.cluster.metadata.image().is_behind_archive() && !bucket.is_read_only();
     let renewal = Renewal { at: archive.clock.now().wall, interval, is_writing };
     bucket.record("put", users::renew(&*bucket.unguarded, name, renewal).await).map_err(failed)?;
     let mut listed = users::list(bucket, &archive.cluster_id).await.map_err(failed)?;
@@ -169,10 +169,8 @@ fn report(archive: &Archive, rivals: usize, is_contested: bool, claimants: &[Str
         summary: "a copy of this cluster uses the archive".to_owned(),
         detail: match is_contested {
             true => CONFLICT.to_owned(),
-            false => {
-                "it runs on older copies of the data directories; no objects are deleted until you stop it"
-                    .to_owned()
-            }
+            false => "it runs on copies of the data directories; no objects are deleted until you stop it"
+                .to_owned(),
         },
         needs_action: true,
     });

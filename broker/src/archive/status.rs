@@ -30,7 +30,7 @@ const MONITOR_INTERVAL: Duration = Duration::from_secs(2);
 /// A record that waits this much longer than its topic's interval is a finding.
 const LATE_AFTER: Duration = Duration::from_secs(300);
 /// In a problem, these words precede the bucket's own error, which can name its address and its key.
-const BUCKET_FAILED: &str = "cannot use the bucket";
+pub(super) const BUCKET_FAILED: &str = "cannot use the bucket";
 
 /// The responses of the brokers that are not fenced.
 #[derive(Default)]
@@ -187,13 +187,15 @@ impl Archive {
         let findings = [HealthCheck::ArchiveUsers, HealthCheck::RestorePoints]
             .map(|check| self.cluster.findings.of(check));
         let finding = findings.into_iter().flatten().chain(self.damage_finding()).next();
+        let describe = |finding: Finding| format!("{}: {}", finding.summary, finding.detail);
         ArchiveStatusResponse {
             partitions: partitions.map(Option::unwrap_or_default).collect(),
+            // The copy comes first, because other brokers look for it.
             problem: self
-                .bucket_state()
-                .failure
-                .map(problem)
-                .or(finding.map(|it| format!("{}: {}", it.summary, it.detail))),
+                .copy_finding()
+                .map(describe)
+                .or(self.bucket_state().failure.map(problem))
+                .or(finding.map(describe)),
             restore_time: self.catalog_state.restore_time().map(|time| time.0),
         }
     }

@@ -23,6 +23,8 @@ use quire_protocol::sync::lock;
 use quire_shard::metadata_log::Metadata;
 
 use super::catalog::{OUTDATED, is_ahead};
+use super::copied::COPIED;
+use crate::directory_mark::DirectoryMark;
 
 /// A bucket that is full or read-only still serves reads, so other operations do not end a failure for this long.
 const FAILURE_TIME: Duration = Duration::from_secs(120);
@@ -36,6 +38,8 @@ pub(super) struct WatchedBucket {
     pub(super) unguarded: Arc<dyn Bucket>,
     metadata: Arc<dyn Metadata>,
     marker: String,
+    /// `None` if a copied data directory may write too.
+    directory: Option<Arc<DirectoryMark>>,
     /// When the metadata last had the heads of the catalog.
     compared_at: tokio::sync::Mutex<Option<Instant>>,
     /// When the folder was last listed, and whether it had no other user.
@@ -62,11 +66,13 @@ impl WatchedBucket {
         unguarded: Arc<dyn Bucket>,
         metadata: Arc<dyn Metadata>,
         cluster_id: &str,
+        directory: Option<Arc<DirectoryMark>>,
     ) -> WatchedBucket {
         WatchedBucket {
             unguarded,
             metadata,
             marker: names::marker(cluster_id),
+            directory,
             compared_at: Default::default(),
             sole_user: Default::default(),
             state: Mutex::default(),
@@ -75,6 +81,11 @@ impl WatchedBucket {
 
     pub(super) fn state(&self) -> MutexGuard<'_, BucketState> {
         lock(&self.state)
+    }
+
+    /// Whether the bucket may belong to the original of this broker's data directory.
+    pub(super) fn is_read_only(&self) -> bool {
+        self.directory.as_ref().is_some_and(|mark| mark.is_copy())
     }
 
     /// Looks for the marker, unless it was seen.
@@ -127,6 +138,9 @@ impl WatchedBucket {
         let image = self.metadata.image();
         if image.is_behind_archive() {
             return refuse(OUTDATED);
+        }
+        if self.is_read_only() {
+            return refuse(COPIED);
         }
         if compared_at.is_some_and(|at| at.elapsed() < COMPARISON_TIME) {
             return Ok(());

@@ -25,7 +25,7 @@ use crate::status::BrokerStatus;
 use crate::tls::live::Certificates;
 use crate::tls::signer::Signer;
 use crate::traces::{Exporter, Tracer};
-use crate::transactions::Transactions;
+use crate::transactions::{self, Transactions};
 use crate::{elections, mirror, peers, rebuild, replication, usage};
 
 /// The handles of the first stage.
@@ -100,6 +100,9 @@ pub(super) fn start(
     );
     let transactions =
         Transactions::start(cluster, partitions.clone(), groups.clone(), clock.clone(), stopping.clone());
+    if logs.mark.is_copy() {
+        spawn_task("copied transactions", transactions::copied::report(cluster.clone(), stopping.clone()));
+    }
     let restore_points = RestorePoints::start(
         cluster,
         partitions.clone(),
@@ -110,6 +113,7 @@ pub(super) fn start(
     let archive = ArchiveOptions {
         settings,
         cluster,
+        mark: logs.mark.clone(),
         cluster_id: &logs.directory.identity.cluster_id,
         partitions: partitions.clone(),
         coordinators: groups.clone(),

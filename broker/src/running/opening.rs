@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use quire_base::random::random;
+use quire_base::tasks::blocking;
 use quire_engine::controller::image::KafkaAddress;
 use quire_engine::controller::{Level, RegisterBroker};
 use quire_shard::clock::SystemClock;
@@ -19,6 +20,7 @@ use super::features::{self, EarlyFeatures};
 use super::journal::OpenJournal;
 use crate::cluster::{Cluster, ClusterOptions};
 use crate::config::{HostPort, Settings};
+use crate::directory_mark::DirectoryMark;
 use crate::identity::DataDirectory;
 use crate::metrics::Metrics;
 use crate::progress::{StartPhase, StartProgress};
@@ -34,6 +36,7 @@ pub(super) struct OpenStorage {
     journal: OpenJournal,
     space: SpaceMonitor,
     pub(super) cluster: Box<Cluster>,
+    pub(super) mark: Arc<DirectoryMark>,
     pub(super) directory: DataDirectory,
 }
 
@@ -130,6 +133,9 @@ impl LogOpener<'_> {
         cluster.wait_until_unfenced().await;
         journal.start_marking(&mut cluster);
         journal.report_loss(&mut cluster).await;
+        let disk = Arc::clone(&self.disk);
+        let dir = self.settings.broker.data_dir.clone();
+        let mark = Arc::new(blocking(move || DirectoryMark::open(disk, &dir)).await);
         Ok((
             OpenStorage {
                 clock,
@@ -137,6 +143,7 @@ impl LogOpener<'_> {
                 journal,
                 space,
                 cluster: Box::new(cluster),
+                mark,
                 directory: self.directory,
             },
             early,

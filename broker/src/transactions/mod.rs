@@ -1,5 +1,6 @@
 //! Hosts the transaction state machine on `__transaction_state`, writes its markers, and finds hanging transactions.
 
+pub(crate) mod copied;
 pub(crate) mod hanging;
 mod hold;
 mod markers;

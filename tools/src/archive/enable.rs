@@ -14,6 +14,7 @@ use crate::question;
 #[command(after_help = "\
 Every broker must be running, with the same bucket in its section [archive]. Afterwards, brokers cannot be rolled back to 0.1.2.
 Until this command, the topics' settings for the archive have no effect. Repeating it checks the brokers' buckets again.
+In a cluster on copied data directories, it takes the archive over from the original.
 
 Examples:
   quire archive enable")]

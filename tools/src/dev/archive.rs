@@ -39,9 +39,14 @@ pub(super) async fn set_up(args: &DevArgs, cluster: &Cluster) -> Result<Option<S
 
 async fn enable(admin: &Admin, folder: &str) -> Result<String, Failure> {
     let shown = abbreviate_home(Path::new(folder));
-    if !admin.describe_archive(&[]).await?.is_enabled
-        && admin.list_topics().await?.iter().all(|it| is_internal_topic(&it.name))
-    {
+    let status = admin.describe_archive(&[]).await?;
+    // Enabling it again would take it over from the original.
+    if status.problems.iter().any(|problem| problem.contains("only reads the archive")) {
+        return Ok(format!(
+            "archive {shown} is only read, because the data are a copy   see: quire archive status"
+        ));
+    }
+    if !status.is_enabled && admin.list_topics().await?.iter().all(|it| is_internal_topic(&it.name)) {
         let bucket = DirectoryBucket::new(Arc::new(OsDisk), folder.into());
         if !catalog::clusters(&bucket).await.map_err(|error| Failure::failed(error.to_string()))?.is_empty() {
             let folder = output::shell_quote(folder);

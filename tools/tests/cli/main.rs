@@ -15,6 +15,7 @@ mod chains;
 mod cluster;
 mod committed_reads;
 mod conditions;
+mod copied_directories;
 mod demo;
 mod dev_cluster;
 mod dev_console;

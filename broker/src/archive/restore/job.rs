@@ -26,6 +26,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{JobState, RestoreOptions, RestoreReport, not_possible, offsets};
 use crate::archive::Archive;
+use crate::archive::copied::COPIED;
 
 /// Each partition may hold one object in memory.
 const PARTITIONS_AT_ONCE: usize = 8;
@@ -48,6 +49,10 @@ pub(super) struct RestoreJob {
 
 impl RestoreJob {
     pub(super) async fn run(&mut self) -> Result<RestoreReport> {
+        // Enabling the archive would take it over.
+        if self.archive.is_read_only() {
+            return Err(not_possible(COPIED));
+        }
         self.archive.enable().await?;
         match self.options.topic {
             Some(_) => Box::pin(self.fall_back_to_whole_point()).await?,

@@ -63,6 +63,12 @@ pub trait Disk: Debug + Send + Sync + 'static {
         Err(io::ErrorKind::Unsupported.into())
     }
 
+    /// When a file or directory was created, in nanoseconds since 1970. A rename keeps it. `Unsupported` if it is not recorded.
+    fn created_at(&self, path: &Path) -> io::Result<u128> {
+        let _ = path;
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Returns unpredictable bytes for the key of a hash function that is stored on this disk. The simulated disk derives them from
     /// its seed, so that a run repeats.
     fn random_seed(&self) -> [u8; 16] {

@@ -86,6 +86,10 @@ impl Disk for OsDisk {
         Ok(stat.f_blocks.saturating_mul(stat.f_frsize))
     }
 
+    fn created_at(&self, path: &Path) -> io::Result<u128> {
+        system::current().created_at(&File::open(path)?)
+    }
+
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
         let file = File::options().create(true).truncate(false).write(true).mode(FILE_MODE).open(path)?;
         match file.try_lock() {

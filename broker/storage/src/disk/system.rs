@@ -41,6 +41,11 @@ pub(crate) trait System {
         None
     }
 
+    /// Returns when the file was created, in nanoseconds since 1970.
+    fn created_at(&self, file: &File) -> io::Result<u128> {
+        Ok(file.metadata()?.created()?.duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_nanos())
+    }
+
     /// Stops reads from updating the file's access time, if the system allows that.
     fn skip_access_time(&self, _file: &File) {}
 
@@ -71,7 +76,7 @@ pub(crate) fn current() -> &'static dyn System {
 mod native {
     use std::num::NonZeroU64;
 
-    use rustix::fs::{Advice, FallocateFlags, OFlags, SeekFrom};
+    use rustix::fs::{Advice, AtFlags, FallocateFlags, OFlags, SeekFrom, StatxFlags};
     use rustix::io::Errno;
 
     use super::{File, Range, ReserveOutcome, System, io};
@@ -117,6 +122,16 @@ mod native {
                 };
                 end = rustix::fs::seek(file, SeekFrom::Hole(data)).ok().filter(|hole| *hole > end)?;
             }
+        }
+
+        /// The standard library does not report it with every C library.
+        fn created_at(&self, file: &File) -> io::Result<u128> {
+            let stat = rustix::fs::statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::BTIME)?;
+            if stat.stx_mask & StatxFlags::BTIME.bits() == 0 {
+                return Err(io::ErrorKind::Unsupported.into());
+            }
+            Ok(std::time::Duration::new(stat.stx_btime.tv_sec.unsigned_abs(), stat.stx_btime.tv_nsec)
+                .as_nanos())
         }
 
         fn skip_access_time(&self, file: &File) {

@@ -1,0 +1,89 @@
+//! Keeps a broker on a copied data directory from changing the archive, because the original may only be stopped.
+//!
+//! The copy takes over when an operator enables the archive again or recovers the cluster, or when it has joined the original brokers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quire_base::tasks::{blocking, join_all};
+use quire_protocol::BrokerId;
+use quire_protocol::rpc::peer::{ArchiveStatusRequest, request, response};
+use quire_shard::metadata_log::Metadata;
+use tokio::time::sleep;
+
+use super::Archive;
+use super::status::BUCKET_FAILED;
+use crate::findings::{Finding, HealthCheck};
+use crate::shutdown::Stopping;
+
+pub(super) const COPIED: &str = "a broker on a copied data directory uploads and deletes nothing; \
+    only if the original cluster never runs again, take its archive over: quire archive enable";
+/// Other brokers and `quire dev` recognize a copy by these words in its status, so the words must not change.
+const ONLY_READS: &str = "only reads the archive";
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(3);
+
+/// Reports the copy until it has taken over.
+pub(super) async fn run(archive: Arc<Archive>, mut stopping: Stopping) {
+    if archive.mark.is_copy() && archive.cluster.metadata.image().archive().is_none() {
+        return archive.take_over().await;
+    }
+
+    let findings = &archive.cluster.findings;
+    let watching = async {
+        while archive.is_read_only() {
+            if archive.has_joined_originals().await {
+                archive.take_over().await;
+            }
+            findings.report(HealthCheck::CopiedArchive, Vec::from_iter(archive.copy_finding()));
+            sleep(POLL_INTERVAL).await;
+        }
+        findings.report(HealthCheck::CopiedArchive, Vec::new());
+    };
+    tokio::select! {
+        () = watching => {}
+        () = stopping.wait_for_stop() => {}
+    }
+}
+
+impl Archive {
+    pub(super) fn is_read_only(&self) -> bool {
+        self.watched.as_ref().is_ok_and(|bucket| bucket.is_read_only())
+    }
+
+    pub(super) async fn take_over(&self) {
+        let mark = self.mark.clone();
+        blocking(move || mark.make_original()).await;
+        self.cluster.findings.report(HealthCheck::CopiedArchive, Vec::new());
+    }
+
+    /// A copy that is older than the bucket has its own finding, with other advice.
+    pub(super) fn copy_finding(&self) -> Option<Finding> {
+        (self.is_read_only() && !self.cluster.metadata.image().is_behind_archive()).then(|| Finding {
+            summary: format!("broker {} {ONLY_READS}", self.cluster.broker),
+            detail: COPIED.to_owned(),
+            needs_action: true,
+        })
+    }
+
+    /// Whether at least half of the cluster's brokers are originals, as after the restore of a single broker.
+    async fn has_joined_originals(&self) -> bool {
+        let brokers = Vec::from_iter(self.cluster.metadata.image().brokers().map(|broker| broker.id));
+        let responses = join_all(brokers.into_iter().map(|broker| self.is_original(broker))).await;
+        let originals = responses.iter().filter(|is_original| **is_original).count();
+        2 * originals >= responses.len() && !self.cluster.metadata.image().is_behind_archive()
+    }
+
+    async fn is_original(&self, broker: BrokerId) -> bool {
+        let request = request::Body::ArchiveStatus(ArchiveStatusRequest::default());
+        match self.cluster.peers.call_for_clients(broker, request, RESPONSE_TIME_MAX).await {
+            Ok(response::Body::ArchiveStatus(status)) => {
+                // A copy without a bucket does not report itself.
+                status
+                    .problem
+                    .is_none_or(|problem| !problem.contains(ONLY_READS) && !problem.contains(BUCKET_FAILED))
+            }
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Brokers that start from copies of their data directories.
+
+use std::fs;
+use std::path::Path;
+
+use quire_test_support::{block_until, copy_all};
+
+use crate::archive_restore::{files, restore};
+use crate::site::Site;
+use crate::standby::transfer;
+use crate::support::{Dev, Home, numbered, path, words};
+
+fn start(data: &Home, bucket: &Home, brokers: &str) -> Dev {
+    Dev::start_in(
+        Home::new(),
+        &["--data", path(data.path()), "--archive", path(bucket.path()), "--brokers", brokers],
+    )
+}
+
+fn await_output(dev: &Dev, line: &str, part: &str, count: usize) {
+    block_until(part, || dev.home.stdout_unchecked(&words(line)).matches(part).count() >= count);
+}
+
+fn replace_with_copy(dir: &Path) {
+    let original = dir.with_file_name("original");
+    fs::rename(dir, &original).expect("it is moved");
+    copy_all(&original, dir).expect("it is copied");
+    fs::remove_dir_all(original).expect("it is removed");
+}
+
+#[test]
+fn a_copy_leaves_the_archive_of_a_stopped_original_alone_until_it_is_enabled() {
+    let [bucket, original, copy] = [(); 3].map(|()| Home::new());
+    let dev = start(&original, &bucket, "1");
+    for topic in ["t", "purged"] {
+        dev.create_topic(topic, "1");
+        dev.home.run_with_stdin(&["produce", topic], numbered(0..3));
+    }
+    dev.home.stdout(&words("archive checkpoint"));
+    dev.stop();
+    copy_all(original.path(), copy.path()).expect("it is copied");
+    let before = files(bucket.path());
+
+    let dev = start(&copy, &bucket, "1");
+    dev.home.stdout(&words("topic delete purged --purge"));
+    dev.home.run_with_stdin(&words("produce t"), numbered(3..6));
+    dev.home.expect_failure(&words("archive checkpoint --timeout 2s"), 1);
+    assert!(
+        dev.home
+            .expect_failure(&restore(&bucket, &words("--topic t --as u")), 1)
+            .contains("copied data directory")
+    );
+    dev.stop();
+    assert_eq!(files(bucket.path()), before);
+
+    let dev = start(&copy, &bucket, "1");
+    await_output(&dev, "cluster status", "take its archive over: quire archive enable", 1);
+    dev.home.stdout(&words("archive enable"));
+    dev.home.stdout(&words("archive checkpoint"));
+    dev.stop();
+    start(&copy, &bucket, "1").home.stdout(&words("archive checkpoint"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn one_copy_among_original_brokers_uploads_and_three_copies_do_not() {
+    let [bucket, data] = [(); 2].map(|()| Home::new());
+    let dev = start(&data, &bucket, "3");
+    dev.create_topic("t", "3");
+    dev.stop();
+    let brokers =
+        Vec::from_iter(files(data.path()).into_iter().filter(|file| file.ends_with("registration")));
+    let restore_broker = |index: usize| replace_with_copy(brokers[index].parent().expect("its directory"));
+
+    restore_broker(0);
+    let dev = start(&data, &bucket, "3");
+    block_until("no broker has a problem", || {
+        dev.home.quire(&words("archive status")).output().is_ok_and(|ran| ran.status.success())
+    });
+    dev.home.stdout(&words("archive checkpoint"));
+    dev.stop();
+
+    (0..3).for_each(restore_broker);
+    let dev = start(&data, &bucket, "3");
+    dev.home.expect_failure(&words("archive checkpoint --timeout 2s"), 1);
+    await_output(&dev, "archive status", "only reads the archive", 3);
+}
+
+#[test]
+fn a_copy_reports_that_transactions_may_be_partial_and_a_restart_does_not() {
+    const WARNING: &str = "transactions that ran during the backup may be partial";
+    let mut site = Site::start(None);
+    for topic in ["debits", "credits"] {
+        site.run(&format!("topic create {topic} --partitions 1"));
+    }
+    transfer(&site, 0..1);
+    site.broker = None;
+    site.resume();
+    assert!(!site.run("cluster status").contains(WARNING));
+
+    site.broker = None;
+    replace_with_copy(&site.home.path().join("broker"));
+    site.resume();
+    site.await_output("cluster status", WARNING);
+}
