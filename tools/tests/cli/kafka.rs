@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use quire_test_support::block_until;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::support::{ChildProcess, Dev, Home, path};
+use crate::support::{ChildProcess, Dev, Home, numbered, path, words};
 
 const METADATA_KEY: u8 = 3;
 const API_VERSIONS_KEY: u8 = 18;
@@ -301,4 +301,28 @@ fn environment_controls_dev_topic_auto_creation() {
         round_trip(&connect(&dev), METADATA_KEY, &[&1_u32.to_be_bytes(), &encode_string("flights")]);
         assert_eq!(dev.home.json(&["topic", "list", "--json"]).len(), topics);
     }
+}
+
+#[test]
+fn an_undeletion_names_a_running_group_whose_offset_is_before_the_log_start() {
+    let dev = Dev::with_partitions("t", "1");
+    dev.home.run_with_stdin(&words("produce t"), numbered(0..10));
+    dev.home.stdout(&words("group reset g --topic t --to 0 --yes"));
+    dev.home.stdout(&words("topic trim t --before end --yes"));
+
+    // The member never rejoins, so the command waits for it in vain.
+    let stream = connect(&dev);
+    let one = &1_u32.to_be_bytes()[..];
+    let subscription = [&[0, 0], one, &encode_string("t")].concat();
+    let [group, member, kind, assignor] = ["g", "", "consumer", "range"].map(encode_string);
+    let session = 600_000_u32.to_be_bytes();
+    round_trip(
+        &stream,
+        11,
+        &[&group, &session, &member, &kind, one, &assignor, &encode_bytes(&subscription)],
+    );
+
+    dev.home.stdout(&words("topic delete t"));
+    let report = dev.home.output(&words("topic undelete t"), 0).1;
+    assert!(report.contains("group g may have no usable offset in 1 partition"), "{report}");
 }

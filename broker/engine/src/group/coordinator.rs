@@ -140,7 +140,7 @@ impl StateMachine for GroupMachine {
             let outcome = self.classic.restart_timers(&mut self.groups, now, &group);
             self.emit_classic_output(now, &group, None, outcome, output);
         }
-        for (group, topics) in self.groups.missed_undeletions() {
+        for (group, topics) in self.groups.missed_undeletions(now.wall) {
             self.follow_undeletions(now, &group, &topics, output);
         }
     }

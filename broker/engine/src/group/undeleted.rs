@@ -3,12 +3,15 @@
 //! Kafka's consumers keep their positions by topic name. If another topic had the name meanwhile, they would continue at its offsets, and
 //! commit those. So the coordinator starts a live reset to the stored offsets, before it handles the group's next request.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quire_protocol::{Offset, Timestamp, TopicId, TopicPartition};
+use quire_protocol::{Offset, Timestamp, TopicId, TopicPartition, limits};
 
 use super::records::{CommittedOffset, Positions, Record};
 use super::request::{HoldAction, HoldRequest, OffsetChange, OffsetToCommit};
+use super::state::Group;
+use super::topics::Topic;
 use super::{GroupUpdate, Groups};
 use crate::controller::undeletion::Undeletion;
 
@@ -35,7 +38,7 @@ impl Groups {
             || state.native().members.keys().any(|member| self.is_consumer(group, member));
 
         let mut change = GroupUpdate::of(self, group, now);
-        change.init_missing_offsets(topic.id, undeletion);
+        change.init_missing_offsets(topic, undeletion);
         let mut records = change.finish();
 
         if undeletion.may_have_had_newcomer() && has_kafka_members {
@@ -46,17 +49,14 @@ impl Groups {
         Some(records)
     }
 
-    /// Returns the groups that may need a reset which the previous coordinator did not start. A reset renews the offsets' times.
-    pub(super) fn missed_undeletions(&self) -> Vec<(Arc<str>, Vec<TopicId>)> {
+    /// Returns the groups that may need offsets or a reset which the previous coordinator did not store.
+    pub(super) fn missed_undeletions(&self, now: Timestamp) -> Vec<(Arc<str>, Vec<TopicId>)> {
         let missed = self.groups.iter().map(|(id, group)| {
-            let is_missed = |topic: &TopicId| {
-                let undeletion = self.topics.topic(*topic).and_then(|topic| topic.undeletion.as_ref());
-                undeletion.is_some_and(|undeletion| {
-                    undeletion.may_have_had_newcomer()
-                        && group.topic_offsets(*topic).all(|(_, offset)| offset.committed_at < undeletion.at)
-                })
-            };
-            (id.clone(), Vec::from_iter(group.committed_topics().filter(is_missed)))
+            let mut topics = BTreeSet::from_iter(self.topics.ids(&group.subscribed_names()));
+            topics.retain(|id| {
+                self.topics.topic(*id).is_some_and(|topic| group.has_missed_undeletion(now, topic))
+            });
+            (id.clone(), Vec::from_iter(topics))
         });
         missed.filter(|(_, topics)| !topics.is_empty()).collect()
     }
@@ -96,15 +96,36 @@ impl Groups {
     }
 }
 
+impl Group {
+    fn has_missed_undeletion(&self, now: Timestamp, topic: &Topic) -> bool {
+        let Some(undeletion) = &topic.undeletion else { return false };
+        // A reset renews the offsets' times.
+        if self.topic_offsets(topic.id).any(|(_, offset)| offset.committed_at >= undeletion.at) {
+            return false;
+        }
+        let offsets = self.topic_offsets(topic.id).count();
+        if offsets > 0 && undeletion.may_have_had_newcomer() {
+            return true;
+        }
+
+        // A group that came to the topic later follows its own `auto.offset.reset`.
+        let is_older = self.record.as_ref().is_some_and(|record| record.created_at <= undeletion.at);
+        let is_recent =
+            now.0.saturating_sub(undeletion.at.0) < limits::GROUP_TAKEOVER_WINDOW.as_millis() as i64;
+        is_older && is_recent && offsets < topic.partitions as usize
+    }
+}
+
 impl GroupUpdate<'_> {
     /// Commits the log start of each partition without an offset. A member that starts at the log end would otherwise skip the records
     /// that arrive before it has the partition again.
-    fn init_missing_offsets(&mut self, topic: TopicId, undeletion: &Undeletion) {
-        for (index, log) in &undeletion.offsets {
-            let partition = TopicPartition { topic, partition: *index };
+    fn init_missing_offsets(&mut self, topic: &Topic, undeletion: &Undeletion) {
+        for partition in topic.partitions() {
+            // If the leader did not report its log, offset 0 is right unless records were deleted. The command warns of that.
+            let start = undeletion.offsets.get(&partition.partition).map_or(Offset::ZERO, |log| log.start);
             let value = CommittedOffset {
-                is_copied: self.groups.topics.is_copying(topic),
-                ..CommittedOffset::at(log.start, self.now)
+                is_copied: self.groups.topics.is_copying(topic.id),
+                ..CommittedOffset::at(start, self.now)
             };
             let fits = self.state().has_room_for(partition)
                 && self.groups.additions_fit_quota(&self.id, value.stored_bytes());

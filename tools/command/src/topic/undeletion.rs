@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use super::settings::{is_compacted, setting_of};
 use crate::group::warnings::REFUSED_ASSIGNORS;
 use crate::offset_list::OffsetList;
-use crate::output::{counted, one_line};
+use crate::output::{counted, one_line, shell_command};
 use crate::time;
 
 /// Joins a topic's name and a time in the name of a topic that was set aside.
@@ -103,6 +103,7 @@ pub async fn wait_for_groups(admin: &Admin, topic: &TopicDescription, wait: Dura
             warnings.extend(names.map(|name| {
                 format!("group {name} is still rebalancing; it continues at its offsets afterwards")
             }));
+            warnings.extend(running.iter().filter_map(|report| describe_unusable_offsets(report, topic)));
             if !is_complete {
                 warnings.insert("some groups could not be checked; see: quire group list".to_owned());
             }
@@ -150,5 +151,28 @@ fn describe_first_offsets(report: &GroupReport, topic: &TopicDescription) -> Opt
         if missing.len() == 1 { "partition" } else { "partitions" },
         named.join(", "),
         if missing.len() > named.len() { " and more" } else { "" }
+    ))
+}
+
+/// A member applies `auto.offset.reset` if its offset is missing or before the log start, which is unknown without a leader.
+fn describe_unusable_offsets(report: &GroupReport, topic: &TopicDescription) -> Option<String> {
+    let group = &report.description;
+    let offsets = group.offsets.iter().filter(|offset| offset.id.topic == topic.id);
+    let committed = BTreeMap::from_iter(offsets.map(|offset| (offset.id.partition, offset.offset)));
+    let unusable = topic.partitions.iter().filter(|partition| {
+        committed.get(&partition.partition).is_none_or(|offset| {
+            *offset < partition.log_start || (offset.0 == 0 && partition.leader.is_none())
+        })
+    });
+    let count = unusable.count() as u64;
+    if count == 0 || report.share.is_some() {
+        return None;
+    }
+
+    Some(format!(
+        "group {} may have no usable offset in {}, where auto.offset.reset=latest skips records; see: {}",
+        one_line(&group.summary.name),
+        counted(count, "partition"),
+        shell_command("quire group describe", &group.summary.name, "")
     ))
 }

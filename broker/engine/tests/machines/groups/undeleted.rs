@@ -84,3 +84,21 @@ fn the_return_to_the_offsets_cannot_be_cancelled() {
             .is_err_and(|error| error.to_string().contains("undeleted"))
     );
 }
+
+#[test]
+fn every_partition_gets_an_offset_although_a_leader_and_the_coordinator_fail() {
+    for first_epochs in [vec![LeaderEpoch(2); 2], Vec::new()] {
+        let (mut classic, ..) = stable_group(1);
+        classic.handle(Input::Topics(topics(&[])));
+        classic.wait(SECOND);
+        classic.rig.handle_event(Event::Partition(None));
+
+        let offsets = [(PartitionIndex(1), Offset(7)..Offset(9))].into();
+        let undeletion =
+            Undeletion { at: classic.rig.now.wall, first_epochs, offsets, ..Undeletion::default() };
+        let undeleted = Topic { undeletion: Some(Arc::new(undeletion)), ..topic("a", 2) };
+        classic.handle(Input::Topics(Arc::new(Topics::new([undeleted], []))));
+        classic.rig.become_leader();
+        assert_eq!(classic.rig.offsets(), [(partition("a", 0), 0), (partition("a", 1), 7)].into());
+    }
+}
