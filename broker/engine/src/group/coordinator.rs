@@ -13,7 +13,7 @@ use super::description::{GroupDescription, GroupState, MemberState};
 use super::expiry::ExpirySchedule;
 use super::hold_timers::{HoldStep, HoldTimers};
 use super::markers::RecentMarkers;
-use super::records::{DecodeError, Generation, HoldPhase, MemberKind, NO_OP_KEY, Phase, Record};
+use super::records::{DecodeError, Generation, HoldPhase, MemberKind, NO_OP_KEY, Phase, Positions, Record};
 use super::refresh::{RecentGrowth, RefreshQueue};
 use super::request::{Heartbeat, HoldRequest, Request};
 use super::sessions::Sessions;
@@ -125,7 +125,9 @@ impl StateMachine for GroupMachine {
         self.groups.set_topics(self.topics.clone().expect("the topics are set before the machine resumes"));
         let after = Topics::clone(&self.groups.topics);
         let changes = TopicChanges { added: self.added.at(now.time), after, ..TopicChanges::default() };
+        let mut recreated = Vec::new();
         for id in Vec::from_iter(self.groups.ids().cloned()) {
+            recreated.push((id.clone(), self.groups.recreated_starts(&id, &changes.added)));
             let records = self.groups.on_topics_changed(now.wall, &id, &changes);
             self.append(now, &records, output);
         }
@@ -139,6 +141,9 @@ impl StateMachine for GroupMachine {
         for group in classic {
             let outcome = self.classic.restart_timers(&mut self.groups, now, &group);
             self.emit_classic_output(now, &group, None, outcome, output);
+        }
+        for (group, starts) in recreated {
+            self.follow_recreation(now, &group, starts, output);
         }
         for (group, topics) in self.groups.missed_undeletions(now.wall) {
             self.follow_undeletions(now, &group, &topics, output);
@@ -339,9 +344,22 @@ impl GroupMachine {
 
     fn refresh_group(&mut self, now: Now, group: &Arc<str>, output: &mut Output) {
         for changes in self.refreshes.take(group) {
+            let starts = self.groups.recreated_starts(group, &changes.added);
             let records = self.groups.on_topics_changed(now.wall, group, &changes);
             self.append(now, &records, output);
+            self.follow_recreation(now, group, starts, output);
             self.follow_undeletions(now, group, &changes.undeleted, output);
+        }
+    }
+
+    fn follow_recreation(&mut self, now: Now, group: &Arc<str>, starts: Positions, output: &mut Output) {
+        // A hold needs the feature level of stored resets. A deletion that can be undone has raised it.
+        if starts.is_empty() || !now.remembers_resets {
+            return;
+        }
+        let records = self.groups.reset_to(now.wall, group, starts);
+        if !records.is_empty() {
+            self.append_with_rebalance(now, group, records, output);
         }
     }
 

@@ -61,7 +61,7 @@ impl Groups {
             }
             // The members may have committed their positions in the newcomer.
             HoldAction::CancelReset { .. } if follows_undeletion => {
-                let why = "it is returning to its offsets in an undeleted topic; wait for that";
+                let why = "it is returning to its offsets in a topic that was undeleted or created again; wait for that";
                 return Err(CoordinatorError::CannotHold { group, why });
             }
             HoldAction::CancelReset { .. } => hold.reset = None,

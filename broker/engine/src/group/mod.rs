@@ -39,6 +39,7 @@ mod offsets;
 mod pending;
 mod quota;
 pub mod records;
+mod recreated;
 mod refresh;
 pub mod request;
 mod restored;

@@ -61,7 +61,12 @@ impl Groups {
         missed.filter(|(_, topics)| !topics.is_empty()).collect()
     }
 
-    fn reset_to(&mut self, now: Timestamp, group: &Arc<str>, mut positions: Positions) -> Vec<Record> {
+    pub(super) fn reset_to(
+        &mut self,
+        now: Timestamp,
+        group: &Arc<str>,
+        mut positions: Positions,
+    ) -> Vec<Record> {
         let mut hold = self.group(group).and_then(|state| state.hold.as_deref()).cloned().unwrap_or_default();
         // A group has one reset at a time, so a pending one takes these partitions too.
         if let Some(pending) = hold.reset.as_mut().filter(|reset| !reset.is_applied) {

@@ -1,4 +1,4 @@
-//! Running groups whose topic is undeleted.
+//! Running groups whose topic is undeleted, or created again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,12 +6,16 @@ use std::time::Duration;
 use quire_engine::controller::undeletion::Undeletion;
 use quire_engine::coordination::Event;
 use quire_engine::group::Topics;
+use quire_engine::group::classic::request::ClassicRequest;
 use quire_engine::group::coordinator::Input;
 use quire_engine::group::request::{HoldAction, HoldRequest, Request};
 use quire_engine::group::topics::Topic;
 use quire_protocol::{LeaderEpoch, Offset, PartitionIndex};
 
-use super::classic::rig::{ClassicRig, leaving_member, member_ref, rebalancing_error, stable_group};
+use super::classic::rig::{
+    ClassicRig, assignment, consumer_join, leaving_member, member_ref, rebalancing_error, stable_group,
+    sync_group,
+};
 use super::rig::{GROUP, offset, partition, topic, topics};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -100,5 +104,35 @@ fn every_partition_gets_an_offset_although_a_leader_and_the_coordinator_fail() {
         classic.handle(Input::Topics(Arc::new(Topics::new([undeleted], []))));
         classic.rig.become_leader();
         assert_eq!(classic.rig.offsets(), [(partition("a", 0), 0), (partition("a", 1), 7)].into());
+    }
+}
+
+#[test]
+fn a_position_in_a_deleted_topic_does_not_become_the_offset_of_its_successor() {
+    for changes_coordinator in [false, true] {
+        let mut classic = ClassicRig::with_topics(topics(&[("a", 1)]));
+        classic.rig.now.remembers_resets = true;
+        let member = classic.join_now(consumer_join("c0")).member;
+        let generation = classic.rig.describe().summary.generation.0;
+        let assignments = vec![(member.clone(), assignment(&[("a", &[0])]))];
+        classic
+            .request(ClassicRequest::Sync(sync_group(&member, generation, assignments)))
+            .expect("it leads");
+
+        classic.handle(Input::Topics(topics(&[("a", 0)])));
+        if changes_coordinator {
+            classic.rig.handle_event(Event::Partition(None));
+        }
+        let successor = Topic { name: "a".into(), ..topic("b", 1) };
+        classic.handle(Input::Topics(Arc::new(Topics::new([successor], []))));
+        if changes_coordinator {
+            classic.rig.become_leader();
+        }
+
+        let _ = classic.commit(Some(member_ref(&member, generation)), vec![offset(partition("b", 0), 900)]);
+        assert_eq!(classic.heartbeat(&member, generation), rebalancing_error());
+        classic.leave(vec![leaving_member(&member)]);
+        classic.wait(SECOND);
+        assert_eq!(classic.rig.offsets(), [(partition("b", 0), 0)].into());
     }
 }

@@ -1,0 +1,41 @@
+//! Moves running groups to the start of a topic that has taken a deleted topic's name.
+//!
+//! A Kafka member that still has the deleted topic's partitions would continue at their offsets, and commit those by name. So the
+//! coordinator starts a live reset, as after an [undeletion](super::undeleted).
+
+use std::sync::Arc;
+
+use quire_protocol::Offset;
+
+use super::records::Positions;
+use super::{AddedPartitions, Groups, Partitions};
+
+impl Groups {
+    /// Returns the start of each new topic in which a member may have an old position. Call it before the group gets its first offsets.
+    pub(super) fn recreated_starts(&self, group: &Arc<str>, added: &AddedPartitions) -> Positions {
+        let Some(state) = self.group(group) else { return Positions::new() };
+        if added.is_empty() || state.is_share() {
+            return Positions::new();
+        }
+        let mut new = Vec::from_iter(self.topics.ids(&state.subscribed_names()));
+        new.retain(|id| {
+            added.get(id).is_some_and(|growth| growth.partitions.start == 0)
+                && state.topic_offsets(*id).next().is_none()
+                && !self.topics.is_copying(*id)
+        });
+        if new.is_empty() {
+            return Positions::new();
+        }
+
+        // A classic assignment has names, which now lead to the new topic. The others have the deleted topic's id, without its name.
+        let consumers = state.native().members.keys().filter(|member| self.is_consumer(group, member));
+        let members = state.classic().keys().chain(consumers);
+        let held =
+            Partitions::from_iter(members.flat_map(|member| state.held_partitions(member, &self.topics)));
+        new.retain(|topic| held.iter().any(|id| id.topic == *topic || self.topics.topic(id.topic).is_none()));
+
+        let partitions =
+            new.into_iter().filter_map(|id| self.topics.topic(id)).flat_map(|topic| topic.partitions());
+        partitions.map(|id| (id, Some(Offset::ZERO))).collect()
+    }
+}
