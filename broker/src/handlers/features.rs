@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::group_lag::LagMeter;
+use super::kept_positions::KeptPositions;
 use super::login::LoginState;
 use super::throttle::QuotaUsage;
 use crate::archive::Archive;
@@ -25,6 +26,7 @@ pub(crate) struct Features {
     pub(crate) certificates: Arc<Certificates>,
     pub(crate) coordinators: Coordinators,
     pub(crate) joins: Arc<JoinServer>,
+    pub(crate) kept_positions: KeptPositions,
     pub(crate) lag: LagMeter,
     pub(crate) logins: LoginState,
     pub(crate) restore_points: Arc<RestorePoints>,

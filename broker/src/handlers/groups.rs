@@ -73,6 +73,7 @@ impl<'a> AuthorizedGroup<'a> {
         if is_reset {
             prepare_undo(self.caller).await;
         }
+        self.check_kept_positions(&request).await;
         let Caller { context, principal, .. } = self.caller;
         let fetches_all = matches!(
             request,
@@ -110,6 +111,41 @@ impl<'a> AuthorizedGroup<'a> {
     pub(crate) fn recent_events(&self) -> (Vec<MemberTimeout>, Vec<OffsetRewind>) {
         let coordinators = &self.caller.context.features.coordinators;
         (coordinators.recent_departures(self.name), coordinators.recent_rewinds(self.name))
+    }
+
+    /// Passes the fetches and commits of Kafka's clients to [`kept_positions`](super::kept_positions).
+    async fn check_kept_positions(&self, request: &Request) {
+        let kept = &self.caller.context.features.kept_positions;
+        match request {
+            Request::FetchOffsets(fetch) | Request::FetchStableOffsets(fetch) => {
+                let image = self.caller.image();
+                for id in fetch.partitions.iter().flatten() {
+                    kept.record_use(&image, self.name, *id);
+                }
+            }
+            Request::Commit(commit) | Request::CommitInTransaction(TransactionalCommit { commit, .. })
+                if commit.may_rewind =>
+            {
+                let image = self.caller.image();
+                let mut doubtful = Vec::new();
+                for offset in &commit.offsets {
+                    if kept.record_use(&image, self.name, offset.partition)
+                        && offset.change == OffsetChange::Set
+                    {
+                        doubtful.push(offset);
+                    }
+                }
+
+                if !doubtful.is_empty()
+                    && let Ok(group) = Box::pin(self.description()).await
+                {
+                    doubtful
+                        .iter()
+                        .for_each(|offset| kept.report(&image, &group, offset.partition, offset.offset));
+                }
+            }
+            _ => {}
+        }
     }
 
     async fn is_share_group(&self) -> Result<bool> {

@@ -26,6 +26,7 @@ pub(crate) mod hanging_transactions;
 mod holes;
 pub(crate) mod internal_topics;
 pub(crate) mod join;
+mod kept_positions;
 pub(crate) mod keys;
 mod leadership;
 pub(crate) mod login;

@@ -85,6 +85,7 @@ pub(crate) async fn status(caller: &Caller) -> Result<Status> {
     };
     let is_named = |topic: &str, group: Option<&str>| is_visible(topic) && group.is_none_or(is_group_visible);
     findings.extend(hanging::findings(&context.features.transactions.hanging.borrow(), &image, is_named));
+    findings.extend(context.features.kept_positions.findings(&image, is_named));
     Ok(Status {
         quorum: context.metadata.quorum(),
         counts: count_partitions(&image),

@@ -147,6 +147,7 @@ pub(super) fn start(
         logins: login::start(metadata.changes(), stopping.clone()),
         audit: settings.is_audit_enabled.then(|| AuditLog::start(cluster.broker, clock.clone(), metrics)),
         producer_ids: ProducerIds::new(metadata, cluster.broker),
+        kept_positions: Default::default(),
         lag: Default::default(),
         quotas: Default::default(),
         joins: logs.cluster.gate.clone(),

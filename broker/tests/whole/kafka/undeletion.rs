@@ -2,9 +2,10 @@
 
 use anyhow::Result;
 use kafka_protocol::messages::{DeleteTopicsRequest, InitProducerIdRequest};
-use quire_protocol::rpc::control::{UndeleteTopicRequest, request};
+use quire_protocol::rpc::control::{UndeleteTopicRequest, request, response};
 use uuid::Uuid;
 
+use super::groups::{commit_request, fetch_committed, start_with_coordinator};
 use super::records::{TOPIC, batch, fetch_request, idempotent_batch, produce_request};
 use super::{Client, metadata_request, start_with_topic, topic_name};
 use crate::support::RawClient;
@@ -78,5 +79,46 @@ async fn replacing_all_settings_keeps_a_protection_that_is_not_mentioned() -> Re
     assert_ne!(delete(&mut client).await?, 0);
     client.alter_configs(&["deletion.protection.enable=false".to_owned()]).await?;
     assert_eq!(delete(&mut client).await?, 0);
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_status_names_a_consumer_that_keeps_its_position_in_another_topic_of_the_name() -> Result<()> {
+    let (broker, mut client) = start_with_coordinator().await?;
+    let admin = RawClient::connect(&broker.broker).await?;
+    let advice = async || -> Result<String> {
+        let response::Body::ClusterStatus(status) =
+            admin.rpc(request::Body::ClusterStatus(Default::default())).await?
+        else {
+            anyhow::bail!("the response is no status");
+        };
+        let skips =
+            status.findings.into_iter().filter(|finding| finding.summary.contains("may have skipped"));
+        Ok(skips.map(|finding| finding.detail).collect())
+    };
+    let old = client.topic_metadata(TOPIC).await?.topic_id;
+    client.call(7, &commit_request(40)).await?;
+
+    // A consumer that restarts fetches its offset first.
+    assert_eq!(delete(&mut client).await?, 0);
+    client.create_topic(TOPIC, &[]).await?;
+    fetch_committed(&mut client, 7, TOPIC).await?;
+    client.call(7, &commit_request(900)).await?;
+    assert_eq!(advice().await?, "");
+
+    let request = UndeleteTopicRequest {
+        topic_id: old.as_bytes().to_vec(),
+        name: TOPIC.into(),
+        set_aside_as: Some("aside".into()),
+        is_forced: true,
+    };
+    admin.rpc(request::Body::UndeleteTopic(request)).await?;
+    client.call(7, &commit_request(900)).await?;
+    assert!(advice().await?.ends_with("reset the group to offset 40 in partition 0"));
+
+    assert_eq!(delete(&mut client).await?, 0);
+    client.create_topic(TOPIC, &[]).await?;
+    client.call(7, &commit_request(900)).await?;
+    assert!(advice().await?.ends_with("reset the group to offset 0 in partition 0"));
     Ok(())
 }

@@ -171,7 +171,7 @@ def create_again(topic: Topic, deleted_at: float) -> None:
 
     def restart(group: Group) -> None:
         topic.restart(group)
-        # A known issue: a client that commits by name can store its old offset for the new topic.
+        # A client that the coordinator cannot move can store its old offset for the new topic.
         if any((row["committed"] or 0) > (row["end"] or 0) for row in topic.describe(group)["partitions"]):
             topic.terminal.must("group", "reset", group.name, "--topic", topic.name, "--to", "beginning", "--live")
 

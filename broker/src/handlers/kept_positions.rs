@@ -1,0 +1,118 @@
+//! Reports Kafka's consumers that may have carried a position from one topic to another of the same name.
+//!
+//! The coordinator moves most members when a name passes to another topic. It cannot move Kafka Streams, Faust, Connect's sinks, or
+//! consumers that assign their own partitions. Their commits look like any other, except that no fetch of the offset precedes them.
+//! They are stored, because the consumer may have found a valid position by itself.
+
+use std::collections::{BTreeMap, HashMap};
+use std::hash::{BuildHasher, RandomState};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use quire_engine::controller::Image;
+use quire_engine::group::description::GroupDescription;
+use quire_protocol::sync::lock;
+use quire_protocol::{Offset, PartitionIndex, TopicId, TopicPartition};
+use tokio::time::Instant;
+
+use crate::findings::Finding;
+
+/// The most partitions of all groups whose topic is remembered, in about 6 MiB. Beyond that, the table starts empty again.
+const POSITIONS_MAX: usize = 200_000;
+/// The most pairs of group and topic in the status. The log names the others too.
+const REPORTS_MAX: usize = 100;
+const NAMED_PARTITIONS_MAX: usize = 20;
+const REPORT_TIME: Duration = Duration::from_secs(60 * 60);
+
+/// The state is in memory, and does not follow a group to another coordinator.
+#[derive(Default)]
+pub(crate) struct KeptPositions {
+    hasher: RandomState,
+    /// The topic of the last fetch or commit, by a hash of group, topic name and partition.
+    topics: Mutex<HashMap<u64, TopicId>>,
+    reports: Mutex<BTreeMap<(Arc<str>, TopicId), Report>>,
+}
+
+struct Report {
+    at: Instant,
+    /// The offsets that the commits have replaced.
+    replaced: BTreeMap<PartitionIndex, Offset>,
+}
+
+impl KeptPositions {
+    /// Records that a group uses a partition, and returns whether its name stood for another topic the last time.
+    pub(super) fn record_use(&self, image: &Image, group: &str, id: TopicPartition) -> bool {
+        let Some((topic, _)) = image.topic(id.topic).zip(image.partition(id)) else { return false };
+        let key = self.hasher.hash_one((group, &topic.name, id.partition.0));
+
+        let mut topics = lock(&self.topics);
+        if topics.len() >= POSITIONS_MAX {
+            topics.clear();
+        }
+        topics.insert(key, id.topic).is_some_and(|earlier| earlier != id.topic)
+    }
+
+    /// Reports a commit that is about to move the group forwards, unless a live reset overrides it.
+    pub(super) fn report(&self, image: &Image, group: &GroupDescription, id: TopicPartition, offset: Offset) {
+        let Some(topic) = image.topic(id.topic) else { return };
+        let reset = group.hold.as_ref().and_then(|hold| hold.reset.as_ref());
+        let found = group.offsets.binary_search_by_key(&id, |(id, _)| *id);
+        let replaced = found.map_or(Offset::ZERO, |index| group.offsets[index].1.offset);
+        if offset <= replaced || reset.is_some_and(|reset| reset.positions.contains_key(&id)) {
+            return;
+        }
+
+        let group = &group.summary.group;
+        tracing::warn!(
+            ?group, topic = %topic.name, partition = id.partition.0, from = replaced.0, to = offset.0,
+            "a consumer may have committed its position in another topic of this name"
+        );
+        let key = (Arc::clone(group), id.topic);
+        let mut reports = lock(&self.reports);
+        reports.retain(|_, report| report.at.elapsed() < REPORT_TIME);
+        if reports.len() < REPORTS_MAX || reports.contains_key(&key) {
+            let report = reports
+                .entry(key)
+                .or_insert_with(|| Report { at: Instant::now(), replaced: BTreeMap::new() });
+            report.replaced.entry(id.partition).or_insert(replaced);
+        }
+    }
+
+    /// Returns the recent reports whose topic and group are visible.
+    pub(super) fn findings(
+        &self,
+        image: &Image,
+        is_visible: impl Fn(&str, Option<&str>) -> bool,
+    ) -> Vec<Finding> {
+        let mut findings = Vec::new();
+        for ((group, topic), report) in lock(&self.reports).iter() {
+            if let Some(topic) = image.topic(*topic)
+                && report.at.elapsed() < REPORT_TIME
+                && is_visible(&topic.name, Some(group))
+            {
+                findings.push(report.finding(group, &topic.name));
+            }
+        }
+        findings
+    }
+}
+
+impl Report {
+    fn finding(&self, group: &str, topic: &str) -> Finding {
+        let named = self.replaced.iter().take(NAMED_PARTITIONS_MAX);
+        let mut offsets = Vec::from_iter(
+            named.map(|(partition, offset)| format!("offset {offset} in partition {partition}")),
+        );
+        if self.replaced.len() > offsets.len() {
+            offsets.push("and the others in the broker's log".to_owned());
+        }
+        Finding {
+            summary: format!("group {group:?} may have skipped records of {topic}"),
+            detail: format!(
+                "a consumer kept running while the name passed to another topic; stop it, and reset the group to {}",
+                offsets.join(", ")
+            ),
+            needs_action: false,
+        }
+    }
+}
