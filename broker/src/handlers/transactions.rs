@@ -167,13 +167,17 @@ pub(crate) async fn describe(caller: &Caller, transactional_id: &str) -> Result<
     let image = caller.image();
     let may_describe = |participant: &Participant| match participant {
         Participant::Partition(id) => image
-            .topic(id.topic)
+            .replicated_topic(id.topic)
             .is_some_and(|topic| access::may_describe(&image, caller.requester(), &topic.name)),
         Participant::Group(group) => {
             access::is_allowed(&image, caller.requester(), Operation::Describe, Resource::Group(group))
         }
     };
-    description.participants.retain(may_describe);
+    // A deleted topic appears only as a reason to wait.
+    description.participants.retain(|participant| {
+        may_describe(participant)
+            && !matches!(participant, Participant::Partition(id) if image.is_soft_deleted(id.topic))
+    });
     description.missing_markers.retain(|participant, _| may_describe(participant));
     Ok(description)
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use quire_base::tasks::join_all;
 use quire_engine::transaction::request::{MarkerOutcome, MarkerStatus, Markers, Participant, Request};
 use quire_protocol::batch::Marker;
-use quire_protocol::{BrokerId, limits};
+use quire_protocol::{BrokerId, TopicId, limits};
 use quire_shard::Partitions;
 use quire_shard::clock::{Clock, SystemClock};
 use quire_shard::error::Result;
@@ -39,7 +39,9 @@ struct MarkerWrite {
 enum Destination {
     Broker(BrokerId),
     NoLeader,
-    /// The topic was deleted, so the marker counts as written.
+    /// The partition has no leader. It still needs the marker, or the transaction would hang there after an undeletion.
+    SoftDeleted(TopicId),
+    /// The topic is gone for good, so the marker counts as written.
     Deleted,
 }
 
@@ -118,8 +120,9 @@ impl Transactions {
             Participant::Partition(id) => {
                 let image = self.runners.metadata.image();
                 match image.partition(*id).map(|partition| partition.leader) {
-                    // Users delete a topic to get rid of its offline partition, so the producer must go on.
-                    Some(None) if image.is_soft_deleted(id.topic) => return Destination::Deleted,
+                    Some(None) if image.is_soft_deleted(id.topic) => {
+                        return Destination::SoftDeleted(id.topic);
+                    }
                     Some(leader) => leader,
                     // A partition is added to a transaction only if the coordinator's metadata has it.
                     None => return Destination::Deleted,
@@ -139,6 +142,13 @@ impl Transactions {
                 results.into_iter().map(|result| result.map_err(with_broker)).collect()
             }
             Destination::NoLeader => vec![Err("the partition has no leader".into()); writes.len()],
+            Destination::SoftDeleted(topic) => {
+                let purge = format!("quire topic delete {topic} --purge --if-exists");
+                let reason = format!(
+                    "a deleted topic's partition has no leader; start its brokers, or erase it: {purge}"
+                );
+                vec![Err(reason.into()); writes.len()]
+            }
             Destination::Deleted => vec![Ok(MarkerStatus::Written); writes.len()],
         };
         let mut reports: Vec<(Markers, MarkerOutcome)> = Vec::new();

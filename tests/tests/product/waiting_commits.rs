@@ -1,7 +1,7 @@
 //! `quire transaction describe` says why a commit waits.
 
 use anyhow::{Result, ensure};
-use quire_client::{BrokerId, NewTopic, PartitionIndex, Record};
+use quire_client::{BrokerId, NewTopic, Offset, PartitionIndex, Position, Record};
 use quire_test_support::eventually;
 use serde_json::{Value, json};
 
@@ -61,4 +61,57 @@ async fn a_waiting_commit_names_each_partition_with_its_reason() -> Result<()> {
     let (_, observed) = tokio::join!(transaction.commit(), observe);
     observed?;
     ensure_contains(operator.run(&format!("transaction describe {ID}")).await?, "complete-commit").map(drop)
+}
+
+/// Regression: the marker counted as written, so the committed transaction hung in the undeleted topic.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deleted_topic_without_a_leader_gets_its_marker_unless_it_is_purged() -> Result<()> {
+    // The drill's brokers delete topics for good.
+    let mut operator = Operator::start_three(&["QUIRE_BROKER_UNDELETE_MS=3600000"], None).await?;
+    let client = operator.node(1).client().await?;
+    let admin = client.admin();
+    let mut producer = client.producer().transactional(ID).start().await?;
+    let stopped = BrokerId(admin.describe_transaction(ID).await?.coordinator.0 % 3 + 1);
+    let topics = ["undeleted", "purged"];
+    for name in topics {
+        admin.create_topic(NewTopic::new(name).partitions(1).replicas(1)).await?;
+        admin.reassign(name, PartitionIndex(0), Some(&[stopped])).await?;
+        until("the replica has moved", async || {
+            Ok(admin.describe_topic(name).await?.partitions[0].replicas == [stopped])
+        })
+        .await?;
+    }
+    let purged = admin.describe_topic_metadata("purged").await?.id;
+    let transaction = producer.transaction().await?;
+    for name in topics {
+        transaction.send(name, Record::from_value("record")).await?;
+    }
+    operator.node(stopped.0.into()).terminate().await?;
+    for name in topics {
+        operator.run(&format!("topic delete {name}")).await?;
+    }
+
+    let repair = async {
+        let purge = format!("topic delete {purged} --purge --if-exists");
+        let describe = format!("transaction describe {ID}");
+        eventually(async || ensure_contains(operator.run(&describe).await?, &purge)).await?;
+        operator.run(&purge).await?;
+        until("the purged topic needs no marker", async || {
+            Ok(!operator.run(&describe).await?.contains(&purge))
+        })
+        .await?;
+        operator.cluster.heal().await?;
+        operator.run("topic undelete undeleted").await
+    };
+    tokio::join!(transaction.commit(), repair).1?;
+    eventually(async || {
+        let ends = admin.list_offsets("undeleted", [(PartitionIndex(0), Position::End)]).await?;
+        ensure!(ends[0].offset > Offset(1), "the partition has no marker");
+        ensure_contains(
+            operator.run("consume undeleted --no-follow --format value=%s").await?,
+            "value=record",
+        )
+        .map(drop)
+    })
+    .await
 }

@@ -12,7 +12,7 @@ use quire_engine::transaction::request::{
 use quire_protocol::batch::ProducerIdentity;
 use quire_protocol::rpc::control;
 use quire_protocol::transaction::TransactionOutcome;
-use quire_protocol::{ErrorCode, PartitionIndex, ProducerEpoch, ProducerId, TopicPartition, limits};
+use quire_protocol::{ErrorCode, PartitionIndex, ProducerEpoch, ProducerId, TopicId, TopicPartition, limits};
 use quire_shard::clock::Clock;
 use quire_shard::error::{RequestError, Result};
 
@@ -201,7 +201,12 @@ fn encode_missing_markers(
         by_reason.entry(reason.as_deref()).or_default().push(participant.clone());
     }
     let encode = |(reason, participants): (Option<&str>, Vec<Participant>)| {
-        let (partitions, groups) = encode_participants(image, &participants);
+        let (mut partitions, groups) = encode_participants(image, &participants);
+        // A soft-deleted topic has no name in other responses.
+        for named in &mut partitions {
+            let topic = TopicId::from_slice(&named.topic_id).and_then(|id| image.replicated_topic(id));
+            named.topic = topic.map(|topic| topic.name.to_string()).unwrap_or_default();
+        }
         control::MissingMarkers { partitions, groups, reason: reason.map(str::to_owned) }
     };
     by_reason.into_iter().map(encode).collect()
