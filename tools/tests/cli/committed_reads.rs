@@ -94,7 +94,7 @@ fn readers_stop_at_an_open_transaction_and_name_it() {
     );
 
     let browser = Browser::sign_in(&dev);
-    let stream = |path| {
+    let stream = |path: &str| {
         let stream = browser.send("GET", path, "");
         stream.set_read_timeout(Some(Duration::from_secs(30))).expect("it is open");
         BufReader::new(stream).lines()
@@ -122,8 +122,15 @@ fn readers_stop_at_an_open_transaction_and_name_it() {
     );
     let mut tail = stream("/topics/t/records/events?tail=true");
     assert!(events_until(&mut tail, "Waiting for new records").contains(held));
+    let replay = "/replay/events?topic=t&from=30m&speed=flat-out";
+    let played = Vec::from_iter(stream(replay).map_while(Result::ok).take_while(|line| line != "event: end"));
+    let cursor = played.iter().rev().find_map(|line| line.strip_prefix("id: ")).expect("a cursor");
     runtime.block_on(open.commit()).expect("it commits");
     assert!(events_until(&mut tail, "1 record arrived").contains("pending"));
+    let skipped = "This replay may have skipped records";
+    events_until(&mut stream(&format!("{replay}&cursor={cursor}")), skipped);
+    let again = events_until(&mut stream(replay), "event: end");
+    assert!(again.contains("pending") && !again.contains(skipped), "{again}");
 
     // risingwave#24720: a consumer that commits the offset after its last record stays before the marker.
     run("group reset g --topic t --to 5 --yes");

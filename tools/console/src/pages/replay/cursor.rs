@@ -12,6 +12,8 @@ use quire_command::failure::Failure;
 
 use super::selection::Window;
 
+const PASSED_HELD_SUFFIX: &str = "-held";
+
 /// A point between two records. Points compare in the order of the replay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MergePosition {
@@ -29,6 +31,8 @@ pub struct Cursor {
     pub played: u64,
     /// The number of played records that were not drawn.
     pub left_out: u64,
+    /// Whether records were played while an open transaction held others back. Those can belong before the position.
+    pub has_passed_held: bool,
 }
 
 impl MergePosition {
@@ -49,7 +53,7 @@ impl MergePosition {
 
 impl Cursor {
     pub fn before(clock: Timestamp) -> Cursor {
-        Cursor { position: MergePosition::before(clock), played: 0, left_out: 0 }
+        Cursor { position: MergePosition::before(clock), played: 0, left_out: 0, has_passed_held: false }
     }
 
     /// Parses a cursor of `window`. Empty text is the start of the window.
@@ -75,6 +79,9 @@ impl Cursor {
     }
 
     fn parse_numbers(text: &str) -> Option<Cursor> {
+        let has_passed_held = text.ends_with(PASSED_HELD_SUFFIX);
+        let text = text.strip_suffix(PASSED_HELD_SUFFIX).unwrap_or(text);
+
         // The numbers come from an address. The limit keeps later increments from overflowing.
         let number = |text: &str| text.parse().ok().filter(|number| *number <= i64::MAX as u64);
         let numbers: Vec<u64> = text.split('-').map(number).collect::<Option<_>>()?;
@@ -84,14 +91,15 @@ impl Cursor {
             partition: partition.try_into().ok()?,
             next_offset,
         };
-        Some(Cursor { position, played, left_out })
+        Some(Cursor { position, played, left_out, has_passed_held })
     }
 }
 
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let MergePosition { clock, partition, next_offset } = self.position;
-        write!(f, "{}-{partition}-{next_offset}-{}-{}", clock.0, self.played, self.left_out)
+        let suffix = if self.has_passed_held { PASSED_HELD_SUFFIX } else { "" };
+        write!(f, "{}-{partition}-{next_offset}-{}-{}{suffix}", clock.0, self.played, self.left_out)
     }
 }
 

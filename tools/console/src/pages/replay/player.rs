@@ -52,6 +52,8 @@ struct Player {
     /// The number of records that were left out since the last drawn row.
     gap: u64,
     held: HeldBack,
+    /// Whether an earlier stream of this replay played past records that were held back.
+    may_have_skipped: bool,
     undecoded: Undecoded,
     problem: Option<Failure>,
 }
@@ -68,9 +70,11 @@ pub async fn events(
     Params(query): Params<Query>,
 ) -> Result<Response, PageError> {
     let selection = query.selection(time::now())?;
+    let cursor = Cursor::parse(&query.cursor, selection.window)?;
     let player = Player {
         context: context.clone(),
-        cursor: Cursor::parse(&query.cursor, selection.window)?,
+        cursor,
+        may_have_skipped: cursor.has_passed_held,
         is_window_open: selection.window.until > time::now(),
         selection,
         is_step: query.step == Some(true),
@@ -165,6 +169,7 @@ impl Player {
             if !self.cursor.advance(&record) {
                 continue;
             }
+            self.cursor.has_passed_held |= !self.held.is_empty();
             let decoded = source.decoder.decode(&record).await;
             self.undecoded.count(&decoded, &FilterArgs::default());
             if push_bounded(&mut self.due, Row::new(&record, &decoded), RowLimiter::ROWS_PER_SECOND) {
@@ -178,6 +183,18 @@ impl Player {
             }
         }
         Ok(Progress::Playing)
+    }
+
+    /// A replay never goes back in time, so it cannot play the records that a commit has released behind its cursor.
+    fn skip_notice(&self) -> Markup {
+        html! {
+            @if self.may_have_skipped {
+                p.notice.warning {
+                    "This replay may have skipped records: an open transaction held them back while it passed their time. "
+                    a href=(self.selection.address("/replay", None)) { "Play the window again" }
+                }
+            }
+        }
     }
 
     /// Returns the frame's updates. The cursor travels with the rows, so the browser has both or neither.
@@ -220,7 +237,7 @@ impl Player {
             Some(Update::new("playhead", playhead(window, clock))),
             Some(Update::new(
                 "notices",
-                html! { (self.selection.held_back_notice(&self.held)) (self.undecoded) },
+                html! { (self.selection.held_back_notice(&self.held)) (self.skip_notice()) (self.undecoded) },
             )),
             self.problem.take().map(|problem| Update::new("problem", view::failure(&problem))),
         ];
