@@ -42,6 +42,11 @@ fn dev_with_dead(records: &[Value]) -> Dev {
     dev
 }
 
+/// Returns the notes before the warning that these tests' letters have no originals.
+fn totals(stderr: &str) -> String {
+    stderr.split_inclusive('\n').take_while(|line| !line.contains("matched no original")).collect()
+}
+
 /// Returns the records of `orders`, sorted.
 fn orders(dev: &Dev) -> Vec<String> {
     let out = dev.home.stdout(&["replay", "orders", "--flat-out", "--format", "%p %o %k %s %T %h\\n"]);
@@ -60,11 +65,11 @@ fn dead_letters_go_back_as_they_were() {
     let (out, stderr) = dev.home.output(&words("replay dead --to-origin --dry-run"), 0);
     let rows: Vec<Vec<_>> = out.lines().skip(1).map(|line| line.split_whitespace().collect()).collect();
     assert_eq!(rows, [["orders", "0", "1", "0"], ["orders", "2", "2", "0"]]);
-    assert_eq!(stderr, "3 dead letters would be sent back, reached the end\n");
+    assert_eq!(totals(&stderr), "3 dead letters would be sent back, reached the end\n");
     assert!(orders(&dev).is_empty());
 
     let (_, stderr) = dev.home.output(&words("replay dead --to-origin --error timeout"), 0);
-    assert_eq!(stderr, "2 dead letters sent back, reached the end\n");
+    assert_eq!(totals(&stderr), "2 dead letters sent back, reached the end\n");
     assert_eq!(orders(&dev), ["2 0 a a 5 region=eu", "2 1 c c 5 region=eu"]);
     dev.home.stdout(&words("replay dead --to-origin --key b --header quire.dead.group=billing"));
     assert_eq!(orders(&dev), ["0 0 b b 5 region=eu", "2 0 a a 5 region=eu", "2 1 c c 5 region=eu"]);
@@ -105,7 +110,7 @@ fn records_that_cannot_go_back_are_reported_and_the_others_sent() {
     assert!(stderr.contains("skipped 2 records without valid dead-letter headers"), "{stderr}");
 
     let (out, stderr) = dev.home.output(&words("replay dead --to-origin --json"), 1);
-    assert!(stderr.ends_with("1 dead letter sent back, 3 failed, reached the end\n"), "{stderr}");
+    assert!(totals(&stderr).ends_with("1 dead letter sent back, 3 failed, reached the end\n"), "{stderr}");
     let summary: Value = serde_json::from_str(&out).expect("one object");
     let fields =
         |origin: &Value| ["topic", "partition", "acknowledged", "failed"].map(|name| origin[name].clone());
@@ -128,7 +133,7 @@ fn records_that_die_again_during_the_replay_are_left_for_the_next() {
     let replay = dev.home.spawn(&words("replay dead --to-origin --speed 1 --max-gap 2s"));
     block_until("the first is back", || !orders(&dev).is_empty());
     produce_dead(&dev, &[dead_at("a", 3_600_000)]);
-    assert_eq!(text(&replay.end().stderr), "2 dead letters sent back, reached the end\n");
+    assert_eq!(totals(&text(&replay.end().stderr)), "2 dead letters sent back, reached the end\n");
     assert_eq!(orders(&dev).len(), 2);
 }
 
@@ -139,7 +144,7 @@ fn records_that_fit_only_compressed_go_back_in_order() {
     let dev = dev_with_dead(&names.each_ref().map(|name| dead_letter(name, "small", 0, "e")));
     dev.home.stdout(&words("topic create small --partitions 1 --config max.message.bytes=1536"));
     let (out, stderr) = dev.home.output(&words("replay dead --to-origin"), 1);
-    assert_eq!(stderr, "5 dead letters sent back, 1 failed, reached the end\n");
+    assert_eq!(totals(&stderr), "5 dead letters sent back, 1 failed, reached the end\n");
     assert!(out.contains("(first: partition 0, offset 3)"), "{out}");
     let values = dev.home.stdout(&words("replay small --flat-out"));
     assert_eq!(values.lines().collect::<Vec<_>>(), [0, 1, 2, 4, 5].map(|index| names[index].as_str()));
@@ -189,7 +194,7 @@ fn origins_that_keep_a_latest_record_per_key_need_a_flag() {
         let (out, stderr) = dev.home.output(&words(line), 1);
         assert!(out.contains("is compacted") && out.contains("has a key index"), "{out}");
         assert!(out.contains("--overwrite-keys"), "{out}");
-        assert!(stderr.ends_with("sent back, 2 failed, reached the end\n"), "{stderr}");
+        assert!(totals(&stderr).ends_with("sent back, 2 failed, reached the end\n"), "{stderr}");
     }
     assert_eq!(values(), ["", ""]);
     dev.home.stdout(&words("replay dead --to-origin --overwrite-keys"));
@@ -293,4 +298,28 @@ fn the_copy_of_a_deleted_record_of_a_transaction_needs_trust() {
     let summary = dev.home.stdout(&words("replay dead --to-origin --trust-letters --json"));
     assert!(summary.contains(r#""unconfirmed":1"#), "{summary}");
     assert_eq!(dev.home.stdout(&words("replay orders --flat-out --format %s:%h")), "x:");
+}
+
+/// The replay trusted all letters of a worker pool once their writer had lost its permission.
+#[test]
+fn a_letter_of_a_former_writer_is_compared_with_its_original() {
+    let dev = Dev::with_partitions("orders", "1");
+    let home = &dev.home;
+    dev.create_topic("dead", "1");
+    let original = json!({ "key": "kept", "value": "kept", "timestamp": 5 });
+    home.run_with_stdin(&words("produce orders --input ndjson"), format!("{original}\n").repeat(8));
+    let profile = home.file("user.toml", "");
+    home.stdout(&["user", "create", "biller", "--may", "produce:dead", "--out", path(&profile)]);
+    let letters = ["kept", "changed"].map(|name| dead_letter(name, "orders", 0, "e").to_string());
+    home.run_with_stdin(
+        &["produce", "dead", "--input", "ndjson", "--profile", path(&profile)],
+        letters.join("\n"),
+    );
+    home.stdout(&words("acl remove biller produce --prefix dead"));
+
+    for line in ["replay dead --to-origin --dry-run", "replay dead --to-origin"] {
+        let (_, stderr) = home.output(&words(line), 0);
+        assert!(stderr.contains("1 dead letter matched no original (partition:offset 0:1)"), "{stderr}");
+    }
+    assert_eq!(orders(&dev)[8], "0 8 kept kept 5 ", "the letter's own header is not the original's");
 }

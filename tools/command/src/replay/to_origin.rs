@@ -159,12 +159,15 @@ impl OriginSender {
             Some(trust) => trust.writers_may_write(&self.client, &record.topic, &letter.topic).await?,
             None => true,
         };
-        if is_trusted && !letter.is_from_share_group {
+        if self.trust.is_none() && !letter.is_from_share_group {
             return Ok(Ok((copy_in(record, letter), false)));
         }
         let original = match self.originals.read(&self.client, record, letter).await {
-            Ok(original) => original,
+            Ok(original @ Original::Committed(_)) => original,
             Err(error) if error.is_retriable() => return Err(error.into()),
+            // The permissions allow a pool's letter. It still counts as unconfirmed, because its writer may not be among today's.
+            _ if is_trusted && !letter.is_from_share_group => Original::Missing,
+            Ok(original) => original,
             Err(error) if letter.is_from_share_group => {
                 return Ok(Err(format!("the original record cannot be read: {error}")));
             }

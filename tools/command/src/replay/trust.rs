@@ -1,7 +1,8 @@
 //! Decides whether a dead letter may name its origin.
 //!
 //! Any writer of a dead-letter topic chooses the headers of its records, and a replay writes with the operator's permissions. So
-//! the headers alone count only if all those writers could write to the origin themselves.
+//! the headers alone count only if all those writers could write to the origin themselves. Earlier writers and those of a mirror's
+//! source are unknown, so the replay still warns of each letter that matches no original.
 
 use std::collections::{BTreeSet, HashMap};
 
