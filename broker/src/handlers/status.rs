@@ -15,6 +15,7 @@ use super::access::{self, Operation, Resource};
 use super::caller::Caller;
 use super::context::Context;
 use super::resources;
+use super::share::unchecked_copies;
 use crate::findings::Finding;
 use crate::raft::progress::{ProgressError, QuorumProgress};
 use crate::transactions::hanging;
@@ -84,6 +85,9 @@ pub(crate) async fn status(caller: &Caller) -> Result<Status> {
             || access::is_allowed(&image, caller.requester(), Operation::Describe, Resource::Group(group))
     };
     let is_named = |topic: &str, group: Option<&str>| is_visible(topic) && group.is_none_or(is_group_visible);
+    if context.cluster.is_controller() {
+        findings.extend(unchecked_copies::findings(&image, is_named));
+    }
     findings.extend(hanging::findings(&context.features.transactions.hanging.borrow(), &image, is_named));
     findings.extend(context.features.kept_positions.findings(&image, is_named));
     Ok(Status {

@@ -4,6 +4,7 @@ mod fetch;
 mod last_delivery;
 pub(crate) mod offsets;
 mod session;
+pub(super) mod unchecked_copies;
 
 pub(crate) use fetch::FetchLimits;
 pub(crate) use session::{PendingCommit, ShareError, ShareSession, check_group, open_session};
