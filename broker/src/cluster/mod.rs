@@ -6,6 +6,7 @@
 pub(crate) mod announcing;
 mod bootstrap;
 mod broken_links;
+mod catch_up;
 mod converting;
 mod heartbeat;
 mod isolation;
@@ -176,6 +177,7 @@ impl Cluster {
             heartbeat: heartbeat.clone(),
             isolation: watch::Sender::new(None),
             has_checked_isolation: Arc::default(),
+            last_query: Arc::default(),
         };
         let epoch = watch::Sender::new(None);
         let registration = Registration { metadata: Arc::new(metadata.clone()), epoch, stored_epoch };

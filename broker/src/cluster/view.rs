@@ -9,6 +9,7 @@ use quire_protocol::BrokerId;
 use quire_shard::metadata_log::Metadata;
 use tokio::sync::watch;
 
+use super::catch_up::LastQuery;
 use super::heartbeat::HeartbeatHandle;
 use super::isolation::Isolation;
 use super::lease::LeaseStatus;
@@ -30,6 +31,7 @@ pub(crate) struct ClusterView {
     pub(super) isolation: watch::Sender<Option<Arc<Isolation>>>,
     /// Whether `isolation` was computed after the controller was lost.
     pub(super) has_checked_isolation: Arc<AtomicBool>,
+    pub(super) last_query: Arc<LastQuery>,
 }
 
 impl ClusterView {

@@ -89,6 +89,7 @@ impl ReadablePartition<'_> {
     async fn read_key(&self, query: KeyQuery) -> Result<KeyPage, RequestError> {
         check_index_enabled(self.caller, &self.handle)?;
         check_partition_count(self.caller, self.id(), query.partition_count)?;
+        leadership::wait_for_planned_changes(self.caller, &self.handle).await?;
         let permit = self.caller.key_reads.reserve(1).await;
         self.check_current_leader(query.leader_epoch)?;
         let handle = self.handle.clone();

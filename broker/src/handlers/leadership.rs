@@ -2,8 +2,10 @@
 //!
 //! Such a leader commits nothing, and its committed records stay valid. But its last record of a key and its end offset may be outdated.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use quire_engine::controller::image::Partition;
 use quire_protocol::TopicPartition;
 use quire_shard::error::{RequestError, Result};
 use quire_shard::{PartitionHandle, not_leader_error};
@@ -38,6 +40,15 @@ pub(super) async fn wait_for_lease(caller: &Caller, id: TopicPartition, since: I
     }
 }
 
+/// For reads of a key, before [`check_confirmed`]. A planned change of leader does not wait for the old leader's lease to end.
+pub(super) async fn wait_for_planned_changes(caller: &Caller, partition: &PartitionHandle) -> Result<()> {
+    check_confirmed(caller, partition)?;
+    if caller.image().partition(partition.id()).is_some_and(|known| known.replicas.len() > 1) {
+        caller.context.cluster.catch_up().await?;
+    }
+    Ok(())
+}
+
 /// For trims. Fails on a broker that may be cut off from a successor, which would keep the records.
 pub(super) fn check_not_cut_off(caller: &Caller, partition: &PartitionHandle) -> Result<()> {
     check(caller, partition, !is_cut_off(caller, partition.id()))
@@ -64,8 +75,11 @@ fn is_cut_off(caller: &Caller, id: TopicPartition) -> bool {
 /// The caller judges the metadata before this reads the image, so the image is at least as new as that judgement.
 fn check(caller: &Caller, partition: &PartitionHandle, is_current: bool) -> Result<()> {
     let image = caller.image();
+    let may_have_moved = |known: &&Arc<Partition>| {
+        known.replicas.len() > 1 || !known.replicas.contains(&caller.context.identity.broker)
+    };
     // A partition of a deleted topic has no other leader.
-    let Some(known) = image.partition(partition.id()).filter(|known| known.replicas.len() > 1) else {
+    let Some(known) = image.partition(partition.id()).filter(may_have_moved) else {
         return Ok(());
     };
     if !is_current {

@@ -21,7 +21,11 @@ struct Scenario {
 
 impl Scenario {
     async fn start(is_leader_controller: bool) -> Result<Scenario> {
-        let mut operator = Operator::start_three(&[], Some(1)).await?;
+        Scenario::start_with(is_leader_controller, &[]).await
+    }
+
+    async fn start_with(is_leader_controller: bool, settings: &[&str]) -> Result<Scenario> {
+        let mut operator = Operator::start_three(settings, Some(1)).await?;
         let status = operator.wait_for_status(|status| status["controller"].is_u64()).await?;
         let mut replicas = [1, 2, 3].map(BrokerId);
         replicas.sort_by_key(|id| (status["controller"] == id.0) != is_leader_controller);
@@ -162,5 +166,18 @@ async fn one_lookup_of_the_end_outlasts_the_loss_of_the_controller() -> Result<(
         .ensure_logged_once(scenario.leader.0.into(), "no heartbeat of this broker is answered")
         .await?;
     assert_eq!(client.admin().list_offsets(TOPIC, [(PARTITION, Position::End)]).await?[0].offset, Offset(1));
+    Ok(())
+}
+
+/// Regression: the old leader still had its lease. The long session keeps that so for the whole test.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_has_missed_a_planned_change_serves_no_key() -> Result<()> {
+    let mut scenario = Scenario::start_with(false, &["QUIRE_CLUSTER_SESSION_MS=60000"]).await?;
+    let reader = scenario.client_of_leader().await?;
+    let admin = scenario.connect(scenario.others[0]).await?.admin();
+    scenario.set_links(Conditions::CUT);
+    admin.reassign(TOPIC, PARTITION, Some(&scenario.others)).await?;
+    scenario.overwrite().await?;
+    assert_eq!(read_value(&reader).await?, "new");
     Ok(())
 }
