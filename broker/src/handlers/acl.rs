@@ -96,6 +96,13 @@ pub(crate) fn list_to_change(caller: &Caller) -> Result<Arc<Acls>> {
     check_may_change(caller).map(|()| Arc::clone(caller.image().acls()))
 }
 
+/// Like [`list_to_change`], but includes the entries that other brokers have just added.
+pub(crate) async fn list_to_delete(caller: &Caller) -> Result<Arc<Acls>> {
+    check_may_change(caller)?;
+    caller.context.cluster.catch_up_within(limits::PROPOSE_TIME_MAX).await?;
+    list_to_change(caller)
+}
+
 /// Returns whether a principal may perform an operation, and why. Every client may ask about itself.
 /// Without an address, the operation must be allowed from every host.
 pub(crate) fn check(

@@ -25,6 +25,7 @@ pub(crate) async fn log_in(
     user: &str,
     given: String,
 ) -> Result<Login, &'static str> {
+    wait_for_new_passwords(context).await;
     let permit = context.features.logins.password_checks.open_account(&peer.to_string()).reserve(1).await;
     let credentials =
         ScramMechanism::ALL.map(|mechanism| (mechanism, credential_of(&context.image(), user, mechanism)));
@@ -37,6 +38,12 @@ pub(crate) async fn log_in(
     });
     let (mechanism, credential) = matching.await.ok_or(WRONG_CREDENTIALS)?;
     Login::by_password(&context.image(), user, mechanism, credential).ok_or(WRONG_CREDENTIALS)
+}
+
+/// Another broker may have set the password a moment ago. Every login waits, so that its duration reveals nothing about the user.
+pub(crate) async fn wait_for_new_passwords(context: &Context) {
+    // A login must not need a quorum.
+    let _ = context.cluster.catch_up().await;
 }
 
 /// Returns the name if it may be logged. A name that no user has may be a mistyped password.

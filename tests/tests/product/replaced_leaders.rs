@@ -1,5 +1,7 @@
 //! A leader that was replaced without noticing it reports neither an overwritten value nor an outdated end offset.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result, ensure};
 use quire::drill::relay::Conditions;
 use quire_client::{BrokerId, Client, Condition, NewTopic, Offset, PartitionIndex, Position, Record};
@@ -179,5 +181,24 @@ async fn a_leader_that_has_missed_a_planned_change_serves_no_key() -> Result<()>
     admin.reassign(TOPIC, PARTITION, Some(&scenario.others)).await?;
     scenario.overwrite().await?;
     assert_eq!(read_value(&reader).await?, "new");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_broker_whose_metadata_lag_accepts_a_password_that_was_just_set() -> Result<()> {
+    const PASSWORD: &str = "correct horse battery staple";
+    let settings = ["QUIRE_CLUSTER_SESSION_MS=60000", "QUIRE_CLUSTER_ROUND_TRIP_MS_MAX=250"];
+    let mut scenario = Scenario::start_with(false, &settings).await?;
+    let admin = scenario.connect(scenario.others[1]).await?.admin();
+    admin.create_user("billing").await?;
+    let lagging = scenario.leader;
+    for other in scenario.others {
+        let slow = Conditions { delay: Duration::from_millis(200), ..Conditions::default() };
+        scenario.operator.cluster.set_link(other, lagging, slow);
+    }
+
+    admin.set_password("billing", PASSWORD).await?;
+    Client::connect_with(scenario.operator.node(lagging.0.into()).profile()?.password("billing", PASSWORD))
+        .await?;
     Ok(())
 }

@@ -103,7 +103,7 @@ async fn delete_matching(
     client: &Client,
     filters: Vec<DeleteAclsFilter>,
 ) -> Result<Vec<DeleteAclsFilterResult>, Failure> {
-    let acls = acl::list_to_change(&client.caller).map_err(Failure::of_cluster)?;
+    let acls = acl::list_to_delete(&client.caller).await.map_err(Failure::of_cluster)?;
     let too_many = |what: &str, max: usize| {
         Failure::new(
             errors::INVALID_REQUEST,

@@ -213,6 +213,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'a, S> {
     async fn log_in_scram(&mut self, mechanism: ScramMechanism) -> Result<Login, LoginError> {
         let token = self.read_token().await?;
         let first = ClientFirst::parse(&token)?;
+        passwords::wait_for_new_passwords(self.context).await;
         self.user = passwords::existing_name(&self.context.image(), &first.user);
         let credential = passwords::credential_of(&self.context.image(), &first.user, mechanism);
         let challenge = Challenge::new(&first, &credential, &generate_nonce());

@@ -10,8 +10,9 @@ use std::task::{Context, Poll, ready};
 use anyhow::Result;
 use kafka_protocol::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
 use kafka_protocol::messages::{
-    BrokerId, CreateTopicsRequest, DeleteGroupsRequest, DescribeClusterRequest, DescribeGroupsRequest,
-    FindCoordinatorRequest, GroupId, InitProducerIdRequest, MetadataRequest, TransactionalId,
+    BrokerId, CreateAclsRequest, CreateTopicsRequest, DeleteAclsRequest, DeleteGroupsRequest,
+    DescribeClusterRequest, DescribeGroupsRequest, FindCoordinatorRequest, GroupId, InitProducerIdRequest,
+    MetadataRequest, TransactionalId,
 };
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
@@ -22,6 +23,7 @@ use quire_test_support::{EmbeddedCluster, wait_until};
 use tokio::time::timeout;
 use uuid::Uuid;
 
+use super::acls::{creation, filter};
 use super::groups::{GROUP, fetch_committed};
 use super::records::{TOPIC, batch, fetch_request, only_partition, produce_request, record_values};
 use super::{Client, metadata_request, str_bytes, topic_name};
@@ -261,5 +263,35 @@ async fn partitions_whose_replicas_all_lost_the_controller_are_still_served() ->
     let mut client = connect().await?;
     assert_eq!(client.produce_one(near).await?, 0);
     assert_eq!(client.leader_of(TOPIC).await?, (LEADER_NOT_AVAILABLE, -1));
+    Ok(())
+}
+
+/// Regression: the filter matched nothing in the outdated metadata, and the response reported success.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_broker_that_lacks_a_new_permission_does_not_report_its_deletion() -> Result<()> {
+    let is_cut = Arc::new(AtomicBool::new(false));
+    let brokers = start(
+        3,
+        |index, builder| if index == 2 { builder.sockets(cuttable_sockets(&is_cut)) } else { builder },
+    )
+    .await?;
+    is_cut.store(true, Ordering::Relaxed);
+    let mut client = Client::connect(&brokers[0]).await?;
+    let create = CreateAclsRequest::default().with_creations(vec![creation("User:billing", "*")]);
+    wait_until("the entry is stored", async || Ok(client.call(3, &create).await?.results[0].error_code == 0))
+        .await?;
+
+    let request = DeleteAclsRequest::default().with_filters(vec![filter("User:billing", 1)]);
+    let delete = async || -> Result<Option<usize>> {
+        // An isolated broker also closes its connections.
+        let Ok(response) = Client::connect(&brokers[2]).await?.call(3, &request).await else {
+            return Ok(None);
+        };
+        let result = &response.filter_results[0];
+        Ok((result.error_code == 0).then_some(result.matching_acls.len()))
+    };
+    assert_eq!(delete().await?, None);
+    is_cut.store(false, Ordering::Relaxed);
+    assert_eq!(wait_until("the entry is deleted", delete).await?, 1);
     Ok(())
 }
