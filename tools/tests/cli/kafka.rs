@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use quire_test_support::block_until;
+use quire_test_support::{block_until, http_get, wait_until};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::support::{ChildProcess, Dev, Home, numbered, path, words};
@@ -303,15 +303,9 @@ fn environment_controls_dev_topic_auto_creation() {
     }
 }
 
-#[test]
-fn an_undeletion_names_a_running_group_whose_offset_is_before_the_log_start() {
-    let dev = Dev::with_partitions("t", "1");
-    dev.home.run_with_stdin(&words("produce t"), numbered(0..10));
-    dev.home.stdout(&words("group reset g --topic t --to 0 --yes"));
-    dev.home.stdout(&words("topic trim t --before end --yes"));
-
-    // The member never rejoins, so the command waits for it in vain.
-    let stream = connect(&dev);
+/// Adds a member that subscribes to `t` to the group `g`, whose coordinator must be ready.
+fn join_group(dev: &Dev) {
+    let stream = connect(dev);
     let one = &1_u32.to_be_bytes()[..];
     let subscription = [&[0, 0], one, &encode_string("t")].concat();
     let [group, member, kind, assignor] = ["g", "", "consumer", "range"].map(encode_string);
@@ -321,8 +315,35 @@ fn an_undeletion_names_a_running_group_whose_offset_is_before_the_log_start() {
         11,
         &[&group, &session, &member, &kind, one, &assignor, &encode_bytes(&subscription)],
     );
+}
+
+#[test]
+fn an_undeletion_names_a_running_group_whose_offset_is_before_the_log_start() {
+    let dev = Dev::with_partitions("t", "1");
+    dev.home.run_with_stdin(&words("produce t"), numbered(0..10));
+    dev.home.stdout(&words("group reset g --topic t --to 0 --yes"));
+    dev.home.stdout(&words("topic trim t --before end --yes"));
+
+    // The member never rejoins, so the command waits for it in vain.
+    join_group(&dev);
 
     dev.home.stdout(&words("topic delete t"));
     let report = dev.home.output(&words("topic undelete t"), 0).1;
     assert!(report.contains("group g may have no usable offset in 1 partition"), "{report}");
+}
+
+#[tokio::test]
+async fn the_metrics_count_a_partition_that_has_records_and_no_offset() {
+    let dev = Dev::with_partitions("t", "3");
+    dev.home.stdout(&words("group reset g --topic t --partition 0 --to 0 --yes"));
+    dev.home.stdout(&words("produce t --partition 1 record"));
+    join_group(&dev);
+
+    let url = dev.ready["admin"].as_str().expect("it has an admin server");
+    let address = url.trim_start_matches("http://").parse().expect("an address");
+    wait_until("the partition is counted", async || {
+        let page = http_get(address, "/metrics", 200).await.expect("it responds");
+        page.contains("quire_group_unmeasured_partitions{group=\"g\",topic=\"t\"} 1\n")
+    })
+    .await;
 }

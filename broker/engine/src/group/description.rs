@@ -58,6 +58,8 @@ pub struct GroupOffsets {
     pub paused_by: Option<Arc<str>>,
     /// The group's committed offsets, or a share group's start offsets.
     pub offsets: Vec<(TopicPartition, Offset)>,
+    /// The partitions of subscribed topics that have no such offset.
+    pub uncommitted: Vec<TopicPartition>,
     /// How many records a share group has finished beyond each start offset.
     pub finished: BTreeMap<TopicPartition, u64>,
     /// The records of a share group that have reached the delivery limit, for each of its topics.
@@ -201,12 +203,24 @@ impl Groups {
             let commits = group.offsets.iter().take(left).map(|(_, it)| it.committed_at);
             let committed_at =
                 commits.chain(shares().map(|(_, it)| it.written_at)).max().unwrap_or(Timestamp::NONE);
+            let names = group.subscribed_names();
+            let subscribed = names
+                .iter()
+                .filter_map(|name| self.topics.by_name(name))
+                .flat_map(|topic| topic.partitions());
+            let has_offset = |id: &TopicPartition| {
+                group.shares.contains_key(id)
+                    || group.offsets.get(id).is_some_and(|offset| offset.position().is_some())
+            };
+            let uncommitted = subscribed.filter(|id| !has_offset(id)).take(left).collect();
+
             left -= offsets.len();
             GroupOffsets {
                 group: Arc::clone(id),
                 members: group.member_count(),
                 paused_by: group.pause().map(|pause| pause.by.clone()),
                 offsets,
+                uncommitted,
                 finished,
                 given_up,
                 committed_at,

@@ -41,17 +41,29 @@ pub(crate) struct LagMeter {
     latest: watch::Sender<Option<(Instant, Arc<[TopicLag]>)>>,
 }
 
-/// A group's lag in the partitions of one topic for which it has committed an offset.
+/// A group's lag in one topic.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct TopicLag {
     pub(crate) group: Arc<str>,
     pub(crate) topic: TopicId,
+    /// Whether the figures cover any partition.
+    pub(crate) is_measured: bool,
+    /// The partitions that they omit: the leader is silent, or there are records and no offset. Only the member has its position then.
+    pub(crate) unmeasured: u32,
     pub(crate) records: u64,
     /// The time since the oldest unprocessed record was appended.
     pub(crate) age: Duration,
     /// For a backlog without members: the part of `age` since the last commit. Consumers that assign partitions to themselves
     /// are not members, but they commit.
     pub(crate) unattended: Option<Duration>,
+}
+
+#[derive(Default)]
+struct TopicSum {
+    is_measured: bool,
+    unmeasured: u32,
+    records: u64,
+    age: Duration,
 }
 
 /// Returns the lags, the most urgent first, because a scrape may omit the last.
@@ -96,7 +108,8 @@ fn measure(context: &Context) -> impl Future<Output = Arc<[TopicLag]>> + use<> {
         let groups = coordinators.committed_offsets(usize::MAX).await;
         let (positions, groups) = blocking(move || {
             let all = groups.iter().flat_map(|group| &group.offsets).copied();
-            (leaders::positions_by_leader(all, &image), groups)
+            let starts = groups.iter().flat_map(|group| &group.uncommitted).map(|id| (*id, Offset::ZERO));
+            (leaders::positions_by_leader(all.chain(starts), &image), groups)
         })
         .await;
         let found = leaders::fetch_backlogs(&peers, positions).await;
@@ -107,10 +120,20 @@ fn measure(context: &Context) -> impl Future<Output = Arc<[TopicLag]>> + use<> {
 fn summarize(groups: &[GroupOffsets], backlogs: &Backlogs, now: Timestamp) -> Vec<TopicLag> {
     let mut lags = Vec::new();
     for group in groups {
-        let mut topics = BTreeMap::<TopicId, (u64, Duration)>::new();
+        let mut topics = BTreeMap::<TopicId, TopicSum>::new();
+        for id in &group.uncommitted {
+            let is_empty = backlogs.get(&(*id, Offset::ZERO)).is_some_and(|backlog| backlog.records == 0);
+            topics.entry(id.topic).or_default().unmeasured += u32::from(!is_empty);
+        }
+
         for position in &group.offsets {
-            let Some(backlog) = backlogs.get(position) else { continue };
-            let (records, age) = topics.entry(position.0.topic).or_default();
+            let TopicSum { is_measured, unmeasured, records, age } =
+                topics.entry(position.0.topic).or_default();
+            let Some(backlog) = backlogs.get(position) else {
+                *unmeasured += 1;
+                continue;
+            };
+            *is_measured = true;
             let unfinished = group.finished.get(&position.0).map_or(u64::MAX, |finished| {
                 Offset(backlog.high_watermark).since(position.1).saturating_sub(*finished)
             });
@@ -118,12 +141,16 @@ fn summarize(groups: &[GroupOffsets], backlogs: &Backlogs, now: Timestamp) -> Ve
             *age = Duration::from_millis(backlog.age_ms).max(*age);
         }
         let since_commit = Duration::from_millis(now.0.saturating_sub(group.committed_at.0).max(0) as u64);
-        lags.extend(topics.into_iter().map(|(topic, (records, age))| TopicLag {
-            group: Arc::clone(&group.group),
-            topic,
-            records,
-            age,
-            unattended: (group.members == 0 && records > 0).then(|| age.min(since_commit)),
+        lags.extend(topics.into_iter().map(|(topic, TopicSum { is_measured, unmeasured, records, age })| {
+            TopicLag {
+                group: Arc::clone(&group.group),
+                topic,
+                is_measured,
+                unmeasured,
+                records,
+                age,
+                unattended: (group.members == 0 && records > 0).then(|| age.min(since_commit)),
+            }
         }));
     }
     // Abandoned groups have the oldest records, and must not displace the running ones.
@@ -161,6 +188,7 @@ mod tests {
             members,
             paused_by: None,
             offsets: offsets.to_vec(),
+            uncommitted: Vec::new(),
             finished: BTreeMap::new(),
             given_up: BTreeMap::new(),
             committed_at: Timestamp((9000 - seconds_ago) * 1000),
@@ -174,8 +202,11 @@ mod tests {
             GroupOffsets { finished: [(at(0, 5).0, 3)].into(), ..group("share", 1, 5, &[at(0, 5)]) },
         ];
         let lags = summarize(&groups, &backlogs, Timestamp(9_000_000));
+        let unmeasured = lags.iter().filter(|lag| lag.unmeasured == 1).map(|lag| &*lag.group);
+        assert_eq!(Vec::from_iter(unmeasured), ["slow", "offline"]);
         let shown = lags
             .iter()
+            .filter(|lag| lag.is_measured)
             .map(|it| (&*it.group, it.records, it.age.as_secs(), it.unattended.map(|it| it.as_secs())));
         assert_eq!(
             Vec::from_iter(shown),

@@ -476,12 +476,15 @@ fn write_lag_metrics(page: &mut Page, lags: &[TopicLag], image: &Image) {
     };
     let mut lags = Vec::from_iter(lags);
     let help = "Time since the oldest record that a group has not processed was appended; 0 without one.";
-    each("quire_group_lag_seconds", help, &lags, |lag| Some(lag.age.as_secs_f64()));
+    each("quire_group_lag_seconds", help, &lags, |lag| lag.is_measured.then_some(lag.age.as_secs_f64()));
     let help = "Offsets from the first record that a group has not processed to the high watermark, summed over partitions.";
-    each("quire_group_lag_records", help, &lags, |lag| Some(lag.records as f64));
+    each("quire_group_lag_records", help, &lags, |lag| lag.is_measured.then_some(lag.records as f64));
     lags.sort_by_key(|lag| Reverse(lag.unattended));
     let help = "How long a group without members has had unprocessed records and no commit. Other groups have no series.";
     each("quire_group_unattended_seconds", help, &lags, |lag| Some(lag.unattended?.as_secs_f64()));
+    lags.sort_by_key(|lag| Reverse(lag.unmeasured));
+    let help = "Partitions that a group's lag omits: they have records and no committed offset, or their leader does not respond.";
+    each("quire_group_unmeasured_partitions", help, &lags, |lag| Some(lag.unmeasured.into()));
 }
 
 fn write_member_metrics(page: &mut Page, context: &Context, image: &Image) {
