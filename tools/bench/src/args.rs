@@ -8,6 +8,7 @@ use clap::{Args, ValueEnum};
 use quire_client::{Acks, Cipher, Compression};
 use quire_command::failure::Failure;
 use quire_command::flags::{parse_key_value, path_parser};
+use quire_command::output;
 use quire_command::time::parse_duration;
 use quire_protocol::{limits, quantity};
 
@@ -263,6 +264,11 @@ impl LoadArgs {
                 .hint("to run every combination, add --matrix"));
         }
         self.validate(scenario, &sizes)?;
+        if broker.is_some() && self.page_cache_warm_up.is_some() {
+            output::note(
+                "warning: --page-cache-warm-up has no effect with --cluster; it works only with the benchmark's own brokers",
+            );
+        }
         let mut plans = Vec::with_capacity(combinations);
         for sync in &self.sync {
             for cipher in &self.cipher {

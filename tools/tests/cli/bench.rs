@@ -256,7 +256,8 @@ fn a_running_broker_is_loaded_and_left_as_it_was() {
     assert!(number(&run["broker"]["memory_bytes_max"]) > 0.0 && run["syncs"].as_u64() > Some(0), "{run}");
     assert_eq!(dev.home.stdout(&["topic", "list"]), "");
     let flags = ["bench", "produce", "--cluster", "--count", "100", "--repeat", "1", "--warm-up", "0"];
-    let out = dev.home.stdout(&flags);
+    let (out, notes) = dev.home.output(&[&flags[..], &["--page-cache-warm-up", "1MiB"]].concat(), 0);
+    assert!(notes.contains("--page-cache-warm-up has no effect"), "{notes}");
     assert!(
         out.contains("are not known: name it with --admin URL\none repetition: no spread is known\n"),
         "{out}"
