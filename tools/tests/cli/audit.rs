@@ -116,3 +116,21 @@ fn the_consoles_pages_have_the_records_of_the_command_newest_first() {
 fn numbers_after(prefix: &str, page: &str) -> Vec<u64> {
     page.split(prefix).skip(1).filter_map(|rest| rest.split('"').next()?.parse().ok()).collect()
 }
+
+#[test]
+fn a_monitors_status_of_uneven_leaders_leaves_no_denial() {
+    let dev = Dev::start_in(Home::new(), &[]);
+    dev.create_topic("orders", "12");
+    let (home, _) = dev.stop();
+    let _broker = Dev::spawn_with(&home, &["--brokers", "3"], &[("QUIRE_AUDIT_ENABLED", Path::new("true"))]);
+    let profile = home.file("monitor.toml", "");
+    home.stdout(&["user", "create", "monitor", "--out", path(&profile)]);
+    home.stdout(&words("acl add monitor describe --cluster"));
+    let as_monitor = |line| home.stdout_unchecked(&[words(line), vec!["--profile", path(&profile)]].concat());
+    block_until("the imbalance is named", || as_monitor("cluster status").contains("leaders are uneven"));
+
+    as_monitor("topic create last");
+    let refusals = || home.stdout_unchecked(&words("audit --json --user monitor --result refused"));
+    block_until("the later refusal is recorded", || refusals().contains("last"));
+    assert!(refusals().lines().all(|line| line.contains("last")), "{}", refusals());
+}
