@@ -49,6 +49,12 @@ impl JoinHandler for Joiner<'_> {
         });
     }
 
+    fn record_refused_administrator(&self, code: ErrorCode) {
+        self.context.audit(|| {
+            audit::mark_failed(Event::change("user.certify").by(self.client.clone()).on(ADMINISTRATOR), code)
+        });
+    }
+
     async fn sign_administrator(&self, key: PublicKey) -> Result<SignedCert, SignError> {
         let series = self.context.metadata.image().logins().series(ADMINISTRATOR);
         let signed = self

@@ -11,8 +11,8 @@ fn only_the_members_secret_gives_an_administrators_profile() {
     let (secret, other) = (home.file("secret", "s".repeat(32)), home.file("other", "o".repeat(32)));
     let (data, out) = (home.path().join("data"), home.path().join("admin.toml"));
     let start = format!("broker --listen {address} --peer-listen 127.0.0.1:0 --no-admin --members {address}");
-    let mut broker =
-        home.spawn(&[words(&start), vec!["--data", path(&data), "--secret-file", path(&secret)]].concat());
+    let args = [words(&start), vec!["--data", path(&data), "--secret-file", path(&secret)]].concat();
+    let mut broker = home.spawn_with(&args, &[("QUIRE_AUDIT_ENABLED", "true".as_ref())]);
     let mut logged =
         |text| (0..100).map(|_| broker.error_line()).find(|line| line.contains(text)).expect(text);
     logged("serves clients");
@@ -26,6 +26,9 @@ fn only_the_members_secret_gives_an_administrators_profile() {
 
     home.stdout(&with(&secret));
     let as_admin = |line| [words(line), vec!["--profile", path(&out)]].concat();
+    quire_test_support::block_until("the refusal is audited", || {
+        home.stdout_unchecked(&as_admin("audit --result refused")).contains("user.certify")
+    });
     home.stdout(&as_admin("cluster token"));
     home.stdout(&as_admin("cluster authority rotate"));
     home.stdout(&with(&secret));

@@ -59,6 +59,9 @@ pub(crate) trait JoinHandler: Sync {
     /// Records the decision. It is called before the response is sent.
     fn record_join(&self, result: Result<BrokerId, ErrorCode>);
 
+    /// Records that a request for an administrator's certificate was refused.
+    fn record_refused_administrator(&self, code: ErrorCode);
+
     /// Signs an administrator's certificate for a client that has proved the shared secret.
     fn sign_administrator(
         &self,
@@ -154,6 +157,7 @@ impl JoinServer {
         };
         let proved = self.secret.as_ref().filter(is_proved);
         let proof = proved.iter().flat_map(|it| *it.prove(Prover::Server, connection).as_bytes()).collect();
+        let is_administrator = request.as_ref().is_ok_and(|request| request.is_administrator);
         let result = match request {
             Ok(request) if request.is_administrator => self
                 .certify_administrator(&request, proved, handler)
@@ -170,8 +174,13 @@ impl JoinServer {
             Err(why) => Err(join_refusal(ErrorCode::InvalidRequest, why)),
         };
         let result = result.unwrap_or_else(|refusal| {
-            handler.record_join(Err(refusal_code(&refusal)));
-            tracing::warn!(%address, why = refusal.message, "refused to let a broker join the cluster");
+            if is_administrator {
+                handler.record_refused_administrator(refusal_code(&refusal));
+                tracing::warn!(%address, why = refusal.message, "refused to sign an administrator's certificate");
+            } else {
+                handler.record_join(Err(refusal_code(&refusal)));
+                tracing::warn!(%address, why = refusal.message, "refused to let a broker join the cluster");
+            }
             join_response::Result::Refusal(refusal)
         });
         let _ = send.write_all(&encode_frame(&JoinResponse { result: Some(result), proof })).await;

@@ -79,6 +79,8 @@ struct NoSecret;
 impl JoinHandler for NoSecret {
     fn record_join(&self, _: Result<BrokerId, ErrorCode>) {}
 
+    fn record_refused_administrator(&self, _: ErrorCode) {}
+
     async fn sign_administrator(&self, _: PublicKey) -> Result<SignedCert, SignError> {
         unreachable!("this cluster has no members' secret")
     }
