@@ -19,7 +19,7 @@ pub(crate) struct Caller {
     pub(crate) context: Arc<Context>,
     pub(crate) principal: String,
     pub(crate) host: IpAddr,
-    protocol: Protocol,
+    pub(super) protocol: Protocol,
     pub(crate) validator: Validator,
     /// One permit for each disk read that the connection's consumers hold.
     pub(crate) cold_reads: Semaphore,

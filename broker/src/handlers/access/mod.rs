@@ -21,6 +21,7 @@ use tokio::sync::watch;
 
 use super::audit::record_refusal;
 use super::caller::Caller;
+use crate::audit::Protocol;
 pub(super) use advice::explain;
 pub(super) use quire_engine::controller::acls::{Requester, Resource};
 pub(super) use quire_protocol::acl::Operation;
@@ -176,7 +177,16 @@ pub(super) fn check_group(caller: &Caller, action: GroupAction, group: &str) -> 
         GroupAction::Commit | GroupAction::CommitFromOutside => format!("commit offsets of group {group:?}"),
         _ => describe_operation(wanted, resource),
     };
-    Err(refusal(requester, &what, &explain(&image, requester, wanted, resource, found)))
+    let mut advice = explain(&image, requester, wanted, resource, found);
+    // Kafka's request does not say why the client needs the coordinator.
+    if action == GroupAction::Locate
+        && matches!(found, Authorization::NotGranted)
+        && caller.protocol == Protocol::Kafka
+    {
+        advice =
+            format!("a client that only describes the group needs just 'describe'; for a consumer, {advice}");
+    }
+    Err(refusal(requester, &what, &advice))
 }
 
 /// Whether only the role `join` allows an operation on a group. That role is limited to groups whose topics its holder may use.

@@ -322,3 +322,16 @@ async fn an_older_client_gets_the_whole_list_or_an_error() -> Result<()> {
     assert_eq!(listing_versions().await?, ["0.1.3"]);
     Ok(())
 }
+
+#[tokio::test]
+async fn a_refused_lookup_of_a_coordinator_names_the_narrower_permission_too() -> Result<()> {
+    let setup = Setup::start().await?;
+    let request = kafka_protocol::messages::FindCoordinatorRequest::default().with_key(str_bytes("g"));
+    let message =
+        Client::connect(&setup.broker).await?.call(3, &request).await?.error_message.unwrap_or_default();
+    assert!(
+        message.contains("needs just 'describe'") && message.ends_with("member --exact-group g"),
+        "{message:?}"
+    );
+    Ok(())
+}
