@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use quire_client::{Client, ErrorCode, GroupSetting};
+use quire_client::{Client, GroupSetting};
 use quire_command::failure::Failure;
 use quire_command::flags::JsonArg;
+use quire_command::group::dead_letters;
 use quire_command::output::{self, Align, Palette, Table};
-use quire_protocol::dead_letter::{TOPIC_PREFIX, TOPIC_SETTING};
 use quire_protocol::quantity::Unit;
-use quire_protocol::topic_config::archive::is_on;
 use serde_json::json;
 
 use crate::topic::parse_key_value;
@@ -51,12 +50,9 @@ pub(super) async fn run(client: &Client, args: &ConfigArgs) -> Result<(), Failur
     settings.retain(|setting| setting.has_effect || setting.is_set);
     if let Some(topic) =
         settings.iter().find(|it| it.name == "errors.deadletterqueue.topic.name" && !it.value.is_empty())
-        && let Some(problem) = find_dead_letter_problem(client, &topic.value).await
+        && let Some(problem) = dead_letters::find_problem(&client.admin(), &topic.value).await
     {
-        output::note(&format!(
-            "warning: rejected records will stall their partitions: topic {:?} {problem}",
-            topic.value
-        ));
+        output::note(&format!("warning: {}   next: {}", problem.what, problem.todo));
     }
     if args.output.json {
         let pair = |setting: &GroupSetting| (setting.name.clone(), setting.value.clone());
@@ -87,20 +83,6 @@ pub(crate) async fn warn_of_late_offset_reset(client: &Client, group: &str) -> O
             output::shell_command("quire group reset", group, "--to beginning")
         )
     })
-}
-
-/// Returns why a topic takes no dead letters, with the remedy. Of a topic that cannot be described, only the name is checked.
-async fn find_dead_letter_problem(client: &Client, topic: &str) -> Option<String> {
-    if !topic.starts_with(TOPIC_PREFIX) {
-        return Some(format!("cannot take dead letters; choose a name that starts with {TOPIC_PREFIX:?}"));
-    }
-    let (cause, verb) = match client.admin().describe_topic_metadata(topic).await {
-        Ok(found) if !is_on(&found.config, TOPIC_SETTING) => ("does not allow dead letters", "alter"),
-        Err(error) if error.code() == Some(ErrorCode::UnknownTopic) => ("does not exist", "create"),
-        _ => return None,
-    };
-    let topic = output::one_line(topic);
-    Some(format!("{cause}   next: quire topic {verb} {topic} --config {TOPIC_SETTING}=true"))
 }
 
 async fn list(client: &Client, json: bool) -> Result<(), Failure> {

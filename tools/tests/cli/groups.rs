@@ -264,3 +264,15 @@ fn member_leaves_on_closed_stdout_or_hangup() {
     assert_eq!(consumer.end().status.code(), Some(130));
     assert_eq!(members(), Some(0));
 }
+
+#[test]
+fn a_missing_dead_letter_topic_is_explained_before_a_rejection() {
+    let dev = Dev::with_topic("jobs");
+    let run = |line| dev.home.stdout(&words(line));
+    run("group reset g --share --topic jobs --to beginning --yes");
+    run("group config g --set errors.deadletterqueue.topic.name=dlq.jobs");
+    let create = "topic create dlq.jobs --config errors.deadletterqueue.group.enable=true";
+    assert!(run("group explain g").contains(create));
+    run(create);
+    assert!(!run("group explain g").contains("will stall"));
+}

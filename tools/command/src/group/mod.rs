@@ -2,6 +2,7 @@
 
 pub mod away;
 pub mod blocking;
+pub mod dead_letters;
 pub mod explain;
 pub mod mirrored;
 pub mod reset;
@@ -46,6 +47,7 @@ pub async fn snapshot(client: &Client, name: &str) -> Result<Snapshot, Failure> 
     let progress = admin.group_progress(&report.description).await?;
     let mut snapshot = Snapshot::new(report, progress, time::now());
     blocking::add_transactions(&admin, std::slice::from_mut(&mut snapshot)).await;
+    dead_letters::check(&admin, &mut snapshot).await;
     mirrored::mark(&admin, &mut snapshot).await;
     Ok(snapshot)
 }

@@ -85,6 +85,7 @@ pub fn snapshot(members: Vec<GroupMember>, progress: Vec<GroupProgress>) -> Snap
     let (unassigned, removed) = (Vec::new(), Vec::new());
     Snapshot {
         is_mirrored: false,
+        dead_letter_problem: None,
         group,
         unassigned,
         offsets_retention: None,

@@ -84,6 +84,8 @@ pub struct Snapshot {
     pub pending: Vec<PendingOffset>,
     /// `None` unless the group is a share group.
     pub share: Option<ShareGroupReport>,
+    /// Why a share group's dead-letter topic takes no letters, once [`check`](super::dead_letters::check) has looked.
+    pub dead_letter_problem: Option<Finding>,
     /// Set while the group is paused.
     pub pause: Option<GroupPause>,
     /// Set until the members have followed a pause or a live reset.
@@ -106,6 +108,7 @@ impl Snapshot {
         }
         Snapshot {
             is_mirrored: false,
+            dead_letter_problem: None,
             group: report.description,
             unassigned: report.unassigned,
             offsets_retention: report.offsets_retention,

@@ -64,6 +64,9 @@ fn is_held_at_limit(in_flight: &ShareProgress) -> bool {
 
 pub(super) fn check_partitions(now: &Snapshot, findings: &mut Vec<Finding>) {
     let Some(share) = &now.share else { return };
+    if failed_letters(now) == 0 {
+        findings.extend(now.dead_letter_problem.clone());
+    }
     for progress in &now.progress {
         findings.extend(check_dead_letters(now, share, progress));
         findings.extend(check_oldest_record(now, share, progress));

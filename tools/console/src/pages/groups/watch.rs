@@ -55,6 +55,7 @@ impl Watch {
             self.snapshots.clear();
             self.topics.clear();
         })?;
+        group::dead_letters::check(&client.admin(), &mut snapshot).await;
         group::mirrored::mark(&client.admin(), &mut snapshot).await;
         group::blocking::add_transactions(&client.admin(), std::slice::from_mut(&mut snapshot)).await;
         Ok(self.add(snapshot))
