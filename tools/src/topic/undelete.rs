@@ -190,6 +190,9 @@ async fn describe_newcomer(admin: &Admin, undeleted: Option<&UndeletedTopic>) ->
 impl Newcomer {
     fn print(&self, earlier_name: &str) {
         output::note("running groups return to the offsets that they had committed, and may repeat records");
+        output::note(
+            "consumers that assign their own partitions keep their positions, and may skip records: stop and reset them",
+        );
         output::note(&format!(
             "the newer topic \"{earlier_name}\" is now \"{}\", with {}",
             self.name, self.count

@@ -54,6 +54,7 @@ fn the_advice_for_a_taken_name_brings_back_every_record_once() {
     let refusal = dev.home.expect_failure(&words("topic undelete t"), 1);
     let report = paste_twice(&dev, &refusal, "--set-aside");
     assert!(report.contains("at most 5 records"), "{report}");
+    assert!(report.contains("assign their own partitions keep their positions"), "{report}");
     paste_twice(&dev, &report, "quire replay");
     assert_eq!(dev.home.stdout(&words("consume t")), numbered(0..15));
     assert!(dev.home.output(&words("topic delete t --purge"), 0).1.contains("topic t-set-aside-"));
