@@ -14,6 +14,7 @@ use quire_protocol::batch::TransactionTracker;
 use quire_protocol::cut::{Cut, CutNotes, PartitionCut};
 use quire_protocol::rpc::peer::CutResponse;
 use quire_protocol::{BrokerId, LeaderEpoch, TopicPartition, frame};
+use quire_shard::clock::Clock;
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Metadata;
 use quire_storage::LogReader;
@@ -24,6 +25,8 @@ use super::{Purpose, RestorePoints};
 
 /// Notes are sent in pieces of this size, because markers use the same connection.
 const PIECE_BYTES: usize = 256 * 1024;
+/// A mirror whose own point is older has stalled.
+const MIRROR_POINT_AGE_MS_MAX: i64 = 60_000;
 
 /// This broker's part of one point.
 pub(super) struct Notes {
@@ -143,9 +146,14 @@ async fn note_end(
     if purpose == Purpose::Archive
         && let Some(point) = image.topic(id.topic).and_then(|topic| binding_point(topic, has_transactions))
     {
-        noted = read_at_point(leader.reader().clone(), point.partition(id.partition))
-            .await
-            .ok_or_else(not_ready)?;
+        // The archive's point gets the current time, so it must count as late if it would omit older records.
+        let wanted = point.partition(id.partition);
+        let now = points.clock.now().timestamp;
+        let is_stalled = point.time.is_some_and(|time| now.0 - time.0 > MIRROR_POINT_AGE_MS_MAX);
+        if is_stalled && noted.end > wanted.end {
+            return Err(not_ready());
+        }
+        noted = read_at_point(leader.reader().clone(), wanted).await.ok_or_else(not_ready)?;
     }
     notes.cut.partitions.insert(id, noted);
     notes.transactional.extend(has_transactions.then_some(id.topic));

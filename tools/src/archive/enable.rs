@@ -44,6 +44,16 @@ pub(super) async fn run(client: &Client, args: &EnableArgs) -> Result<Exit, Fail
             question::require_confirmation(&question, "the archive is not enabled")?;
         }
     }
+
+    let takes_over = before.problems.iter().any(|problem| problem.contains("only reads the archive"));
+    if takes_over {
+        output::note(
+            "this cluster runs on copied data directories; if it takes the archive over, the original must never run again",
+        );
+        if !args.yes {
+            question::require_confirmation("Take the archive over?", "the archive is not taken over")?;
+        }
+    }
     client.admin().enable_archive().await?;
     let (url, topics) =
         (before.url.unwrap_or_default(), Vec::from_iter(before.topics.iter().map(|it| &it.name)));
@@ -52,7 +62,13 @@ pub(super) async fn run(client: &Client, args: &EnableArgs) -> Result<Exit, Fail
             &serde_json::json!({ "url": url, "was_enabled": before.is_enabled, "topics": topics }),
         )?;
     } else {
-        let state = if before.is_enabled { "was enabled already" } else { "is enabled" };
+        let state = if takes_over {
+            "is taken over"
+        } else if before.is_enabled {
+            "was enabled already"
+        } else {
+            "is enabled"
+        };
         let topics = counted(topics.len() as u64, "topic");
         output::print(&format!(
             "the archive {state}, for {topics}; every broker can use {}\n",

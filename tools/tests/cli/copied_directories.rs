@@ -55,7 +55,8 @@ fn a_copy_leaves_the_archive_of_a_stopped_original_alone_until_it_is_enabled() {
 
     let dev = start(&copy, &bucket, "1");
     await_output(&dev, "cluster status", "take its archive over: quire archive enable", 1);
-    dev.home.stdout(&words("archive enable"));
+    dev.home.output(&words("archive enable"), 1);
+    assert!(dev.home.stdout(&words("archive enable --yes")).contains("is taken over"));
     dev.home.stdout(&words("archive checkpoint"));
     dev.stop();
     start(&copy, &bucket, "1").home.stdout(&words("archive checkpoint"));

@@ -306,7 +306,7 @@ fn a_letter_of_a_former_writer_is_compared_with_its_original() {
     let dev = Dev::with_partitions("orders", "1");
     let home = &dev.home;
     dev.create_topic("dead", "1");
-    let original = json!({ "key": "kept", "value": "kept", "timestamp": 5 });
+    let original = json!({ "key": "kept", "value": "kept", "timestamp": 5, "headers": { "region": "eu" } });
     home.run_with_stdin(&words("produce orders --input ndjson"), format!("{original}\n").repeat(8));
     let profile = home.file("user.toml", "");
     home.stdout(&["user", "create", "biller", "--may", "produce:dead", "--out", path(&profile)]);
@@ -321,5 +321,5 @@ fn a_letter_of_a_former_writer_is_compared_with_its_original() {
         let (_, stderr) = home.output(&words(line), 0);
         assert!(stderr.contains("1 dead letter matched no original (partition:offset 0:1)"), "{stderr}");
     }
-    assert_eq!(orders(&dev)[8], "0 8 kept kept 5 ", "the letter's own header is not the original's");
+    assert_eq!(orders(&dev)[8], "0 8 kept kept 5 region=eu");
 }

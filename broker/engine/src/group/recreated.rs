@@ -17,9 +17,14 @@ impl Groups {
         if added.is_empty() || state.is_share() {
             return Positions::new();
         }
+
+        // A new coordinator sees all recent topics as added. A group that is younger than a topic cannot have read its predecessor.
+        let Some(created_at) = state.record.as_ref().map(|record| record.created_at) else {
+            return Positions::new();
+        };
         let mut new = Vec::from_iter(self.topics.ids(&state.subscribed_names()));
         new.retain(|id| {
-            added.get(id).is_some_and(|growth| growth.partitions.start == 0)
+            added.get(id).is_some_and(|growth| growth.partitions.start == 0 && created_at <= growth.at)
                 && state.topic_offsets(*id).next().is_none()
                 && !self.topics.is_copying(*id)
         });

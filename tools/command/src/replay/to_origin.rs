@@ -163,6 +163,14 @@ impl OriginSender {
             return Ok(Ok((copy_in(record, letter), false)));
         }
         let original = match self.originals.read(&self.client, record, letter).await {
+            // A trusted writer may have corrected a pool's letter.
+            Ok(Original::Committed(original))
+                if is_trusted
+                    && !letter.is_from_share_group
+                    && original.headers != copy_in(record, letter).headers =>
+            {
+                Original::Different
+            }
             Ok(original @ Original::Committed(_)) => original,
             Err(error) if error.is_retriable() => return Err(error.into()),
             // The permissions allow a pool's letter. It still counts as unconfirmed, because its writer may not be among today's.
