@@ -359,6 +359,8 @@ impl Assigner {
     }
 
     async fn remove_deleted(&self, topic: &DeletedTopic) {
+        // Closing the logs frees their preallocated space, which can end the shortage for a moment.
+        let grace = if self.is_disk_full() { Duration::ZERO } else { self.deletion_grace };
         if !self.close_deleted_topic(topic).await {
             return;
         }
@@ -367,8 +369,7 @@ impl Assigner {
         // A wrong wall clock could skip the grace period.
         let age = if now.is_trusted { Duration::from_millis(age_ms) } else { Duration::ZERO };
         // A full disk ends the grace period, because all writes wait for this space.
-        let _ =
-            tokio::time::timeout(self.deletion_grace.saturating_sub(age), self.wait_for_full_disk()).await;
+        let _ = tokio::time::timeout(grace.saturating_sub(age), self.wait_for_full_disk()).await;
 
         let id = topic.id;
         let mut has_failed = false;
@@ -392,8 +393,12 @@ impl Assigner {
         }
     }
 
+    fn is_disk_full(&self) -> bool {
+        self.floor.as_ref().is_some_and(SpaceFloor::is_reached)
+    }
+
     async fn wait_for_full_disk(&self) {
-        while !self.floor.as_ref().is_some_and(SpaceFloor::is_reached) {
+        while !self.is_disk_full() {
             tokio::time::sleep(FLOOR_CHECK_INTERVAL).await;
         }
     }
