@@ -465,6 +465,20 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: 'quire_mirror_omissions{job="quire",instance="one",source="primary"}'
+        values: 0x59 1x60
+    alert_rule_test:
+      - {alertname: QuireMirrorIncomplete, eval_time: 60m}
+      - alertname: QuireMirrorIncomplete
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: {job: quire, severity: warning, source: "primary"}
+            exp_annotations:
+              summary: The mirror of primary lacks topics, groups or settings.
+              runbook: docs/monitoring.md#quiremirrorincomplete
+
+  - interval: 1m
+    input_series:
       - series: 'quire_mirror_lag_seconds{job="quire",instance="one",source="kafka"}'
         values: 50x59 90x60
       - series: 'quire_mirror_lag_seconds{job="quire",instance="two",source="kafka"}'

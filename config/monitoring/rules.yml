@@ -313,6 +313,14 @@ groups:
           summary: "The mirror of {{ $labels.source }} has halted partitions."
           runbook: docs/monitoring.md#quiremirrorhalted
 
+      - alert: QuireMirrorIncomplete
+        expr: max by (job, source) (quire_mirror_omissions) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The mirror of {{ $labels.source }} lacks topics, groups or settings."
+          runbook: docs/monitoring.md#quiremirrorincomplete
+
       - alert: QuireMirrorLagging
         expr: max by (job, source) (quire_mirror_lag_seconds) > 60
         for: 10m

@@ -185,7 +185,7 @@ pub struct GroupOffset {
 /// From another Quire cluster, in the request QuireStandby of the Kafka listener.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StandbyRequest {
-    #[prost(oneof = "standby_request::Body", tags = "1, 2, 3")]
+    #[prost(oneof = "standby_request::Body", tags = "1, 2, 3, 4")]
     pub body: ::core::option::Option<standby_request::Body>,
 }
 /// Nested message and enum types in `StandbyRequest`.
@@ -201,6 +201,9 @@ pub mod standby_request {
         /// A group. For the user who has its records copied into dead letters.
         #[prost(string, tag = "3")]
         CopyUser(::prost::alloc::string::String),
+        /// For the topics that were deleted or promoted. Before 0.1.5, the error is INVALID_REQUEST.
+        #[prost(message, tag = "4")]
+        TopicReport(super::TopicReportRequest),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -222,6 +225,11 @@ pub struct StandbyResponse {
     pub promotions: ::prost::alloc::vec::Vec<Promotion>,
     #[prost(string, tag = "5")]
     pub copy_user: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "20")]
+    pub topic_report: ::core::option::Option<TopicReport>,
+    /// Whether the restore point lacks groups that the user may not describe. Absent before 0.1.5.
+    #[prost(bool, optional, tag = "21")]
+    pub has_hidden_groups: ::core::option::Option<bool>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SourcePoint {
@@ -258,6 +266,45 @@ pub struct Promotion {
     /// By partition.
     #[prost(message, repeated, tag = "6")]
     pub partitions: ::prost::alloc::vec::Vec<PromotedPartition>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TopicReportRequest {
+    /// The sender's cluster id.
+    #[prost(string, tag = "1")]
+    pub standby_id: ::prost::alloc::string::String,
+    /// The topics that it copies, or is about to.
+    #[prost(message, optional, tag = "2")]
+    pub copied: ::core::option::Option<TopicIds>,
+    /// Whether an operator has asked for the copies. Only then may their note raise the feature level.
+    #[prost(bool, tag = "3")]
+    pub is_requested: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TopicReport {
+    #[prost(string, tag = "1")]
+    pub cluster_id: ::prost::alloc::string::String,
+    /// Those of the copied topics that were deleted or renamed.
+    #[prost(bytes = "vec", repeated, tag = "2")]
+    pub deleted_ids: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// The topics that were copied from the sender.
+    #[prost(message, repeated, tag = "3")]
+    pub copies: ::prost::alloc::vec::Vec<ReportedCopy>,
+    /// The prefixes by which this cluster followed the sender until a promotion.
+    #[prost(string, repeated, tag = "4")]
+    pub promoted_prefixes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportedCopy {
+    #[prost(bytes = "vec", tag = "1")]
+    pub topic_id: ::prost::alloc::vec::Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    pub source_topic_id: ::prost::alloc::vec::Vec<u8>,
+    #[prost(int64, tag = "3")]
+    pub started_at: i64,
+    #[prost(bool, tag = "4")]
+    pub is_writable: bool,
+    #[prost(bool, tag = "5")]
+    pub is_deleted: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PromotedPartition {

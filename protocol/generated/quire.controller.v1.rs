@@ -553,7 +553,7 @@ pub struct TrimArchive {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MirrorRequest {
-    #[prost(oneof = "mirror_request::Body", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
+    #[prost(oneof = "mirror_request::Body", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15")]
     pub body: ::core::option::Option<mirror_request::Body>,
 }
 /// Nested message and enum types in `MirrorRequest`.
@@ -578,7 +578,46 @@ pub mod mirror_request {
         BeginReturn(super::StartMirror),
         #[prost(message, tag = "8")]
         FinishReturn(super::FinishReturn),
+        /// The others need feature level 5.
+        #[prost(message, tag = "9")]
+        Follow(crate::rpc::metadata::MirrorSelection),
+        #[prost(message, tag = "10")]
+        Unfollow(super::Unfollow),
+        #[prost(message, tag = "11")]
+        FollowCreation(super::StartMirror),
+        #[prost(message, tag = "12")]
+        FollowDeletion(super::FollowDeletion),
+        /// A topic id.
+        #[prost(bytes, tag = "13")]
+        FollowUndeletion(::prost::alloc::vec::Vec<u8>),
+        #[prost(message, tag = "14")]
+        NoteCopies(crate::rpc::metadata::CopiesNoted),
+        #[prost(message, tag = "15")]
+        CopyGroupSettings(super::CopyGroupSettings),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Unfollow {
+    #[prost(string, tag = "1")]
+    pub source: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub prefix: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FollowDeletion {
+    #[prost(bytes = "vec", tag = "1")]
+    pub topic_id: ::prost::alloc::vec::Vec<u8>,
+    #[prost(uint64, tag = "2")]
+    pub keep_ms: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CopyGroupSettings {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub settings: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    #[prost(string, tag = "3")]
+    pub principal: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StoreMirrorPoints {
@@ -607,6 +646,9 @@ pub struct FinishReturn {
     pub from: ::prost::alloc::vec::Vec<u64>,
     #[prost(uint64, repeated, tag = "3")]
     pub to: ::prost::alloc::vec::Vec<u64>,
+    /// For the partitions whose archives have dropped offsets. Needs feature level 5.
+    #[prost(message, repeated, tag = "4")]
+    pub heads: ::prost::alloc::vec::Vec<HeadProposal>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StartMirror {

@@ -700,7 +700,7 @@ pub struct DeleteTopicRequest {
     pub name: ::prost::alloc::string::String,
 }
 /// Only a purge sets these fields. They name the copies that remain.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DeleteTopicResponse {
     /// The brokers that have replicas and are down.
     #[prost(uint32, repeated, tag = "1")]
@@ -711,6 +711,9 @@ pub struct DeleteTopicResponse {
     /// Whether archive_clusters is complete.
     #[prost(bool, tag = "3")]
     pub is_archive_checked: bool,
+    /// The user and the address of each cluster that has copied the topics, by its id.
+    #[prost(btree_map = "string, string", tag = "4")]
+    pub standbys: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListDeletedTopicsRequest {
@@ -2304,6 +2307,9 @@ pub struct StartMirrorsRequest {
     /// What happens to a topic that exists here, and whose mirror the source has promoted.
     #[prost(enumeration = "ReturnStep", tag = "7")]
     pub return_step: i32,
+    /// Whether the cluster creates, deletes and undeletes the topics of the prefix as the source does. Absent changes nothing.
+    #[prost(bool, optional, tag = "8")]
+    pub follows: ::core::option::Option<bool>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StartMirrorsResponse {
@@ -2312,6 +2318,9 @@ pub struct StartMirrorsResponse {
     /// Absent after the last topic.
     #[prost(string, optional, tag = "2")]
     pub next_topic: ::core::option::Option<::prost::alloc::string::String>,
+    /// As in the request. An older broker ignores that field.
+    #[prost(bool, optional, tag = "3")]
+    pub follows: ::core::option::Option<bool>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StartedMirror {
@@ -2335,6 +2344,9 @@ pub struct StartedMirror {
     /// By partition, if the topic is returning.
     #[prost(message, repeated, tag = "8")]
     pub returning: ::prost::alloc::vec::Vec<ReturningPartition>,
+    /// A return has deleted the topic, as the source had. A newer topic of that name has its own entry.
+    #[prost(bool, tag = "9")]
+    pub is_deleted: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReturningPartition {
@@ -2408,6 +2420,9 @@ pub struct MirroredTopic {
     /// How much a forced promotion would lose now; absent if that is unknown.
     #[prost(uint64, optional, tag = "11")]
     pub failover_loss_ms: ::core::option::Option<u64>,
+    /// Whether the topic is deleted and undeleted with the source's.
+    #[prost(bool, tag = "20")]
+    pub is_followed: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MirrorRestorePoint {

@@ -17,6 +17,7 @@ mod codec;
 pub mod copy;
 pub mod erased;
 mod error;
+pub mod group_rewind;
 pub mod inventory;
 pub mod jobs;
 mod manifest;

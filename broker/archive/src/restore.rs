@@ -45,15 +45,15 @@ pub struct PartitionPlan {
 
 /// The object with the last restored frame.
 #[derive(Debug)]
-struct Tail {
+pub(crate) struct Tail {
     /// It lists only the earlier objects.
-    manifest: Manifest,
-    object: ObjectEntry,
+    pub(crate) manifest: Manifest,
+    pub(crate) object: ObjectEntry,
     /// It lists only the blocks before `frames`.
-    footer: Footer,
+    pub(crate) footer: Footer,
     /// The restored frames of the last block.
-    frames: Bytes,
-    last: FrameHeader,
+    pub(crate) frames: Bytes,
+    pub(crate) last: FrameHeader,
 }
 
 impl PartitionPlan {
@@ -155,7 +155,7 @@ impl PartitionPlan {
 }
 
 impl Tail {
-    async fn load(
+    pub(crate) async fn load(
         bucket: &dyn Bucket,
         id: TopicPartition,
         head: &ArchiveHead,

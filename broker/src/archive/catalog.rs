@@ -244,7 +244,8 @@ impl CatalogWriter {
         self.cut.clone_from(&next.cut);
         self.transactions.fill(&mut next);
         self.latest.iter_mut().for_each(|latest| carry_forward(latest, &image));
-        let currency = self.undo_trims(&mut next, Currency { revision: state.revision, at: host.now() });
+        let currency =
+            self.undo_trims(&image, &mut next, Currency { revision: state.revision, at: host.now() });
         next.revision = Some(currency.revision);
         // After a damaged catalog or a stale list, this controller has no point, or one that compaction may have passed.
         let is_lost = state.cut_time.is_some() && next.cut.is_none();
@@ -310,13 +311,16 @@ impl CatalogWriter {
     }
 
     /// Replaces the heads that have lost records since their point. The heads of `next` are `current`; returns until when all were.
-    fn undo_trims(&mut self, next: &mut Catalog, current: Currency) -> Currency {
+    fn undo_trims(&mut self, image: &Image, next: &mut Catalog, current: Currency) -> Currency {
         self.heads.retain(|id, _| next.cut.as_ref().is_some_and(|cut| cut.partitions.contains_key(id)));
         let mut all = current;
         for topic in &mut next.topics {
             for (partition, it) in (0..).map(PartitionIndex).zip(&mut topic.partitions) {
-                match (self.heads.get_mut(&TopicPartition { topic: topic.id, partition }), &mut it.head) {
-                    (Some(kept), Some(head)) if kept.head.start < head.start => {
+                let id = TopicPartition { topic: topic.id, partition };
+                match (self.heads.get_mut(&id), &mut it.head) {
+                    (Some(kept), Some(head))
+                        if kept.head.start < head.start || image.was_rewound(id, &kept.head) =>
+                    {
                         head.clone_from(&kept.head);
                         all.revision = all.revision.min(kept.currency.revision);
                         all.at = all.at.min(kept.currency.at);
@@ -459,7 +463,8 @@ pub(super) fn is_ahead(catalog: &Catalog, image: &Image) -> bool {
                 .is_some_and(|own| own.leader_epoch.0.saturating_sub(partition.leader_epoch.0) >= skipped);
             has_unknown_head |= partition.head.as_ref().is_some_and(|head| {
                 image.archive_head(id).map_or(cut_order.is_gt(), |own| {
-                    own.end < head.end || own.generation <= head.generation && **own != *head
+                    own.end < head.end && !image.was_rewound(id, head)
+                        || own.generation <= head.generation && **own != *head
                 })
             });
         }
@@ -472,5 +477,10 @@ fn risen_cuts(image: &Image, catalog: &Catalog) -> Vec<(TopicPartition, Offset)>
     let ends = catalog.cut.iter().flat_map(|cut| &cut.partitions).map(|(id, it)| (*id, it.stable_end()));
     let is_compacted =
         |id: &TopicPartition| image.topic(id.topic).is_some_and(|topic| topic.config.cleanup.compacts());
-    ends.filter(|(id, end)| is_compacted(id) && image.stored_cut(*id) < Some(*end)).collect()
+    // The point of such a head says nothing about the records that have its offsets now.
+    let rewound = BTreeMap::from_iter(catalog.heads().filter(|(id, head)| image.was_rewound(*id, head)));
+    ends.filter(|(id, end)| {
+        is_compacted(id) && !rewound.contains_key(id) && image.stored_cut(*id) < Some(*end)
+    })
+    .collect()
 }

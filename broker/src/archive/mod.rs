@@ -9,6 +9,7 @@ mod presence;
 pub(crate) mod reader;
 mod refill;
 pub(crate) mod restore;
+mod rewind;
 pub(crate) mod status;
 mod transaction_facts;
 mod uploader;
@@ -44,6 +45,7 @@ pub(crate) struct Archive {
     catalog_state: catalog_task::CatalogState,
     pub(crate) reader: Arc<reader::ArchiveReader>,
     restores: restore::Restores,
+    rewinds: rewind::Rewinds,
     clock: SystemClock,
     /// `None` if this broker's configuration has no `archive.url`.
     bucket: Option<Arc<dyn Bucket>>,
@@ -101,6 +103,7 @@ pub(crate) fn start(options: ArchiveOptions<'_>, stopping: &Stopping) -> Arc<Arc
         restore_points,
         catalog_state: catalog_task::CatalogState::default(),
         restores: restore::Restores::new(stopping.clone()),
+        rewinds: rewind::Rewinds::default(),
         reader: reader::ArchiveReader::new(
             bucket.clone(),
             settings.archive.cache_bytes as usize,

@@ -1,6 +1,6 @@
 //! Deletes, undeletes and purges topics. Calls return once this broker has applied the change.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,6 +34,8 @@ pub(crate) struct PurgeRemains {
     pub(crate) absent_brokers: BTreeSet<BrokerId>,
     /// The other clusters whose folders have objects of the topics; `None` if that is unknown.
     pub(crate) archive_clusters: Option<Vec<String>>,
+    /// The user and the address of each cluster that has copied the topics, by its id.
+    pub(crate) standbys: BTreeMap<String, String>,
 }
 
 /// Returns how long a topic that is deleted now can be undeleted. Deletions are final while older brokers are registered.
@@ -94,7 +96,12 @@ pub(crate) async fn purge(caller: &Caller, name: &str) -> Result<PurgeRemains> {
     let partitions =
         ids.iter().filter_map(|id| image.replicated_topic(*id)).flat_map(|topic| &topic.partitions);
     let holders = partitions.flat_map(|partition| &partition.replicas).copied();
+    let copied = image.copied_topics().filter(|(id, copied)| match by_id {
+        Some(topic) => topic.public_id() == **id,
+        None => *copied.name == *name,
+    });
     Ok(PurgeRemains {
+        standbys: copied.flat_map(|(_, copied)| copied.standbys.clone()).collect(),
         absent_brokers: holders.filter(|id| !image.is_active(*id)).collect(),
         archive_clusters: folders.ok().flatten(),
     })

@@ -14,10 +14,11 @@ use tokio::time::Instant;
 
 use super::access::{self, Operation, Resource};
 use super::caller::Caller;
-use super::{audit, topics};
+use super::{audit, mirror_selections, topics};
 use crate::mirror::admin::TopicSelection;
 use crate::mirror::promote::{PromotionMode, PromotionPlan};
 use crate::mirror::returning::{ReturnStep, ReturningPartition};
+use crate::mirror::source::SourceMetadata;
 use crate::mirror::start::{PlannedStart, StartRequest};
 use crate::mirror::status::StatusPage;
 
@@ -40,6 +41,8 @@ pub(crate) struct StartedMirror {
     pub(crate) waiting_for: Option<String>,
     /// Empty unless the topic is returning, or has just returned.
     pub(crate) returning: Vec<ReturningPartition>,
+    /// Whether a return has deleted the topic, as the source had.
+    pub(crate) is_deleted: bool,
 }
 
 /// Starts some of the selected topics, which fail independently. Also returns the first topic that is left.
@@ -52,11 +55,40 @@ pub(crate) async fn start(
     topics::decide_on_copy(&caller.context, Request::enable_feature(Feature::Mirrors))?;
     let admin = &caller.context.features.mirrors;
     let began = Instant::now();
+    if request.follows == Some(false) {
+        mirror_selections::unfollow(caller, &request).await?;
+    }
     let metadata = admin.select_source_topics(&request).await?;
+    if request.follows == Some(true) && request.first_topic.is_empty() {
+        mirror_selections::follow(caller, &request).await?;
+    }
+    if request.return_step != Some(ReturnStep::Begin) {
+        return start_page(caller, &request, &metadata, began).await;
+    }
+
+    let (_, source) = admin.read_topics(&request.source).await?;
+    let deleted = mirror_selections::delete_outlived(caller, &request, &source).await?;
+    let (mut started, next) = start_page(caller, &request, &metadata, began).await?;
+    mirror_selections::take_over(caller, &request, &source).await?;
+    started.extend(deleted.into_iter().map(|topic| StartedMirror {
+        topic,
+        is_deleted: true,
+        ..StartedMirror::default()
+    }));
+    Ok((started, next))
+}
+
+async fn start_page(
+    caller: &Caller,
+    request: &StartRequest,
+    metadata: &SourceMetadata,
+    began: Instant,
+) -> Result<(Vec<StartedMirror>, Option<String>)> {
+    let admin = &caller.context.features.mirrors;
     let names = Vec::from_iter(metadata.topics.keys().cloned());
     let mut started = Vec::new();
     for names in names.chunks(STARTS_AT_ONCE) {
-        let plans = admin.plan_starts(&request, &metadata, names).await?;
+        let plans = admin.plan_starts(request, metadata, names).await?;
         let starts =
             names.iter().zip(plans).map(|(name, plan)| start_topic(caller, name, plan, request.return_step));
         for result in join_all(starts).await {
@@ -66,6 +98,7 @@ pub(crate) async fn start(
             break;
         }
     }
+    admin.announce_copies(&request.source, &names[..started.len()]).await;
     let next = names.get(started.len()).cloned();
     Ok((started, next))
 }
@@ -121,7 +154,8 @@ pub(crate) async fn promote(
                 "promoting mirrors"
             );
         }
-        plan.waiting_for = admin.wait_for_leaders(&topics).await;
+        // A selection may have got another mirror meanwhile, which the next request promotes.
+        plan.waiting_for = admin.wait_for_leaders(&select(caller, selection, "")?).await;
     }
     Ok(plan)
 }
@@ -210,6 +244,13 @@ async fn return_topic(
         Ok(promotion) => promotion,
         Err(why) => return Ok(StartedMirror { error: Some(why), ..result }),
     };
+    let is_wider = start
+        .prefix
+        .as_ref()
+        .is_some_and(|prefix| topic.started_prefix().is_none_or(|stored| prefix.len() < stored.len()));
+    if is_wider && topic.mirror_state() == MirrorState::Returning {
+        propose(MirrorRequest::BeginReturn(start.clone())).await?;
+    }
     if topic.mirror_state() != MirrorState::Returning {
         let error = match step {
             ReturnStep::Begin => propose(MirrorRequest::BeginReturn(start)).await?,
@@ -222,11 +263,22 @@ async fn return_topic(
         Ok(returning) => returning,
         Err(why) => return Ok(StartedMirror { waiting_for: Some(why), ..result }),
     };
-    let dropped = returning.iter().map(|partition| partition.dropped.clone()).collect();
-    let error = match step {
-        ReturnStep::Begin => None,
-        ReturnStep::Finish => propose(MirrorRequest::FinishReturn { start, dropped }).await?,
+    if step == ReturnStep::Begin {
+        return Ok(StartedMirror { returning, ..result });
+    }
+
+    let dropped = Vec::from_iter(returning.iter().map(|partition| partition.dropped.clone()));
+    let delay = |why: &str| Some(format!("{}: its archive must drop the same records: {why}", topic.name));
+    let heads = match caller.context.features.archive.rewind(topic, &dropped).await {
+        Ok(heads) => heads,
+        Err(error) => return Ok(StartedMirror { waiting_for: delay(&error.message), ..result }),
     };
+    let error = propose(MirrorRequest::FinishReturn { start, dropped, heads }).await?;
+    let is_returning =
+        caller.image().topic(topic.id).is_some_and(|topic| topic.mirror_state() == MirrorState::Returning);
+    if error.is_none() && is_returning {
+        return Ok(StartedMirror { waiting_for: delay("an upload came in between"), ..result });
+    }
     Ok(StartedMirror { error, returning, ..result })
 }
 

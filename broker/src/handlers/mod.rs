@@ -30,6 +30,7 @@ mod kept_positions;
 pub(crate) mod keys;
 mod leadership;
 pub(crate) mod login;
+mod mirror_selections;
 pub(crate) mod mirrors;
 pub(crate) mod offsets;
 pub(crate) mod passwords;

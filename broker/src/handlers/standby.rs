@@ -2,20 +2,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
+use std::time::Duration;
 
 use quire_engine::controller::image::Topic;
-use quire_engine::controller::mirrors::{HaltKind, MirrorState};
-use quire_engine::controller::{Feature, Image};
+use quire_engine::controller::mirrors::{CopyNote, HaltKind, MirrorRequest, MirrorState};
+use quire_engine::controller::{Feature, Image, Request};
 use quire_protocol::cut::SourcePoint;
-use quire_protocol::rpc::catalog::{PromotedPartition, Promotion};
+use quire_protocol::rpc::catalog::{PromotedPartition, Promotion, ReportedCopy, TopicReport};
 use quire_protocol::{ErrorCode, Offset, TopicId, TopicPartition};
 use quire_shard::error::{RequestError, Result};
+use tokio::time::timeout;
 
 use super::access::{self, Operation, Resource};
+use super::audit;
 use super::caller::Caller;
 
-/// Returns a restore point of these topics.
-pub(crate) async fn restore_point(caller: &Caller, topics: BTreeSet<TopicId>) -> Result<SourcePoint> {
+const NOTE_TIME_MAX: Duration = Duration::from_secs(2);
+
+/// Returns a restore point of these topics, and whether it lacks groups that the caller may not describe.
+pub(crate) async fn restore_point(caller: &Caller, topics: BTreeSet<TopicId>) -> Result<(SourcePoint, bool)> {
     let image = caller.image();
     if !image.supports(Feature::StandbyPoints) {
         return Err(RequestError::new(ErrorCode::UnsupportedVersion, "not every broker has been upgraded"));
@@ -31,12 +36,67 @@ pub(crate) async fn restore_point(caller: &Caller, topics: BTreeSet<TopicId>) ->
         true => SourcePoint::default(),
         false => caller.context.features.restore_points.source_point(&readable).await?,
     };
+    let group_count = point.notes.cut.groups.len();
     point.retain_groups(|group| {
         access::is_allowed(&image, caller.requester(), Operation::Describe, Resource::Group(group))
     });
+    let has_hidden_groups = point.notes.cut.groups.len() < group_count;
     let why = "the source has no such topic, or its user may not read it";
     point.missing.extend(others.into_iter().map(|id| (id, why.to_owned())));
-    Ok(with_public_ids(&image, SourcePoint { mirrors, ..point }))
+    Ok((with_public_ids(&image, SourcePoint { mirrors, ..point }), has_hidden_groups))
+}
+
+/// Notes that a standby copies these topics. Unless an operator has requested the copies, that does not end this cluster's rollback.
+pub(crate) async fn note_copies(
+    caller: &Caller,
+    standby_id: &str,
+    mut topics: BTreeSet<TopicId>,
+    is_requested: bool,
+) {
+    let image = caller.image();
+    let level = if is_requested { image.supported_level() } else { image.level() };
+    if level < Feature::FollowingStandby.level() {
+        return;
+    }
+
+    topics.retain(|id| image.topic(image.translate_id(*id)).is_some_and(|topic| may_read(caller, topic)));
+    let client = format!("{} at {}", caller.principal, caller.host);
+    let note = CopyNote { standby_id: standby_id.to_owned(), client, topics };
+    if let Some(note) = note.new_part(&image) {
+        let request = Request::Mirror(MirrorRequest::NoteCopies(note));
+        // The standby's next round repeats the note.
+        let _ = timeout(NOTE_TIME_MAX, audit::propose(caller, request)).await;
+    }
+}
+
+/// Reports which of a standby's topics were deleted, and what became of the topics that were copied from that cluster.
+pub(crate) fn topic_report(caller: &Caller, standby_id: &str, copied: &BTreeSet<TopicId>) -> TopicReport {
+    let image = caller.image();
+    let is_readable =
+        |name: &str| access::is_allowed(&image, caller.requester(), Operation::Read, Resource::Topic(name));
+    let deleted =
+        copied.iter().filter(|id| image.name_of_deleted(**id).is_some_and(|name| is_readable(name)));
+
+    let copies = image.replicated_topics().filter_map(|topic| {
+        let mirror = topic.mirror.as_ref().filter(|mirror| *mirror.cluster_id == *standby_id)?;
+        is_readable(&topic.name).then_some(ReportedCopy {
+            topic_id: topic.public_id().0.to_vec(),
+            source_topic_id: mirror.topic_id?.0.to_vec(),
+            started_at: mirror.started_at.0,
+            is_writable: mirror.state == MirrorState::Writable,
+            is_deleted: topic.soft_deletion.is_some(),
+        })
+    });
+    let promoted = image
+        .selections()
+        .iter()
+        .filter(|selection| selection.is_promoted && *selection.cluster_id == *standby_id);
+    TopicReport {
+        cluster_id: image.cluster_id().unwrap_or_default().to_owned(),
+        deleted_ids: deleted.map(|id| id.0.to_vec()).collect(),
+        copies: copies.collect(),
+        promoted_prefixes: promoted.map(|selection| selection.prefix.to_string()).collect(),
+    }
 }
 
 /// Describes how far these topics were copied, if they are or were mirrors.

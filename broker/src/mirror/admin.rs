@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quire_base::threads::spawn_task;
-use quire_engine::controller::image::Topic;
+use quire_engine::controller::image::{Image, Topic};
 use quire_engine::controller::mirrors::MirrorState;
 use quire_protocol::{BrokerId, ErrorCode, TopicId};
 use quire_shard::error::{RequestError, Result};
@@ -36,7 +36,14 @@ pub(crate) enum TopicSelection {
 }
 
 impl TopicSelection {
-    pub(super) fn prefix(&self) -> Option<&str> {
+    pub(crate) fn contains(&self, name: &str) -> bool {
+        match self {
+            TopicSelection::Named(names) => names.contains(name),
+            TopicSelection::Prefix(prefix) => name.starts_with(prefix),
+        }
+    }
+
+    pub(crate) fn prefix(&self) -> Option<&str> {
         match self {
             TopicSelection::Named(_) => None,
             TopicSelection::Prefix(prefix) => Some(prefix),
@@ -103,6 +110,15 @@ pub(super) fn copying_by_source<'a>(
         if let Some(mirror) = topic.mirror.as_ref().filter(|mirror| mirror.state == MirrorState::Copying) {
             sources.entry(mirror.source.clone()).or_default().push(topic.clone());
         }
+    }
+    sources
+}
+
+/// Returns the topics that are being copied from each source. A followed source may have none.
+pub(super) fn active_sources(image: &Image) -> BTreeMap<Arc<str>, Vec<Arc<Topic>>> {
+    let mut sources = copying_by_source(image.mirrored_topics());
+    for selection in image.followed_selections() {
+        sources.entry(selection.source.clone()).or_default();
     }
     sources
 }

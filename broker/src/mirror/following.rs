@@ -1,78 +1,135 @@
-//! On the active controller: follows the settings of the source's topics, and finds the source's new topics.
+//! On the active controller: the rounds that follow each source's topics and their settings, and find what a failover would lack.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quire_base::tasks::join_all;
+use quire_engine::controller::Request;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::mirrors::MirrorRequest;
-use quire_engine::controller::{Image, Request, check_topic_name};
+use quire_engine::mirror::reconcile::SourceTopics;
 use quire_engine::mirror::settings::find_differences;
 use quire_engine::mirror::{SourceIdentity, find_mismatch};
 use quire_protocol::TopicId;
 use quire_shard::metadata_log::{Metadata, ProposeError};
+use tokio::time::{Instant, sleep};
 
-use super::admin::{MirrorAdmin, copying_by_source, topic_names};
+use super::admin::{MirrorAdmin, active_sources, topic_names};
+use super::omissions;
+use super::reconcile::{Failures, list_topics};
 use super::settings::copy_settings;
 use super::source::{Source, SourceError, SourceMetadata, explain};
-use super::start::is_internal;
 
 /// The pause between rounds grows with the source, because each round lists all of its topics.
 const INTERVAL_MIN: Duration = Duration::from_secs(3);
 const INTERVAL_PER_TOPIC: Duration = Duration::from_millis(30);
 const INTERVAL_MAX: Duration = Duration::from_secs(60);
+/// A followed source gets this many times as many rounds, because a failover loses the topics that are newer than the last one.
+const FOLLOWING_RATE: u32 = 3;
+/// How often a source without reports is asked for one, and is probed for hidden groups.
+const PROBE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The result of the last round in which a source responded.
 #[derive(Debug, Clone, Default)]
 pub(super) struct SourceChanges {
     /// Why a mirror may keep fewer records than its source.
     pub(super) settings: BTreeMap<TopicId, String>,
-    /// The source's topics that a start selected by prefix, and that do not exist here.
-    pub(super) unmirrored: Vec<String>,
-    topic_count: u32,
+    /// `None` if the source has not responded to this controller.
+    topics: Option<Arc<SourceTopics>>,
+    failures: Failures,
+    /// When the source was last found to send no reports.
+    probed_at: Option<Instant>,
+    may_hide_groups: bool,
 }
 
 impl MirrorAdmin {
+    /// Each source has its own loop, so that a lost one does not delay the others.
     pub(super) async fn follow_sources(&self) {
-        let cluster = &self.mirrors.cluster;
-        loop {
-            let topic_count = self.changes.borrow().values().map(|it| it.topic_count).max().unwrap_or(0);
-            tokio::time::sleep((INTERVAL_PER_TOPIC * topic_count).clamp(INTERVAL_MIN, INTERVAL_MAX)).await;
-            let sources = if cluster.is_controller() {
-                copying_by_source(cluster.metadata.image().mirrored_topics())
-            } else {
-                BTreeMap::new()
-            };
-            let rounds = sources.iter().map(|(name, topics)| async move {
-                // The leaders report a source that does not respond.
-                let found = self.follow_source(self.source(name).ok()?, topics).await.ok();
-                Some((name.clone(), found.or_else(|| self.changes.borrow().get(name).cloned())?))
-            });
-            self.changes.send_replace(join_all(rounds).await.into_iter().flatten().collect());
-        }
+        join_all(self.mirrors.sources.values().map(|source| self.run_rounds(source))).await;
+        std::future::pending().await
     }
 
-    /// Returns the source's topics that were not mirrored in the last round, and still do not exist here.
-    pub(super) fn unmirrored_topics(&self, source: &str) -> Vec<String> {
+    /// Returns a sentence for each selected topic that a failover would lack, or would serve stale.
+    pub(super) fn omitted_topics(&self, source: &str) -> Vec<String> {
         let image = self.mirrors.cluster.metadata.image();
-        let changes = self.changes.borrow();
-        let names = changes.get(source).into_iter().flat_map(|it| &it.unmirrored);
-        names.filter(|name| image.topic_named(name).is_none()).cloned().collect()
+        let changes = self.changes.borrow().get(source).cloned().unwrap_or_default();
+        let omitted = changes.topics.iter().flat_map(|topics| omissions::find_selected(&image, topics));
+        let mut sentences = BTreeMap::from_iter(
+            omitted.map(|(name, omission)| (name.clone(), omission.describe(source, &name))),
+        );
+        sentences.extend(changes.failures);
+        sentences.into_values().collect()
+    }
+
+    /// Says that this controller cannot list the omitted topics.
+    pub(super) fn unchecked_warning(&self, source: &str) -> Option<String> {
+        let is_unchecked = self.changes.borrow().get(source)?.topics.is_none();
+        is_unchecked.then(|| {
+            format!("\"{source}\" has not responded to this controller: topics, groups or changed settings may be missing here")
+        })
+    }
+
+    /// Whether the source is known to hide groups that read the mirrored topics.
+    pub(super) fn has_hidden_groups(&self, source: &str) -> bool {
+        self.mirrors.cluster.is_controller()
+            && self.source(source).is_ok_and(|source| source.has_hidden_groups() == Some(true))
+    }
+
+    pub(super) fn hidden_groups_warning(&self, source: &str) -> Option<String> {
+        let verb = match self.has_hidden_groups(source) {
+            true => "hides",
+            false => self.changes.borrow().get(source)?.may_hide_groups.then_some("may hide")?,
+        };
+        Some(format!(
+            "\"{source}\" {verb} groups that read the mirrored topics, and they get no offsets here: allow its user to describe all groups"
+        ))
+    }
+
+    async fn run_rounds(&self, source: &Source) {
+        let cluster = &self.mirrors.cluster;
+        let name = source.name();
+        let mut last = SourceChanges::default();
+        loop {
+            let topic_count = last.topics.as_ref().map_or(0, |topics| topics.listed.len() as u32);
+            let interval = (INTERVAL_PER_TOPIC * topic_count).clamp(INTERVAL_MIN, INTERVAL_MAX);
+            let follows =
+                cluster.metadata.image().followed_selections().any(|selection| *selection.source == *name);
+            sleep(if follows { interval / FOLLOWING_RATE } else { interval }).await;
+
+            match active_sources(&cluster.metadata.image()).remove(name) {
+                Some(topics) if cluster.is_controller() => {
+                    // The leaders report a source that does not respond.
+                    last = self.follow_source(source, &topics, &last).await.unwrap_or(last);
+                    self.changes.send_modify(|all| _ = all.insert(name.into(), last.clone()));
+                }
+                _ => {
+                    last = SourceChanges::default();
+                    self.changes.send_modify(|all| _ = all.remove(name));
+                }
+            }
+        }
     }
 
     async fn follow_source(
         &self,
         source: &Source,
         topics: &[Arc<Topic>],
+        last: &SourceChanges,
     ) -> Result<SourceChanges, SourceError> {
         let metadata = source.metadata(None).await?;
-        let image = self.mirrors.cluster.metadata.image();
-        let mut changes = SourceChanges {
-            settings: BTreeMap::new(),
-            unmirrored: find_unmirrored(&image, source.name(), &metadata),
-            topic_count: metadata.topics.len() as u32,
-        };
+        let mut listed = list_topics(source, &metadata);
+        let mut changes = SourceChanges::default();
+        if last.probed_at.is_some_and(|at| at.elapsed() < PROBE_INTERVAL) {
+            changes.probed_at = last.probed_at;
+            changes.may_hide_groups = last.may_hide_groups;
+        } else if !self.add_report(source, &mut listed).await? {
+            changes.probed_at = Some(Instant::now());
+            changes.may_hide_groups = source.refuses_some_groups(&metadata).await;
+        }
+        changes.failures = self.reconcile(&metadata, &listed).await;
+        changes.topics = Some(Arc::new(listed));
+
         let topics = Vec::from_iter(topics.iter().filter(|topic| is_same_topic(topic, &metadata)).cloned());
         let described = source.topic_settings(&topic_names(&topics)).await?;
         for topic in &topics {
@@ -115,30 +172,6 @@ impl MirrorAdmin {
         }
         Ok(None)
     }
-}
-
-/// Returns the source's topics that match the prefix of an earlier start and do not exist here. `metadata` must list all topics.
-fn find_unmirrored(image: &Image, source: &str, metadata: &SourceMetadata) -> Vec<String> {
-    let prefixes = started_prefixes(image, source, metadata);
-    let selected =
-        mirrorable_topics(metadata).filter(|name| prefixes.iter().any(|prefix| name.starts_with(prefix)));
-    selected.filter(|name| image.topic_named(name).is_none()).map(str::to_owned).collect()
-}
-
-/// Returns the prefixes of a source's earlier starts. A prefix counts while one of its topics is being copied.
-pub(super) fn started_prefixes<'a>(
-    image: &'a Image,
-    source: &str,
-    metadata: &SourceMetadata,
-) -> BTreeSet<&'a str> {
-    let mirrors = image.mirrored_topics().filter_map(|topic| topic.active_mirror());
-    let mirrors = mirrors.filter(|it| *it.source == *source && *it.cluster_id == *metadata.cluster_id);
-    mirrors.filter_map(|it| it.tracking.as_ref()?.prefix.as_deref()).collect()
-}
-
-pub(super) fn mirrorable_topics(metadata: &SourceMetadata) -> impl Iterator<Item = &str> {
-    let topics = metadata.topics.iter().filter(|(name, topic)| !is_internal(name, topic));
-    topics.map(|(name, _)| name.as_str()).filter(|name| check_topic_name(name).is_ok())
 }
 
 /// The leaders halt a mirror whose topic the source has deleted or replaced.

@@ -5,9 +5,11 @@ mod copier;
 mod following;
 pub(crate) mod groups;
 pub(crate) mod monitor;
+mod omissions;
 mod peer;
 mod point_task;
 pub(crate) mod promote;
+mod reconcile;
 pub(crate) mod returning;
 pub(crate) mod settings;
 pub(crate) mod source;
@@ -17,6 +19,7 @@ mod topics;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use quire_engine::mirror::CopyProgress;
 use quire_protocol::TopicPartition;
@@ -41,6 +44,8 @@ pub(crate) struct Mirrors {
     /// The mirrored partitions that this broker leads.
     progress: Mutex<BTreeMap<TopicPartition, CopyProgress>>,
     points: point_task::Points,
+    /// How long a mirror that is deleted with its source's topic can be undeleted.
+    undelete_time: Duration,
 }
 
 /// Starts the tasks. They connect to a source only while it has mirrors.
@@ -63,6 +68,7 @@ pub(crate) fn start(
         sources: sources.collect(),
         progress: Mutex::default(),
         points: Default::default(),
+        undelete_time: settings.broker.undelete_time,
     });
     quire_base::threads::spawn_task("mirror-copier", copier::run(mirrors.clone(), stopping.clone()));
     let groups = GroupCopier::start(mirrors.clone(), coordinators, stopping);

@@ -12,7 +12,7 @@ use quire_shard::clock::Clock;
 use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep};
 
-use super::admin::{MirrorAdmin, copying_by_source, missing_section};
+use super::admin::{MirrorAdmin, active_sources, missing_section};
 use super::status::partitions_of;
 use crate::findings::{Finding, HealthCheck, RoundedDuration};
 
@@ -38,8 +38,9 @@ pub(crate) struct SourceSummary {
     incomplete: usize,
     /// The topics that may keep fewer records than the source.
     misconfigured: usize,
-    /// The selected topics of the source that have no mirror.
+    /// The selected topics of the source that are missing or stale here.
     unmirrored: usize,
+    has_hidden_groups: bool,
     is_configured: bool,
 }
 
@@ -49,9 +50,12 @@ impl MirrorAdmin {
         let mut first_seen = BTreeMap::new();
         loop {
             sleep(INTERVAL).await;
-            let sources = copying_by_source(cluster.metadata.image().mirrored_topics());
+            let sources = active_sources(&cluster.metadata.image());
             first_seen.retain(|source, _| sources.contains_key(source));
             let summaries = BTreeMap::from_iter(sources.iter().map(|(source, topics)| {
+                if topics.is_empty() {
+                    first_seen.remove(source);
+                }
                 let known_for = first_seen.entry(source.clone()).or_insert_with(Instant::now).elapsed();
                 (source.clone(), self.summarize(source, topics, known_for))
             }));
@@ -71,7 +75,8 @@ impl MirrorAdmin {
             group_offsets_age: self.groups.status(source).age.unwrap_or(known_for),
             incomplete: topics.iter().filter(|topic| self.warnings.borrow().contains_key(&topic.id)).count(),
             misconfigured: self.changes.borrow().get(source).map_or(0, |it| it.settings.len()),
-            unmirrored: self.unmirrored_topics(source).len(),
+            unmirrored: self.omitted_topics(source).len(),
+            has_hidden_groups: self.has_hidden_groups(source),
             ..SourceSummary::default()
         };
         for (topic, led) in
@@ -104,6 +109,11 @@ impl MirrorAdmin {
 }
 
 impl SourceSummary {
+    /// Counts the topics that a failover would not serve as the source does. Hidden groups count as one.
+    pub(crate) fn omissions(&self) -> usize {
+        self.incomplete + self.misconfigured + self.unmirrored + usize::from(self.has_hidden_groups)
+    }
+
     fn findings(&self, broker: BrokerId, source: &str) -> Vec<Finding> {
         let finding = |what: &str, detail: String, needs_action| Finding {
             summary: format!("the mirror of \"{source}\" on broker {broker} {what}"),
@@ -159,6 +169,9 @@ impl SourceSummary {
                     true,
                 )
             }),
+            self.has_hidden_groups.then(|| {
+                finding("lacks groups", "the source hides some that read the topics".to_owned(), true)
+            }),
             (lag.0 >= LATE_AFTER).then(|| {
                 finding("lags", format!("it is {lag} and at least {lag_records} records behind"), false)
             }),
@@ -191,6 +204,7 @@ mod tests {
             (SourceSummary { incomplete: 1, ..well() }, "lacks partitions", true),
             (SourceSummary { misconfigured: 1, ..well() }, "has other settings", true),
             (SourceSummary { unmirrored: 1, ..well() }, "lacks topics", true),
+            (SourceSummary { has_hidden_groups: true, ..well() }, "lacks groups", true),
             (SourceSummary { lag: LATE_AFTER, ..well() }, "lags", false),
             (SourceSummary { point_age: LATE_AFTER, ..well() }, "has an old restore point", false),
             (SourceSummary { group_offsets_age: LATE_AFTER, ..well() }, "has stale group offsets", false),

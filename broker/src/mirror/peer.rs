@@ -143,10 +143,9 @@ impl MirrorAdmin {
             Some((topic.name.to_string(), status))
         });
         let sources = self.mirrors.sources.keys().map(|name| {
-            let status = self.groups.status(name);
-            let unmirrored = self.unmirrored_topics(name).into_iter().map(|topic| {
-                format!("\"{name}\" has the topic \"{topic}\", which is not mirrored: quire mirror start {name} {topic}")
-            });
+            let mut status = self.groups.status(name);
+            status.warnings.extend(self.hidden_groups_warning(name));
+            let unmirrored = self.unchecked_warning(name).into_iter().chain(self.omitted_topics(name));
             let status = MirrorSourceStatus {
                 unmirrored_topics: first_sentences(unmirrored.collect()),
                 group_offsets_age_ms: status.age.map(|age| age.as_millis() as u64),

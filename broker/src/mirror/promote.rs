@@ -3,6 +3,7 @@
 //! Nothing is remembered between attempts, so any broker can continue a promotion that another has begun.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use quire_engine::controller::Image;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::mirrors::{MirrorRequest, MirrorState};
 use quire_engine::mirror::promotion::{Obstacle, SourceLogBounds, TopicSurvey, check_promotion};
+use quire_engine::mirror::reconcile::SourceTopics;
 use quire_engine::mirror::settings::find_differences;
 use quire_protocol::{Offset, PartitionIndex, TopicId, limits};
 use quire_shard::error::{RequestError, Result};
@@ -18,7 +20,7 @@ use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::admin::{MirrorAdmin, TopicSelection, copying_by_source, not_possible, topic_names};
-use super::following::{mirrorable_topics, started_prefixes};
+use super::omissions;
 use super::peer::first_sentences;
 use super::settings::copy_settings;
 use super::source::{OffsetSpec, ResponseError, Source, SourceError, SourceGroup, SourceMetadata, explain};
@@ -129,6 +131,11 @@ impl MirrorAdmin {
         topics: &[Arc<Topic>],
     ) -> Result<PromotionPlan> {
         let source = self.source(name)?;
+        let changed = || PromotionPlan::waiting(vec![format!("the topics of \"{name}\" have changed")]);
+        if self.settled_topics(name, selection, topics).await?.is_none() {
+            return Ok(changed());
+        }
+
         let earlier = survey(source, topics).await?;
         let quiet_at = Instant::now() + QUIET_TIME;
         let mut first = self.check_topics(topics, &earlier, &earlier).await?;
@@ -143,48 +150,32 @@ impl MirrorAdmin {
         // An incomplete copy is surveyed again too, because waiting does not help while producers write.
         sleep_until(quiet_at).await;
         let second = self.check_topics(topics, &earlier, &survey(source, topics).await?).await?;
-        first.warnings.extend(self.check_selection(source, selection.prefix(), topics).await?);
+        let Some(listed) = self.settled_topics(name, selection, topics).await? else { return Ok(changed()) };
+        let image = self.mirrors.cluster.metadata.image();
+        first.warnings.extend(omissions::check_promotion(&image, &listed, selection.prefix(), topics)?);
         Ok(if second.waiting_for.is_empty() { first } else { second })
     }
 
-    /// Fails if a promotion by `prefix` would leave out a topic that a start selected. Returns warnings for the other missing topics.
-    async fn check_selection(
+    /// Follows the source's topics now, and returns them; `None` if the selection no longer has the same mirrors as `topics`.
+    async fn settled_topics(
         &self,
-        source: &Source,
-        prefix: Option<&str>,
+        source: &str,
+        selection: &TopicSelection,
         topics: &[Arc<Topic>],
-    ) -> Result<Vec<String>> {
-        let metadata = source.metadata(None).await.map_err(source_failure)?;
-        let image = self.mirrors.cluster.metadata.image();
-        let source = source.name();
-        let started = started_prefixes(&image, source, &metadata);
-        let matches = |name: &str| prefix.is_some_and(|prefix| name.starts_with(prefix));
-        // A mirror without tracking may have been started by the same prefix.
-        let is_untracked = topics.iter().any(|it| it.mirror.as_ref().is_some_and(|it| it.tracking.is_none()));
-        let mut missing = Vec::new();
-        let mut warnings = Vec::new();
-        for name in mirrorable_topics(&metadata) {
-            let was_selected = started.iter().any(|prefix| name.starts_with(prefix));
-            let is_expected = was_selected || is_untracked && matches(name);
-            let warning = |why| format!("the topic \"{name}\" of \"{source}\" was not copied, {why}");
-            match image.topic_named(name).map(|topic| topic.mirror.as_ref()) {
-                _ if !is_expected => {}
-                Some(Some(mirror)) if *mirror.cluster_id == *metadata.cluster_id => {}
-                Some(_) => warnings.push(warning("because another topic has its name here")),
-                None if was_selected && matches(name) => missing.push(name),
-                None => warnings.push(warning("and stays at the source")),
-            }
+    ) -> Result<Option<SourceTopics>> {
+        let (metadata, listed) =
+            self.read_topics(source).await.map_err(|error| source_failure(error.message))?;
+        let failures = self.reconcile(&metadata, &listed).await;
+        if let Some((_, why)) = failures.iter().find(|(name, _)| selection.contains(name)) {
+            return Err(not_possible(why));
         }
-        let Some(first) = missing.first() else { return Ok(warnings) };
-        let others =
-            if missing.len() > 1 { format!(" and {} more", missing.len() - 1) } else { String::new() };
-        let flag = prefix
-            .filter(|it| !it.is_empty())
-            .map_or("--all".to_owned(), |prefix| format!("--prefix {prefix}"));
-        Err(not_possible(format!(
-            "\"{source}\" has the topic \"{first}\"{others}, which this cluster lacks. To copy them: quire mirror start {source} \
-             {flag}. To leave them out, promote the other topics by name"
-        )))
+
+        let image = self.mirrors.cluster.metadata.image();
+        let selected = image.mirrored_topics().filter(|topic| selection.contains(&topic.name));
+        let current = copying_by_source(selected).remove(source).unwrap_or_default();
+        let state =
+            |topic: &Arc<Topic>| (topic.id, topic.mirror.as_ref().map(|mirror| mirror.halts().count()));
+        Ok(current.iter().map(state).eq(topics.iter().map(state)).then_some(listed))
     }
 
     async fn check_topics(
@@ -297,7 +288,7 @@ fn set_of(topic: &Topic) -> Option<TopicId> {
     Some(topic.mirror.as_ref()?.copied_point()?.set)
 }
 
-fn source_failure(error: SourceError) -> RequestError {
+fn source_failure(error: impl Display) -> RequestError {
     not_possible(format!("{error}; if the source is lost, --force promotes the copy as it is"))
 }
 

@@ -14,6 +14,7 @@ use quire_protocol::rpc::catalog::{PromotedPartition, Promotion};
 use quire_protocol::rpc::peer::{LogPosition, ReturnSurveyRequest, ReturnSurveyResponse, request, response};
 use quire_protocol::{ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition, frame};
 use quire_shard::error::{RequestError, Result};
+use quire_shard::metadata_log::Metadata;
 use quire_storage::{LogReader, ReadError};
 
 use super::Mirrors;
@@ -143,8 +144,15 @@ impl MirrorAdmin {
         let (common_end, end) = (Offset(promoted.copied_end), Offset(log.log_end));
         let aborted = log.aborted_bounds.chunks_exact(2).map(|run| Offset(run[0])..Offset(run[1]));
         let unshared = aborted.chain(Some(common_end..end).filter(|tail| !tail.is_empty())).collect();
-        // Compaction may have removed a shared record for one that the source lacks or has aborted, so such a log is copied whole.
-        let kept_to = if Offset(log.compacted_to) > first_unshared { Offset::ZERO } else { common_end };
+        let kept_to = if Offset(log.compacted_to) > first_unshared {
+            // Compaction may have removed a shared record for one that the source lacks or has aborted, so such a log is copied whole.
+            Offset::ZERO
+        } else if self.mirrors.cluster.metadata.image().is_archived(topic) {
+            // Objects hold the outcomes of their transactions, so they must end before those that the source has aborted.
+            first_unshared
+        } else {
+            common_end
+        };
         Ok(ReturningPartition { unshared, dropped: kept_to..end.max(kept_to) })
     }
 }
@@ -162,9 +170,13 @@ async fn survey_log(mirrors: &Mirrors, request: ReturnSurveyRequest) -> Result<R
     let is_settled = is_read_only && reader.decided_end() == log_end;
     let compacted_to = reader.compaction_bounds().compacted_to.0;
     let aborted = if is_settled { request.aborted } else { BTreeMap::new() };
+    // The batches that are only in the archive are not told apart, so all of them are saved.
+    let first_aborted = Offset(aborted.values().copied().fold(position.offset, u64::min));
+    let archived = first_aborted.max(leader.log_start())..reader.log_start().min(Offset(position.offset));
     match blocking(move || find_runs(&reader, &aborted, Offset(position.offset))).await {
         Ok(runs) => {
-            let aborted_bounds = runs.into_iter().flat_map(|run| [run.start.0, run.end.0]).collect();
+            let runs = Some(archived).filter(|run| !run.is_empty()).into_iter().chain(runs);
+            let aborted_bounds = runs.flat_map(|run| [run.start.0, run.end.0]).collect();
             Ok(ReturnSurveyResponse { log_end: log_end.0, is_settled, compacted_to, aborted_bounds })
         }
         Err(error) => Err(leader.read_failed(error).await),
@@ -179,7 +191,7 @@ fn find_runs(
 ) -> Result<Vec<Range<Offset>>, ReadError> {
     let mut runs = Vec::<Range<Offset>>::new();
     let Some(first) = first_offsets.values().min() else { return Ok(runs) };
-    for found in log.frames_since(Offset(*first)) {
+    for found in log.frames_since(Offset(*first).max(log.log_start())) {
         let (header, bytes) = found?;
         if header.base_offset >= end {
             break;

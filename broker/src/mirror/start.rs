@@ -21,6 +21,8 @@ pub(crate) struct StartRequest {
     pub(crate) accepts_gaps: bool,
     /// `None` refuses the topics that exist here and are not mirrors.
     pub(crate) return_step: Option<ReturnStep>,
+    /// Whether the prefix becomes a followed selection; `None` changes nothing.
+    pub(crate) follows: Option<bool>,
 }
 
 /// The request to the controller for one topic.
@@ -59,6 +61,9 @@ impl MirrorAdmin {
             TopicSelection::Named(names) => metadata.topics.retain(|name, _| names.contains(name)),
             TopicSelection::Prefix(prefix) => {
                 metadata.topics.retain(|name, topic| name.starts_with(prefix) && !is_internal(name, topic));
+                if metadata.topics.is_empty() && request.follows.is_some() {
+                    return Ok(metadata);
+                }
                 if metadata.topics.is_empty() {
                     let which = if prefix.is_empty() {
                         String::new()
@@ -86,6 +91,18 @@ impl MirrorAdmin {
         }
         metadata.topics = metadata.topics.split_off(&request.first_topic);
         Ok(metadata)
+    }
+
+    /// Has a Quire source note the mirrors among these topics at once, so that a purge there names this cluster.
+    pub(crate) async fn announce_copies(&self, source: &str, names: &[String]) {
+        let image = self.mirrors.cluster.metadata.image();
+        let ids = Vec::from_iter(
+            names.iter().filter_map(|name| image.topic_named(name)?.active_mirror()?.topic_id),
+        );
+        if let Ok(source) = self.source(source) {
+            // The controller's rounds repeat the note.
+            let _ = source.topic_report(image.cluster_id().unwrap_or_default(), &ids, true).await;
+        }
     }
 
     /// Plans these of the selected topics, or says for each why it cannot be mirrored.

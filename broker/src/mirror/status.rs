@@ -10,6 +10,7 @@ use quire_engine::mirror::promotion::LocalCopy;
 use quire_engine::mirror::settings::find_size_excess;
 use quire_protocol::{BrokerId, Offset, PartitionIndex};
 use quire_shard::clock::Clock;
+use quire_shard::metadata_log::Metadata;
 
 use super::admin::MirrorAdmin;
 use super::groups::GroupCopyStatus;
@@ -44,6 +45,7 @@ pub(crate) struct TopicStatus {
     pub(crate) failover_loss: Option<Duration>,
     /// Why the topic has no newer restore point, if the one that it has is old.
     pub(crate) point_delay: Option<String>,
+    pub(crate) is_followed: bool,
 }
 
 /// The leader's report, with the metadata's values in place of those that it lacks.
@@ -98,7 +100,16 @@ impl MirrorAdmin {
             let point_delay = reported.and_then(|it| it.delay.clone()).filter(|_| is_late);
             let failover_loss = point_age.or_else(|| longest_lag(&partitions)).filter(|_| is_copying);
             let name = topic.name.clone();
-            page.topics.push(TopicStatus { name, mirror, warning, partitions, failover_loss, point_delay });
+            let is_followed = self.mirrors.cluster.metadata.image().followed_mirror(topic).is_some();
+            page.topics.push(TopicStatus {
+                name,
+                mirror,
+                warning,
+                partitions,
+                failover_loss,
+                point_delay,
+                is_followed,
+            });
         }
         page
     }

@@ -70,6 +70,8 @@ pub struct PurgeRemains {
     pub absent_brokers: Vec<BrokerId>,
     /// The ids of other clusters whose folders in the archive have records of the topic; `None` if the broker could not check that.
     pub archive_clusters: Option<Vec<String>>,
+    /// The Quire clusters that have mirrored the topic, by id, each with the user and the address of its requests.
+    pub standbys: BTreeMap<String, String>,
 }
 
 impl Admin {
@@ -186,6 +188,7 @@ impl Admin {
         Ok(PurgeRemains {
             absent_brokers: answer.absent_brokers.into_iter().map(BrokerId).collect(),
             archive_clusters: answer.is_archive_checked.then_some(answer.archive_clusters),
+            standbys: answer.standbys,
         })
     }
 }

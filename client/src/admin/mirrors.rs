@@ -30,6 +30,9 @@ pub struct StartOptions {
     pub replicas: Option<u32>,
     /// Whether halted partitions continue after records that the source has removed.
     pub accepts_gaps: bool,
+    /// Whether the cluster from now on creates, deletes and undeletes the selected topics as the source does. `None` changes nothing.
+    /// It needs [`TopicSelection::All`] or a prefix.
+    pub follows: Option<bool>,
 }
 
 /// The result of [`Admin::start_mirrors`] for one topic.
@@ -52,6 +55,8 @@ pub struct StartedMirror {
     pub waiting_for: Option<String>,
     /// By partition, if the topic is returning or has just returned.
     pub returning: Vec<ReturningPartition>,
+    /// Whether [`Admin::begin_return`] has deleted the topic, as the source had. A newer topic of that name has its own entry.
+    pub is_deleted: bool,
 }
 
 /// How a partition differs from its former standby's.
@@ -103,7 +108,8 @@ pub struct MirroredTopic {
     pub group_offsets_error: Option<String>,
     /// The groups of this source whose offsets are not copied. Only administrators receive them.
     pub group_offsets_warnings: Vec<String>,
-    /// The topics of this source that an earlier start selected by prefix, and that have no mirror. Only administrators receive them.
+    /// The topics of this source that an earlier start selected by prefix, and that are missing or stale here. Only administrators
+    /// receive them.
     pub source_warnings: Vec<String>,
     /// Why new partitions of the source were not added, or why the topic's settings can delete records that the source keeps.
     pub warning: Option<String>,
@@ -113,6 +119,8 @@ pub struct MirroredTopic {
     pub restore_point: Option<MirrorRestorePoint>,
     /// How far back a forced promotion would go now; `None` if that is unknown, as during the first copy.
     pub failover_loss: Option<Duration>,
+    /// Whether [`StartOptions::follows`] applies to the topic.
+    pub is_followed: bool,
 }
 
 /// The newest moment of the source that a mirror has wholly copied.
@@ -259,8 +267,14 @@ impl Admin {
                 accepts_gaps: options.accepts_gaps,
                 first_topic,
                 return_step: return_step.into(),
+                follows: options.follows,
             };
             let page = explained(async { Ok(ask!(self, "start mirrors", StartMirrors, request).0) }).await?;
+            if options.follows == Some(true) && page.follows.is_none() {
+                let message =
+                    "mirrors were started, but following the source's topics needs brokers of 0.1.5 or later";
+                return Err(Error::broker(ErrorCode::UnsupportedVersion, message));
+            }
             started.extend(page.topics.into_iter().map(decode_started));
             next = page.next_topic;
         }
@@ -372,8 +386,17 @@ async fn explained<T>(request: impl Future<Output = Result<T, Error>>) -> Result
 }
 
 fn decode_started(sent: control::StartedMirror) -> StartedMirror {
-    let control::StartedMirror { topic, partitions, is_new, resumed, notes, error, waiting_for, returning } =
-        sent;
+    let control::StartedMirror {
+        topic,
+        partitions,
+        is_new,
+        resumed,
+        notes,
+        error,
+        waiting_for,
+        returning,
+        is_deleted,
+    } = sent;
     let returning = returning.into_iter().map(|it| ReturningPartition {
         unshared: it.unshared.iter().map(decode_range).collect(),
         kept_to: Offset(it.kept_to),
@@ -387,6 +410,7 @@ fn decode_started(sent: control::StartedMirror) -> StartedMirror {
         error,
         waiting_for,
         returning: returning.collect(),
+        is_deleted,
     }
 }
 
@@ -414,6 +438,7 @@ fn decode_topic(
         source_cluster_id: sent.source_cluster_id,
         source_topic_id: sent.source_topic_id.as_deref().and_then(TopicId::from_slice),
         is_forced: sent.is_forced,
+        is_followed: sent.is_followed,
         started_at: Timestamp(sent.started_at),
         group_offsets_age: groups.age_ms.map(Duration::from_millis),
         group_offsets_error: groups.error,

@@ -27,6 +27,7 @@ struct MirrorJson<'a> {
     topic: &'a str,
     state: &'static str,
     forced: bool,
+    followed: bool,
     #[serde(flatten)]
     summary: SummaryJson,
     restore_point_ms: Option<i64>,
@@ -61,6 +62,7 @@ pub(super) fn print_topic(topic: &MirroredTopic, warnings: &[String]) -> Result<
             _ => "copying",
         },
         forced: topic.is_forced,
+        followed: topic.is_followed,
         summary: SummaryJson::new(&[topic]),
         restore_point_ms: topic.restore_point.as_ref().and_then(|point| point.time).map(|time| time.0),
         offsets_error: topic.group_offsets_error.as_deref(),

@@ -59,8 +59,8 @@ pub(super) async fn run(client: &Client, args: &PromoteArgs) -> Result<Exit, Fai
             Failure::failed("nothing promoted: no mirror matches").hint("to list them: quire mirror status")
         );
     }
-    let read_only: BTreeSet<_> =
-        before.iter().filter(|it| it.state != MirrorState::Writable).map(|it| it.name.clone()).collect();
+    let writable: BTreeSet<_> =
+        before.iter().filter(|it| it.state == MirrorState::Writable).map(|it| it.name.clone()).collect();
     before.retain(|topic| topic.state != MirrorState::Writable && !topic.is_forced);
     let mut warnings = if before.is_empty() { Vec::new() } else { confirm(&admin, args, &before).await? };
     let shown = warnings.len();
@@ -72,8 +72,9 @@ pub(super) async fn run(client: &Client, args: &PromoteArgs) -> Result<Exit, Fai
     if args.output.json {
         return topics.iter().try_for_each(|topic| json::print_topic(topic, &warnings)).map(|()| Exit::Done);
     }
-    topics.retain(|topic| read_only.is_empty() || read_only.contains(&topic.name));
-    let verb = if read_only.is_empty() { "already promoted:" } else { "promoted" };
+    let is_repeated = topics.iter().all(|topic| writable.contains(&topic.name));
+    topics.retain(|topic| is_repeated || !writable.contains(&topic.name));
+    let verb = if is_repeated { "already promoted:" } else { "promoted" };
     output::print(&format!(
         "{verb} {}\n{}{}",
         name_topics(&topics),

@@ -28,6 +28,7 @@ use crate::waiting::Waiting;
     after_help = "\
 Run this on the cluster that failed, once its standby has been promoted. Each topic becomes read-only, and the committed records that the
 standby lacks are saved. The topic then drops them, keeps the shared history, and copies the rest. The command can be repeated.
+If the standby had --follow, this cluster takes that over, and deletes the topics that the standby has deleted.
 
 The files have the format of 'quire consume --json'. To cancel a return before the drop: quire mirror promote TOPIC --force
 
@@ -101,6 +102,12 @@ async fn repeat(
     let mut created = Vec::new();
     loop {
         let mut topics = waiting.retry(&step).await?;
+        for deleted in topics.extract_if(.., |topic| topic.is_deleted) {
+            output::note(&format!(
+                "{}: deleted, as at {}; quire topic list --deleted shows how long it is kept",
+                deleted.topic, args.source
+            ));
+        }
         created.extend(topics.iter().filter(|topic| topic.is_new).map(|topic| topic.topic.clone()));
         let Some(reason) = topics.iter().find_map(|topic| topic.waiting_for.as_ref()) else {
             topics.iter_mut().for_each(|topic| topic.is_new = created.contains(&topic.topic));

@@ -3,16 +3,10 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use quire_broker::mirror_source::{
-    ResponseError, Source, SourceError, SourceGroup, SourceMetadata, load_sources,
-};
-use quire_client::acl::Operation;
+use quire_broker::mirror_source::{ResponseError, Source, SourceError, SourceGroup, load_sources};
 use quire_command::failure::Failure;
 use quire_command::flags::path_parser;
 use quire_protocol::limits;
-
-/// A topic and a group that do not exist. A source refuses to describe them unless the user may describe any name.
-pub(super) const PROBE_NAME: &str = "0-quire-mirror-check";
 
 /// The file that describes the sources.
 #[derive(Debug, Args)]
@@ -56,24 +50,6 @@ pub(super) fn uncopyable_batch(records: &[u8]) -> Option<&'static str> {
 /// A share group keeps the state of single records, and no offsets.
 pub(super) fn is_share_group(group: &SourceGroup) -> bool {
     group.protocol_type == "share"
-}
-
-/// Without Describe on the cluster, ListGroups omits the groups that the user may not describe, and reports no error.
-pub(super) async fn hides_groups(source: &Source, metadata: &SourceMetadata) -> bool {
-    let operations = source.cluster_operations().await.ok().flatten();
-    let lists_all = operations.is_some_and(|bits| bits & (1 << Operation::Describe.code()) != 0);
-    let Some(coordinator) = metadata.brokers.values().next().filter(|_| !lists_all).cloned() else {
-        return false;
-    };
-    // A broker checks the permission before it checks that it is the coordinator.
-    let probe = SourceGroup {
-        name: PROBE_NAME.to_owned(),
-        coordinator,
-        protocol_type: String::new(),
-        state: None,
-        kind: None,
-    };
-    source.group_offsets(&[probe]).await.iter().any(|offsets| offsets.as_ref().is_err_and(is_group_refused))
 }
 
 pub(super) fn is_group_refused(error: &SourceError) -> bool {

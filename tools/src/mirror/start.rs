@@ -23,9 +23,12 @@ The brokers copy the records with their offsets, and the groups' committed offse
 The mirrors follow the source's settings. After --all or --prefix, the status names topics that are new at the source.
 Repeat the command to add them, or to resume halted partitions.
 
+With --follow, the brokers add them, and delete and undelete topics as a Quire source does. They never purge one.
+
 Examples:
   quire mirror start kafka orders payments
   quire mirror start kafka --all
+  quire mirror start primary --all --follow
   quire mirror start kafka orders --accept-gap"
 )]
 pub struct StartArgs {
@@ -39,6 +42,12 @@ pub struct StartArgs {
     /// Resume halted partitions without the records that the source has removed
     #[arg(long)]
     accept_gap: bool,
+    /// Create, delete and undelete topics as the source does, until the promotion
+    #[arg(long, conflicts_with = "topics")]
+    follow: bool,
+    /// Turn --follow off again; the mirrors continue
+    #[arg(long, conflicts_with_all = ["topics", "follow"])]
+    no_follow: bool,
     #[command(flatten)]
     output: JsonArg,
 }
@@ -46,6 +55,7 @@ pub struct StartArgs {
 pub(super) async fn run(client: &Client, args: &StartArgs) -> Result<Exit, Failure> {
     let (mut options, selection) = (StartOptions::default(), args.topics.selection());
     (options.replicas, options.accepts_gaps) = (args.replicas, args.accept_gap);
+    options.follows = (args.follow || args.no_follow).then_some(args.follow);
     let started = retry_if_outcome_unknown(async || {
         client.admin().start_mirrors(&args.source, &selection, &options).await
     })
@@ -58,8 +68,13 @@ pub(super) async fn run(client: &Client, args: &StartArgs) -> Result<Exit, Failu
                 "resumed": it.resumed, "notes": it.notes, "error": it.error,
             }))?;
         }
-    } else if !running.is_empty() {
+    } else if !running.is_empty() || started.is_empty() {
         output::print(&format_started(&args.source, running.clone()))?;
+        if args.follow {
+            output::note(
+                "new topics get mirrors by themselves, and deletions at a Quire source are followed",
+            );
+        }
         output::note("next: quire mirror status --wait");
     }
     let errors = by_text(started.iter().filter_map(|it| Some((it.error.as_ref()?, &it.topic))));

@@ -51,6 +51,7 @@ mod scratch_topics;
 mod signals;
 mod site;
 mod standby;
+mod standby_topics;
 mod support;
 mod terminal;
 mod three;

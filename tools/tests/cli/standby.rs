@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
 use crate::site::{Site, assert_contains};
-use crate::support::numbered;
+use crate::support::{numbered, path};
 
 /// Commits one transaction for each number, with a record in both `debits` and `credits`.
 pub fn transfer(site: &Site, numbers: Range<u32>) {
@@ -181,4 +181,79 @@ fn a_return_reports_the_lost_records_that_it_can_no_longer_save() {
     assert!(!report.contains("no record was lost"), "{report}");
     standby.produce("t", 20..22);
     primary.await_output("consume t", &numbered(20..22));
+}
+
+#[test]
+fn a_share_group_loses_a_copied_setting_and_keeps_its_own() {
+    let (primary, standby) = Site::pair();
+    primary.run("acl add anonymous describe-configs --all-groups");
+    standby.run("group config own --set share.record.lock.duration.ms=20000");
+    for group in ["copied", "own"] {
+        primary.run(&format!("group config {group} --set share.delivery.count.limit=3"));
+        primary.run(&format!("group reset {group} --share --topic t --to 0"));
+    }
+    standby.run("mirror start old t");
+    standby.await_output("group describe copied", "delivery limit 3");
+    primary.run("group config copied --unset share.delivery.count.limit");
+    standby.await_output("group describe copied", "delivery limit 5");
+    standby.await_output("mirror status", "share.record.lock.duration.ms is set only here");
+}
+
+#[test]
+fn hidden_groups_missing_topics_and_other_settings_reach_the_status_and_the_forced_plan() {
+    let (mut primary, standby) = Site::pair();
+    primary.produce("t", 0..3);
+    primary.run("consume t --group job --no-follow");
+    primary.run("acl add anonymous describe --group job --deny");
+    standby.run("mirror start old --all");
+    standby.run("topic alter t --config retention.bytes=1GiB");
+    primary.run("topic create late --partitions 1");
+    for finding in ["lacks groups", "lacks topics", "has other settings"] {
+        standby.await_output("cluster status", finding);
+    }
+
+    primary.broker = None;
+    let warnings = ["hides groups", "\"late\", which is not mirrored", "retention.bytes is -1 at the source"];
+    assert_contains(&standby.run("mirror status"), &warnings);
+    assert_contains(&standby.output("mirror promote --all --force --yes", 0).1, &warnings);
+}
+
+/// The archive has the lost transfers, in one object with the shared ones. Of `t` it has only lost records, so `t` is copied whole.
+#[test]
+fn an_archived_topic_returns_and_both_histories_can_be_restored() {
+    let (mut primary, standby) = fail_with_one_topic_behind();
+    standby.run("mirror promote --all --force --yes");
+    standby.admit_mirrors();
+    let bucket = primary.home.path().join("bucket");
+    std::fs::create_dir(&bucket).expect("the home is writable");
+    let bucket = path(&bucket);
+    let source = format!("[mirror.sources.old]\nbootstrap = ['{}']\ntls = false\n", standby.kafka);
+    primary.home.file("quire.toml", format!("{source}[archive]\nurl = '{bucket}'\n"));
+    primary.resume();
+    primary.run("archive enable --yes");
+    primary.produce("t", 4..9);
+    primary.run("topic trim t --before 6 --yes");
+    for topic in ["debits", "credits", "t"] {
+        primary.run(&format!("topic alter {topic} --config remote.storage.enable=true"));
+    }
+    primary.run("archive checkpoint");
+    let restore = |site: &Site, topic: &str, copy: &str| {
+        site.run(&format!("archive verify {bucket}"));
+        site.run(&format!("archive restore {bucket} --topic {topic} --as {copy}"));
+        site.run(&format!("consume {copy}"))
+    };
+
+    assert_contains(&primary.run("mirror return old --all --save lost --yes"), &["debits: saved 2 records"]);
+    let restored = restore(&primary, "debits", "between");
+    assert!([0..5, 0..3].map(numbered).contains(&restored), "{restored}");
+    primary.broker = None;
+    primary.resume();
+
+    transfer(&standby, 7..8);
+    standby.produce("t", 20..21);
+    primary.run("mirror promote --all");
+    primary.run("archive checkpoint");
+    assert_eq!(primary.run("consume debits"), numbered(0..3) + "7\n");
+    assert_eq!(restore(&primary, "debits", "after"), numbered(0..3) + "7\n");
+    assert_eq!(restore(&primary, "t", "plain"), numbered(0..4) + "20\n");
 }

@@ -90,6 +90,9 @@ pub enum Feature {
     TopicSets,
     /// A standby's restore points and the return of a topic: their metadata, and the requests that take a cut for a standby.
     StandbyPoints,
+    /// A standby's selections, its source's notes about the copies, and the heads that a return rewinds. Older brokers stop at their
+    /// records.
+    FollowingStandby,
     /// Pauses, live resets and the offsets before a reset. Older coordinators cannot load their records.
     GroupHolds,
 }
@@ -148,7 +151,7 @@ impl Feature {
             | Feature::TopicSets
             | Feature::GroupHolds
             | Feature::StandbyPoints => Level(4),
-            Feature::TopicRenames | Feature::UndeletionNotes => Level(5),
+            Feature::FollowingStandby | Feature::TopicRenames | Feature::UndeletionNotes => Level(5),
         }
     }
 }

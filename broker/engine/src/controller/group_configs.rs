@@ -19,6 +19,8 @@ const OWNER: &str = "quire.owner";
 /// The notes with the user that last chose the dead-letter topic or turned on copies, and with that user's address.
 const COPY_USER: &str = "quire.copy.user";
 const COPY_HOST: &str = "quire.copy.host";
+/// The note that all settings are those of a mirror's source. Setting one here removes it.
+const MIRRORED: &str = "quire.mirrored";
 
 /// Changes to the settings of one group.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -75,6 +77,18 @@ impl Image {
         (!found.is_allowed()).then_some(principal)
     }
 
+    /// Returns the names of a group's settings that `source` lacks.
+    pub fn group_settings_beyond(&self, group: &str, source: &Overrides) -> Vec<String> {
+        let names = self.group_overrides(group).keys();
+        names.filter(|name| !is_note(name) && !source.contains_key(*name)).cloned().collect()
+    }
+
+    /// Whether all of a group's settings were copied from a mirror's source, so that they are also removed with the source's.
+    pub fn has_only_copied_settings(&self, group: &str) -> bool {
+        let overrides = self.group_overrides(group);
+        overrides.is_empty() || overrides.contains_key(MIRRORED)
+    }
+
     pub(super) fn replace_group_config(&mut self, group: &str, overrides: Overrides) {
         if overrides.is_empty() {
             self.group_configs.remove(group);
@@ -117,12 +131,39 @@ pub(super) fn change(image: &Image, request: ChangeGroupConfig) -> Result<Vec<Re
     if overrides == *before {
         return Ok(Vec::new());
     }
+    overrides.remove(MIRRORED);
     if before.is_empty() {
         check_room(image, &principal)?;
         set_note(&mut overrides, OWNER, Some(principal).filter(|name| !name.is_empty()));
     }
     let mut records = features::raise_level(image, Feature::GroupConfigs.level())?;
     records.push(Record::GroupConfigChanged { group, overrides });
+    Ok(records)
+}
+
+/// Gives a group the settings of a mirror's source. It removes the others, unless an operator has changed the group here.
+pub(super) fn copy(
+    image: &Image,
+    group: String,
+    mut set: Overrides,
+    principal: String,
+) -> Result<Vec<Record>> {
+    let before = image.group_overrides(&group);
+    let others = image.group_settings_beyond(&group, &set);
+    let is_exact = others.is_empty() || image.has_only_copied_settings(&group);
+    let unset = if is_exact { others } else { Vec::new() };
+    if principal.is_empty() || image.copy_user(&group) == Some(&principal) {
+        set.retain(|name, value| before.get(name) != Some(value));
+    }
+    let mut records =
+        change(image, ChangeGroupConfig { group: group.clone(), set, unset, principal, host: None })?;
+
+    let after = image.with_records(&records);
+    if is_exact && !after.has_only_copied_settings(&group) {
+        let mut overrides = after.group_overrides(&group).clone();
+        overrides.insert(MIRRORED.to_owned(), String::new());
+        records.push(Record::GroupConfigChanged { group, overrides });
+    }
     Ok(records)
 }
 
@@ -152,7 +193,7 @@ fn copy_destination(overrides: &Overrides) -> Option<Arc<str>> {
 }
 
 fn is_note(name: &str) -> bool {
-    [OWNER, COPY_USER, COPY_HOST].contains(&name)
+    [OWNER, COPY_USER, COPY_HOST, MIRRORED].contains(&name)
 }
 
 fn set_note(overrides: &mut Overrides, name: &str, value: Option<String>) {

@@ -14,7 +14,7 @@ use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, Timestamp, TopicId};
 use super::archive::ArchiveChange;
 use super::image::{Acl, Broker, BrokerState, KafkaAddress, Partition, Role};
 use super::logins::LoginRecord;
-use super::mirrors::MirrorChange;
+use super::mirrors::{CopyNote, MirrorChange, Selection};
 use super::soft_deletion::SoftDeletion;
 use super::throttles::{self, Rates};
 use super::undeletion::Undeletion;
@@ -136,6 +136,10 @@ pub enum Record {
         /// The change.
         change: MirrorChange,
     },
+    /// These selections replace all earlier ones.
+    SelectionsChanged(Vec<Selection>),
+    /// Another cluster copies topics of this one.
+    CopiesNoted(CopyNote),
     /// The archive's state changed.
     Archive(ArchiveChange),
     /// A topic was deleted, and can be undeleted until a [`Record::TopicDeleted`] follows.
@@ -378,6 +382,10 @@ impl Record {
                 Body::ProducerIdsAllocated(stored::ProducerIdsAllocated { broker_id: broker.0, next })
             }
             Record::MirrorChanged { id, change } => Body::MirrorChanged(change.into_stored(id)),
+            Record::SelectionsChanged(all) => Body::SelectionsChanged(stored::MirrorSelections {
+                selections: all.iter().map(Selection::to_stored).collect(),
+            }),
+            Record::CopiesNoted(note) => Body::CopiesNoted(note.into_stored()),
             Record::Archive(change) => Body::ArchiveChanged(change.to_stored()),
             Record::AclBindingAdded(binding) => Body::AclBindingAdded((&binding).into()),
             Record::AclBindingRemoved(binding) => Body::AclBindingRemoved((&binding).into()),
@@ -487,6 +495,10 @@ impl Record {
                 id: decode_topic_id(&record.topic_id)?,
                 change: MirrorChange::from_stored(record.change)?,
             },
+            Body::SelectionsChanged(all) => {
+                Record::SelectionsChanged(all.selections.into_iter().map(Selection::from_stored).collect())
+            }
+            Body::CopiesNoted(note) => Record::CopiesNoted(CopyNote::from_stored(note)?),
             Body::ArchiveChanged(change) => Record::Archive(ArchiveChange::from_stored(change)?),
             Body::AclBindingAdded(binding) => Record::AclBindingAdded(decode_acl_binding(binding)?),
             Body::AclBindingRemoved(binding) => Record::AclBindingRemoved(decode_acl_binding(binding)?),

@@ -8,6 +8,7 @@ mod halts;
 mod progress;
 mod promoting;
 pub mod promotion;
+pub mod reconcile;
 pub mod settings;
 mod source_ends;
 mod steps;

@@ -46,7 +46,12 @@ impl PendingPoint {
             image.partition(*id).is_some_and(|partition| partition.leader_epoch == *epoch)
                 && image.topic(id.topic).is_some_and(|topic| is_copying(image, topic))
         };
-        if !self.awaited.iter().all(is_unchanged) {
+        let is_rewound = |(id, cut): (&TopicPartition, &PartitionCut)| {
+            image.truncation_by_return(*id).is_some()
+                && !self.awaited.contains_key(id)
+                && archived_end(image, *id) < cut.end
+        };
+        if !self.awaited.iter().all(is_unchanged) || self.cut.partitions.iter().any(is_rewound) {
             return Err(PointError::Changed);
         }
         self.awaited.retain(|id, _| archived_end(image, *id) < self.cut.partitions[id].end);
@@ -54,11 +59,13 @@ impl PendingPoint {
     }
 }
 
-/// Removes the partitions whose archives were deleted after the point.
+/// Removes the partitions whose archives were deleted after the point. One that a return has rewound stays, with its earlier head.
 pub fn carry_forward(cut: &mut Cut, image: &Image) {
     cut.retain(|id, partition| {
+        let dropped_to =
+            image.truncation_by_return(id).map_or(Offset::ZERO, |truncation| truncation.offsets.end);
         image.topic(id.topic).is_some_and(|topic| image.archive_policy(topic).is_some())
-            && partition.end <= archived_end(image, id)
+            && partition.end <= archived_end(image, id).max(dropped_to)
     });
 }
 

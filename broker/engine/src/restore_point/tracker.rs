@@ -17,7 +17,7 @@ use super::{TopicLinks, TopicSet};
 use crate::Time;
 use crate::controller::Image;
 use crate::controller::image::Topic;
-use crate::controller::mirrors::{HaltKind, MirrorPoint, MirrorRequest, MirrorState, PointEnd, TopicMirror};
+use crate::controller::mirrors::{MirrorPoint, MirrorRequest, MirrorState, PointEnd, TopicMirror};
 use crate::group::request::SourceOffset;
 use crate::mutant::{self, Mutant};
 
@@ -151,9 +151,7 @@ impl PointTracker {
     pub fn announce(&self, image: &Image) -> Option<MirrorRequest> {
         let changes = Vec::from_iter(image.mirrored_topics().filter_map(|topic| {
             let mirror = topic.mirror.as_ref().filter(|it| it.source == self.source && follows_points(it))?;
-            let is_gone = mirror
-                .halts()
-                .any(|(_, it)| matches!(it.kind, HaltKind::TopicDeleted | HaltKind::TopicReplaced));
+            let is_gone = mirror.halts().any(|(_, it)| it.kind.is_deletion());
             let is_served = !is_gone && !self.source_mirrors.contains(&mirror.topic_id?);
             let first = || Arc::new(MirrorPoint { set: topic.id, ..MirrorPoint::default() });
             (is_served != mirror.point.is_some()).then(|| (topic.id, is_served.then(first)))

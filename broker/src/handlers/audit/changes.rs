@@ -60,6 +60,14 @@ pub(super) fn of_metadata(image: &Image, request: &Request) -> Vec<Event> {
                     matches!(request, Request::Mirror(MirrorRequest::FinishReturn { .. })),
                 )
         }
+        Request::Mirror(MirrorRequest::Follow(selection)) => Event::change("mirror.follow")
+            .on(&selection.source)
+            .with_detail("prefix", &*selection.prefix)
+            .with_detail("follow", true),
+        Request::Mirror(MirrorRequest::Unfollow { source, prefix }) => Event::change("mirror.follow")
+            .on(source)
+            .with_detail("prefix", prefix.as_str())
+            .with_detail("follow", false),
         Request::Mirror(MirrorRequest::Promote { topics, is_forced, keeps_all }) => {
             let event = |name| {
                 let event = Event::change("mirror.promote").on(name).with_detail("force", *is_forced);
@@ -136,6 +144,9 @@ pub(super) fn of_metadata(image: &Image, request: &Request) -> Vec<Event> {
         | Request::MarkSlow { .. }
         | Request::Mirror(MirrorRequest::AddPartitions { .. } | MirrorRequest::FollowSettings { .. })
         | Request::Mirror(MirrorRequest::StorePoints(_) | MirrorRequest::OffsetsSet(_))
+        | Request::Mirror(MirrorRequest::FollowCreation(_) | MirrorRequest::FollowDeletion { .. })
+        | Request::Mirror(MirrorRequest::FollowUndeletion(_) | MirrorRequest::NoteCopies(_))
+        | Request::Mirror(MirrorRequest::CopyGroupSettings { .. })
         | Request::ReportMirrors(_)
         | Request::CommitArchiveHeads(_)
         | Request::TrimArchive { .. }

@@ -373,6 +373,8 @@ fn write_mirror_metrics(page: &mut Page, context: &Context) {
     each("quire_mirror_group_offsets_age_seconds", help, |it| it.group_offsets_age.as_secs_f64());
     let help = "How far back a forced promotion would go now. The highest value among the brokers counts.";
     each("quire_mirror_failover_loss_seconds", help, |it| it.failover_loss.as_secs_f64());
+    let help = "Topics that are missing or stale, lack partitions or keep less than the source's, plus 1 if it hides groups.";
+    each("quire_mirror_omissions", help, |it| it.omissions() as f64);
 }
 
 fn write_transaction_counts(page: &mut Page, counts: &TransactionCounts) {

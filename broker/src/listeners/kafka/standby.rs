@@ -34,8 +34,15 @@ async fn dispatch(client: &Client, StandbyMessage(bytes): StandbyMessage) -> Res
         .ok_or_else(|| RequestError::invalid("the request is malformed or too long"))?
     {
         Body::RestorePoint(topics) => {
-            response.restore_point =
-                Some(standby::restore_point(&client.caller, decode_ids(&topics)).await?.to_stored());
+            let (point, has_hidden_groups) =
+                standby::restore_point(&client.caller, decode_ids(&topics)).await?;
+            response.restore_point = Some(point.to_stored());
+            response.has_hidden_groups = Some(has_hidden_groups);
+        }
+        Body::TopicReport(request) => {
+            let copied = decode_ids(&request.copied.unwrap_or_default());
+            response.topic_report = Some(standby::topic_report(&client.caller, &request.standby_id, &copied));
+            standby::note_copies(&client.caller, &request.standby_id, copied, request.is_requested).await;
         }
         Body::Promotions(topics) => {
             response.promotions = standby::promotions(&client.caller, decode_ids(&topics))

@@ -1,10 +1,11 @@
-//! Copies the settings of the share groups whose start offsets follow the source. A setting that the source lacks stays as it is here.
+//! Copies the settings of the share groups whose start offsets follow the source.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quire_engine::controller::image::Topic;
-use quire_engine::controller::{ChangeGroupConfig, Request};
+use quire_engine::controller::mirrors::MirrorRequest;
+use quire_engine::controller::{ChangeGroupConfig, Feature, Request};
 use quire_engine::group::Groups;
 use quire_engine::group_config::keys;
 use quire_shard::metadata_log::{Metadata, ProposeError};
@@ -34,7 +35,7 @@ impl GroupCopier {
             warnings.extend(
                 problems
                     .iter()
-                    .map(|why| format!("share group {group:?} does not get all its settings: {why}")),
+                    .map(|why| format!("share group {group:?} does not have the source's settings: {why}")),
             );
         }
         Ok(warnings)
@@ -63,18 +64,38 @@ impl GroupCopier {
         };
         let stored = image.group_overrides(group);
         let has_other_user = !principal.is_empty() && image.copy_user(group) != Some(&principal);
-        if !has_other_user {
-            set.retain(|name, value| stored.get(name) != Some(value));
-        }
-        if !set.is_empty() {
-            let change =
-                ChangeGroupConfig { group: group.to_owned(), set, principal, ..ChangeGroupConfig::default() };
-            match metadata.propose(Request::ChangeGroupConfig(change)).await {
+        let mut changed = set.clone();
+        changed.retain(|name, value| has_other_user || stored.get(name) != Some(value));
+        let has_others = !image.group_settings_beyond(group, &set).is_empty();
+        // Copied settings must be removed, or equal ones must be noted as copies.
+        let is_note_outdated = has_others == image.has_only_copied_settings(group);
+
+        let request = if image.supports(Feature::FollowingStandby) {
+            let request = MirrorRequest::CopyGroupSettings {
+                group: group.to_owned(),
+                settings: set.clone(),
+                principal,
+            };
+            (is_note_outdated || !changed.is_empty()).then_some(Request::Mirror(request))
+        } else {
+            let change = ChangeGroupConfig {
+                group: group.to_owned(),
+                set: changed,
+                principal,
+                ..ChangeGroupConfig::default()
+            };
+            (!change.set.is_empty()).then_some(Request::ChangeGroupConfig(change))
+        };
+        if let Some(request) = request {
+            match metadata.propose(request).await {
                 Ok(_) => {}
                 Err(ProposeError::Refused(why)) => problems.push(why.to_string()),
                 Err(error) => return Err(error.to_string()),
             }
         }
+
+        let others = metadata.image().group_settings_beyond(group, &set);
+        problems.extend(others.iter().map(|name| format!("{name} is set only here")));
         Ok(problems)
     }
 }

@@ -9,6 +9,7 @@
 //! | `pool.rs` | reuses connections, and finds a broker that responds |
 //! | `error.rs` | turns failures into sentences |
 //! | `fetch.rs`, `session.rs` | records, and the fetch session |
+//! | `hidden.rs` | finds out whether the user may describe all groups |
 //! | `standby.rs` | what only a Quire source can tell |
 //! | `metadata.rs`, `offsets.rs`, `groups.rs`, `subscriptions.rs`, `describe.rs` | the other requests |
 
@@ -17,6 +18,7 @@ mod describe;
 mod error;
 mod fetch;
 mod groups;
+mod hidden;
 mod metadata;
 mod offsets;
 mod pool;
@@ -38,6 +40,7 @@ pub use describe::{SourceAcl, SourceQuota};
 pub use error::{SourceError, explain};
 pub use fetch::{FetchLimits, FetchResult, Fetched};
 pub use groups::{GroupOffset, SourceGroup, SourceGroups};
+pub use hidden::PROBE_NAME;
 pub use metadata::{SourceLeader, SourceMetadata, SourcePartition, SourceTopic};
 pub use offsets::OffsetSpec;
 pub use subscriptions::Subscription;
@@ -51,12 +54,19 @@ pub struct Source {
     name: Arc<str>,
     settings: Arc<SourceSettings>,
     pool: Mutex<pool::Pool>,
+    /// Whether the last restore point lacked hidden groups; `None` if the source does not say.
+    has_hidden_groups: Mutex<Option<bool>>,
 }
 
 impl Source {
     /// Opens no file and no connection.
     pub fn new(name: impl Into<Arc<str>>, settings: SourceSettings) -> Source {
-        Source { name: name.into(), settings: Arc::new(settings), pool: Mutex::default() }
+        Source {
+            name: name.into(),
+            settings: Arc::new(settings),
+            pool: Mutex::default(),
+            has_hidden_groups: Mutex::default(),
+        }
     }
 
     /// The name of the source's section.

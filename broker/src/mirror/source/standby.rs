@@ -1,12 +1,16 @@
 //! The requests that only a Quire source serves. Any other source fails them with `UnsupportedVersion`.
 
 use prost::Message;
+use quire_engine::mirror::reconcile::{ReportedCopy, TopicReport};
 use quire_kafka::printable;
 use quire_kafka::standby::StandbyMessage;
 use quire_protocol::cut::SourcePoint;
 use quire_protocol::rpc::catalog::standby_request::Body;
-use quire_protocol::rpc::catalog::{Promotion, StandbyRequest, StandbyResponse, TopicIds};
-use quire_protocol::{ErrorCode, TopicId};
+use quire_protocol::rpc::catalog::{
+    Promotion, StandbyRequest, StandbyResponse, TopicIds, TopicReportRequest,
+};
+use quire_protocol::sync::lock;
+use quire_protocol::{ErrorCode, Timestamp, TopicId};
 
 use super::{ResponseError, Source, SourceError};
 
@@ -16,12 +20,52 @@ impl Source {
         &self,
         topics: &[TopicId],
     ) -> Result<(SourcePoint, usize), SourceError> {
-        let sent = self.ask(Body::RestorePoint(encode_ids(topics))).await?.restore_point.unwrap_or_default();
+        let response = self.ask(Body::RestorePoint(encode_ids(topics))).await?;
+        *lock(&self.has_hidden_groups) = response.has_hidden_groups;
+        let sent = response.restore_point.unwrap_or_default();
         let bytes = sent.encoded_len();
         let mut point = SourcePoint::from_stored(sent)
             .ok_or_else(|| self.error("its restore point is malformed", None))?;
         point.missing.values_mut().for_each(|why| *why = printable(why));
         Ok((point, bytes))
+    }
+
+    /// Has the source note the topics that this cluster copies. Returns its cluster id and its report; `None` if it lacks the request.
+    pub(crate) async fn topic_report(
+        &self,
+        own_id: &str,
+        copied: &[TopicId],
+        is_requested: bool,
+    ) -> Result<Option<(String, TopicReport)>, SourceError> {
+        use ResponseError::{InvalidRequest, UnsupportedVersion};
+        let request = TopicReportRequest {
+            standby_id: own_id.to_owned(),
+            copied: Some(encode_ids(copied)),
+            is_requested,
+        };
+        let sent = match self.ask(Body::TopicReport(request)).await {
+            Err(error) if matches!(error.code(), Some(UnsupportedVersion | InvalidRequest)) => {
+                return Ok(None);
+            }
+            response => response?.topic_report.unwrap_or_default(),
+        };
+
+        let decode =
+            |id: &Vec<u8>| TopicId::from_slice(id).ok_or_else(|| self.error("a topic id is malformed", None));
+        let mut report = TopicReport {
+            deleted: sent.deleted_ids.iter().map(decode).collect::<Result<_, _>>()?,
+            promoted_prefixes: sent.promoted_prefixes.iter().map(|prefix| printable(prefix)).collect(),
+            ..TopicReport::default()
+        };
+        for copy in sent.copies {
+            report.copies.entry(decode(&copy.source_topic_id)?).or_default().push(ReportedCopy {
+                id: decode(&copy.topic_id)?,
+                started_at: Timestamp(copy.started_at),
+                is_writable: copy.is_writable,
+                is_deleted: copy.is_deleted,
+            });
+        }
+        Ok(Some((sent.cluster_id, report)))
     }
 
     /// Returns how far the source had copied those of these topics that are or were mirrors.
@@ -44,11 +88,12 @@ impl Source {
         let response =
             StandbyResponse::decode(bytes).map_err(|_| self.error("its response is malformed", None))?;
         let Some(code) = response.error else { return Ok(response) };
-        let is_unsupported = code == u32::from(ErrorCode::UnsupportedVersion.number());
-        Err(self.error(
-            &printable(&response.message),
-            is_unsupported.then_some(ResponseError::UnsupportedVersion),
-        ))
+        let known = [
+            (ErrorCode::UnsupportedVersion, ResponseError::UnsupportedVersion),
+            (ErrorCode::InvalidRequest, ResponseError::InvalidRequest),
+        ];
+        let known = known.into_iter().find(|(own, _)| code == u32::from(own.number()));
+        Err(self.error(&printable(&response.message), known.map(|(_, kafkas)| kafkas)))
     }
 }
 

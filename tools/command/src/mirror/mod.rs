@@ -166,8 +166,9 @@ pub fn source_text(topics: &[&MirroredTopic]) -> String {
             Some(None) => "; group offsets pending".to_owned(),
             None => String::new(),
         };
+    let following = if topics.iter().any(|topic| topic.is_followed) { "; follows new topics" } else { "" };
     format!(
-        "{}, {}{offsets}",
+        "{}, {}{offsets}{following}",
         counted(topics.len() as u64, "topic"),
         CopySummary::of(topics.iter().copied()).text()
     )
@@ -183,6 +184,9 @@ pub fn failover_loss<'a>(topics: impl IntoIterator<Item = &'a MirroredTopic>) ->
 pub fn failover_text(topics: &[&MirroredTopic]) -> Option<String> {
     topics.iter().find(|topic| topic.state == MirrorState::Copying && topic.restore_point.is_some())?;
     Some(match failover_loss(topics.iter().copied()) {
+        Some(loss) if topics.iter().any(|topic| !topic.source_warnings.is_empty()) => {
+            format!("a failover now would lose {}, and any topic that is not copied", format_loss(loss))
+        }
         Some(loss) => format!("a failover now would lose {}", format_loss(loss)),
         None => "how much a failover would lose is unknown until every topic has caught up".to_owned(),
     })

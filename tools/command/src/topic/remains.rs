@@ -1,5 +1,6 @@
 //! Purges a topic, and names the copies of its records that remain.
 
+use quire_client::mirror::TopicSelection;
 use quire_client::{Admin, Error};
 
 use super::undeletion::SET_ASIDE_INFIX;
@@ -20,12 +21,33 @@ const UNCHECKED_NOTE: &str =
 /// If the purge fails.
 pub async fn purge(admin: &Admin, name: &str) -> Result<Vec<String>, Error> {
     let before = admin.list_deleted_topics().await.unwrap_or_default().topics;
+    let mirrors =
+        admin.describe_mirrors(&TopicSelection::Named(vec![name.to_owned()])).await.unwrap_or_default();
     let remains = admin.purge_topic_with_remains(name).await?;
-    let name = before.iter().find(|topic| topic.id.to_string() == name).map_or(name, |topic| &topic.name);
+    let by_id = before.iter().find(|topic| topic.id.to_string() == name);
+    let name = by_id.map_or(name, |topic| &topic.name);
 
     let absent = remains.absent_brokers.iter();
     let mut notes =
         Vec::from_iter(absent.map(|id| format!("broker {id} is down, and keeps its files until it returns")));
+
+    // A purge by name would also erase a newer topic of that name.
+    let remedy = match by_id {
+        Some(_) => "purge it there by its id, from: quire topic list --deleted".to_owned(),
+        None => format!(
+            "with that cluster's profile, run: {}",
+            shell_command("quire topic delete", name, "--purge")
+        ),
+    };
+    for (id, client) in &remains.standbys {
+        notes.push(one_line(&format!("the standby cluster {id} (user {client}) keeps its copy; {remedy}")));
+    }
+    for mirror in mirrors.iter().filter(|mirror| !remains.standbys.contains_key(&mirror.source_cluster_id)) {
+        notes.push(format!(
+            "the topic was mirrored from \"{}\", which this purge does not change",
+            mirror.source
+        ));
+    }
 
     let prefix = format!("{name}{SET_ASIDE_INFIX}");
     let live = admin.list_topics().await.unwrap_or_default().into_iter().map(|topic| topic.name);

@@ -12,7 +12,7 @@ use quire_protocol::group_name;
 use super::findings::{Findings, Level, Subject};
 use crate::mirror::acls::NO_AUTHORIZER;
 use crate::mirror::acls::plan::plan_acls;
-use crate::mirror::sources::{hides_groups, is_group_refused, is_share_group};
+use crate::mirror::sources::{is_group_refused, is_share_group};
 
 /// A coordinator that has just started or moved lists its groups a moment later.
 const LOADING_TIME_MAX: Duration = Duration::from_secs(30);
@@ -29,7 +29,7 @@ pub(super) async fn check_groups(source: &Source, metadata: &SourceMetadata, fin
     for error in &listed.failures {
         findings.add(Level::Problem, Subject::Groups, error);
     }
-    if hides_groups(source, metadata).await {
+    if source.hides_groups(metadata).await {
         let message = "the user's permission Describe does not cover every group: the source may hide some, \
             and their offsets are not copied";
         findings.add(Level::Warning, Subject::Groups, message);

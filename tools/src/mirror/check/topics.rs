@@ -2,13 +2,12 @@
 
 use quire_broker::checks::check_topic_name;
 use quire_broker::mirror_source::{
-    ResponseError, Source, SourceMetadata, SourceTopic, copy_settings, explain,
+    PROBE_NAME, ResponseError, Source, SourceMetadata, SourceTopic, copy_settings, explain,
 };
 use quire_protocol::{frame, is_internal_topic, limits};
 
 use super::CheckArgs;
 use super::findings::{Findings, Level, Subject};
-use crate::mirror::sources::PROBE_NAME;
 
 /// Keeps the selected topics that can be mirrored.
 pub(super) async fn select(

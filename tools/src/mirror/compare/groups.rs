@@ -11,7 +11,7 @@ use quire_command::output::counted;
 
 use super::logs::{RETRY_DELAY, RETRY_TIMEOUT};
 use super::report::{GroupOffsetReport, OffsetState, TopicReport};
-use crate::mirror::sources::{hides_groups, is_group_refused, is_share_group};
+use crate::mirror::sources::{is_group_refused, is_share_group};
 
 /// Fails with the first reason why groups are missing, after it has compared the others.
 pub(super) async fn compare_groups(
@@ -35,7 +35,7 @@ pub(super) async fn compare_groups(
     if let Some(why) = local.unknown.first() {
         return Err(why.clone());
     }
-    let mut has_hidden = hides_groups(source, &metadata).await;
+    let mut has_hidden = source.hides_groups(&metadata).await;
     listed.groups.retain(|group| !is_share_group(group));
     let mut failure = listed.failures.first().map(ToString::to_string);
     let mut here = HashMap::new();

@@ -68,6 +68,7 @@ pub(in crate::controller) fn store_catalog(
         image.topic(id.topic).is_some_and(|topic| image.is_archived(topic) && topic.config.cleanup.compacts())
             && image.partition(*id).is_some()
             && image.stored_cut(*id) < Some(*end)
+            && (image.truncation_by_return(*id).is_none() || *end <= current_head(image, *id).end)
     });
     if cuts.len() > limits::ARCHIVE_CUTS_MAX {
         return Err(Refusal::TooMany { what: "cuts from one request", max: limits::ARCHIVE_CUTS_MAX });

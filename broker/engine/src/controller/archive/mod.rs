@@ -5,6 +5,7 @@
 
 mod decide;
 mod policy;
+mod rewinding;
 pub(super) mod wire;
 
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use crate::shared_map::{Difference, SharedMap};
 pub(super) use decide::{commit_heads, confirm_removal, enable, store_catalog, trim};
 pub use policy::ArchivePolicy;
 pub(super) use policy::{alter, check_settings};
+pub(super) use rewinding::rewind;
 
 /// The [`ArchiveState::cut_time`] of a cluster whose bucket has a catalog that its metadata never had. Only a recovery changes it again.
 pub const OUTDATED_CUT_TIME: Timestamp = Timestamp(i64::MIN);
@@ -62,6 +64,8 @@ pub enum ArchiveChange {
     Enabled,
     /// New heads. Each ends its partition's [`Image::must_adopt`]; one of generation 0 does only that.
     Heads(Vec<(TopicPartition, ArchiveHead)>),
+    /// New heads without the offsets that a return drops. Their partitions lose their stored cuts.
+    Rewound(Vec<(TopicPartition, ArchiveHead)>),
     /// A catalog is in the bucket.
     CatalogStored {
         /// The revision that it covers.
@@ -161,6 +165,12 @@ impl Image {
                         state.heads.insert(*id, Arc::new(head.clone()));
                     }
                 }
+            }
+            ArchiveChange::Rewound(heads) => {
+                for (id, _) in heads {
+                    state.cuts.remove(id);
+                }
+                self.apply_archive_change(&ArchiveChange::Heads(heads.clone()));
             }
             ArchiveChange::CatalogStored { index, cuts, cut_time } => {
                 state.cut_time = *cut_time;

@@ -17,6 +17,9 @@ impl ArchiveChange {
             ArchiveChange::Heads(heads) => Change::Heads(stored::ArchiveHeads {
                 heads: heads.iter().map(|(id, head)| encode_head(*id, Some(head))).collect(),
             }),
+            ArchiveChange::Rewound(heads) => Change::Rewound(stored::ArchiveHeads {
+                heads: heads.iter().map(|(id, head)| encode_head(*id, Some(head))).collect(),
+            }),
             ArchiveChange::CatalogStored { index, cuts, cut_time } => {
                 Change::CatalogStored(encode_catalog(*index, cuts, *cut_time))
             }
@@ -32,6 +35,9 @@ impl ArchiveChange {
             Change::Enabled(_) => ArchiveChange::Enabled,
             Change::Heads(list) => {
                 ArchiveChange::Heads(list.heads.into_iter().map(decode_head).collect::<Result<_>>()?)
+            }
+            Change::Rewound(list) => {
+                ArchiveChange::Rewound(list.heads.into_iter().map(decode_head).collect::<Result<_>>()?)
             }
             Change::CatalogStored(it) => ArchiveChange::CatalogStored {
                 index: it.index,

@@ -74,6 +74,8 @@ impl Image {
                     Ok(())
                 });
             }
+            Record::SelectionsChanged(all) => self.selections.clone_from(all),
+            Record::CopiesNoted(note) => self.apply_copy_note(note),
             Record::Archive(change) => self.apply_archive_change(change),
             Record::TopicSoftDeleted { id, deletion } => {
                 self.change_topic(*id, |topic| {

@@ -18,7 +18,7 @@ pub use super::acls::{Acl, Role};
 use super::archive::ArchiveState;
 use super::group_configs::StoredGroupConfig;
 use super::logins::Logins;
-use super::mirrors::TopicMirror;
+use super::mirrors::{CopiedTopic, Selection, TopicMirror};
 use super::quotas::Quotas;
 use super::records::Record;
 use super::soft_deletion::SoftDeletion;
@@ -52,6 +52,9 @@ pub struct Image {
     pub(super) throttles: BTreeMap<Option<BrokerId>, Rates>,
     pub(super) level: Level,
     pub(super) archive: ArchiveState,
+    pub(super) selections: Vec<Selection>,
+    /// By public id.
+    pub(super) copied_topics: SharedMap<TopicId, Arc<CopiedTopic>>,
 }
 
 /// A registered broker.

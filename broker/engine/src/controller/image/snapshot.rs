@@ -13,7 +13,7 @@ use quire_protocol::{BrokerId, PartitionIndex, Timestamp, TopicId, limits};
 use super::{Acl, Broker, DeletedTopic, Image, LogsOnDisk, Partition, PartitionList, Token, Topic};
 use crate::controller::archive::ArchiveState;
 use crate::controller::logins::Logins;
-use crate::controller::mirrors::TopicMirror;
+use crate::controller::mirrors::{CopiedTopic, Selection, TopicMirror};
 use crate::controller::records::{
     DecodeError, decode_acl_binding, decode_array, decode_creator, decode_topic_id,
 };
@@ -86,6 +86,8 @@ impl Image {
             authority: self.authority.as_deref().unwrap_or_default().to_vec(),
             archive: self.archive().map(ArchiveState::to_stored),
             logins: self.logins.to_stored(),
+            selections: self.selections.iter().map(Selection::to_stored).collect(),
+            copied_topics: self.copied_topics.iter().map(|(id, topic)| topic.to_stored(*id)).collect(),
             revoked_certificates: self.revoked.iter().map(|serial| serial.to_vec()).collect(),
         };
         snapshot.encode_to_vec()
@@ -114,6 +116,12 @@ impl Image {
             topic_defaults: TopicDefaults(snapshot.topic_defaults),
             level: Level(if snapshot.version > VERSION_MIN { snapshot.version } else { 0 }),
             archive: snapshot.archive.map(ArchiveState::from_stored).transpose()?.unwrap_or_default(),
+            selections: snapshot.selections.into_iter().map(Selection::from_stored).collect(),
+            copied_topics: snapshot
+                .copied_topics
+                .into_iter()
+                .map(CopiedTopic::from_stored)
+                .collect::<Result<_, _>>()?,
             ..Image::default()
         };
         for broker in snapshot.brokers {

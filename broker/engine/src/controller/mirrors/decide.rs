@@ -7,13 +7,13 @@ use quire_protocol::{BrokerId, Offset, PartitionIndex, Timestamp, TopicId, is_in
 
 use super::{
     DISTANT_PRODUCER_IDS, MirrorChange, MirrorEvent, MirrorReport, MirrorRequest, MirrorState, StartMirror,
-    TopicMirror, returning, stored_point, tracking,
+    TopicMirror, copied_topics, returning, selection, stored_point, tracking,
 };
 use crate::Random;
 use crate::controller::image::{Image, Topic};
 use crate::controller::leadership::raise_leader_epochs;
 use crate::controller::refusal::Result;
-use crate::controller::{Feature, Record, Refusal, features, topics};
+use crate::controller::{Feature, Record, Refusal, features, group_configs, topics};
 use crate::mutant::{self, Mutant};
 
 pub(in crate::controller) fn decide(
@@ -23,15 +23,15 @@ pub(in crate::controller) fn decide(
     request: MirrorRequest,
 ) -> Result<Vec<Record>> {
     match request {
-        MirrorRequest::Start(request) => {
-            let mut records = match image.topic_named(&request.topic.name) {
-                Some(topic) => resume(topic, &request)?,
-                None => create(image, now, random, request.clone())?,
-            };
-            let after = image.with_records(&records);
-            let topic = after.topic_named(&request.topic.name).expect("the topic existed or was created");
-            records.extend(tracking::start(&after, topic, &request)?);
-            Ok(records)
+        MirrorRequest::Start(request) => start(image, now, random, &request),
+        MirrorRequest::Follow(selected) => selection::follow(image, selected),
+        MirrorRequest::Unfollow { source, prefix } => selection::unfollow(image, &source, &prefix),
+        MirrorRequest::FollowCreation(request) => selection::create(image, now, random, request),
+        MirrorRequest::FollowDeletion { id, keep_for } => selection::delete(image, now, id, keep_for),
+        MirrorRequest::FollowUndeletion(id) => selection::undelete(image, now, random, id),
+        MirrorRequest::NoteCopies(note) => copied_topics::note(image, note),
+        MirrorRequest::CopyGroupSettings { group, settings, principal } => {
+            group_configs::copy(image, group, settings, principal)
         }
         MirrorRequest::FollowSettings { id, settings } => {
             let (topic, mirror) = find_mirror(image, id)?;
@@ -50,7 +50,9 @@ pub(in crate::controller) fn decide(
         MirrorRequest::StorePoints(points) => stored_point::store(image, points),
         MirrorRequest::OffsetsSet(topics) => Ok(stored_point::finish_offsets(image, topics)),
         MirrorRequest::BeginReturn(start) => returning::begin(image, now, random, start),
-        MirrorRequest::FinishReturn { start, dropped } => returning::finish(image, now, &start, dropped),
+        MirrorRequest::FinishReturn { start, dropped, heads } => {
+            returning::finish(image, now, &start, dropped, heads)
+        }
         MirrorRequest::Promote { topics, is_forced, keeps_all } => {
             let (mut records, mut partitions) = (Vec::new(), 0);
             for (id, ends) in BTreeMap::from_iter(topics) {
@@ -67,6 +69,7 @@ pub(in crate::controller) fn decide(
                 }
                 records.extend(promote(topic, mirror, ends.into_iter().collect(), is_forced)?);
             }
+            records.extend(selection::end_promoted(image, &image.with_records(&records)));
             Ok(records)
         }
     }
@@ -129,6 +132,22 @@ pub(in crate::controller) fn check_alteration(
         &topic.name,
         format!("is a mirror of \"{}\"; until 'quire mirror promote', {rule}", mirror.source),
     ))
+}
+
+pub(super) fn start(
+    image: &Image,
+    now: Timestamp,
+    random: &mut dyn Random,
+    request: &StartMirror,
+) -> Result<Vec<Record>> {
+    let mut records = match image.topic_named(&request.topic.name) {
+        Some(topic) => resume(topic, request)?,
+        None => create(image, now, random, request.clone())?,
+    };
+    let after = image.with_records(&records);
+    let topic = after.topic_named(&request.topic.name).expect("the topic existed or was created");
+    records.extend(tracking::start(&after, topic, request)?);
+    Ok(records)
 }
 
 fn create(

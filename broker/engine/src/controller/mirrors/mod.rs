@@ -8,8 +8,10 @@
 //!
 //! A record holds a change and never a whole mirror, so its size does not depend on the halts and gaps that are stored.
 
+mod copied_topics;
 mod decide;
 mod returning;
+mod selection;
 mod stored_point;
 mod tracking;
 mod wire;
@@ -17,15 +19,19 @@ mod wire;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quire_protocol::{
     LeaderEpoch, Offset, PartitionIndex, ProducerId, Timestamp, TopicId, TopicPartition, limits,
 };
 
 use super::CreateTopic;
+use super::archive::HeadProposal;
 use super::image::Topic;
 use crate::shared_map::SharedMap;
+pub use copied_topics::{CopiedTopic, CopyNote};
 pub(super) use decide::{check_alteration, decide, report};
+pub use selection::Selection;
 pub use stored_point::{MirrorPoint, PointEnd};
 pub use tracking::SourceTracking;
 
@@ -146,6 +152,8 @@ pub enum HaltKind {
     InvalidBatch = 7,
     /// The source no longer compacts the topic, so it keeps records that the mirror removes.
     CompactionEnded = 8,
+    /// The mirror was deleted with the source's topic. The halt's offset is that of its last restore point.
+    DeletionFollowed = 9,
 }
 
 /// A leader's report about a mirrored partition.
@@ -218,6 +226,39 @@ pub enum MirrorRequest {
         start: StartMirror,
         /// The offsets that each partition drops.
         dropped: Vec<Range<Offset>>,
+        /// The next heads of the partitions whose archives have such offsets. If one is outdated or missing, nothing changes.
+        heads: Vec<HeadProposal>,
+    },
+    /// Stores a selection.
+    Follow(Selection),
+    /// Removes the selections within a prefix.
+    Unfollow {
+        /// The name of the source's section.
+        source: String,
+        /// Empty for all.
+        prefix: String,
+    },
+    /// Creates a mirror, if a selection has its name and that name is free.
+    FollowCreation(StartMirror),
+    /// Soft-deletes a selected mirror, because the source reports its topic as deleted.
+    FollowDeletion {
+        /// The local topic.
+        id: TopicId,
+        /// How long it can be undeleted.
+        keep_for: Duration,
+    },
+    /// Continues a selected mirror, because the source has its topic again.
+    FollowUndeletion(TopicId),
+    /// At a source, notes the topics that a standby copies.
+    NoteCopies(CopyNote),
+    /// Gives a share group its source's settings.
+    CopyGroupSettings {
+        /// The group.
+        group: String,
+        /// All its settings at the source, normalized.
+        settings: BTreeMap<String, String>,
+        /// The source's user that has its records copied into dead letters, or empty.
+        principal: String,
     },
 }
 
@@ -391,7 +432,7 @@ impl MirrorEvent {
 
 impl HaltKind {
     /// Every kind.
-    pub const ALL: [HaltKind; 8] = [
+    pub const ALL: [HaltKind; 9] = [
         HaltKind::Trimmed,
         HaltKind::Compacted,
         HaltKind::Diverged,
@@ -400,6 +441,7 @@ impl HaltKind {
         HaltKind::OtherCluster,
         HaltKind::InvalidBatch,
         HaltKind::CompactionEnded,
+        HaltKind::DeletionFollowed,
     ];
 
     /// The name that clients receive.
@@ -409,11 +451,16 @@ impl HaltKind {
             HaltKind::Compacted => "compacted",
             HaltKind::Diverged => "diverged",
             HaltKind::TopicReplaced => "topic_replaced",
-            HaltKind::TopicDeleted => "topic_deleted",
+            HaltKind::TopicDeleted | HaltKind::DeletionFollowed => "topic_deleted",
             HaltKind::OtherCluster => "other_cluster",
             HaltKind::InvalidBatch => "invalid_batch",
             HaltKind::CompactionEnded => "compaction_ended",
         }
+    }
+
+    /// Whether the source has deleted the copied topic.
+    pub fn is_deletion(self) -> bool {
+        matches!(self, HaltKind::TopicDeleted | HaltKind::TopicReplaced | HaltKind::DeletionFollowed)
     }
 
     /// Whether copying continues only once an operator accepts the loss.

@@ -14,6 +14,7 @@ use super::{
     Truncation, tracking,
 };
 use crate::Random;
+use crate::controller::archive::{self, HeadProposal};
 use crate::controller::image::{Image, Topic};
 use crate::controller::leadership::raise_leader_epochs;
 use crate::controller::refusal::Result;
@@ -28,7 +29,11 @@ pub(super) fn begin(
     let topic = find_topic(image, &start)?;
     match topic.mirror_state() {
         MirrorState::Writable => {}
-        MirrorState::Returning => return check_source(topic, &start).map(|()| Vec::new()),
+        MirrorState::Returning => {
+            check_source(topic, &start)?;
+            let change = MirrorChange::Tracked(widened_tracking(topic, &start));
+            return Ok(vec![Record::MirrorChanged { id: topic.id, change }]);
+        }
         MirrorState::Copying | MirrorState::Promoting => {
             return Err(refusal(&topic.name, "is a mirror already"));
         }
@@ -47,6 +52,7 @@ pub(super) fn begin(
         Some((*index, Arc::new(PartitionMirror { truncation, ..PartitionMirror::default() })))
     });
     let mirror = TopicMirror {
+        tracking: Some(widened_tracking(topic, &start)),
         source: start.source,
         cluster_id: start.cluster_id,
         topic_id: start.topic_id,
@@ -68,6 +74,7 @@ pub(super) fn finish(
     now: Timestamp,
     start: &StartMirror,
     dropped: Vec<Range<Offset>>,
+    heads: Vec<HeadProposal>,
 ) -> Result<Vec<Record>> {
     let topic = find_topic(image, start)?;
     check_source(topic, start)?;
@@ -78,18 +85,8 @@ pub(super) fn finish(
     if topic.mirror_state() != MirrorState::Returning || dropped.len() != topic.partitions.len() {
         return Err(refusal(name, "is not returning"));
     }
-    let is_archived =
-        |(id, dropped): (_, &Range<Offset>)| image.archive_head(id).is_some_and(|it| it.end > dropped.start);
-    if topic.partition_ids().zip(&dropped).any(is_archived) {
-        let source = &start.source;
-        return Err(refusal(
-            name,
-            format!(
-                "has archived records that \"{source}\" lacks, so it needs a whole new copy: quire topic delete {name}, and then \
-                 quire mirror start {source} {name}"
-            ),
-        ));
-    }
+    let Some(mut records) = archive::rewind(image, topic, &dropped, heads)? else { return Ok(Vec::new()) };
+
     let events = topic.partitions.iter().zip(dropped).map(|(partition, offsets)| {
         let leader_epoch = LeaderEpoch(partition.leader_epoch.0 + 1);
         (
@@ -97,14 +94,12 @@ pub(super) fn finish(
             MirrorEvent::Truncated(Truncation { leader_epoch, offsets, is_by_promotion: false }),
         )
     });
-    // Without stored settings, all of the source's count as changed.
-    let tracking = Arc::new(SourceTracking { prefix: start.prefix.clone(), ..SourceTracking::default() });
     let changes = [
         MirrorChange::Reported(events.collect()),
         MirrorChange::Returned(now),
-        MirrorChange::Tracked(tracking),
+        MirrorChange::Tracked(widened_tracking(topic, start)),
     ];
-    let mut records = Vec::from(changes.map(|change| Record::MirrorChanged { id, change }));
+    records.extend(changes.map(|change| Record::MirrorChanged { id, change }));
     records.extend(raise_leader_epochs(topic, topic.partitions.iter().map(|it| it.index)));
     let after = image.with_records(&records);
     records.extend(tracking::start(&after, after.topic(id).expect("it has not been deleted"), start)?);
@@ -123,6 +118,14 @@ pub(super) fn cancel(topic: &Topic, mirror: &TopicMirror) -> Vec<Record> {
     let mut records = vec![Record::MirrorChanged { id: topic.id, change: MirrorChange::Started(mirror) }];
     records.extend(raise_leader_epochs(topic, topic.partitions.iter().map(|it| it.index)));
     records
+}
+
+/// Keeps the shortest prefix of the return's steps, because the last one selects by name. Without stored settings, all of the source's
+/// count as changed.
+fn widened_tracking(topic: &Topic, start: &StartMirror) -> Arc<SourceTracking> {
+    let prefixes = topic.started_prefix().into_iter().chain(start.prefix.as_deref());
+    let prefix = prefixes.min_by_key(|prefix| prefix.len()).map(str::to_owned);
+    Arc::new(SourceTracking { prefix, ..SourceTracking::default() })
 }
 
 fn find_topic<'a>(image: &'a Image, start: &StartMirror) -> Result<&'a Topic> {

@@ -24,6 +24,13 @@ pub struct SourceTracking {
     pub settings: BTreeMap<String, String>,
 }
 
+impl Topic {
+    /// The prefix by which a start or a return selected the topic, until it is writable.
+    pub fn started_prefix(&self) -> Option<&str> {
+        self.active_mirror()?.tracking.as_ref()?.prefix.as_deref()
+    }
+}
+
 /// Returns the records that store a start's prefix, and that follow the settings which it has read.
 pub(super) fn start(image: &Image, topic: &Topic, request: &StartMirror) -> Result<Vec<Record>> {
     let Some(mirror) =

@@ -1,16 +1,18 @@
 //! The stored and sent forms of mirrors.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quire_protocol::rpc::controller::{self as sent, mirror_request::Body as SentBody};
 use quire_protocol::rpc::metadata::{self as stored, mirror_changed::Change, mirror_event::Event};
 use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, ProducerId, Timestamp, TopicId, TopicPartition};
 
 use super::{
-    Gap, Halt, HaltKind, MirrorChange, MirrorEvent, MirrorPoint, MirrorReport, MirrorRequest, MirrorState,
-    PartitionMirror, PointEnd, SourceTracking, StartMirror, TopicMirror, Truncation,
+    CopyNote, Gap, Halt, HaltKind, MirrorChange, MirrorEvent, MirrorPoint, MirrorReport, MirrorRequest,
+    MirrorState, PartitionMirror, PointEnd, Selection, SourceTracking, StartMirror, TopicMirror, Truncation,
 };
 use crate::controller::CreateTopic;
+use crate::controller::archive::HeadProposal;
 use crate::controller::records::{DecodeError, decode_topic_id};
 use crate::group::request::SourceOffset;
 
@@ -188,9 +190,26 @@ impl MirrorRequest {
         let body = match self {
             MirrorRequest::Start(start) => SentBody::Start(start.into_wire()),
             MirrorRequest::BeginReturn(start) => SentBody::BeginReturn(start.into_wire()),
-            MirrorRequest::FinishReturn { start, dropped } => {
+            MirrorRequest::FinishReturn { start, dropped, heads } => {
+                let heads = heads.iter().map(HeadProposal::to_wire).collect();
                 let (from, to) = dropped.iter().map(|it| (it.start.0, it.end.0)).unzip();
-                SentBody::FinishReturn(sent::FinishReturn { start: Some(start.into_wire()), from, to })
+                SentBody::FinishReturn(sent::FinishReturn { start: Some(start.into_wire()), from, to, heads })
+            }
+            MirrorRequest::Follow(selection) => SentBody::Follow(selection.to_stored()),
+            MirrorRequest::Unfollow { source, prefix } => {
+                SentBody::Unfollow(sent::Unfollow { source, prefix })
+            }
+            MirrorRequest::FollowCreation(start) => SentBody::FollowCreation(start.into_wire()),
+            MirrorRequest::FollowDeletion { id, keep_for } => {
+                SentBody::FollowDeletion(sent::FollowDeletion {
+                    topic_id: id.0.to_vec(),
+                    keep_ms: keep_for.as_millis() as u64,
+                })
+            }
+            MirrorRequest::FollowUndeletion(id) => SentBody::FollowUndeletion(id.0.to_vec()),
+            MirrorRequest::NoteCopies(note) => SentBody::NoteCopies(note.into_stored()),
+            MirrorRequest::CopyGroupSettings { group, settings, principal } => {
+                SentBody::CopyGroupSettings(sent::CopyGroupSettings { group, settings, principal })
             }
             MirrorRequest::StorePoints(points) => {
                 let topics = points.iter().map(|(id, point)| sent::TopicPoint {
@@ -226,7 +245,22 @@ impl MirrorRequest {
             SentBody::FinishReturn(it) => MirrorRequest::FinishReturn {
                 start: StartMirror::from_wire(it.start.ok_or(DecodeError::Field("start"))?)?,
                 dropped: it.from.into_iter().zip(it.to).map(|(from, to)| Offset(from)..Offset(to)).collect(),
+                heads: it.heads.into_iter().map(HeadProposal::from_wire).collect::<Result<_>>()?,
             },
+            SentBody::Follow(selection) => MirrorRequest::Follow(Selection::from_stored(selection)),
+            SentBody::Unfollow(sent::Unfollow { source, prefix }) => {
+                MirrorRequest::Unfollow { source, prefix }
+            }
+            SentBody::FollowCreation(start) => MirrorRequest::FollowCreation(StartMirror::from_wire(start)?),
+            SentBody::FollowDeletion(it) => MirrorRequest::FollowDeletion {
+                id: decode_topic_id(&it.topic_id)?,
+                keep_for: Duration::from_millis(it.keep_ms),
+            },
+            SentBody::FollowUndeletion(id) => MirrorRequest::FollowUndeletion(decode_topic_id(&id)?),
+            SentBody::NoteCopies(note) => MirrorRequest::NoteCopies(CopyNote::from_stored(note)?),
+            SentBody::CopyGroupSettings(sent::CopyGroupSettings { group, settings, principal }) => {
+                MirrorRequest::CopyGroupSettings { group, settings, principal }
+            }
             SentBody::StorePoints(it) => {
                 let points = it.topics.into_iter().map(|it| {
                     Ok((decode_topic_id(&it.topic_id)?, it.point.map(MirrorPoint::from_stored).transpose()?))

@@ -113,6 +113,7 @@ fn stored_settings_are_bounded() {
         ("quire.owner", &user),
         ("quire.copy.user", &user),
         ("quire.copy.host", &host),
+        ("quire.mirrored", ""),
     ]));
     let largest = Record::GroupConfigChanged { group: "g".repeat(limits::GROUP_ID_BYTES_MAX), overrides };
     assert!(largest.encode().len() < limits::GROUP_CONFIG_BYTES_MAX);

@@ -202,15 +202,15 @@ fn changes_that_would_break_the_copy_wait_for_the_promotion() {
 
 #[test]
 fn start_ends_only_the_halts_that_can_end() {
-    let mut cluster = Cluster::with_mirror(8);
+    let mut cluster = Cluster::with_mirror(9);
     assert!((0..).zip(HaltKind::ALL).all(|(index, kind)| cluster.report_mirror(index, 1, halt(kind))));
     assert!(!cluster.report_mirror(2, 1, halt(HaltKind::Trimmed)), "the first halt stays");
-    cluster.assert_refusal_says(cluster.promotion(&[5; 8], false), "has halted in partition 0");
+    cluster.assert_refusal_says(cluster.promotion(&[5; 9], false), "has halted in partition 0");
     for (accepts_gaps, halted, accepted) in [(false, 0..4, 0..0), (true, 2..4, 0..2)] {
         cluster.forward(&start(|it| it.accepts_gaps = accepts_gaps));
-        assert!((0..8).filter(|index| cluster.mirror_facts(*index).halt.is_some()).eq(halted));
+        assert!((0..9).filter(|index| cluster.mirror_facts(*index).halt.is_some()).eq(halted));
         assert!(
-            (0..8).filter(|index| cluster.mirror_facts(*index).accepted_at == Some(Offset(5))).eq(accepted)
+            (0..9).filter(|index| cluster.mirror_facts(*index).accepted_at == Some(Offset(5))).eq(accepted)
         );
     }
     assert!(!cluster.report_mirror(0, 1, halt(HaltKind::Trimmed)), "a late repetition is fenced");

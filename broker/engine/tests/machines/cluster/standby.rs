@@ -5,12 +5,15 @@ use std::time::Duration;
 
 use quire_engine::Time;
 use quire_engine::controller::Level;
+use quire_engine::controller::archive::HeadProposal;
 use quire_engine::controller::mirrors::{
-    Halt, HaltKind, MirrorEvent, MirrorPoint, MirrorReport, MirrorRequest, MirrorState, StartMirror,
-    TopicMirror, Truncation,
+    CopyNote, Halt, HaltKind, MirrorEvent, MirrorPoint, MirrorReport, MirrorRequest, MirrorState, Selection,
+    StartMirror, TopicMirror, Truncation,
 };
+use quire_engine::mirror::reconcile::{Addition, SourceTopics};
 use quire_engine::restore_point::{CopiedEnd, PointTracker};
 use quire_protocol::Offset;
+use quire_protocol::archive::{ArchiveHead, ObjectRef};
 use quire_protocol::cut::{CutOffset, Participants, PartitionCut, SourcePoint, TransactionLinks};
 
 use super::*;
@@ -295,8 +298,11 @@ fn a_return_is_read_only_before_it_drops_records_and_can_be_cancelled() {
         assert_eq!(standby.mirror(name).partition(PartitionIndex(0)).truncation, None);
     }
     assert!(standby.refusal(MirrorRequest::Start(start("in"))).contains("repeat 'quire mirror return'"));
-    let finish =
-        |name| MirrorRequest::FinishReturn { start: start(name), dropped: vec![Offset(7)..Offset(9)] };
+    let finish = |name| MirrorRequest::FinishReturn {
+        start: start(name),
+        dropped: vec![Offset(7)..Offset(9)],
+        heads: Vec::new(),
+    };
     standby.send(finish("in"));
     let (mirror, records) = (standby.mirror("in"), standby.cluster.log.len());
     assert!(mirror.state == MirrorState::Copying && mirror.has_returned);
@@ -309,4 +315,95 @@ fn a_return_is_read_only_before_it_drops_records_and_can_be_cancelled() {
     standby.promote("out", false);
     assert_eq!((standby.mirror("out").state, standby.mirror("out").topic_id), (MirrorState::Writable, None));
     assert!(standby.refusal(finish("out")).contains("is not returning"));
+}
+
+#[test]
+fn a_selection_follows_only_reported_deletions_and_ends_with_its_last_mirror() {
+    let mut standby = Standby::new();
+    let id = standby.id("in").topic;
+    let delete = |id, seconds| MirrorRequest::FollowDeletion { id, keep_for: Duration::from_secs(seconds) };
+    let empty =
+        SourceTopics { source: "primary".into(), cluster_id: "p-1".into(), ..SourceTopics::default() };
+    let mut reporting = empty.clone();
+    reporting.report.deleted.insert(source_id("in"));
+    assert_eq!(reporting.deletions(standby.cluster.image()).len(), 0, "nothing is selected");
+
+    standby.send(MirrorRequest::Follow(Selection {
+        source: "primary".into(),
+        cluster_id: "p-1".into(),
+        ..Selection::default()
+    }));
+    let other = SourceTopics { cluster_id: "p-2".into(), ..reporting.clone() };
+    assert_eq!(
+        [&empty, &other, &reporting].map(|source| source.deletions(standby.cluster.image()).len()),
+        [0, 0, 1]
+    );
+    assert!(standby.refusal(delete(id, 0)).contains("undelete_ms"));
+    standby.send(delete(id, 60));
+    assert!(standby.cluster.image().is_soft_deleted(id));
+
+    let listed = ["in", "new", "out"].map(|name| (name.to_owned(), Some(source_id(name))));
+    let additions = SourceTopics { listed: listed.into(), ..empty }.additions(standby.cluster.image());
+    assert_eq!(additions, [("in".to_owned(), Addition::Undelete(id)), ("new".to_owned(), Addition::Create)]);
+    standby.send(MirrorRequest::FollowUndeletion(id));
+    assert_eq!(standby.mirror("in").halts().count(), 0);
+
+    for name in TOPICS {
+        assert_eq!(standby.cluster.image().followed_selections().count(), 1);
+        standby.promote(name, false);
+    }
+    let records = standby.cluster.log.len();
+    standby.send(MirrorRequest::FollowCreation(start("new")));
+    standby.send(delete(id, 60));
+    assert_eq!(standby.cluster.log.len(), records, "a late round changes nothing");
+}
+
+#[test]
+fn a_source_reports_only_the_deletions_of_topics_that_it_had() {
+    let mut source = Standby::empty();
+    source.cluster.create_topic(small_topic("in"));
+    let ids = [source.id("in").topic, source_id("unknown")];
+    source.send(MirrorRequest::NoteCopies(CopyNote {
+        standby_id: "s-1".into(),
+        client: "mirror".into(),
+        topics: ids.into(),
+    }));
+    assert_eq!(ids.map(|id| source.cluster.image().name_of_deleted(id).is_some()), [false, false]);
+    source.cluster.request(Request::DeleteTopic { name: "in".into() });
+    assert_eq!(ids.map(|id| source.cluster.image().name_of_deleted(id).is_some()), [true, false]);
+}
+
+#[test]
+fn a_return_rewinds_the_archive_only_from_its_current_head() {
+    let mut standby = Standby::empty();
+    let config = [("remote.storage.enable", "true"), ("cleanup.policy", "compact")];
+    let config = config.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+    standby.cluster.request(Request::EnableArchive);
+    standby.cluster.create_topic(CreateTopic { config, ..small_topic("in") });
+    standby.send(MirrorRequest::BeginReturn(start("in")));
+    let partition = standby.id("in");
+    let leader_epoch = standby.cluster.partition(partition).leader_epoch;
+    let proposal = |generation, end| {
+        let manifest = Some(ObjectRef { name: "manifest".into(), hash: [0; 32] });
+        let head = ArchiveHead { generation, manifest, end: Offset(end), ..ArchiveHead::default() };
+        HeadProposal { partition, leader_epoch, head, is_adopted: false }
+    };
+    let catalog = || Request::CatalogStored { index: 1, cuts: vec![(partition, Offset(9))], cut_time: None };
+    standby.cluster.request(Request::CommitArchiveHeads(vec![proposal(1, 9)]));
+    standby.cluster.request(catalog());
+
+    for heads in [vec![], vec![proposal(1, 7)], vec![proposal(2, 8)], vec![proposal(2, 7)]] {
+        assert_eq!(standby.mirror("in").state, MirrorState::Returning);
+        assert_eq!(standby.cluster.image().stored_cut(partition), Some(Offset(9)));
+        standby.send(MirrorRequest::FinishReturn {
+            start: start("in"),
+            dropped: vec![Offset(7)..Offset(9)],
+            heads,
+        });
+    }
+    standby.cluster.request(catalog());
+    let image = standby.cluster.image();
+    assert_eq!(image.archive_head(partition).map(|head| head.end), Some(Offset(7)));
+    assert_eq!(image.stored_cut(partition), None, "compaction waits for the next point");
+    assert_eq!([9, 7].map(|end| image.was_rewound(partition, &proposal(1, end).head)), [true, false]);
 }

@@ -25,29 +25,47 @@ pub(super) async fn start(
         sent::ReturnStep::Begin => Some(ReturnStep::Begin),
         sent::ReturnStep::Finish => Some(ReturnStep::Finish),
     };
-    let sent::StartMirrorsRequest { topics, prefix, source, replicas, accepts_gaps, first_topic, .. } =
-        request;
+    let sent::StartMirrorsRequest {
+        topics,
+        prefix,
+        source,
+        replicas,
+        accepts_gaps,
+        first_topic,
+        follows,
+        ..
+    } = request;
     let topics = selection(topics, prefix);
-    let request = StartRequest { source, topics, first_topic, replicas, accepts_gaps, return_step };
+    let request = StartRequest { source, topics, first_topic, replicas, accepts_gaps, return_step, follows };
     let (started, next_topic) = mirrors::start(caller, request).await?;
-    let encode =
-        |StartedMirror { topic, partitions, is_new, resumed, notes, error, waiting_for, returning }| {
-            let returning = returning.iter().map(|it| sent::ReturningPartition {
-                unshared: it.unshared.iter().map(encode_range).collect(),
-                kept_to: it.dropped.start.0,
-            });
-            sent::StartedMirror {
-                topic,
-                partitions,
-                is_new,
-                resumed,
-                notes,
-                error,
-                waiting_for,
-                returning: returning.collect(),
-            }
-        };
-    Ok(sent::StartMirrorsResponse { topics: started.into_iter().map(encode).collect(), next_topic })
+    let encode = |StartedMirror {
+                      topic,
+                      partitions,
+                      is_new,
+                      resumed,
+                      notes,
+                      error,
+                      waiting_for,
+                      returning,
+                      is_deleted,
+                  }| {
+        let returning = returning.iter().map(|it| sent::ReturningPartition {
+            unshared: it.unshared.iter().map(encode_range).collect(),
+            kept_to: it.dropped.start.0,
+        });
+        sent::StartedMirror {
+            topic,
+            partitions,
+            is_new,
+            resumed,
+            notes,
+            error,
+            waiting_for,
+            returning: returning.collect(),
+            is_deleted,
+        }
+    };
+    Ok(sent::StartMirrorsResponse { topics: started.into_iter().map(encode).collect(), next_topic, follows })
 }
 
 pub(super) async fn describe(
@@ -96,7 +114,7 @@ fn selection(names: Vec<String>, prefix: String) -> TopicSelection {
 }
 
 fn encode_topic(status: TopicStatus) -> sent::MirroredTopic {
-    let TopicStatus { name, mirror, warning, partitions, failover_loss, point_delay } = status;
+    let TopicStatus { name, mirror, warning, partitions, failover_loss, point_delay, is_followed } = status;
     let state = match mirror.state {
         MirrorState::Returning => sent::MirrorState::Returning,
         MirrorState::Copying => sent::MirrorState::Copying,
@@ -120,6 +138,7 @@ fn encode_topic(status: TopicStatus) -> sent::MirroredTopic {
             delay: point_delay,
         }),
         failover_loss_ms: failover_loss.map(millis),
+        is_followed,
     }
 }
 

@@ -86,6 +86,7 @@ pub(super) async fn purge(caller: &Caller, request: DeleteTopicRequest) -> Resul
     let remains = deletion::purge(caller, &request.name).await?;
     Ok(DeleteTopicResponse {
         absent_brokers: remains.absent_brokers.iter().map(|id| id.0).collect(),
+        standbys: remains.standbys,
         is_archive_checked: remains.archive_clusters.is_some(),
         archive_clusters: remains.archive_clusters.unwrap_or_default(),
     })

@@ -213,6 +213,7 @@ impl CopyHistory {
             }
             HaltKind::TopicReplaced
             | HaltKind::TopicDeleted
+            | HaltKind::DeletionFollowed
             | HaltKind::OtherCluster
             | HaltKind::CompactionEnded => false,
         };

@@ -1,0 +1,220 @@
+//! The topics that a standby creates, deletes and undeletes as its source does.
+//!
+//! Each such change is checked against the stored selection, which ends in the same decision as the promotion of its last mirror. So a
+//! source that comes back after a failover changes nothing here.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quire_protocol::rpc::metadata as stored;
+use quire_protocol::topic_config::DELETION_PROTECTION;
+use quire_protocol::{Timestamp, TopicId};
+
+use super::decide::{self, check_count, refusal};
+use super::{Halt, HaltKind, MirrorChange, MirrorEvent, MirrorState, StartMirror, TopicMirror, tracking};
+use crate::Random;
+use crate::controller::image::{Image, Topic};
+use crate::controller::leadership::raise_leader_epochs;
+use crate::controller::refusal::Result;
+use crate::controller::undeletion::{self, LogOffsets, Undelete};
+use crate::controller::{Feature, Record, features, soft_deletion};
+
+const SELECTIONS_MAX: usize = 64;
+
+/// The topics of a source whose names have one prefix.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Selection {
+    /// The name of the source's section.
+    pub source: Arc<str>,
+    /// The source's cluster id.
+    pub cluster_id: Arc<str>,
+    /// Empty for all topics.
+    pub prefix: Arc<str>,
+    /// The replica count of new mirrors; `None` is the cluster's default.
+    pub replicas: Option<u32>,
+    /// Whether a promotion has ended the selection. It stays, so that the source's return takes it over.
+    pub is_promoted: bool,
+}
+
+impl Image {
+    /// All selections, with the promoted ones.
+    pub fn selections(&self) -> &[Selection] {
+        &self.selections
+    }
+
+    /// The selections that this cluster follows.
+    pub fn followed_selections(&self) -> impl Iterator<Item = &Selection> {
+        self.selections.iter().filter(|selection| !selection.is_promoted)
+    }
+
+    /// Returns the narrowest followed selection that has this topic of a source.
+    pub fn selection_of(&self, source: &str, cluster_id: &str, name: &str) -> Option<&Selection> {
+        let matching = self
+            .followed_selections()
+            .filter(|selection| selection.is_of(source, cluster_id) && name.starts_with(&*selection.prefix));
+        matching.max_by_key(|selection| selection.prefix.len())
+    }
+
+    /// Returns the topic's mirror, if it is deleted and undeleted with the source's topic.
+    pub fn followed_mirror<'a>(&self, topic: &'a Topic) -> Option<&'a TopicMirror> {
+        let mirror = topic.mirror.as_deref().filter(|mirror| mirror.state == MirrorState::Copying)?;
+        self.selection_of(&mirror.source, &mirror.cluster_id, &topic.name).and(Some(mirror))
+    }
+}
+
+impl TopicMirror {
+    /// Whether the topic was deleted with the source's, and has not been copied since. An operator may have undeleted it.
+    pub fn was_deleted_with_source(&self) -> bool {
+        self.halts().any(|(_, halt)| halt.kind == HaltKind::DeletionFollowed)
+    }
+}
+
+impl Selection {
+    /// Whether the selection is for this cluster under this name.
+    pub fn is_of(&self, source: &str, cluster_id: &str) -> bool {
+        *self.source == *source && *self.cluster_id == *cluster_id
+    }
+
+    pub(in crate::controller) fn to_stored(&self) -> stored::MirrorSelection {
+        stored::MirrorSelection {
+            source: self.source.to_string(),
+            cluster_id: self.cluster_id.to_string(),
+            prefix: self.prefix.to_string(),
+            replicas: self.replicas,
+            is_promoted: self.is_promoted,
+        }
+    }
+
+    pub(in crate::controller) fn from_stored(stored: stored::MirrorSelection) -> Selection {
+        Selection {
+            source: stored.source.into(),
+            cluster_id: stored.cluster_id.into(),
+            prefix: stored.prefix.into(),
+            replicas: stored.replicas,
+            is_promoted: stored.is_promoted,
+        }
+    }
+}
+
+pub(super) fn follow(image: &Image, selection: Selection) -> Result<Vec<Record>> {
+    let mut all = image.selections.clone();
+    match all.iter_mut().find(|other| other.source == selection.source && other.prefix == selection.prefix) {
+        Some(earlier) => {
+            *earlier = Selection { replicas: selection.replicas.or(earlier.replicas), ..selection }
+        }
+        None => all.push(selection),
+    }
+    check_count(all.len(), "prefixes that mirrors follow or have followed", SELECTIONS_MAX)?;
+
+    let mut records = features::raise_level(image, Feature::FollowingStandby.level())?;
+    records.extend(replace(image, all));
+    Ok(records)
+}
+
+pub(super) fn unfollow(image: &Image, source: &str, prefix: &str) -> Result<Vec<Record>> {
+    let mut all = image.selections.clone();
+    all.retain(|selection| *selection.source != *source || !selection.prefix.starts_with(prefix));
+    let is_wider = |other: &Selection| {
+        !other.is_promoted && *other.source == *source && prefix.starts_with(&*other.prefix)
+    };
+    if all.iter().any(is_wider) {
+        return Err(refusal(
+            &format!("{prefix}*"),
+            "is part of a wider selection, which can only be turned off as a whole",
+        ));
+    }
+    Ok(Vec::from_iter(replace(image, all)))
+}
+
+/// Ends the selections whose last mirror was promoted between the images, and all those of a source whose last mirror was.
+pub(super) fn end_promoted(before: &Image, after: &Image) -> Option<Record> {
+    let mut all = after.selections.clone();
+    for selection in &mut all {
+        let has_ended = |prefix: &str| {
+            has_unpromoted(before, &selection.source, prefix)
+                && !has_unpromoted(after, &selection.source, prefix)
+        };
+        selection.is_promoted |= has_ended(&selection.prefix) || has_ended("");
+    }
+    replace(after, all)
+}
+
+pub(super) fn create(
+    image: &Image,
+    now: Timestamp,
+    random: &mut dyn Random,
+    mut start: StartMirror,
+) -> Result<Vec<Record>> {
+    let name = &start.topic.name;
+    let (Some(selection), None) =
+        (image.selection_of(&start.source, &start.cluster_id, name), image.topic_named(name))
+    else {
+        return Ok(Vec::new());
+    };
+    start.topic.replicas = selection.replicas;
+    start.prefix = Some(selection.prefix.to_string());
+    let decided =
+        soft_deletion::make_room_for(image, |image| Ok(((), decide::start(image, now, random, &start)?)));
+    decided.map(|((), records)| records)
+}
+
+/// Soft-deletes a mirror. Its halts distinguish it from one that an operator has deleted to get a new copy.
+pub(super) fn delete(image: &Image, now: Timestamp, id: TopicId, keep_for: Duration) -> Result<Vec<Record>> {
+    let Some(topic) = image.topic(id) else { return Ok(Vec::new()) };
+    let Some(mirror) = image.followed_mirror(topic) else { return Ok(Vec::new()) };
+    if keep_for.is_zero() {
+        return Err(refusal(&topic.name, "could not be undeleted, because broker.undelete_ms is 0"));
+    }
+
+    // The source has lifted its protection, maybe too briefly for the mirror to notice. One that was set here stays.
+    let mut settings = mirror.tracking.as_ref().map(|tracking| tracking.settings.clone()).unwrap_or_default();
+    settings.remove(DELETION_PROTECTION);
+    let mut records = tracking::follow(image, topic, mirror, settings)?;
+
+    let indexes = topic.partitions.iter().map(|partition| partition.index);
+    let intact = indexes
+        .filter(|index| mirror.partition(*index).halt.as_ref().is_none_or(|halt| halt.kind.is_deletion()));
+    let halts = intact.map(|index| {
+        let offset = mirror.point.as_ref().map(|point| point.partition(index).end).unwrap_or_default();
+        let message = "the source's topic was deleted. To keep this copy: quire mirror promote TOPIC --force"
+            .to_owned();
+        (index, MirrorEvent::Halted(Halt { kind: HaltKind::DeletionFollowed, offset, message }))
+    });
+    let changes = [MirrorChange::Reported(halts.collect()), MirrorChange::Point(None)];
+    records.extend(changes.map(|change| Record::MirrorChanged { id, change }));
+
+    let (_, deletion) =
+        soft_deletion::soft_delete(&image.with_records(&records), now, &topic.name, keep_for, None)?;
+    records.extend(deletion);
+    Ok(records)
+}
+
+/// Resumes a mirror whose topic the source has undeleted, and undeletes it if necessary.
+pub(super) fn undelete(
+    image: &Image,
+    now: Timestamp,
+    random: &mut dyn Random,
+    id: TopicId,
+) -> Result<Vec<Record>> {
+    let Some(topic) = image.replicated_topic(id) else { return Ok(Vec::new()) };
+    let Some(mirror) = image.followed_mirror(topic) else { return Ok(Vec::new()) };
+    let resumed =
+        Vec::from_iter(mirror.halts().filter(|(_, halt)| halt.kind.is_deletion()).map(|(index, _)| index));
+    let Some(fence) = raise_leader_epochs(topic, resumed.iter().copied()) else { return Ok(Vec::new()) };
+    let mut records = vec![Record::MirrorChanged { id, change: MirrorChange::Resumed(resumed) }, fence];
+
+    let request = Undelete { id, name: topic.name.to_string(), set_aside: None, offsets: LogOffsets::new() };
+    records.extend(undeletion::undelete(&image.with_records(&records), now, random, request)?);
+    Ok(records)
+}
+
+fn has_unpromoted(image: &Image, source: &str, prefix: &str) -> bool {
+    let topics = image.mirrored_topics().filter(|topic| topic.name.starts_with(prefix));
+    topics
+        .flat_map(|topic| &topic.mirror)
+        .any(|mirror| *mirror.source == *source && mirror.state <= MirrorState::Copying)
+}
+
+fn replace(image: &Image, all: Vec<Selection>) -> Option<Record> {
+    (all != image.selections).then_some(Record::SelectionsChanged(all))
+}

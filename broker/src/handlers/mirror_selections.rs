@@ -1,0 +1,97 @@
+//! The steps of a start or a return that concern the followed selections. Their caller has authorized the request.
+
+use quire_engine::controller::mirrors::{MirrorRequest, Selection};
+use quire_engine::controller::{Feature, Request};
+use quire_engine::mirror::reconcile::SourceTopics;
+use quire_shard::error::{RequestError, Result};
+
+use super::caller::Caller;
+use super::{deletion, topics};
+use crate::mirror::start::StartRequest;
+
+/// Removes the request's selections. This needs no source, which may be lost.
+pub(super) async fn unfollow(caller: &Caller, request: &StartRequest) -> Result<()> {
+    let prefix = required_prefix(request)?.to_owned();
+    if caller.image().is_enabled(Feature::FollowingStandby) {
+        topics::propose(
+            caller,
+            Request::Mirror(MirrorRequest::Unfollow { source: request.source.clone(), prefix }),
+        )
+        .await?;
+    }
+    Ok(())
+}
+
+/// Stores the request's selection, and frees the names of the topics that the source has replaced.
+pub(super) async fn follow(caller: &Caller, request: &StartRequest) -> Result<()> {
+    let admin = &caller.context.features.mirrors;
+    let prefix = required_prefix(request)?;
+    topics::decide_on_copy(&caller.context, Request::enable_feature(Feature::FollowingStandby))?;
+    let (_, source) = admin.read_topics(&request.source).await?;
+    store(caller, &source, prefix, request.replicas).await?;
+    // The status reports the failures.
+    admin.follow_deletions(&source).await;
+    Ok(())
+}
+
+/// Before a return, soft-deletes the topics that the source followed, promoted and then deleted. Returns their names.
+pub(super) async fn delete_outlived(
+    caller: &Caller,
+    request: &StartRequest,
+    source: &SourceTopics,
+) -> Result<Vec<String>> {
+    let image = caller.image();
+    if deletion::undelete_time(&caller.context).is_zero() {
+        return Ok(Vec::new());
+    }
+
+    let was_followed =
+        |name: &str| source.report.promoted_prefixes.iter().any(|prefix| name.starts_with(prefix));
+    let outlived =
+        image.topics().filter(|topic| source.has_deleted_successor(topic) && !topic.is_protected());
+    let mut names = Vec::from_iter(outlived.map(|topic| topic.name.to_string()));
+    names.retain(|name| request.topics.contains(name) && was_followed(name));
+    for name in &names {
+        deletion::delete(caller, name).await?;
+    }
+    Ok(names)
+}
+
+/// After a return has begun, follows the source as it had followed this cluster.
+pub(super) async fn take_over(caller: &Caller, request: &StartRequest, source: &SourceTopics) -> Result<()> {
+    let image = caller.image();
+    let Some(requested) = request.topics.prefix() else { return Ok(()) };
+    // On the cluster that serves the applications, every topic refuses the return.
+    if !image.supports(Feature::FollowingStandby) || source.selected_prefixes(&image).is_empty() {
+        return Ok(());
+    }
+
+    for followed in &source.report.promoted_prefixes {
+        let narrower = if followed.starts_with(requested) { followed.as_str() } else { requested };
+        if narrower.starts_with(followed)
+            && image.selection_of(&source.source, &source.cluster_id, narrower).is_none()
+        {
+            store(caller, source, narrower, None).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn store(caller: &Caller, source: &SourceTopics, prefix: &str, replicas: Option<u32>) -> Result<()> {
+    let selection = Selection {
+        source: source.source.as_str().into(),
+        cluster_id: source.cluster_id.as_str().into(),
+        prefix: prefix.into(),
+        replicas,
+        is_promoted: false,
+    };
+    topics::propose(caller, Request::Mirror(MirrorRequest::Follow(selection))).await?;
+    Ok(())
+}
+
+fn required_prefix(request: &StartRequest) -> Result<&str> {
+    request
+        .topics
+        .prefix()
+        .ok_or_else(|| RequestError::invalid("only all topics or a prefix can be followed"))
+}

@@ -1,0 +1,114 @@
+//! A standby's topics while its source creates, deletes and undeletes them, in both directions of a failover.
+
+use quire_test_support::block_until;
+
+use crate::site::{Site, assert_contains};
+
+/// Returns a primary with these topics besides `t`, and its standby. Each is the other's source.
+fn start_pair(topics: &[&str], flags: &str) -> (Site, Site) {
+    let (primary, standby) = Site::pair();
+    standby.admit_mirrors();
+    for topic in topics {
+        create(&primary, topic, "old");
+    }
+    standby.run(&format!("mirror start old {flags}"));
+    standby.run("mirror status --wait");
+    primary.configure(Some(&standby.kafka));
+    (primary, standby)
+}
+
+fn create(site: &Site, topic: &str, value: &str) {
+    site.run(&format!("topic create {topic} --partitions 1"));
+    site.run(&format!("produce {topic} {value}"));
+}
+
+fn has_topic(site: &Site, topic: &str) -> bool {
+    site.run("topic list").split_whitespace().any(|word| word == topic)
+}
+
+fn fail_over(primary: &mut Site, standby: &Site) {
+    standby.run("mirror promote --all");
+    primary.broker = None;
+    primary.resume();
+}
+
+#[test]
+fn a_standby_follows_replacements_and_undeletions_but_no_lost_permission() {
+    let (primary, standby) = start_pair(&["replaced", "hidden", "guarded"], "--all --follow");
+    primary.run("topic alter guarded --config deletion.protection.enable=true");
+    primary.run("acl add anonymous describe --topic hidden --deny");
+    primary.run("topic delete replaced --yes");
+    create(&primary, "replaced", "new");
+    standby.await_output("consume replaced", "new");
+    assert_eq!(standby.run("consume hidden"), "old\n");
+
+    primary.run("acl remove anonymous describe --topic hidden --deny");
+    primary.run("topic undelete replaced --set-aside");
+    primary.run("produce replaced again");
+    standby.await_output("consume replaced", "old\nagain\n");
+
+    primary.run("topic alter guarded --config deletion.protection.enable=false");
+    primary.run("topic delete guarded --yes");
+    create(&primary, "last", "new");
+    standby.run("mirror promote --all");
+    standby.run("produce last here");
+    assert_eq!(standby.run("consume last"), "new\nhere\n");
+    assert!(!has_topic(&standby, "guarded"));
+}
+
+#[test]
+fn a_purge_names_the_standby_which_can_still_undelete_the_topic() {
+    let (primary, mut standby) = start_pair(&["customers"], "--all --follow");
+    standby.broker = None;
+    let (report, notes) = primary.output("topic delete customers t --purge --yes", 0);
+    assert_contains(&(report + &notes), &["the standby cluster", "quire topic delete customers --purge"]);
+    standby.resume();
+    block_until("both are deleted", || !has_topic(&standby, "customers") && !has_topic(&standby, "t"));
+
+    // The selection has outlived its mirrors, and leaves an operator's undeletion alone.
+    standby.run("topic undelete customers");
+    create(&primary, "later", "new");
+    standby.await_output("consume later", "new");
+    standby.run("mirror promote customers --force --yes");
+    assert_eq!(standby.run("consume customers"), "old\n");
+
+    standby.run("mirror start old --all --no-follow");
+    create(&primary, "ignored", "new");
+    standby.await_output("mirror status", "quire mirror start old ignored");
+}
+
+#[test]
+fn a_return_takes_the_selection_over() {
+    let (mut primary, standby) = start_pair(&["replaced", "deleted"], "--all --follow");
+    fail_over(&mut primary, &standby);
+    standby.run("topic delete replaced deleted --yes");
+    create(&standby, "replaced", "new");
+    let (_, notes) = primary.output("mirror return old --all --save lost --yes", 0);
+    assert_contains(&notes, &["deleted: deleted, as at old"]);
+
+    create(&standby, "invoices", "new");
+    primary.await_output("consume invoices", "new");
+    primary.run("mirror promote --all");
+    assert_eq!(primary.run("consume replaced"), "new\n");
+    assert!(!has_topic(&primary, "deleted"));
+}
+
+#[test]
+fn a_failback_refuses_to_leave_topics_behind_or_stale() {
+    let (mut primary, standby) = start_pair(&["guarded", "purged", "replaced"], "--all");
+    fail_over(&mut primary, &standby);
+    primary.run("topic alter guarded --config deletion.protection.enable=true");
+    standby.run("topic delete replaced purged --purge --yes");
+    create(&standby, "replaced", "new");
+    primary.output("mirror return old --all --save lost --yes", 1);
+    create(&standby, "invoices", "new");
+    let (_, error) = primary.output("mirror promote --all", 1);
+    assert_contains(&error, &["\"guarded\" is stale", "invoices, purged, replaced"]);
+    primary.await_output("mirror status", "quire mirror start old invoices");
+
+    primary.run("topic alter guarded --config deletion.protection.enable=false");
+    primary.run("topic delete replaced purged --yes");
+    primary.run("mirror return old --all --save lost --yes");
+    primary.run("mirror promote --all");
+    assert_eq!(primary.run("consume invoices"), "new\n");
+}
