@@ -33,6 +33,8 @@ def full(remedy: str) -> Callable[[Topic, Random], Iterator[None]]:
             crash(topic, cluster, random)
             check_reads(topic, name, ends)
 
+            # A start frees preallocated space, which the producer takes too.
+            fill(topic, name, Random(random.random()))
             follow_advice(topic, cluster, remedy)
             until_success(topic, "cluster", "status")
             until_success(topic, "cluster", "ready", "--wait", "1m")
