@@ -57,6 +57,7 @@ pub(crate) async fn start(
     let began = Instant::now();
     if request.follows == Some(false) {
         mirror_selections::unfollow(caller, &request).await?;
+        return Ok((Vec::new(), None));
     }
     let metadata = admin.select_source_topics(&request).await?;
     if request.follows == Some(true) && request.first_topic.is_empty() {
@@ -98,7 +99,13 @@ async fn start_page(
             break;
         }
     }
-    admin.announce_copies(&request.source, &names[..started.len()]).await;
+    // A note ends the source's rollback to 0.1.4, which a start that changes nothing must not do.
+    if request.follows == Some(true)
+        || request.return_step.is_some()
+        || started.iter().any(|mirror| mirror.is_new)
+    {
+        admin.announce_copies(&request.source, &names[..started.len()]).await;
+    }
     let next = names.get(started.len()).cloned();
     Ok((started, next))
 }

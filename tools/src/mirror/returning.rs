@@ -65,7 +65,10 @@ struct Saved {
 
 pub(super) async fn run(client: &Client, args: &ReturnArgs) -> Result<Exit, Failure> {
     if !args.yes {
-        let question = format!("make the topics read-only, and then mirrors of \"{}\"?", args.source);
+        let question = format!(
+            "make the topics read-only, and then mirrors of \"{}\"? Followed topics that it has deleted are deleted here too.",
+            args.source
+        );
         question::require_confirmation(&question, "nothing changed")?;
     }
     fs::create_dir_all(&args.save).map_err(|error| cannot_save(&args.save, &error))?;
@@ -104,7 +107,7 @@ async fn repeat(
         let mut topics = waiting.retry(&step).await?;
         for deleted in topics.extract_if(.., |topic| topic.is_deleted) {
             output::note(&format!(
-                "{}: deleted, as at {}; quire topic list --deleted shows how long it is kept",
+                "{}: deleted, as at {}, without saving records that a failover lost; quire topic list --deleted shows how long it is kept",
                 deleted.topic, args.source
             ));
         }

@@ -68,6 +68,8 @@ pub(super) async fn run(client: &Client, args: &StartArgs) -> Result<Exit, Failu
                 "resumed": it.resumed, "notes": it.notes, "error": it.error,
             }))?;
         }
+    } else if args.no_follow {
+        output::note("new and deleted topics are not followed; the mirrors continue");
     } else if !running.is_empty() || started.is_empty() {
         output::print(&format_started(&args.source, running.clone()))?;
         if args.follow {

@@ -112,3 +112,25 @@ fn a_failback_refuses_to_leave_topics_behind_or_stale() {
     primary.run("mirror promote --all");
     assert_eq!(primary.run("consume invoices"), "new\n");
 }
+
+#[test]
+fn the_purge_of_a_returned_topic_does_not_advise_erasing_its_source() {
+    let (mut primary, standby) = start_pair(&["orders"], "--all");
+    fail_over(&mut primary, &standby);
+    primary.run("mirror return old --all --save lost --yes");
+
+    let (report, notes) = primary.output("topic delete orders --purge --yes", 0);
+    let text = report + &notes;
+    assert!(text.contains("was mirrored from") && !text.contains("the standby cluster"), "{text}");
+}
+
+#[test]
+fn a_promoted_topic_stays_deleted_while_others_are_followed() {
+    let (primary, standby) = start_pair(&["moved"], "--all --follow");
+    standby.run("mirror promote moved");
+    standby.run("topic delete moved --yes");
+
+    create(&primary, "later", "new");
+    standby.await_output("consume later", "new");
+    assert!(!has_topic(&standby, "moved"));
+}

@@ -82,8 +82,10 @@ impl SourceTopics {
 
     /// Returns the followed mirrors whose topics the source has deleted. One that an operator has undeleted here stays.
     pub fn deletions(&self, image: &Image) -> Vec<Arc<Topic>> {
+        // The report may come from a broker that has not applied an undeletion yet.
+        let listed = BTreeSet::from_iter(self.listed.values().flatten());
         let is_due = |mirror: &TopicMirror| {
-            mirror.topic_id.is_some_and(|id| self.report.deleted.contains(&id))
+            mirror.topic_id.is_some_and(|id| self.report.deleted.contains(&id) && !listed.contains(&id))
                 && !mirror.was_deleted_with_source()
         };
         self.mirrors(image)
@@ -104,7 +106,15 @@ impl SourceTopics {
         });
         let paused = BTreeMap::from_iter(paused);
 
-        let followed = self.originals().filter(|(name, _)| self.is_followed(image, name));
+        // The applications of a promoted topic run here, so its deletion must not bring the source's records back.
+        let deleted = image.soft_deleted_topics().filter_map(|topic| topic.mirror.as_deref());
+        let promoted =
+            deleted.filter(|mirror| mirror.state == MirrorState::Writable && self.is_source_of(mirror));
+        let promoted = BTreeSet::from_iter(promoted.filter_map(|mirror| mirror.topic_id));
+
+        let followed = self.originals().filter(|(name, id)| {
+            self.is_followed(image, name) && id.is_none_or(|id| !promoted.contains(&id))
+        });
         let additions = followed.filter_map(|(name, id)| match id.and_then(|id| paused.get(&id)) {
             Some(local) => Some((name.clone(), Addition::Undelete(*local))),
             None => image.topic_named(name).is_none().then(|| (name.clone(), Addition::Create)),
@@ -120,7 +130,7 @@ impl SourceTopics {
             let omission = match mirror {
                 Some(mirror) if mirror.state != MirrorState::Writable => return None,
                 _ if self.successors(topic).any(|copy| Some(copy.id) == id) => Omission::NotReturned,
-                Some(mirror) if mirror.topic_id.is_none() || mirror.topic_id == id => return None,
+                Some(mirror) if mirror.topic_id == id => return None,
                 _ => Omission::NameTaken,
             };
             Some((name.clone(), omission))

@@ -69,6 +69,7 @@ impl Image {
                 });
             }
             Record::MirrorChanged { id, change } => {
+                self.forget_promoted_standby(*id, change);
                 return self.change_topic(*id, |topic| {
                     Arc::make_mut(topic.mirror.get_or_insert_default()).apply(change);
                     Ok(())

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use quire_protocol::rpc::metadata as stored;
 use quire_protocol::{Timestamp, TopicId};
 
+use super::MirrorChange;
 use super::decide::check_count;
 use crate::controller::image::{Image, Topic};
 use crate::controller::records::{DecodeError, decode_topic_id};
@@ -61,6 +62,19 @@ impl Image {
         match self.replicated_topic(self.translate_id(public_id)) {
             Some(topic) => topic.soft_deletion.is_some().then_some(&topic.name),
             None => self.copied_topics.get(&public_id).map(|copied| &copied.name),
+        }
+    }
+
+    /// A topic that returns copies its former standby. A purge must not advise erasing the topic there.
+    pub(in crate::controller) fn forget_promoted_standby(&mut self, id: TopicId, change: &MirrorChange) {
+        if matches!(change, MirrorChange::Returned(_))
+            && let Some(topic) = self.topic(id).cloned()
+            && let Some(mirror) = &topic.mirror
+            && let Some(copied) = self.copied_topics.get(&topic.public_id())
+        {
+            let mut copied = CopiedTopic::clone(copied);
+            copied.standbys.remove(&*mirror.cluster_id);
+            self.copied_topics.insert(topic.public_id(), Arc::new(copied));
         }
     }
 

@@ -171,9 +171,17 @@ pub(super) fn delete(image: &Image, now: Timestamp, id: TopicId, keep_for: Durat
     settings.remove(DELETION_PROTECTION);
     let mut records = tracking::follow(image, topic, mirror, settings)?;
 
-    let indexes = topic.partitions.iter().map(|partition| partition.index);
+    let indexes = Vec::from_iter(topic.partitions.iter().map(|partition| partition.index));
     let intact = indexes
+        .into_iter()
         .filter(|index| mirror.partition(*index).halt.as_ref().is_none_or(|halt| halt.kind.is_deletion()));
+    if intact.clone().next().is_none() {
+        return Err(refusal(
+            &topic.name,
+            "has halted in every partition, and may have records that the source lost",
+        ));
+    }
+
     let halts = intact.map(|index| {
         let offset = mirror.point.as_ref().map(|point| point.partition(index).end).unwrap_or_default();
         let message = "the source's topic was deleted. To keep this copy: quire mirror promote TOPIC --force"
