@@ -26,7 +26,7 @@ const GROWTH_BYTES: u64 = 256 * 1024;
 const MAGIC: [u8; 4] = *b"QJRN";
 const FILE_PREFIX: &str = "journal-";
 /// The high bits of the id of a ring that keeps a marker and a spare block. Release 0.1.4 keeps neither, and draws all bits.
-const ID_TAG: u64 = 0x51_4a_32;
+const ID_TAG: u64 = 0x0051_4a32;
 const ID_RANDOM_BITS: u32 = 40;
 
 #[derive(Debug)]
