@@ -23,15 +23,19 @@ UNCOMPACTED = [*(writer.__name__ for writer in WRITERS), "clicks", "transfers"]
 
 @contextlib.contextmanager
 def second_cluster(first: MirrorCluster, delay_seconds: float = DELAY_SECONDS) -> Iterator[MirrorCluster]:
-    """Each cluster is a source of the other, under the names `first` and `second`."""
     with MirrorCluster(first.folder.with_name(f"{first.folder.name}-second")) as second:
-        for cluster in (first, second):
-            cluster.link.delay_seconds = delay_seconds
-            cluster.add_user(USER)
-            cluster.side.add_acls(USER, *LEAST_PERMISSIONS)
-        first.add_sources(second=second.section())
-        second.add_sources(first=first.section())
+        link(first, second, delay_seconds)
         yield second
+
+
+def link(first: MirrorCluster, second: MirrorCluster, delay_seconds: float = DELAY_SECONDS) -> None:
+    """Each cluster is a source of the other, under the names `first` and `second`."""
+    for cluster in (first, second):
+        cluster.link.delay_seconds = delay_seconds
+        cluster.add_user(USER)
+        cluster.side.add_acls(USER, *LEAST_PERMISSIONS)
+    first.add_sources(second=second.section())
+    second.add_sources(first=first.section())
 
 
 def install_streams() -> list[object]:

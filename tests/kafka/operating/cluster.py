@@ -5,6 +5,7 @@ from pathlib import Path
 
 from harness.processes import SECONDS_MAX, reserve_address
 from harness.quire import Cluster
+from moving.mirrors import MirrorCluster
 
 
 class DefaultCluster(Cluster):
@@ -50,3 +51,10 @@ class DefaultCluster(Cluster):
         shutil.rmtree(data)
         data.mkdir(0o700)
         self.launch(number, "--join", self.native_address(min(self.processes)), "--token", token)
+
+
+class LinkedCluster(DefaultCluster, MirrorCluster):
+    """Another cluster can follow this one, over a link that can be cut."""
+
+    def listeners(self) -> dict[str, dict[str, str]]:
+        return MirrorCluster.listeners(self)

@@ -6,7 +6,7 @@ Every record has a value of its own, which identifies it. Times are seconds of t
 import math
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 # A broker applies a deletion later than the controller, and accepts records until then.
 METADATA_LAG_SECONDS_MAX = 10
@@ -17,6 +17,10 @@ class Stored(NamedTuple):
     partition: int
     offset: int
     value: str
+
+    @staticmethod
+    def of(row: Any) -> "Stored":
+        return Stored(row["partition"], row["offset"], row["value"])
 
 
 class Acknowledged(NamedTuple):
@@ -79,6 +83,14 @@ class Progress:
         self.positions.clear()
         self.resume()
 
+    def fail_over(self, committed: Mapping[int, int]) -> None:
+        """A group continues at its copied offsets, because new records reuse those of lost ones. It skips nothing."""
+        for partition, position in list(self.positions.items()):
+            if partition not in committed:
+                del self.positions[partition]
+            elif committed[partition] < position.offset:
+                self.positions[partition] = Position(committed[partition])
+
     def unreceived(self, records: Iterable[Stored]) -> Iterator[Stored]:
         for record in records:
             position = self.positions.get(record.partition)
@@ -128,6 +140,13 @@ class Ledger:
         self.log_starts = {}
         for group in self.groups.values():
             group.positions.clear()
+
+    def lose(self, kept: Iterable[Stored], *, since: float) -> list[Stored]:
+        """A forced promotion may lose the newest records. Returns them."""
+        lost = [write.record for write in self.missing(kept, math.inf) if write.acknowledged_at >= since]
+        for record in lost:
+            del self.acknowledged[record.value]
+        return lost
 
     def acknowledged_before(self, time: float) -> list[Acknowledged]:
         return [write for write in list(self.acknowledged.values()) if write.acknowledged_at < time]

@@ -15,6 +15,7 @@ from .topic import Topic, in_parallel
 
 KINDS_PER_SEED = 5
 OPEN_CHORES_MAX = 3
+FAILOVERS = ["planned", "forced"]
 
 
 class Kind(NamedTuple):
@@ -77,6 +78,17 @@ def draw_kinds(seed: int, has_disks: bool) -> list[str]:
     random = Random(f"kinds {seed}")
     kinds = random.sample(list(KINDS), KINDS_PER_SEED)
     return [*random.sample(list(FULL_KINDS), len(FULL_KINDS)), "slow", *kinds] if has_disks else kinds
+
+
+def draw_failovers(seed: int) -> list[str]:
+    """Every second one is a failback."""
+    random = Random(f"failovers {seed}")
+    return random.sample(FAILOVERS * 2, 3)
+
+
+def spread(chores: list[Chore], periods: int, random: Random) -> list[list[Chore]]:
+    drawn = random.choices(range(periods), k=len(chores))
+    return [[chore for chore, its_period in zip(chores, drawn) if its_period == period] for period in range(periods)]
 
 
 def draw_chores(kinds: list[str], count: int, all_topics: list[Topic], random: Random) -> list[Chore]:

@@ -16,7 +16,7 @@ import threading
 import time
 from dataclasses import dataclass, field
 
-from harness.processes import start
+from harness.processes import kill, start
 from harness.quire import Quire
 
 from .ledger import Ledger, Progress, Stored
@@ -26,6 +26,7 @@ from .transcript import Transcript
 class Service:
     def __init__(self, library: str, command: list[object], quire: Quire, transcript: Transcript) -> None:
         self.library = library
+        self.command = command
         self.transcript = transcript
         self.members: dict[str, Member] = {}
         self.ledger_of_value: dict[str, Ledger] = {}
@@ -33,8 +34,19 @@ class Service:
         self.failures: dict[str, str] = {}
 
         self.log = quire.folder / f"{library}.log"
-        self.process = start([*command, quire.address], self.log, stdout=subprocess.PIPE, env=quire.env)
-        threading.Thread(target=self.read, daemon=True).start()
+        self.launch(quire)
+
+    def launch(self, quire: Quire) -> None:
+        self.process = start([*self.command, quire.address], self.log, stdout=subprocess.PIPE, env=quire.env)
+        self.reader = threading.Thread(target=self.read, daemon=True)
+        self.reader.start()
+
+    def kill(self) -> None:
+        kill(self.process)
+        self.reader.join()
+        for member in self.members.values():
+            member.should_run = False
+            member.end("")
 
     def send(self, topic: str, ledger: Ledger, key: str) -> str:
         """Returns the record's value."""

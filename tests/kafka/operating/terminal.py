@@ -84,7 +84,8 @@ def insist(attempt: Attempt, has_happened: Callable[[], object] = lambda: False)
 
 
 class Terminal:
-    def __init__(self, quire: Quire, transcript: Transcript) -> None:
+    def __init__(self, quire: Quire, transcript: Transcript, prompt: str = "") -> None:
+        self.prompt = prompt
         self.quire = quire
         self.transcript = transcript
 
@@ -125,10 +126,10 @@ class Terminal:
         return insist(attempt).rows
 
     def read(self, topic: str) -> list[Stored]:
-        return sorted(Stored(row["partition"], row["offset"], row["value"]) for row in self.query("consume", topic, "--no-follow"))
+        return sorted(map(Stored.of, self.query("consume", topic, "--no-follow")))
 
     def topic_ids(self) -> dict[str, str]:
-        return {row["name"]: row["id"] for row in self.query("topic", "list")}
+        return {row["name"]: row["id"] for row in self.query("topic", "list") if not row["name"].startswith("__")}
 
     def deleted_ids(self, topic: str) -> list[str]:
         """The oldest comes first."""
@@ -163,5 +164,5 @@ class Terminal:
     def enter(self, result: Result, began: float) -> Result:
         outcome = "Ctrl-C" if result.code in INTERRUPTED else f"exit {result.code}"
         details = "\n".join(line[:400] for line in result.text.splitlines())
-        self.transcript.note(f"{result.command}   # {outcome} after {time.monotonic() - began:.1f} s", details)
+        self.transcript.note(f"{self.prompt}{result.command}   # {outcome} after {time.monotonic() - began:.1f} s", details)
         return result

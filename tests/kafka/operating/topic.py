@@ -51,6 +51,8 @@ class Topic:
     has_grown: bool = False
     last_deleted_at: float = -math.inf
     names_used: int = 0
+    # The terminal of the cluster that follows this one now.
+    standby: Terminal | None = None
 
     def new_name(self, purpose: str) -> str:
         self.names_used += 1

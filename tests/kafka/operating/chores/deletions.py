@@ -9,7 +9,7 @@ from harness.processes import wait_for
 
 from ..audit import lasting, wait_for_running_groups
 from ..ledger import Period
-from ..terminal import insist
+from ..terminal import PATIENCE_SECONDS, Result, Terminal, insist
 from ..topic import Group, Topic
 from .topics import remove_protection
 
@@ -50,6 +50,8 @@ def undelete_as(topic: Topic, random: Random) -> Iterator[None]:
 
 def purge(topic: Topic, random: Random) -> Iterator[None]:
     terminal = topic.terminal
+    if standby := topic.standby:
+        wait_for(f"the mirror of {topic.name}", lambda: topic.name in standby.topic_ids(), PATIENCE_SECONDS)
     began = time.monotonic()
     if random.random() < 0.5:
         delete(topic, random)
@@ -59,14 +61,30 @@ def purge(topic: Topic, random: Random) -> Iterator[None]:
     remove_protection(topic, *command)
     topic.ledger.is_deleted = True
     purged_at = time.monotonic()
-    terminal.must(*command)
+    result = terminal.must(*command)
     topic.ledger.purge(began=purged_at, ended=time.monotonic())
     wait_for(f"the purge of {topic.name}", lambda: not terminal.deleted_ids(topic.name))
+    if standby:
+        with topic.transcript.catching():
+            purge_standby(topic, standby, result)
     yield
 
     terminal.may("topic", "undelete", topic.name)
     create_again(topic, began)
     yield
+
+
+def purge_standby(topic: Topic, standby: Terminal, result: Result) -> None:
+    """The purge names the standby, and the command that erases the records there."""
+    advice = ["topic", "delete", topic.name, "--purge"]
+    assert "standby" in result.text and advice in result.advice, f"a purge is silent about the standby: {result}"
+    pasted = standby.must(*advice)
+
+    def has_records() -> bool:
+        rows = standby.execute("consume", topic.name, "--no-follow", "--json").rows
+        return bool(standby.deleted_ids(topic.name)) or any(row["value"] in topic.ledger.purged_values for row in rows)
+
+    assert not lasting(has_records), f"the standby keeps {topic.name}, although {pasted}"
 
 
 def delete(topic: Topic, random: Random) -> Deletion:

@@ -1,0 +1,54 @@
+"""An exactly-once job with librdkafka, and the producer of its input. It stops when its standard input closes."""
+import select
+import sys
+import uuid
+
+from confluent_kafka import Consumer, KafkaException, Producer
+
+ADDRESS, GROUP, INPUT, *OUTPUTS = sys.argv[1:]
+BROKERS = {"bootstrap.servers": ADDRESS}
+CONSUMER = {"group.id": GROUP, "enable.auto.commit": False, "auto.offset.reset": "earliest"}
+CALL_SECONDS_MAX = 60
+PAUSE_SECONDS = 1
+
+
+def continues_after(seconds: float) -> bool:
+    return not select.select([sys.stdin], [], [], seconds)[0]
+
+
+def copy(feeder: Producer, consumer: Consumer) -> None:
+    producer = Producer(BROKERS | {"transactional.id": GROUP})
+    producer.init_transactions(CALL_SECONDS_MAX)
+    consumer.subscribe([INPUT])
+
+    while continues_after(0):
+        feeder.produce(INPUT, uuid.uuid4().hex)
+        feeder.poll(0)
+        message = consumer.poll(PAUSE_SECONDS)
+        if message is None or message.error():
+            continue
+
+        producer.begin_transaction()
+        for topic in OUTPUTS:
+            producer.produce(topic, message.value())
+            # A failover usually meets an open transaction.
+            continues_after(PAUSE_SECONDS)
+        positions = consumer.position(consumer.assignment())
+        producer.send_offsets_to_transaction(positions, consumer.consumer_group_metadata(), CALL_SECONDS_MAX)
+        producer.commit_transaction(CALL_SECONDS_MAX)
+
+
+def main() -> None:
+    feeder = Producer(BROKERS | {"enable.idempotence": True})
+    while continues_after(PAUSE_SECONDS):
+        # After an error, new clients end the open transaction, and continue at the committed offsets.
+        try:
+            with Consumer(BROKERS | CONSUMER) as consumer:
+                copy(feeder, consumer)
+        except KafkaException as error:
+            print(error, flush=True)
+    feeder.flush(CALL_SECONDS_MAX)
+
+
+if __name__ == "__main__":
+    main()
