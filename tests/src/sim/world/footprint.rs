@@ -41,7 +41,14 @@ impl World {
             let of_logs = [("EpochStart {", 2), ("OffsetEntry {", 2), ("TimeEntry {", 3)];
             let of_logs = of_logs.map(|(name, fields)| fields * shard.matches(name).count() as u64);
             // Every partition has these flags, and its other fields already count it.
-            let flags = [", is_deleted: ", ", undeletion: None", ", has_partial_producers: "];
+            let flags = [
+                ", is_deleted: ",
+                ", undeletion: None",
+                ", has_partial_producers: ",
+                ", floor: None",
+                ", was_below_floor: ",
+                ", may_use_floor: ",
+            ];
             let flags = flags.map(|flag| shard.matches(flag).count() as u64);
             let counted_elsewhere: u64 = of_logs.iter().chain(&flags).sum();
             note("other values in a shard", count_debug_values(&shard) - counted_elsewhere);
