@@ -38,6 +38,9 @@ def produce(job):
     for first in records:
         time.sleep(0.02)
         waiting = [first, *itertools.islice(records, job.input.qsize())]
+        # Alternating partitions would take a process for each record. The sort keeps each partition's order.
+        if all(record[2] is not None for _, record in waiting):
+            waiting.sort(key=lambda item: item[1][2])
         # Delivery reports do not name their record, and are in order only inside one partition.
         runs = itertools.groupby(waiting, lambda item: (options_for(item[1]), item[1][2] is None and item[1][1]))
         for (options, _), run in runs:
