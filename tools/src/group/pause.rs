@@ -66,6 +66,10 @@ pub(super) async fn pause(client: &Client, args: &PauseArgs) -> Result<(), Failu
 
 pub(super) async fn resume(client: &Client, args: &PauseArgs) -> Result<(), Failure> {
     let before = describe(client, &args.group).await?;
+    for warning in warnings::before_resume(&before.description, before.pause.as_ref()) {
+        output::note(&format!("warning: {warning}"));
+    }
+
     let change =
         client.admin().resume_group(&args.group).await.map_err(|error| group_failure(&args.group, error))?;
     if before.pause.is_none() && before.pending_change.is_some_and(|change| change.has_reset()) {

@@ -176,6 +176,28 @@ fn a_pause_gives_every_partition_an_offset_and_names_those_with_records() {
 }
 
 #[test]
+fn a_topic_that_is_first_subscribed_during_a_pause_keeps_its_records_or_is_named() {
+    let dev = Dev::with_partitions("orders", "3");
+    let fill = |index| dev.home.run_with_stdin(&["produce", "orders", "--partition", index], numbered(0..10));
+    let describe = || dev.home.json(&words("group describe billing --json")).remove(0);
+    fill("0");
+    dev.create_topic("refunds", "1");
+    dev.home.stdout(&words("group reset billing --topic refunds --to 0"));
+    dev.home.stdout(&words("group pause billing"));
+
+    // The member is stopped, so that it commits nothing itself.
+    let member = dev.home.spawn(&words("consume orders --group billing --follow --session-timeout 10m"));
+    block_until("the member has joined", || !describe()["members"][0].is_null());
+    member.signal(Signal::STOP);
+    fill("1");
+    let (_, notes) = dev.home.output(&words("group resume billing --timeout 1s"), 1);
+
+    let group = describe();
+    assert_eq!(json!([0, 1, 2].map(|index| &group["partitions"][index]["committed"])), json!([null, 0, 0]));
+    assert!(notes.contains("warning: the group has no offset in orders"), "{notes}");
+}
+
+#[test]
 fn an_undo_restores_the_offsets_of_a_stopped_group_and_can_be_undone() {
     let dev = Dev::with_partitions("orders", "2");
     dev.home.run_with_stdin(&words("produce orders --partition 0"), numbered(0..10));

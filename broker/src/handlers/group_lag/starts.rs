@@ -9,6 +9,7 @@ use quire_engine::group::description::GroupDescription;
 use quire_engine::group::records::Protocol;
 use quire_engine::group::request::HoldAction;
 use quire_protocol::{Offset, PartitionIndex, TopicPartition};
+use quire_shard::clock::Clock;
 use tokio::time::timeout;
 
 use super::leaders::{Backlogs, fetch_from, positions_by_leader};
@@ -32,9 +33,14 @@ pub(crate) async fn find_starts(
     let backlogs =
         Backlogs::from_iter(join_all(lookups).await.into_iter().flat_map(Result::unwrap_or_default));
 
+    let now = context.clock.now().timestamp;
+    let paused_ms =
+        group.summary.pause.as_ref().map_or(0, |pause| now.0.saturating_sub(pause.at.0).max(0) as u64);
+    let committed = committed_partitions(group);
     let starts = partitions.into_iter().filter_map(|id| match (backlogs.get(&(id, Offset::ZERO)), action) {
         // The members continue at once, so the operator could not prevent a replay of the whole partition.
         (Some(backlog), HoldAction::Reset { .. }) if backlog.records > 0 => None,
+        (Some(backlog), HoldAction::Resume) if backlog.age_ms > paused_ms && !committed.contains(&id) => None,
         (Some(backlog), _) => Some((id, Offset(backlog.high_watermark.saturating_sub(backlog.records)))),
         // The end of the pause raises it to the log start.
         (None, HoldAction::Pause) => Some((id, Offset::ZERO)),
@@ -52,15 +58,29 @@ fn select_partitions(image: &Image, group: &GroupDescription, action: &HoldActio
         HoldAction::Resume => {
             let paused_at = group.summary.pause.as_ref().map(|pause| pause.at);
             let first = group.offsets.iter().filter(|(_, offset)| Some(offset.committed_at) == paused_at);
-            first.map(|(id, _)| *id).collect()
+            first.map(|(id, _)| *id).chain(subscribed_during_pause(image, group)).collect()
         }
     }
 }
 
+/// Returns the partitions that got no offset when the pause began. An offset that a reset has deleted stays deleted.
+fn subscribed_during_pause(image: &Image, group: &GroupDescription) -> Vec<TopicPartition> {
+    if group.summary.pause.is_none() || group.members.is_empty() {
+        return Vec::new();
+    }
+    let reset = group.hold.as_ref().and_then(|hold| hold.reset.as_ref());
+    let mut partitions = uncommitted_partitions(image, group);
+    partitions.retain(|id| reset.is_none_or(|reset| !reset.positions.contains_key(id)));
+    partitions
+}
+
+fn committed_partitions(group: &GroupDescription) -> BTreeSet<TopicPartition> {
+    group.offsets.iter().filter(|(_, offset)| offset.position().is_some()).map(|(id, _)| *id).collect()
+}
+
 /// Covers the subscribed topics, or the committed ones if the group has no members.
 fn uncommitted_partitions(image: &Image, group: &GroupDescription) -> Vec<TopicPartition> {
-    let positions = group.offsets.iter().filter(|(_, offset)| offset.position().is_some());
-    let committed = BTreeSet::from_iter(positions.map(|(id, _)| *id));
+    let committed = committed_partitions(group);
     let topics: BTreeSet<_> = match group.members.is_empty() {
         true => committed.iter().map(|id| id.topic).collect(),
         false => group.summary.topics.iter().filter_map(|name| Some(image.topic_named(name)?.id)).collect(),

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quire_client::{GroupProgress, Offset, TopicPartition};
+use quire_client::{GroupDescription, GroupPause, GroupProgress, Offset, TopicPartition};
 
 use super::explain::{Snapshot, format_partitions};
 use crate::output::{one_line, shell_command, shell_option};
+use crate::time;
 
 /// The assignors of Kafka's client libraries, whose members accept an assignment that the coordinator has shortened.
 const KNOWN_ASSIGNORS: [&str; 6] =
@@ -50,6 +51,26 @@ pub fn after_pause(before: &Snapshot, paused: &Snapshot) -> Vec<String> {
         )
     });
     skips.chain(by_topic(uncommitted(paused)).map(|partitions| may_skip(&partitions))).collect()
+}
+
+/// Names the topics to which a group has first subscribed during its pause.
+pub fn before_resume(group: &GroupDescription, pause: Option<&GroupPause>) -> Vec<String> {
+    let Some(pause) = pause else { return Vec::new() };
+    if group.protocol == "share" || group.members.is_empty() {
+        return Vec::new();
+    }
+
+    let committed = BTreeSet::from_iter(group.offsets.iter().map(|offset| &offset.topic));
+    let new = group.summary.topics.iter().filter(|topic| !committed.contains(topic));
+    let warnings = new.map(|topic| {
+        format!(
+            "the group has no offset in {}. If a partition has records from before the pause, auto.offset.reset=latest also skips \
+             its later ones; a reset of that topic to {} delivers those",
+            one_line(topic),
+            time::show_seconds(pause.at)
+        )
+    });
+    warnings.collect()
 }
 
 /// Returns the warnings to show before a live reset to these offsets.

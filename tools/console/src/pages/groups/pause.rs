@@ -33,7 +33,11 @@ impl Change for PauseGroup {
 
     async fn preview(&mut self, context: &Arc<Context>) -> Result<Preview, Failure> {
         let report = snapshot(&context.client, &self.name).await?;
-        let warnings = if self.resume { Vec::new() } else { warnings::before_pause(&report) };
+        let warnings = if self.resume {
+            warnings::before_resume(&report.group, report.pause.as_ref())
+        } else {
+            warnings::before_pause(&report)
+        };
         let members = counted(report.group.members.len() as u64, "member");
         let (verb, subcommand) =
             if self.resume { ("Resume", "group resume") } else { ("Pause", "group pause") };
