@@ -14,6 +14,7 @@ use quire_engine::share::{Acquired, BatchKind, LogBatch, RecordLimit};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{ErrorCode, Offset, TopicPartition, frame, limits};
 use quire_shard::error::{RequestError, Result};
+use tokio::time::Instant;
 
 use super::last_delivery::Admission;
 use super::session::{ShareError, ShareSession, authorize_topic, check_group};
@@ -28,6 +29,9 @@ const READS_PER_TURN: usize = 32;
 /// The longest wait of a member that must acknowledge before it gets more records. Its client sends no acknowledgement during a
 /// fetch, and would repeat a fetch that returned at once without a pause.
 const ACKNOWLEDGEMENT_PAUSE: Duration = Duration::from_millis(20);
+/// A pause or a live reset succeeds twice [`limits::SHARE_RECHECK_AFTER`] after the members have lost their partitions. So an older fetch
+/// than this acquires nothing. It ends when records are available, and its client fetches them if it still has the partition.
+const ACQUIRING_AGE_MAX: Duration = limits::SHARE_RECHECK_AFTER.saturating_add(Duration::from_millis(500));
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FetchLimits {
@@ -36,6 +40,8 @@ pub(crate) struct FetchLimits {
     pub(crate) bytes_max: usize,
     /// Whether `records_max` also holds within a batch.
     pub(crate) is_exact: bool,
+    /// When the request began to wait, also for a quota.
+    pub(crate) started_at: Instant,
 }
 
 #[derive(Default)]
@@ -101,7 +107,7 @@ impl ShareSession {
     pub(crate) async fn fetch<'a>(
         &mut self,
         caller: &'a Caller,
-        limits: FetchLimits,
+        mut limits: FetchLimits,
         until: impl Future<Output = ()>,
     ) -> Fetched<'a> {
         self.remove_unused_partitions();
@@ -114,6 +120,12 @@ impl ShareSession {
         let mut until = pin!(until);
         let mut turn = Turn::Nowhere;
         loop {
+            // Without room for records, the last round still reports errors and passes the turn on.
+            if limits.started_at.elapsed() > ACQUIRING_AGE_MAX
+                && caller.image().is_enabled(Feature::GroupHolds)
+            {
+                limits.records_max = 0;
+            }
             let fetched = self.fetch_available(caller, limits, turn).await;
             if turn == Turn::Everywhere
                 || limits.records_max == 0
@@ -224,7 +236,7 @@ impl ShareSession {
             || !share.has_waiting_fetches();
         let is_full = response.records.records == 0;
         if is_full && turn == Turn::At(part.id) {
-            // A last delivery has filled the response, so the turn passes on.
+            // A last delivery has filled the response, or the fetch is too old, so the turn passes on.
             share.offer();
         }
         if !has_turn || is_full || share.next_read(1).is_none() {

@@ -14,6 +14,8 @@ use kafka_protocol::messages::{
 };
 use quire_protocol::acl::{Operation, ResourceType};
 use quire_protocol::quota::QuotaKind;
+use quire_protocol::rpc::control::hold_group_request::Action;
+use quire_protocol::rpc::control::{DescribeGroupRequest, HoldGroupRequest, HoldPhase, request, response};
 use quire_test_support::{copy_all, eventually, wait_until};
 use uuid::Uuid;
 
@@ -25,7 +27,7 @@ use super::records::{TOPIC, batch, fetch_request, only_partition, produce_reques
 use super::share_worker::{LONG_WAIT_MS, Worker, acquired, partition};
 use super::throttling::set_quota;
 use super::{Client, start_in, str_bytes, topic_name};
-use crate::support::TestBroker;
+use crate::support::{RawClient, TestBroker};
 
 const ACCEPT: i8 = 1;
 const RELEASE: i8 = 2;
@@ -244,6 +246,36 @@ async fn an_expired_lock_wakes_a_waiting_worker() -> Result<()> {
     assert_eq!(a.acquire().await?, [(0, 2, 1)]);
     assert_eq!(b.acquire().await?, [(0, 2, 2)]);
     assert_eq!(a.acknowledge(&[(0, 2, &[ACCEPT])]).await?, INVALID_RECORD_STATE);
+    let late = a.fetch_now(&[(0, 2, &[ACCEPT])]).await?;
+    let message = partition(&late).acknowledge_error_message.as_ref();
+    assert!(message.is_some_and(|message| message.contains("its lock expired")), "{late:?}");
+    Ok(())
+}
+
+/// A worker with a long `fetch.max.wait.ms` got one more batch after the pause had succeeded.
+#[tokio::test]
+async fn a_fetch_from_before_a_pause_gets_no_records_after_it() -> Result<()> {
+    let (broker, mut client, mut a, _b) = start().await?;
+    assert_eq!(a.acquire().await?, [(0, 2, 1)]);
+    a.start_waiting(&[(0, 2, &[ACCEPT])]).await?;
+    wait_until("the fetch waits", async || Ok(start_offset(&mut client).await? == 3)).await?;
+
+    let admin = RawClient::connect(&broker.broker).await?;
+    let hold =
+        |action| request::Body::HoldGroup(HoldGroupRequest { group: GROUP.into(), action: Some(action) });
+    admin.rpc(hold(Action::Pause(true))).await?;
+    client.share_heartbeat(-1).await?;
+    wait_until("the pause has succeeded", async || {
+        let describe = request::Body::DescribeGroup(DescribeGroupRequest { group: GROUP.into() });
+        let response::Body::DescribeGroup(group) = admin.rpc(describe).await? else { return Ok(false) };
+        Ok(group.hold.is_some_and(|hold| hold.phase() == HoldPhase::Paused))
+    })
+    .await?;
+    client.produce(batch(1, &["d"])).await?;
+    assert_eq!(acquired(&a.receive().await?)?, []);
+
+    admin.rpc(hold(Action::Resume(true))).await?;
+    assert_eq!(a.acquire().await?, [(3, 3, 1)]);
     Ok(())
 }
 

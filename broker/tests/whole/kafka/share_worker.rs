@@ -104,6 +104,13 @@ impl Worker {
     /// Waits for the next batch.
     pub(super) async fn acquire(&mut self) -> Result<Vec<Acquired>> {
         self.start_waiting(&[]).await?;
+        let first = acquired(&self.receive().await?)?;
+        if !first.is_empty() {
+            return Ok(first);
+        }
+
+        // A fetch that has waited long ends without the records that woke it.
+        self.start_waiting(&[]).await?;
         acquired(&self.receive().await?)
     }
 

@@ -100,6 +100,7 @@ async fn acquire<'a>(
     mut options: FetchOptions,
     response: &mut SessionResponse<'a>,
 ) {
+    let started_at = Instant::now();
     let mut state = client.fetch_state.lock().await;
     let mut throttle = state.take_throttle(&client.caller, client_id);
     // Boxed, to keep the future of a fetch without a quota small.
@@ -114,6 +115,7 @@ async fn acquire<'a>(
             records_max: if bytes_max == 0 { 0 } else { options.max_records.max(0) as usize },
             bytes_max: bytes_max.min(limits::KAFKA_FETCH_BYTES_MAX),
             is_exact: options.is_exact,
+            started_at,
         };
         let fetched = session.fetch(&client.caller, wanted, wait_until_due(client, open, due)).await;
         client.caller.context.metrics.consume_bytes.increment(fetched.bytes as u64);
