@@ -59,6 +59,9 @@ pub(super) fn print(
     if let Some(unconfirmed) = sender.describe_unconfirmed() {
         output::note(&format!("warning: {unconfirmed}"));
     }
+    if let Some(repeats) = sender.describe_untrusted_repeats() {
+        output::note(&format!("note: {repeats}"));
+    }
     Ok(if sender.has_unsent() { Exit::Failed } else { Exit::Done })
 }
 

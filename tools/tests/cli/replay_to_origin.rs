@@ -279,7 +279,11 @@ fn letters_are_checked_if_a_writer_of_their_topic_may_not_write_to_the_origin() 
     assert!(out.contains("offset 0 cannot be compared") && out.contains("--trust-letters"), "{out}");
     home.stdout(&words("group reset billing --topic orders --to end"));
     let warning = "warning: 1 dead letter matched no original (partition:offset 0:5)";
-    assert!(!replay("--error genuine --dry-run", 0).1.contains("warning"));
+    let (_, notes) = replay("--error genuine --dry-run", 0);
+    assert!(
+        !notes.contains("warning") && notes.contains("note: 1 dead letter matched an original"),
+        "{notes}"
+    );
     assert!(replay("--error deleted --dry-run", 0).1.contains(warning));
     let (_, stderr) = replay("--flat-out", 1);
     assert!(stderr.starts_with("2 dead letters sent back, 4 failed") && stderr.contains(warning), "{stderr}");

@@ -47,6 +47,8 @@ pub struct OriginSender {
     unconfirmed: u64,
     /// The first [`UNCONFIRMED_LISTED_MAX`] of them.
     first_unconfirmed: Vec<SourcePosition>,
+    /// The letters that repeat an original, and whose writer may have no permission to write to the origin.
+    untrusted_repeats: u64,
     not_dead_letters: u64,
     first_not_dead_letter: Option<SourcePosition>,
 }
@@ -93,6 +95,7 @@ impl OriginSender {
             copies: 0,
             unconfirmed: 0,
             first_unconfirmed: Vec::new(),
+            untrusted_repeats: 0,
             topics: HashMap::new(),
             origins: BTreeMap::new(),
             outstanding: VecDeque::new(),
@@ -220,6 +223,7 @@ impl OriginSender {
                 "cannot be compared with its dead letter, which a user without access to the origin may have written; {TRUST_ADVICE}"
             ));
         }
+        self.untrusted_repeats += u64::from(has_original && !is_trusted);
         if !has_original {
             self.unconfirmed += 1;
             if self.first_unconfirmed.len() < UNCONFIRMED_LISTED_MAX {
@@ -373,6 +377,17 @@ impl OriginSender {
                  dead-letter topic, or from an aborted transaction",
                 counted(self.unconfirmed, "dead letter"),
                 positions.join(", ")
+            )
+        })
+    }
+
+    /// Returns the note about letters with which another user could have an original repeated, if there were any.
+    pub fn describe_untrusted_repeats(&self) -> Option<String> {
+        (self.untrusted_repeats > 0).then(|| {
+            format!(
+                "{} matched an original, which does not prove that it failed: a user who may not write to the origin \
+                 may have written such a letter",
+                counted(self.untrusted_repeats, "dead letter")
             )
         })
     }

@@ -310,6 +310,7 @@ fn describe_origins(sender: &OriginSender) -> Markup {
         }
         @if let Some(skipped) = sender.describe_skipped() { p.notice.warning { "The dry run " (skipped) "." } }
         @if let Some(unconfirmed) = sender.describe_unconfirmed() { p.notice.warning { (unconfirmed) "." } }
+        @if let Some(repeats) = sender.describe_untrusted_repeats() { p { (repeats) "." } }
     }
 }
 
