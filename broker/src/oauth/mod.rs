@@ -3,6 +3,7 @@
 //! One task loads the keys: periodically, and when a login meets a key that it does not know. Loads are at least [`LOAD_PAUSE`] apart,
 //! so clients cannot make the broker flood the issuer. A load that fails keeps the known keys.
 
+mod certificate;
 mod keys;
 mod source;
 #[cfg(test)]

@@ -208,6 +208,64 @@ fn every_spelling_of_a_key_verifies() -> Result<(), aws_lc_rs::error::Unspecifie
 }
 
 #[test]
+fn an_es512_token_passes_the_same_checks() -> Result<(), aws_lc_rs::error::Unspecified> {
+    let own = EcdsaKeyPair::generate(&signature::ECDSA_P521_SHA512_FIXED_SIGNING)?;
+    let foreign = EcdsaKeyPair::generate(&signature::ECDSA_P521_SHA512_FIXED_SIGNING)?;
+    let (x, y) = own.public_key().as_ref()[1..].split_at(66);
+    let keys = key_set(&[
+        json!({"kty": "EC", "crv": "P-521", "kid": "1", "x": BASE64.encode(x), "y": BASE64.encode(y)}),
+    ]);
+
+    for (key, header, claims, is_accepted) in [
+        (&own, json!({}), json!({}), true),
+        (&own, json!({"kid": null}), json!({}), true),
+        (&foreign, json!({}), json!({}), false),
+        (&own, json!({"kid": "2"}), json!({}), false),
+        (&own, json!({"alg": "none"}), json!({}), false),
+        (&own, json!({"alg": "ES384"}), json!({}), false),
+        (&own, json!({"crit": ["future"]}), json!({}), false),
+        (&own, json!({}), json!({"iss": "other"}), false),
+        (&own, json!({}), json!({"iss": null}), false),
+        (&own, json!({}), json!({"aud": "other"}), false),
+        (&own, json!({}), json!({"exp": 970}), false),
+    ] {
+        let message = unsigned(&changed(json!({"alg": "ES512", "kid": "1"}), &header), &claims);
+        let token =
+            format!("{message}.{}", BASE64.encode(key.sign(&SystemRandom::new(), message.as_bytes())?));
+        assert_eq!(keys.verify(&token, &config(), NOW).is_ok(), is_accepted, "{header} {claims}");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_key_with_only_a_certificate_verifies() -> anyhow::Result<()> {
+    for (alg, kind, ecdsa) in [
+        ("RS256", &rcgen::PKCS_RSA_SHA256, None),
+        ("EdDSA", &rcgen::PKCS_ED25519, None),
+        ("ES256", &rcgen::PKCS_ECDSA_P256_SHA256, Some(&signature::ECDSA_P256_SHA256_FIXED_SIGNING)),
+        ("ES384", &rcgen::PKCS_ECDSA_P384_SHA384, Some(&signature::ECDSA_P384_SHA384_FIXED_SIGNING)),
+        ("ES512", &rcgen::PKCS_ECDSA_P521_SHA512, Some(&signature::ECDSA_P521_SHA512_FIXED_SIGNING)),
+    ] {
+        let key = rcgen::KeyPair::generate_for(kind)?;
+        let certificate = rcgen::CertificateParams::default().self_signed(&key)?;
+        let keys =
+            key_set(&[json!({"kid": "1", "alg": alg, "x5c": [BASE64_STANDARD.encode(certificate.der())]})]);
+
+        let message = unsigned(&json!({"alg": alg, "kid": "1"}), &json!({}));
+        let signature = match ecdsa {
+            // Tokens encode these signatures otherwise than certificates.
+            Some(fixed) => BASE64.encode(
+                EcdsaKeyPair::from_pkcs8(fixed, &key.serialize_der())?
+                    .sign(&SystemRandom::new(), message.as_bytes())?,
+            ),
+            None => BASE64.encode(rcgen::SigningKey::sign(&key, message.as_bytes())?),
+        };
+        assert_eq!(keys.verify(&format!("{message}.{signature}"), &config(), NOW).map(drop), Ok(()), "{alg}");
+    }
+    Ok(())
+}
+
+#[test]
 fn an_unusable_key_is_named_with_its_cause() {
     let rsa = |modulus: &[u8], exponent| json!({"kty": "RSA", "n": BASE64.encode(modulus), "e": exponent});
     for (changes, expected) in [
@@ -218,6 +276,8 @@ fn an_unusable_key_is_named_with_its_cause() {
         (rsa(&[], "AQAB"), "lacks the field n"),
         (json!({"kty": "EC", "crv": "P-384", "y": "AQ"}), "not on its curve"),
         (json!({"crv": "Ed448"}), "curve is not"),
+        (json!({"x": null, "x5c": ["AQ"]}), "field x5c"),
+        (json!({"kty": "EC", "crv": "P-521", "alg": "ES256"}), "field alg"),
         (json!({"x": "AQ"}), "32 bytes"),
         (json!({"alg": "RS256"}), "field alg"),
         (json!({"use": "tls"}), "field use"),

@@ -1,5 +1,6 @@
 //! Verifies a JSON Web Token against a key set. No error quotes a part of the token.
 
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::{AlgorithmFamily, Validation};
 use quire_protocol::Timestamp;
@@ -10,6 +11,7 @@ use crate::config::OAuthConfig;
 
 /// The most keys that are tried for one token. A token without a key id fits every key of its algorithm.
 const KEYS_TRIED_MAX: usize = 8;
+const WRONG_ISSUER: &str = "the token's claim iss is not the broker's oauth.issuer";
 const MALFORMED: TokenError =
     TokenError::Invalid("the token is not a JWT with a supported signature algorithm");
 
@@ -42,7 +44,9 @@ impl KeySet {
         config: &OAuthConfig,
         now: Timestamp,
     ) -> Result<VerifiedToken, TokenError> {
-        let header = jsonwebtoken::decode_header(token).map_err(|_| MALFORMED)?;
+        let Ok(header) = jsonwebtoken::decode_header(token) else {
+            return self.verify_es512(token, config, now);
+        };
         if header.alg.family() == AlgorithmFamily::Hmac {
             return Err(TokenError::Invalid(
                 "the token is signed with a shared secret; the issuer must use a private key",
@@ -54,15 +58,13 @@ impl KeySet {
         validation.set_required_spec_claims(&["iss"]);
         // The crate would read the system's clock.
         validation.validate_exp = false;
-        for key in self.usable.iter().filter(|key| key.fits(&header)).take(KEYS_TRIED_MAX) {
-            let why = match jsonwebtoken::decode(token, &key.public, &validation)
-                .map_err(|error| error.into_kind())
-            {
+        for key in self.usable.iter().filter_map(|key| key.for_header(&header)).take(KEYS_TRIED_MAX) {
+            let why = match jsonwebtoken::decode(token, key, &validation).map_err(|error| error.into_kind()) {
                 Ok(decoded) => {
                     return check_claims(&decoded.claims, config, now).map_err(TokenError::Invalid);
                 }
                 Err(ErrorKind::InvalidSignature) => continue,
-                Err(ErrorKind::InvalidIssuer) => "the token's claim iss is not the broker's oauth.issuer",
+                Err(ErrorKind::InvalidIssuer) => WRONG_ISSUER,
                 Err(ErrorKind::MissingRequiredClaim(_)) => {
                     "the token lacks the claim iss, or it has the wrong type"
                 }
@@ -70,9 +72,47 @@ impl KeySet {
             };
             return Err(TokenError::Invalid(why));
         }
-        let is_unusable = header.kid.is_some() && self.unusable.iter().any(|key| key.id == header.kid);
-        Err(if is_unusable { TokenError::UnusableKey } else { TokenError::UnknownKey })
+        Err(self.missing_key_error(header.kid.as_deref()))
     }
+
+    /// `jsonwebtoken` cannot parse the header of such a token. No extension of the header is accepted.
+    fn verify_es512(
+        &self,
+        token: &str,
+        config: &OAuthConfig,
+        now: Timestamp,
+    ) -> Result<VerifiedToken, TokenError> {
+        let (message, signature) = token.rsplit_once('.').ok_or(MALFORMED)?;
+        let (header, claims) = message.split_once('.').ok_or(MALFORMED)?;
+        let header = decode_object(header)?;
+        let has_extension = header.contains_key("crit") || header.contains_key("b64");
+        if has_extension || header.get("alg").and_then(Value::as_str) != Some("ES512") {
+            return Err(MALFORMED);
+        }
+
+        let signature = BASE64_URL_SAFE_NO_PAD.decode(signature).map_err(|_| MALFORMED)?;
+        let id = header.get("kid").and_then(Value::as_str);
+        let mut keys = self.usable.iter().filter_map(|key| key.for_es512(id)).take(KEYS_TRIED_MAX);
+        if !keys.any(|key| key.verify_sig(message.as_bytes(), &signature).is_ok()) {
+            return Err(self.missing_key_error(id));
+        }
+
+        let claims = decode_object(claims)?;
+        if claims.get("iss").and_then(Value::as_str) != Some(config.issuer.as_str()) {
+            return Err(TokenError::Invalid(WRONG_ISSUER));
+        }
+        check_claims(&claims, config, now).map_err(TokenError::Invalid)
+    }
+
+    fn missing_key_error(&self, id: Option<&str>) -> TokenError {
+        let is_unusable = id.is_some() && self.unusable.iter().any(|key| key.id.as_deref() == id);
+        if is_unusable { TokenError::UnusableKey } else { TokenError::UnknownKey }
+    }
+}
+
+fn decode_object(part: &str) -> Result<Map<String, Value>, TokenError> {
+    let json = BASE64_URL_SAFE_NO_PAD.decode(part).map_err(|_| MALFORMED)?;
+    serde_json::from_slice(&json).map_err(|_| MALFORMED)
 }
 
 fn check_claims(
