@@ -10,6 +10,7 @@ use quire_protocol::{ErrorCode, Offset, PartitionIndex, Timestamp, TopicPartitio
 
 use crate::client::Client;
 use crate::consumer::ConsumedRecord;
+use crate::deadline::Deadline;
 use crate::error::Error;
 use crate::leader_requests;
 use crate::metadata::TopicMetadata;
@@ -92,6 +93,7 @@ impl KeyReader {
     }
 
     /// How long one request is retried, such as during a failover or while the index is built. Default 30 s.
+    /// The last attempt can add a second. Zero makes one attempt, which only the client's timeouts end.
     #[must_use]
     pub fn retry_timeout(mut self, timeout: Duration) -> KeyReader {
         self.retry_timeout = timeout;
@@ -150,17 +152,18 @@ impl KeyReader {
     }
 
     async fn read_with_retries(&self, from: Option<Offset>, last_error: &LastError) -> Result<Page, Error> {
-        let started = Instant::now();
+        let deadline = Deadline::after(self.retry_timeout);
         let mut retry = Retry::new(self.client.brokers().config().backoff, Jitter::from_entropy());
         let mut failed_with = None;
         loop {
-            let error = match self.read_once(from, &mut failed_with).await {
+            let attempt = Box::pin(self.read_once(from, &mut failed_with));
+            let error = match deadline.run("the partition's leader", "read key", attempt).await {
                 Err(error) if error.is_retriable() => error,
                 result => return result,
             };
             last_error.set(&error);
             let due = retry.failed(Instant::now());
-            if due.duration_since(started) > self.retry_timeout {
+            if deadline.is_over_at(due) {
                 return Err(error);
             }
             tokio::time::sleep_until(due.into()).await;

@@ -134,6 +134,7 @@ mod connection;
 mod connector;
 mod consumer;
 mod cooperation;
+mod deadline;
 mod error;
 #[cfg(test)]
 mod fixtures;

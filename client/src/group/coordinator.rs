@@ -11,6 +11,7 @@ use quire_protocol::{BrokerId, ErrorCode};
 use tokio::time::sleep_until;
 
 use crate::client::Client;
+use crate::deadline::Deadline;
 use crate::error::{Error, UNKNOWN_REQUEST_TEXT};
 use crate::retry::{Jitter, Retry};
 use crate::slow_warning;
@@ -75,6 +76,20 @@ impl Coordinator {
         self.send_once(what, body, true).await
     }
 
+    /// Like [`Coordinator::send`], but gives up at the deadline.
+    pub(crate) async fn send_until(
+        &self,
+        deadline: Deadline,
+        what: &'static str,
+        body: request::Body,
+    ) -> Result<response::Body, Error> {
+        let response = deadline.run("the coordinator", what, Box::pin(self.send(what, body))).await;
+        if matches!(response, Err(Error::TimedOut { .. })) {
+            *lock(&self.known) = None;
+        }
+        response
+    }
+
     async fn send_once(
         &self,
         what: &'static str,
@@ -113,15 +128,20 @@ impl Coordinator {
         body: request::Body,
     ) -> Result<response::Body, Error> {
         let started = Instant::now();
+        let deadline = Deadline::after(time);
         let mut has_warned = false;
         let mut retry = Retry::new(self.client.brokers().config().backoff, Jitter::from_entropy());
         loop {
-            let error = match self.send(what, body.clone()).await {
+            let response = match self.kind {
+                CoordinatorKind::Group => self.send(what, body.clone()).await,
+                CoordinatorKind::Transaction { .. } => self.send_until(deadline, what, body.clone()).await,
+            };
+            let error = match response {
                 Err(error) if error.is_retriable() => error,
                 answered => return answered,
             };
             let due = retry.failed(Instant::now());
-            if due.duration_since(started) > time {
+            if deadline.is_over_at(due) {
                 return Err(error);
             }
             // An open transaction can hold a group's offsets until it times out.

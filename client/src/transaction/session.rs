@@ -8,6 +8,7 @@ use quire_protocol::rpc::control::{self, request, response};
 use quire_protocol::{ErrorCode, ProducerEpoch, ProducerId};
 
 use crate::client::Client;
+use crate::deadline::Deadline;
 use crate::error::Error;
 use crate::group::coordinator::{Coordinator, wrong_response_error};
 use crate::producer::{Producer, ProducerBuilder, TransactionalIdentity};
@@ -56,10 +57,12 @@ impl Session {
 
     /// Commits the transaction, whose records must all be acknowledged.
     pub(super) async fn commit(&self) -> Result<(), CommitFailure> {
-        let (started, mut was_repeated) = (Instant::now(), false);
+        let deadline = Deadline::after(self.retry_timeout);
+        let mut was_repeated = false;
         let mut retry = Retry::new(self.client.brokers().config().backoff, Jitter::from_entropy());
         loop {
-            let response = self.coordinator.send("commit transaction", self.end_request(true)).await;
+            let response =
+                self.coordinator.send_until(deadline, "commit transaction", self.end_request(true)).await;
             let error = match response.and_then(decode_next_producer) {
                 Ok(next) => {
                     self.identity.advance(next);
@@ -68,7 +71,7 @@ impl Session {
                 Err(error) => error,
             };
             let due = retry.failed(Instant::now());
-            if !error.is_retriable() || due.duration_since(started) > self.retry_timeout {
+            if !error.is_retriable() || deadline.is_over_at(due) {
                 return Err(CommitFailure { error, was_repeated });
             }
             was_repeated = true;

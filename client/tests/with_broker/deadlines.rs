@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use quire_client::{Backoff, Client, ClientConfig, Condition, Producer, Record, SendError};
+use quire_client::{Backoff, Client, ClientConfig, Condition, Producer, Record, SendError, TransactionError};
 use quire_testing::TestBroker;
 use tokio::time::{sleep, timeout};
 
@@ -55,6 +55,34 @@ async fn deadlines_start_at_the_call_with_full_memory_or_an_open_batch() -> Resu
     }
     broker.stop().await;
     join_all(producers.iter().map(assert_each_call_has_its_own_deadline)).await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn transactions_and_reads_of_a_key_end_in_time_at_a_silent_broker() -> Result<()> {
+    let broker = TestBroker::with_topic("t", 1).await;
+    // The first transactional producer waits for the coordinators' topic.
+    broker.client().producer().transactional("first").start().await?;
+    let relay = Relay::start(broker.address()).await;
+    let client = Client::connect_with(broker.profile().at(relay.address.to_string())).await?;
+    let start = |id: &str| client.producer().delivery_timeout(LIMIT).transactional(id).start();
+    let mut committer = start("commits").await?;
+    let mut aborter = start("aborts").await?;
+    let committed = committer.transaction().await?;
+    let aborted = aborter.transaction().await?;
+    committed.send("t", record("a")).await?;
+    aborted.send("t", record("b")).await?;
+    let reader = client.key_reader("t", "key").retry_timeout(LIMIT);
+
+    relay.set_cut(true);
+    tokio::join!(
+        assert_fails_at_limit(start("starts").map(|started| started.is_ok())),
+        assert_fails_at_limit(
+            committed.commit().map(|ended| !matches!(ended, Err(TransactionError::OutcomeUnknown(_))))
+        ),
+        assert_fails_at_limit(aborted.abort().map(|ended| ended.is_ok())),
+        assert_fails_at_limit(reader.latest().map(|read| read.is_ok())),
+    );
     Ok(())
 }
 
