@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use quire_protocol::rpc::control::{self, request, response};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{BrokerId, ErrorCode, Offset, PartitionIndex, Timestamp};
-use tokio::time::sleep_until;
+use tokio::time::{sleep_until, timeout};
 
 use crate::client::Client;
 use crate::connection::broker_error;
@@ -57,6 +57,9 @@ impl From<FoundOffset> for PartitionOffset {
 pub(crate) const PARTITIONS_PER_REQUEST: usize = 2048;
 /// How long a lookup retries unavailable leaders: about twice the time that a cluster takes to replace its controller.
 const CONFIRMATION_TIME_MAX: Duration = Duration::from_secs(3);
+/// Lookups within this time share one check of the topic's name, as the many steps of a search do.
+const NAME_AGE_MAX: Duration = Duration::from_secs(1);
+const NAME_CHECK_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Why a position has no offset.
 #[derive(Debug)]
@@ -121,7 +124,7 @@ pub(crate) async fn list_by_topic_name(
     positions: &[(PartitionIndex, Position)],
     isolation: IsolationLevel,
 ) -> Result<ListedOffsets, Error> {
-    let known = client.metadata().topic(topic).await?;
+    let known = Box::pin(recent_topic(client, topic)).await?;
     let mut answers = list_at_leaders(client, &known, positions, isolation).await;
     if !answers.iter().any(|answer| answer.as_ref().is_err_and(OffsetError::is_metadata_stale)) {
         return Ok((known, answers));
@@ -148,6 +151,20 @@ pub(crate) async fn list_by_topic_name(
         answers[index] = answer;
     }
     Ok((refreshed, answers))
+}
+
+/// Checks that the cached topic still has this name. One that an undeletion has set aside responds to its id without an error.
+async fn recent_topic(client: &Client, name: &str) -> Result<Arc<TopicMetadata>, Error> {
+    let known = client.metadata().topic(name).await?;
+    if known.age() < NAME_AGE_MAX {
+        return Ok(known);
+    }
+    match timeout(NAME_CHECK_TIME_MAX, client.metadata().refresh(&known)).await {
+        Ok(Ok(current)) => Ok(current),
+        Ok(Err(error)) if !error.is_retriable() => Err(error),
+        // The leaders may respond although this broker does not.
+        _ => Ok(known),
+    }
 }
 
 /// As [`list_by_topic_name`], but waits a moment for leaders that cannot confirm their end offsets, as while the controller is replaced. A

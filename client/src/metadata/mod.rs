@@ -50,6 +50,10 @@ impl TopicMetadata {
         TopicPartition { topic: self.id, partition }
     }
 
+    pub(crate) fn age(&self) -> Duration {
+        self.asked_at.elapsed()
+    }
+
     pub(crate) fn partitions(&self) -> u32 {
         self.leaders.len() as u32
     }

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use quire_client::{Client, ErrorCode, NewTopic, Offset, Partitioner, SendError, TopicAlteration};
+use quire_client::{Client, ErrorCode, NewTopic, Offset, Partitioner, Position, SendError, TopicAlteration};
+use quire_test_support::wait_until;
 use quire_testing::TestBroker;
 
 use crate::support::{partition, record};
@@ -141,4 +142,23 @@ async fn a_member_follows_its_name_to_a_newer_topic_and_back() -> Result<()> {
     let deleted = admin.list_deleted_topics().await?.topics.remove(0);
     admin.undelete_topic_in_place(&deleted, "aside", true).await?;
     send_and_receive("after").await
+}
+
+#[tokio::test]
+async fn an_idle_client_looks_up_the_offsets_of_an_undeleted_topic() -> Result<()> {
+    let (broker, client) = start(1).await?;
+    let admin = broker.client().admin();
+    broker.client().producer().build().send("t", record("a")).await?;
+    admin.delete_topic("t").await?;
+    broker.create_topic(NewTopic::new("t").partitions(1)).await;
+    let end = async || {
+        let ends = client.admin().list_offsets("t", [(partition(0), Position::End)]).await;
+        ends.ok().map(|ends| ends[0].offset)
+    };
+    assert_eq!(end().await, Some(Offset(0)));
+
+    let deleted = admin.list_deleted_topics().await?.topics.remove(0);
+    admin.undelete_topic_in_place(&deleted, "aside", true).await?;
+    wait_until("the client finds the undeleted record", async || end().await == Some(Offset(1))).await;
+    Ok(())
 }
