@@ -26,6 +26,7 @@ use crate::error::Error;
 use crate::group::coordinator::{Coordinator, wrong_response_error};
 use crate::group::{encode_offset, membership};
 use crate::metadata::TopicMetadata;
+use crate::offsets::OffsetError;
 
 /// How long a request is retried while the coordinator moves or is unreachable.
 const COORDINATOR_RETRY_TIME: Duration = Duration::from_secs(10);
@@ -507,9 +508,15 @@ impl Admin {
             };
             let retention = self.topic_retention(name).await;
             let mut by_leader: BTreeMap<Option<BrokerId>, Vec<_>> = BTreeMap::new();
+            let mut logs = Vec::with_capacity(asked.len());
             for (id, committed) in asked {
-                let leader = known.leadership(id.partition).and_then(|leadership| leadership.leader);
-                by_leader.entry(leader).or_default().push((*id, *committed));
+                match known.leadership(id.partition) {
+                    Some(led) => by_leader.entry(led.leader).or_default().push((*id, *committed)),
+                    // A classic member keeps its assignment by name, also if the topic is created again with fewer partitions.
+                    None => {
+                        logs.push((*id, Err(OffsetError::UnknownPartition(id.partition).into_error(&known))))
+                    }
+                }
             }
             let mut answers: FuturesUnordered<_> = by_leader
                 .into_values()
@@ -526,7 +533,6 @@ impl Admin {
                     }
                 })
                 .collect();
-            let mut logs = Vec::with_capacity(asked.len());
             while let Some(answered) = answers.next().await {
                 logs.extend(answered);
             }

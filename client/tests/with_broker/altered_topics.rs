@@ -40,6 +40,22 @@ async fn the_first_retry_sees_a_raised_limit_and_a_new_partition() -> Result<()>
 }
 
 #[tokio::test]
+async fn a_groups_partition_that_the_topic_lacks_is_not_called_leaderless() -> Result<()> {
+    let (_broker, client) = start(1).await?;
+    let admin = client.admin();
+    let topic = admin.describe_topic_metadata("t").await?.id;
+    let first = quire_client::TopicPartition { topic, partition: partition(0) };
+    admin.reset_group("g", &[(first, Offset(0))].into(), &[].into()).await?;
+    let mut group = admin.describe_group("g").await?;
+    group.offsets[0].id.partition = partition(2);
+
+    let progress = admin.group_progress(&group).await?;
+    let codes = Vec::from_iter(progress.into_iter().map(|progress| progress.log.err()?.code()));
+    assert_eq!(codes, [None, Some(ErrorCode::UnknownPartition)]);
+    Ok(())
+}
+
+#[tokio::test]
 async fn batches_shrink_after_a_lowered_limit_has_refused_one() -> Result<()> {
     let (broker, client) = start(1).await?;
     let producer = client.producer().build();

@@ -30,6 +30,17 @@ fn expect_records(member: &mut ChildProcess, numbers: std::ops::Range<u32>) {
 }
 
 #[test]
+fn the_partitions_of_a_deleted_topic_are_explained_as_such() {
+    let (dev, member) = running_group("");
+    member.signal(Signal::STOP);
+    dev.home.stdout(&words("topic delete orders"));
+    dev.create_topic("orders", "1");
+    let explained = dev.home.stdout(&words("group explain billing"));
+    assert!(explained.contains("1 partition of a topic that was deleted"), "{explained}");
+    assert!(!explained.contains("quire topic describe"), "{explained}");
+}
+
+#[test]
 fn a_running_member_replays_pauses_skips_and_undoes() {
     let (dev, mut member) = running_group("");
     let run = |line: &str| dev.home.stdout(&words(line));

@@ -10,9 +10,9 @@ use super::running::{describe_pause, describe_wait};
 use crate::output::{counted, one_line, shell_command, shell_option, thousands};
 use crate::time;
 use quire_client::{
-    GroupDescription, GroupMember, GroupPause, GroupProgress, GroupReport, GroupState, MemberPartition,
-    PendingGroupChange, PendingOffset, ProgressLog, RemovedMember, RewoundOffset, ShareGroupReport,
-    ShareProgress, Timestamp,
+    ErrorCode, GroupDescription, GroupMember, GroupPause, GroupProgress, GroupReport, GroupState,
+    MemberPartition, PendingGroupChange, PendingOffset, ProgressLog, RemovedMember, RewoundOffset,
+    ShareGroupReport, ShareProgress, Timestamp,
 };
 
 pub use share::{share_problem, share_settings};
@@ -155,6 +155,7 @@ pub fn explain(earlier: &Snapshot, now: &Snapshot) -> Vec<Finding> {
         check_removed_members(now, &mut findings);
         check_unassigned(now, &mut findings);
         check_members(now, &mut findings);
+        check_deleted_partitions(now, &mut findings);
         check_partitions(now, &mut findings);
         check_lag_growth(earlier, now, &mut findings);
     }
@@ -546,8 +547,28 @@ fn check_member(now: &Snapshot, member: &GroupMember, findings: &mut Vec<Finding
     }
 }
 
+fn is_deleted(progress: &GroupProgress) -> bool {
+    let code = progress.log.as_ref().err().and_then(quire_client::Error::code);
+    matches!(code, Some(ErrorCode::UnknownTopic | ErrorCode::UnknownPartition))
+}
+
+/// The finding names no topic, because the coordinator reports a deleted one without its name.
+fn check_deleted_partitions(now: &Snapshot, findings: &mut Vec<Finding>) {
+    let count = now.progress.iter().filter(|progress| is_deleted(progress)).count() as u64;
+    if count == 0 {
+        return;
+    }
+    let partitions = counted(count, "partition");
+    add_finding(
+        findings,
+        Severity::Stuck,
+        format!("the group has {partitions} of a topic that was deleted, or that you may not see"),
+        "restart a member that keeps a deleted topic; see: quire topic list --deleted",
+    );
+}
+
 fn check_partitions(now: &Snapshot, findings: &mut Vec<Finding>) {
-    for progress in &now.progress {
+    for progress in now.progress.iter().filter(|progress| !is_deleted(progress)) {
         if let Err(error) = &progress.log {
             add_finding(
                 findings,
