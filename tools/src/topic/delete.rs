@@ -6,7 +6,7 @@ use quire_command::failure::Failure;
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, one_line};
 use quire_command::topic::partitions::record_count;
-use quire_command::topic::{remains, undeletion};
+use quire_command::topic::{readers, remains, undeletion};
 use quire_command::{connect, time};
 use serde::Serialize;
 
@@ -50,6 +50,8 @@ struct DeletedJson<'a> {
 pub(super) async fn run(client: &Client, args: &DeleteArgs) -> Result<(), Failure> {
     let is_asked = !args.yes && question::is_interactive();
     let earlier = find_purged_earlier(client, args).await;
+    let mut reader_notes = readers::before_deletion(&client.admin(), &args.topics).await;
+
     // Check all names first, so that a typo in one deletes nothing.
     if is_asked || args.topics.len() > 1 {
         let mut found = describe_all(client, args).await?;
@@ -57,8 +59,11 @@ pub(super) async fn run(client: &Client, args: &DeleteArgs) -> Result<(), Failur
         let found = found.join(", ");
         let question =
             if args.purge { format!("erase {found} permanently?") } else { format!("delete {found}?") };
-        if is_asked && !found.is_empty() && !question::ask_yes_no(&question) {
-            return Err(Failure::failed("nothing deleted: not confirmed"));
+        if is_asked && !found.is_empty() {
+            reader_notes.drain(..).for_each(|note| output::note(&note));
+            if !question::ask_yes_no(&question) {
+                return Err(Failure::failed("nothing deleted: not confirmed"));
+            }
         }
     }
 
@@ -81,6 +86,9 @@ pub(super) async fn run(client: &Client, args: &DeleteArgs) -> Result<(), Failur
             remains.extend(result.remains);
         } else {
             output::note(&format!("there is no topic \"{}\"", one_line(name)));
+        }
+        if result.deleted {
+            reader_notes.drain(..).for_each(|note| output::note(&note));
         }
     }
     Ok(())

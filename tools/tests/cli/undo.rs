@@ -3,10 +3,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use quire_client::{Client, Profile};
 use quire_test_support::{block_until, copy_all};
 use serde_json::{Value, json};
 
 use crate::archive_restore::{cluster_id, files, restore, start};
+use crate::dev_console::{Browser, read_all};
 use crate::support::{Dev, Home, error_text, numbered, path, words};
 use crate::terminal::Terminal;
 
@@ -41,6 +43,28 @@ fn paste_twice(dev: &Dev, text: &str, part: &str) -> String {
     let command = words(line.rsplit_once("quire ").expect("it has a command").1);
     dev.home.output(&command, 0);
     dev.home.output(&command, 0).1
+}
+
+#[test]
+fn a_deletion_names_the_consumers_that_keep_their_positions() {
+    let dev = Dev::start();
+    fill(&dev);
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let _inside = runtime.enter();
+    let profile = Profile::load_file(Path::new(dev.ready["profile"].as_str().expect("a path")));
+    let client = runtime.block_on(Client::connect_with(profile.expect("it exists"))).expect("it connects");
+    let _members = [("sink", "connector-consumer-files-0"), ("plain", "billing")].map(|(group, name)| {
+        let builder = client.consumer().group(group).topics(["t"]).client_name(name);
+        let mut member = builder.build().expect("it joins");
+        runtime.block_on(member.next()).expect("a record");
+        member
+    });
+
+    let preview = read_all(Browser::sign_in(&dev).send("POST", "/changes/delete-topic", "topic=t"));
+    for text in [preview, dev.home.output(&words("topic delete t"), 0).1] {
+        assert!(text.contains("assign their own partitions keep their positions"), "{text}");
+        assert!(text.contains("group sink cannot be moved") && !text.contains("group plain"), "{text}");
+    }
 }
 
 #[test]

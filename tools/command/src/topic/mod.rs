@@ -1,6 +1,7 @@
 //! Descriptions of topics, and plans for their changes.
 
 pub mod partitions;
+pub mod readers;
 pub mod record_loss;
 pub mod remains;
 pub mod replicas;

@@ -7,8 +7,8 @@ use quire_client::{Admin, DeletedTopic, GroupReport, GroupState, TopicDescriptio
 use quire_protocol::limits;
 use tokio::time::{Instant, sleep};
 
+use super::readers::is_unmovable;
 use super::settings::{is_compacted, setting_of};
-use crate::group::warnings::REFUSED_ASSIGNORS;
 use crate::offset_list::OffsetList;
 use crate::output::{counted, one_line, shell_command};
 use crate::time;
@@ -114,10 +114,8 @@ pub async fn wait_for_groups(admin: &Admin, topic: &TopicDescription, wait: Dura
     }
 }
 
-/// The coordinator does not move Kafka Streams, Faust and Connect's sinks.
 fn describe_unmoved(GroupReport { description: group, .. }: &GroupReport) -> Option<String> {
-    let is_sink = group.members.iter().any(|member| member.client_name.starts_with("connector-consumer-"));
-    if !is_sink && !REFUSED_ASSIGNORS.contains(&group.assignor.as_str()) {
+    if !is_unmovable(group) {
         return None;
     }
     Some(format!(

@@ -6,6 +6,7 @@ use maud::{Markup, html};
 use quire_command::failure::Failure;
 use quire_command::output::{bytes, counted};
 use quire_command::topic::partitions::record_count;
+use quire_command::topic::readers;
 use quire_command::{connect, time};
 use serde::{Deserialize, Serialize};
 
@@ -45,6 +46,8 @@ impl Change for DeleteTopic {
             .iter()
             .map(|partition| partition.size_bytes * partition.replicas.len() as u64)
             .sum();
+        let notes =
+            readers::before_deletion(&context.client.admin(), std::slice::from_ref(&self.topic)).await;
         Ok(Preview {
             title: format!("Delete topic {}?", self.topic),
             effect: html! {
@@ -58,6 +61,7 @@ impl Change for DeleteTopic {
                         "It keeps " (bytes(disk_bytes)) " on the disks until then; " code { "--purge" } " erases it at once."
                     }
                 }
+                @for note in &notes { p.notice { (view::text(note)) } }
             },
             command: Some(command.flag("--yes", true)),
             confirmation: Confirmation::Destructive("Delete"),
