@@ -1,7 +1,5 @@
 //! `quire topic undelete` and `quire topic list --deleted`.
 
-use std::time::Duration;
-
 use clap::Args;
 use quire_client::{Admin, Client, DeletedTopic, DeletedTopics, ErrorCode, TopicDescription, UndeletedTopic};
 use quire_command::failure::Failure;
@@ -18,8 +16,6 @@ use super::{TopicJson, format_headline};
 use crate::retry::retry_if_outcome_unknown;
 
 const LIST_HINT: &str = "see what can come back: quire topic list --deleted";
-/// Long enough for the two rebalances of a reset, at the default heartbeat intervals.
-const GROUP_WAIT_MAX: Duration = Duration::from_secs(15);
 
 /// A deleted topic.
 #[derive(Debug, Args)]
@@ -82,7 +78,7 @@ pub(super) async fn run(client: &Client, args: &UndeleteArgs) -> Result<(), Fail
     let undeleted = after.undeleted.iter().find(|undeleted| undeleted.id == topic.id);
     let topic = admin.describe_topic_at_leaders(&topic.name).await.unwrap_or(topic);
     let mut warnings = undeletion::list_topic_warnings(&topic, undeleted);
-    warnings.extend(undeletion::wait_for_groups(&admin, &topic, GROUP_WAIT_MAX).await);
+    warnings.extend(undeletion::wait_for_groups(&admin, &topic).await);
     let set_aside = describe_newcomer(&admin, undeleted).await;
     if is_compacted(&topic) && set_aside.as_ref().is_some_and(|newcomer| newcomer.replay.is_some()) {
         warnings.push(

@@ -85,6 +85,23 @@ fn the_advice_for_a_taken_name_brings_back_every_record_once() {
 }
 
 #[test]
+fn the_console_judges_a_groups_offsets_after_the_undeletion_has_moved_it() {
+    let dev = Dev::start();
+    fill(&dev);
+    dev.home.stdout(&words("topic delete t"));
+    dev.create_topic("t", "1");
+    dev.home.stdout(&words("produce t new"));
+    let mut member = dev.home.spawn(&words("consume t --follow --group late"));
+    assert_eq!(member.line(), "new");
+
+    let deleted = dev.home.json(&words("topic list --deleted --json")).remove(0);
+    let form = format!("topic_id={}&sets_aside=true", deleted["id"].as_str().expect("an id"));
+    let outcome = read_all(Browser::sign_in(&dev).confirm("undelete-topic", &form));
+    assert!(outcome.contains("Undeleted topic t"), "{outcome}");
+    assert!(!outcome.contains("no usable offset") && !outcome.contains("still rebalancing"), "{outcome}");
+}
+
+#[test]
 fn a_deletion_gives_its_size_and_a_purge_that_spares_a_newer_topic() {
     let dev = Dev::start();
     fill(&dev);

@@ -15,6 +15,8 @@ use crate::time;
 
 /// Joins a topic's name and a time in the name of a topic that was set aside.
 pub const SET_ASIDE_INFIX: &str = "-set-aside-";
+/// Long enough for the two rebalances of a reset, at the default heartbeat intervals.
+const GROUP_WAIT_MAX: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const NAMED_PARTITIONS_MAX: usize = 20;
 
@@ -79,8 +81,8 @@ pub fn list_topic_warnings(topic: &TopicDescription, undeletion: Option<&Undelet
 }
 
 /// Waits until the topic's running groups have its partitions, and returns the warnings about them.
-pub async fn wait_for_groups(admin: &Admin, topic: &TopicDescription, wait: Duration) -> Vec<String> {
-    let deadline = Instant::now() + wait;
+pub async fn wait_for_groups(admin: &Admin, topic: &TopicDescription) -> Vec<String> {
+    let deadline = Instant::now() + GROUP_WAIT_MAX;
     let mut warnings = BTreeSet::new();
     let mut is_first = true;
     loop {
