@@ -78,6 +78,19 @@ pub fn run(cli: Cli) -> Exit {
 }
 
 async fn dispatch(choice: &ClusterChoice, command: Command) -> Result<Exit, Failure> {
+    // The advice of other commands can be for another cluster or another user, or has these flags already.
+    if matches!(
+        command,
+        Command::Topic(_)
+            | Command::Group(_)
+            | Command::Transaction(_)
+            | Command::Produce(_)
+            | Command::Consume(_)
+            | Command::Get(_)
+    ) {
+        output::set_cluster_flags(choice.shell_flags());
+    }
+
     match command {
         Command::Demo(args) => demo::run(choice, &args).await,
         Command::Dev(args) => dev::run(choice.explicit_profile().as_deref(), &args).await,

@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use clap::{Args, ValueEnum};
 use quire_client::{Address, PROFILE_VARIABLE, Profile, ProfileError, Transport};
 
+use crate::output::shell_option;
+
 /// The heading of the options that every command takes.
 pub const GLOBAL_HEADING: &str = "Global options";
 /// The prefix of the line that [`ClusterChoice::profile_hint`] returns.
@@ -92,6 +94,14 @@ impl ClusterChoice {
     /// Returns the flag that selected a cluster. Ignores the environment, which other commands share.
     pub fn flag(&self) -> Option<&'static str> {
         self.profile.as_ref().map(|_| "--profile").or(self.broker_address.as_ref().map(|_| "--broker"))
+    }
+
+    /// Returns the flags that repeat this choice. They name the environment's profile too, which may be set for one command only.
+    pub fn shell_flags(&self) -> String {
+        let profile = self.explicit_profile().map(|name| shell_option("--profile", &name));
+        let broker = self.broker_address.as_ref().map(|address| shell_option("--broker", address));
+        let transport = self.transport.map(|transport| shell_option("--transport", transport.name()));
+        Vec::from_iter([profile, broker, transport].into_iter().flatten()).join(" ")
     }
 
     /// Loads the profile, with the addresses of `--broker` and the transport of `--transport`.

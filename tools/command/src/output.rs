@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::io::{self, IsTerminal, Write};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -217,8 +218,21 @@ pub fn counted(count: u64, noun: &str) -> String {
     format!("{} {noun}{}", thousands(count), if count == 1 { "" } else { "s" })
 }
 
-/// Returns a command with one positional argument and then `flags`. An argument that starts with a hyphen comes last, after `--`.
+static CLUSTER_FLAGS: OnceLock<String> = OnceLock::new();
+
+/// Sets the flags with which [`shell_command`] selects this process's cluster. Pasted advice would otherwise act on the default one.
+pub fn set_cluster_flags(flags: String) {
+    CLUSTER_FLAGS.get_or_init(|| flags);
+}
+
+/// As [`bare_shell_command`], with the flags of [`set_cluster_flags`].
 pub fn shell_command(command: &str, argument: &str, flags: &str) -> String {
+    let cluster = CLUSTER_FLAGS.get().map_or("", String::as_str);
+    bare_shell_command(command, argument, format!("{flags} {cluster}").trim())
+}
+
+/// Returns a command with one positional argument and then `flags`. An argument that starts with a hyphen comes last, after `--`.
+pub fn bare_shell_command(command: &str, argument: &str, flags: &str) -> String {
     let quoted = shell_quote(argument);
     let words = match argument.starts_with('-') {
         true => [command, flags, "--", &quoted],

@@ -146,11 +146,10 @@ async fn undelete(
 async fn taken_name_failure(admin: &Admin, args: &UndeleteArgs, topic: &DeletedTopic) -> Failure {
     let name = args.new_name.as_deref().unwrap_or(&topic.name);
     let mut failure = Failure::failed(format!("another topic has the name \"{}\" now", one_line(name)));
+    let command = |flags: &str| output::shell_command("quire topic undelete", &topic.id.to_string(), flags);
     if args.new_name.is_none() {
-        failure = failure.hint(format!(
-            "to rename that one, and move its clients here: quire topic undelete {} --set-aside",
-            topic.id
-        ));
+        failure = failure
+            .hint(format!("to rename that one, and move its clients here: {}", command("--set-aside")));
     }
 
     let taken = admin.list_topics().await.unwrap_or_default();
@@ -159,11 +158,7 @@ async fn taken_name_failure(admin: &Admin, args: &UndeleteArgs, topic: &DeletedT
     let mut names = suffixes.map(|suffix| undeletion::with_suffix(&topic.name, &suffix));
     let free =
         names.find(|name| taken.iter().all(|other| other.name != *name)).expect("the names do not end");
-    failure.hint(format!(
-        "to use another name: quire topic undelete {} {}",
-        topic.id,
-        output::shell_option("--as", &free)
-    ))
+    failure.hint(format!("to use another name: {}", command(&output::shell_option("--as", &free))))
 }
 
 async fn describe_newcomer(admin: &Admin, undeleted: Option<&UndeletedTopic>) -> Option<Newcomer> {

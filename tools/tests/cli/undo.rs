@@ -118,6 +118,20 @@ fn a_deletion_gives_its_size_and_a_purge_that_spares_a_newer_topic() {
 }
 
 #[test]
+fn advice_names_the_profile_of_its_command() {
+    let dev = Dev::start();
+    fill(&dev);
+    let flag = format!("--profile {}", dev.ready["profile"].as_str().expect("a path"));
+    // This home has no default profile.
+    let elsewhere = Dev { home: Home::new(), ..dev };
+    for advice in ["topic undelete", "--purge"] {
+        let notes = elsewhere.home.output(&words(&format!("topic delete t {flag}")), 0).1;
+        paste_twice(&elsewhere, &notes, advice);
+    }
+    assert!(dev.home.json(&words("topic list --deleted --json")).is_empty());
+}
+
+#[test]
 fn a_purge_of_a_restored_topic_names_the_lost_clusters_folder_and_a_prune_erases_it() {
     let bucket = Home::new();
     let lost = start(&bucket);

@@ -5,7 +5,7 @@ use quire_client::{Admin, Error};
 
 use super::undeletion::SET_ASIDE_INFIX;
 use crate::archive;
-use crate::output::{one_line, shell_command, shell_option};
+use crate::output::{bare_shell_command, one_line, shell_option};
 
 const JOURNAL_NOTE: &str =
     "a broker's journal keeps recent records until it overwrites them or stops cleanly";
@@ -36,7 +36,7 @@ pub async fn purge(admin: &Admin, name: &str) -> Result<Vec<String>, Error> {
         Some(_) => "purge it there by its id, from: quire topic list --deleted".to_owned(),
         None => format!(
             "with that cluster's profile, run: {}",
-            shell_command("quire topic delete", name, "--purge")
+            bare_shell_command("quire topic delete", name, "--purge")
         ),
     };
     for (id, client) in &remains.standbys {
@@ -89,5 +89,5 @@ fn describe_folder(url: Option<&str>, cluster: &str) -> String {
     // Only administrators get the URL.
     let Some(url) = url else { return fact };
     let flags = format!("{} --dry-run", shell_option("--cluster", cluster));
-    format!("{fact}; see: {}", shell_command("quire archive prune", url, &flags))
+    format!("{fact}; see: {}", bare_shell_command("quire archive prune", url, &flags))
 }

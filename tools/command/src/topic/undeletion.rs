@@ -33,7 +33,7 @@ pub fn with_suffix(name: &str, suffix: &str) -> String {
 
 /// Returns the command that erases a deleted topic. It has the id, because the name would also erase a newer topic.
 pub fn purge_command(topic: &DeletedTopic) -> String {
-    format!("quire topic delete {} --purge --if-exists", topic.id)
+    shell_command("quire topic delete", &topic.id.to_string(), "--purge --if-exists")
 }
 
 /// Returns the offsets from which a replay of the newer topic looks for its earlier copies.
