@@ -112,9 +112,25 @@ async fn client_config(choice: &ClusterChoice, args: &ConfigArgs) -> Result<(), 
     }
     if access.login.is_some() {
         output::note(&format!("replace {PASSWORD_PLACEHOLDER} with the user's password"));
+        warn_if_plaintext(args).await;
     }
     let servers = bootstrap_servers(choice, args).await?;
     output::print(&args.library.settings(&servers, &access))
+}
+
+/// The settings keep their TLS and login, because anybody on the network could forge the response of a plaintext listener.
+async fn warn_if_plaintext(args: &ConfigArgs) {
+    // With a password, the request for the other brokers reports a mismatch.
+    if args.password.is_given() {
+        return;
+    }
+    let listener = &args.target.listener;
+    if let Ok(Ok(_)) = timeout(BROKER_LIST_TIMEOUT, KafkaProbe::default().look(listener)).await {
+        output::note(&format!(
+            "warning: {listener} has neither TLS nor logins, so these settings fail there"
+        ));
+        output::note("leave out --user, or name another listener");
+    }
 }
 
 /// The listener that was given, then those of the other brokers, so that a client can start while one broker is down.

@@ -241,8 +241,17 @@ fn check_and_client_config_cover_tls_and_sasl() {
         let (out, err) = home.output(&[&config, flags].concat(), 0);
         assert_eq!(err.contains("only bootstrap server"), !is_asked);
         assert!(!out.contains("pencil"));
+        assert!(!err.contains("neither TLS nor logins"), "{err}");
     }
     home.expect_failure(&["kafka", "client-config", "--for", "java", "--security", "mtls"], 2);
+}
+
+#[test]
+fn client_config_warns_of_a_user_for_a_plaintext_listener() {
+    let dev = Dev::start();
+    let at = dev.ready["kafka"].as_str().expect("an address");
+    let (_, notes) = dev.home.output(&["kafka", "client-config", at, "--for", "java", "--user", "ann"], 0);
+    assert!(notes.contains("neither TLS nor logins") && notes.contains("leave out --user"), "{notes}");
 }
 
 #[test]
