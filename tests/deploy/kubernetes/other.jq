@@ -29,6 +29,8 @@ expect("the archive's secrets";
     $broker.spec | .containers[0].volumeMounts[], .volumes[] | select(.name == "quire-archive")
         | .mountPath // (.projected.sources[].secret | "\(.name) \(.items[].key) \(.items[].path)");
     ["/run/quire-archive", "company ca.crt ca.crt", "s3 AWS_SECRET_ACCESS_KEY secret"]),
+expect("groups"; kind("ConfigMap").data["values.json"] | values | fromjson.groups[];
+    [{name: "mailers", config: {"share.delivery.count.limit": 3}}]),
 expect("affinity"; $broker.spec.affinity.podAntiAffinity[][].podAffinityTerm.topologyKey;
     ["row", "topology.kubernetes.io/zone", "kubernetes.io/hostname"]),
 expect("spread"; $broker.spec.topologySpreadConstraints[] | [.topologyKey, .whenUnsatisfiable, (.labelSelector.matchLabels | selected)];

@@ -45,6 +45,7 @@ monitoring: {podMonitor: true}
 networkPolicy:
   enabled: true
   clients: [{namespaceSelector: {matchLabels: {kafka: client}}}]
+groups: [{name: mailers, config: {share.delivery.count.limit: 3}}]
 apply: {prune: [users, quotas], dryRun: true, podLabels: {mesh: "off"}}
 console:
   enabled: true

@@ -116,6 +116,8 @@ users: []
 permissions: []
 # - {user: shop, produce: 10MiB}
 quotas: []
+# - {name: mailers, config: {share.auto.offset.reset: earliest}}
+groups: []
 
 # The Job. It also takes podLabels, podAnnotations, nodeSelector, tolerations, affinity, priorityClassName, schedulerName,
 # runtimeClassName, hostAliases and dnsConfig, and does not inherit those of the brokers.

@@ -81,7 +81,7 @@ annotations: {{- toYaml . | nindent 2 }}
 {{/* Not empty if the release has the Job of apply.yaml. */}}
 {{- define "quire.hasJob" -}}
 {{- with .Values }}
-{{- if or .topics .users .permissions .quotas (.apply).prune (.console).enabled (.tls).publishAuthority }}true{{ end }}
+{{- if or .topics .users .permissions .quotas .groups (.apply).prune (.console).enabled (.tls).publishAuthority }}true{{ end }}
 {{- end }}
 {{- end -}}
 

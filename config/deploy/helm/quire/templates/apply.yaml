@@ -22,6 +22,7 @@ output of 'helm template', whose revision is always 1.
 {{- $users = append $users $declared }}
 {{- end }}
 {{- $declarations := dict "users" $users }}
+{{- with .Values.groups }}{{ $_ := set $declarations "groups" . }}{{ end }}
 {{- range list "topics" "permissions" "quotas" }}{{ $_ := set $declarations . (get $.Values . | default list) }}{{ end -}}
 # The Job writes the key ca.crt.
 apiVersion: v1
