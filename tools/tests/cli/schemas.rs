@@ -6,6 +6,7 @@ use std::sync::mpsc;
 
 use serde_json::{Value, json};
 
+use crate::dev_console::{Browser, read_all};
 use crate::support::{Dev, Home, path, text, words};
 
 const ORDER: &str = r#"{"type":"record","name":"Order","fields":[{"name":"id","type":"long"},{"name":"user","type":"User"}]}"#;
@@ -187,6 +188,26 @@ fn plain_values_for_a_topic_with_a_schema_get_one_warning() {
     }
     dev.home.stdout(&["profile", "registry", &format!("{url}/down")]);
     assert_eq!(warnings("produce t", &orders), 0);
+}
+
+#[test]
+fn the_console_warns_of_plain_text_for_a_topic_with_a_schema() {
+    let (url, _requests) = start_registry();
+    let home = Home::new();
+    let login = [
+        ("QUIRE_SCHEMA_REGISTRY_USER", "ann".as_ref()),
+        ("QUIRE_SCHEMA_REGISTRY_PASSWORD", "secret".as_ref()),
+    ];
+    let (broker, ready) =
+        Dev::spawn_with(&home, &["--ephemeral", "--schema-registry", &format!("{url}/sr")], &login);
+    let dev = Dev { home, broker, ready };
+    dev.create_topic("t", "1");
+
+    let browser = Browser::sign_in(&dev);
+    for (form, warnings) in [("topic=t&key=k&value=v", 1), ("topic=t&key=k&tombstone=true", 0)] {
+        let preview = read_all(browser.send("POST", "/changes/produce-record", form));
+        assert_eq!(preview.matches("The registry has a schema for").count(), warnings, "{preview}");
+    }
 }
 
 #[test]

@@ -21,7 +21,7 @@ use crate::failure::Failure;
 use crate::flags::path_parser;
 
 const HEADING: &str = "Schemas";
-const WARNING_WAIT_MAX: Duration = Duration::from_secs(2);
+pub(super) const WARNING_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The schemas of keys and values.
 #[derive(Debug, Clone, Default, Args)]

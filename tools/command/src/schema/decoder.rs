@@ -8,6 +8,7 @@ use serde::ser::{Error, Serialize, SerializeMap, Serializer};
 use serde_json::value::RawValue;
 
 use super::RecordPart;
+use super::args::WARNING_WAIT_MAX;
 use super::cache::{CacheKey, CachedSchema, SchemaCache};
 use super::registry::RegistryError;
 
@@ -101,6 +102,14 @@ impl Decoder {
     /// Returns the flags and values that give a command this decoder. They hold no secret.
     pub fn flags(&self) -> &[(&'static str, String)] {
         &self.flags
+    }
+
+    /// Returns whether the registry has a schema for a topic's keys or values. A slow or failing registry has none.
+    pub async fn has_subject(&self, topic: &str, part: RecordPart) -> bool {
+        let decoder = if part == RecordPart::Key { &self.key } else { &self.value };
+        let PartDecoder::Registry(cache) = decoder else { return false };
+        tokio::time::timeout(WARNING_WAIT_MAX, cache.registry.has_subject(part.subject(topic))).await
+            == Ok(true)
     }
 
     /// Returns whether a registry or a schema is set.

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use axum::extract::{Path, State};
 use bytes::Bytes;
-use maud::html;
+use maud::{Markup, html};
 use quire_client::acl::{Operation, ResourceType};
 use quire_client::{PartitionIndex, Position, Record, SendError};
 use quire_command::choice::ClusterChoice;
 use quire_command::failure::Failure;
 use quire_command::flags::HeaderArg;
 use quire_command::output;
+use quire_command::schema::RecordPart;
 use quire_protocol::batch::Header;
 use quire_protocol::is_internal_topic;
 use serde::{Deserialize, Serialize};
@@ -149,6 +150,8 @@ impl Change for ProduceRecord {
             );
         }
         let effect = html! {
+            @if record.key.is_some() { (warn_of_schema(context, &self.topic, RecordPart::Key).await) }
+            @if record.value.is_some() { (warn_of_schema(context, &self.topic, RecordPart::Value).await) }
             dl.draft {
                 dt { "Partition" }
                 dd { @match (self.partition, &record.key) {
@@ -204,6 +207,17 @@ impl Change for ProduceRecord {
             ),
             address: Some(address::record(&self.topic, sent.partition.0, sent.offset.0)),
         })
+    }
+}
+
+async fn warn_of_schema(context: &Context, topic: &str, part: RecordPart) -> Markup {
+    html! {
+        @if context.options.decoder.has_subject(topic, part).await {
+            p.notice.warning {
+                "The registry has a schema for " (view::text(&part.subject(topic))) ", so consumers may fail on this plain text. "
+                code { "quire produce --" (part.name()) "-schema registry" } " encodes it."
+            }
+        }
     }
 }
 
