@@ -114,3 +114,13 @@ fn failed_copy_continues_around_the_records_that_arrived() {
     assert!(last.contains("3 records acknowledged by \"copy\", 1 copied before, stopped by -n"), "{last}");
     assert_eq!(sorted_keys(&dev, "consume copy"), Vec::from_iter(0..11));
 }
+
+#[test]
+fn failed_copy_into_a_compacted_topic_must_be_continued_only_once() {
+    let dev = dev_with_twelve_records();
+    dev.home.stdout(&words(
+        "topic create latest --config cleanup.policy=compact --config max.message.bytes=4096",
+    ));
+    let stderr = dev.home.expect_failure(&words("replay t --into latest --flat-out"), 1);
+    assert!(stderr.contains("to continue, run this once") && !stderr.contains("--skip-copied"), "{stderr}");
+}

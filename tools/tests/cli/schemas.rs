@@ -274,6 +274,9 @@ fn a_failing_registry_is_asked_once_and_a_group_loses_no_record() {
     dev.home.stdout(&words("produce t 5 --value-schema int64"));
     let number = dev.home.json(&words("consume t --from 11 --json"));
     assert_eq!(number[0].get("value_error"), None);
+    dev.home.stdout(&words("produce t 1371081600000 --value-schema int64"));
+    let (_, stderr) = dev.home.output(&words("consume t --from 12 --json"), 0);
+    assert!(stderr.contains("these 8 bytes may be an int64"), "{stderr}");
 }
 
 #[test]

@@ -151,6 +151,8 @@ fn message_indexes_count_the_messages_of_the_registered_text() {
         }
     }
     assert_eq!(read(&proto(&map), 2).as_deref(), Ok("p.Event.Refund"), "only a descriptor has this index");
+    let warning = proto(&map).decode_local(&framed(1), None).expect("it is empty").ambiguity;
+    assert!(warning.is_some_and(|text| text.contains("a p.Event.Charge instead of a p.Event.Refund")));
     assert_fails(proto(&group).with_message("Tags"), "no message Tags");
 
     let folder = tempfile::tempdir().expect("a temporary folder");
