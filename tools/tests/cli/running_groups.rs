@@ -50,7 +50,8 @@ fn a_running_member_replays_pauses_skips_and_undoes() {
     );
     let typo = dev.home.expect_failure(&words("group reset biling --topic orders --to 4 --live"), 1);
     assert!(typo.contains("did you mean \"billing\"?"), "{typo}");
-    run("group reset billing --to 4 --live");
+    let (_, notes) = dev.home.output(&words("group reset billing --to 4 --live"), 0);
+    assert!(notes.contains("keeps its offsets in a database does not move"), "{notes}");
     expect_records(&mut member, 4..10);
 
     run("group pause billing");

@@ -263,6 +263,9 @@ pub async fn plan(client: &Client, request: &Request) -> Result<Plan, Failure> {
     } else if request.is_live && !plan.is_empty() {
         let warnings = warnings::before_live_reset(&snapshot(client, &request.group).await?, &plan.offsets());
         plan.notes.extend(warnings.iter().map(|warning| format!("warning: {warning}")));
+        // The coordinator cannot tell such a member from others.
+        plan.notes
+            .push("a program that keeps its offsets in a database does not move: change them there".into());
     }
     Ok(plan)
 }
