@@ -79,6 +79,9 @@ pub struct AbortArgs {
     /// Only if the transaction has been open for this long, so that a repeated command spares the next one
     #[arg(long, value_name = "AGE", value_parser = time::parse_duration, conflicts_with = "topic")]
     older_than: Option<Duration>,
+    /// Only the transaction with this started_at, as in the output of --json
+    #[arg(long, value_name = "MS", conflicts_with = "topic")]
+    started_at: Option<i64>,
     /// The topic of a hanging transaction
     #[arg(long, value_name = "NAME", allow_hyphen_values = true, requires_all = ["partition", "producer_id"])]
     topic: Option<String>,
@@ -278,10 +281,17 @@ async fn abort(client: &Client, id: &str, args: &AbortArgs) -> Result<(), Failur
         return Err(Failure::failed("nothing aborted: not confirmed"));
     }
 
-    if let Some(age_min) = args.older_than {
+    if args.older_than.is_some() || args.started_at.is_some() {
         let described =
             client.admin().describe_transaction(id).await.map_err(|error| id_failure("abort", id, error))?;
-        if open_for(&described).is_none_or(|age| age < age_min) {
+        let is_same =
+            open_for(&described).is_some() && described.started_at.map(|at| at.0) == args.started_at;
+        if args.started_at.is_some() && !is_same {
+            return Err(Failure::failed(format!("nothing aborted: that transaction of {shown} has ended")));
+        }
+        if let Some(age_min) = args.older_than
+            && open_for(&described).is_none_or(|age| age < age_min)
+        {
             let age = time::format_duration(age_min);
             return Err(Failure::failed(format!(
                 "nothing aborted: {shown} has no transaction that has been open for {age}"

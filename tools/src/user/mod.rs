@@ -199,7 +199,7 @@ async fn set_password(client: &Client, name: &str, password: Password) -> Result
     });
     if password.is_weak(name) {
         output::note(&format!(
-            "warning: this password is easy to guess; use {} or more varied characters, or let 'quire user password {name}' generate one",
+            "warning: this password is easy to guess; use {} or more varied characters",
             password::STRONG_CHARS_MIN
         ));
     }

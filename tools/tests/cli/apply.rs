@@ -57,6 +57,7 @@ fn the_example_applies_once_and_then_only_a_changed_password() {
     home.stdout(&words("user revoke billing --yes"));
     let (changes, warning) = apply(home, from_file, "", 0);
     assert!(changes.is_empty() && warning.contains("billing stays revoked"), "{changes}{warning}");
+    assert!(warning.contains("quire user password billing --password-file FILE"), "{warning}");
     assert_eq!(apply(home, "users = [{ name = 'support' }]", "--prune users", 0).0, "- user viewer\n");
 }
 

@@ -58,7 +58,10 @@ fn an_operator_finds_and_aborts_the_transaction_that_delays_readers() {
         open["producer_id"]
     );
     let refused = home.expect_failure(&words(&in_partition), 1);
-    assert!(refused.contains("quire transaction abort bank-1"), "{refused}");
+    let advice = format!("transaction abort bank-1 --started-at {}", described["started_at"]);
+    assert!(refused.contains(&format!("quire {advice}")), "{refused}");
+    let earlier = home.expect_failure(&words("transaction abort bank-1 --started-at 1"), 1);
+    assert!(earlier.contains("nothing aborted"), "{earlier}");
     let (browser, form) = (Browser::sign_in(&dev), partition_abort_form(&open["producer_id"], 0));
     assert_responds(browser.confirm("abort-hanging-transaction", &form), "does not hang");
     assert_responds(browser.confirm("abort-transaction", "id=bank-1&started_at=1"), "nothing was aborted");
@@ -85,7 +88,7 @@ fn an_operator_finds_and_aborts_the_transaction_that_delays_readers() {
     assert_letter_fails();
     let spared = home.expect_failure(&words("transaction abort bank-1 --older-than 1h"), 1);
     assert!(spared.contains("nothing aborted"), "{spared}");
-    run("transaction abort bank-1 --older-than 0s");
+    home.stdout(&words(&format!("{advice} --older-than 0s")));
     block_until("readers continue", || run("consume accounts --no-follow") == "later\n");
     assert_letter_fails();
     block_until("an ended transaction is not old", || run("transaction list --older-than 1ms").is_empty());

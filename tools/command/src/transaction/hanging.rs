@@ -55,10 +55,13 @@ impl PartitionAbort<'_> {
             check(client, topic, is_selected).await?.pop().ok_or_else(|| self.not_open_failure())?;
         match (checked.is_hanging, &checked.transactional_id) {
             (Some(false), Some(id)) => {
+                // Without the time, a second run would abort the producer's next transaction.
+                let started_at = client.admin().describe_transaction(id).await?.started_at;
+                let flag = format!("--started-at {}", started_at.ok_or_else(|| self.not_open_failure())?.0);
                 return Err(Failure::failed("the transaction does not hang: its coordinator will end it")
                     .hint(format!(
                         "abort it in all its partitions: {}",
-                        output::shell_command("quire transaction abort", id, "")
+                        output::shell_command("quire transaction abort", id, &flag)
                     )));
             }
             (None, _) if !is_forced => {

@@ -52,7 +52,8 @@ impl Planner<'_> {
                 // The next scheduled run must not restore a password that was revoked because it leaked.
                 Some(UserState::Revoked) => {
                     self.plan.warnings.insert(format!(
-                        "user {name} stays revoked; to admit it, replace its secret and run: quire user password {name}"
+                        "user {name} stays revoked; to admit it, replace its secret and run: \
+                         quire user password {name} --password-file FILE"
                     ));
                     continue;
                 }

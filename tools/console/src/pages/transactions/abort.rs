@@ -59,7 +59,7 @@ impl Change for AbortTransaction {
                 p { "This discards the transaction's records and offsets, and fences its producer. The transaction includes:" }
                 (ids::render_participants(&transaction.partitions, &transaction.groups))
             },
-            command: Some(command.flag("--yes", true)),
+            command: Some(command.optional("--started-at", self.started_at).flag("--yes", true)),
             confirmation: Confirmation::Destructive("Abort"),
         })
     }
