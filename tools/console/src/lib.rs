@@ -31,7 +31,7 @@ mod site;
 mod view;
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use futures_util::future::BoxFuture;
 use quire_client::{BrokerId, ClusterStatus};
@@ -61,6 +61,8 @@ pub struct Options {
     pub decoder: Decoder,
     /// The brokers of this process, if the console may stop and start them.
     pub local_brokers: Option<Arc<dyn LocalBrokers>>,
+    /// The temporary topics of running jobs. The console's end cancels those, so its owner purges the topics.
+    pub scratch_topics: Arc<Mutex<Vec<String>>>,
 }
 
 /// The brokers of `quire dev`.

@@ -77,6 +77,11 @@ impl Console {
         self.gate.link()
     }
 
+    /// Returns [`Options::scratch_topics`].
+    pub fn scratch_topics(&self) -> Arc<Mutex<Vec<String>>> {
+        self.options.scratch_topics.clone()
+    }
+
     /// Returns once a browser has connected, so that the caller can create the client only then.
     pub async fn wait_for_connection(&mut self) {
         self.listener.wait_for_connection().await;

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use quire_client::Client;
 use quire_command::choice::ClusterChoice;
 use quire_command::failure::Failure;
-use quire_command::output;
+use quire_command::{output, scratch};
 use quire_console::{Console, Options};
+use quire_protocol::sync::lock;
 
 use super::DevArgs;
 use super::local::Brokers;
@@ -41,8 +42,9 @@ pub(super) async fn bind(
     }
 }
 
-/// Serves the console until `stop` completes, and then closes its client.
+/// Serves the console until `stop` completes, and then purges the topics of its jobs and closes its client.
 pub(super) async fn serve_until(console: Option<Console>, brokers: &Brokers, stop: impl Future<Output = ()>) {
+    let scratch_topics = console.as_ref().map(Console::scratch_topics).unwrap_or_default();
     let mut client = None;
     let serve = async {
         if let Some(mut console) = console {
@@ -62,6 +64,8 @@ pub(super) async fn serve_until(console: Option<Console>, brokers: &Brokers, sto
         () = stop => {}
     }
     if let Some(client) = client {
+        let topics = lock(&scratch_topics).clone();
+        scratch::purge_topics(&client, &topics).await;
         client.close().await;
     }
 }

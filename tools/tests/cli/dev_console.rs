@@ -116,3 +116,12 @@ fn a_stopped_broker_returns_on_its_addresses_and_ctrl_c_is_clean_during_a_stop()
     assert!(last.contains("console: broker 3 stopping: ") && !last.contains("NOT clean"), "{last}");
     assert!(!data.exists());
 }
+
+#[test]
+fn ctrl_c_during_the_test_under_load_leaves_no_topic() {
+    let has_topic = |dev: &Dev| dev.home.stdout(&words("topic list")).contains("stop-under-load-");
+    let dev = Dev::start_in(Home::new(), &["--brokers", "3"]);
+    assert_responds(Browser::sign_in(&dev).confirm("stop-broker-under-load", "broker=3"), "/jobs/1");
+    block_until("the test has its topic", || has_topic(&dev));
+    assert!(!has_topic(&Dev::start_in(dev.stop().0, &[])));
+}

@@ -12,6 +12,7 @@ use quire_command::choice::ClusterChoice;
 use quire_command::failure::Failure;
 use quire_command::scratch;
 use quire_command::time;
+use quire_protocol::sync::lock;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -63,7 +64,6 @@ impl Change for StopUnderLoad {
                 li { "Stops broker " (self.broker) " meanwhile. It shuts down cleanly, as on SIGTERM, and hands over its leaderships." }
                 li { "Reads back every acknowledged record from the other brokers, and purges the topic. The broker stays stopped." }
             }
-            p.muted { "If 'quire dev' stops during the test, the topic " code { "stop-under-load-…" } " remains." }
             (warnings)
             p.label { "A harder test on the command line: it kills leaders with kill -9, in a cluster of its own" }
             (CommandLine::new(&ClusterChoice::default(), "drill"))
@@ -95,10 +95,15 @@ impl Run {
     async fn in_own_topic(self) -> Result<String, Failure> {
         let admin = self.context.client.admin();
         self.job.report(format!("Creating the topic {}", self.topic), None);
+        let scratch_topics = &self.context.options.scratch_topics;
+        lock(scratch_topics).push(self.topic.clone());
         admin.create_topic(NewTopic::new(&self.topic).partitions(self.partitions).replicas(REPLICAS)).await?;
         let result = self.write_and_verify().await;
         match (scratch::purge_topic(&self.context.client, &self.topic).await, result) {
-            (Ok(()), result) => result,
+            (Ok(()), result) => {
+                lock(scratch_topics).retain(|topic| *topic != self.topic);
+                result
+            }
             (Err(error), result) => {
                 let left = format!("The topic {} could not be purged: {error}", self.topic);
                 result.map(|verdict| format!("{verdict} {left}")).map_err(|failure| failure.hint(left))
