@@ -74,6 +74,21 @@ fn the_only_broker_keeps_running_and_the_console_is_not_counted_as_a_client() {
 }
 
 #[test]
+fn a_refusal_advises_no_profile() {
+    let mut dev = Dev::start();
+    let profile = dev.home.path().join("ann.toml").display().to_string();
+    dev.home.stdout(&["user", "create", "ann", "-o", &profile]);
+    let mut console =
+        dev.home.spawn(&["console", "--json", "--listen", "127.0.0.1:0", "--profile", &profile]);
+    let ready: serde_json::Value = serde_json::from_str(&console.line()).expect("JSON");
+    dev.ready["console"] = ready["link"].clone();
+    assert_responds(
+        Browser::sign_in(&dev).confirm("create-topic", "name=t"),
+        "ask an administrator for this",
+    );
+}
+
+#[test]
 fn the_link_is_the_last_line_and_a_named_address_must_be_free() {
     let (home, start) = (Home::new(), "dev --ephemeral --listen 127.0.0.1:0 --admin 127.0.0.1:0 --no-kafka");
     let taken = TcpListener::bind("127.0.0.1:0").expect("a free port");

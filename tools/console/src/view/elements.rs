@@ -1,7 +1,8 @@
 //! Small elements of pages.
 
 use maud::{Markup, Render, html};
-use quire_client::Timestamp;
+use quire_client::{ErrorCode, Timestamp};
+use quire_command::connect::format_hint;
 use quire_command::failure::Failure;
 use quire_command::group::explain::Severity;
 use quire_command::time;
@@ -107,6 +108,11 @@ pub fn empty_state(content: impl Render) -> Markup {
 /// A failure with its hints.
 pub fn failure(failure: &Failure) -> Markup {
     let Failure::Error { what, hints, .. } = failure else { return html! {} };
+    // A browser's user cannot choose a profile.
+    let for_profiles = format_hint(ErrorCode::NotAuthorized.advice());
+    let hints = hints.iter().map(|hint| {
+        if *hint == for_profiles { "ask an administrator for this permission" } else { hint.as_str() }
+    });
     html! {
         .notice.bad.failure role="alert" {
             p { strong { (text(what)) } }
