@@ -8,7 +8,7 @@ use quire_client::{BrokerStatus, Client, ClusterReport, ClusterStatus, FeatureLe
 use quire_command::archive;
 use quire_command::cluster::brokers::{self, StatusLine, state_name};
 use quire_command::cluster::leaders::describe_imbalance;
-use quire_command::cluster::verdict::{HealthSummary, summarize_health};
+use quire_command::cluster::verdict::{HealthSummary, summarize_with_imbalance};
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::group::running::{describe_pause, find_paused};
@@ -52,8 +52,8 @@ pub(super) async fn show_status(client: &Client, json: bool) -> Result<Exit, Fai
         find_paused(&admin)
     );
     let report = report?;
-    let verdict = summarize_health(&report);
-    let imbalance = describe_imbalance(client, &report.status).await;
+    let imbalance = describe_imbalance(&admin, client.principal(), &report.status).await;
+    let verdict = summarize_with_imbalance(&report, imbalance.as_deref());
     match json {
         true => {
             let mirrors = by_source(&mirrors).values().map(|topics| SummaryJson::new(topics)).collect();

@@ -1,8 +1,10 @@
 //! `quire dev --brokers`: a cluster in one process.
 
 use quire_broker::KafkaProbe;
+use quire_test_support::block_until;
 use serde_json::Value;
 
+use crate::dev_console::{Browser, read_all};
 use crate::support::{Dev, Home, dev_args};
 
 fn brokers(dev: &Dev) -> &[Value] {
@@ -57,6 +59,12 @@ fn a_broker_grows_into_a_cluster_that_restarts_on_its_data_and_does_not_shrink()
     assert_three_are_ready(&dev);
     let status = dev.home.stdout(&["cluster", "status"]);
     assert!(status.contains("uneven: broker 1 leads 3 partitions and broker 2 leads 0;"), "{status}");
+    assert!(status.lines().next().is_some_and(|verdict| verdict.ends_with("leaders are uneven")), "{status}");
+    let browser = Browser::sign_in(&dev);
+    let _sampling = browser.send("GET", "/cluster/events", "");
+    block_until("the console reports it", || {
+        read_all(browser.send("GET", "/cluster", "")).contains("uneven: broker 1 leads 3")
+    });
     dev.home.stdout(&["topic", "alter", "orders", "--replicas", "3"]);
     let status = dev.home.status(&[]);
     assert_eq!([0, 1, 2].map(|at| status["brokers"][at]["leads"].clone()), [1, 1, 1], "{status}");

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quire_client::acl::{Operation, ResourceType};
-use quire_client::{BrokerId, BrokerState, Client, ClusterStatus, PartitionMove};
+use quire_client::{Admin, BrokerId, BrokerState, ClusterStatus, PartitionMove};
 
 use crate::output::{counted, thousands};
 
@@ -16,16 +16,15 @@ const PLAN_TIME_MAX: Duration = Duration::from_secs(3);
 struct Leaderships(BTreeMap<BrokerId, u32>);
 
 /// Returns a sentence that names an imbalance of leaders, and the command that ends it.
-pub async fn describe_imbalance(client: &Client, status: &ClusterStatus) -> Option<String> {
+pub async fn describe_imbalance(admin: &Admin, principal: &str, status: &ClusterStatus) -> Option<String> {
     let leaderships = Leaderships::if_uneven(status)?;
-    let plan = tokio::time::timeout(PLAN_TIME_MAX, plan_if_allowed(client)).await;
+    let plan = tokio::time::timeout(PLAN_TIME_MAX, plan_if_allowed(admin, principal)).await;
     leaderships.describe(status, plan.ok().flatten().as_deref())
 }
 
 /// Checks the permission first, because a refusal would enter the audit log. Older brokers lack that check.
-async fn plan_if_allowed(client: &Client) -> Option<Vec<PartitionMove>> {
-    let admin = client.admin();
-    let check = admin.check_acl(client.principal(), Operation::Alter, ResourceType::Cluster, "").await;
+async fn plan_if_allowed(admin: &Admin, principal: &str) -> Option<Vec<PartitionMove>> {
+    let check = admin.check_acl(principal, Operation::Alter, ResourceType::Cluster, "").await;
     if check.is_ok_and(|check| !check.is_allowed) {
         return None;
     }

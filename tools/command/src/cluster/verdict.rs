@@ -21,6 +21,11 @@ pub struct HealthSummary {
 
 /// Says whether the cluster is healthy, and names its problems, worst first.
 pub fn summarize_health(report: &ClusterReport) -> HealthSummary {
+    summarize_with_imbalance(report, None)
+}
+
+/// As [`summarize_health`], with the result of [`describe_imbalance`](super::leaders::describe_imbalance) among the warnings.
+pub fn summarize_with_imbalance(report: &ClusterReport, imbalance: Option<&str>) -> HealthSummary {
     let status = &report.status;
     let faults = list_problems(report);
     if let Some(answering) = voters_if_quorum_lost(status).filter(|_| !report.has_quorum_out_of_reach) {
@@ -41,6 +46,7 @@ pub fn summarize_health(report: &ClusterReport) -> HealthSummary {
         (behind > 0).then(|| format!("all brokers serve, and {} {catch} up", partition_count(behind)));
     let text = state.clone().unwrap_or_else(|| "all well".to_owned());
     let warnings = report.findings.iter().map(|finding| finding.summary.as_str());
+    let warnings = warnings.chain(imbalance.and(Some("leaders are uneven")));
     HealthSummary { text: with_warnings(text, warnings), state, is_well: true }
 }
 

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quire_client::acl::{Operation, ResourceType};
-use quire_client::{Admin, BrokerId, ClusterReport};
+use quire_client::{Admin, BrokerId, ClusterReport, ClusterStatus};
+use quire_command::cluster::leaders::describe_imbalance;
 use quire_command::failure::{Exit, Failure};
 use quire_command::time;
 
@@ -19,6 +20,8 @@ pub struct Health {
     pub disks: Vec<Disk>,
     /// Whether the user may also change the brokers.
     pub may_administer: bool,
+    /// A sentence about uneven leaders.
+    pub imbalance: Option<String>,
 }
 
 #[derive(Default)]
@@ -26,6 +29,9 @@ pub struct HealthSource {
     principal: String,
     timeline: Timeline,
     free_bytes: BTreeMap<BrokerId, Track>,
+    /// The status that `imbalance` describes. It costs the controller a plan, so it is kept until the status changes.
+    status: ClusterStatus,
+    imbalance: Option<String>,
 }
 
 impl HealthSource {
@@ -54,6 +60,11 @@ impl Source for HealthSource {
             return Err(Failure::Error { exit: Exit::Refused, what, hints: Vec::new() });
         }
         let report = admin.cluster_report().await?;
+        if report.status != self.status {
+            self.imbalance = describe_imbalance(admin, &self.principal, &report.status).await;
+            self.status = report.status.clone();
+        }
+
         let step = self.timeline.advance(time::now(), follows_previous);
         let (mut before, mut disks) = (std::mem::take(&mut self.free_bytes), Vec::new());
         for details in report.details.iter().filter(|details| details.disk_size_bytes > 0) {
@@ -70,6 +81,6 @@ impl Source for HealthSource {
             self.free_bytes.insert(broker, track);
         }
         disks.sort_by_key(|disk| disk.broker);
-        Ok(Health { report, disks, may_administer })
+        Ok(Health { report, disks, may_administer, imbalance: self.imbalance.clone() })
     }
 }

@@ -3,14 +3,14 @@
 use maud::{Markup, html};
 use quire_client::{BrokerDetails, BrokerState, BrokerStatus, ClusterDescription, ClusterReport};
 use quire_command::cluster::brokers::{self, StatusLine};
-use quire_command::cluster::verdict::summarize_health;
+use quire_command::cluster::verdict::summarize_with_imbalance;
 use quire_command::output::{bytes, thousands};
 
 use super::drain::Drain;
 use super::{UNDER_REPLICATED_NOTE, local};
 use crate::change;
 use crate::context::Context;
-use crate::monitor::used_percent;
+use crate::monitor::{Health, used_percent};
 use crate::view::{self, Tone};
 
 const COLUMNS: [(&str, &str); 10] = [
@@ -26,9 +26,10 @@ const COLUMNS: [(&str, &str); 10] = [
     ("Actions", "number pinned"),
 ];
 
-pub fn report(context: &Context, report: &ClusterReport, may_change: bool) -> Markup {
-    let (verdict, status) = (summarize_health(report), &report.status);
-    let tone = match (verdict.is_well, report.findings.is_empty()) {
+pub fn report(context: &Context, Health { report, imbalance, .. }: &Health, may_change: bool) -> Markup {
+    let verdict = summarize_with_imbalance(report, imbalance.as_deref());
+    let status = &report.status;
+    let tone = match (verdict.is_well, report.findings.is_empty() && imbalance.is_none()) {
         (true, true) => Tone::Good,
         (true, false) => Tone::Warning,
         (false, _) => Tone::Bad,
@@ -44,6 +45,7 @@ pub fn report(context: &Context, report: &ClusterReport, may_change: bool) -> Ma
     html! {
         p.notice.cluster-verdict.(tone.class()) { (view::text(&verdict.text)) }
         @if status.under_replicated > 0 { p.muted.cluster-note { (UNDER_REPLICATED_NOTE) } }
+        @if let Some(imbalance) = imbalance { p.muted.cluster-note { (view::text(imbalance)) } }
         dl.stats.not-administrator[!may_change] {
             (view::stat("Partitions", thousands(status.partitions.into())))
             (count("Offline", status.offline, Tone::Bad))

@@ -103,7 +103,7 @@ async fn render(context: &Context, reading: Reading<Health>) -> Markup {
     match reading {
         Reading::Pending => waiting(),
         Reading::Current(health) => {
-            brokers::report(context, &health.report, context.allows_changes() && health.may_administer)
+            brokers::report(context, &health, context.allows_changes() && health.may_administer)
         }
         Reading::Failed(failure) if failure.exit() == Exit::Refused => {
             match in_time(context.client.admin().describe_cluster()).await {

@@ -27,7 +27,7 @@ pub fn brokers(unasked: &[u32]) -> Reading<Health> {
         unasked: unasked.iter().copied().map(BrokerId).collect(),
         ..ClusterStatus::default()
     });
-    Reading::Current(Arc::new(Health { report, disks: Vec::new(), may_administer: true }))
+    Reading::Current(Arc::new(Health { report, disks: Vec::new(), may_administer: true, imbalance: None }))
 }
 
 pub fn group(name: &str, members: u32, behind_s: Option<u64>, trend: Option<Trend>) -> GroupRow {
