@@ -8,6 +8,7 @@ mod environment;
 mod local;
 mod occupied;
 mod profile;
+mod turn;
 mod written;
 
 use std::net::SocketAddr;
@@ -114,6 +115,10 @@ pub async fn run(name: Option<&str>, args: &DevArgs) -> Result<Exit, Failure> {
         advertised = addresses::advertised_address(args) => advertised?,
         () = stop.stop() => return Ok(Exit::Done),
     };
+    let turn = tokio::select! {
+        turn = turn::wait(args) => turn,
+        () = stop.stop() => return Ok(Exit::Done),
+    };
     let data = DataFolder::of(args)?;
     occupied::ensure_unlocked(data.path()).await?;
     let is_new = embedded::is_new_data_dir(data.path());
@@ -143,6 +148,7 @@ pub async fn run(name: Option<&str>, args: &DevArgs) -> Result<Exit, Failure> {
             return Err(failure);
         }
     };
+    drop(turn);
     brokers.adopt(cluster.into_brokers()).await;
     console::serve_until(console, &brokers, stop.stop()).await;
     // Restore the profiles before the shutdown, which a second Ctrl-C can cut short.
