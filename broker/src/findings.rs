@@ -29,6 +29,7 @@ pub(crate) enum HealthCheck {
     CopiedTransactions,
     RestorePoints,
     Journal,
+    LastRun,
     Links,
     Mirrors,
     Outages,

@@ -1,4 +1,4 @@
-//! Reads this process's CPU time, memory, open files and disk space, for metrics.
+//! Reads this process's CPU time, memory, open files and disk space, and identifies its machine's boot.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -38,6 +38,13 @@ pub(crate) fn disk_space(dir: &Path) -> Option<DiskSpace> {
     let stat = rustix::fs::statvfs(dir).ok().filter(|stat| stat.f_blocks > 0)?;
     let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
     Some(DiskSpace { size_bytes: bytes(stat.f_blocks), free_bytes: bytes(stat.f_bavail) })
+}
+
+/// Returns an id of the directory that changes when the machine restarts, and on another volume. `None` if it has none. Blocking.
+pub(crate) fn page_cache_id(dir: &Path) -> Option<String> {
+    let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    let stat = rustix::fs::stat(dir).ok()?;
+    Some(format!("{}-{}-{}", boot.trim(), stat.st_dev, stat.st_ino))
 }
 
 /// Returns the number of open file descriptors, and their limit.

@@ -9,6 +9,7 @@ mod disk_space;
 mod error;
 mod features;
 mod journal;
+mod last_run;
 mod listening;
 mod maintenance;
 mod opening;

@@ -18,6 +18,7 @@ use super::disk_space::{Reserve, SpaceMonitor};
 use super::error::StartError;
 use super::features::{self, EarlyFeatures};
 use super::journal::OpenJournal;
+use super::last_run::RunMark;
 use crate::cluster::{Cluster, ClusterOptions};
 use crate::config::{HostPort, Settings};
 use crate::directory_mark::DirectoryMark;
@@ -34,6 +35,7 @@ pub(super) struct OpenStorage {
     pub(super) clock: SystemClock,
     pub(super) shards: Shards,
     journal: OpenJournal,
+    run: RunMark,
     space: SpaceMonitor,
     pub(super) cluster: Box<Cluster>,
     pub(super) mark: Arc<DirectoryMark>,
@@ -135,12 +137,18 @@ impl LogOpener<'_> {
         journal.report_loss(&mut cluster).await;
         let disk = Arc::clone(&self.disk);
         let dir = self.settings.broker.data_dir.clone();
-        let mark = Arc::new(blocking(move || DirectoryMark::open(disk, &dir)).await);
+        let (run, mark) = blocking(move || {
+            let mark = DirectoryMark::open(Arc::clone(&disk), &dir);
+            (RunMark::create(disk, &dir, mark.is_copy()), Arc::new(mark))
+        })
+        .await;
+        run.report(&mut cluster);
         Ok((
             OpenStorage {
                 clock,
                 shards,
                 journal,
+                run,
                 space,
                 cluster: Box::new(cluster),
                 mark,
@@ -189,6 +197,7 @@ impl OpenStorage {
     pub(super) async fn close(self, budget: StopBudget) -> ClosedLogs {
         let closed = self.shards.close().await;
         self.journal.close().await;
+        blocking(move || self.run.remove()).await;
         self.space.stop().await;
         let is_clean = self.cluster.close(budget).await;
         ClosedLogs {

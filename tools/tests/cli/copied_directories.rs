@@ -1,7 +1,7 @@
 //! Brokers that start from copies of their data directories.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use quire_test_support::{block_until, copy_all};
 
@@ -26,6 +26,45 @@ fn replace_with_copy(dir: &Path) {
     fs::rename(dir, &original).expect("it is moved");
     copy_all(&original, dir).expect("it is copied");
     fs::remove_dir_all(original).expect("it is removed");
+}
+
+fn file_with_prefix(data: &Home, prefix: &str) -> PathBuf {
+    let mut entries =
+        fs::read_dir(data.path()).expect("it is there").map(|entry| entry.expect("it is listed"));
+    entries
+        .find(|entry| entry.file_name().to_string_lossy().starts_with(prefix))
+        .expect("a broker leaves it")
+        .path()
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_power_loss_and_a_snapshot_are_reported_and_a_killed_process_is_not() {
+    let [bucket, data, snapshot] = [(); 3].map(|()| Home::new());
+    let warns = |dev: &Dev| {
+        dev.home.stdout_unchecked(&words("cluster status")).contains("after a power loss or from a copy")
+    };
+    let kill = |dev: Dev| {
+        dev.broker.signal(rustix::process::Signal::KILL);
+        dev.broker.end();
+    };
+    let dev = start(&data, &bucket, "1");
+    dev.create_topic("t", "1");
+    kill(dev);
+    let dev = start(&data, &bucket, "1");
+    assert!(!warns(&dev));
+    kill(dev);
+
+    copy_all(data.path(), snapshot.path()).expect("it is copied");
+    fs::remove_file(file_with_prefix(&snapshot, "created-")).expect("it is removed");
+    fs::rename(file_with_prefix(&data, "running-"), data.path().join("running-in-another-boot"))
+        .expect("it is renamed");
+    for dir in [&data, &snapshot] {
+        let dev = start(dir, &bucket, "1");
+        assert!(warns(&dev));
+        dev.stop();
+    }
+    assert!(!warns(&start(&data, &bucket, "1")));
 }
 
 #[test]
