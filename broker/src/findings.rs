@@ -27,6 +27,7 @@ pub(crate) enum HealthCheck {
     ArchiveUsers,
     CopiedArchive,
     CopiedTransactions,
+    DroppedRecords,
     RestorePoints,
     Journal,
     LastRun,

@@ -276,6 +276,7 @@ impl FollowerRole {
         self.handle_input(core, now, FollowerInput::Accepted { from, high_watermark, log_start });
         if self.follower.is_fetching() {
             core.origin.on_joined(&join);
+            core.shared.unseen_epochs.on_replicating(join.leader_epoch);
             core.log.inherit_compaction(compacted_to);
             if !mutant::is_on(Mutant::RemovalsInherited) {
                 // A leader of an earlier release may have removed anything that is committed.

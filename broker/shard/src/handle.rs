@@ -25,6 +25,7 @@ use super::repair::Holes;
 use super::reply::{Reply, ReplyCollector};
 use super::request::{CopyRequest, ProduceRequest, Request};
 use super::salvage::LastSurvey;
+use super::unseen_epochs::UnseenEpochs;
 use crate::error::RequestError;
 
 /// The error number for an unreadable block.
@@ -158,6 +159,7 @@ pub struct SharedPartition {
     /// The last leader epoch in which this process found its replica elected.
     elected_in: AtomicU32,
     pub(super) last_survey: LastSurvey,
+    pub(super) unseen_epochs: UnseenEpochs,
     holes: ArcSwap<Holes>,
     /// Set once, when the log is open.
     reader: OnceLock<LogReader>,
@@ -366,6 +368,7 @@ impl SharedPartition {
             is_missing: AtomicBool::new(false),
             elected_in: AtomicU32::new(0),
             last_survey: LastSurvey::default(),
+            unseen_epochs: UnseenEpochs::default(),
             holes: ArcSwap::default(),
             reader: OnceLock::new(),
             watermarks: watch::Sender::new(Watermarks::default()),

@@ -286,6 +286,7 @@ impl LeaderRole {
         request: &replicate::Follow,
         response: FollowResponse,
     ) {
+        core.shared.on_follow_response(link.follower(), request, &response);
         let (slot, leader_epoch) = (request.slot, self.leader.leader_epoch());
         let send = |message| link.send(SlotMessage { partition: request.partition, leader_epoch, message });
         let message = match response {

@@ -77,6 +77,7 @@ mod task;
 mod task_queue;
 #[cfg(test)]
 mod tests;
+mod unseen_epochs;
 mod waiters;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -516,6 +517,7 @@ impl Shard {
         let slot = match opened {
             Ok(OpenedLog { log, report, producers, is_salvaged }) => {
                 report_recovery(&shared, &report);
+                shared.unseen_epochs.on_opened(log.leader_epoch());
                 // A reopened log may have had no room to persist that it is suspect.
                 let is_suspect = report.is_suspect || shared.is_marked_suspect();
                 if is_suspect {

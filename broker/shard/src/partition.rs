@@ -368,6 +368,7 @@ impl Partition {
 
     fn become_leader(&mut self, now: Now, assignment: &Assignment, pending: PendingReplies) -> Role {
         self.core.continue_archived_chain();
+        self.core.shared.unseen_epochs.on_replicating(assignment.leader_epoch);
         #[allow(unused_mut)]
         let mut leading = LeaderRole::start(&mut self.core, now, assignment, pending);
         #[cfg(feature = "mutants")]

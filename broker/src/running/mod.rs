@@ -6,6 +6,7 @@
 mod credentials;
 mod deleted_topics;
 mod disk_space;
+mod dropped_records;
 mod error;
 mod features;
 mod journal;

@@ -15,10 +15,11 @@ use tokio::sync::{mpsc, watch};
 
 use super::credentials::{move_ca_key_to_metadata, start_certificate_renewal};
 use super::disk_space::{Reserve, SpaceMonitor};
+use super::dropped_records;
 use super::error::StartError;
 use super::features::{self, EarlyFeatures};
 use super::journal::OpenJournal;
-use super::last_run::RunMark;
+use super::last_run::{LastRun, RunMark};
 use crate::cluster::{Cluster, ClusterOptions};
 use crate::config::{HostPort, Settings};
 use crate::directory_mark::DirectoryMark;
@@ -143,6 +144,9 @@ impl LogOpener<'_> {
         })
         .await;
         run.report(&mut cluster);
+        if run.last_run != LastRun::Stopped {
+            cluster.spawn(dropped_records::report(cluster.view.clone(), partitions));
+        }
         Ok((
             OpenStorage {
                 clock,

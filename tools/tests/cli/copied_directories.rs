@@ -9,6 +9,7 @@ use crate::archive_restore::{files, restore};
 use crate::site::Site;
 use crate::standby::transfer;
 use crate::support::{Dev, Home, numbered, path, words};
+use crate::three::ThreeBrokers;
 
 fn start(data: &Home, bucket: &Home, brokers: &str) -> Dev {
     Dev::start_in(
@@ -142,4 +143,39 @@ fn a_copy_reports_that_transactions_may_be_partial_and_a_restart_does_not() {
     replace_with_copy(&site.home.path().join("broker"));
     site.resume();
     site.await_output("cluster status", WARNING);
+}
+
+/// The leader commits alone, so the other replica cannot know whether its last record was acknowledged.
+#[test]
+#[ignore = "slow"]
+fn records_that_are_dropped_for_an_older_copy_are_reported() {
+    let mut three = ThreeBrokers::start();
+    let copy = Home::new();
+    three.home.stdout(&words("topic create t --partitions 1 --replicas 2"));
+    three.home.run_with_stdin(&words("produce t"), numbered(0..1));
+    three.home.stdout(&words("cluster ready --wait 50s"));
+    let topic = three.home.json(&words("topic describe t --json")).remove(0);
+    let [leader, follower] =
+        [0, 1].map(|index| topic["partitions"][0]["replicas"][index].as_u64().expect("an id") as u32);
+    copy_all(&three.data(leader), copy.path()).expect("it is copied");
+    three.home.run_with_stdin(&words("produce t"), numbered(1..2));
+
+    three.kill(follower);
+    three.wait_for_status(leader, "the follower is fenced", |status| {
+        status["brokers"][follower as usize - 1]["state"] == "fenced"
+    });
+    three.kill(leader);
+    fs::remove_dir_all(three.data(leader)).expect("it is removed");
+    copy_all(copy.path(), &three.data(leader)).expect("it is copied");
+    three.restart(leader);
+    three.wait_responsive(leader);
+    three.wait_for_status(leader, "it reports the copy", |status| {
+        status.to_string().contains("or from a copy")
+    });
+    three.home.run_with_stdin(&words("produce t"), numbered(2..3));
+
+    three.restart(follower);
+    three.wait_for_status(leader, "it reports the loss", |status| {
+        status.to_string().contains("have dropped records")
+    });
 }

@@ -45,6 +45,7 @@ impl World {
                 ", is_deleted: ",
                 ", undeletion: None",
                 ", has_partial_producers: ",
+                ", unseen_epochs: ",
                 ", floor: None",
                 ", was_below_floor: ",
                 ", may_use_floor: ",

@@ -1,0 +1,36 @@
+//! Reports the records that followers drop for a leader that has restarted after a crash, or from an older copy that looks the same.
+
+use std::time::Duration;
+
+use quire_shard::Partitions;
+use quire_shard::metadata_log::Metadata;
+use tokio::time::{Instant, sleep};
+
+use crate::cluster::ClusterView;
+use crate::findings::{Finding, HealthCheck};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+const REPORTED_FOR: Duration = Duration::from_secs(24 * 3600);
+
+/// Never returns, because a follower can come back at any time.
+pub(super) async fn report(cluster: ClusterView, partitions: Partitions) {
+    // The finding names no topic, because not every reader of the status may describe it.
+    let finding = Finding {
+        summary: format!("replicas have dropped records that broker {} lacked at its start", cluster.broker),
+        detail: "after a crash that is harmless; if a broker was restored from an older copy, acknowledged records are lost, \
+                 and this broker's log names their offsets"
+            .to_owned(),
+        needs_action: false,
+    };
+    let mut reported_until = Instant::now();
+    loop {
+        sleep(POLL_INTERVAL).await;
+        for (id, offsets) in partitions.take_dropped_by_followers() {
+            let partition = cluster.metadata.image().partition_name(id);
+            tracing::warn!(partition, from = %offsets.start, end = %offsets.end, "a follower has dropped records that this broker lacked");
+            reported_until = Instant::now() + REPORTED_FOR;
+        }
+        let current = (Instant::now() < reported_until).then(|| finding.clone());
+        cluster.findings.report(HealthCheck::DroppedRecords, Vec::from_iter(current));
+    }
+}
