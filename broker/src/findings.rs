@@ -23,6 +23,7 @@ pub(crate) struct Finding {
 /// The health check that reported a condition to operators.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum HealthCheck {
+    ArchiveTakeover,
     ArchiveUploads,
     ArchiveUsers,
     CopiedArchive,

@@ -23,7 +23,7 @@ use super::transaction_facts::TransactionFacts;
 use crate::restore_point::UnconfirmedController;
 use crate::tls::certificates::ADMINISTRATOR;
 
-pub(super) const OUTDATED: &str = "this cluster runs on older copies of its data directories, and keeps the bucket's newer catalog; \
+pub(super) const OUTDATED: &str = "this cluster runs on older copies of its data directories, or a copy has taken its archive over; \
     stop it, and run 'quire archive restore' in a new cluster, or 'quire cluster recover' to go on with this one";
 
 /// A catalog whose heads were outdated for longer than this holds back the removal of all objects while it is kept.
@@ -171,6 +171,12 @@ impl CatalogWriter {
             topics: (image, host.now()),
             is_outdated,
         })
+    }
+
+    /// Whether the catalog that was just loaded has changes that this cluster never made, although it has no newer records.
+    pub(super) fn has_foreign_catalog(&self) -> bool {
+        let stored = self.stored.as_ref().and_then(|catalog| catalog.revision);
+        !self.is_outdated && stored > self.topics.0.archive().map(|state| state.revision)
     }
 
     /// Returns each topic's newest uploaded point. After [`CatalogWriter::update`], the bucket restores the same records.

@@ -102,6 +102,35 @@ fn a_copy_leaves_the_archive_of_a_stopped_original_alone_until_it_is_enabled() {
     start(&copy, &bucket, "1").home.stdout(&words("archive checkpoint"));
 }
 
+/// Regression: the original said "all well" after a snapshot of it had purged a topic from the archive.
+#[test]
+fn the_original_reports_that_a_snapshot_has_changed_its_archive() {
+    for (command, report) in
+        [("topic delete t --purge", "has changed the archive"), ("produce t", "has taken its archive over")]
+    {
+        let [bucket, original, snapshot] = [(); 3].map(|()| Home::new());
+        let dev = start(&original, &bucket, "1");
+        for topic in ["kept", "t"] {
+            dev.create_topic(topic, "1");
+            dev.home.run_with_stdin(&["produce", topic], numbered(0..3));
+        }
+        dev.home.stdout(&words("archive checkpoint"));
+        dev.stop();
+        copy_all(original.path(), snapshot.path()).expect("it is copied");
+        fs::remove_file(file_with_prefix(&snapshot, "created-")).expect("it is removed");
+
+        let dev = start(&snapshot, &bucket, "1");
+        dev.home.run_with_stdin(&words(command), numbered(3..6));
+        dev.home.stdout(&words("archive checkpoint"));
+        assert!(
+            !dev.home.stdout_unchecked(&words("cluster status")).contains(report),
+            "this looks like a restart"
+        );
+        dev.stop();
+        await_output(&start(&original, &bucket, "1"), "cluster status", report, 1);
+    }
+}
+
 #[test]
 #[ignore = "slow"]
 fn one_copy_among_original_brokers_uploads_and_three_copies_do_not() {

@@ -39,6 +39,7 @@ const BACKOFF: ExponentialBackoff =
 const REPORT_AFTER: Duration = Duration::from_secs(120);
 /// This exceeds the longest timeout of a transaction, which would end the delay by itself.
 const ACTION_AFTER: Duration = limits::TRANSACTION_TIMEOUT_MAX.saturating_mul(2);
+const TAKEOVER_REPORTED_FOR: Duration = Duration::from_secs(24 * 3600);
 /// Trims wait this long after the start of a point, because they could delete its records before their upload.
 const TRIM_HOLD_MAX: Duration = Duration::from_secs(8);
 
@@ -70,6 +71,8 @@ struct Term {
     /// The last checkpoint that the writer's point covers.
     covered: u64,
     catalogs: CatalogTimer,
+    /// When a catalog was loaded that another copy of this cluster had written.
+    found_takeover_at: Option<Time>,
 }
 
 /// When the catalog is due, and why it is late.
@@ -154,6 +157,9 @@ impl Term {
         if self.loaded.is_none() && self.catalogs.may_try(now()) {
             match CatalogWriter::load(archive, self.term).await {
                 Ok(writer) => {
+                    if writer.has_foreign_catalog() {
+                        self.found_takeover_at = Some(now());
+                    }
                     let schedule = PointSchedule::new(
                         writer.latest_point(),
                         archive.upload_limits.interval_min,
@@ -260,6 +266,16 @@ impl Term {
         });
         archive.cluster.findings.report(HealthCheck::RestorePoints, Vec::from_iter(outdated.or(finding)));
         archive.catalog_state.checkpoints.set_delay(why);
+
+        let is_recent = self.found_takeover_at.is_some_and(|at| now.since(at) < TAKEOVER_REPORTED_FOR);
+        let takeover = is_recent.then(|| Finding {
+            summary: "another copy of this cluster has changed the archive".to_owned(),
+            detail: "it may have deleted records and restore points; 'quire archive checkpoint' uploads the missing records that the \
+                     brokers still have, and names the others"
+                .to_owned(),
+            needs_action: false,
+        });
+        archive.cluster.findings.report(HealthCheck::ArchiveTakeover, Vec::from_iter(takeover));
     }
 }
 
