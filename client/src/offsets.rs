@@ -420,6 +420,12 @@ async fn request_offsets(
     if !matches {
         return Err(connection.protocol_error("its response names other partitions than the request"));
     }
+    if answer.may_be_outdated {
+        tracing::warn!(
+            "the end offsets of \"{}\" may be outdated: their broker is cut off from the controller",
+            topic.name
+        );
+    }
     Ok(answer
         .partitions
         .into_iter()

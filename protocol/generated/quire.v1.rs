@@ -871,6 +871,9 @@ pub mod position {
 pub struct ListOffsetsResponse {
     #[prost(message, repeated, tag = "1")]
     pub partitions: ::prost::alloc::vec::Vec<PartitionOffset>,
+    /// Whether the broker is cut off from the controller, and another may lead one of these partitions.
+    #[prost(bool, tag = "2")]
+    pub may_be_outdated: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PartitionOffset {

@@ -65,7 +65,7 @@ pub(super) fn check_confirmed_or_alone(caller: &Caller, partition: &PartitionHan
     check(caller, partition, !caller.context.cluster.expects_newer_metadata())
 }
 
-fn is_cut_off(caller: &Caller, id: TopicPartition) -> bool {
+pub(super) fn is_cut_off(caller: &Caller, id: TopicPartition) -> bool {
     let Some(isolation) = caller.context.cluster.isolation() else { return false };
     let image = caller.image();
     let known = image.topic(id.topic).zip(image.partition(id));

@@ -85,6 +85,11 @@ impl<'a> OffsetFinder<'a> {
         }
     }
 
+    /// Whether the partition may have a later end at a leader that this broker cannot reach.
+    pub(crate) fn may_be_outdated(&self, partition: PartitionIndex) -> bool {
+        leadership::is_cut_off(self.caller, TopicPartition { topic: self.topic, partition })
+    }
+
     /// Returns the partition's open transactions, oldest first, each with its age (milliseconds).
     pub(crate) fn open_transactions(&self, partition: PartitionIndex) -> Vec<(OpenTransaction, u64)> {
         let found =

@@ -104,6 +104,29 @@ fn repeatable_topic_changes_survive_the_loss_of_the_controller() {
     assert_eq!(altered["config"]["retention.ms"], "3600000", "{altered}");
 }
 
+#[test]
+#[ignore = "slow"]
+fn end_offsets_of_a_broker_that_is_cut_off_come_with_a_warning() {
+    let mut three = ThreeBrokers::start_with_relays();
+    three.home.stdout(&["topic", "create", "t", "--partitions", "1", "--replicas", "3"]);
+    three.home.stdout(&["cluster", "ready", "--wait", "50s"]);
+    let topic = three.home.json(&["topic", "describe", "t", "--json"]).remove(0);
+    let leader = topic["partitions"][0]["leader"].as_u64().expect("an id") as u32;
+    let warns = |three: &ThreeBrokers| {
+        let ran = three
+            .home
+            .quire(&["consume", "t", "--from", "beginning", "--until", "end"])
+            .output()
+            .expect("it runs");
+        String::from_utf8_lossy(&ran.stderr).contains("end offsets of \"t\" may be outdated")
+    };
+    assert!(!warns(&three));
+
+    three.cut_off(leader);
+    (1..=3).filter(|broker| *broker != leader).for_each(|broker| three.kill(broker));
+    quire_test_support::block_until("the consumer warns", || warns(&three));
+}
+
 /// Regression: the status showed the isolated broker's stale metadata, in which it still led.
 #[test]
 fn commands_are_not_misled_by_a_broker_that_is_cut_off() {

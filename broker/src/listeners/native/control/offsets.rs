@@ -49,7 +49,11 @@ pub(super) async fn list(caller: &Caller, request: ListOffsetsRequest) -> Result
             error: found.err().map(Into::into),
         }
     });
-    Ok(ListOffsetsResponse { partitions: partitions.await })
+    let partitions = partitions.await;
+    let may_be_outdated = partitions
+        .iter()
+        .any(|found| found.error.is_none() && finder.may_be_outdated(PartitionIndex(found.partition)));
+    Ok(ListOffsetsResponse { partitions, may_be_outdated })
 }
 
 pub(super) async fn trim_topic(caller: &Caller, request: TrimTopicRequest) -> Result<TrimTopicResponse> {
