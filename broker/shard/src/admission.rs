@@ -5,10 +5,10 @@ use quire_engine::producer::{
     AppendedBatch, MarkerCheck, ProducerBatch, ProducerStates, SequenceCheck, SequenceError,
     UnknownProducerPolicy,
 };
-use quire_protocol::ErrorCode;
 use quire_protocol::batch::{BatchHeader, Marker, Numbering};
 use quire_protocol::topic_config::{Sync, TopicConfig};
 use quire_protocol::transaction::{TransactionNumber, TransactionOutcome};
+use quire_protocol::{ErrorCode, LeaderEpoch};
 use quire_storage::NewBatch;
 
 use super::core::PartitionCore;
@@ -73,20 +73,25 @@ pub(super) fn admit(
     unknown: UnknownProducerPolicy,
     enlisted: Option<TransactionNumber>,
 ) -> Result<(), NotAppended> {
+    let first_epoch = epoch_of_undeletion(core);
     let producers = &mut core.producers;
     let checked = match ProducerBatch::parse(&batch.header, &batch.bytes) {
         None => return Ok(()),
         Some(ProducerBatch::Plain(numbering)) => {
-            if let Some(undeletion) = &core.undeletion
-                && let Some(first_epoch) = undeletion.first_epochs.get(core.shared.id.partition.0 as usize)
-                && producers.admit_after_undeletion(&numbering, unknown, *first_epoch)
+            if let Some(first_epoch) = first_epoch
+                && producers.admit_after_undeletion(&numbering, unknown, first_epoch)
             {
                 return Ok(());
             }
             producers.admit(&numbering, unknown)
         }
         Some(ProducerBatch::Transactional(numbering)) => {
-            let checked = producers.admit_transactional(&numbering, unknown, enlisted);
+            let checked = match first_epoch {
+                Some(epoch) => {
+                    producers.admit_transactional_after_undeletion(&numbering, unknown, enlisted, epoch)
+                }
+                None => producers.admit_transactional(&numbering, unknown, enlisted),
+            };
             if let Err(SequenceError::NotEnlisted { .. } | SequenceError::TooManyTransactions { .. }) =
                 checked
             {
@@ -125,6 +130,11 @@ pub(super) fn admit(
         Ok(SequenceCheck::Undecided) => Err(NotAppended::Undecided),
         Err(refusal) => Err(NotAppended::Refused(refusal.into())),
     }
+}
+
+/// Returns the first leader epoch after an undeletion, if producers may have used another topic of this name before it.
+fn epoch_of_undeletion(core: &PartitionCore) -> Option<LeaderEpoch> {
+    core.undeletion.as_ref()?.first_epochs.get(core.shared.id.partition.0 as usize).copied()
 }
 
 /// After a retriable error, makes the producer's later batches wait for the retry of this one.

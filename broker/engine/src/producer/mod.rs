@@ -409,24 +409,32 @@ impl ProducerStates {
         unknown: UnknownProducerPolicy,
         first_epoch: LeaderEpoch,
     ) -> bool {
-        let id = batch.producer.id;
-        let Some(known) = self.producers.get(&id) else { return false };
+        let is_admitted = self.returns_from_other_topic(batch, unknown, first_epoch);
+        if is_admitted {
+            self.admitted.insert(batch.producer.id, AdmittedFrames::Plain(batch.into()));
+        }
+        is_admitted
+    }
+
+    fn returns_from_other_topic(
+        &self,
+        batch: &Numbering,
+        unknown: UnknownProducerPolicy,
+        first_epoch: LeaderEpoch,
+    ) -> bool {
+        let Some(known) = self.producers.get(&batch.producer.id) else { return false };
         let is_first = known.batches.back().is_some_and(|last| last.leader_epoch < first_epoch);
         if !is_first || known.transactions.open_since.is_some() {
             return false;
         }
 
-        let is_admitted = match self.check_batch(batch, unknown) {
+        match self.check_batch(batch, unknown) {
             Err(SequenceError::OutOfOrder { .. }) => unknown == UnknownProducerPolicy::Append,
             Ok(SequenceCheck::Duplicate(_)) | Err(SequenceError::Forgotten { .. }) => {
                 batch.base_sequence == Sequence::ZERO
             }
             _ => false,
-        };
-        if is_admitted {
-            self.admitted.insert(id, AdmittedFrames::Plain(batch.into()));
         }
-        is_admitted
     }
 
     fn check_batch(

@@ -18,7 +18,7 @@
 use quire_protocol::batch::{BatchHeader, Marker, Numbering};
 use quire_protocol::frame::FrameHeader;
 use quire_protocol::transaction::TransactionNumber;
-use quire_protocol::{Offset, ProducerId, Sequence, limits};
+use quire_protocol::{LeaderEpoch, Offset, ProducerId, Sequence, limits};
 
 use super::{
     AdmittedFrames, Producer, ProducerDescription, ProducerStates, SequenceCheck, SequenceError,
@@ -133,6 +133,25 @@ impl ProducerStates {
             None => self.admit_to_transaction(batch, enlisted)?,
         }
         self.admitted.insert(id, AdmittedFrames::Transactional(batch.into()));
+        Ok(SequenceCheck::Append)
+    }
+
+    /// Like [`ProducerStates::admit_transactional`], with the exception of [`ProducerStates::admit_after_undeletion`].
+    ///
+    /// # Errors
+    /// If the batch must not be appended.
+    pub fn admit_transactional_after_undeletion(
+        &mut self,
+        batch: &Numbering,
+        unknown: UnknownProducerPolicy,
+        enlisted: Option<TransactionNumber>,
+        first_epoch: LeaderEpoch,
+    ) -> Result<SequenceCheck, SequenceError> {
+        if !self.returns_from_other_topic(batch, unknown, first_epoch) {
+            return self.admit_transactional(batch, unknown, enlisted);
+        }
+        self.admit_to_transaction(batch, enlisted)?;
+        self.admitted.insert(batch.producer.id, AdmittedFrames::Transactional(batch.into()));
         Ok(SequenceCheck::Append)
     }
 

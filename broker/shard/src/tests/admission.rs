@@ -1,6 +1,7 @@
 //! Transactional batches and markers, on a leader and on a follower.
 
 use bytes::Bytes;
+use quire_engine::controller::undeletion::Undeletion;
 use quire_engine::producer::UnknownProducerPolicy;
 use quire_protocol::batch::{self, Marker, ProducerIdentity};
 use quire_protocol::condition::{AppendCondition, ConditionalAttempt};
@@ -66,6 +67,12 @@ impl Rig {
 
     fn last_stable_offset(&self) -> u64 {
         self.handle().reader().last_stable_offset().0
+    }
+
+    fn undelete(&mut self) {
+        let undeletion =
+            Some(Arc::new(Undeletion { first_epochs: vec![LeaderEpoch(2)], ..Undeletion::default() }));
+        self.assign(Assignment { undeletion, ..Assignment::alone(BrokerId(0), LeaderEpoch(2)) });
     }
 
     fn with_open_transaction() -> Rig {
@@ -324,4 +331,19 @@ pub(super) fn connect(rig: &mut Rig) -> u32 {
 
 pub(super) fn from_leader(rig: &mut Rig, message: LeaderMessage, frames: Vec<Bytes>) {
     rig.apply_and_run(Event::FromLeader { leader: OTHER, message, frames: FetchedFrames(frames) });
+}
+
+#[test]
+fn the_first_transaction_after_an_undeletion_may_leave_a_gap() {
+    let mut rig = Rig::with_open_transaction();
+    assert_eq!(rig.submit_and_run([rig.marker(1)]), [Ok(1)]);
+    rig.undelete();
+
+    assert!(rig.submit_and_run([rig.transactional_batch(9, None)])[0].is_err(), "it is not enlisted");
+    assert_eq!(
+        rig.submit_and_run([rig.transactional_batch(9, Some(5)), rig.transactional_batch(10, None)]),
+        [Ok(2), Ok(3)]
+    );
+    assert!(rig.submit_and_run([rig.transactional_batch(12, Some(5))])[0].is_err());
+    assert_eq!(rig.last_stable_offset(), 2);
 }
