@@ -72,6 +72,33 @@ async fn the_newcomers_id_ends_with_its_name_and_an_idempotent_producer_continue
     .await
 }
 
+/// Regression: the connection refused later batches for 5 s, although the rejected one had reached the partition by another way.
+#[tokio::test]
+async fn a_rejected_batch_holds_later_ones_back_only_until_the_partition_has_it() -> Result<()> {
+    const NOT_LEADER_OR_FOLLOWER: i16 = 6;
+    let (broker, mut client) = start_with_topic(&[]).await?;
+    let id = client.topic_metadata(TOPIC).await?.topic_id;
+    let producer = client.call(4, &InitProducerIdRequest::default()).await?.producer_id.0;
+    let numbered = |sequence| idempotent_batch(producer, 0, sequence);
+    assert_eq!(client.produce(numbered(0)).await?.error_code, 0);
+    assert_eq!(delete(&mut client).await?, 0);
+    let admin = RawClient::connect(&broker.broker).await?;
+    assert_ne!(client.produce(numbered(1)).await?.error_code, 0);
+    let request =
+        UndeleteTopicRequest { topic_id: id.as_bytes().to_vec(), name: TOPIC.into(), ..Default::default() };
+    admin.rpc(request::Body::UndeleteTopic(request)).await?;
+
+    // The connection keeps the rejections for an id apart from those for a name.
+    quire_test_support::wait_until("the retry is appended", async || {
+        let response = client.call(13, &produce_request(13, id, -1, numbered(1))).await?;
+        Ok(response.responses[0].partition_responses[0].error_code == 0)
+    })
+    .await?;
+    assert_eq!(client.produce(numbered(3)).await?.error_code, NOT_LEADER_OR_FOLLOWER);
+    assert_eq!(client.produce(numbered(2)).await?.base_offset, 2);
+    Ok(())
+}
+
 #[tokio::test]
 async fn replacing_all_settings_keeps_a_protection_that_is_not_mentioned() -> Result<()> {
     let (_broker, mut client) = start_with_topic(&[("deletion.protection.enable", "true")]).await?;

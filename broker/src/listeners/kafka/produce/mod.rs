@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::ProduceResponse;
 use kafka_protocol::messages::produce_response::{
     BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, TopicProduceResponse,
@@ -65,6 +66,8 @@ struct CheckedBatch {
     /// Whether the topic uses `LogAppendTime`.
     has_append_time: bool,
     is_transactional: bool,
+    /// Whether a gap only means that a rejected batch has not been sent again yet.
+    is_behind_rejected: bool,
     log_start: Offset,
 }
 
@@ -367,7 +370,11 @@ impl<'a> BatchChecker<'a, '_> {
         if header.compression == Compression::Zstd && self.version < ZSTD_VERSION {
             return Err(errors::UNSUPPORTED_COMPRESSION_TYPE.into());
         }
-        if numbering.is_some_and(|numbering| !self.rejected_batches.may_append(to, &numbering)) {
+        // Another leader may have appended the rejected batch. The partition's producer state shows that, unless the numbers restart.
+        let behind_rejected = numbering.filter(|numbering| !self.rejected_batches.may_append(to, numbering));
+        if behind_rejected.is_some_and(|numbering| {
+            !was_undeleted || self.rejected_batches.awaits_sequence_zero(to, &numbering)
+        }) {
             return Err(RequestError::new(
                 ErrorCode::NotLeader,
                 "the producer's first batch was refused, and must come first",
@@ -383,7 +390,10 @@ impl<'a> BatchChecker<'a, '_> {
             return Err(errors::UNKNOWN_TOPIC_OR_PARTITION.into());
         }
         // Kafka's clients treat it as fatal when the state of an idle producer has expired.
-        let mut unknown_producer = UnknownProducerPolicy::Append;
+        let mut unknown_producer = match behind_rejected {
+            Some(_) => UnknownProducerPolicy::ReportGap,
+            None => UnknownProducerPolicy::Append,
+        };
         if let Some(numbering) = numbering.filter(|_| header.is_transactional) {
             let checked = self.transaction.check_batch(numbering.producer);
             checked.map_err(|error| Rejection::of_request(error, self.version))?;
@@ -394,6 +404,7 @@ impl<'a> BatchChecker<'a, '_> {
         let checked = CheckedBatch {
             has_append_time: config.timestamp_type == MessageTimestampType::LogAppendTime,
             is_transactional: header.is_transactional,
+            is_behind_rejected: behind_rejected.is_some(),
             log_start: partition.log_start(),
         };
         let batch = UnvalidatedBatch {
@@ -449,7 +460,11 @@ fn build_response(
         let reply = if sent.rejection.is_none() { replies.next().flatten() } else { None };
         let id = sent.id.ok().filter(|_| version >= LEADER_HINT_VERSION);
         let numbering = sent.numbering;
+        let is_behind_rejected = sent.checked.is_behind_rejected;
         let mut response = partition_response(sent, reply, version);
+        if is_behind_rejected && response.error_code == ResponseError::OutOfOrderSequenceNumber.code() {
+            response.error_code = ResponseError::NotLeaderOrFollower.code();
+        }
         if let Some(batch) = numbering {
             response.error_code =
                 rejected.on_response(now, (topic, response.index), &batch, response.error_code);

@@ -79,6 +79,13 @@ impl RejectedBatches {
         !self.first.contains_key(&key)
     }
 
+    /// Whether the rejected batch before this one starts the producer's sequence numbers.
+    pub(super) fn awaits_sequence_zero(&self, to: (&ProduceTarget, i32), batch: &Numbering) -> bool {
+        self.first
+            .get(&self.producer_hash(to, batch))
+            .is_some_and(|(_, rejected)| *rejected == Sequence::ZERO)
+    }
+
     /// Records the error code of a batch, in the order of the responses. Returns the code to send.
     pub(super) fn on_response(
         &mut self,
