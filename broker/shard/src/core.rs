@@ -488,6 +488,14 @@ impl PartitionCore {
         }
     }
 
+    /// Whether `delete.retention.ms` has not passed since an undeletion. The deadlines in the batches ran on while no group could read.
+    pub(super) fn keeps_tombstones(&self, now: Now) -> bool {
+        self.undeletion.as_ref().is_some_and(|undeletion| {
+            let elapsed_ms = now.timestamp.0.saturating_sub(undeletion.at.0).max(0);
+            Duration::from_millis(elapsed_ms as u64) < self.config.delete_retention
+        })
+    }
+
     /// Expires idle producers on a non-leader. Their batches must also have been here for a while: a leader
     /// with a wrong clock stamps new batches as old, and producers resend them to its successor.
     pub(super) fn expire_follower_producers(&mut self, now: Now) {

@@ -437,14 +437,16 @@ impl LeaderRole {
 
     /// Lets the log drop the tombstones that every replica has and the in-sync ones have compacted, and followers
     /// drop those that the log has dropped.
-    pub(super) fn release_tombstones(&mut self, core: &mut PartitionCore) {
+    pub(super) fn release_tombstones(&mut self, core: &mut PartitionCore, now: Now) {
         let (everywhere, gone) = (self.leader.min_durable_end(), core.log.tombstones_removed_to());
         core.log.allow_tombstone_removal(everywhere);
         let others = self.leader.membership().in_sync.iter().filter(|id| **id != core.broker);
         let ends = others.map(|id| self.followers.get(id).map_or(Offset::ZERO, |sent| sent.compacted_to));
         let is_held =
             core.shared.assignment().repairs_holes && !mutant::is_on(Mutant::TombstonesAwaitCompaction);
-        core.log.hold_tombstones_from(ends.min().filter(|_| is_held));
+        let held_from =
+            if core.keeps_tombstones(now) { Some(Offset::ZERO) } else { ends.min().filter(|_| is_held) };
+        core.log.hold_tombstones_from(held_from);
         let end = if gone <= everywhere { gone } else { Offset::ZERO };
         let (partition, leader_epoch) = (core.shared.id, self.leader.leader_epoch());
         for sent in self.followers.values_mut().filter(|sent| sent.link.reads_tombstones()) {

@@ -714,7 +714,7 @@ impl Partition {
             match &mut self.role {
                 Role::Leading(leading) => {
                     leading.refuse_followers_below_removals(&self.core);
-                    leading.release_tombstones(&mut self.core);
+                    leading.release_tombstones(&mut self.core, now);
                     leading.release_markers(&mut self.core);
                 }
                 Role::Following(following) => {

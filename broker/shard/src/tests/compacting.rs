@@ -26,7 +26,7 @@ impl Rig {
     }
 
     /// Produces 100 records with two keys, over several segments.
-    fn fill_log(&mut self) {
+    pub(super) fn fill_log(&mut self) {
         self.fill_partition(PARTITION);
     }
 

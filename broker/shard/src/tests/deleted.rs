@@ -1,6 +1,7 @@
 //! The retention of a topic that is deleted and undeleted.
 
 use quire_engine::controller::undeletion::Undeletion;
+use quire_protocol::topic_config::CleanupPolicy;
 
 use super::*;
 
@@ -25,4 +26,30 @@ fn the_time_of_a_deletion_does_not_count_against_retention() {
     let undeleted = Assignment { undeletion: Some(Arc::new(undeletion)), ..live };
     assert_eq!(run_for_minutes(&mut rig, &undeleted, 9), [0]);
     assert_eq!(run_for_minutes(&mut rig, &undeleted, 30), [0; 0]);
+}
+
+#[test]
+fn tombstones_outlast_a_deletion() {
+    let mut rig = Rig::with_first_record(TopicConfig {
+        cleanup: CleanupPolicy::Compact,
+        delete_retention: 10 * MINUTE,
+        segment_bytes: 64 * 1024,
+        ..TopicConfig::default()
+    });
+    let stream = Stream::new(Acks::All);
+    let Event::Produce(_, mut request) = rig.produce_event(&stream, "v") else { unreachable!() };
+    let mut builder = BatchBuilder::new(Compression::None);
+    builder.push(&Record { key: Some("gone".into()), ..Record::default() }, Timestamp(1)).expect("it fits");
+    request.batch = builder.finish().expect("nothing to compress")[..].into();
+    request.header = BatchHeader::check(&request.batch).expect("just built");
+    rig.apply_and_run(Event::Produce(PARTITION, request));
+    rig.fill_log();
+
+    let live = Assignment::alone(BrokerId(0), LeaderEpoch(1));
+    assert!(!run_for_minutes(&mut rig, &live, 3).contains(&2), "compaction has passed the tombstone");
+    run_for_minutes(&mut rig, &Assignment { is_deleted: true, ..live.clone() }, 60);
+    let undeletion = Some(Arc::new(Undeletion { at: rig.now.timestamp, ..Undeletion::default() }));
+    let undeleted = Assignment { undeletion, ..live };
+    assert!(run_for_minutes(&mut rig, &undeleted, 9).contains(&1));
+    assert!(!run_for_minutes(&mut rig, &undeleted, 5).contains(&1));
 }
