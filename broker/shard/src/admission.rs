@@ -31,19 +31,19 @@ pub(super) enum NotAppended {
 
 /// Returns the error for a producer's batch if the topic is a mirror.
 pub(super) fn mirror_error(core: &PartitionCore, header: &BatchHeader) -> Option<RequestError> {
-    let topic = core.shared.topic_name();
     match core.mirror {
         _ if header.is_control => None,
         MirrorState::Writable => None,
         MirrorState::Returning | MirrorState::Copying => Some(RequestError::new(
             ErrorCode::NotPossible,
             format!(
-                "topic {topic} is a read-only mirror; produce to its source, or run: quire mirror promote {topic}"
+                "topic {topic} is a read-only mirror; produce to its source, or run: quire mirror promote {topic}",
+                topic = core.shared.topic_name()
             ),
         )),
         MirrorState::Promoting => Some(RequestError::new(
             ErrorCode::Unavailable,
-            format!("topic {topic} is a mirror that is being promoted; try again"),
+            format!("topic {} is a mirror that is being promoted; try again", core.shared.topic_name()),
         )),
     }
 }

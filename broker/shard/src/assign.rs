@@ -283,6 +283,7 @@ impl Assigner {
 
     fn configure(&self, shared: &SharedPartition, topic: &Topic, assignment: Assignment) {
         let assignment = Arc::new(assignment);
+        shared.set_topic_name(&topic.name);
         shared.set_sent_assignment(assignment.clone());
         self.shard_sender(shared.id).direct.send(Event::Configure {
             partition: shared.id,

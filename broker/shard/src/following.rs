@@ -604,7 +604,7 @@ impl FollowerRole {
         if assignment.absent_witnesses.is_empty() || std::mem::replace(&mut self.has_logged_wait, true) {
             return;
         }
-        let topic = core.shared.topic_name();
+        let topic = &*core.shared.topic_name();
         let partition = core.shared.id.partition;
         let brokers = Vec::from_iter(assignment.absent_witnesses.iter().map(|id| id.0));
         tracing::error!(
@@ -623,7 +623,7 @@ impl FollowerRole {
             return;
         }
         core.metrics.lacking_leaders.increment(1);
-        let topic = core.shared.topic_name();
+        let topic = &*core.shared.topic_name();
         let partition = core.shared.id.partition;
         tracing::error!(
             topic, %partition, leader = %self.leader, %from, high_watermark = %core.log.high_watermark(),

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use quire_engine::controller::mirrors::MirrorState;
 use quire_engine::coordination::Leadership;
 use quire_engine::producer::ProducerDescription;
@@ -141,7 +141,7 @@ pub struct PartitionHandle(Arc<SharedPartition>);
 pub struct SharedPartition {
     pub(super) id: TopicPartition,
     /// The topic's name, for log messages.
-    topic: Option<Arc<str>>,
+    topic: ArcSwapOption<Arc<str>>,
     /// The metadata recorded the log as on disk when the partition was assigned to this process.
     pub(super) is_held: bool,
     queue: mpsc::Sender<Request>,
@@ -327,7 +327,7 @@ impl PartitionHandle {
 /// Formats as `orders-0`.
 impl fmt::Display for SharedPartition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.topic {
+        match &*self.topic.load() {
             Some(topic) => write!(f, "{topic}-{}", self.id.partition),
             None => self.id.fmt(f),
         }
@@ -356,7 +356,7 @@ impl SharedPartition {
     ) -> SharedPartition {
         SharedPartition {
             id,
-            topic: None,
+            topic: ArcSwapOption::empty(),
             is_held,
             queue,
             assignment: ArcSwap::new(assignment.clone()),
@@ -376,7 +376,15 @@ impl SharedPartition {
     }
 
     pub(super) fn with_topic_name(self, name: &Arc<str>) -> SharedPartition {
-        SharedPartition { topic: Some(Arc::clone(name)), ..self }
+        self.set_topic_name(name);
+        self
+    }
+
+    /// An undeletion can rename the topic.
+    pub(super) fn set_topic_name(&self, name: &Arc<str>) {
+        if self.topic.load().as_deref() != Some(name) {
+            self.topic.store(Some(Arc::new(Arc::clone(name))));
+        }
     }
 
     /// Notes that the log's files are missing, which is reported together with the other logs.
@@ -430,8 +438,8 @@ impl SharedPartition {
     }
 
     /// Returns the topic's name, or an empty string if none was set.
-    pub(super) fn topic_name(&self) -> &str {
-        self.topic.as_deref().unwrap_or_default()
+    pub(super) fn topic_name(&self) -> Arc<str> {
+        self.topic.load().as_deref().cloned().unwrap_or_default()
     }
 
     /// Returns whether the partition has more than one replica.

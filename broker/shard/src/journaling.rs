@@ -82,7 +82,7 @@ impl Shard {
     pub(super) fn open_options(&self, shared: &SharedPartition) -> LogOptions {
         let options = log_options(&shared.config(), &shared.assignment(), &self.limits);
         let floor = match &self.floor {
-            Some(floor) if quire_protocol::is_internal_topic(shared.topic_name()) => {
+            Some(floor) if quire_protocol::is_internal_topic(&shared.topic_name()) => {
                 Some(floor.for_internal_topic())
             }
             floor => floor.clone(),

@@ -16,11 +16,12 @@ pub(super) async fn report_missing_logs(partitions: Partitions, opened: Vec<Arc<
     }
     let missing = |is_replicated: bool| {
         let missing = opened.iter().filter(|shared| shared.was_missing());
-        count_by_topic(
+        let topics = Vec::from_iter(
             missing
                 .filter(|shared| shared.is_replicated() == is_replicated)
                 .map(|shared| shared.topic_name()),
-        )
+        );
+        count_by_topic(topics.iter().map(|topic| &**topic))
     };
     if let Some(topics) = missing(true) {
         tracing::error!(

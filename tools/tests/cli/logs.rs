@@ -64,6 +64,26 @@ fn a_whole_data_directory_is_inspected_and_verified() {
     );
 }
 
+/// Regression: the broker logged the old name, also in the command that it advised.
+#[test]
+fn a_renamed_topic_has_its_new_name_in_log_lines_and_on_disk() {
+    let data = Home::new();
+    let dev = Dev::start_in(Home::new(), &["--data", path(data.path())]);
+    dev.create_topic("old", "2");
+    dev.home.stdout(&["topic", "delete", "old"]);
+    dev.home.stdout(&["topic", "undelete", "old", "--as", "new"]);
+    dev.home.run_with_stdin(&["produce", "new", "--partition", "1"], crate::support::numbered(0..2000));
+
+    let segment = std::fs::File::options().write(true).open(segment_file(&partition_dir(data.path())));
+    std::os::unix::fs::FileExt::write_all_at(&segment.expect("it is there"), b"damage", 150)
+        .expect("it is writable");
+    dev.home.stdout_unchecked(&["consume", "new", "--from", "beginning", "--until", "end"]);
+    dev.broker.signal(rustix::process::Signal::TERM);
+    let logged = crate::support::text(&dev.broker.end().stderr);
+    assert!(logged.contains("quire topic elect new --unclean 1") && !logged.contains("old-1"), "{logged}");
+    assert!(dev.home.stdout_unchecked(&["log", "inspect", path(data.path())]).contains("new/1"));
+}
+
 /// Regression: a broker whose journal was deleted after a crash said "all well".
 #[test]
 fn a_missing_journal_is_reported_until_the_operator_accepts_the_loss() {
