@@ -8,12 +8,14 @@ use quinn::{RecvStream, SendStream};
 use quire_protocol::limits;
 use quire_protocol::rpc::peer::{self, response};
 use quire_protocol::stream::{PREFIX_LEN, StreamKind};
+use tokio::time::error::Elapsed;
+use tokio::time::{Instant, timeout_at};
 
 use super::PeerError;
 
 /// Returns the extra time that a message gets for its length, so that it also arrives over a slow link. A dead peer does not use this
 /// time, because its connection times out.
-pub(crate) fn transfer_time(length: usize) -> Duration {
+pub(super) fn transfer_time(length: usize) -> Duration {
     Duration::from_secs((length / limits::PEER_BYTES_PER_SECOND_MIN) as u64)
 }
 
@@ -43,9 +45,37 @@ pub(super) async fn exchange(
     recv: &mut RecvStream,
     request: Vec<u8>,
 ) -> Result<response::Body, String> {
+    let length = send_request(send, recv, request).await?;
+    read_response(recv, length).await
+}
+
+/// Like [`exchange`], until a deadline that the lengths of both messages extend.
+pub(super) async fn exchange_until(
+    deadline: Instant,
+    send: &mut SendStream,
+    recv: &mut RecvStream,
+    request: Vec<u8>,
+) -> Result<Result<response::Body, String>, Elapsed> {
+    let deadline = deadline + transfer_time(request.len());
+    match timeout_at(deadline, send_request(send, recv, request)).await? {
+        Ok(length) => timeout_at(deadline + transfer_time(length), read_response(recv, length)).await,
+        Err(why) => Ok(Err(why)),
+    }
+}
+
+/// Returns the length of the response.
+async fn send_request(
+    send: &mut SendStream,
+    recv: &mut RecvStream,
+    request: Vec<u8>,
+) -> Result<usize, String> {
     send.write_chunk(Bytes::from(request)).await.map_err(|error| error.to_string())?;
     let _ = send.finish();
-    let bytes = read(recv, limits::PEER_MESSAGE_BYTES_MAX).await?;
+    read_length(recv, limits::PEER_MESSAGE_BYTES_MAX).await
+}
+
+async fn read_response(recv: &mut RecvStream, length: usize) -> Result<response::Body, String> {
+    let bytes = read_body(recv, length).await?;
     let response = peer::Response::decode(bytes).map_err(|error| format!("it is malformed: {error}"))?;
     response.body.ok_or_else(|| "this version does not support its response".to_owned())
 }
@@ -64,9 +94,4 @@ pub(super) async fn read_body(recv: &mut RecvStream, length: usize) -> Result<By
     let mut bytes = vec![0; length];
     recv.read_exact(&mut bytes).await.map_err(|error| error.to_string())?;
     Ok(Bytes::from(bytes))
-}
-
-async fn read(recv: &mut RecvStream, bytes_max: usize) -> Result<Bytes, String> {
-    let length = read_length(recv, bytes_max).await?;
-    read_body(recv, length).await
 }

@@ -55,7 +55,6 @@ use crate::tls::trust::Trust;
 use accept::InboundConnections;
 use lane::Lane;
 use link::Link;
-pub(crate) use message::transfer_time;
 pub(crate) use paths::PeerPath;
 use paths::{PathSample, PathTotals};
 use routes::Routes;
@@ -303,7 +302,7 @@ impl Peers {
         }
     }
 
-    /// Sends a request to a broker, which may be this one, and waits for the response up to `time_limit`.
+    /// Sends a request to a broker, which may be this one, and waits for the response up to `time_limit`. Long messages get more time.
     /// On failure, [`PeerError::is_outcome_unknown`] shows whether it may have been processed.
     pub(crate) async fn call(
         &self,
@@ -361,7 +360,7 @@ impl Peers {
             .await
             .unwrap_or_else(|_| Err(unreachable("the connection attempt timed out".to_owned())))?;
         let lost = |why: String| PeerError::Lost { broker: to, why };
-        match timeout_at(deadline, message::exchange(&mut send, &mut recv, bytes)).await {
+        match message::exchange_until(deadline, &mut send, &mut recv, bytes).await {
             Ok(Ok(response::Body::Failure(failure))) => {
                 let code = failure.error_code();
                 Err(PeerError::Failed { broker: to, code, message: failure.message })

@@ -307,6 +307,29 @@ async fn a_long_request_gets_time_for_a_slow_link() {
     assert_eq!(served.load(Ordering::Relaxed), 1);
 }
 
+/// Regression: a repair over a slow link timed out, and asked for the same frames again.
+#[tokio::test]
+async fn a_long_response_gets_time_for_a_slow_link() {
+    let (_called, caller, _) = Cluster::new().server_and_caller();
+    let response = peer::Response { body: Some(response::Body::Raft(vec![7; 800_000].into())) };
+    let bytes = message::encode_response(&response);
+    // The response comes from a second stream, which echoes what this test writes.
+    let (mut send, _unused) =
+        caller.open_stream(BrokerId(1), StreamKind::Replicate, 0).await.expect("opened");
+    let (mut echoed, mut recv) =
+        caller.open_stream(BrokerId(1), StreamKind::Replicate, 0).await.expect("opened");
+    echoed.write_all(&[&[0], &bytes[..100]].concat()).await.expect("written");
+    recv.read_exact(&mut [0]).await.expect("the start has arrived");
+
+    let deadline = Instant::now() + Duration::from_millis(500);
+    let (received, ()) =
+        tokio::join!(message::exchange_until(deadline, &mut send, &mut recv, vec![0]), async {
+            tokio::time::sleep_until(deadline + Duration::from_millis(100)).await;
+            echoed.write_all(&bytes[100..]).await.expect("written");
+        });
+    assert!(received.expect("it is in time").ok() == response.body);
+}
+
 #[tokio::test]
 async fn oversized_length_prefix_is_rejected_before_allocation() {
     let (_called, caller, served) = Cluster::new().server_and_caller();

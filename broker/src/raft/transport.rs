@@ -8,7 +8,7 @@ use quire_protocol::rpc::peer::{request, response};
 
 use super::{Member, RaftMetadata, Transport, TransportError};
 use crate::config::HostPort;
-use crate::peers::{PeerError, Peers, request_kind, transfer_time};
+use crate::peers::{PeerError, Peers, request_kind};
 
 /// Passes the Raft messages of other brokers to this broker's node.
 pub(crate) fn serve(peers: &Peers, metadata: RaftMetadata) {
@@ -25,8 +25,6 @@ impl Transport for Peers {
         time: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         let (peers, to) = (self.clone(), to.clone());
-        // Raft resends the same entries or snapshot after a timeout, so a node behind a slow link would never catch up.
-        let time = time + transfer_time(request.len());
         Box::pin(async move {
             let call = |request| peers.call(to.broker, request::Body::Raft(request), time);
             let reply = match call(request.clone()).await {
