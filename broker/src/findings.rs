@@ -36,6 +36,7 @@ pub(crate) enum HealthCheck {
     Mirrors,
     Outages,
     Rebuild,
+    Reserve,
     Resources,
     RoundTrips,
     Traces,

@@ -15,6 +15,8 @@ use quire_shard::metadata_log::Metadata;
 use quire_storage::disk::{Disk, OpenMode};
 use quire_storage::{FloorLevels, SpaceFloor};
 
+use crate::findings::{Finding, Findings, HealthCheck};
+
 const RESERVE_FILE: &str = "reserve";
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -39,6 +41,7 @@ struct SpaceCheck {
     floor: SpaceFloor,
     metadata: Arc<dyn Metadata>,
     broker: BrokerId,
+    findings: Findings,
 }
 
 /// The reserve file of a data directory. Its methods block.
@@ -60,10 +63,16 @@ impl SpaceMonitor {
         reserve: Reserve,
         metadata: Arc<dyn Metadata>,
         broker: BrokerId,
+        findings: Findings,
     ) -> SpaceMonitor {
         let floor = SpaceFloor::new(Arc::clone(&reserve.disk), &reserve.dir);
-        let check =
-            Arc::new(Mutex::new(Some(SpaceCheck { reserve, floor: floor.clone(), metadata, broker })));
+        let check = Arc::new(Mutex::new(Some(SpaceCheck {
+            reserve,
+            floor: floor.clone(),
+            metadata,
+            broker,
+            findings,
+        })));
 
         check_once(Arc::clone(&check)).await;
         spawn(check_regularly(Arc::downgrade(&check)));
@@ -104,6 +113,8 @@ impl SpaceCheck {
 
         let sizes = Sizes::new(disk_bytes, self.metadata.image().broker_totals(self.broker).replicas);
         self.reserve.adjust(sizes, &self.floor);
+        self.findings
+            .report(HealthCheck::Reserve, Vec::from_iter(self.reserve.finding(self.broker, &self.floor)));
     }
 }
 
@@ -128,6 +139,14 @@ impl Reserve {
             self.held_bytes()
         });
         floor.update(sizes.levels(held.unwrap_or(0)));
+    }
+
+    fn finding(&self, broker: BrokerId, floor: &SpaceFloor) -> Option<Finding> {
+        (floor.is_reached() && matches!(self.held_bytes(), Ok(0))).then(|| Finding {
+            summary: format!("broker {broker} has no reserve of disk space"),
+            detail: "it was used up or deleted, so a restart may fail; free some space, and the broker creates it again".to_owned(),
+            needs_action: false,
+        })
     }
 
     /// Returns the file's new size.
@@ -229,6 +248,19 @@ mod tests {
             (reserve.held_bytes().expect("the disk runs"), floor.is_reached())
         });
         assert_eq!(states, [(800, false), (800, true), (0, true), (0, true), (800, true), (800, false)]);
+    }
+
+    #[test]
+    fn a_deleted_reserve_is_reported_until_it_is_back() {
+        let (disk, reserve, floor) = empty_directory();
+        reserve.adjust(SIZES, &floor);
+        disk.remove(&reserve.path()).expect("it exists");
+        let reported = [1000, 2000].map(|capacity| {
+            disk.set_capacity(Some(capacity));
+            reserve.adjust(SIZES, &floor);
+            reserve.finding(BrokerId(1), &floor).is_some()
+        });
+        assert_eq!(reported, [true, false]);
     }
 
     #[test]

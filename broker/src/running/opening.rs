@@ -99,7 +99,13 @@ impl LogOpener<'_> {
         let early = features::start_early(&mut cluster, &options, &late_partitions);
         let metadata: Arc<dyn Metadata> = Arc::new(cluster.metadata.clone());
         let reserve = Reserve::new(Arc::clone(&self.disk), &self.settings.broker.data_dir);
-        let space = SpaceMonitor::start(reserve, metadata.clone(), self.directory.identity.broker).await;
+        let space = SpaceMonitor::start(
+            reserve,
+            metadata.clone(),
+            self.directory.identity.broker,
+            cluster.view.findings.clone(),
+        )
+        .await;
         cluster.start(options).await?;
         self.progress.set_phase(StartPhase::OpeningLogs);
         let (outgoing, wanted) = mpsc::unbounded_channel();
