@@ -230,6 +230,9 @@ pub struct StandbyResponse {
     /// Whether the restore point lacks groups that the user may not describe. Absent before 0.1.5.
     #[prost(bool, optional, tag = "21")]
     pub has_hidden_groups: ::core::option::Option<bool>,
+    /// The ids of the readable topics that were not requested and are in the restore point's links, by name.
+    #[prost(btree_map = "string, bytes", tag = "22")]
+    pub linked_topics: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, ::prost::alloc::vec::Vec<u8>>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SourcePoint {

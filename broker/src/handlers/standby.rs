@@ -9,7 +9,7 @@ use quire_engine::controller::mirrors::{CopyNote, HaltKind, MirrorRequest, Mirro
 use quire_engine::controller::{Feature, Image, Request};
 use quire_protocol::cut::SourcePoint;
 use quire_protocol::rpc::catalog::{PromotedPartition, Promotion, ReportedCopy, TopicReport};
-use quire_protocol::{ErrorCode, Offset, TopicId, TopicPartition};
+use quire_protocol::{ErrorCode, Offset, TopicId, TopicPartition, is_internal_topic};
 use quire_shard::error::{RequestError, Result};
 use tokio::time::timeout;
 
@@ -19,8 +19,17 @@ use super::caller::Caller;
 
 const NOTE_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// Returns a restore point of these topics, and whether it lacks groups that the caller may not describe.
-pub(crate) async fn restore_point(caller: &Caller, topics: BTreeSet<TopicId>) -> Result<(SourcePoint, bool)> {
+/// A restore point for one caller.
+pub(crate) struct ServedPoint {
+    pub(crate) point: SourcePoint,
+    /// Whether it lacks groups that the caller may not describe.
+    pub(crate) has_hidden_groups: bool,
+    /// The public ids of the topics in its links that were not requested.
+    pub(crate) linked_topics: BTreeMap<String, TopicId>,
+}
+
+/// Returns a restore point of these topics.
+pub(crate) async fn restore_point(caller: &Caller, topics: BTreeSet<TopicId>) -> Result<ServedPoint> {
     let image = caller.image();
     if !image.supports(Feature::StandbyPoints) {
         return Err(RequestError::new(ErrorCode::UnsupportedVersion, "not every broker has been upgraded"));
@@ -36,6 +45,7 @@ pub(crate) async fn restore_point(caller: &Caller, topics: BTreeSet<TopicId>) ->
         true => SourcePoint::default(),
         false => caller.context.features.restore_points.source_point(&readable).await?,
     };
+    let linked_topics = name_linked_topics(caller, &readable, &mut point)?;
     let group_count = point.notes.cut.groups.len();
     point.retain_groups(|group| {
         access::is_allowed(&image, caller.requester(), Operation::Describe, Resource::Group(group))
@@ -43,7 +53,8 @@ pub(crate) async fn restore_point(caller: &Caller, topics: BTreeSet<TopicId>) ->
     let has_hidden_groups = point.notes.cut.groups.len() < group_count;
     let why = "the source has no such topic, or its user may not read it";
     point.missing.extend(others.into_iter().map(|id| (id, why.to_owned())));
-    Ok((with_public_ids(&image, SourcePoint { mirrors, ..point }), has_hidden_groups))
+    let point = with_public_ids(&image, SourcePoint { mirrors, ..point });
+    Ok(ServedPoint { point, has_hidden_groups, linked_topics })
 }
 
 /// Notes that a standby copies these topics. Unless an operator has requested the copies, that does not end this cluster's rollback.
@@ -113,6 +124,29 @@ pub(crate) fn promotions(caller: &Caller, topics: BTreeSet<TopicId>) -> Vec<Prom
 pub(crate) fn copy_user(caller: &Caller, group: &str) -> Result<String> {
     access::authorize(caller, Operation::DescribeConfigs, Resource::Group(group))?;
     Ok(caller.image().copy_user(group).unwrap_or_default().to_owned())
+}
+
+/// Returns the other topics in a point's links, and removes those that the caller cannot get points of.
+fn name_linked_topics(
+    caller: &Caller,
+    requested: &BTreeSet<TopicId>,
+    point: &mut SourcePoint,
+) -> Result<BTreeMap<String, TopicId>> {
+    let image = caller.image();
+    let mut named = BTreeMap::new();
+    for link in point.notes.links.iter_mut().flat_map(|report| &mut report.committed) {
+        for id in &link.topics - requested {
+            // The controller has found the topic, so this broker's metadata may be behind.
+            let topic =
+                image.topic(id).ok_or_else(|| RequestError::unavailable("the topics are changing"))?;
+            if may_read(caller, topic) && topic.active_mirror().is_none() && !is_internal_topic(&topic.name) {
+                named.insert(topic.name.to_string(), topic.public_id());
+            } else {
+                link.topics.remove(&id);
+            }
+        }
+    }
+    Ok(named)
 }
 
 /// A standby has its source's topic ids from Kafka's protocol.

@@ -9,9 +9,11 @@ use std::time::Duration;
 
 use quire_base::tasks::join_all;
 use quire_engine::Time;
-use quire_engine::controller::Request;
 use quire_engine::controller::mirrors::MirrorRequest;
-use quire_engine::restore_point::{CopiedEnd, PlannedPoints, PointStatus, PointTracker, follows_points};
+use quire_engine::controller::{Image, Request};
+use quire_engine::restore_point::{
+    CopiedEnd, PlannedPoints, PointStatus, PointTracker, follows_points, wait_for_new_topics,
+};
 use quire_protocol::sync::lock;
 use quire_protocol::{Offset, TopicId, limits};
 use quire_shard::clock::Clock;
@@ -20,7 +22,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Mirrors;
 use super::groups::GroupCopier;
-use super::source::{ResponseError, Source, SourceError};
+use super::source::{PointResponse, ResponseError, Source, SourceError};
 
 const POINT_INTERVAL: Duration = Duration::from_secs(1);
 /// Larger points are requested less often, so that they take at most this much of the link.
@@ -76,7 +78,8 @@ pub(super) async fn follow(groups: &GroupCopier, source: &Source) {
     let current_term =
         || Some(metadata.quorum()).filter(|quorum| quorum.is_leader()).map(|quorum| quorum.term);
     loop {
-        let Some(term) = current_term().filter(|_| !followed_topics(mirrors, source).is_empty()) else {
+        let Some(term) = current_term().filter(|_| !followed_topics(&metadata.image(), source).is_empty())
+        else {
             lock(&mirrors.points.0).remove(&name);
             sleep(POLL_INTERVAL).await;
             continue;
@@ -84,7 +87,7 @@ pub(super) async fn follow(groups: &GroupCopier, source: &Source) {
         let tracker = PointTracker::new(name.clone(), &metadata.image());
         lock(&mirrors.points.0).insert(name.clone(), TrackedSource { term, tracker, error: None });
         let storing = async {
-            while current_term() == Some(term) && !followed_topics(mirrors, source).is_empty() {
+            while current_term() == Some(term) && !followed_topics(&metadata.image(), source).is_empty() {
                 store_copied(groups, &name, term).await;
                 sleep(POLL_INTERVAL).await;
             }
@@ -110,10 +113,11 @@ async fn request_points(mirrors: &Mirrors, source: &Source, term: u64) {
 async fn request_point(mirrors: &Mirrors, source: &Source, term: u64) -> Result<Duration, FollowError> {
     let (metadata, name) = (&mirrors.cluster.metadata, source.name());
     let (before, asked_at) = (metadata.image(), mirrors.clock.now());
-    let response = source.restore_point(&followed_topics(mirrors, source)).await;
+    let response = source.restore_point(&followed_topics(&before, source)).await;
     let image = metadata.image();
     let (change, interval) = match response {
-        Ok((point, bytes)) => {
+        Ok(PointResponse { mut point, linked_topics, bytes }) => {
+            wait_for_new_topics(&before, name, &linked_topics, &mut point);
             let announcement = mirrors.points.update(name, term, |it| {
                 it.tracker.add([&before, &image], (asked_at.time, asked_at.timestamp), &point);
                 it.tracker.announce(&image)
@@ -224,8 +228,7 @@ pub(super) async fn set_promoted_offsets(groups: &GroupCopier) {
 }
 
 /// Returns the source's ids of the topics that follow its restore points.
-fn followed_topics(mirrors: &Mirrors, source: &Source) -> Vec<TopicId> {
-    let image = mirrors.cluster.metadata.image();
+fn followed_topics(image: &Image, source: &Source) -> Vec<TopicId> {
     let mirrors = image.mirrored_topics().filter_map(|topic| topic.mirror.as_ref());
     mirrors
         .filter(|it| *it.source == *source.name() && follows_points(it))

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use prost::Message;
 use quire_base::tasks::spawn;
-use quire_engine::restore_point::{POINT_TIME_MAX, plan_for_standby, point_for_standby};
+use quire_engine::restore_point::{POINT_TIME_MAX, plan_for_standby, point_for_standby, select_requested};
 use quire_protocol::cut::SourcePoint;
 use quire_protocol::rpc::peer::{SourcePointRequest, SourcePointResponse, request, response};
 use quire_protocol::sync::lock;
@@ -100,13 +100,14 @@ pub(super) async fn respond(
     let topics = BTreeSet::from_iter(request.topic_ids.iter().filter_map(|id| TopicId::from_slice(id)));
     let now = Instant::now();
     lock(&points.served.wanted).extend(topics.iter().map(|id| (*id, now)));
+    let metadata = points.cluster.metadata.clone();
     let asked_at = Instant::now();
     // A request that is abandoned must not abandon the point before its release.
     let point = spawn(async move { points.point_after(asked_at).await })
         .await
         .map_err(|_| RequestError::shutting_down())?;
     let point = point.map_err(|error| RequestError::unavailable(&error.to_string()))?;
-    let point = point.select(|id| topics.contains(&id).then_some(id)).to_stored().encode_to_vec();
+    let point = select_requested(&point, &topics, &metadata.image()).to_stored().encode_to_vec();
     if point.len() >= limits::PEER_MESSAGE_BYTES_MAX - limits::HELLO_BYTES_MAX {
         let limit = limits::PEER_MESSAGE_BYTES_MAX >> 20;
         return Err(RequestError::invalid(format!(

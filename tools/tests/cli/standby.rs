@@ -96,6 +96,31 @@ fn failover_keeps_transactions_whole_and_the_return_saves_the_lost_ones() {
 }
 
 #[test]
+fn a_failover_drops_the_transactions_of_a_topic_that_has_no_mirror_yet() {
+    let (mut primary, standby) = Site::pair();
+    for topic in ["debits", "credits"] {
+        primary.run(&format!("topic create {topic} --partitions 1"));
+    }
+    transfer(&primary, 0..3);
+    primary.run("topic delete credits --yes");
+    standby.run("mirror start old --all --follow");
+    standby.run("mirror status --wait");
+    standby.await_output("consume debits", &numbered(0..3));
+
+    // Without the topic's settings, no round can create its mirror.
+    primary.run("acl add anonymous describe-configs --topic credits --deny");
+    primary.run("topic create credits --partitions 1");
+    transfer(&primary, 3..5);
+    standby.await_status("debits", "/0/copied_to", 10);
+    standby.await_output("mirror status", "shares transactions with \"credits\"");
+    primary.broker = None;
+
+    let (_, warnings) = standby.output("mirror promote --all --force --yes", 0);
+    assert_contains(&warnings, &["has created in its last minute may be missing"]);
+    assert_eq!(standby.run("consume debits"), numbered(0..3));
+}
+
+#[test]
 fn a_failover_waits_for_a_job_that_already_runs_on_the_standby() {
     let (mut primary, standby) = Site::pair();
     let runtime = Runtime::new().expect("a runtime");

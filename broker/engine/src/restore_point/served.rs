@@ -54,3 +54,16 @@ pub fn point_for_standby(
     notes.cut.retain(|id, _| !missing.contains_key(&id.topic));
     Ok(SourcePoint { notes, missing, mirrors: BTreeSet::new() })
 }
+
+/// Returns one standby's part of a point. Its links keep the other existing topics, because the standby may be about to mirror those.
+pub fn select_requested(point: &SourcePoint, topics: &BTreeSet<TopicId>, image: &Image) -> SourcePoint {
+    let mut selected = point.select(|id| topics.contains(&id).then_some(id));
+    selected.notes.links.clone_from(&point.notes.links);
+    for report in &mut selected.notes.links {
+        report.committed.retain_mut(|link| {
+            link.topics.retain(|id| topics.contains(id) || image.topic(*id).is_some());
+            !link.topics.is_disjoint(topics)
+        });
+    }
+    selected
+}

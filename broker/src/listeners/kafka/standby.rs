@@ -34,10 +34,12 @@ async fn dispatch(client: &Client, StandbyMessage(bytes): StandbyMessage) -> Res
         .ok_or_else(|| RequestError::invalid("the request is malformed or too long"))?
     {
         Body::RestorePoint(topics) => {
-            let (point, has_hidden_groups) =
+            let standby::ServedPoint { point, has_hidden_groups, linked_topics } =
                 standby::restore_point(&client.caller, decode_ids(&topics)).await?;
             response.restore_point = Some(point.to_stored());
             response.has_hidden_groups = Some(has_hidden_groups);
+            response.linked_topics =
+                linked_topics.into_iter().map(|(name, id)| (name, id.0.to_vec())).collect();
         }
         Body::TopicReport(request) => {
             let copied = decode_ids(&request.copied.unwrap_or_default());

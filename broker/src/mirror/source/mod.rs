@@ -43,6 +43,7 @@ pub use groups::{GroupOffset, SourceGroup, SourceGroups};
 pub use hidden::PROBE_NAME;
 pub use metadata::{SourceLeader, SourceMetadata, SourcePartition, SourceTopic};
 pub use offsets::OffsetSpec;
+pub(crate) use standby::PointResponse;
 pub use subscriptions::Subscription;
 
 /// The error of a partition, topic or group that a response omits, or gives an impossible value.

@@ -1,5 +1,7 @@
 //! The requests that only a Quire source serves. Any other source fails them with `UnsupportedVersion`.
 
+use std::collections::BTreeMap;
+
 use prost::Message;
 use quire_engine::mirror::reconcile::{ReportedCopy, TopicReport};
 use quire_kafka::printable;
@@ -14,12 +16,18 @@ use quire_protocol::{ErrorCode, Timestamp, TopicId};
 
 use super::{ResponseError, Source, SourceError};
 
+/// A source's response with a restore point.
+pub(crate) struct PointResponse {
+    pub(crate) point: SourcePoint,
+    /// The topics in its links that were not requested.
+    pub(crate) linked_topics: BTreeMap<String, TopicId>,
+    /// The point's encoded size.
+    pub(crate) bytes: usize,
+}
+
 impl Source {
-    /// Returns a restore point of these topics that begins after the call, and its size in bytes.
-    pub(crate) async fn restore_point(
-        &self,
-        topics: &[TopicId],
-    ) -> Result<(SourcePoint, usize), SourceError> {
+    /// Returns a restore point of these topics that begins after the call.
+    pub(crate) async fn restore_point(&self, topics: &[TopicId]) -> Result<PointResponse, SourceError> {
         let response = self.ask(Body::RestorePoint(encode_ids(topics))).await?;
         *lock(&self.has_hidden_groups) = response.has_hidden_groups;
         let sent = response.restore_point.unwrap_or_default();
@@ -27,7 +35,9 @@ impl Source {
         let mut point = SourcePoint::from_stored(sent)
             .ok_or_else(|| self.error("its restore point is malformed", None))?;
         point.missing.values_mut().for_each(|why| *why = printable(why));
-        Ok((point, bytes))
+        let linked = response.linked_topics.iter();
+        let linked = linked.filter_map(|(name, id)| Some((printable(name), TopicId::from_slice(id)?)));
+        Ok(PointResponse { point, linked_topics: linked.collect(), bytes })
     }
 
     /// Has the source note the topics that this cluster copies. Returns its cluster id and its report; `None` if it lacks the request.

@@ -19,6 +19,7 @@ pub fn list_risks(topics: &[MirroredTopic], keeps_all: bool) -> Vec<String> {
             continue;
         }
         risks.extend(describe_lag(source, &topics));
+        risks.push(describe_new_topics(source, &topics));
         let (going_back, others): (Vec<_>, Vec<_>) =
             topics.into_iter().partition(|it| point_time(it).is_some() && !keeps_all);
         let transactional =
@@ -101,6 +102,13 @@ fn describe_lag(source: &str, topics: &[&MirroredTopic]) -> Vec<String> {
     };
     let missing = format!("the newest records of \"{source}\" may be missing: {extent}");
     (known > 0).then_some(lacking).into_iter().chain([missing]).collect()
+}
+
+/// Only a standby that follows its source keeps its restore points before the transactions of a new topic.
+fn describe_new_topics(source: &str, topics: &[&MirroredTopic]) -> String {
+    let is_followed = topics.iter().all(|topic| topic.is_followed);
+    let transactions = if is_followed { "" } else { ", with its part of any transaction" };
+    format!("a topic that \"{source}\" has created in its last minute may be missing{transactions}")
 }
 
 /// Lists what may be wrong in topics whose partitions end wherever their copies are.

@@ -11,7 +11,7 @@ use quire_engine::controller::mirrors::{
     StartMirror, TopicMirror, Truncation,
 };
 use quire_engine::mirror::reconcile::{Addition, SourceTopics};
-use quire_engine::restore_point::{CopiedEnd, PointTracker};
+use quire_engine::restore_point::{CopiedEnd, PointTracker, wait_for_new_topics};
 use quire_protocol::Offset;
 use quire_protocol::archive::{ArchiveHead, ObjectRef};
 use quire_protocol::cut::{CutOffset, Participants, PartitionCut, SourcePoint, TransactionLinks};
@@ -174,6 +174,30 @@ fn topics_that_share_transactions_advance_together_and_hold_back_no_other() {
     assert!(standby.point("logs").groups.is_empty() && !standby.point("logs").has_transactions);
     assert_eq!(standby.copy(3, [30, 30, 30]), [30, 30, 30]);
     assert_eq!(standby.delay("in"), "");
+}
+
+#[test]
+fn a_set_waits_for_a_followed_topic_until_that_has_points_too() {
+    let mut standby = Standby::new();
+    let advance = |standby: &mut Standby, end| {
+        let image = standby.cluster.image().clone();
+        standby.receive_changed(end, end, |point| {
+            let new = TopicPartition { topic: source_id("new"), partition: PartitionIndex(0) };
+            point.notes.links[0].committed[0].topics.insert(new.topic);
+            point.notes.cut.partitions.insert(new, PartitionCut::default());
+            wait_for_new_topics(&image, "primary", &[("new".to_owned(), new.topic)].into(), point);
+        });
+        standby.copy(end, [end; 3])
+    };
+    assert_eq!(advance(&mut standby, 1), [1, 1, 1], "the topic is not selected");
+
+    let all = Selection { source: "primary".into(), cluster_id: "p-1".into(), ..Selection::default() };
+    standby.send(MirrorRequest::Follow(all));
+    assert_eq!(advance(&mut standby, 2), [1, 1, 2]);
+    standby.send(MirrorRequest::FollowCreation(start("new")));
+    assert_eq!(advance(&mut standby, 3), [1, 1, 3]);
+    standby.send(standby.tracker.announce(standby.cluster.image()).expect("the mirror is new"));
+    assert_eq!(advance(&mut standby, 4), [4, 4, 4]);
 }
 
 #[test]
