@@ -295,6 +295,9 @@ pub struct TopicReport {
     /// The prefixes by which this cluster followed the sender until a promotion.
     #[prost(string, repeated, tag = "4")]
     pub promoted_prefixes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether there is a topic that the user may not describe. It takes no prefix, because requests could then spell out the names.
+    #[prost(bool, tag = "5")]
+    pub has_hidden_topics: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportedCopy {

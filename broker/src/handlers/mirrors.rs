@@ -106,6 +106,11 @@ async fn start_page(
     {
         admin.announce_copies(&request.source, &names[..started.len()]).await;
     }
+    if request.return_step.is_none()
+        && let Some(warning) = admin.hidden_topics_warning(request).await
+    {
+        started.iter_mut().for_each(|mirror| mirror.notes.push(warning.clone()));
+    }
     let next = names.get(started.len()).cloned();
     Ok((started, next))
 }

@@ -106,6 +106,9 @@ pub(crate) fn topic_report(caller: &Caller, standby_id: &str, copied: &BTreeSet<
         cluster_id: image.cluster_id().unwrap_or_default().to_owned(),
         deleted_ids: deleted.map(|id| id.0.to_vec()).collect(),
         copies: copies.collect(),
+        has_hidden_topics: image.topics().any(|topic| {
+            !is_internal_topic(&topic.name) && !access::may_describe(&image, caller.requester(), &topic.name)
+        }),
         promoted_prefixes: promoted.map(|selection| selection.prefix.to_string()).collect(),
     }
 }

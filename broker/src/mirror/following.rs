@@ -19,7 +19,7 @@ use super::admin::{MirrorAdmin, active_sources, topic_names};
 use super::omissions;
 use super::reconcile::{Failures, list_topics};
 use super::settings::copy_settings;
-use super::source::{Source, SourceError, SourceMetadata, explain};
+use super::source::{HiddenTopics, Source, SourceError, SourceMetadata, explain};
 
 /// The pause between rounds grows with the source, because each round lists all of its topics.
 const INTERVAL_MIN: Duration = Duration::from_secs(3);
@@ -27,7 +27,7 @@ const INTERVAL_PER_TOPIC: Duration = Duration::from_millis(30);
 const INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// A followed source gets this many times as many rounds, because a failover loses the topics that are newer than the last one.
 const FOLLOWING_RATE: u32 = 3;
-/// How often a source without reports is asked for one, and is probed for hidden groups.
+/// How often a source without reports is asked for one, and how often a source is probed for hidden names.
 const PROBE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The result of the last round in which a source responded.
@@ -41,6 +41,15 @@ pub(super) struct SourceChanges {
     /// When the source was last found to send no reports.
     probed_at: Option<Instant>,
     may_hide_groups: bool,
+    hidden_topics: Option<HiddenTopicsCheck>,
+}
+
+#[derive(Debug, Clone)]
+struct HiddenTopicsCheck {
+    at: Instant,
+    reported: Option<bool>,
+    prefixes: Vec<String>,
+    result: HiddenTopics,
 }
 
 impl MirrorAdmin {
@@ -68,6 +77,12 @@ impl MirrorAdmin {
         is_unchecked.then(|| {
             format!("\"{source}\" has not responded to this controller: topics, groups or changed settings may be missing here")
         })
+    }
+
+    pub(super) fn hidden_topics(&self, source: &str) -> HiddenTopics {
+        let changes = self.changes.borrow();
+        let check = changes.get(source).and_then(|changes| changes.hidden_topics.as_ref());
+        check.map_or(HiddenTopics::None, |check| check.result)
     }
 
     /// Whether the source is known to hide groups that read the mirrored topics.
@@ -128,6 +143,7 @@ impl MirrorAdmin {
             changes.may_hide_groups = source.refuses_some_groups(&metadata).await;
         }
         changes.failures = self.reconcile(&metadata, &listed).await;
+        changes.hidden_topics = self.check_hidden_topics(source, &listed, last).await;
         changes.topics = Some(Arc::new(listed));
 
         let topics = Vec::from_iter(topics.iter().filter(|topic| is_same_topic(topic, &metadata)).cloned());
@@ -140,6 +156,27 @@ impl MirrorAdmin {
             changes.settings.extend(warning.map(|warning| (topic.id, warning)));
         }
         Ok(changes)
+    }
+
+    /// Keeps the last result for a while, because the source may log each probe as a denial.
+    async fn check_hidden_topics(
+        &self,
+        source: &Source,
+        listed: &SourceTopics,
+        last: &SourceChanges,
+    ) -> Option<HiddenTopicsCheck> {
+        let image = self.mirrors.cluster.metadata.image();
+        let reported = listed.report.has_hidden_topics;
+        let selected = listed.selected_prefixes(&image);
+        let prefixes = Vec::from_iter(selected.iter().map(ToString::to_string));
+        let is_current = last.hidden_topics.as_ref().is_some_and(|check| {
+            check.at.elapsed() < PROBE_INTERVAL && check.reported == reported && check.prefixes == prefixes
+        });
+
+        if !is_current && let Ok(result) = source.hidden_topics(reported, &selected).await {
+            return Some(HiddenTopicsCheck { at: Instant::now(), reported, prefixes, result });
+        }
+        last.hidden_topics.clone()
     }
 
     /// Has the controller apply the source's changes. Returns why the mirror may still keep fewer records than the source.

@@ -13,6 +13,7 @@ use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep};
 
 use super::admin::{MirrorAdmin, active_sources, missing_section};
+use super::source::HiddenTopics;
 use super::status::partitions_of;
 use crate::findings::{Finding, HealthCheck, RoundedDuration};
 
@@ -40,6 +41,7 @@ pub(crate) struct SourceSummary {
     misconfigured: usize,
     /// The selected topics of the source that are missing or stale here.
     unmirrored: usize,
+    has_hidden_topics: bool,
     has_hidden_groups: bool,
     is_configured: bool,
 }
@@ -76,6 +78,7 @@ impl MirrorAdmin {
             incomplete: topics.iter().filter(|topic| self.warnings.borrow().contains_key(&topic.id)).count(),
             misconfigured: self.changes.borrow().get(source).map_or(0, |it| it.settings.len()),
             unmirrored: self.omitted_topics(source).len(),
+            has_hidden_topics: self.hidden_topics(source) == HiddenTopics::Certain,
             has_hidden_groups: self.has_hidden_groups(source),
             ..SourceSummary::default()
         };
@@ -109,9 +112,10 @@ impl MirrorAdmin {
 }
 
 impl SourceSummary {
-    /// Counts the topics that a failover would not serve as the source does. Hidden groups count as one.
+    /// Counts the topics that a failover would not serve as the source does. Hidden topics and hidden groups each count as one.
     pub(crate) fn omissions(&self) -> usize {
-        self.incomplete + self.misconfigured + self.unmirrored + usize::from(self.has_hidden_groups)
+        let hidden = usize::from(self.has_hidden_topics) + usize::from(self.has_hidden_groups);
+        self.incomplete + self.misconfigured + self.unmirrored + hidden
     }
 
     fn findings(&self, broker: BrokerId, source: &str) -> Vec<Finding> {
@@ -168,6 +172,9 @@ impl SourceSummary {
                     format!("{unmirrored} of the source's selected topics are not copied"),
                     true,
                 )
+            }),
+            self.has_hidden_topics.then(|| {
+                finding("lacks hidden topics", "the source's user may not describe them".to_owned(), true)
             }),
             self.has_hidden_groups.then(|| {
                 finding("lacks groups", "the source hides some that read the topics".to_owned(), true)

@@ -145,7 +145,9 @@ impl MirrorAdmin {
         let sources = self.mirrors.sources.keys().map(|name| {
             let mut status = self.groups.status(name);
             status.warnings.extend(self.hidden_groups_warning(name));
-            let unmirrored = self.unchecked_warning(name).into_iter().chain(self.omitted_topics(name));
+            let hidden = self.hidden_topics(name).warning(name);
+            let unmirrored =
+                self.unchecked_warning(name).into_iter().chain(hidden).chain(self.omitted_topics(name));
             let status = MirrorSourceStatus {
                 unmirrored_topics: first_sentences(unmirrored.collect()),
                 group_offsets_age_ms: status.age.map(|age| age.as_millis() as u64),

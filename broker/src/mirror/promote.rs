@@ -152,6 +152,9 @@ impl MirrorAdmin {
         let second = self.check_topics(topics, &earlier, &survey(source, topics).await?).await?;
         let Some(listed) = self.settled_topics(name, selection, topics).await? else { return Ok(changed()) };
         let image = self.mirrors.cluster.metadata.image();
+        let hidden =
+            source.hidden_topics(listed.report.has_hidden_topics, &listed.selected_prefixes(&image)).await;
+        first.warnings.extend(hidden.map_err(source_failure)?.warning(name));
         first.warnings.extend(omissions::check_promotion(&image, &listed, selection.prefix(), topics)?);
         Ok(if second.waiting_for.is_empty() { first } else { second })
     }

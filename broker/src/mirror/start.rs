@@ -105,6 +105,16 @@ impl MirrorAdmin {
         }
     }
 
+    /// Warns if the request's prefix misses topics that the source hides. After a failure, the status has that warning.
+    pub(crate) async fn hidden_topics_warning(&self, request: &StartRequest) -> Option<String> {
+        let prefix = request.topics.prefix()?;
+        let source = self.source(&request.source).ok()?;
+        let image = self.mirrors.cluster.metadata.image();
+        let report = source.topic_report(image.cluster_id().unwrap_or_default(), &[], false).await.ok()?;
+        let reported = report.and_then(|(_, report)| report.has_hidden_topics);
+        source.hidden_topics(reported, &[prefix].into()).await.ok()?.warning(&request.source)
+    }
+
     /// Plans these of the selected topics, or says for each why it cannot be mirrored.
     pub(crate) async fn plan_starts(
         &self,

@@ -57,6 +57,27 @@ fn a_standby_follows_replacements_and_undeletions_but_no_lost_permission() {
 }
 
 #[test]
+fn hidden_topics_reach_the_start_the_status_and_both_promotions() {
+    let (primary, standby) = Site::pair();
+    create(&primary, "secret", "old");
+    primary.run("acl add anonymous describe --topic secret --deny");
+    assert!(!standby.run("mirror start old --prefix t").contains("hide"));
+
+    let warning = "\"old\" hides selected topics";
+    assert_contains(&standby.run("mirror start old --all"), &[warning]);
+    standby.await_output("cluster status", "lacks hidden topics");
+    assert_contains(&standby.run("mirror status"), &[warning]);
+    assert_contains(&standby.output("mirror promote --all --force", 1).1, &[warning]);
+    assert_contains(&standby.output("mirror promote --all", 0).1, &[warning]);
+
+    create(&primary, "sales", "old");
+    primary.run("acl remove anonymous consume");
+    primary.run("acl add anonymous consume --topic sales");
+    primary.run("acl add anonymous describe-configs --topic sales");
+    assert_contains(&standby.run("mirror start old --prefix s"), &["may hide selected topics"]);
+}
+
+#[test]
 fn a_purge_names_the_standby_which_can_still_undelete_the_topic() {
     let (primary, mut standby) = start_pair(&["customers"], "--all --follow");
     standby.broker = None;

@@ -33,6 +33,8 @@ pub struct TopicReport {
     pub copies: BTreeMap<TopicId, Vec<ReportedCopy>>,
     /// The prefixes by which the source followed this cluster until a promotion.
     pub promoted_prefixes: Vec<String>,
+    /// Whether the source has topics that its user may not describe; `None` if it does not say.
+    pub has_hidden_topics: Option<bool>,
 }
 
 /// A topic that the source has copied from this cluster.

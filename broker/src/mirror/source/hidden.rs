@@ -1,4 +1,6 @@
-//! Finds out whether a source hides groups from its user.
+//! Finds out whether a source hides topics or groups from its user.
+
+use std::collections::BTreeSet;
 
 use quire_protocol::acl::Operation;
 use quire_protocol::sync::lock;
@@ -8,7 +10,51 @@ use super::{ResponseError, Source, SourceError, SourceGroup, SourceMetadata};
 /// A topic and a group that do not exist. A source refuses to describe them unless the user may describe any name.
 pub const PROBE_NAME: &str = "0-quire-mirror-check";
 
+/// Whether selected topics are hidden from the source's user.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum HiddenTopics {
+    None,
+    Possible,
+    Certain,
+}
+
+impl HiddenTopics {
+    pub(crate) fn warning(self, source: &str) -> Option<String> {
+        let verb = match self {
+            HiddenTopics::None => return None,
+            HiddenTopics::Possible => "may hide",
+            HiddenTopics::Certain => "hides",
+        };
+        Some(format!(
+            "\"{source}\" {verb} selected topics, and they are not mirrored: allow its user to describe and read them"
+        ))
+    }
+}
+
 impl Source {
+    /// Checks the topics with these prefixes. `reported` is from a Quire source's report, and covers all its topics. The source may log
+    /// a denial.
+    pub(crate) async fn hidden_topics(
+        &self,
+        reported: Option<bool>,
+        prefixes: &BTreeSet<&str>,
+    ) -> Result<HiddenTopics, SourceError> {
+        if reported == Some(false) || prefixes.is_empty() {
+            return Ok(HiddenTopics::None);
+        }
+        if reported == Some(true) && prefixes.contains("") {
+            return Ok(HiddenTopics::Certain);
+        }
+
+        let probes = Vec::from_iter(prefixes.iter().map(|prefix| format!("{prefix}{PROBE_NAME}")));
+        let described = self.metadata(Some(&probes)).await?;
+        let is_refused = described
+            .topics
+            .values()
+            .any(|topic| topic.error == ResponseError::TopicAuthorizationFailed.code());
+        Ok(if is_refused { HiddenTopics::Possible } else { HiddenTopics::None })
+    }
+
     /// Without Describe on the cluster, ListGroups omits the groups that the user may not describe, and reports no error.
     pub async fn hides_groups(&self, metadata: &SourceMetadata) -> bool {
         let operations = self.cluster_operations().await.ok().flatten();

@@ -9,7 +9,7 @@
 //! | `pool.rs` | reuses connections, and finds a broker that responds |
 //! | `error.rs` | turns failures into sentences |
 //! | `fetch.rs`, `session.rs` | records, and the fetch session |
-//! | `hidden.rs` | finds out whether the user may describe all groups |
+//! | `hidden.rs` | finds out whether the user may describe all topics and groups |
 //! | `standby.rs` | what only a Quire source can tell |
 //! | `metadata.rs`, `offsets.rs`, `groups.rs`, `subscriptions.rs`, `describe.rs` | the other requests |
 
@@ -40,6 +40,7 @@ pub use describe::{SourceAcl, SourceQuota};
 pub use error::{SourceError, explain};
 pub use fetch::{FetchLimits, FetchResult, Fetched};
 pub use groups::{GroupOffset, SourceGroup, SourceGroups};
+pub(crate) use hidden::HiddenTopics;
 pub use hidden::PROBE_NAME;
 pub use metadata::{SourceLeader, SourceMetadata, SourcePartition, SourceTopic};
 pub use offsets::OffsetSpec;

@@ -65,6 +65,7 @@ impl Source {
         let mut report = TopicReport {
             deleted: sent.deleted_ids.iter().map(decode).collect::<Result<_, _>>()?,
             promoted_prefixes: sent.promoted_prefixes.iter().map(|prefix| printable(prefix)).collect(),
+            has_hidden_topics: Some(sent.has_hidden_topics),
             ..TopicReport::default()
         };
         for copy in sent.copies {
