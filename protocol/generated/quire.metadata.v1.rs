@@ -870,6 +870,9 @@ pub struct MirrorSelection {
     pub replicas: ::core::option::Option<u32>,
     #[prost(bool, tag = "5")]
     pub is_promoted: bool,
+    /// The source's ids of the topics that were promoted while the selection goes on.
+    #[prost(bytes = "vec", repeated, tag = "6")]
+    pub promoted_topic_ids: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
 }
 /// Another cluster copies these topics.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -83,7 +83,7 @@ async fn store(caller: &Caller, source: &SourceTopics, prefix: &str, replicas: O
         cluster_id: source.cluster_id.as_str().into(),
         prefix: prefix.into(),
         replicas,
-        is_promoted: false,
+        ..Selection::default()
     };
     topics::propose(caller, Request::Mirror(MirrorRequest::Follow(selection))).await?;
     Ok(())

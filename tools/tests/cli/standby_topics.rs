@@ -154,4 +154,14 @@ fn a_promoted_topic_stays_deleted_while_others_are_followed() {
     create(&primary, "later", "new");
     standby.await_output("consume later", "new");
     assert!(!has_topic(&standby, "moved"));
+
+    standby.run("topic delete moved --purge --yes");
+    create(&primary, "next", "new");
+    standby.await_output("consume next", "new");
+    assert!(!has_topic(&standby, "moved"));
+
+    // An operator's new mirror is followed like any other.
+    standby.run("mirror start old moved");
+    standby.run("topic delete moved --purge --yes");
+    standby.await_output("consume moved", "old");
 }

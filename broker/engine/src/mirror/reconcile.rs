@@ -108,14 +108,8 @@ impl SourceTopics {
         });
         let paused = BTreeMap::from_iter(paused);
 
-        // The applications of a promoted topic run here, so its deletion must not bring the source's records back.
-        let deleted = image.soft_deleted_topics().filter_map(|topic| topic.mirror.as_deref());
-        let promoted =
-            deleted.filter(|mirror| mirror.state == MirrorState::Writable && self.is_source_of(mirror));
-        let promoted = BTreeSet::from_iter(promoted.filter_map(|mirror| mirror.topic_id));
-
         let followed = self.originals().filter(|(name, id)| {
-            self.is_followed(image, name) && id.is_none_or(|id| !promoted.contains(&id))
+            self.is_followed(image, name) && id.is_none_or(|id| !image.was_promoted(id))
         });
         let additions = followed.filter_map(|(name, id)| match id.and_then(|id| paused.get(&id)) {
             Some(local) => Some((name.clone(), Addition::Undelete(*local))),

@@ -47,5 +47,5 @@ fn gets_mirror(image: &Image, source: &str, name: &str, id: TopicId) -> bool {
             *mirror.source == *source && mirror.topic_id != Some(id) && mirror.halts().next().is_none()
         })
     });
-    is_followed && is_name_available
+    is_followed && is_name_available && !image.was_promoted(id)
 }

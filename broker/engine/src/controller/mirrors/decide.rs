@@ -147,6 +147,7 @@ pub(super) fn start(
     let after = image.with_records(&records);
     let topic = after.topic_named(&request.topic.name).expect("the topic existed or was created");
     records.extend(tracking::start(&after, topic, request)?);
+    records.extend(selection::forget_promotion(image, request));
     Ok(records)
 }
 

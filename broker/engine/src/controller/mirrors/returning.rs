@@ -11,7 +11,7 @@ use quire_protocol::{LeaderEpoch, Offset, Timestamp};
 use super::decide::{refusal, skip_to_distant_producer_ids};
 use super::{
     MirrorChange, MirrorEvent, MirrorState, PartitionMirror, SourceTracking, StartMirror, TopicMirror,
-    Truncation, tracking,
+    Truncation, selection, tracking,
 };
 use crate::Random;
 use crate::controller::archive::{self, HeadProposal};
@@ -101,6 +101,7 @@ pub(super) fn finish(
     ];
     records.extend(changes.map(|change| Record::MirrorChanged { id, change }));
     records.extend(raise_leader_epochs(topic, topic.partitions.iter().map(|it| it.index)));
+    records.extend(selection::forget_promotion(image, start));
     let after = image.with_records(&records);
     records.extend(tracking::start(&after, after.topic(id).expect("it has not been deleted"), start)?);
     Ok(records)

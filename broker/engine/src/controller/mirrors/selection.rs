@@ -3,6 +3,7 @@
 //! Each such change is checked against the stored selection, which ends in the same decision as the promotion of its last mirror. So a
 //! source that comes back after a failover changes nothing here.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +21,8 @@ use crate::controller::undeletion::{self, LogOffsets, Undelete};
 use crate::controller::{Feature, Record, features, soft_deletion};
 
 const SELECTIONS_MAX: usize = 64;
+/// For each selection. It bounds the size of their record.
+const PROMOTED_TOPICS_MAX: usize = 10_000;
 
 /// The topics of a source whose names have one prefix.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -34,6 +37,8 @@ pub struct Selection {
     pub replicas: Option<u32>,
     /// Whether a promotion has ended the selection. It stays, so that the source's return takes it over.
     pub is_promoted: bool,
+    /// The source's ids of the topics that were promoted while the selection goes on. They outlive the local topics.
+    pub promoted_topics: BTreeSet<TopicId>,
 }
 
 impl Image {
@@ -53,6 +58,12 @@ impl Image {
             .followed_selections()
             .filter(|selection| selection.is_of(source, cluster_id) && name.starts_with(&*selection.prefix));
         matching.max_by_key(|selection| selection.prefix.len())
+    }
+
+    /// Whether a followed topic of a source was promoted. Its applications run here, so its deletion must not bring the source's records
+    /// back.
+    pub fn was_promoted(&self, source_id: TopicId) -> bool {
+        self.followed_selections().any(|selection| selection.promoted_topics.contains(&source_id))
     }
 
     /// Returns the topic's mirror, if it is deleted and undeleted with the source's topic.
@@ -82,6 +93,7 @@ impl Selection {
             prefix: self.prefix.to_string(),
             replicas: self.replicas,
             is_promoted: self.is_promoted,
+            promoted_topic_ids: self.promoted_topics.iter().map(|id| id.0.to_vec()).collect(),
         }
     }
 
@@ -92,6 +104,11 @@ impl Selection {
             prefix: stored.prefix.into(),
             replicas: stored.replicas,
             is_promoted: stored.is_promoted,
+            promoted_topics: stored
+                .promoted_topic_ids
+                .iter()
+                .filter_map(|id| TopicId::from_slice(id))
+                .collect(),
         }
     }
 }
@@ -100,11 +117,16 @@ pub(super) fn follow(image: &Image, selection: Selection) -> Result<Vec<Record>>
     let mut all = image.selections.clone();
     match all.iter_mut().find(|other| other.source == selection.source && other.prefix == selection.prefix) {
         Some(earlier) => {
-            *earlier = Selection { replicas: selection.replicas.or(earlier.replicas), ..selection }
+            *earlier = Selection {
+                replicas: selection.replicas.or(earlier.replicas),
+                promoted_topics: std::mem::take(&mut earlier.promoted_topics),
+                ..selection
+            }
         }
         None => all.push(selection),
     }
     check_count(all.len(), "prefixes that mirrors follow or have followed", SELECTIONS_MAX)?;
+    all.iter_mut().for_each(|selection| note_promoted_topics(image, selection));
 
     let mut records = features::raise_level(image, Feature::FollowingStandby.level())?;
     records.extend(replace(image, all));
@@ -135,8 +157,19 @@ pub(super) fn end_promoted(before: &Image, after: &Image) -> Option<Record> {
                 && !has_unpromoted(after, &selection.source, prefix)
         };
         selection.is_promoted |= has_ended(&selection.prefix) || has_ended("");
+        note_promoted_topics(after, selection);
     }
     replace(after, all)
+}
+
+/// Follows a promoted topic again, because an operator starts its mirror or its return.
+pub(super) fn forget_promotion(image: &Image, start: &StartMirror) -> Option<Record> {
+    let id = start.topic_id.filter(|id| image.was_promoted(*id))?;
+    let mut all = image.selections.clone();
+    for selection in &mut all {
+        selection.promoted_topics.remove(&id);
+    }
+    replace(image, all)
 }
 
 pub(super) fn create(
@@ -151,6 +184,9 @@ pub(super) fn create(
     else {
         return Ok(Vec::new());
     };
+    if start.topic_id.is_some_and(|id| image.was_promoted(id)) {
+        return Ok(Vec::new());
+    }
     start.topic.replicas = selection.replicas;
     start.prefix = Some(selection.prefix.to_string());
     let decided =
@@ -214,6 +250,28 @@ pub(super) fn undelete(
     let request = Undelete { id, name: topic.name.to_string(), set_aside: None, offsets: LogOffsets::new() };
     records.extend(undeletion::undelete(&image.with_records(&records), now, random, request)?);
     Ok(records)
+}
+
+fn note_promoted_topics(image: &Image, selection: &mut Selection) {
+    if selection.is_promoted {
+        selection.promoted_topics.clear();
+        return;
+    }
+
+    // The live topics come last, because one may be a new copy of a deleted one.
+    for topic in image.soft_deleted_topics().chain(image.topics()) {
+        if let Some(mirror) = &topic.mirror
+            && let Some(id) = mirror.topic_id
+            && selection.is_of(&mirror.source, &mirror.cluster_id)
+            && topic.name.starts_with(&*selection.prefix)
+        {
+            if mirror.state > MirrorState::Copying && selection.promoted_topics.len() < PROMOTED_TOPICS_MAX {
+                selection.promoted_topics.insert(id);
+            } else if mirror.state <= MirrorState::Copying && topic.soft_deletion.is_none() {
+                selection.promoted_topics.remove(&id);
+            }
+        }
+    }
 }
 
 fn has_unpromoted(image: &Image, source: &str, prefix: &str) -> bool {
