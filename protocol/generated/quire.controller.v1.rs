@@ -609,6 +609,8 @@ pub struct FollowDeletion {
     pub topic_id: ::prost::alloc::vec::Vec<u8>,
     #[prost(uint64, tag = "2")]
     pub keep_ms: u64,
+    #[prost(message, optional, tag = "3")]
+    pub size: ::core::option::Option<crate::rpc::metadata::TopicSize>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CopyGroupSettings {

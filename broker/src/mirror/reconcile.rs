@@ -14,6 +14,7 @@ use quire_shard::metadata_log::Metadata;
 use super::admin::{MirrorAdmin, TopicSelection, not_possible};
 use super::source::{Source, SourceError, SourceMetadata};
 use super::start::{StartRequest, is_internal};
+use crate::usage::topic_logs::TopicLogs;
 
 const CREATIONS_AT_ONCE: usize = 64;
 
@@ -64,9 +65,15 @@ impl MirrorAdmin {
     pub(crate) async fn follow_deletions(&self, topics: &SourceTopics) -> Failures {
         let local = &self.mirrors.cluster.metadata;
         let mut failures = Failures::new();
-        for topic in topics.deletions(&local.image()) {
-            let request =
-                MirrorRequest::FollowDeletion { id: topic.id, keep_for: self.mirrors.undelete_time };
+        let deleted = topics.deletions(&local.image());
+        let measured = Vec::from_iter(deleted.iter().map(|topic| &**topic));
+        let logs = TopicLogs::collect(&self.mirrors.cluster.peers, &measured).await;
+        for topic in measured {
+            let request = MirrorRequest::FollowDeletion {
+                id: topic.id,
+                keep_for: self.mirrors.undelete_time,
+                size: logs.size(topic),
+            };
             failures.extend(self.follow_change(&topic.name, "deleted", Ok(request)).await);
         }
         for (name, addition) in topics.additions(&local.image()) {

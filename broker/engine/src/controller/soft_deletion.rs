@@ -221,11 +221,11 @@ impl SoftDeletion {
 }
 
 impl TopicSize {
-    fn to_stored(self) -> stored::TopicSize {
+    pub(super) fn to_stored(self) -> stored::TopicSize {
         stored::TopicSize { offsets: self.offsets, bytes: self.bytes }
     }
 
-    fn from_stored(stored: stored::TopicSize) -> TopicSize {
+    pub(super) fn from_stored(stored: stored::TopicSize) -> TopicSize {
         TopicSize { offsets: stored.offsets, bytes: stored.bytes }
     }
 }

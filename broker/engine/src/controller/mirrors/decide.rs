@@ -27,7 +27,9 @@ pub(in crate::controller) fn decide(
         MirrorRequest::Follow(selected) => selection::follow(image, selected),
         MirrorRequest::Unfollow { source, prefix } => selection::unfollow(image, &source, &prefix),
         MirrorRequest::FollowCreation(request) => selection::create(image, now, random, request),
-        MirrorRequest::FollowDeletion { id, keep_for } => selection::delete(image, now, id, keep_for),
+        MirrorRequest::FollowDeletion { id, keep_for, size } => {
+            selection::delete(image, now, id, keep_for, size)
+        }
         MirrorRequest::FollowUndeletion(id) => selection::undelete(image, now, random, id),
         MirrorRequest::NoteCopies(note) => copied_topics::note(image, note),
         MirrorRequest::CopyGroupSettings { group, settings, principal } => {

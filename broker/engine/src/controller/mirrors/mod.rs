@@ -28,6 +28,7 @@ use quire_protocol::{
 use super::CreateTopic;
 use super::archive::HeadProposal;
 use super::image::Topic;
+use super::soft_deletion::TopicSize;
 use crate::shared_map::SharedMap;
 pub use copied_topics::{CopiedTopic, CopyNote};
 pub(super) use decide::{check_alteration, decide, report};
@@ -246,6 +247,8 @@ pub enum MirrorRequest {
         id: TopicId,
         /// How long it can be undeleted.
         keep_for: Duration,
+        /// The size that its leaders have reported.
+        size: Option<TopicSize>,
     },
     /// Continues a selected mirror, because the source has its topic again.
     FollowUndeletion(TopicId),

@@ -17,6 +17,7 @@ use crate::Random;
 use crate::controller::image::{Image, Topic};
 use crate::controller::leadership::raise_leader_epochs;
 use crate::controller::refusal::Result;
+use crate::controller::soft_deletion::TopicSize;
 use crate::controller::undeletion::{self, LogOffsets, Undelete};
 use crate::controller::{Feature, Record, features, soft_deletion};
 
@@ -195,7 +196,13 @@ pub(super) fn create(
 }
 
 /// Soft-deletes a mirror. Its halts distinguish it from one that an operator has deleted to get a new copy.
-pub(super) fn delete(image: &Image, now: Timestamp, id: TopicId, keep_for: Duration) -> Result<Vec<Record>> {
+pub(super) fn delete(
+    image: &Image,
+    now: Timestamp,
+    id: TopicId,
+    keep_for: Duration,
+    size: Option<TopicSize>,
+) -> Result<Vec<Record>> {
     let Some(topic) = image.topic(id) else { return Ok(Vec::new()) };
     let Some(mirror) = image.followed_mirror(topic) else { return Ok(Vec::new()) };
     if keep_for.is_zero() {
@@ -228,7 +235,7 @@ pub(super) fn delete(image: &Image, now: Timestamp, id: TopicId, keep_for: Durat
     records.extend(changes.map(|change| Record::MirrorChanged { id, change }));
 
     let (_, deletion) =
-        soft_deletion::soft_delete(&image.with_records(&records), now, &topic.name, keep_for, None)?;
+        soft_deletion::soft_delete(&image.with_records(&records), now, &topic.name, keep_for, size)?;
     records.extend(deletion);
     Ok(records)
 }

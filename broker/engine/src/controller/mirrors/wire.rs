@@ -14,6 +14,7 @@ use super::{
 use crate::controller::CreateTopic;
 use crate::controller::archive::HeadProposal;
 use crate::controller::records::{DecodeError, decode_topic_id};
+use crate::controller::soft_deletion::TopicSize;
 use crate::group::request::SourceOffset;
 
 type Result<T> = std::result::Result<T, DecodeError>;
@@ -200,10 +201,11 @@ impl MirrorRequest {
                 SentBody::Unfollow(sent::Unfollow { source, prefix })
             }
             MirrorRequest::FollowCreation(start) => SentBody::FollowCreation(start.into_wire()),
-            MirrorRequest::FollowDeletion { id, keep_for } => {
+            MirrorRequest::FollowDeletion { id, keep_for, size } => {
                 SentBody::FollowDeletion(sent::FollowDeletion {
                     topic_id: id.0.to_vec(),
                     keep_ms: keep_for.as_millis() as u64,
+                    size: size.map(TopicSize::to_stored),
                 })
             }
             MirrorRequest::FollowUndeletion(id) => SentBody::FollowUndeletion(id.0.to_vec()),
@@ -255,6 +257,7 @@ impl MirrorRequest {
             SentBody::FollowDeletion(it) => MirrorRequest::FollowDeletion {
                 id: decode_topic_id(&it.topic_id)?,
                 keep_for: Duration::from_millis(it.keep_ms),
+                size: it.size.map(TopicSize::from_stored),
             },
             SentBody::FollowUndeletion(id) => MirrorRequest::FollowUndeletion(decode_topic_id(&id)?),
             SentBody::NoteCopies(note) => MirrorRequest::NoteCopies(CopyNote::from_stored(note)?),

@@ -10,6 +10,7 @@ use quire_engine::controller::mirrors::{
     CopyNote, Halt, HaltKind, MirrorEvent, MirrorPoint, MirrorReport, MirrorRequest, MirrorState, Selection,
     StartMirror, TopicMirror, Truncation,
 };
+use quire_engine::controller::soft_deletion::TopicSize;
 use quire_engine::mirror::reconcile::{Addition, SourceTopics};
 use quire_engine::restore_point::{CopiedEnd, PointTracker, wait_for_new_topics};
 use quire_protocol::Offset;
@@ -345,7 +346,11 @@ fn a_return_is_read_only_before_it_drops_records_and_can_be_cancelled() {
 fn a_selection_follows_only_reported_deletions_and_ends_with_its_last_mirror() {
     let mut standby = Standby::new();
     let id = standby.id("in").topic;
-    let delete = |id, seconds| MirrorRequest::FollowDeletion { id, keep_for: Duration::from_secs(seconds) };
+    let delete = |id, seconds| MirrorRequest::FollowDeletion {
+        id,
+        keep_for: Duration::from_secs(seconds),
+        size: None,
+    };
     let empty =
         SourceTopics { source: "primary".into(), cluster_id: "p-1".into(), ..SourceTopics::default() };
     let mut reporting = empty.clone();
@@ -380,6 +385,20 @@ fn a_selection_follows_only_reported_deletions_and_ends_with_its_last_mirror() {
     standby.send(MirrorRequest::FollowCreation(start("new")));
     standby.send(delete(id, 60));
     assert_eq!(standby.cluster.log.len(), records, "a late round changes nothing");
+}
+
+#[test]
+fn a_standby_gives_up_its_empty_deleted_topics_first() {
+    let mut standby = Standby::new();
+    let all = Selection { source: "primary".into(), cluster_id: "p-1".into(), ..Selection::default() };
+    standby.send(MirrorRequest::Follow(all));
+    for (name, offsets) in [("in", 5000), ("out", 0), ("logs", 5)] {
+        let id = standby.id(name).topic;
+        let size = Some(TopicSize { offsets, bytes: 0 });
+        standby.send(MirrorRequest::FollowDeletion { id, keep_for: Duration::from_secs(60), size });
+    }
+    let ranked = standby.cluster.image().soft_deleted_by_worth();
+    assert_eq!(Vec::from_iter(ranked.iter().map(|topic| &*topic.name)), ["out", "logs", "in"]);
 }
 
 #[test]
