@@ -19,7 +19,7 @@ use quire_storage::{LogReader, ReadError};
 
 use super::Mirrors;
 use super::admin::MirrorAdmin;
-use super::source::ResponseError;
+use super::source::{OffsetSpec, ResponseError};
 use crate::peers::{failure, request_kind};
 
 const SURVEYS_AT_ONCE: usize = 16;
@@ -109,7 +109,29 @@ impl MirrorAdmin {
         let partitions = Vec::from_iter(topic.partitions.iter().map(|it| it.index).zip(promotion.partitions));
         let surveys =
             stream::iter(partitions).map(|(index, promoted)| self.survey_partition(topic, index, promoted));
-        surveys.buffered(SURVEYS_AT_ONCE).try_collect().await
+        let mut returning: Vec<ReturningPartition> = surveys.buffered(SURVEYS_AT_ONCE).try_collect().await?;
+
+        // A mirror follows trims. If the source has deleted all shared records and more, the copy begins at its log start.
+        for (partition, source_start) in returning.iter_mut().zip(self.source_starts(topic).await?) {
+            if source_start > partition.dropped.start {
+                partition.dropped.start = Offset::ZERO;
+            }
+        }
+        Ok(returning)
+    }
+
+    /// Returns the source's log start of each partition.
+    async fn source_starts(&self, topic: &Topic) -> Result<Vec<Offset>, String> {
+        let source = topic.mirror.as_ref().map_or("", |mirror| &mirror.source);
+        let source = self.source(source).map_err(|error| error.message)?;
+        let names = [topic.name.to_string()];
+        let metadata = source.metadata(Some(&names)).await.map_err(|error| error.to_string())?;
+        let starts = source.offsets(&metadata, &names, OffsetSpec::Earliest).await;
+        starts
+            .into_values()
+            .flatten()
+            .map(|start| start.map_err(|error| format!("{}: {error}", topic.name)))
+            .collect()
     }
 
     async fn survey_partition(

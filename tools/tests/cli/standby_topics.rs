@@ -115,6 +115,20 @@ fn a_return_takes_the_selection_over() {
 }
 
 #[test]
+fn a_topic_that_the_standby_has_trimmed_returns_without_a_halt() {
+    let (mut primary, standby) = start_pair(&["orders"], "--all");
+    fail_over(&mut primary, &standby);
+    primary.run("produce orders lost");
+    standby.produce("orders", 1..5);
+    standby.run("topic trim orders --before 3 --yes");
+
+    assert_contains(&primary.run("mirror return old --all --save lost --yes"), &["orders: saved 1 record"]);
+    primary.run("mirror status --wait");
+    primary.run("mirror promote --all");
+    assert_eq!(primary.run("consume orders"), "3\n4\n");
+}
+
+#[test]
 fn a_failback_refuses_to_leave_topics_behind_or_stale() {
     let (mut primary, standby) = start_pair(&["guarded", "purged", "replaced"], "--all");
     fail_over(&mut primary, &standby);
