@@ -1,5 +1,6 @@
 //! Mirrors: topics that copy a topic of another cluster, with the same offsets.
 
+mod aborted_runs;
 pub(crate) mod admin;
 mod copier;
 mod following;
@@ -26,6 +27,7 @@ use quire_protocol::TopicPartition;
 use quire_shard::Partitions;
 use quire_shard::clock::SystemClock;
 
+use crate::archive::reader::ArchiveReader;
 use crate::cluster::ClusterView;
 use crate::config::Settings;
 use crate::coordinator::Coordinators;
@@ -44,6 +46,8 @@ pub(crate) struct Mirrors {
     /// The mirrored partitions that this broker leads.
     progress: Mutex<BTreeMap<TopicPartition, CopyProgress>>,
     points: point_task::Points,
+    archive: Arc<ArchiveReader>,
+    searches: aborted_runs::Searches,
     /// How long a mirror that is deleted with its source's topic can be undeleted.
     undelete_time: Duration,
 }
@@ -54,6 +58,7 @@ pub(crate) fn start(
     cluster: &ClusterView,
     partitions: Partitions,
     coordinators: Coordinators,
+    archive: Arc<ArchiveReader>,
     clock: SystemClock,
     stopping: &Stopping,
 ) -> Arc<MirrorAdmin> {
@@ -68,6 +73,8 @@ pub(crate) fn start(
         sources: sources.collect(),
         progress: Mutex::default(),
         points: Default::default(),
+        archive,
+        searches: Default::default(),
         undelete_time: settings.broker.undelete_time,
     });
     quire_base::threads::spawn_task("mirror-copier", copier::run(mirrors.clone(), stopping.clone()));

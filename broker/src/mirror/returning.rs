@@ -6,26 +6,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use quire_base::tasks::blocking;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::mirrors::{MirrorState, StartMirror};
-use quire_protocol::batch::BatchHeader;
 use quire_protocol::rpc::catalog::{PromotedPartition, Promotion};
 use quire_protocol::rpc::peer::{LogPosition, ReturnSurveyRequest, ReturnSurveyResponse, request, response};
-use quire_protocol::{ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition, frame};
+use quire_protocol::{ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Metadata;
-use quire_storage::{LogReader, ReadError};
 
-use super::Mirrors;
 use super::admin::MirrorAdmin;
 use super::source::{OffsetSpec, ResponseError};
+use super::{Mirrors, aborted_runs};
 use crate::peers::{failure, request_kind};
 
 const SURVEYS_AT_ONCE: usize = 16;
 const SURVEY_TIME_MAX: Duration = Duration::from_secs(20);
-/// Beyond this many runs of aborted batches, the last one also covers the batches between them.
-const RUNS_MAX: usize = 256;
 
 /// A step of a return.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -187,46 +182,12 @@ async fn survey_log(mirrors: &Mirrors, request: ReturnSurveyRequest) -> Result<R
         .partitions
         .leader_replica(TopicPartition { topic, partition: PartitionIndex(position.partition) })?;
     let is_read_only = leader.mirror_state() == MirrorState::Returning && leader.role().is_settled;
-    let reader = leader.reader().clone();
+    let reader = leader.reader();
     let log_end = reader.end_offset();
     let is_settled = is_read_only && reader.decided_end() == log_end;
     let compacted_to = reader.compaction_bounds().compacted_to.0;
     let aborted = if is_settled { request.aborted } else { BTreeMap::new() };
-    // The batches that are only in the archive are not told apart, so all of them are saved.
-    let first_aborted = Offset(aborted.values().copied().fold(position.offset, u64::min));
-    let archived = first_aborted.max(leader.log_start())..reader.log_start().min(Offset(position.offset));
-    match blocking(move || find_runs(&reader, &aborted, Offset(position.offset))).await {
-        Ok(runs) => {
-            let runs = Some(archived).filter(|run| !run.is_empty()).into_iter().chain(runs);
-            let aborted_bounds = runs.flat_map(|run| [run.start.0, run.end.0]).collect();
-            Ok(ReturnSurveyResponse { log_end: log_end.0, is_settled, compacted_to, aborted_bounds })
-        }
-        Err(error) => Err(leader.read_failed(error).await),
-    }
-}
-
-/// Returns the offsets of these transactions' batches before `end`. `first_offsets` has the start of each, by producer id.
-fn find_runs(
-    log: &LogReader,
-    first_offsets: &BTreeMap<u64, u64>,
-    end: Offset,
-) -> Result<Vec<Range<Offset>>, ReadError> {
-    let mut runs = Vec::<Range<Offset>>::new();
-    let Some(first) = first_offsets.values().min() else { return Ok(runs) };
-    for found in log.frames_since(Offset(*first).max(log.log_start())) {
-        let (header, bytes) = found?;
-        if header.base_offset >= end {
-            break;
-        }
-        let batch = BatchHeader::parse(&bytes[frame::HEADER_LEN..]).ok().filter(|it| it.is_transactional);
-        let first = batch.and_then(|it| first_offsets.get(&it.producer_id.try_into().ok()?));
-        if first.is_some_and(|first| *first <= header.base_offset.0) {
-            let is_full = runs.len() >= RUNS_MAX;
-            match runs.last_mut().filter(|run| is_full || run.end == header.base_offset) {
-                Some(run) => run.end = header.next_offset(),
-                None => runs.push(header.base_offset..header.next_offset()),
-            }
-        }
-    }
-    Ok(runs)
+    let runs = aborted_runs::find(mirrors, &leader, aborted, Offset(position.offset)).await?;
+    let aborted_bounds = runs.into_iter().flat_map(|run| [run.start.0, run.end.0]).collect();
+    Ok(ReturnSurveyResponse { log_end: log_end.0, is_settled, compacted_to, aborted_bounds })
 }

@@ -131,7 +131,7 @@ pub(super) fn start(
         memory_bytes: settings.memory.rpc_bytes,
     };
     let features = Features {
-        archive,
+        archive: archive.clone(),
         restore_points,
         shares: Shares::start(shares, stopping),
         coordinators: groups.clone(),
@@ -140,6 +140,7 @@ pub(super) fn start(
             cluster,
             partitions.clone(),
             groups.clone(),
+            archive.reader.clone(),
             clock.clone(),
             stopping,
         ),

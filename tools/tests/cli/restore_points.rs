@@ -179,3 +179,39 @@ fn a_restored_mirror_aborts_the_transaction_that_was_open_at_its_point() {
     dev.home.stdout_unchecked(&words("produce t 2"));
     assert_eq!(dev.home.stdout(&words("consume t")), numbered(0..3));
 }
+
+/// A restored cluster has its history only in the archive.
+#[test]
+fn a_return_saves_only_the_aborted_records_among_the_archived_ones() {
+    let bucket = Home::new();
+    let mut primary = start_archiving(&bucket, None);
+    primary.admit_mirrors();
+    primary.run("topic create t --partitions 1 -c remote.storage.enable=true");
+    let standby = Site::start(Some(&primary));
+    standby.admit_mirrors();
+    standby.run("mirror start old t");
+
+    let runtime = Runtime::new().expect("a runtime");
+    let client = runtime.block_on(primary.connect());
+    let mut producer =
+        runtime.block_on(async { client.producer().transactional("p").start().await }).expect("it starts");
+    let open = runtime.block_on(async {
+        let transaction = producer.transaction().await.expect("it begins");
+        transaction.send("t", Record::new("k", "open")).await.expect("it is sent");
+        transaction
+    });
+    standby.await_status("t", "/0/copied_to", 1);
+    primary.produce("t", 1..4);
+    standby.await_status("t", "/0/copied_to", 4);
+    standby.run("mirror promote t --force --keep-all --yes");
+    runtime.block_on(open.commit()).expect("it commits");
+    primary.await_output("consume t", "open");
+    primary.run("archive checkpoint");
+    primary.broker = None;
+
+    let restored = start_archiving(&bucket, Some(&standby));
+    restored.run(&format!("archive restore {}", path(bucket.path())));
+    assert_contains(&restored.run("mirror return old t --save lost --yes"), &["t: saved 1 record in"]);
+    restored.run("mirror promote t");
+    assert_eq!(restored.run("consume t"), numbered(1..4));
+}
