@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use quire_protocol::TopicPartition;
 use quire_protocol::archive::ArchiveHead;
+use quire_protocol::{Timestamp, TopicPartition};
 
 use crate::catalog::{self, Catalog};
 use crate::clusters::load_origin;
@@ -154,11 +154,27 @@ async fn is_restored(
     let marks = BTreeSet::from_iter(bucket.list(&prefix).await?);
     let folders = BTreeSet::from_iter(bucket.list_folders(&format!("{cluster}/")).await?);
     let cataloged = BTreeSet::from_iter(heads.keys().map(|id| id.topic));
-    // A marked topic without a folder has no records, or was deleted.
-    Ok(origin.topics.iter().all(|topic| {
-        marks.contains(&format!("{prefix}{}", topic.id))
-            && (cataloged.contains(&topic.id) || !folders.contains(&topic.id.to_string()))
-    }))
+    let newest = catalog::load_newest(bucket, cluster).await?.map(|catalog| catalog.time);
+
+    for topic in &origin.topics {
+        let mark = format!("{prefix}{}", topic.id);
+        if !marks.contains(&mark) {
+            return Ok(false);
+        }
+        // A marked topic without a folder has no records, or was deleted. One that a later catalog lacks was deleted too.
+        if !cataloged.contains(&topic.id) && folders.contains(&topic.id.to_string()) {
+            let text = bucket.get(&mark, None).await?;
+            let marked_at = String::from_utf8_lossy(&text)
+                .lines()
+                .nth(1)
+                .and_then(|line| line.parse().ok())
+                .map(Timestamp);
+            if marked_at.is_none() || marked_at >= newest {
+                return Ok(false);
+            }
+        }
+    }
+    Ok(true)
 }
 
 /// Returns the names of the pages and objects that a head needs.

@@ -401,6 +401,15 @@ fn a_rehearsal_only_reads_and_a_prune_keeps_what_a_restored_cluster_needs() {
 
 #[test]
 fn a_prune_keeps_the_history_of_a_deleted_topic_that_no_restore_point_has() {
+    prune_after_a_deletion(true);
+}
+
+#[test]
+fn a_deleted_topic_does_not_make_a_restore_incomplete() {
+    prune_after_a_deletion(false);
+}
+
+fn prune_after_a_deletion(was_pruned_before: bool) {
     let bucket = Home::new();
     let lost = start(&bucket);
     fill(&lost);
@@ -413,9 +422,12 @@ fn a_prune_keeps_the_history_of_a_deleted_topic_that_no_restore_point_has() {
     let restored = start(&bucket);
     restored.home.stdout(&restore(&bucket, &[]));
     let prune = ["archive", "prune", path(bucket.path()), "--cluster", &lost_id, "--yes"];
-    bucket.stdout(&prune);
+    if was_pruned_before {
+        bucket.stdout(&prune);
+    }
     restored.home.stdout(&words("topic delete t"));
-    let expired = catalogs(&bucket);
+    let mut expired = catalogs(&bucket);
+    expired.retain(|file| !path(file).contains(&lost_id));
     checkpoint(&restored);
     // The broker may have thinned one of them out.
     expired.iter().for_each(|file| drop(fs::remove_file(file)));

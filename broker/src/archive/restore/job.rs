@@ -259,7 +259,8 @@ impl RestoreJob {
 
     async fn mark_restored(&self, topic: &CatalogTopic) -> Result<()> {
         let name = format!("{}{}", names::restored_prefix(&self.archive.cluster_id), topic.id);
-        let stored = self.archive.bucket()?.put(&name, vec![topic.name.to_string().into()]).await;
+        let text = format!("{}\n{}\n", topic.name, self.archive.clock.now().timestamp.0);
+        let stored = self.archive.bucket()?.put(&name, vec![text.into()]).await;
         stored.map_err(|error| RequestError::unavailable(&error.message))
     }
 
