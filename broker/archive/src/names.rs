@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quire_protocol::{LeaderEpoch, Offset, TopicId, TopicPartition};
+use quire_protocol::{BrokerId, LeaderEpoch, Offset, TopicId, TopicPartition};
 
 /// The kind of a partition's object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,6 +75,11 @@ pub fn partition_prefix(cluster: &str, partition: TopicPartition) -> String {
 /// Returns the prefix of the objects that mark a cluster's restored topics. A topic's id follows it.
 pub fn restored_prefix(cluster: &str) -> String {
     format!("{cluster}/restored/")
+}
+
+/// Returns the prefix of the objects that mark a broker's unfinished copies of topics. A copy's id follows it.
+pub fn copying_prefix(cluster: &str, broker: BrokerId) -> String {
+    format!("{cluster}/copying/{broker}/")
 }
 
 /// Returns the prefix of a cluster's catalogs.

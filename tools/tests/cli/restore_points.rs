@@ -103,6 +103,45 @@ fn without_a_restore_point_a_restore_and_a_forced_promotion_warn_of_torn_transac
 }
 
 #[test]
+fn a_broker_removes_the_objects_of_a_restore_that_its_stop_has_interrupted() {
+    let bucket = Home::new();
+    let mut site = start_archiving(&bucket, None);
+    site.run("topic create t --partitions 1 -c remote.storage.enable=true");
+    for number in 0..3 {
+        site.produce("t", number..number + 1);
+        site.run("archive checkpoint");
+    }
+    let find = |part: &str| {
+        Vec::from_iter(files(bucket.path()).into_iter().filter(|file| path(file).contains(part)))
+    };
+    let original = find(".frames");
+
+    // The copy blocks when it opens the second object.
+    let aside = site.home.path().join("aside");
+    std::fs::rename(&original[1], &aside).expect("it is moved");
+    assert_cmd::Command::new("mkfifo").arg(&original[1]).assert().success();
+    let profile = site.home.path().join("broker/client-profile.toml");
+    let command =
+        site.home.spawn(&restore(&bucket, &["--topic", "t", "--as", "copy", "--profile", path(&profile)]));
+    block_until("an object is copied", || find(".frames").len() > original.len());
+    drop(command);
+    site.broker = None;
+    std::fs::rename(&aside, &original[1]).expect("it is moved back");
+
+    // A stop right after a topic's creation leaves its mark too.
+    let marks = find("/copying/");
+    let created = original[0].ancestors().nth(2).and_then(|folder| folder.file_name()).expect("a topic id");
+    let both = [marks[0].clone(), marks[0].with_file_name(created)];
+    std::fs::copy(&both[0], &both[1]).expect("it is copied");
+
+    // Deletions would wait until the killed controller's presence has expired.
+    find(".running").iter().for_each(|file| std::fs::remove_file(file).expect("it is removed"));
+    site.resume();
+    block_until("the marks are removed", || !both[0].parent().is_some_and(|folder| folder.exists()));
+    assert_eq!(find(".frames"), original);
+}
+
+#[test]
 fn a_restored_mirror_has_whole_transactions_and_the_offsets_that_belong_to_them() {
     const TOPICS: [&str; 4] = ["debits", "credits", "t", "out"];
     let primary = Site::start(None);

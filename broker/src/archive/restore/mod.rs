@@ -7,6 +7,7 @@
 mod job;
 mod offsets;
 mod topic;
+mod unfinished;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use quire_archive::points::show_time;
 use quire_archive::select::{select_cluster, select_point};
 use quire_archive::{catalog, clusters, names};
 use quire_base::threads;
-use quire_protocol::{ErrorCode, Timestamp, is_internal_topic, limits};
+use quire_protocol::{ErrorCode, Timestamp, TopicId, is_internal_topic, limits};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Metadata;
 use tokio::sync::{Mutex, watch};
@@ -38,6 +39,8 @@ const CHECK_TIME_MAX: Duration = Duration::from_secs(25);
 /// The restore that this broker runs.
 pub(super) struct Restores {
     current: Mutex<Option<(RestoreOptions, watch::Receiver<JobState>)>>,
+    /// The marked copies of topics that this process has begun.
+    copies: std::sync::Mutex<BTreeSet<TopicId>>,
     stopping: Stopping,
 }
 
@@ -79,7 +82,7 @@ enum JobState {
 
 impl Restores {
     pub(super) fn new(stopping: Stopping) -> Restores {
-        Restores { current: Mutex::default(), stopping }
+        Restores { current: Mutex::default(), copies: Default::default(), stopping }
     }
 }
 

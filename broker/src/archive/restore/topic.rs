@@ -5,13 +5,12 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use quire_archive::ArchiveError;
 use quire_archive::catalog::{self, Catalog};
 use quire_archive::copy::{CopyTarget, copy_partition};
-use quire_archive::jobs::remove_objects;
 use quire_archive::points::show_time;
 use quire_archive::restore::{PartitionPlan, list_warnings};
 use quire_archive::select::{select_cluster, select_point};
-use quire_archive::{ArchiveError, names};
 use quire_base::budget::{Account, Budget};
 use quire_base::offload::offload;
 use quire_base::random::random;
@@ -61,24 +60,20 @@ impl RestoreJob {
     pub(super) async fn copy_topic(&self) -> Result<RestoreReport> {
         let id = TopicId(random());
         let copy = self.catalog_of_copy(id);
+        self.retry(move || self.archive.mark_copy(id)).await?;
         let created = async {
             let heads = self.copy_partitions(id).await?;
             let refused = self.restore_groups(&copy, &[&copy.topics[0]]).await?;
             self.propose(&self.creation_records(&copy.topics[0], heads)).await.map(|()| refused)
         };
-        let refused = match created.await {
-            Ok(refused) => refused,
-            // After a timeout, the topic may still be created.
-            Err(error) if error.code.is_retriable() => return Err(error),
-            Err(error) => {
-                let bucket = &**self.archive.bucket()?;
-                if let Ok(objects) = bucket.list(&names::topic_prefix(&self.archive.cluster_id, id)).await {
-                    // The cause of the failure matters more than objects that stay.
-                    let _ = remove_objects(bucket, &objects).await;
-                }
-                return Err(error);
-            }
-        };
+        let created = created.await;
+        // After a timeout, the topic may still be created.
+        if !created.as_ref().is_err_and(|error| error.code.is_retriable()) {
+            // After a failure, the broker's next start finds the mark.
+            let _ = self.archive.end_copy(id).await;
+        }
+        let refused = created?;
+
         let mut report = self.count_restored(&copy);
         // A topic that was created after the cut gets its own warning.
         let has_existed = copy.cut.as_ref().is_none_or(|cut| copy.topics[0].created_at < cut.time);

@@ -75,6 +75,7 @@ pub(super) async fn run(archive: Arc<Archive>, mut stopping: Stopping) {
             tokio::join!(
                 Uploader::new(archive.clone()).run(),
                 removal::run(&archive),
+                archive.remove_unfinished_copies(),
                 lost_markers::run(&archive)
             );
         }
