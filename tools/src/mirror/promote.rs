@@ -8,7 +8,9 @@ use quire_client::mirror::{MirrorState, MirroredTopic, TopicSelection};
 use quire_client::{Admin, Client};
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
-use quire_command::mirror::losses::{describe_split_sets, list_losses, list_restore_points, list_risks};
+use quire_command::mirror::losses::{
+    describe_lost_keys, describe_split_sets, list_losses, list_restore_points, list_risks,
+};
 use quire_command::mirror::{find_read_only, group_warnings};
 use quire_command::output::{self, Palette, counted, one_line};
 use quire_command::time;
@@ -103,6 +105,9 @@ async fn confirm(
 ) -> Result<Vec<String>, Failure> {
     let mut warnings =
         if args.force { list_risks(topics, args.keep_all) } else { Vec::from_iter(group_warnings(topics)) };
+    if args.force {
+        warnings.extend(describe_lost_keys(admin, topics).await);
+    }
     let has_sets = topics.iter().flat_map(|topic| &topic.restore_point).any(|point| point.has_transactions);
     if args.force && has_sets && !args.topics.all {
         warnings.extend(describe_split_sets(topics, &find_read_only(admin, &TopicSelection::All).await));

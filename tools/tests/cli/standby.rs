@@ -56,7 +56,7 @@ fn failover_keeps_transactions_whole_and_the_return_saves_the_lost_ones() {
     let (report, warnings) = standby.output("mirror promote --all --force --yes", 0);
     assert_contains(&report, &["credits, debits went back to 20", "dropped 4 copied records"]);
     assert!(!warnings.contains("may be torn"), "{warnings}");
-    assert_contains(&warnings, &["a compacted topic that is behind lacks a key"]);
+    assert!(!warnings.contains("compacted"), "{warnings}");
     assert_eq!(standby.run("consume t"), numbered(0..4), "a topic without transactions keeps all");
     transfer(&standby, 7..8);
     let expected = numbered(0..3) + "7\n";
@@ -161,6 +161,17 @@ fn keep_all_keeps_the_records_after_the_point_and_says_what_may_be_torn() {
     let (_, warnings) = standby.output("mirror promote --all --force --keep-all --yes", 0);
     assert_contains(&warnings, &["transactions may be torn"]);
     assert_eq!([standby.run("consume debits"), standby.run("consume credits")], [0..5, 0..3].map(numbered));
+}
+
+#[test]
+fn a_forced_promotion_names_the_compacted_topics_that_are_behind() {
+    let (primary, standby) = Site::pair();
+    primary.run("topic create state --partitions 1 -c cleanup.policy=compact");
+    primary.run("produce state value --key k");
+    primary.run("acl add anonymous read --topic state --deny");
+    standby.run("mirror start old --all");
+    let (_, plan) = standby.output("mirror promote --all --force", 1);
+    assert_contains(&plan, &["warning: state: a compacted topic that is behind lacks a key"]);
 }
 
 #[test]

@@ -4,9 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use quire_client::mirror::{MirrorState, MirroredPartition, MirroredTopic};
-use quire_client::{Offset, Timestamp};
+use quire_client::{Admin, Offset, Timestamp};
+use tokio::time::{Instant, timeout_at};
 
-use super::{CopySummary, by_source, failover_loss, format_age, format_loss, group_warnings, topic_warnings};
+use super::{
+    CopySummary, LOOKUP_TIME_MAX, by_source, failover_loss, format_age, format_loss, group_warnings,
+    topic_warnings,
+};
 use crate::output::{counted, thousands};
 use crate::time::show_seconds;
 
@@ -38,17 +42,33 @@ pub fn list_risks(topics: &[MirroredTopic], keeps_all: bool) -> Vec<String> {
             risks.extend(describe_without_point(&others, keeps_all));
         }
     }
-    let is_behind = |partition: &MirroredPartition| {
-        partition.lag_records() != Some(0)
-            || partition.restore_offset.is_some_and(|end| Some(end) < partition.copied_to)
-    };
-    if topics.iter().flat_map(|topic| &topic.partitions).any(is_behind) {
-        risks.push("a compacted topic that is behind lacks a key if the source removed its earlier values before the copy".to_owned());
-    }
     risks.push("new records get the offsets of the missing ones".to_owned());
     risks.extend(topic_warnings(topics));
     risks.extend(group_warnings(topics));
     risks
+}
+
+/// Names the compacted topics that are behind. A topic whose settings cannot be read in time counts as compacted.
+pub async fn describe_lost_keys(admin: &Admin, topics: &[MirroredTopic]) -> Option<String> {
+    let is_behind = |partition: &MirroredPartition| {
+        partition.lag_records() != Some(0)
+            || partition.restore_offset.is_some_and(|end| Some(end) < partition.copied_to)
+    };
+    let deadline = Instant::now() + LOOKUP_TIME_MAX;
+    let mut compacted = Vec::new();
+    for topic in topics {
+        if topic.state == MirrorState::Returning || !topic.partitions.iter().any(is_behind) {
+            continue;
+        }
+        let described = timeout_at(deadline, admin.describe_topic_metadata(&topic.name)).await;
+        let policy = described.ok().and_then(|described| described.ok()?.config.remove("cleanup.policy"));
+        if policy.is_none_or(|policy| policy.contains("compact")) {
+            compacted.push(topic);
+        }
+    }
+
+    let risk = "a compacted topic that is behind lacks a key if the source removed its earlier values before the copy";
+    (!compacted.is_empty()).then(|| format!("{}: {risk}", name_topics(&compacted)))
 }
 
 /// Says to which time each set of promoted topics went back, and what that dropped.
