@@ -89,7 +89,7 @@ pub(super) async fn run(client: &Client, args: &PromoteArgs) -> Result<Exit, Fai
         );
     } else {
         output::note(
-            "a producer that has only paused can still write to the source: remove its permissions there; \
+            "paused producers, consumers without a group and hidden groups can still use the source: remove their permissions there; \
              quire mirror compare reports records that arrive later",
         );
     }

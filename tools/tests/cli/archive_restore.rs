@@ -188,3 +188,18 @@ fn a_missing_object_stops_only_its_topic_and_a_deleted_topic_stays_deleted() {
     let warning = "topic \"a\" was deleted after its restore, and stays deleted";
     assert_eq!([&report["topics"], &report["warnings"]], [&json!(1), &json!([warning])]);
 }
+
+#[test]
+fn a_restore_names_the_groups_whose_unread_records_were_trimmed() {
+    let bucket = Home::new();
+    let dev = start(&bucket);
+    dev.create_topic("t", "1");
+    dev.home.run_with_stdin(&words("produce t"), numbered(0..5));
+    for line in
+        ["group reset g --topic t --to 1 --yes", "topic trim t --before 3 --yes", "archive checkpoint"]
+    {
+        dev.home.stdout(&words(line));
+    }
+    let plan = bucket.stdout(&restore(&bucket, &["--dry-run"]));
+    assert!(plan.contains("group \"g\" misses records of \"t\""), "{plan}");
+}

@@ -89,7 +89,7 @@ fn mirror_follows_its_sources_settings_or_halts() {
     b.await_output("mirror status t", "retention.bytes is -1 at the source and 1073741824 here");
     assert_contains(&b.output("mirror promote t", 1).1, &["quire topic alter t --config retention.bytes=-1"]);
     b.run("topic alter t --config retention.bytes=-1");
-    assert_contains(&b.output("mirror promote t", 0).1, &["can still write to the source"]);
+    assert_contains(&b.output("mirror promote t", 0).1, &["can still use the source"]);
     assert_eq!(b.compare("t", 0)["differences"], json!([]));
 
     a.run("topic alter table --config cleanup.policy=compact");

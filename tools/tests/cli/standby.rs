@@ -57,6 +57,8 @@ fn failover_keeps_transactions_whole_and_the_return_saves_the_lost_ones() {
     assert_contains(&report, &["credits, debits went back to 20", "dropped 4 copied records"]);
     assert!(!warnings.contains("may be torn"), "{warnings}");
     assert!(!warnings.contains("compacted"), "{warnings}");
+    // The restart has lost the time of the last round of offsets.
+    assert_contains(&warnings, &["idle exactly-once jobs may start by auto.offset.reset"]);
     assert_eq!(standby.run("consume t"), numbered(0..4), "a topic without transactions keeps all");
     transfer(&standby, 7..8);
     let expected = numbered(0..3) + "7\n";

@@ -27,7 +27,8 @@ fn has_topic(site: &Site, topic: &str) -> bool {
 }
 
 fn fail_over(primary: &mut Site, standby: &Site) {
-    standby.run("mirror promote --all");
+    let (_, notes) = standby.output("mirror promote --all", 0);
+    assert_contains(&notes, &["paused producers, consumers without a group and hidden groups"]);
     primary.broker = None;
     primary.resume();
 }

@@ -12,7 +12,7 @@ use super::{
     topic_warnings,
 };
 use crate::output::{counted, thousands};
-use crate::time::show_seconds;
+use crate::time::{now, show_seconds};
 
 /// Lists the consequences of a forced promotion. With `keeps_all`, it ignores the restore points.
 pub fn list_risks(topics: &[MirroredTopic], keeps_all: bool) -> Vec<String> {
@@ -37,6 +37,13 @@ pub fn list_risks(topics: &[MirroredTopic], keeps_all: bool) -> Vec<String> {
         }
         if !going_back.is_empty() {
             risks.push("groups that commit outside transactions may read some records again".to_owned());
+        }
+        let unreleased = Vec::from_iter(going_back.into_iter().filter(|topic| may_lack_offsets(topic)));
+        if !unreleased.is_empty() {
+            risks.push(format!(
+        "the offsets for {} may not be copied yet, so groups and idle exactly-once jobs may start by auto.offset.reset",
+        name_topics(&unreleased)
+    ));
         }
         if !others.is_empty() {
             risks.extend(describe_without_point(&others, keeps_all));
@@ -156,6 +163,12 @@ fn describe_without_point(topics: &[&MirroredTopic], keeps_all: bool) -> Vec<Str
     });
     risks.push("a group's offset may be ahead of its output, if that is missing or aborted here; reset it to produce that again".into());
     risks
+}
+
+/// A restore point has only the offsets of recent transactions. The others follow in rounds.
+fn may_lack_offsets(topic: &MirroredTopic) -> bool {
+    let mirrored_ms = now().0.saturating_sub(topic.started_at.0).max(0);
+    topic.group_offsets_age.is_none_or(|age| age.as_millis() > mirrored_ms as u128)
 }
 
 fn point_time(topic: &MirroredTopic) -> Option<Timestamp> {
