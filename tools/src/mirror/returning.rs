@@ -110,6 +110,9 @@ async fn repeat(
                 "{}: deleted, as at {}, without saving records that a failover lost; quire topic list --deleted shows how long it is kept",
                 deleted.topic, args.source
             ));
+            if args.output.json {
+                print_json(args, &deleted, &Saved::default())?;
+            }
         }
         created.extend(topics.iter().filter(|topic| topic.is_new).map(|topic| topic.topic.clone()));
         let Some(reason) = topics.iter().find_map(|topic| topic.waiting_for.as_ref()) else {
@@ -199,14 +202,7 @@ fn cannot_save(path: &Path, error: &io::Error) -> Failure {
 
 fn report(args: &ReturnArgs, topics: &[StartedMirror], saved: &[Saved]) -> Result<(), Failure> {
     if args.output.json {
-        return topics.iter().zip(saved).try_for_each(|(topic, saved)| {
-            output::print_json(&json!({
-                "topic": topic.topic, "source": args.source, "created": topic.is_new, "saved_records": saved.records,
-                "deleted_offsets": saved.deleted,
-                "file": saved.path.as_ref().map(|path| path.display().to_string()),
-                "kept_to": Vec::from_iter(topic.returning.iter().map(|it| it.kept_to.0)), "error": topic.error,
-            }))
-        });
+        return topics.iter().zip(saved).try_for_each(|(topic, saved)| print_json(args, topic, saved));
     }
     let lines = topics.iter().zip(saved).filter_map(|(topic, saved)| {
         let text = match &saved.path {
@@ -242,4 +238,13 @@ fn report(args: &ReturnArgs, topics: &[StartedMirror], saved: &[Saved]) -> Resul
         output::note("next: quire mirror status --wait");
     }
     Ok(())
+}
+
+fn print_json(args: &ReturnArgs, topic: &StartedMirror, saved: &Saved) -> Result<(), Failure> {
+    output::print_json(&json!({
+        "topic": topic.topic, "source": args.source, "created": topic.is_new, "deleted": topic.is_deleted,
+        "saved_records": saved.records, "deleted_offsets": saved.deleted,
+        "file": saved.path.as_ref().map(|path| path.display().to_string()),
+        "kept_to": Vec::from_iter(topic.returning.iter().map(|it| it.kept_to.0)), "error": topic.error,
+    }))
 }

@@ -105,7 +105,8 @@ fn a_return_takes_the_selection_over() {
     fail_over(&mut primary, &standby);
     standby.run("topic delete replaced deleted --yes");
     create(&standby, "replaced", "new");
-    let (_, notes) = primary.output("mirror return old --all --save lost --yes", 0);
+    let (lines, notes) = primary.output("mirror return old --all --save lost --yes --json", 0);
+    assert_eq!(lines.matches("\"deleted\":true").count(), 2, "{lines}");
     assert_contains(&notes, &["deleted: deleted, as at old"]);
 
     create(&standby, "invoices", "new");
