@@ -100,8 +100,12 @@ pub(crate) async fn purge(caller: &Caller, name: &str) -> Result<PurgeRemains> {
         Some(topic) => topic.public_id() == **id,
         None => *copied.name == *name,
     });
+    let mut standbys = BTreeMap::from_iter(copied.flat_map(|(_, copied)| copied.standbys.clone()));
+    if !access::is_allowed(&image, caller.requester(), Operation::Alter, Resource::Cluster) {
+        standbys.values_mut().for_each(String::clear);
+    }
     Ok(PurgeRemains {
-        standbys: copied.flat_map(|(_, copied)| copied.standbys.clone()).collect(),
+        standbys,
         absent_brokers: holders.filter(|id| !image.is_active(*id)).collect(),
         archive_clusters: folders.ok().flatten(),
     })

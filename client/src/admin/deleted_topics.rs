@@ -70,7 +70,8 @@ pub struct PurgeRemains {
     pub absent_brokers: Vec<BrokerId>,
     /// The ids of other clusters whose folders in the archive have records of the topic; `None` if the broker could not check that.
     pub archive_clusters: Option<Vec<String>>,
-    /// The Quire clusters that have mirrored the topic, by id, each with the user and the address of its requests.
+    /// The Quire clusters that have mirrored the topic, by id, each with the user and the address of its requests. That text is empty
+    /// for users who are not administrators.
     pub standbys: BTreeMap<String, String>,
 }
 

@@ -162,6 +162,18 @@ fn the_purge_of_a_returned_topic_does_not_advise_erasing_its_source() {
 }
 
 #[test]
+fn a_purge_names_the_standbys_user_only_to_administrators() {
+    let (primary, _standby) = start_pair(&["orders"], "--all");
+    primary.run("user create ann --may manage:orders --out ann.toml");
+    for (arguments, is_named) in [("orders --profile ./ann.toml", false), ("t", true)] {
+        let (report, notes) = primary.output(&format!("topic delete {arguments} --purge --yes"), 0);
+        let text = report + &notes;
+        assert_contains(&text, &["the standby cluster"]);
+        assert_eq!(text.contains("anonymous at"), is_named, "{text}");
+    }
+}
+
+#[test]
 fn a_promoted_topic_stays_deleted_while_others_are_followed() {
     let (primary, standby) = start_pair(&["moved"], "--all --follow");
     standby.run("mirror promote moved");

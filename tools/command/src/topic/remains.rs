@@ -40,8 +40,9 @@ pub async fn purge(admin: &Admin, name: &str) -> Result<Vec<String>, Error> {
         ),
     };
     for (id, client) in &remains.standbys {
+        let user = if client.is_empty() { String::new() } else { format!(" (user {client})") };
         notes.push(one_line(&format!(
-            "the standby cluster {id} (user {client}) keeps its copy; unless it was promoted, {remedy}"
+            "the standby cluster {id}{user} keeps its copy; unless it was promoted, {remedy}"
         )));
     }
     for mirror in mirrors.iter().filter(|mirror| !remains.standbys.contains_key(&mirror.source_cluster_id)) {
