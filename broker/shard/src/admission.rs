@@ -5,11 +5,11 @@ use quire_engine::producer::{
     AppendedBatch, MarkerCheck, ProducerBatch, ProducerStates, SequenceCheck, SequenceError,
     UnknownProducerPolicy,
 };
-use quire_protocol::batch::{self, BatchHeader, Marker, Numbering};
+use quire_protocol::batch::{BatchHeader, Marker, Numbering};
 use quire_protocol::topic_config::{Sync, TopicConfig};
 use quire_protocol::transaction::{TransactionNumber, TransactionOutcome};
-use quire_protocol::{ErrorCode, LeaderEpoch, Sequence, frame};
-use quire_storage::{NewBatch, Residency};
+use quire_protocol::{ErrorCode, LeaderEpoch};
+use quire_storage::NewBatch;
 
 use super::core::PartitionCore;
 use crate::error::RequestError;
@@ -73,7 +73,7 @@ pub(super) fn admit(
     unknown: UnknownProducerPolicy,
     enlisted: Option<TransactionNumber>,
 ) -> Result<(), NotAppended> {
-    let first_epoch = epoch_of_undeletion(core).filter(|epoch| !repeats_first_batch(core, batch, *epoch));
+    let first_epoch = epoch_of_undeletion(core);
     let producers = &mut core.producers;
     let checked = match ProducerBatch::parse(&batch.header, &batch.bytes) {
         None => return Ok(()),
@@ -135,28 +135,6 @@ pub(super) fn admit(
 /// Returns the first leader epoch after an undeletion, if producers may have used another topic of this name before it.
 fn epoch_of_undeletion(core: &PartitionCore) -> Option<LeaderEpoch> {
     core.undeletion.as_ref()?.first_epochs.get(core.shared.id.partition.0 as usize).copied()
-}
-
-/// Whether this is a retry of the producer's first batch from before the undeletion. A producer that starts at 0 again has the same
-/// sequence numbers, so only the contents show it. The read can block, but a producer needs it only once for each undeletion.
-fn repeats_first_batch(core: &PartitionCore, new: &NewBatch, first_epoch: LeaderEpoch) -> bool {
-    let numbering =
-        producer_sequence(&new.header).filter(|numbering| numbering.base_sequence == Sequence::ZERO);
-    let original = numbering.and_then(|numbering| core.producers.find_original(&numbering));
-    let Some(original) = original.filter(|original| original.leader_epoch < first_epoch) else {
-        return false;
-    };
-
-    let Ok(read) = core.log.reader().read(original.base_offset, 1, original.end(), Residency::Any) else {
-        return false;
-    };
-    let Some(stored) = read.frames.first().and_then(|frames| frames.get(frame::HEADER_LEN..)) else {
-        return false;
-    };
-    BatchHeader::parse(stored).is_ok_and(|header| {
-        header.base_timestamp == new.header.base_timestamp
-            && stored.get(batch::HEADER_LEN..header.len) == new.bytes.get(batch::HEADER_LEN..)
-    })
 }
 
 /// After a retriable error, makes the producer's later batches wait for the retry of this one.

@@ -416,13 +416,6 @@ impl ProducerStates {
         is_admitted
     }
 
-    /// Returns the remembered batch with these sequence numbers.
-    pub fn find_original(&self, batch: &Numbering) -> Option<&AppendedBatch> {
-        let known =
-            self.producers.get(&batch.producer.id).filter(|known| known.epoch == batch.producer.epoch)?;
-        find_batch(&known.batches, batch)
-    }
-
     fn returns_from_other_topic(
         &self,
         batch: &Numbering,

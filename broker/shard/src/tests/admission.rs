@@ -347,20 +347,3 @@ fn the_first_transaction_after_an_undeletion_may_leave_a_gap() {
     assert!(rig.submit_and_run([rig.transactional_batch(12, Some(5))])[0].is_err());
     assert_eq!(rig.last_stable_offset(), 2);
 }
-
-#[test]
-fn after_an_undeletion_the_records_tell_a_retried_first_batch_from_a_new_one() {
-    let send_first = |rig: &mut Rig, text| {
-        let Event::Produce(_, mut request) = rig.produce_event(&Stream::new(Acks::All), text) else {
-            unreachable!()
-        };
-        batch::number(&mut request.batch, PRODUCER, Sequence::ZERO);
-        request.header = BatchHeader::check(&request.batch).expect("just sealed");
-        rig.submit_and_run([request])
-    };
-    let mut rig = Rig::new(TopicConfig::default());
-    assert_eq!(send_first(&mut rig, "old"), [Ok(0)]);
-    rig.undelete();
-    assert_eq!(send_first(&mut rig, "old"), [Ok(0)]);
-    assert_eq!(send_first(&mut rig, "new"), [Ok(1)]);
-}
