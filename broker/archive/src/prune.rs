@@ -169,7 +169,7 @@ async fn is_restored(
                 .nth(1)
                 .and_then(|line| line.parse().ok())
                 .map(Timestamp);
-            if marked_at.is_none() || marked_at >= newest {
+            if marked_at.zip(newest).is_none_or(|(marked, newest)| marked >= newest) {
                 return Ok(false);
             }
         }

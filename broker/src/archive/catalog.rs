@@ -175,8 +175,11 @@ impl CatalogWriter {
 
     /// Whether the catalog that was just loaded has changes that this cluster never made, although it has no newer records.
     pub(super) fn has_foreign_catalog(&self) -> bool {
-        let stored = self.stored.as_ref().and_then(|catalog| catalog.revision);
-        !self.is_outdated && stored > self.topics.0.archive().map(|state| state.revision)
+        let Some(stored) = &self.stored else { return false };
+        let image = &self.topics.0;
+        !self.is_outdated
+            && stored.revision > image.archive().map(|state| state.revision)
+            && !is_recovered(stored, image)
     }
 
     /// Returns each topic's newest uploaded point. After [`CatalogWriter::update`], the bucket restores the same records.
@@ -453,10 +456,6 @@ pub(super) fn check_ready(image: &Image) -> Result<(), CatalogError> {
 
 /// Whether the catalog has a head that the metadata never had, and no recovery since then makes the leaders adopt it.
 pub(super) fn is_ahead(catalog: &Catalog, image: &Image) -> bool {
-    // A recovery skips leader epochs and producer ids.
-    let skipped = EPOCHS_SKIPPED / 2;
-    let mut is_recovered = image.next_producer_id().saturating_sub(catalog.next_producer_id)
-        >= u64::from(skipped) * limits::PRODUCER_ID_BLOCK;
     // A stale list can show an earlier catalog, with topics that have been removed since.
     let cut_order =
         catalog.cut.as_ref().map(Cut::newest_time).cmp(&image.archive().and_then(|state| state.cut_time));
@@ -464,9 +463,6 @@ pub(super) fn is_ahead(catalog: &Catalog, image: &Image) -> bool {
     for topic in catalog.topics.iter().filter(|topic| !image.awaits_archive_removal(topic.id)) {
         for (index, partition) in (0..).map(PartitionIndex).zip(&topic.partitions) {
             let id = TopicPartition { topic: topic.id, partition: index };
-            is_recovered |= image
-                .partition(id)
-                .is_some_and(|own| own.leader_epoch.0.saturating_sub(partition.leader_epoch.0) >= skipped);
             has_unknown_head |= partition.head.as_ref().is_some_and(|head| {
                 image.archive_head(id).map_or(cut_order.is_gt(), |own| {
                     own.end < head.end && !image.was_rewound(id, head)
@@ -475,7 +471,24 @@ pub(super) fn is_ahead(catalog: &Catalog, image: &Image) -> bool {
             });
         }
     }
-    cut_order.is_ge() && has_unknown_head && !is_recovered
+    cut_order.is_ge() && has_unknown_head && !is_recovered(catalog, image)
+}
+
+/// Whether the metadata was recovered after the catalog was written. A recovery skips leader epochs and producer ids.
+fn is_recovered(catalog: &Catalog, image: &Image) -> bool {
+    let skipped = EPOCHS_SKIPPED / 2;
+    if image.next_producer_id().saturating_sub(catalog.next_producer_id)
+        >= u64::from(skipped) * limits::PRODUCER_ID_BLOCK
+    {
+        return true;
+    }
+
+    catalog.topics.iter().filter(|topic| !image.awaits_archive_removal(topic.id)).any(|topic| {
+        (0..).map(PartitionIndex).zip(&topic.partitions).any(|(index, partition)| {
+            let own = image.partition(TopicPartition { topic: topic.id, partition: index });
+            own.is_some_and(|own| own.leader_epoch.0.saturating_sub(partition.leader_epoch.0) >= skipped)
+        })
+    })
 }
 
 /// Returns the new limits of compaction. A record of an open transaction must replace no other, because a restore aborts it.

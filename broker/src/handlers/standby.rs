@@ -142,7 +142,10 @@ fn name_linked_topics(
             // The controller has found the topic, so this broker's metadata may be behind.
             let topic =
                 image.topic(id).ok_or_else(|| RequestError::unavailable("the topics are changing"))?;
-            if may_read(caller, topic) && topic.active_mirror().is_none() && !is_internal_topic(&topic.name) {
+            // A topic that the metadata hides never gets a mirror, so no point may wait for it.
+            let is_visible =
+                may_read(caller, topic) && access::may_describe(&image, caller.requester(), &topic.name);
+            if is_visible && topic.active_mirror().is_none() && !is_internal_topic(&topic.name) {
                 named.insert(topic.name.to_string(), topic.public_id());
             } else {
                 link.topics.remove(&id);

@@ -77,6 +77,7 @@ pub(super) async fn run(client: &Client, args: &ReturnArgs) -> Result<Exit, Fail
     let mut saved = Vec::new();
     for topic in &topics {
         saved.push(save_topic(client, topic, &args.save).await?);
+        announce_whole_copies(topic);
     }
     let names = topics.iter().filter(|topic| !topic.returning.is_empty()).map(|topic| topic.topic.clone());
     let names = TopicSelection::Named(names.collect());
@@ -93,6 +94,18 @@ pub(super) async fn run(client: &Client, args: &ReturnArgs) -> Result<Exit, Fail
     match topics.iter().filter(|topic| topic.error.is_some()).count() {
         0 => Ok(Exit::Done),
         failed => Err(Failure::failed(format!("{} cannot be copied", counted(failed as u64, "topic")))),
+    }
+}
+
+/// A trim or retention at the source may have deleted records that this cluster still has.
+fn announce_whole_copies(topic: &StartedMirror) {
+    let count = topic.returning.iter().filter(|partition| partition.kept_to == Offset::ZERO).count();
+    if count > 0 {
+        output::note(&format!(
+            "{}: copying {} from the source's log start; any older records here are dropped",
+            one_line(&topic.topic),
+            counted(count as u64, "partition")
+        ));
     }
 }
 

@@ -121,7 +121,11 @@ impl SourceTopics {
     /// Returns the topics that are not copied, whether or not they are selected. A mirror that has halted reports itself.
     pub fn omissions(&self, image: &Image) -> BTreeMap<String, Omission> {
         let listed = self.originals().filter_map(|(name, id)| {
-            let Some(topic) = image.topic_named(name) else { return Some((name.clone(), Omission::Missing)) };
+            let Some(topic) = image.topic_named(name) else {
+                // A topic that was promoted and then purged must not be copied again.
+                let is_missing = id.is_none_or(|id| !image.was_promoted(id));
+                return is_missing.then(|| (name.clone(), Omission::Missing));
+            };
             let mirror = topic.mirror.as_deref().filter(|mirror| *mirror.cluster_id == *self.cluster_id);
             let omission = match mirror {
                 Some(mirror) if mirror.state != MirrorState::Writable => return None,

@@ -265,8 +265,10 @@ impl PointTracker {
     pub fn release_offsets(&mut self, now: Time) {
         self.links.forget_passed(|topic| Some(self.topics.get(&topic).filter(|it| !it.is_alone)?.reached));
         for point in self.points.iter().rev() {
-            let late =
-                self.topics.iter().filter(|(id, it)| it.completed < point.number && point.has_topic(**id));
+            // A topic that the point lacks is late too: a job's output there must not fall behind its offsets.
+            let late = self.topics.iter().filter(|(id, it)| {
+                it.completed < point.number && (point.has_topic(**id) || point.missing.contains_key(*id))
+            });
             let is_awaited = late.clone().any(|(_, state)| !state.is_halted);
             if is_awaited && now.since(point.asked_at) < RECORDS_WAIT_MAX {
                 continue;

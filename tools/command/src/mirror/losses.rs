@@ -38,12 +38,13 @@ pub fn list_risks(topics: &[MirroredTopic], keeps_all: bool) -> Vec<String> {
         if !going_back.is_empty() {
             risks.push("groups that commit outside transactions may read some records again".to_owned());
         }
-        let unreleased = Vec::from_iter(going_back.into_iter().filter(|topic| may_lack_offsets(topic)));
-        if !unreleased.is_empty() {
+        let without_offsets = Vec::from_iter(going_back.into_iter().filter(|topic| may_lack_offsets(topic)));
+        if !without_offsets.is_empty() {
             risks.push(format!(
-        "the offsets for {} may not be copied yet, so groups and idle exactly-once jobs may start by auto.offset.reset",
-        name_topics(&unreleased)
-    ));
+                "the offsets for {} may not be copied yet, \
+                 so groups and idle exactly-once jobs may start by auto.offset.reset",
+                name_topics(&without_offsets)
+            ));
         }
         if !others.is_empty() {
             risks.extend(describe_without_point(&others, keeps_all));
@@ -134,7 +135,11 @@ fn describe_lag(source: &str, topics: &[&MirroredTopic]) -> Vec<String> {
 /// Only a standby that follows its source keeps its restore points before the transactions of a new topic.
 fn describe_new_topics(source: &str, topics: &[&MirroredTopic]) -> String {
     let is_followed = topics.iter().all(|topic| topic.is_followed);
-    let transactions = if is_followed { "" } else { ", with its part of any transaction" };
+    let transactions = if is_followed {
+        "; its transactions can be partial if the source is older than 0.1.5"
+    } else {
+        ", with its part of any transaction"
+    };
     format!("a topic that \"{source}\" has created in its last minute may be missing{transactions}")
 }
 
