@@ -38,6 +38,8 @@ pub struct KeyReader {
 struct Page {
     source: TopicPartition,
     records: Vec<ConsumedRecord>,
+    /// A last record that did not fit the response.
+    large_record: Option<Offset>,
     next: Option<Offset>,
 }
 
@@ -156,8 +158,16 @@ impl KeyReader {
         let mut retry = Retry::new(self.client.brokers().config().backoff, Jitter::from_entropy());
         let mut failed_with = None;
         loop {
-            let attempt = Box::pin(self.read_once(from, &mut failed_with));
-            let error = match deadline.run("the partition's leader", "read key", attempt).await {
+            let attempt = async {
+                let request = Box::pin(self.read_once(from, &mut failed_with));
+                let mut page = deadline.run("the partition's leader", "read key", request).await?;
+                // The deadline must not end a transfer that makes progress.
+                if let Some(offset) = page.large_record.take() {
+                    page.records.push(self.consume_large_record(page.source.partition, offset).await?);
+                }
+                Ok::<_, Error>(page)
+            };
+            let error = match attempt.await {
                 Err(error) if error.is_retriable() => error,
                 result => return result,
             };
@@ -244,11 +254,13 @@ impl KeyReader {
             value: record.value.map(Bytes::from),
             headers: record.headers.into_iter().map(decode_header).collect(),
         };
-        let mut records: Vec<_> = response.records.into_iter().map(decode_record).collect();
-        if let Some(offset) = response.large_record {
-            records.push(self.consume_large_record(partition, Offset(offset)).await?);
-        }
-        Ok(Page { source: topic.partition(partition), records, next })
+        let records = response.records.into_iter().map(decode_record).collect();
+        Ok(Page {
+            source: topic.partition(partition),
+            records,
+            large_record: response.large_record.map(Offset),
+            next,
+        })
     }
 
     /// Fails with a retriable error if compaction or retention has removed the record meanwhile.

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::BoxFuture;
 use futures_util::future::join_all;
 use quire_protocol::rpc::control::{self, request, response};
+use quire_protocol::sync::{read_lock, write_lock};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{BrokerId, ErrorCode, Offset, PartitionIndex, Timestamp};
 use tokio::time::{sleep_until, timeout};
@@ -59,6 +60,8 @@ pub(crate) const PARTITIONS_PER_REQUEST: usize = 2048;
 const CONFIRMATION_TIME_MAX: Duration = Duration::from_secs(3);
 /// Lookups within this time share one check of the topic's name, as the many steps of a search do.
 const NAME_AGE_MAX: Duration = Duration::from_secs(1);
+/// The pause after a check that got no response, because each delays the client's search for new leaders.
+const NAME_CHECK_PAUSE: Duration = Duration::from_secs(10);
 const NAME_CHECK_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Why a position has no offset.
@@ -156,14 +159,18 @@ pub(crate) async fn list_by_topic_name(
 /// Checks that the cached topic still has this name. One that an undeletion has set aside responds to its id without an error.
 async fn recent_topic(client: &Client, name: &str) -> Result<Arc<TopicMetadata>, Error> {
     let known = client.metadata().topic(name).await?;
-    if known.age() < NAME_AGE_MAX {
+    let failed_at = &client.metadata().name_check_failed_at;
+    if known.age() < NAME_AGE_MAX || read_lock(failed_at).is_some_and(|at| at.elapsed() < NAME_CHECK_PAUSE) {
         return Ok(known);
     }
     match timeout(NAME_CHECK_TIME_MAX, client.metadata().refresh(&known)).await {
         Ok(Ok(current)) => Ok(current),
         Ok(Err(error)) if !error.is_retriable() => Err(error),
         // The leaders may respond although this broker does not.
-        _ => Ok(known),
+        _ => {
+            *write_lock(failed_at) = Some(Instant::now());
+            Ok(known)
+        }
     }
 }
 

@@ -32,7 +32,7 @@ pub struct ShareGroupReport {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ShareProgress {
-    /// How many are finished, and still in the log.
+    /// How many are finished.
     pub finished: u64,
     /// How many wait for their dead letters.
     pub rejected: u64,
@@ -74,7 +74,8 @@ impl ShareGroupReport {
     pub fn subtract_finished(&self, progress: &mut GroupProgress) {
         let Ok(log) = &mut progress.log else { return };
         match self.partitions.get(&progress.id) {
-            Some(partition) => log.lag = log.lag.saturating_sub(partition.finished),
+            // Retention may have deleted finished records, which must not be subtracted twice.
+            Some(partition) => log.lag = log.lag.saturating_sub(partition.finished.saturating_sub(log.lost)),
             None if self.starts_at_end => (log.lag, log.behind, log.retention_in) = (0, None, None),
             None => {}
         }

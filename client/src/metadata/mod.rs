@@ -141,6 +141,8 @@ pub(crate) struct Metadata {
     asking: tokio::sync::Mutex<()>,
     /// When a lookup last reached no broker, and its error.
     last_outage: RwLock<Option<(Instant, Error)>>,
+    /// When a check of a cached topic's name last got no response.
+    pub(crate) name_check_failed_at: RwLock<Option<Instant>>,
     age_max: Duration,
     /// The brokers' racks, and when they were fetched.
     racks: RwLock<Option<(Instant, Arc<Racks>)>>,
@@ -154,6 +156,7 @@ impl Metadata {
             topics: RwLock::default(),
             asking: tokio::sync::Mutex::default(),
             last_outage: RwLock::default(),
+            name_check_failed_at: RwLock::default(),
             age_max,
             racks: RwLock::default(),
         }

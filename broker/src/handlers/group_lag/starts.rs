@@ -40,6 +40,7 @@ pub(crate) async fn find_starts(
     let starts = partitions.into_iter().filter_map(|id| match (backlogs.get(&(id, Offset::ZERO)), action) {
         // The members continue at once, so the operator could not prevent a replay of the whole partition.
         (Some(backlog), HoldAction::Reset { .. }) if backlog.records > 0 => None,
+        // An offset at the log start would also replay the records from before the pause.
         (Some(backlog), HoldAction::Resume) if backlog.age_ms > paused_ms && !committed.contains(&id) => None,
         (Some(backlog), _) => Some((id, Offset(backlog.high_watermark.saturating_sub(backlog.records)))),
         // The end of the pause raises it to the log start.

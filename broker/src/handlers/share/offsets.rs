@@ -29,24 +29,6 @@ pub(crate) async fn measure_lags(
     lags.collect()
 }
 
-/// Counts the finished records after each start offset that the log still has, for a group that the caller may describe.
-pub(crate) async fn count_finished(
-    caller: &Caller,
-    group: &GroupDescription,
-) -> BTreeMap<TopicPartition, u64> {
-    let starts = group
-        .shares
-        .iter()
-        .filter(|(_, stored)| stored.state.finished_count() > 0)
-        .map(|(id, stored)| (*id, stored.state.start))
-        .collect();
-    let later = Box::pin(group_lag::find_later_starts(&caller.context, starts)).await;
-    let counts = group.shares.iter().map(|(id, ShareRecord { state, .. })| {
-        (*id, group_lag::finished_from(state, later.get(id).copied().unwrap_or(state.start)))
-    });
-    counts.collect()
-}
-
 /// Asks the leaders for the locks of a group that the caller may describe.
 pub(crate) async fn fetch_locks(
     caller: &Caller,

@@ -132,7 +132,6 @@ async fn lag_omits_deleted_records_and_the_finished_ones_after_them() -> Result<
 
     assert_eq!(starts(&mut client, None).await?, [(0, 0)]);
     wait_until("Kafka's lag", async || Ok(lag(&mut client).await? == 1)).await?;
-    wait_until("the native report", async || Ok(progress().await?.finished == 2)).await?;
     let address = broker.broker.admin_address().context("it listens")?;
     let is_lag = |line: &str| line.starts_with("quire_group_lag_records{") && line.ends_with(" 1");
     wait_until("the metric", async || Ok(http_get(address, "/metrics", 200).await?.lines().any(is_lag))).await

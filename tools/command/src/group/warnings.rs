@@ -65,7 +65,7 @@ pub fn before_resume(group: &GroupDescription, pause: Option<&GroupPause>) -> Ve
     let warnings = new.map(|topic| {
         format!(
             "the group has no offset in {}. If a partition has records from before the pause, auto.offset.reset=latest also skips \
-             its later ones; a reset of that topic to {} delivers those",
+             its later ones; a reset of that topic to {} with --live delivers those",
             one_line(topic),
             time::show_seconds(pause.at)
         )

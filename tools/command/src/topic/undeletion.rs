@@ -8,6 +8,7 @@ use quire_protocol::limits;
 use tokio::time::{Instant, sleep};
 
 use super::readers::is_unmovable;
+use super::settings::{is_compacted, setting_of};
 use crate::offset_list::OffsetList;
 use crate::output::{counted, one_line, shell_command};
 use crate::time;
@@ -67,6 +68,14 @@ pub fn list_topic_warnings(topic: &TopicDescription, undeletion: Option<&Undelet
             "it had {} replicas and now has {replicas}, because brokers were removed",
             undeletion.replicas
         ));
+    }
+    let tombstone_time = setting_of(topic, "delete.retention.ms").parse().map(Duration::from_millis);
+    if is_compacted(topic) && tombstone_time.is_ok_and(|time| undeletion.retention_delay >= time / 2) {
+        warnings.push(
+            "on brokers before 0.1.5, delete.retention.ms went on meanwhile, \
+             so a group that is behind may miss expired tombstones"
+                .to_owned(),
+        );
     }
     warnings
 }

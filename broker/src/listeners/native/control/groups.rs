@@ -142,10 +142,7 @@ pub(super) async fn describe(
 }
 
 async fn report_share_group(caller: &Caller, group: &GroupDescription) -> control::ShareGroupReport {
-    let (mut locks, finished) = tokio::join!(
-        share::offsets::fetch_locks(caller, group),
-        share::offsets::count_finished(caller, group)
-    );
+    let mut locks = share::offsets::fetch_locks(caller, group).await;
     let image = caller.image();
     let now = caller.context.clock.now().timestamp;
     let partitions = group.shares.iter().map(|(id, stored)| {
@@ -161,7 +158,7 @@ async fn report_share_group(caller: &Caller, group: &GroupDescription) -> contro
             copies_refused_for: barring_user.map(str::to_owned),
             topic_id: id.topic.as_bytes().to_vec(),
             partition: id.partition.0,
-            finished: finished[id],
+            finished: stored.state.finished_count(),
             rejected: rejected.map(|run| run.end.since(run.first)).sum(),
             acquired: status.is_loaded.then_some(status.acquired),
             is_at_lock_limit: status.is_at_lock_limit,
