@@ -11,6 +11,8 @@ const JOURNAL_NOTE: &str =
     "a broker's journal keeps recent records until it overwrites them or stops cleanly";
 const COPIES_NOTE: &str =
     "mirrors, dead letters, and topics that were replayed or restored from it keep their copies";
+const STANDBY_NAMES_NOTE: &str = "if the topic had a former name, or its name is in use again, \
+     find its copies among the standby's deleted topics, and purge them by their ids";
 const VERSIONS_NOTE: &str = "a bucket with versioning keeps old versions";
 const UNCHECKED_NOTE: &str =
     "the bucket could not be checked: restored records may stay in the lost cluster's folder";
@@ -44,6 +46,9 @@ pub async fn purge(admin: &Admin, name: &str) -> Result<Vec<String>, Error> {
         notes.push(one_line(&format!(
             "the standby cluster {id}{user} keeps its copy; unless it was promoted, {remedy}"
         )));
+    }
+    if !remains.standbys.is_empty() {
+        notes.push(STANDBY_NAMES_NOTE.to_owned());
     }
     for mirror in mirrors.iter().filter(|mirror| !remains.standbys.contains_key(&mirror.source_cluster_id)) {
         notes.push(format!(
