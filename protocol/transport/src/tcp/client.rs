@@ -19,6 +19,7 @@ use tokio::sync::{oneshot, watch};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use super::coalescing::{Coalescing, Flusher};
 use super::connection::{Connection, ConnectionEnd, ConnectionState, Side, TaskGuard};
 use super::diverted::DivertErrors;
 use super::receipts::WithReceipts;
@@ -51,6 +52,7 @@ impl Endpoint {
             return Err(other_protocol_error("the server chose no protocol"));
         };
         let certificates = session.peer_certificates().unwrap_or_default().to_vec();
+        let (tls, flusher) = Coalescing::new(tls);
         let tls = WithReceipts::new(tls, Arc::clone(&activity), settings.idle_timeout);
         let (tls, read_error) = DivertErrors::new(tls);
         let handshake = configure_http2(settings).handshake(tls).await;
@@ -61,6 +63,7 @@ impl Endpoint {
         let task = ClientTask {
             state: TaskGuard(Arc::clone(&state)),
             http,
+            flusher,
             close_notice,
             read_error,
             closing: self.closing.subscribe(),
@@ -98,7 +101,8 @@ fn configure_http2(settings: Settings) -> h2::client::Builder {
 struct ClientTask {
     /// Declared first, so that the connection has its reason before dropping `http` fails the streams.
     state: TaskGuard,
-    http: h2::client::Connection<DivertErrors<WithReceipts<TlsStream<Socket>>>, Payload>,
+    http: h2::client::Connection<DivertErrors<WithReceipts<Coalescing<TlsStream<Socket>>>>, Payload>,
+    flusher: Flusher<TlsStream<Socket>>,
     close_notice: ResponseFuture,
     read_error: oneshot::Receiver<io::Error>,
     closing: watch::Receiver<Option<ApplicationClose>>,
@@ -107,8 +111,14 @@ struct ClientTask {
 impl ClientTask {
     async fn run(mut self, idle_timeout: Duration) {
         let pings = self.http.ping_pong().expect("it is taken once");
-        let transfer = poll_fn(|context| {
+        let mut http = poll_fn(|context| {
             let ended = Pin::new(&mut self.http).poll(context);
+            // Write errors are dropped, as in `DivertErrors`.
+            let _ = self.flusher.drive(context);
+            ended
+        });
+        let transfer = poll_fn(|context| {
+            let ended = Pin::new(&mut http).poll(context);
             // The close notice is checked first, because it has the broker's reason and the socket's end has none.
             if let Poll::Ready(response) = Pin::new(&mut self.close_notice).poll(context) {
                 return Poll::Ready(
@@ -137,7 +147,7 @@ impl ClientTask {
         if is_closed_here {
             // Resets the first stream. The broker then closes the socket.
             drop(self.close_notice);
-            let hung_up = select(&mut self.http, &mut self.read_error);
+            let hung_up = select(http, &mut self.read_error);
             let _ = tokio::time::timeout(limits::CLIENT_CLOSE_TIME_MAX, hung_up).await;
         }
     }

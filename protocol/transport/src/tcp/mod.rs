@@ -8,6 +8,7 @@
 
 mod client;
 mod close_notice;
+mod coalescing;
 mod connection;
 mod diverted;
 mod inbox;

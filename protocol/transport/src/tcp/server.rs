@@ -18,6 +18,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
+use super::coalescing::{Coalescing, Flusher};
 use super::connection::{Connection, ConnectionEnd, ConnectionState, IncomingStream, Side, TaskGuard};
 use super::inbox::{self, InboxFiller};
 use super::receipts::WithReceipts;
@@ -25,7 +26,7 @@ use super::socket::{Socket, TLS_BUFFER_BYTES};
 use super::stream::Payload;
 use super::{
     Endpoint, FRAME_BYTES_MAX, HEADERS_BYTES_MAX, Settings, close_notice, handshake_error, http_error,
-    other_protocol_error,
+    other_protocol_error, socket_error,
 };
 
 /// How long the broker waits for a client to read its last message and hang up. Closing a socket with unread data resets it, and
@@ -61,9 +62,11 @@ impl Endpoint {
             return Err(other_protocol_error("the client offered no protocol"));
         };
         let certificates = session.peer_certificates().unwrap_or_default().to_vec();
+        let (tls, mut flusher) = Coalescing::new(tls);
         let tls = WithReceipts::new(tls, Arc::clone(&activity), settings.idle_timeout);
-        let mut http = configure_http2(settings).handshake(tls).await.map_err(|error| http_error(&error))?;
-        let first_request = http.accept().await.ok_or(ConnectionError::Reset)?;
+        let handshake = flusher.drive_during(configure_http2(settings).handshake(tls)).await;
+        let mut http = handshake.map_err(|error| http_error(&error))?;
+        let first_request = flusher.drive_during(http.accept()).await.ok_or(ConnectionError::Reset)?;
         let (_, close_notice) = first_request.map_err(|error| http_error(&error))?;
 
         let (queue, incoming) = mpsc::channel(limits::STREAMS_MAX as usize);
@@ -76,7 +79,7 @@ impl Endpoint {
         let state = ConnectionState::new(side, remote, certificates, protocol, activity);
         let task = ServerTask {
             state: TaskGuard(Arc::clone(&state)),
-            streams: Streams { http, inboxes: FuturesUnordered::new(), queue },
+            streams: Streams { http, flusher, inboxes: FuturesUnordered::new(), queue },
             close_notice,
             closing: self.closing.subscribe(),
         };
@@ -115,7 +118,8 @@ struct ServerTask {
 }
 
 struct Streams {
-    http: h2::server::Connection<WithReceipts<TlsStream<Socket>>, Payload>,
+    http: h2::server::Connection<WithReceipts<Coalescing<TlsStream<Socket>>>, Payload>,
+    flusher: Flusher<TlsStream<Socket>>,
     /// Declared after `http`, so that they find its error when they are dropped.
     inboxes: FuturesUnordered<InboxFiller>,
     queue: mpsc::Sender<IncomingStream>,
@@ -140,12 +144,18 @@ impl ServerTask {
     async fn send_close_notice(&mut self, notice: &ApplicationClose) {
         let mut is_sent = false;
         poll_fn(|context| {
+            // h2 can hold more frames back while the buffer has any, so the notice waits for a poll that leaves it empty throughout.
+            let was_idle = self.streams.flusher.is_idle();
             let ended = self.streams.poll(context);
-            if !is_sent && !self.state.0.activity.is_write_blocked() {
+            if is_sent || !self.streams.flusher.is_idle() || self.state.0.activity.is_write_blocked() {
+                return ended;
+            }
+
+            if was_idle {
                 is_sent = true;
                 let _ = self.close_notice.send_response(close_notice::encode(notice), true);
-                context.waker().wake_by_ref();
             }
+            context.waker().wake_by_ref();
             ended
         })
         .await;
@@ -168,6 +178,10 @@ impl Streams {
             }
         }
         while self.inboxes.poll_next_unpin(context) == Poll::Ready(Some(())) {}
-        Poll::Pending
+
+        match self.flusher.drive(context) {
+            Ok(()) => Poll::Pending,
+            Err(error) => Poll::Ready(socket_error(&error)),
+        }
     }
 }
