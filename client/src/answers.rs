@@ -19,28 +19,30 @@ const CHUNKS_PER_READ: usize = 32;
 #[derive(Debug)]
 pub(crate) struct ResponseStream {
     receive: RecvStream,
+    /// Empty places for the next read. They are kept, because building and dropping them costs more than reading a small message.
+    places: Vec<Bytes>,
     pub(crate) inbox: ReceiveBuffer,
 }
 
 impl ResponseStream {
     pub(crate) fn new(receive: RecvStream) -> ResponseStream {
-        ResponseStream { receive, inbox: ReceiveBuffer::default() }
+        ResponseStream { receive, places: Vec::new(), inbox: ReceiveBuffer::default() }
     }
 
     /// Waits for more bytes; `false` at the stream's end. Cancel-safe.
     pub(crate) async fn fill(&mut self) -> Result<bool, ReadError> {
-        self.fill_at_most::<1>().await
+        self.fill_at_most(1).await
     }
 
-    /// As [`ResponseStream::fill`], for a stream that carries frames: takes many pieces at once, in a future of a kilobyte.
+    /// As [`ResponseStream::fill`], for a stream that carries frames: takes many pieces at once.
     pub(crate) async fn fill_with_frames(&mut self) -> Result<bool, ReadError> {
-        self.fill_at_most::<CHUNKS_PER_READ>().await
+        self.fill_at_most(CHUNKS_PER_READ).await
     }
 
-    async fn fill_at_most<const CHUNKS: usize>(&mut self) -> Result<bool, ReadError> {
-        let mut pieces = [const { Bytes::new() }; CHUNKS];
-        let Some(count) = self.receive.read_chunks(&mut pieces).await? else { return Ok(false) };
-        self.inbox.extend(pieces.into_iter().take(count));
+    async fn fill_at_most(&mut self, chunks: usize) -> Result<bool, ReadError> {
+        self.places.resize_with(chunks, Bytes::new);
+        let Some(count) = self.receive.read_chunks(&mut self.places).await? else { return Ok(false) };
+        self.inbox.extend(self.places[..count].iter_mut().map(std::mem::take));
         Ok(true)
     }
 

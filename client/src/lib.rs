@@ -125,6 +125,7 @@
 #![forbid(unsafe_code)]
 
 mod admin;
+mod alarm;
 mod answers;
 mod client;
 mod client_builder;

@@ -80,6 +80,8 @@ pub(super) struct FetchCommand {
     pub start: Option<Start>,
     /// How many bytes the consumer has consumed since this instruction started the fetch.
     pub released: u64,
+    /// The fetcher is woken only when `released` reaches this, because it could grant no credit before.
+    wake_at: u64,
 }
 
 impl FetchBuffers {
@@ -99,7 +101,7 @@ impl FetchBuffers {
 
     /// Adds a buffer, and returns its index.
     pub(super) fn add(&self, start: Option<Start>, high_watermark: Offset) -> usize {
-        let request = Mutex::new(FetchCommand { generation: 0, start, released: 0 });
+        let request = Mutex::new(FetchCommand { generation: 0, start, released: 0, wake_at: 0 });
         let buffer = FetchBuffer {
             generation: 0,
             slices: VecDeque::new(),
@@ -125,12 +127,24 @@ impl FetchBuffers {
     }
 
     pub(super) fn request(&self, slot: usize) -> FetchCommand {
-        *lock(&self.mailbox(slot).request)
+        *lock(&read_lock(&self.requests)[slot].request)
     }
 
     /// Waits until the request may have changed.
     pub(super) async fn wait_for_request(&self, slot: usize) {
         self.mailbox(slot).changed.notified().await;
+    }
+
+    /// Lets the fetcher sleep until the consumer has released so many bytes in this generation.
+    pub(super) fn wake_at_release(&self, slot: usize, generation: Generation, released: u64) {
+        let mailbox = &read_lock(&self.requests)[slot];
+        let mut current = lock(&mailbox.request);
+        if current.generation == generation {
+            current.wake_at = released;
+            if current.released >= released {
+                mailbox.changed.notify_one();
+            }
+        }
     }
 
     /// Buffers fetched records; `false` if the consumer has restarted the fetch since `generation`.
@@ -217,7 +231,9 @@ impl FetchBuffers {
         let mut current = lock(&request.request);
         if current.generation == generation {
             current.released += bytes as u64;
-            request.changed.notify_one();
+            if current.released >= current.wake_at {
+                request.changed.notify_one();
+            }
         }
     }
 
@@ -230,7 +246,7 @@ impl FetchBuffers {
         buffer.slices.clear();
         buffer.status = if start.is_some() { FetchStatus::Reading } else { FetchStatus::Ended };
         let generation = buffer.generation;
-        *lock(&request.request) = FetchCommand { generation, start, released: 0 };
+        *lock(&request.request) = FetchCommand { generation, start, released: 0, wake_at: 0 };
         request.changed.notify_one();
         generation
     }
@@ -316,5 +332,19 @@ mod tests {
         assert!(buffers.put(0, generation, test_slice(10)));
         buffers.release(0, generation, 10);
         assert_eq!(buffers.request(0).released, 10);
+    }
+
+    #[test]
+    fn a_release_wakes_the_fetcher_only_at_its_threshold() {
+        let buffers = FetchBuffers::new([(Some(Start::Beginning), Offset(0))]);
+        let is_woken = || futures_util::FutureExt::now_or_never(buffers.wait_for_request(0)).is_some();
+        buffers.wake_at_release(0, 0, 100);
+        buffers.release(0, 0, 99);
+        assert!(!is_woken());
+        buffers.release(0, 0, 1);
+        assert!(is_woken());
+
+        buffers.wake_at_release(0, 0, 100);
+        assert!(is_woken(), "the release came before the threshold");
     }
 }

@@ -42,13 +42,26 @@ impl Credit {
 
     /// Returns credit to grant, once it reaches half the share, or an eighth if the buffer is empty.
     pub(super) fn take_grant(&mut self) -> Option<u64> {
-        let room = self.share - self.held - self.at_broker;
-        let worthwhile = if self.held == 0 { self.share / 8 } else { self.share / 2 };
+        let room = self.room();
+        let worthwhile = if self.held == 0 { self.smallest_grant() } else { self.share / 2 };
         if room > 0 && room >= worthwhile {
             self.at_broker += room;
             return Some(room as u64);
         }
         None
+    }
+
+    /// Returns how many more bytes must be released, at least, before there is credit to grant.
+    pub(super) fn bytes_before_grant(&self) -> u64 {
+        (self.smallest_grant() - self.room()).max(1) as u64
+    }
+
+    fn room(&self) -> i64 {
+        self.share - self.held - self.at_broker
+    }
+
+    fn smallest_grant(&self) -> i64 {
+        self.share / 8
     }
 }
 

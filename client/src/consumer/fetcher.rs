@@ -470,6 +470,9 @@ impl Fetcher {
         if let Some(grant) = progress.credit.take_grant() {
             stream.outgoing.extend_from_slice(&grant.to_le_bytes());
         }
+        let wake_at = progress.released + progress.credit.bytes_before_grant();
+        self.buffers.wake_at_release(self.slot, progress.generation, wake_at);
+
         if stream.outgoing.len() > CREDIT_BYTES_WAITING_MAX {
             return Some(StopReason::Lost(
                 stream.connection.stream_lost_error("the broker does not read flow-control credit"),
@@ -699,11 +702,8 @@ impl ConsumeStream {
             }
         };
         tokio::select! {
-            received = answers.fill_with_frames() => match received {
-                Ok(true) => Ok(WakeReason::Received),
-                Ok(false) => Err(connection.stream_lost_error("the broker ended the stream")),
-                Err(error) => Err(connection.stream_lost_error(error)),
-            },
+            // The caller checks the request after every event.
+            biased;
             written = write => match written {
                 Ok(count) => {
                     outgoing.drain(..count);
@@ -714,6 +714,11 @@ impl ConsumeStream {
                     outgoing.clear();
                     Ok(WakeReason::Otherwise)
                 }
+                Err(error) => Err(connection.stream_lost_error(error)),
+            },
+            received = answers.fill_with_frames() => match received {
+                Ok(true) => Ok(WakeReason::Received),
+                Ok(false) => Err(connection.stream_lost_error("the broker ended the stream")),
                 Err(error) => Err(connection.stream_lost_error(error)),
             },
             () = buffers.wait_for_request(slot) => Ok(WakeReason::Otherwise),

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quire_protocol::backoff::ExponentialBackoff;
-use tokio::time::{sleep_until, timeout};
+use tokio::time::timeout;
 
 use super::near;
+use crate::alarm::Alarm;
 use crate::error::Error;
 use crate::metadata::{Racks, TopicMetadata};
 
@@ -41,11 +42,12 @@ type CheckFuture = Pin<Box<dyn Future<Output = Option<CheckResult>> + Send>>;
 pub(super) struct LeaderCheck {
     schedule: CheckSchedule,
     running: Option<CheckFuture>,
+    alarm: Alarm,
 }
 
 impl LeaderCheck {
     pub(super) fn new(now: Instant, policy: CheckPolicy) -> LeaderCheck {
-        LeaderCheck { schedule: CheckSchedule::new(now, policy), running: None }
+        LeaderCheck { schedule: CheckSchedule::new(now, policy), running: None, alarm: Alarm::default() }
     }
 
     /// Notes that data arrived from the broker.
@@ -63,7 +65,8 @@ impl LeaderCheck {
                 CheckEvent::Done(seen)
             }
             (None, Some(due)) => {
-                sleep_until(due.into()).await;
+                self.alarm.fire_by(due);
+                self.alarm.wait_until_fired().await;
                 CheckEvent::Due
             }
             (None, None) => std::future::pending().await,

@@ -17,6 +17,7 @@ use tokio::sync::oneshot;
 
 use super::SendError;
 use super::delivery::{BatchCompletion, Completer, Delivery};
+use super::linger::SharedLinger;
 
 /// The size limit and linger time of batches.
 #[derive(Debug, Clone, Copy)]
@@ -66,6 +67,9 @@ pub(super) struct Accumulator {
     partition: PartitionIndex,
     policy: BatchPolicy,
     open: Option<SealedBatch>,
+    linger: Arc<SharedLinger>,
+    /// When the open batch is due; `None` without a linger.
+    open_until: Option<Instant>,
     sealed: VecDeque<SealedBatch>,
     newest: Option<Arc<BatchCompletion>>,
     /// The size of the previous batch, as an estimate for the next (bytes).
@@ -80,12 +84,19 @@ pub(super) struct Accumulator {
 }
 
 impl Accumulator {
-    pub(super) fn new(topic: Arc<str>, partition: PartitionIndex, policy: BatchPolicy) -> Accumulator {
+    pub(super) fn new(
+        topic: Arc<str>,
+        partition: PartitionIndex,
+        policy: BatchPolicy,
+        linger: Arc<SharedLinger>,
+    ) -> Accumulator {
         Accumulator {
             topic,
             partition,
             policy,
             open: None,
+            linger,
+            open_until: None,
             sealed: VecDeque::new(),
             newest: None,
             usual_bytes: 0,
@@ -155,7 +166,11 @@ impl Accumulator {
             wake = true;
         }
         if self.open.is_none() {
-            self.open = Some(self.new_batch(now()));
+            let created_at = now();
+            self.open = Some(self.new_batch(created_at));
+            if !self.policy.linger.is_zero() {
+                self.open_until = Some(self.linger.join(created_at, self.policy.linger));
+            }
             wake = true;
         }
         let batch = self.open.as_mut().expect("it was opened above");
@@ -200,8 +215,7 @@ impl Accumulator {
     }
 
     pub(super) fn linger_end(&self) -> Option<Instant> {
-        let linger = self.policy.linger;
-        self.open.as_ref().filter(|_| !linger.is_zero()).map(|batch| batch.created_at + linger)
+        self.open.as_ref().and(self.open_until)
     }
 
     /// Returns when the oldest record was accepted.
@@ -305,7 +319,7 @@ mod tests {
             compression: Compression::None,
             timestamp_type: MessageTimestampType::CreateTime,
         };
-        Accumulator::new("t".into(), PartitionIndex(0), policy)
+        Accumulator::new("t".into(), PartitionIndex(0), policy, Arc::default())
     }
 
     fn append(accumulator: &mut Accumulator, length: usize, now: Instant) -> AppendResult {

@@ -8,12 +8,12 @@
 
 mod accumulator;
 mod admission;
-mod alarm;
 mod conditional;
 mod deleted;
 mod delivery;
 mod error;
 mod ids;
+mod linger;
 mod load;
 mod obstacle;
 mod partitioner;
@@ -60,6 +60,7 @@ use accumulator::{Accumulator, BatchPolicy, OpenBatch};
 use admission::{Backpressure, look_up_topic};
 use conditional::ConditionalAppends;
 use ids::ProducerIds;
+use linger::SharedLinger;
 use load::{HealthCheck, PartitionLoad, SendDelay};
 use partitioner::PartitionChoice;
 use pipeline::{DeliveryPolicy, Pipeline};
@@ -122,8 +123,8 @@ impl ProducerBuilder {
         ProducerBuilder { client, options }
     }
 
-    /// How long a partial batch waits for more records; capped at half the delivery timeout. Default 0: it is
-    /// sent once its partition has fewer than two batches in flight.
+    /// The longest time that a partial batch waits for more records; capped at half the delivery timeout. The batches of all
+    /// partitions leave with the oldest. Default 0: a batch is sent once its partition has fewer than two batches in flight.
     #[must_use]
     pub fn linger(mut self, linger: Duration) -> ProducerBuilder {
         self.options.linger = linger;
@@ -219,6 +220,7 @@ impl ProducerBuilder {
             ids: ArcSwap::default(),
             sweeper: OnceLock::new(),
             delivered: Arc::new(delivered),
+            linger: Arc::default(),
             conditional: ConditionalAppends::default(),
             is_closed: AtomicBool::new(false),
         };
@@ -255,6 +257,7 @@ struct ProducerInner {
     /// The task that looks for deleted topics; it starts with the first topic.
     sweeper: OnceLock<AbortHandle>,
     delivered: Arc<DeliveryState>,
+    linger: Arc<SharedLinger>,
     conditional: ConditionalAppends,
     is_closed: AtomicBool,
 }
@@ -565,7 +568,8 @@ impl ProducerInner {
         policy: BatchPolicy,
         needs_lookup: &Arc<AtomicBool>,
     ) -> Arc<PartitionQueue> {
-        let accumulator = Accumulator::new(Arc::clone(&metadata.name), partition, policy);
+        let accumulator =
+            Accumulator::new(Arc::clone(&metadata.name), partition, policy, Arc::clone(&self.linger));
         let queue = Arc::new(PartitionQueue {
             accumulator: Mutex::new(accumulator),
             changed: Notify::new(),

@@ -19,7 +19,6 @@ use tokio::time::timeout;
 
 use super::SendError;
 use super::accumulator::{Accumulator, SealedBatch};
-use super::alarm::Alarm;
 use super::delivery::{BatchOutcome, Completer};
 use super::ids::ProducerIds;
 use super::load::{HealthCheck, PartitionLoad, WorkerState};
@@ -28,6 +27,7 @@ use super::pipeline::{AcceptedStream, Action, Input, Pipeline, ReadyBatch};
 use super::sequences::ProducerClaim;
 use super::stats::ProducerCounters;
 use super::transactional::TransactionalIdentity;
+use crate::alarm::Alarm;
 use crate::answers::{self, Refused, ResponseStream};
 use crate::client::Client;
 use crate::connection::Connection;

@@ -8,11 +8,11 @@ use tokio::time::{Sleep, sleep_until};
 /// Fires at the earliest deadline set since it last fired, so it may fire early. Postponing a deadline is
 /// free, whereas a new timer takes a runtime lock twice.
 #[derive(Debug, Default)]
-pub(super) struct Alarm(Option<Pin<Box<Sleep>>>);
+pub(crate) struct Alarm(Option<Pin<Box<Sleep>>>);
 
 impl Alarm {
     /// Sets the timer to fire at this time or earlier.
-    pub(super) fn fire_by(&mut self, deadline: Instant) {
+    pub(crate) fn fire_by(&mut self, deadline: Instant) {
         let deadline = deadline.into();
         match &mut self.0 {
             Some(sleep) if sleep.deadline() <= deadline => {}
@@ -22,7 +22,7 @@ impl Alarm {
     }
 
     /// Waits until it rings, forever if it is not set. Cancel-safe.
-    pub(super) async fn wait_until_fired(&mut self) {
+    pub(crate) async fn wait_until_fired(&mut self) {
         match &mut self.0 {
             Some(sleep) => sleep.await,
             None => std::future::pending().await,
