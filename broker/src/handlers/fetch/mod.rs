@@ -2,7 +2,9 @@
 
 mod divergence;
 
+use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, OptionFuture};
+use futures_util::stream::FuturesUnordered;
 use quire_protocol::stream::{Diverging, Start};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition};
@@ -13,19 +15,19 @@ use tokio::sync::watch;
 use super::access::{Operation, StreamPermission};
 use super::authorized::ReadablePartition;
 use super::caller::Caller;
-use super::context::Context;
 use super::offsets;
 use super::reading::{FrameReader, Read, ReadOutcome, readable_end};
 use crate::shutdown::Stopping;
 
 /// A consumer's position in a partition.
 pub(crate) struct Reader<'a> {
-    context: &'a Context,
+    caller: &'a Caller,
     permission: StreamPermission<'a>,
     reading: FrameReader<'a>,
     changes: watch::Receiver<Watermarks>,
     stopping: Stopping,
-    is_alive: watch::Receiver<bool>,
+    /// One [`wait_for_broker_change`]. This set polls it only when it is woken, so a read does not touch the broker's lists of waiters.
+    broker_change: FuturesUnordered<BoxFuture<'static, ()>>,
     /// The download from the archive that the last read lacked.
     download: Option<BoxFuture<'static, ()>>,
     /// The first offset not read yet.
@@ -53,11 +55,11 @@ pub(crate) async fn open(
     }
     let next = resolve_start(caller, &partition.handle, start, isolation).await?;
     Ok(Ok(Reader {
-        context,
+        caller,
         permission,
         changes: partition.changes(),
         stopping: context.stopping.clone(),
-        is_alive: context.is_alive.clone(),
+        broker_change: FuturesUnordered::from_iter([wait_for_broker_change(caller)]),
         reading: FrameReader::new(partition, isolation),
         download: None,
         next,
@@ -105,32 +107,44 @@ impl<'a> Reader<'a> {
             ReadOutcome::NoMemory => unreachable!("a stream holds one read at a time"),
         };
         self.next = read.slice.next_offset;
-        self.context.metrics.consume_bytes.increment(read.slice.bytes as u64);
+        self.caller.context.metrics.consume_bytes.increment(read.slice.bytes as u64);
         Ok(Some(read))
     }
 
-    /// Waits until [`Reader::next`] may return a different result. Cancel-safe. Fails if the permission is
-    /// revoked, the partition is closed, or the broker stops.
+    /// Waits until [`Reader::next`] may return a different result. Cancel-safe. Fails if the partition is gone.
     pub(crate) async fn wait_for_change(&mut self) -> Result<()> {
+        // The next read checks everything, whichever branch is taken.
         tokio::select! {
-            error = self.permission.wait_until_revoked() => Err(error),
-            Some(()) = OptionFuture::from(self.download.as_mut()) => {
-                self.download = None;
-                Ok(())
-            }
-            Ok(()) = self.is_alive.changed() => Ok(()),
-            changed = self.changes.changed() => changed.map_err(|_| self.closed_error()),
-            () = self.stopping.wait_for_stop() => Err(RequestError::shutting_down()),
+            biased;
+            changed = self.changes.changed() => return changed.map_err(|_| self.closed_error()),
+            Some(()) = OptionFuture::from(self.download.as_mut()) => self.download = None,
+            _ = self.broker_change.next() => self.broker_change.push(wait_for_broker_change(self.caller)),
         }
+        Ok(())
     }
 
     fn closed_error(&self) -> RequestError {
         if self.stopping.is_requested() {
             return RequestError::shutting_down();
         }
-        let found = self.context.partitions.leader_replica(self.reading.partition.id());
+        let found = self.caller.context.partitions.leader_replica(self.reading.partition.id());
         found.err().unwrap_or_else(|| RequestError::new(ErrorCode::Unavailable, "the partition was closed"))
     }
+}
+
+/// Subscribes at once to the next change of permissions or of the contact with the controller, and to the broker's stop.
+fn wait_for_broker_change(caller: &Caller) -> BoxFuture<'static, ()> {
+    let mut permissions = caller.permission_changes();
+    let mut stopping = caller.context.stopping.clone();
+    let mut is_alive = caller.context.is_alive.clone();
+    is_alive.mark_unchanged();
+    Box::pin(async move {
+        tokio::select! {
+            Ok(()) = permissions.changed() => {}
+            Ok(()) = is_alive.changed() => {}
+            () = stopping.wait_for_stop() => {}
+        }
+    })
 }
 
 async fn resolve_start(

@@ -1,6 +1,6 @@
 //! One consume stream: receives credit, and sends frames as far as credit, quota and the readable end allow.
 //!
-//! Frames are sent as slices of the log's memory maps. A waiting consumer is one small future: it sleeps
+//! Large reads are sent as slices of the log's memory maps. A waiting consumer is one small future: it sleeps
 //! until the partition changes, credit arrives, or either side closes.
 
 use std::pin::pin;
@@ -24,6 +24,8 @@ use crate::handlers::reading::{Read, without_copied_flags};
 use crate::handlers::throttle::Throttle;
 
 const CREDIT_MESSAGE_LEN: usize = 8;
+/// Frames up to this length are copied behind their message, which costs less than a second chunk in the transport.
+const COPIED_BYTES_MAX: usize = 4096;
 /// One read takes at most this fraction of a second's quota, so that the streams of a quota take short turns.
 const READS_PER_SECOND: u64 = 10;
 
@@ -145,6 +147,8 @@ impl<'a> ConsumeStream<'a> {
                 self.send_frames(Vec::new(), Vec::new(), 0, false).await?;
             }
             tokio::select! {
+                // A change needs no look at the transport, and the next wait takes the credit that has arrived.
+                biased;
                 changed = self.reader.wait_for_change() => changed?,
                 received = self.credit.receive_grant(recv) => received?,
                 () = self.send.stopped() => return Err(StreamEnd::Gone),
@@ -215,8 +219,15 @@ async fn write_response(
     frames: Vec<Bytes>,
     memory: Option<&Account>,
 ) -> Result<(), StreamEnd> {
-    let mut head = Vec::with_capacity(64);
+    let frame_bytes: usize = frames.iter().map(Bytes::len).sum();
+    let is_copied = frame_bytes <= COPIED_BYTES_MAX;
+    let mut head = Vec::with_capacity(64 + if is_copied { frame_bytes } else { 0 });
     answers.into_iter().for_each(|answer| answer.encode(&mut head));
+    if is_copied {
+        frames.iter().for_each(|bytes| head.extend_from_slice(bytes));
+        return write_or_evict(send, &mut [head.into()], memory.as_slice()).await;
+    }
+
     let mut chunks = vec![head.into()];
     chunks.extend(frames.into_iter().flat_map(quire_transport::pieces));
     write_or_evict(send, &mut chunks, memory.as_slice()).await
