@@ -17,7 +17,7 @@ use quire_protocol::sync::lock;
 use quire_protocol::{TopicPartition, limits};
 use quire_shard::metadata_log::Metadata;
 use quire_shard::{Event, FetchedFrames, Router, Uplink};
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, BufReader};
 
 use crate::peers::Peers;
 
@@ -88,9 +88,11 @@ async fn run_stream(
     shard: usize,
     router: &Router,
     mut send: SendStream,
-    mut recv: RecvStream,
+    recv: RecvStream,
 ) -> StreamEnd {
     let slots = RequestedSlots::default();
+    // Each read locks the connection, and a small message takes three. Large frames bypass the buffer.
+    let mut recv = BufReader::new(recv);
     let end = tokio::select! {
         end = send_all(uplink, &slots, &mut send) => end,
         end = receive_all(uplink, &slots, shard, router, &mut recv) => end,
@@ -157,7 +159,7 @@ async fn receive_all(
     slots: &RequestedSlots,
     shard: usize,
     router: &Router,
-    recv: &mut RecvStream,
+    recv: &mut BufReader<RecvStream>,
 ) -> StreamEnd {
     loop {
         let received = receive(slots, recv).await;
@@ -171,7 +173,7 @@ async fn receive_all(
 
 async fn receive(
     slots: &RequestedSlots,
-    recv: &mut RecvStream,
+    recv: &mut BufReader<RecvStream>,
 ) -> Result<(LeaderMessage, FetchedFrames), StreamEnd> {
     let mut tag = [0; 1];
     read_exact(recv, &mut tag).await?;
@@ -203,12 +205,12 @@ async fn receive(
     Ok((message, frames))
 }
 
-async fn read_exact(recv: &mut RecvStream, bytes: &mut [u8]) -> Result<(), StreamEnd> {
-    recv.read_exact(bytes).await.map_err(|error| StreamEnd::Lost(error.to_string()))
+async fn read_exact(recv: &mut BufReader<RecvStream>, bytes: &mut [u8]) -> Result<(), StreamEnd> {
+    recv.read_exact(bytes).await.map(drop).map_err(|error| StreamEnd::Lost(error.to_string()))
 }
 
 /// Reads `len` bytes without zeroing the buffer first.
-async fn read_frames(recv: &mut RecvStream, len: usize) -> Result<Bytes, StreamEnd> {
+async fn read_frames(recv: &mut BufReader<RecvStream>, len: usize) -> Result<Bytes, StreamEnd> {
     let mut bytes = BytesMut::with_capacity(len).limit(len);
     while bytes.has_remaining_mut() {
         if recv.read_buf(&mut bytes).await.map_err(|error| StreamEnd::Lost(error.to_string()))? == 0 {

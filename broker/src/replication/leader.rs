@@ -23,6 +23,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 const WRITE_BUFFER_BYTES: usize = 1024 * 1024;
+/// Frames up to this length are copied, because quinn searches its list of chunks for each packet.
+const COPIED_BYTES_MAX: usize = 4096;
 
 #[derive(Debug, thiserror::Error)]
 enum StreamEnd {
@@ -93,6 +95,8 @@ struct StreamSender<'a> {
     chain_due: Instant,
     /// The data for the next write.
     chunks: Vec<Bytes>,
+    /// The messages and small frames that follow `chunks`.
+    copied: Vec<u8>,
     bytes: usize,
 }
 
@@ -111,6 +115,7 @@ impl<'a> StreamSender<'a> {
             chain: JoinSet::new(),
             chain_due: Instant::now() + limits::CHAIN_SEND_INTERVAL,
             chunks: Vec::new(),
+            copied: Vec::new(),
             bytes: 0,
         }
     }
@@ -123,6 +128,7 @@ impl<'a> StreamSender<'a> {
             {
                 self.execute(next).await;
             }
+            self.seal_copied();
             if !self.chunks.is_empty() {
                 self.bytes = 0;
                 let written = self.send.write_all_chunks(&mut self.chunks).await;
@@ -175,10 +181,20 @@ impl<'a> StreamSender<'a> {
     }
 
     fn queue_message(&mut self, message: &LeaderMessage, frames: Vec<Bytes>) {
-        let mut head = Vec::with_capacity(1 + LeaderMessage::BODY_LEN_MAX);
-        message.encode(&mut head);
-        self.bytes += head.len() + frames.iter().map(Bytes::len).sum::<usize>();
-        self.chunks.push(head.into());
-        self.chunks.extend(frames.into_iter().flat_map(quire_transport::pieces));
+        let frame_bytes: usize = frames.iter().map(Bytes::len).sum();
+        let before = self.copied.len();
+        message.encode(&mut self.copied);
+        self.bytes += self.copied.len() - before + frame_bytes;
+
+        if frame_bytes <= COPIED_BYTES_MAX {
+            frames.iter().for_each(|bytes| self.copied.extend_from_slice(bytes));
+        } else {
+            self.seal_copied();
+            self.chunks.extend(frames.into_iter().flat_map(quire_transport::pieces));
+        }
+    }
+
+    fn seal_copied(&mut self) {
+        self.chunks.extend(quire_transport::pieces(std::mem::take(&mut self.copied).into()));
     }
 }
