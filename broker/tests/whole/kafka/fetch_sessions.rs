@@ -146,3 +146,33 @@ async fn a_session_tells_a_recreated_topic_from_the_deleted_one() -> Result<()> 
     }
     Ok(())
 }
+
+/// The changes exceed the budget that the runtime gives a task for one poll.
+#[tokio::test]
+async fn a_fetch_that_does_not_wait_finds_every_idle_partition_that_has_changed() -> Result<()> {
+    const PARTITIONS: i32 = 150;
+    let (_broker, mut client) = start_with_topic(&[]).await?;
+    client.call(3, &create_partitions_request(PARTITIONS)).await?;
+    let mut produce = produce_request(9, Uuid::nil(), -1, batch(1, &["a"]));
+    let data = produce.topic_data[0].partition_data.remove(0);
+    produce.topic_data[0].partition_data.extend((0..PARTITIONS).map(|index| data.clone().with_index(index)));
+    client.call(9, &produce).await?;
+    let at_end = session_request(0, 0, (0..PARTITIONS).map(|index| (index, 1)));
+    let (_, id, _) = client.fetch_in_session(&at_end).await?;
+
+    client.call(9, &produce).await?;
+    let (_, _, listed) = client.fetch_in_session(&session_request(id, 1, []).with_max_wait_ms(0)).await?;
+    assert_eq!(listed, (0..PARTITIONS).map(|index| (index, 1)).collect::<Vec<_>>());
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_fetch_outside_the_session_does_not_hide_a_change_from_it() -> Result<()> {
+    let (_broker, mut client) = start_with_topic(&[]).await?;
+    let (_, id, _) = client.fetch_in_session(&session_request(0, 0, [(0, 0)])).await?;
+    client.produce_to(0).await?;
+
+    assert_eq!(client.fetch_in_session(&session_request(0, -1, [(0, 0)])).await?, (0, 0, vec![(0, 1)]));
+    assert_eq!(client.fetch_in_session(&session_request(id, 1, [])).await?, (0, id, vec![(0, 1)]));
+    Ok(())
+}

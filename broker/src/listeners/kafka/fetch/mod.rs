@@ -1,7 +1,7 @@
 //! Fetch: returns records of many partitions in one response, and long-polls until there are enough.
 //!
 //! Batches are sent as zero-copy slices of the log's memory maps, without our frame headers. Only those of
-//! `__consumer_offsets` are converted (`offsets_view.rs`). A fetch session (`session.rs`) shortens requests and responses.
+//! `__consumer_offsets` are converted (`offsets_view.rs`). A fetch session (`session.rs`) leaves idle partitions out.
 //!
 //! A fetch starts the downloads of all its archived partitions, and responds with what is ready.
 
@@ -36,7 +36,8 @@ use crate::handlers::authorized::{AuthorizedTopic, ToConsume};
 use crate::handlers::describe;
 use framing::{FetchEncoder, TOPIC_ID_VERSION};
 use part::{FetchContext, PartitionRead};
-use session::NO_SESSION;
+use session::{FetchKind, NO_SESSION, ReadConditions, SessionSlot};
+use state::FetchState;
 
 /// Responds once there are `min_bytes`, `max_wait_ms` has passed, or an error or redirect must be reported.
 pub(super) async fn respond<'a>(
@@ -55,10 +56,11 @@ pub(super) async fn respond<'a>(
             true => (errors::INVALID_REQUEST, errors::INVALID_REQUEST),
             false => (errors::NONE, errors::TOPIC_AUTHORIZATION_FAILED),
         };
-        let parts = requested_partitions(&request, |_| Err(each));
+        let parts = requested_partitions(&request.topics, |_| Err(each));
         let encoder = FetchEncoder::new(head, whole, NO_SESSION, 0);
         return encoder.encode_response(&request.topics, parts, None);
     }
+
     let mut session = client.fetch_session.lock().await;
     let kind = match session.open(&mut request, head.version >= TOPIC_ID_VERSION, new_session_id) {
         Ok(kind) => kind,
@@ -71,15 +73,17 @@ pub(super) async fn respond<'a>(
     // Boxed, to keep the future of a fetch without a quota small.
     let may_read = throttle.limit().is_none()
         || Box::pin(hold_fetch(client, &mut throttle, &mut request.max_wait_ms)).await;
+
     // Subscribe before authorizing: a poll ends when permissions change, and the next is authorized again.
     let access = client.caller.permission_changes();
-    let mut parts = requested_partitions(&request, |topic| {
+    let resolve = |topic: &FetchTopic| {
         if head.version >= TOPIC_ID_VERSION && topic.topic_id.is_nil() {
             return Err(errors::UNKNOWN_TOPIC_ID);
         }
         partitions::authorize::<ToConsume>(client, &topic.topic, topic.topic_id)
-    });
-    state.shrink_to(parts.iter().map(Vec::len).sum());
+    };
+    let mut topics = topics_to_read(client, &mut request, kind, &mut session, &mut state);
+    let mut parts = requested_partitions(&topics, resolve);
     let mut fetch = FetchContext {
         client,
         state: &mut state,
@@ -94,19 +98,29 @@ pub(super) async fn respond<'a>(
         is_full: !may_read,
         cold_read: None,
     };
-    long_poll(&mut fetch, &mut parts, &request, access).await;
+
+    // A request without partitions closes a session, and its client waits for the response.
+    if kind != FetchKind::Sessionless || parts.iter().any(|parts| !parts.is_empty()) {
+        let add_changed = |changed: &[TopicPartition], parts: &mut Vec<Vec<PartitionRead<'a>>>| {
+            // A fetch outside the connection's session passes the changes on too, because it has taken them.
+            let activated = session.activate(changed);
+            if kind == FetchKind::Incremental {
+                parts.extend(requested_partitions(&activated, resolve));
+                topics.extend(activated);
+            }
+        };
+        long_poll(&mut fetch, &mut parts, &request, access, add_changed).await;
+    }
+
     client.caller.context.metrics.consume_bytes.increment(fetch.bytes as u64);
     throttle.charge(fetch.bytes);
     let cold_read = fetch.cold_read;
     let throttle_time = fetch_throttle_time_ms(throttle.delay());
     state.throttle = Some(throttle);
     parts.iter_mut().flatten().for_each(|part| part.store_cursor(&mut state));
-    let session_id = session.finish(kind, &mut request.topics, &mut parts);
-    FetchEncoder::new(head, errors::NONE, session_id, throttle_time).encode_response(
-        &request.topics,
-        parts,
-        cold_read,
-    )
+    let session_id = session.finish(kind, &mut topics, &mut parts);
+    FetchEncoder::new(head, errors::NONE, session_id, throttle_time)
+        .encode_response(&topics, parts, cold_read)
 }
 
 /// Ids are random, so that a proxy that moves a client to another connection cannot put it into another's session.
@@ -114,22 +128,46 @@ fn new_session_id() -> i32 {
     ((RandomState::new().hash_one(()) >> 33) as i32).max(1)
 }
 
+/// Returns the partitions that a fetch reads at first: those of a full request, or the active ones of its session.
+fn topics_to_read(
+    client: &Client,
+    request: &mut FetchRequest,
+    kind: FetchKind,
+    session: &mut SessionSlot,
+    state: &mut FetchState,
+) -> Vec<FetchTopic> {
+    let requested = request.topics.iter().map(|topic| topic.partitions.len()).sum();
+    if state.shrink_to(session.partition_count().max(requested)) {
+        // The idle partitions have lost their subscriptions.
+        session.set_conditions(None);
+    }
+    session.set_conditions(ReadConditions::of(client, request));
+    session.activate(&state.take_changes());
+
+    match kind {
+        FetchKind::Incremental => session.active_topics(),
+        FetchKind::Full | FetchKind::Sessionless => std::mem::take(&mut request.topics),
+    }
+}
+
 fn requested_partitions<'a>(
-    request: &FetchRequest,
+    topics: &[FetchTopic],
     resolve: impl Fn(&FetchTopic) -> Result<AuthorizedTopic<'a, ToConsume>, i16>,
 ) -> Vec<Vec<PartitionRead<'a>>> {
     let of_topic = |topic: &FetchTopic| {
         let found = resolve(topic);
         topic.partitions.iter().map(|request| PartitionRead::new(found, request)).collect()
     };
-    request.topics.iter().map(of_topic).collect()
+    topics.iter().map(of_topic).collect()
 }
 
+/// `add_changed` appends the changed partitions that the fetch has not read yet.
 async fn long_poll<'a>(
     fetch: &mut FetchContext<'a, '_>,
-    parts: &mut [Vec<PartitionRead<'a>>],
+    parts: &mut Vec<Vec<PartitionRead<'a>>>,
     request: &FetchRequest,
     mut access: watch::Receiver<Arc<Image>>,
+    mut add_changed: impl FnMut(&[TopicPartition], &mut Vec<Vec<PartitionRead<'a>>>),
 ) {
     // The wait is capped, because the request holds memory meanwhile.
     let due = Instant::now()
@@ -152,9 +190,17 @@ async fn long_poll<'a>(
             () = stopping.wait_for_stop() => return,
             _ = access.changed() => return,
         };
-        for part in parts.iter_mut().flatten() {
-            if part.topic_partition().is_some_and(|id| changed.binary_search(&id).is_ok()) {
-                part.refresh_and_read(fetch).await;
+
+        let known = parts.len();
+        add_changed(&changed, parts);
+        for (position, of_topic) in parts.iter_mut().enumerate() {
+            for part in of_topic {
+                // An added partition is always read, because its name may belong to another topic by now.
+                if position >= known
+                    || part.topic_partition().is_some_and(|id| changed.binary_search(&id).is_ok())
+                {
+                    part.refresh_and_read(fetch).await;
+                }
             }
         }
     }
@@ -179,8 +225,6 @@ fn poll_downloads(
 fn is_ready(parts: &[Vec<PartitionRead<'_>>], bytes_min: usize, is_holding_memory: bool) -> bool {
     let has_enough = is_holding_memory
         || parts.iter().flatten().map(PartitionRead::available_bytes).sum::<usize>() >= bytes_min;
-    // A request without partitions closes a session, and its client waits for the response.
-    parts.iter().all(Vec::is_empty)
-        || parts.iter().flatten().any(PartitionRead::must_respond_now)
+    parts.iter().flatten().any(PartitionRead::must_respond_now)
         || (has_enough && !parts.iter().flatten().any(PartitionRead::is_download_overdue))
 }

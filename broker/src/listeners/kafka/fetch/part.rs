@@ -104,6 +104,12 @@ impl<'a> PartitionRead<'a> {
         self.topic.map(|topic| partitions::topic_partition(topic.id(), self.index))
     }
 
+    /// Returns the partition's id if a fetch from this offset has nothing to report until the partition changes.
+    pub(super) fn idle_at(&self, fetch_offset: i64) -> Option<TopicPartition> {
+        let is_idle = fetch_offset == self.readable_end && self.len == 0 && !self.must_respond_now();
+        if is_idle { self.topic_partition() } else { None }
+    }
+
     /// Whether the response must be sent without delay.
     pub(super) fn must_respond_now(&self) -> bool {
         self.topic.is_none() || self.preferred.is_some()

@@ -1,21 +1,28 @@
 //! Fetch sessions (KIP-227): the broker remembers a consumer's partitions, so requests and responses list only changes.
 //!
 //! ```text
-//! request ─► open: adds the partitions that it omits ─► the read ─► finish: drops the unchanged ones ─► response
+//! request ─► open ─► the read of the active partitions ─► finish: drops the unchanged ones ─► response
+//!                          ▲                                  │ at its end, without records
+//!                          └── a change, or a request ── idle ◄┘
 //! ```
+//! A fetch does not visit idle partitions, so its cost follows the records. All become active when the [`ReadConditions`] change.
+//!
 //! A connection has at most one session, which ends with it. No session is ever needed: without memory for one, the
 //! response has the session id 0, and the client keeps sending full requests.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::{BTreeMap, HashMap};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::sync::{Arc, Weak};
 
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::{FetchRequest, TopicName};
 use quire_base::budget::{Account, Reservation};
-use quire_protocol::limits;
+use quire_engine::controller::Image;
+use quire_protocol::{TopicPartition, limits};
 use uuid::Uuid;
 
 use super::part::PartitionRead;
+use crate::listeners::kafka::client::Client;
 use crate::listeners::kafka::errors;
 use crate::listeners::kafka::metadata::str_bytes;
 
@@ -44,22 +51,47 @@ pub(super) enum FetchKind {
     Incremental,
 }
 
+/// Everything outside a partition on which its read depends: metadata with permissions, and the request's options.
+pub(super) struct ReadConditions {
+    /// Only its address is compared, which the weak reference keeps from being reused.
+    image: Weak<Image>,
+    isolation_level: i8,
+    rack_hash: u64,
+}
+
+#[derive(Default)]
 struct Session {
     id: i32,
     /// The epoch of the next request.
     epoch: i32,
     uses_topic_ids: bool,
-    /// In the order of reading. A partition that returns records moves to the end, so that none starves.
-    partitions: Vec<SessionPartition>,
+    partitions: BTreeMap<PartitionKey, SessionPartition>,
+    /// The partitions to read, by their turn.
+    active: BTreeMap<u64, PartitionKey>,
+    last_turn: u64,
+    /// The partitions that have been idle under the current conditions, by the id that their changes carry.
+    resolved: HashMap<TopicPartition, PartitionKey>,
+    conditions: Option<ReadConditions>,
+    /// The memory that the partitions need (bytes).
+    needed_bytes: usize,
     /// The reserved memory, and its size (bytes).
     memory: Option<(Reservation, usize)>,
 }
 
-#[derive(Clone)]
-struct SessionPartition {
-    /// The topic's name or its id, as the request gave it. Permissions are checked for each request.
-    topic: Arc<(TopicName, Uuid)>,
+/// The index comes first, because it is the cheapest field to compare.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct PartitionKey {
     index: i32,
+    /// The topic's name or its id, as the request gave it. Permissions are checked for each read.
+    topic: Arc<(TopicName, Uuid)>,
+}
+
+#[derive(Default)]
+struct SessionPartition {
+    /// Its place in the order of reading. A partition that returns records moves to the end, so that none starves.
+    turn: u64,
+    /// Its entry in [`Session::resolved`].
+    id: Option<TopicPartition>,
     fetch_offset: i64,
     leader_epoch: i32,
     bytes_max: i32,
@@ -68,12 +100,34 @@ struct SessionPartition {
     reported: Option<(i64, i64, i64)>,
 }
 
+impl ReadConditions {
+    /// Returns `None` while the broker is out of contact with its cluster, because any partition can then fail without a change.
+    pub(super) fn of(client: &Client, request: &FetchRequest) -> Option<ReadConditions> {
+        if client.is_isolated() || !*client.caller.context.is_alive.borrow() {
+            return None;
+        }
+        Some(ReadConditions {
+            image: Arc::downgrade(&client.caller.image()),
+            isolation_level: request.isolation_level,
+            rack_hash: BuildHasherDefault::<DefaultHasher>::new().hash_one(request.rack_id.as_bytes()),
+        })
+    }
+}
+
+impl PartialEq for ReadConditions {
+    fn eq(&self, other: &ReadConditions) -> bool {
+        self.image.ptr_eq(&other.image)
+            && self.isolation_level == other.isolation_level
+            && self.rack_hash == other.rack_hash
+    }
+}
+
 impl SessionSlot {
     pub(in crate::listeners::kafka) fn new(account: Account) -> SessionSlot {
         SessionSlot { account, session: None }
     }
 
-    /// Starts, continues or closes the session. Afterwards `request` lists all partitions to read. Fails with Kafka's error code.
+    /// Starts, continues or closes the session. Fails with Kafka's error code.
     pub(super) fn open(
         &mut self,
         request: &mut FetchRequest,
@@ -88,8 +142,8 @@ impl SessionSlot {
         if request.session_epoch != INITIAL_EPOCH {
             return Ok(FetchKind::Sessionless);
         }
-        let mut session =
-            Session { id: new_id(), epoch: 1, uses_topic_ids, partitions: Vec::new(), memory: None };
+
+        let mut session = Session { id: new_id(), epoch: 1, uses_topic_ids, ..Session::default() };
         session.update(&request.topics);
         // A request that names a partition twice gets no session, because its response does so too.
         let count: usize = request.topics.iter().map(|topic| topic.partitions.len()).sum();
@@ -109,20 +163,64 @@ impl SessionSlot {
         if session.uses_topic_ids != uses_topic_ids {
             return Err(FETCH_SESSION_TOPIC_ID_ERROR);
         }
+
         session.epoch = session.epoch.checked_add(1).unwrap_or(1);
-        session.update(&request.topics);
-        let forgotten = request.forgotten_topics_data.iter().flat_map(|topic| {
-            topic.partitions.iter().map(move |index| (*index, &topic.topic, topic.topic_id))
-        });
-        let forgotten: BTreeSet<_> = forgotten.collect();
-        session.partitions.retain(|partition| !forgotten.contains(&partition.key()));
+        session.update(&std::mem::take(&mut request.topics));
+        for forgotten in &request.forgotten_topics_data {
+            let topic = topic_key(&forgotten.topic, forgotten.topic_id);
+            for index in &forgotten.partitions {
+                session.forget(&PartitionKey { index: *index, topic: Arc::clone(&topic) });
+            }
+        }
+
         if !session.reserve(&self.account) {
             self.session = None;
             return Err(FETCH_SESSION_ID_NOT_FOUND);
         }
-        request.topics = session.requested_topics();
         let closed = self.session.take_if(|session| session.partitions.is_empty());
         Ok(if closed.is_some() { FetchKind::Sessionless } else { FetchKind::Incremental })
+    }
+
+    pub(super) fn partition_count(&self) -> usize {
+        self.session.as_ref().map_or(0, |session| session.partitions.len())
+    }
+
+    /// Makes all partitions active, unless the conditions are known and the same as before.
+    pub(super) fn set_conditions(&mut self, conditions: Option<ReadConditions>) {
+        let Some(session) = &mut self.session else { return };
+        if conditions.is_some() && conditions == session.conditions {
+            return;
+        }
+
+        session.conditions = conditions;
+        session.resolved.clear();
+        for (key, partition) in &mut session.partitions {
+            partition.id = None;
+            session.active.insert(partition.turn, key.clone());
+        }
+    }
+
+    /// Makes the changed partitions active, and returns those that were idle.
+    pub(super) fn activate(&mut self, changed: &[TopicPartition]) -> Vec<FetchTopic> {
+        let Some(session) = &mut self.session else { return Vec::new() };
+        let mut activated = Vec::new();
+        for key in changed.iter().filter_map(|id| session.resolved.get(id)) {
+            let partition = &session.partitions[key];
+            if session.active.insert(partition.turn, key.clone()).is_none() {
+                partition.push_request(key, &mut activated);
+            }
+        }
+        activated
+    }
+
+    /// Returns the active partitions as a full request would list them.
+    pub(super) fn active_topics(&self) -> Vec<FetchTopic> {
+        let Some(session) = &self.session else { return Vec::new() };
+        let mut topics = Vec::new();
+        for key in session.active.values() {
+            session.partitions[key].push_request(key, &mut topics);
+        }
+        topics
     }
 
     /// Stores the reported offsets, and drops unchanged partitions from an incremental response. Returns its session id.
@@ -132,28 +230,17 @@ impl SessionSlot {
         topics: &mut Vec<FetchTopic>,
         parts: &mut Vec<Vec<PartitionRead<'_>>>,
     ) -> i32 {
-        let Some(session) = self.session.as_mut().filter(|_| kind != FetchKind::Sessionless) else {
+        let (Some(session), FetchKind::Full | FetchKind::Incremental) = (&mut self.session, kind) else {
             return NO_SESSION;
         };
-        let mut known = std::mem::take(&mut session.partitions).into_iter();
-        let mut served = Vec::new();
-        session.partitions.reserve_exact(known.len());
-        for parts in parts.iter_mut() {
+        assert_eq!(topics.len(), parts.len());
+        for (topic, parts) in topics.iter().zip(parts.iter_mut()) {
+            let topic = topic_key(&topic.topic, topic.topic_id);
             parts.retain(|part| {
-                let mut partition =
-                    known.next().expect("the request lists the session's partitions in order");
-                let offsets = (part.error == errors::NONE).then_some((
-                    part.log_start,
-                    part.last_stable_offset,
-                    part.high_watermark,
-                ));
-                let is_unchanged = offsets.is_some() && offsets == partition.reported;
-                partition.reported = offsets;
-                (if part.len > 0 { &mut served } else { &mut session.partitions }).push(partition);
-                !is_unchanged || part.len > 0 || part.preferred.is_some()
+                session.on_read(&PartitionKey { index: part.index, topic: Arc::clone(&topic) }, part)
             });
         }
-        session.partitions.extend(served);
+
         if kind == FetchKind::Incremental {
             let mut has_changed = parts.iter().map(|parts| !parts.is_empty());
             topics.retain(|_| has_changed.next() == Some(true));
@@ -164,38 +251,73 @@ impl SessionSlot {
 }
 
 impl Session {
-    /// Changes the listed partitions, and appends the new ones in their order. The last mention of a partition counts.
+    /// Changes or adds the listed partitions, and makes them active. The last mention of a partition counts.
     fn update(&mut self, topics: &[FetchTopic]) {
-        let mut listed = Vec::new();
-        for topic in topics.iter().filter(|topic| !topic.partitions.is_empty()) {
-            // The name is copied, because it is a slice of the whole request.
-            let shared = Arc::new((TopicName(str_bytes(&topic.topic)), topic.topic_id));
-            listed.extend(topic.partitions.iter().map(|request| SessionPartition {
-                topic: Arc::clone(&shared),
-                index: request.partition,
-                fetch_offset: request.fetch_offset,
-                leader_epoch: request.current_leader_epoch,
-                bytes_max: request.partition_max_bytes,
-                reported: None,
-            }));
-        }
-        let positions: BTreeMap<_, _> = listed.iter().map(SessionPartition::key).zip(0..).collect();
-        let mut is_new = vec![false; listed.len()];
-        positions.values().for_each(|position: &usize| is_new[*position] = true);
-        for partition in &mut self.partitions {
-            if let Some(position) = positions.get(&partition.key()).copied() {
-                is_new[position] = false;
-                *partition = SessionPartition { reported: partition.reported, ..listed[position].clone() };
+        for listed in topics.iter().filter(|topic| !topic.partitions.is_empty()) {
+            let topic = topic_key(&listed.topic, listed.topic_id);
+            for request in &listed.partitions {
+                let entry = self
+                    .partitions
+                    .entry(PartitionKey { index: request.partition, topic: Arc::clone(&topic) });
+                let key = entry.key().clone();
+                let partition = entry.or_insert_with(|| {
+                    self.needed_bytes += key.needed_bytes();
+                    self.last_turn += 1;
+                    SessionPartition { turn: self.last_turn, ..SessionPartition::default() }
+                });
+
+                partition.fetch_offset = request.fetch_offset;
+                partition.leader_epoch = request.current_leader_epoch;
+                partition.bytes_max = request.partition_max_bytes;
+                self.active.insert(partition.turn, key);
             }
         }
-        self.partitions.extend(
-            listed.into_iter().zip(is_new).filter_map(|(partition, is_new)| is_new.then_some(partition)),
-        );
+    }
+
+    fn forget(&mut self, key: &PartitionKey) {
+        let Some(partition) = self.partitions.remove(key) else { return };
+        self.needed_bytes -= key.needed_bytes();
+        self.active.remove(&partition.turn);
+        if let Some(id) = partition.id {
+            self.resolved.remove(&id);
+        }
+    }
+
+    /// Applies the result of a read. Returns whether the response must list the partition.
+    fn on_read(&mut self, key: &PartitionKey, part: &PartitionRead<'_>) -> bool {
+        let partition = self.partitions.get_mut(key).expect("a fetch reads only its session's partitions");
+        let key = self.active.remove(&partition.turn).expect("a fetch reads only active partitions");
+        if part.len > 0 {
+            self.last_turn += 1;
+            partition.turn = self.last_turn;
+        }
+
+        // If the metadata changed during the fetch, a key and an id may not match one to one. Such a partition stays active.
+        let idle = part.idle_at(partition.fetch_offset);
+        if let Some(id) = idle
+            && partition.id.is_none()
+            && !self.resolved.contains_key(&id)
+        {
+            partition.id = Some(id);
+            self.resolved.insert(id, key.clone());
+        }
+        if idle.is_none() || idle != partition.id {
+            self.active.insert(partition.turn, key);
+        }
+
+        let offsets = (part.error == errors::NONE).then_some((
+            part.log_start,
+            part.last_stable_offset,
+            part.high_watermark,
+        ));
+        let is_unchanged = offsets.is_some() && offsets == partition.reported;
+        partition.reported = offsets;
+        !is_unchanged || part.len > 0 || part.preferred.is_some()
     }
 
     /// Adjusts the reservation to the partitions. Returns `false` if they do not fit.
     fn reserve(&mut self, account: &Account) -> bool {
-        let needed = self.partitions.iter().map(|partition| PARTITION_BYTES + partition.topic.0.len()).sum();
+        let needed = self.needed_bytes;
         if self.memory.as_ref().is_none_or(|(_, reserved)| *reserved != needed) {
             // The old reservation must not count against the new one.
             self.memory = None;
@@ -204,27 +326,36 @@ impl Session {
         }
         self.memory.is_some()
     }
+}
 
-    /// Returns the partitions as a full request would list them.
-    fn requested_topics(&self) -> Vec<FetchTopic> {
-        let topics = self.partitions.chunk_by(|a, b| a.topic == b.topic).map(|run| {
-            let partitions = run.iter().map(|partition| {
-                FetchPartition::default()
-                    .with_partition(partition.index)
-                    .with_fetch_offset(partition.fetch_offset)
-                    .with_current_leader_epoch(partition.leader_epoch)
-                    .with_partition_max_bytes(partition.bytes_max)
-            });
-            let (name, id) = (*run[0].topic).clone();
-            FetchTopic::default().with_topic(name).with_topic_id(id).with_partitions(partitions.collect())
-        });
-        topics.collect()
+impl PartitionKey {
+    fn needed_bytes(&self) -> usize {
+        PARTITION_BYTES + self.topic.0.len()
     }
 }
 
 impl SessionPartition {
-    /// The index comes first, because it is the cheapest field to compare.
-    fn key(&self) -> (i32, &TopicName, Uuid) {
-        (self.index, &self.topic.0, self.topic.1)
+    fn push_request(&self, key: &PartitionKey, topics: &mut Vec<FetchTopic>) {
+        let request = FetchPartition::default()
+            .with_partition(key.index)
+            .with_fetch_offset(self.fetch_offset)
+            .with_current_leader_epoch(self.leader_epoch)
+            .with_partition_max_bytes(self.bytes_max);
+
+        let (name, id) = &*key.topic;
+        match topics.last_mut() {
+            Some(last) if last.topic == *name && last.topic_id == *id => last.partitions.push(request),
+            _ => topics.push(
+                FetchTopic::default()
+                    .with_topic(name.clone())
+                    .with_topic_id(*id)
+                    .with_partitions(vec![request]),
+            ),
+        }
     }
+}
+
+/// The name is copied, because it is a slice of the whole request.
+fn topic_key(name: &TopicName, id: Uuid) -> Arc<(TopicName, Uuid)> {
+    Arc::new((TopicName(str_bytes(name)), id))
 }

@@ -10,6 +10,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use quire_protocol::TopicPartition;
 use quire_protocol::quota::QuotaKind;
+use tokio::task::coop::unconstrained;
 
 use crate::handlers::authorized::ReadablePartition;
 use crate::handlers::caller::Caller;
@@ -44,13 +45,15 @@ impl FetchState {
         throttle
     }
 
-    /// Clears the state once most of it concerns partitions that are no longer fetched.
-    pub(super) fn shrink_to(&mut self, partitions: usize) {
-        if self.watched.len().max(self.ahead.len()) > 2 * partitions + SPARE_PARTITIONS {
+    /// Clears the state once most of it concerns partitions that are no longer fetched. Returns whether it did.
+    pub(super) fn shrink_to(&mut self, partitions: usize) -> bool {
+        let is_oversized = self.watched.len().max(self.ahead.len()) > 2 * partitions + SPARE_PARTITIONS;
+        if is_oversized {
             let mut cursors = std::mem::take(&mut self.cursors);
             cursors.retain(|_, cursor| !cursor.is_expired());
             *self = FetchState { cursors, throttle: self.throttle.take(), ..FetchState::default() };
         }
+        is_oversized
     }
 
     /// Subscribes to the partition's next change. Call before reading its state, so that no change is missed.
@@ -69,8 +72,17 @@ impl FetchState {
     /// Waits for a change and returns the changed partitions in order. Stops watching them. Cancel-safe.
     pub(super) async fn wait_for_changes(&mut self) -> Vec<TopicPartition> {
         let Some(first) = self.changes.next().await else { return std::future::pending().await };
-        let mut changed = vec![first];
-        changed.extend(std::iter::from_fn(|| self.changes.next().now_or_never().flatten()));
+        self.collect_changes(vec![first])
+    }
+
+    /// Like [`FetchState::wait_for_changes`], but returns at once.
+    pub(super) fn take_changes(&mut self) -> Vec<TopicPartition> {
+        self.collect_changes(Vec::new())
+    }
+
+    fn collect_changes(&mut self, mut changed: Vec<TopicPartition>) -> Vec<TopicPartition> {
+        // The task's budget would hide changes, and a fetch must see every record that was acknowledged before it.
+        changed.extend(std::iter::from_fn(|| unconstrained(self.changes.next()).now_or_never().flatten()));
         changed.iter().for_each(|id| _ = self.watched.remove(id));
         changed.sort_unstable();
         changed
