@@ -4,7 +4,6 @@
 //! say how long a record has waited. So the coordinator asks the partitions' leaders, and reports one figure for each group and topic.
 
 mod leaders;
-mod retained;
 mod starts;
 
 use std::cmp::Reverse;
@@ -22,7 +21,6 @@ use tokio::time::{Instant, timeout};
 use super::context::Context;
 use leaders::Backlogs;
 pub(crate) use leaders::serve;
-pub(super) use retained::{find_later_starts, finished_from};
 pub(crate) use starts::find_starts;
 
 /// How long a scrape waits for a new measurement before it reports the previous one.
@@ -108,20 +106,14 @@ fn measure(context: &Context) -> impl Future<Output = Arc<[TopicLag]>> + use<> {
     let now = context.clock.now().timestamp;
     async move {
         let groups = coordinators.committed_offsets(usize::MAX).await;
-        let (positions, mut groups) = blocking(move || {
+        let (positions, groups) = blocking(move || {
             let all = groups.iter().flat_map(|group| &group.offsets).copied();
             let starts = groups.iter().flat_map(|group| &group.uncommitted).map(|id| (*id, Offset::ZERO));
             (leaders::positions_by_leader(all.chain(starts), &image), groups)
         })
         .await;
         let found = leaders::fetch_backlogs(&peers, positions).await;
-        let backlogs = blocking(move || Backlogs::from_iter(found.into_iter().flatten())).await;
-        for group in &mut groups {
-            if !group.finished.is_empty() {
-                retained::recount_finished(&coordinators, group, &backlogs).await;
-            }
-        }
-        blocking(move || summarize(&groups, &backlogs, now).into()).await
+        blocking(move || summarize(&groups, &found.into_iter().flatten().collect(), now).into()).await
     }
 }
 

@@ -20,11 +20,8 @@ pub(crate) async fn measure_lags(
     states: &BTreeMap<TopicPartition, ShareRecord>,
 ) -> BTreeMap<TopicPartition, u64> {
     let ends = group_lag::fetch_high_watermarks(&caller.context, states.keys().copied().collect()).await;
-    let starts = ends.keys().map(|id| (*id, states[id].state.start)).collect();
-    let later = Box::pin(group_lag::find_later_starts(&caller.context, starts)).await;
     let lags = states.iter().filter_map(|(id, ShareRecord { state, .. })| {
-        let first = later.get(id).copied().unwrap_or(state.start);
-        Some((*id, ends.get(id)?.since(first).saturating_sub(group_lag::finished_from(state, first))))
+        Some((*id, ends.get(id)?.since(state.start).saturating_sub(state.finished_count())))
     });
     lags.collect()
 }

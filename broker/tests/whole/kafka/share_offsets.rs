@@ -15,13 +15,12 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::{Encodable, Request};
 use quire_protocol::acl::{Operation, ResourceType};
 use quire_protocol::rpc::control::{self, request, response};
-use quire_test_support::{http_get, wait_until};
 
 use super::acls::{Setup, entry};
 use super::groups::{GROUP, connect_to_coordinator, group_id, start_with_coordinator};
 use super::records::{TOPIC, batch};
 use super::share_worker::Worker;
-use super::{Client, sharing, topic_name};
+use super::{Client, topic_name};
 use crate::support::RawClient;
 
 fn describe_request(topic: Option<&str>) -> DescribeShareGroupOffsetsRequest {
@@ -103,38 +102,6 @@ async fn lag_omits_finished_records_and_the_oldest_holder_is_reported() -> Resul
     assert_eq!((delete(&mut client).await?, delete(&mut client).await?), (0, 3));
     assert_eq!(starts(&mut client, None).await?, []);
     Ok(())
-}
-
-/// Without a worker, the stored state keeps the records that were deleted.
-#[tokio::test]
-async fn lag_omits_deleted_records_and_the_finished_ones_after_them() -> Result<()> {
-    let broker = sharing::start("").await?;
-    let mut client = connect_to_coordinator(&broker).await?;
-    client.create_topic(TOPIC, &[]).await?;
-    client.produce(batch(1, &["a", "b", "c", "d", "e", "f"])).await?;
-    assert_eq!(reset(&mut client, 0, 0).await?, 0);
-    client.share_heartbeat(0).await?;
-    let mut worker = Worker::connect(&broker, "a").await?;
-    assert_eq!(worker.acquire().await?, [(0, 5, 1)]);
-    assert_eq!(worker.acknowledge(&[(2, 4, &[1])]).await?, 0);
-
-    let admin = RawClient::connect(&broker.broker).await?;
-    let progress = async || -> Result<control::ShareProgress> {
-        let describe = request::Body::DescribeGroup(control::DescribeGroupRequest { group: GROUP.into() });
-        let response::Body::DescribeGroup(group) = admin.rpc(describe).await? else {
-            bail!("the group was not described");
-        };
-        Ok(group.share.context("not a share group")?.partitions.remove(0))
-    };
-    drop(worker);
-    wait_until("the partition is unloaded", async || Ok(progress().await?.acquired.is_none())).await?;
-    assert_eq!(client.delete_records(TOPIC, &[(0, 3)]).await?, [(0, 3)]);
-
-    assert_eq!(starts(&mut client, None).await?, [(0, 0)]);
-    wait_until("Kafka's lag", async || Ok(lag(&mut client).await? == 1)).await?;
-    let address = broker.broker.admin_address().context("it listens")?;
-    let is_lag = |line: &str| line.starts_with("quire_group_lag_records{") && line.ends_with(" 1");
-    wait_until("the metric", async || Ok(http_get(address, "/metrics", 200).await?.lines().any(is_lag))).await
 }
 
 #[tokio::test]
