@@ -87,6 +87,7 @@ async fn dispatch(choice: &ClusterChoice, command: Command) -> Result<Exit, Fail
             | Command::Produce(_)
             | Command::Consume(_)
             | Command::Get(_)
+            | Command::Mirror(_)
     ) {
         output::set_cluster_flags(choice.shell_flags());
     }

@@ -16,7 +16,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ArchiveCheckpoint {
-    /// When it was taken, by the controller's clock.
+    /// When its last topic was taken, by the controller's clock. A restore to this time selects the checkpoint.
     pub time: Timestamp,
     /// The name of its catalog, below the archive's URL.
     pub catalog: String,

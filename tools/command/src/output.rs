@@ -231,6 +231,27 @@ pub fn shell_command(command: &str, argument: &str, flags: &str) -> String {
     bare_shell_command(command, argument, format!("{flags} {cluster}").trim())
 }
 
+/// Adds the flags of [`set_cluster_flags`] to the commands that a sentence advises, which a broker may have written.
+pub fn with_cluster_flags(sentence: &str) -> String {
+    match CLUSTER_FLAGS.get() {
+        Some(flags) if !flags.is_empty() => add_flags(sentence, flags),
+        _ => sentence.to_owned(),
+    }
+}
+
+/// An advised command follows a colon, a quote or "then", and ends at the next punctuation.
+fn add_flags(mut rest: &str, flags: &str) -> String {
+    let find = |text: &str, marks: &[&str]| marks.iter().filter_map(|mark| text.find(mark)).min();
+    let mut sentence = String::new();
+    while let Some(mark) = find(rest, &[": quire ", "'quire ", "then quire "]) {
+        let start = mark + 1;
+        let end = find(&rest[start..], &["'", ", ", "; ", ". ", " ("]).map_or(rest.len(), |len| start + len);
+        sentence += &format!("{} {flags}", &rest[..end]);
+        rest = &rest[end..];
+    }
+    sentence + rest
+}
+
 /// Returns a command with one positional argument and then `flags`. An argument that starts with a hyphen comes last, after `--`.
 pub fn bare_shell_command(command: &str, argument: &str, flags: &str) -> String {
     let quoted = shell_quote(argument);
@@ -466,6 +487,18 @@ mod tests {
         #[test]
         fn grouping_changes_no_digit(number in any::<u64>()) {
             prop_assert_eq!(thousands(number).replace(',', ""), number.to_string());
+        }
+    }
+
+    #[test]
+    fn advised_commands_get_the_clusters_flags() {
+        for expected in [
+            "to copy it: quire mirror start old a.b -F. Also missing: c",
+            "keep it with 'quire mirror promote t --force -F' (NOT_POSSIBLE)",
+            "to switch over: quire mirror compare -F, stop, then quire mirror promote --all -F",
+            "repeat it; quire mirror status shows the state",
+        ] {
+            assert_eq!(add_flags(&expected.replace(" -F", ""), "-F"), expected);
         }
     }
 }

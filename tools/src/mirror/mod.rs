@@ -14,7 +14,7 @@ use clap::{Args, Subcommand};
 use quire_client::mirror::TopicSelection;
 use quire_command::choice::ClusterChoice;
 use quire_command::failure::{Exit, Failure};
-use quire_command::output::{Palette, one_line, thousands};
+use quire_command::output::{Palette, one_line, thousands, with_cluster_flags};
 use quire_command::{connect, output};
 
 pub(crate) use json::SummaryJson;
@@ -72,6 +72,16 @@ impl SelectionArgs {
 /// # Errors
 /// If a request fails, or the output cannot be written.
 pub async fn run(choice: &ClusterChoice, command: &MirrorCommand) -> Result<Exit, Failure> {
+    let mut outcome = dispatch(choice, command).await;
+    if let Err(Failure::Error { what, hints, .. }) = &mut outcome {
+        for sentence in hints.iter_mut().chain([what]) {
+            *sentence = with_cluster_flags(sentence);
+        }
+    }
+    outcome
+}
+
+async fn dispatch(choice: &ClusterChoice, command: &MirrorCommand) -> Result<Exit, Failure> {
     match command {
         MirrorCommand::Check(args) => check::run(choice, args).await,
         MirrorCommand::Acls(args) => acls::run(choice, args).await,
@@ -91,12 +101,17 @@ pub async fn run(choice: &ClusterChoice, command: &MirrorCommand) -> Result<Exit
     }
 }
 
+/// Prints a note whose commands are for this cluster. Operators of mirrors have two, so the default profile may be the other one's.
+fn advise(sentence: &str) {
+    output::note(&with_cluster_flags(sentence));
+}
+
 /// Formats warnings as lines that start with `!`.
 pub(crate) fn format_warnings(warnings: impl IntoIterator<Item = String>, palette: Palette) -> String {
     format_lines(
         warnings
             .into_iter()
-            .map(|it| palette.warning(&format!("! {}", one_line(&it))).into_owned())
+            .map(|it| palette.warning(&format!("! {}", with_cluster_flags(&one_line(&it)))).into_owned())
             .collect(),
     )
 }

@@ -93,7 +93,7 @@ pub(super) async fn run(client: &Client, args: &PromoteArgs) -> Result<Exit, Fai
              quire mirror compare reports records that arrive later",
         );
     }
-    output::note("next: restart the applications with this cluster's address: quire kafka client-config");
+    super::advise("next: restart the applications with this cluster's address: quire kafka client-config");
     Ok(Exit::Done)
 }
 
@@ -161,7 +161,7 @@ async fn promote(
 /// Prints every warning, because the command cannot show them again.
 fn note_warnings(warnings: &[String]) {
     for warning in warnings {
-        output::note(&format!("{} {}", Palette::stderr().warning("warning:"), one_line(warning)));
+        super::advise(&format!("{} {}", Palette::stderr().warning("warning:"), one_line(warning)));
     }
 }
 

@@ -1,5 +1,6 @@
 //! `quire mirror return`: makes a cluster the mirror of its former standby, after saving the records that the standby lacks.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::ops::Range;
@@ -7,12 +8,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use quire_client::mirror::{StartedMirror, TopicSelection};
+use quire_client::mirror::{MirrorState, StartedMirror, TopicSelection};
 use quire_client::{Client, Error, Offset, PartitionIndex, Position};
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, Palette, counted, one_line};
 use quire_command::time;
+use quire_protocol::is_internal_topic;
 use serde_json::json;
 
 use super::{SelectionArgs, format_lines, format_warnings};
@@ -91,10 +93,41 @@ pub(super) async fn run(client: &Client, args: &ReturnArgs) -> Result<Exit, Fail
         }
     }
     report(args, &topics, &saved)?;
+    warn_of_unlisted_topics(client, args, &topics).await?;
     match topics.iter().filter(|topic| topic.error.is_some()).count() {
         0 => Ok(Exit::Done),
         failed => Err(Failure::failed(format!("{} cannot be copied", counted(failed as u64, "topic")))),
     }
+}
+
+/// Names the selected topics that the source does not list, such as one that was created just before the failover.
+async fn warn_of_unlisted_topics(
+    client: &Client,
+    args: &ReturnArgs,
+    returned: &[StartedMirror],
+) -> Result<(), Failure> {
+    if !args.topics.topics.is_empty() {
+        return Ok(());
+    }
+    let admin = client.admin();
+    let mut waiting = Waiting::new(Some(args.timeout));
+    let local = waiting.retry(async || admin.list_topics().await).await?;
+    let mirrors = waiting.retry(async || admin.describe_mirrors(&TopicSelection::All).await).await?;
+    drop(waiting);
+
+    let copying =
+        mirrors.iter().filter(|mirror| mirror.state != MirrorState::Writable).map(|mirror| &mirror.name);
+    let known = BTreeSet::from_iter(returned.iter().map(|topic| &topic.topic).chain(copying));
+    let prefix = args.topics.prefix.as_deref().unwrap_or_default();
+    let unlisted = local
+        .iter()
+        .map(|topic| &topic.name)
+        .filter(|name| name.starts_with(prefix) && !is_internal_topic(name) && !known.contains(name));
+    let warnings = unlisted.map(|name| {
+        format!("{name}: {} does not list it, so it stays writable here, without a copy", args.source)
+    });
+    let _ = io::stderr().write_all(format_warnings(warnings, Palette::stderr()).as_bytes());
+    Ok(())
 }
 
 /// A trim or retention at the source may have deleted records that this cluster still has.
@@ -248,7 +281,7 @@ fn report(args: &ReturnArgs, topics: &[StartedMirror], saved: &[Saved]) -> Resul
         format_warnings(errors.chain(losses), Palette::stdout())
     ))?;
     if copying > 0 {
-        output::note("next: quire mirror status --wait");
+        super::advise("next: quire mirror status --wait");
     }
     Ok(())
 }

@@ -77,7 +77,7 @@ pub(super) async fn run(client: &Client, args: &StartArgs) -> Result<Exit, Failu
                 "new topics get mirrors by themselves, and deletions at a Quire source are followed",
             );
         }
-        output::note("next: quire mirror status --wait");
+        super::advise("next: quire mirror status --wait");
     }
     let errors = by_text(started.iter().filter_map(|it| Some((it.error.as_ref()?, &it.topic))));
     match (started.len() - running.len(), errors.as_slice()) {

@@ -55,7 +55,7 @@ pub(super) async fn run(client: &Client, args: &StatusArgs) -> Result<Exit, Fail
     if args.output.json {
         topics.iter().try_for_each(|topic| json::print_topic(topic, &topic.group_offsets_warnings))?;
     } else if topics.is_empty() {
-        output::note("no mirrors yet   next: quire mirror check SOURCE");
+        super::advise("no mirrors yet   next: quire mirror check SOURCE");
     } else {
         let table = if args.topics.is_empty() {
             format_topics(&topics, palette)
@@ -63,7 +63,7 @@ pub(super) async fn run(client: &Client, args: &StatusArgs) -> Result<Exit, Fail
             format_partitions(&topics, palette)
         };
         output::print(&format!("{}{table}{}", format_sources(&topics), format_problems(&topics, palette)))?;
-        next_step(state).into_iter().for_each(output::note);
+        next_step(state).into_iter().for_each(super::advise);
     }
     Ok(if state == CopyState::Halted { Exit::Failed } else { Exit::Done })
 }
@@ -100,9 +100,9 @@ fn awaits_point(topic: &MirroredTopic) -> bool {
 fn next_step(state: CopyState) -> Option<&'static str> {
     match state {
         CopyState::Promoted | CopyState::Halted => None,
-        CopyState::CaughtUp => {
-            Some("to switch over: quire mirror compare, stop the applications, then quire mirror promote")
-        }
+        CopyState::CaughtUp => Some(
+            "to switch over: quire mirror compare, stop the applications, then quire mirror promote --all",
+        ),
         CopyState::Copying | CopyState::Promoting => Some("to follow it: quire mirror status --wait"),
         CopyState::Returning => Some("to finish the return, repeat: quire mirror return"),
         CopyState::Retrying => Some("to test the source: quire mirror check SOURCE"),

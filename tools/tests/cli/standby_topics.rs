@@ -96,7 +96,8 @@ fn a_purge_names_the_standby_which_can_still_undelete_the_topic() {
 
     standby.run("mirror start old --all --no-follow");
     create(&primary, "ignored", "new");
-    standby.await_output("mirror status", "quire mirror start old ignored");
+    standby
+        .await_output("mirror status", "quire mirror start old ignored --profile broker/client-profile.toml");
 }
 
 #[test]
@@ -105,9 +106,11 @@ fn a_return_takes_the_selection_over() {
     fail_over(&mut primary, &standby);
     standby.run("topic delete replaced deleted --yes");
     create(&standby, "replaced", "new");
+    create(&primary, "uncopied", "old");
     let (lines, notes) = primary.output("mirror return old --all --save lost --yes --json", 0);
     assert_eq!(lines.matches("\"deleted\":true").count(), 2, "{lines}");
-    assert_contains(&notes, &["deleted: deleted, as at old"]);
+    assert_contains(&notes, &["deleted: deleted, as at old", "uncopied: old does not list it"]);
+    assert_eq!(notes.matches("does not list it").count(), 1, "{notes}");
 
     create(&standby, "invoices", "new");
     primary.await_output("consume invoices", "new");

@@ -127,7 +127,8 @@ impl Checkpoints {
         let Some(cut) = &catalog.cut else { return };
         let open = cut.partitions.values().flat_map(|it| &it.open).map(|it| it.producer.id);
         let response = CheckpointState {
-            time_ms: cut.time.0,
+            // `--at` selects by this time. That of the oldest topic would select the previous restore point.
+            time_ms: catalog.time.0,
             catalog: catalog.name(),
             topics: cut.partitions.keys().filter(|id| id.partition.0 == 0).count() as u32,
             partitions: cut.partitions.len() as u32,
@@ -285,4 +286,24 @@ fn no_controller() -> RequestError {
 
 fn not_enabled() -> RequestError {
     RequestError::new(ErrorCode::NotPossible, "the archive is not enabled; run: quire archive enable")
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_protocol::cut::Cut;
+    use quire_protocol::{Timestamp, TopicId};
+
+    use super::*;
+
+    #[test]
+    fn a_checkpoint_with_several_times_reports_the_one_that_selects_it() {
+        let later = [(TopicId([1; 16]), Timestamp(1_200))].into();
+        let cut = Cut { time: Timestamp(1_000), later, ..Cut::default() };
+        let mut catalog = Catalog { cut: Some(cut), written_at: Timestamp(1_500), ..Catalog::default() };
+        catalog.succeed(Some(&Catalog::default()), Timestamp(0), None);
+
+        let checkpoints = Checkpoints::default();
+        checkpoints.on_checked(1, &catalog);
+        assert_eq!([checkpoints.progress.borrow().response.time_ms, catalog.time.0], [1_200; 2]);
+    }
 }

@@ -54,7 +54,7 @@ pub(super) async fn run(choice: &ClusterChoice, args: &CheckArgs) -> Result<Exit
         false => output::print(&findings.render(Palette::stdout())),
     };
     let next = if problems == 0 { "   next: quire mirror start" } else { "" };
-    output::note(&format!("{}, {}{next}", counted(problems, "problem"), counted(warnings, "warning")));
+    super::advise(&format!("{}, {}{next}", counted(problems, "problem"), counted(warnings, "warning")));
     if problems == 0 { printed.map(|()| Exit::Done) } else { Ok(Exit::Failed) }
 }
 
