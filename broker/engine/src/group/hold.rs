@@ -264,6 +264,9 @@ impl GroupUpdate<'_> {
                 Some(_) if reset.is_skip && previous[&partition] >= position => {}
                 Some(start) if self.state().is_share() => self.store_share_start(partition, start),
                 None if self.state().is_share() => self.put_share(partition, None),
+                Some(_) if *reset.by == *UNDELETION_PRINCIPAL && previous[&partition] == position => {
+                    self.renew_offset(partition)
+                }
                 Some(offset) => self.store_offset(partition, CommittedOffset::at(offset, self.now)),
                 None => self.remove_offset(partition),
             }

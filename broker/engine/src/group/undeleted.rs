@@ -122,6 +122,19 @@ impl Group {
 }
 
 impl GroupUpdate<'_> {
+    /// Commits the stored offset again. It keeps its metadata, and on a mirror the source's offset can still replace it.
+    pub(super) fn renew_offset(&mut self, partition: TopicPartition) {
+        let known = &self.state().offsets[&partition];
+        let topics = &self.groups.topics;
+        let is_before_return = topics.is_before_return(partition.topic, known.committed_at);
+        let value = CommittedOffset {
+            metadata: known.metadata.clone(),
+            is_copied: topics.is_copying(partition.topic) && (known.is_copied || is_before_return),
+            ..CommittedOffset::at(known.offset, self.now)
+        };
+        self.store_offset(partition, value);
+    }
+
     /// Commits the log start of each partition without an offset. A member that starts at the log end would otherwise skip the records
     /// that arrive before it has the partition again.
     fn init_missing_offsets(&mut self, topic: &Topic, undeletion: &Undeletion) {
