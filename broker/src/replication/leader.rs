@@ -23,8 +23,6 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 const WRITE_BUFFER_BYTES: usize = 1024 * 1024;
-/// Frames up to this length are copied, because quinn searches its list of chunks for each packet.
-const COPIED_BYTES_MAX: usize = 4096;
 
 #[derive(Debug, thiserror::Error)]
 enum StreamEnd {
@@ -186,7 +184,7 @@ impl<'a> StreamSender<'a> {
         message.encode(&mut self.copied);
         self.bytes += self.copied.len() - before + frame_bytes;
 
-        if frame_bytes <= COPIED_BYTES_MAX {
+        if frame_bytes <= quire_transport::COPIED_BYTES_MAX {
             frames.iter().for_each(|bytes| self.copied.extend_from_slice(bytes));
         } else {
             self.seal_copied();

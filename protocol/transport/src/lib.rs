@@ -31,7 +31,7 @@ pub use ciphers::provider;
 pub use congestion::{AdaptiveTcpStream, CongestionControl};
 pub use connection::Connection;
 pub use endpoint::endpoint;
-pub use pieces::pieces;
+pub use pieces::{COPIED_BYTES_MAX, pieces};
 #[cfg(all(feature = "ring", not(feature = "aws-lc-rs")))]
 pub use ring_provider::provider;
 pub use socket::{enlarge_buffer, socket};

@@ -11,6 +11,10 @@ use tokio::sync::Notify;
 
 /// The pacer's shortest sleep. Records due within it are released together.
 const SLEEP_MIN: Duration = Duration::from_micros(50);
+/// Records that linger are released together for up to this long, because a wake-up for each takes processor time from the brokers.
+/// The delay counts as latency.
+const SLEEP_MIN_WITH_LINGER: Duration = Duration::from_millis(1);
+const SLEEPS_PER_LINGER: u32 = 5;
 /// How late the kernel may wake the pacer.
 #[cfg(target_os = "linux")]
 const TIMER_SLACK_NS: std::num::NonZeroU64 = std::num::NonZeroU64::MIN;
@@ -43,12 +47,18 @@ pub struct Pacer {
 
 impl Pacer {
     /// Starts pacing `schedule` from `start`, with one gate per producer.
-    pub fn start(schedule: Schedule, start: Instant, gates: Vec<Arc<DueSignal>>) -> Result<Pacer, Failure> {
+    pub fn start(
+        schedule: Schedule,
+        start: Instant,
+        linger: Duration,
+        gates: Vec<Arc<DueSignal>>,
+    ) -> Result<Pacer, Failure> {
+        let sleep_min = (linger / SLEEPS_PER_LINGER).clamp(SLEEP_MIN, SLEEP_MIN_WITH_LINGER);
         let is_over = Arc::new(AtomicBool::new(false));
         let over = Arc::clone(&is_over);
         let thread = Builder::new()
             .name("pacer".into())
-            .spawn(move || run_pacer(schedule, start, &gates, &over))
+            .spawn(move || run_pacer(schedule, start, sleep_min, &gates, &over))
             .map_err(|error| Failure::failed(format!("cannot start the pacing thread: {error}")))?;
         Ok(Pacer { is_over, thread: Some(thread) })
     }
@@ -64,7 +74,13 @@ impl Drop for Pacer {
     }
 }
 
-fn run_pacer(schedule: Schedule, start: Instant, gates: &[Arc<DueSignal>], is_over: &AtomicBool) {
+fn run_pacer(
+    schedule: Schedule,
+    start: Instant,
+    sleep_min: Duration,
+    gates: &[Arc<DueSignal>],
+    is_over: &AtomicBool,
+) {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::thread::set_current_timer_slack(Some(TIMER_SLACK_NS)) {
         tracing::debug!(%error, "cannot reduce the timer slack");
@@ -81,6 +97,6 @@ fn run_pacer(schedule: Schedule, start: Instant, gates: &[Arc<DueSignal>], is_ov
         }
         signalled = due;
         let pause = schedule.next_after(elapsed).saturating_sub(start.elapsed());
-        std::thread::park_timeout(pause.max(SLEEP_MIN));
+        std::thread::park_timeout(pause.max(sleep_min));
     }
 }

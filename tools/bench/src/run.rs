@@ -279,7 +279,8 @@ impl Bench<'_> {
         };
         let schedule = Schedule::new(rate, count);
         let gates: Vec<_> = (0..count).map(|_| Arc::new(DueSignal::default())).collect();
-        let _pacer = Pacer::start(schedule, self.clock.to_instant(start_ns), gates.clone())?;
+        let _pacer =
+            Pacer::start(schedule, self.clock.to_instant(start_ns), self.plan.linger, gates.clone())?;
         let length = length.or(self.plan.duration);
         let part = |number: u32| {
             let records = match length {

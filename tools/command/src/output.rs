@@ -246,7 +246,14 @@ fn add_flags(mut rest: &str, flags: &str) -> String {
     while let Some(mark) = find(rest, &[": quire ", "'quire ", "then quire "]) {
         let start = mark + 1;
         let end = find(&rest[start..], &["'", ", ", "; ", ". ", " ("]).map_or(rest.len(), |len| start + len);
-        sentence += &format!("{} {flags}", &rest[..end]);
+        sentence += &rest[..end];
+        // Commands that set a cluster up, such as `quire dev`, give the flags another meaning.
+        let command = &rest[start..end];
+        if find(command, &["quire mirror ", "quire topic ", "quire kafka "]).is_some()
+            && !rest[start..].contains(flags)
+        {
+            sentence += &format!(" {flags}");
+        }
         rest = &rest[end..];
     }
     sentence + rest
@@ -497,8 +504,10 @@ mod tests {
             "keep it with 'quire mirror promote t --force -F' (NOT_POSSIBLE)",
             "to switch over: quire mirror compare -F, stop, then quire mirror promote --all -F",
             "repeat it; quire mirror status shows the state",
+            "start one with 'quire dev'",
         ] {
             assert_eq!(add_flags(&expected.replace(" -F", ""), "-F"), expected);
+            assert_eq!(add_flags(expected, "-F"), expected);
         }
     }
 }

@@ -93,7 +93,9 @@ pub(super) async fn run(client: &Client, args: &ReturnArgs) -> Result<Exit, Fail
         }
     }
     report(args, &topics, &saved)?;
-    warn_of_unlisted_topics(client, args, &topics).await?;
+    if let Err(Failure::Error { what, .. }) = warn_of_unlisted_topics(client, args, &topics).await {
+        output::note(&format!("cannot check for topics that only this cluster has: {what}"));
+    }
     match topics.iter().filter(|topic| topic.error.is_some()).count() {
         0 => Ok(Exit::Done),
         failed => Err(Failure::failed(format!("{} cannot be copied", counted(failed as u64, "topic")))),

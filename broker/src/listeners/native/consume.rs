@@ -24,8 +24,6 @@ use crate::handlers::reading::{Read, without_copied_flags};
 use crate::handlers::throttle::Throttle;
 
 const CREDIT_MESSAGE_LEN: usize = 8;
-/// Frames up to this length are copied behind their message, which costs less than a second chunk in the transport.
-const COPIED_BYTES_MAX: usize = 4096;
 /// One read takes at most this fraction of a second's quota, so that the streams of a quota take short turns.
 const READS_PER_SECOND: u64 = 10;
 
@@ -220,7 +218,7 @@ async fn write_response(
     memory: Option<&Account>,
 ) -> Result<(), StreamEnd> {
     let frame_bytes: usize = frames.iter().map(Bytes::len).sum();
-    let is_copied = frame_bytes <= COPIED_BYTES_MAX;
+    let is_copied = frame_bytes <= quire_transport::COPIED_BYTES_MAX;
     let mut head = Vec::with_capacity(64 + if is_copied { frame_bytes } else { 0 });
     answers.into_iter().for_each(|answer| answer.encode(&mut head));
     if is_copied {

@@ -1,6 +1,7 @@
 //! Reads fixed-size messages within their deadline, and writes error responses.
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use quire_base::budget::{Account, StallDetector, UploadError};
 use quire_protocol::ErrorCode;
 use quire_protocol::limits;
@@ -45,6 +46,14 @@ pub(super) async fn write_or_evict(
     mut chunks: &mut [Bytes],
     accounts: &[&Account],
 ) -> Result<(), StreamEnd> {
+    // Most writes complete at once, and need no timer.
+    if let Some(written) = send.write_chunks(chunks).now_or_never() {
+        chunks = &mut chunks[written.map_err(|_| StreamEnd::Gone)?.chunks..];
+    }
+    if chunks.is_empty() {
+        return Ok(());
+    }
+
     let mut pace = StallDetector::new(chunks.iter().map(Bytes::len).sum());
     while !chunks.is_empty() {
         let writing = timeout(limits::CONSUME_STALL_MAX, send.write_chunks(chunks));

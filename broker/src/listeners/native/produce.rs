@@ -207,8 +207,10 @@ impl BatchReceiver<'_> {
 
     /// Completes the prefix, and returns the batch's length.
     async fn receive_len(&self, recv: &mut RecvStream, prefix: &mut BatchPrefix) -> Result<usize, StreamEnd> {
-        message::read_short(recv, &mut prefix.bytes[prefix.filled..], "a batch").await?;
-        prefix.filled = BATCH_PREFIX_LEN;
+        if prefix.filled < BATCH_PREFIX_LEN {
+            message::read_short(recv, &mut prefix.bytes[prefix.filled..], "a batch").await?;
+            prefix.filled = BATCH_PREFIX_LEN;
+        }
         Ok(batch_len(&prefix.bytes, self.appender.partition.config().message_bytes_max)?)
     }
 

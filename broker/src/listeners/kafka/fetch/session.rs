@@ -33,7 +33,7 @@ const FETCH_SESSION_TOPIC_ID_ERROR: i16 = 106;
 pub(super) const NO_SESSION: i32 = 0;
 /// The epoch of a full request that asks for a new session.
 const INITIAL_EPOCH: i32 = 0;
-/// The memory of a partition, in its session and while it is read (bytes). The length of its topic's name is added.
+/// The memory of a partition in its session (bytes). A read briefly takes as much again. The length of its topic's name is added.
 const PARTITION_BYTES: usize = 384;
 
 /// The session of one connection, if it has one.
@@ -145,7 +145,7 @@ impl SessionSlot {
 
         let mut session = Session { id: new_id(), epoch: 1, uses_topic_ids, ..Session::default() };
         session.update(&request.topics);
-        // A request that names a partition twice gets no session, because its response does so too.
+        // A request that names a partition twice gets no session, because its response must list the partition twice.
         let count: usize = request.topics.iter().map(|topic| topic.partitions.len()).sum();
         if count == 0 || count != session.partitions.len() || !session.reserve(&self.account) {
             return Ok(FetchKind::Sessionless);
@@ -281,6 +281,7 @@ impl Session {
         if let Some(id) = partition.id {
             self.resolved.remove(&id);
         }
+        self.resolved.shrink_to(2 * self.partitions.len());
     }
 
     /// Applies the result of a read. Returns whether the response must list the partition.

@@ -81,7 +81,7 @@ impl FetchState {
     }
 
     fn collect_changes(&mut self, mut changed: Vec<TopicPartition>) -> Vec<TopicPartition> {
-        // The task's budget would hide changes, and a fetch must see every record that was acknowledged before it.
+        // The task's budget would hide changes, and a fetch that does not wait would return without their records.
         changed.extend(std::iter::from_fn(|| unconstrained(self.changes.next()).now_or_never().flatten()));
         changed.iter().for_each(|id| _ = self.watched.remove(id));
         changed.sort_unstable();
