@@ -12,7 +12,7 @@ use kafka_protocol::messages::{
 use quire_test_support::wait_until;
 
 use super::cluster::start_three_brokers;
-use super::configs::{TOPIC_RESOURCE, alter_request};
+use super::configs::{TOPIC_RESOURCE, alter_request, describe_request};
 use super::records::{TOPIC, batch};
 use super::{Client, start_connected, str_bytes, topic_name};
 
@@ -121,6 +121,21 @@ async fn an_unclean_election_leaves_a_sole_replica_that_leads_alone() -> Result<
     assert_eq!(client.topic_metadata(TOPIC).await?.partitions, before);
     let all = ElectLeadersRequest::default().with_election_type(1).with_topic_partitions(None);
     assert_eq!(client.call(2, &all).await?.replica_election_results, []);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_throttle_rate_is_listed_only_while_it_is_set() -> Result<()> {
+    let (_broker, mut client) = start_connected().await?;
+    for name in quire_engine::controller::throttles::RATE_NAMES {
+        for (broker, rate) in [("1", Some("1000")), ("1", None), ("", Some("2000")), ("", None)] {
+            assert_eq!(client.alter_broker(broker, name, rate).await?, 0);
+
+            let described = client.call(4, &describe_request((4, "1"))).await?;
+            let listed = described.results[0].configs.iter().find(|config| config.name.as_str() == name);
+            assert_eq!(listed.and_then(|config| config.value.as_deref()), rate, "{name} of {broker:?}");
+        }
+    }
     Ok(())
 }
 

@@ -60,7 +60,10 @@ pub(super) fn broker_entries(
 ) -> Result<Vec<ConfigEntry>, Failure> {
     let context = &client.caller.context;
     let (own, mut entries) = (context.identity.broker, topic_default_entries(image, &context.settings));
-    entries.extend(throttle_entries(image, Some(own).filter(|_| !name.is_empty())));
+    // Kafka lists a rate only while it is set, and tools treat a listed rate as a throttle.
+    let rates = throttle_entries(image, (!name.is_empty()).then_some(own));
+    entries.extend(rates.into_iter().filter(|entry| entry.source != SOURCE_DEFAULT));
+
     if name.is_empty() {
         entries.retain(|entry| entry.source == SOURCE_CLUSTER);
     } else if name == own.to_string() {
