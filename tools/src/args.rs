@@ -53,10 +53,10 @@ pub enum Command {
     Get(crate::get::GetArgs),
     /// play history again: as recorded, N times faster, or flat out
     Replay(Box<replay::ReplayArgs>),
-    /// create, list, describe, alter, trim, delete, reassign
+    /// create, list, describe, alter, trim, delete, undelete, reassign, elect
     #[command(subcommand)]
     Topic(topic::TopicCommand),
-    /// list, describe, explain, reset, delete
+    /// list, describe, explain, config, reset, pause, resume, delete
     #[command(subcommand)]
     Group(group::GroupCommand),
     /// list, describe, abort
@@ -66,7 +66,7 @@ pub enum Command {
     Broker(broker::BrokerArgs),
     /// kill leaders under load, then account for every record
     Drill(drill::DrillArgs),
-    /// status, token, profile, defaults, drain, remove, rebalance, elect, recover
+    /// status, ready, token, profile, authority, defaults, drain, remove, rebalance, elect, recover
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
     /// list, use, show, registry, remove

@@ -133,6 +133,24 @@ mod tests {
     }
 
     #[test]
+    fn a_summary_that_lists_subcommands_names_all_of_them() {
+        let mut lists = 0;
+        for command in Cli::command().get_subcommands() {
+            let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+            let words = Vec::from_iter(about.split([' ', ',', ':']));
+            let names = command.get_subcommands().filter(|it| !it.is_hide_set()).map(Command::get_name);
+            let (named, missing): (Vec<_>, Vec<_>) = names.partition(|name| words.contains(name));
+
+            // A sentence may use one subcommand's name as a word.
+            if named.len() > 1 {
+                assert!(missing.is_empty(), "the summary of {} omits {missing:?}", command.get_name());
+                lists += 1;
+            }
+        }
+        assert!(lists > 5, "the lists were found");
+    }
+
+    #[test]
     fn the_first_page_begins_with_where_to_start_and_fits() {
         let page = top_level_help(&Cli::command(), 100);
         assert!(page.starts_with(

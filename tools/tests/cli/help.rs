@@ -17,13 +17,14 @@ Events
   consume      read from any offset or time
   get          read the last record of one key, or its history
   replay       play history again: as recorded, N times faster, or flat out
-  topic        create, list, describe, alter, trim, delete, reassign
-  group        list, describe, explain, reset, delete
+  topic        create, list, describe, alter, trim, delete, undelete, reassign, elect
+  group        list, describe, explain, config, reset, pause, resume, delete
   transaction  list, describe, abort
 
 Operations
   broker       run a broker; found or join a cluster
-  cluster      status, token, profile, defaults, drain, remove, rebalance, elect, recover
+  cluster      status, ready, token, profile, authority, defaults, drain, remove, rebalance, elect,
+               recover
   profile      list, use, show, registry, remove
   ping         check that every broker responds
   health       check that the broker on this machine is ready
