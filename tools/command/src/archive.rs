@@ -62,10 +62,15 @@ pub async fn find_topic(admin: &Admin, topic: &TopicDescription) -> Option<Archi
     find(admin, &[&topic.name]).await.filter(|status| status.is_enabled && !status.topics.is_empty())
 }
 
-/// Warns if the topic has `remote.storage.enable` while the archive is off. The topic of a dry run does not exist.
-pub async fn warn_if_off(admin: &Admin, topic: &TopicDescription, exists: bool) {
+/// Whether the topic has `remote.storage.enable` while the archive is off. The topic of a dry run does not exist.
+pub async fn is_wanted_but_off(admin: &Admin, topic: &TopicDescription, exists: bool) -> bool {
     let name = exists.then_some(topic.name.as_str());
-    if is_on(&topic.config, ENABLE) && find(admin, name.as_slice()).await.is_some_and(|it| !it.is_enabled) {
+    is_on(&topic.config, ENABLE) && find(admin, name.as_slice()).await.is_some_and(|it| !it.is_enabled)
+}
+
+/// Warns if the archive [is wanted but off](is_wanted_but_off).
+pub async fn warn_if_off(admin: &Admin, topic: &TopicDescription, exists: bool) {
+    if is_wanted_but_off(admin, topic, exists).await {
         output::note(&format!(
             "{} is not archived, because the cluster's archive is off   next: quire archive enable",
             topic.name

@@ -260,6 +260,7 @@ async fn describe(client: &Client, args: &DescribeArgs) -> Result<(), Failure> {
         }
         if args.settings {
             output::print(&format!("\n{}", settings_table(&topic, Palette::stdout())))?;
+            archive::warn_if_off(&admin, &topic, true).await;
         }
     }
     Ok(())

@@ -1,6 +1,7 @@
 //! `quire dev --archive`, `quire archive enable` and `quire archive status`.
 
 use quire_command::output;
+use quire_protocol::topic_config::archive;
 use quire_test_support::block_until;
 use serde_json::{Value, json};
 
@@ -59,6 +60,7 @@ fn enable_lists_the_topics_and_needs_consent() {
     assert!(warns("topic create t --config remote.storage.enable=true --dry-run"));
     assert!(warns("topic create t --config remote.storage.enable=true"));
     assert!(warns("topic alter t --config local.retention.ms=1h"));
+    assert!(warns("topic describe t --settings"));
     assert!(!warns("topic create plain"));
     let (_, refused) = home.output(&words("archive enable"), 1);
     assert!(
@@ -69,4 +71,11 @@ fn enable_lists_the_topics_and_needs_consent() {
     assert_eq!(home.json(&words("archive enable --yes --json"))[0]["topics"], json!(["t"]));
     assert_eq!(status(&home)["is_enabled"], true);
     assert!(!warns("topic create u --config remote.storage.enable=true"));
+
+    assert!(!warns("topic describe t --settings"));
+    let (shown, _) = home.output(&words("topic describe t --settings"), 0);
+    let rows = Vec::from_iter(
+        shown.lines().filter(|row| row.split_whitespace().next().is_some_and(archive::is_setting)),
+    );
+    assert!(rows.len() >= 2 && rows.iter().all(|row| row.contains("set for this topic")), "{shown}");
 }

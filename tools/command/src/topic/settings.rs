@@ -31,14 +31,14 @@ pub fn is_compacted(topic: &TopicDescription) -> bool {
 
 /// Says where a setting's value comes from, or why it has no effect. The note is empty for a default.
 pub fn setting_note(topic: &TopicDescription, key: &str) -> &'static str {
-    if topic.overrides.contains_key(key) || [dead_letter::TOPIC_SETTING, DELETION_PROTECTION].contains(&key) {
+    let is_listed_only_if_set =
+        archive::is_setting(key) || [dead_letter::TOPIC_SETTING, DELETION_PROTECTION].contains(&key);
+    if topic.overrides.contains_key(key) || is_listed_only_if_set {
         "set for this topic"
     } else if key.ends_with(REQUESTED) {
         "the nearest possible value is in effect"
     } else if [inert::THROTTLED_FOLLOWERS, inert::THROTTLED_LEADERS].contains(&key) {
         "applies while brokers have a throttle rate"
-    } else if archive::is_setting(key) {
-        "applies once the cluster's archive is enabled"
     } else if inert::find(key).is_some() {
         "has no effect"
     } else {

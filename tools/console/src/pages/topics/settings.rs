@@ -6,6 +6,7 @@ use axum::extract::{Path, State};
 use maud::{Markup, html};
 use quire_client::TopicDescription;
 use quire_client::acl::{Operation, ResourceType};
+use quire_command::archive;
 use quire_command::topic::settings::{check_value, format_value, meaning, setting_note};
 use quire_protocol::is_internal_topic;
 use quire_protocol::topic_config::kafka::REQUESTED;
@@ -45,6 +46,7 @@ pub async fn page(
     );
     let is_mirror = mirrors::source_of(&context, &name).await.is_some();
     let may_resize = may_resize && !is_mirror;
+    let is_archive_off = archive::is_wanted_but_off(&context.client.admin(), &topic, true).await;
     let list = html! {
         ul.settings { @for (key, value) in &topic.config {
             (render_row(&context, &topic, (key, value), query.edit.as_deref(), may_configure))
@@ -59,6 +61,7 @@ pub async fn page(
             }
         }
         @if is_mirror { (mirrors::read_only_notice()) }
+        @if is_archive_off { p.notice { "This topic is not archived, because the cluster's archive is off." } }
         @let has_forms = may_reassign || may_resize || may_delete;
         .with-aside[has_forms] {
             (view::panel("Settings", list))
