@@ -20,13 +20,12 @@ use quire_shard::testing::{produce_request, test_batch};
 use quire_shard::{Closed, PartitionHandle, ScrubOptions, ShardMetrics, Shards, ShardsOptions};
 use quire_storage::disk::{Disk, OpenMode, Operation, SimDisk};
 use quire_storage::remove_log;
+use quire_test_support::HANG_TIMEOUT;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::timeout;
 
 use crate::raft::{self, Member, RaftMetadata, RaftMetadataOptions, Timing, Transport, TransportError};
 
-/// The timeout for anything that a test waits for.
-const TIMEOUT: Duration = Duration::from_secs(20);
 const RETENTION_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum batches in flight on one stream.
 const IN_FLIGHT_MAX: usize = 64;
@@ -71,7 +70,7 @@ async fn open_metadata(disk: &SimDisk, clock: Arc<SystemClock>) -> Arc<RaftMetad
     });
     let metadata = metadata.await.expect("a sound log");
     metadata.initialize_quorum().await.expect("it is new, or was founded before");
-    metadata.lead_if_only_voter(TIMEOUT).await;
+    metadata.lead_if_only_voter(HANG_TIMEOUT).await;
     Arc::new(metadata)
 }
 
@@ -254,13 +253,13 @@ async fn a_removal_that_failed_is_tried_again() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(TIMEOUT, failed).await.expect("the removal is tried");
+    timeout(HANG_TIMEOUT, failed).await.expect("the removal is tried");
     assert_eq!(broker.metadata.image().deleted_topics().len(), 1);
 
     disk.remove_dir(&in_the_way).expect("it is empty");
     let mut images = broker.metadata.changes();
     let confirmed = images.wait_for(|image| image.deleted_topics().len() == 0);
-    timeout(TIMEOUT, confirmed).await.expect("in time").expect("it goes on");
+    timeout(HANG_TIMEOUT, confirmed).await.expect("in time").expect("it goes on");
     assert_eq!(disk.list(&PathBuf::from("/data/topics")).expect("it is there"), Vec::<String>::new());
     broker.stop().await;
 }
@@ -316,12 +315,12 @@ async fn unopenable_log_does_not_delay_recording_the_others() {
         image.topic(topic).is_some_and(|topic| topic.expects_log_on_disk(PartitionIndex(index), BrokerId(0)))
     };
     let mut changes = broker.metadata.changes();
-    let third = timeout(TIMEOUT, changes.wait_for(|image| is_held(image, 2))).await.expect("in time");
+    let third = timeout(HANG_TIMEOUT, changes.wait_for(|image| is_held(image, 2))).await.expect("in time");
     assert!(!is_held(&third.expect("it goes on"), 1), "it is not there");
     assert_eq!(broker.find_partition(topic, 1).err(), Some(ErrorCode::StorageFailed));
 
     disk.remove(&in_the_way).expect("it is a file");
-    timeout(TIMEOUT, changes.wait_for(|image| is_held(image, 1)))
+    timeout(HANG_TIMEOUT, changes.wait_for(|image| is_held(image, 1)))
         .await
         .expect("in time")
         .expect("it goes on");

@@ -10,11 +10,11 @@ use quire_broker::{Broker, Config};
 use quire_protocol::rpc::control::{CheckInSyncRequest, request, response};
 use quire_protocol::stream::Answer;
 use quire_protocol::{Offset, TopicPartition};
-use quire_test_support::{reserve_address, wait_until};
+use quire_test_support::{HANG_TIMEOUT, reserve_address, wait_until};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-use crate::support::{RawClient, TIMEOUT, batch};
+use crate::support::{RawClient, batch};
 
 const SECRET: &str = "0123456789abcdef0123456789abcdef";
 /// Longer than a discovery round in which one member does not respond.
@@ -50,7 +50,7 @@ impl Members {
 
     async fn start_all(&self) -> Result<[Broker; 3]> {
         let [a, b, c] = [0, 1, 2].map(|member| Box::pin(self.start(member, SECRET)));
-        let started = timeout(3 * TIMEOUT, async { tokio::try_join!(a, b, c) }).await;
+        let started = timeout(HANG_TIMEOUT, async { tokio::try_join!(a, b, c) }).await;
         Ok(started.context("the members form no cluster")??.into())
     }
 }
@@ -80,7 +80,7 @@ async fn append(brokers: &[Broker], partition: TopicPartition) -> Result<Offset>
             }
         }
     };
-    timeout(TIMEOUT, appending).await.context("the partition has no leader")?
+    timeout(HANG_TIMEOUT, appending).await.context("the partition has no leader")?
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -112,7 +112,7 @@ async fn members_form_one_cluster_and_keep_their_ids_and_records_when_disks_are_
         let id = lost.id();
         lost.shutdown_without_handover().await;
         std::fs::remove_dir_all(members.data_dir(member))?;
-        let returned = timeout(TIMEOUT, members.start(member, SECRET)).await??;
+        let returned = timeout(HANG_TIMEOUT, members.start(member, SECRET)).await??;
         ensure!((returned.id(), returned.cluster_id()) == (id, cluster.as_str()));
         brokers.insert(member, returned);
         wait_for_three_voters(&brokers[2]).await?;
@@ -142,7 +142,7 @@ async fn a_first_member_without_its_disk_founds_no_second_cluster() -> Result<()
     let all = async {
         tokio::try_join!(first, Box::pin(members.start(1, SECRET)), Box::pin(members.start(2, SECRET)))
     };
-    let (first, _second, _third) = timeout(3 * TIMEOUT, all).await??;
+    let (first, _second, _third) = timeout(HANG_TIMEOUT, all).await??;
     ensure!((first.id().0, first.cluster_id()) == (1, cluster.as_str()));
     Ok(())
 }

@@ -6,6 +6,7 @@ use futures_util::StreamExt;
 use quire_client::{
     Client, ClientConfig, ConsumeError, Error, ErrorCode, Offset, PartitionLag, Position, Timestamp,
 };
+use quire_test_support::HANG_TIMEOUT;
 use quire_testing::TestBroker;
 use tokio::time::timeout;
 
@@ -138,7 +139,7 @@ async fn a_hundred_partitions_merge_by_time_within_tiny_memory() {
     producer.close().await.expect("acknowledged");
     let consumer =
         rig.client().consumer().topic("t").merge_by_time(true).memory_bytes(1).build().await.expect("built");
-    let records = timeout(Duration::from_secs(30), read_to_end(consumer)).await.expect("it never gets stuck");
+    let records = timeout(HANG_TIMEOUT, read_to_end(consumer)).await.expect("it never gets stuck");
     let times: Vec<_> = records.iter().map(|record| record.timestamp.0).collect();
     assert_eq!(times, (0..2_000).collect::<Vec<_>>());
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use quire_client::{Client, ClientConfig, Error, ErrorCode, NewTopic, Position, Profile, SendError};
-use quire_test_support::wait_within;
+use quire_test_support::{HANG_TIMEOUT, wait_within};
 use quire_testing::TestBroker;
 use tokio::time::timeout;
 
@@ -80,11 +80,7 @@ async fn a_producer_survives_its_brokers_restart_without_losing_or_reordering() 
     });
     tokio::time::sleep(Duration::from_millis(30)).await;
     rig.restart().await;
-    timeout(Duration::from_secs(30), sending)
-        .await
-        .expect("in time")
-        .expect("no panic")
-        .expect("all acknowledged");
+    timeout(HANG_TIMEOUT, sending).await.expect("in time").expect("no panic").expect("all acknowledged");
 
     let client = rig.connect().await;
     let read = record_values(&read_to_end(client.consumer().topic("t").build().await.expect("built")).await);
@@ -108,7 +104,7 @@ async fn a_consumer_continues_after_its_brokers_restart() {
     assert_eq!(first.value.as_deref(), Some(b"before".as_slice()));
     rig.restart().await;
     producer.send("t", record("after")).await.expect("acknowledged");
-    let next = timeout(Duration::from_secs(20), consumer.next()).await.expect("in time");
+    let next = timeout(HANG_TIMEOUT, consumer.next()).await.expect("in time");
     let next = next.expect("it follows").expect("a record");
     assert_eq!(next.value.as_deref(), Some(b"after".as_slice()));
 }
@@ -154,8 +150,8 @@ async fn records_are_resent_after_an_idle_timeout() {
     let lost = client.admin().list_topics().await.expect_err("nothing gets through");
     assert!(matches!(lost, Error::ConnectionLost { .. }), "{lost}");
     relay.set_cut(false);
-    let sent = timeout(Duration::from_secs(20), delivery).await.expect("in time").expect("acknowledged");
-    let arrived = timeout(Duration::from_secs(20), consumer.next()).await.expect("in time");
+    let sent = timeout(HANG_TIMEOUT, delivery).await.expect("in time").expect("acknowledged");
+    let arrived = timeout(HANG_TIMEOUT, consumer.next()).await.expect("in time");
     let arrived = arrived.expect("it follows").expect("a record");
     assert_eq!((arrived.offset, arrived.value.as_deref()), (sent.offset, Some(b"b".as_slice())));
     let [sent, retried, failed, buffered] = producer_counts(&producer);
@@ -181,7 +177,7 @@ async fn a_consumer_of_a_quiet_topic_survives_one_lost_connection_after_another(
         relay.set_cut(false);
     }
     rig.client().producer().build().send("t", record("a")).await.expect("acknowledged");
-    let next = timeout(Duration::from_secs(20), consumer.next()).await.expect("in time");
+    let next = timeout(HANG_TIMEOUT, consumer.next()).await.expect("in time");
     assert_eq!(next.expect("it follows").expect("a record").value.as_deref(), Some(b"a".as_slice()));
 }
 

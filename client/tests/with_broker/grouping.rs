@@ -8,7 +8,7 @@ use quire_client::{
     Client, ClientConfig, ConsumeError, ConsumedRecord, ErrorCode, GroupConsumer, GroupConsumerBuilder,
     GroupState, NewTopic, Offset, Position, Record, RecordAcks, TopicAlteration, TopicPartition,
 };
-use quire_test_support::wait_until;
+use quire_test_support::{HANG_TIMEOUT, wait_until};
 use quire_testing::TestBroker;
 use tokio::time::timeout;
 
@@ -528,7 +528,7 @@ async fn members_are_given_no_more_than_they_can_read() {
             }
         }
     };
-    timeout(TIMEOUT, read_all).await.expect("every partition is somebody's");
+    timeout(HANG_TIMEOUT, read_all).await.expect("every partition is somebody's");
 }
 
 /// Workers finish records in any order.

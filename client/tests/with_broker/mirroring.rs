@@ -4,12 +4,12 @@ use quire_broker::mirror_source::SourceSettings;
 use quire_broker::{Broker, Config};
 use quire_client::mirror::{MirrorState, StartOptions, TopicSelection};
 use quire_client::{Acl, AclOperation, Client, ErrorCode, NewTopic, Offset, Profile};
-use quire_test_support::wait_until;
+use quire_test_support::{HANG_TIMEOUT, wait_until};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
 use crate::grouping::member_builder;
-use crate::support::{TIMEOUT, connect, record};
+use crate::support::{connect, record};
 
 /// A source named `old` with the topics `t`, of one record, and `u`; and a broker without topics.
 struct TwoClusters {
@@ -100,7 +100,7 @@ async fn consumer_at_the_source_delays_the_promotion_of_every_topic() {
     let clusters = TwoClusters::start().await;
     let (admin, all) = (clusters.mirror.admin(), TopicSelection::All);
     let mut member = member_builder(&clusters.source, "billing").build().expect("settings that hold");
-    timeout(TIMEOUT, member.next()).await.expect("in time").expect("a record");
+    timeout(HANG_TIMEOUT, member.next()).await.expect("in time").expect("a record");
     clusters.mirror_all().await;
     let described = async || admin.describe_mirrors(&all).await.expect("described");
     wait_until("both are copied", async || described().await.iter().all(|it| it.partitions[0].is_caught_up))

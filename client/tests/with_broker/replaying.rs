@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use quire_client::{Client, ConsumeError, Header, Position, Record, Replay, ReplayBuilder, Speed, Timestamp};
+use quire_test_support::HANG_TIMEOUT;
 use quire_testing::TestBroker;
 use tokio::time::timeout;
 
@@ -29,7 +30,7 @@ fn replay_builder(rig: &TestBroker) -> ReplayBuilder {
 
 async fn collect_timestamps(mut replay: Replay) -> Vec<i64> {
     let mut times = Vec::new();
-    while let Some(record) = timeout(Duration::from_secs(30), replay.next()).await.expect("it goes on") {
+    while let Some(record) = timeout(HANG_TIMEOUT, replay.next()).await.expect("it goes on") {
         times.push(record.expect("a record").timestamp.0);
     }
     times
@@ -121,9 +122,7 @@ async fn a_hundred_partitions_replay_within_tiny_memory_though_one_is_idle_and_o
     producer.close().await.expect("acknowledged");
     let mut replay = replay_builder(&rig).speed(Speed::FlatOut).memory_bytes(1).build().await.expect("built");
     let (mut times, mut held_max) = (Vec::new(), 0);
-    while let Some(record) =
-        timeout(Duration::from_secs(30), replay.next()).await.expect("it never gets stuck")
-    {
+    while let Some(record) = timeout(HANG_TIMEOUT, replay.next()).await.expect("it never gets stuck") {
         times.push(record.expect("a record").timestamp.0);
         held_max = held_max.max(replay.buffered_bytes());
     }

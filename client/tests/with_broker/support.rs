@@ -17,6 +17,7 @@ use tempfile::TempDir;
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 
+/// Ends a wait before a session or a retry times out. A wait that only guards against a hang takes `HANG_TIMEOUT`.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A broker on the test's own runtime. Unlike `quire_testing::TestBroker` it exposes the [`Broker`], so a test can configure it, or

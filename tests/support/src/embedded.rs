@@ -10,7 +10,7 @@ use quire_broker::config::{FirstStart, HostPort};
 use quire_broker::{Broker, Builder, Config, StartError};
 use tempfile::TempDir;
 
-use crate::poll::TIMEOUT;
+use crate::poll::HANG_TIMEOUT;
 use crate::reserve_address;
 
 /// Running brokers in this process. The broker at index 0 has id 1, and created the cluster.
@@ -57,7 +57,7 @@ impl EmbeddedCluster {
                 },
             };
             let dir = tempfile::tempdir()?;
-            let started = tokio::time::timeout(TIMEOUT, start(index, dir.path(), first_start)).await;
+            let started = tokio::time::timeout(HANG_TIMEOUT, start(index, dir.path(), first_start)).await;
             cluster.brokers.push(started.with_context(|| format!("broker {} does not start", index + 1))??);
             cluster.dirs.push(dir);
         }

@@ -14,6 +14,6 @@ pub use files::copy_all;
 pub use fixtures::{fixture_archive, unpack_fixture};
 pub use http::http_get;
 pub use noise::{is_machine_noise, without_machine_noise};
-pub use poll::{Attempt, Retry, block_until, eventually, wait_until, wait_within};
+pub use poll::{Attempt, HANG_TIMEOUT, Retry, block_until, eventually, wait_until, wait_within};
 pub use quire_drill::ports::reserve_address;
 pub use quire_drill::relay;

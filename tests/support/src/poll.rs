@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Error, Result, anyhow};
 
-/// Only a failing test waits this long.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+/// The deadline of a wait that only guards against a hang. Only a failing test waits this long, even on a busy machine.
+pub const HANG_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The result of one poll. `true` and `Some` end the wait, and a timeout panics.
 /// Inside a `Result`, an error ends the wait too, and a timeout is an error.
@@ -25,12 +25,12 @@ pub trait Attempt {
 /// An attempt whose error is a reason to poll again. A timeout reports the last one.
 pub struct Retry<T>(pub Result<T>);
 
-/// Polls for up to a minute.
+/// Polls for up to [`HANG_TIMEOUT`].
 pub async fn wait_until<A: Attempt>(what: &str, attempt: impl AsyncFnMut() -> A) -> A::Output {
-    wait_within(TIMEOUT, what, attempt).await
+    wait_within(HANG_TIMEOUT, what, attempt).await
 }
 
-/// Retries every error for up to a minute.
+/// Retries every error for up to [`HANG_TIMEOUT`].
 pub async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
     wait_until("an attempt succeeds", async || Ok(Retry(attempt().await))).await
 }
@@ -61,7 +61,7 @@ pub fn block_until<A: Attempt>(what: &str, mut attempt: impl FnMut() -> A) -> A:
     loop {
         match attempt().check() {
             Ok(output) => return output,
-            Err(_) if started.elapsed() < TIMEOUT => std::thread::sleep(pause(started)),
+            Err(_) if started.elapsed() < HANG_TIMEOUT => std::thread::sleep(pause(started)),
             Err(reason) => return A::time_out(reason.context(format!("timed out: {what}"))),
         }
     }

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use quire_archive::{Bucket, S3Credentials, S3Options};
 use tempfile::TempDir;
 
-use crate::poll::TIMEOUT;
+use crate::poll::HANG_TIMEOUT;
 use crate::{Retry, block_until, reserve_address};
 
 const KEY_ID: &str = "quire-test";
@@ -109,7 +109,7 @@ impl Drop for S3Server {
 
 fn check_health(address: SocketAddr) -> Result<()> {
     let (mut stream, mut response) = (TcpStream::connect(address)?, String::new());
-    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.set_read_timeout(Some(HANG_TIMEOUT))?;
     stream.write_all(b"GET /minio/health/cluster HTTP/1.0\r\n\r\n")?;
     stream.read_to_string(&mut response)?;
     ensure!(response.split(' ').nth(1) == Some("200"), "{response}");

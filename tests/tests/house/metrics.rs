@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 use quire_broker::config::{BucketUrl, HostPort};
@@ -14,14 +13,12 @@ use quire_client::mirror::{StartOptions, TopicSelection};
 use quire_client::quota::{QuotaChange, QuotaEntity, QuotaKind};
 use quire_client::{Acl, AclOperation, Client, NewTopic, Record};
 use quire_protocol::{Offset, PartitionIndex, TopicId, TopicPartition};
-use quire_test_support::{EmbeddedCluster, Retry, http_get, wait_until};
+use quire_test_support::{EmbeddedCluster, HANG_TIMEOUT, Retry, http_get, wait_until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::generated::{assert_generated, manual_pages, read, table};
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 struct Metric {
@@ -37,7 +34,7 @@ struct Metric {
 async fn the_manual_has_each_metric() -> Result<()> {
     let any_port = Some(SocketAddr::from(([127, 0, 0, 1], 0)));
     let mut cluster = EmbeddedCluster::start(3, |_, builder| builder.admin(any_port).kafka(any_port)).await?;
-    let client = timeout(TIMEOUT, exercise_cluster(&cluster.brokers[0])).await??;
+    let client = timeout(HANG_TIMEOUT, exercise_cluster(&cluster.brokers[0])).await??;
     let _limited = Client::connect_with(client.admin().create_user("limited").await?).await?;
     client
         .admin()
@@ -52,9 +49,9 @@ async fn the_manual_has_each_metric() -> Result<()> {
 
     cluster.brokers.push(mirror);
     let restored = tempfile::tempdir()?;
-    cluster.brokers.push(timeout(TIMEOUT, start_with_hanging_transaction(restored.path())).await??);
+    cluster.brokers.push(timeout(HANG_TIMEOUT, start_with_hanging_transaction(restored.path())).await??);
     let queue = tempfile::tempdir()?;
-    cluster.brokers.push(timeout(TIMEOUT, start_with_given_up_record(queue.path())).await??);
+    cluster.brokers.push(timeout(HANG_TIMEOUT, start_with_given_up_record(queue.path())).await??);
 
     let mut metrics = BTreeMap::<String, Metric>::new();
     wait_until("each metric has a series", async || {

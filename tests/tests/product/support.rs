@@ -8,12 +8,12 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use quire::drill::cluster::{Cluster, ClusterSetup};
 use quire_client::{Client, PartitionDescription};
-use quire_test_support::{Attempt, eventually};
+use quire_test_support::{Attempt, HANG_TIMEOUT, eventually};
 use quire_tests::load::{self, ProducerControl, SendLog, TOPIC};
 use quire_tests::process::quire_binary;
 use tokio::task::JoinHandle;
 
-pub const TIMEOUT: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = HANG_TIMEOUT;
 
 /// Broker processes under a load of numbered records.
 pub struct LoadedCluster {

@@ -3,8 +3,8 @@
 use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::os::unix::net::UnixDatagram;
-use std::time::Duration;
 
+use quire_test_support::HANG_TIMEOUT;
 use rustix::process::Signal;
 
 use crate::support::{ChildProcess, Dev, Home, path, text};
@@ -25,7 +25,7 @@ fn broker_notifies_systemd_and_drains_on_sigterm() {
     let home = Home::new();
     let socket_path = home.path().join("notify");
     let socket = UnixDatagram::bind(&socket_path).expect("a socket in a temporary folder");
-    socket.set_read_timeout(Some(Duration::from_secs(30))).expect("a timeout is allowed");
+    socket.set_read_timeout(Some(HANG_TIMEOUT)).expect("a timeout is allowed");
     let broker = home
         .spawn_with(&["broker", "--config", path(&write_config(&home))], &[("NOTIFY_SOCKET", &socket_path)]);
     // A slow start reports its progress first.

@@ -2,10 +2,10 @@
 
 use std::io::{BufRead, BufReader, Lines};
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use quire_client::{Client, Profile, Record};
-use quire_test_support::block_until;
+use quire_test_support::{HANG_TIMEOUT, block_until};
 use rustix::process::Signal;
 
 use crate::dev_console::{Browser, assert_responds};
@@ -16,7 +16,7 @@ fn events_until(lines: &mut Lines<BufReader<TcpStream>>, last: &str) -> String {
     let (mut events, started) = (String::new(), Instant::now());
     while !events.contains(last) {
         // A stream that keeps sending never reaches its read timeout.
-        assert!(started.elapsed() < Duration::from_secs(60), "no {last:?} in {events}");
+        assert!(started.elapsed() < HANG_TIMEOUT, "no {last:?} in {events}");
         let line = lines.next().and_then(Result::ok);
         events.push_str(&line.unwrap_or_else(|| panic!("no {last:?} in {events}")));
     }
@@ -96,7 +96,7 @@ fn readers_stop_at_an_open_transaction_and_name_it() {
     let browser = Browser::sign_in(&dev);
     let stream = |path: &str| {
         let stream = browser.send("GET", path, "");
-        stream.set_read_timeout(Some(Duration::from_secs(30))).expect("it is open");
+        stream.set_read_timeout(Some(HANG_TIMEOUT)).expect("it is open");
         BufReader::new(stream).lines()
     };
     events_until(&mut stream("/group/stream?name=g"), "quire transaction abort billing-1");

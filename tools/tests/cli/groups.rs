@@ -1,7 +1,8 @@
 //! `quire group` and `quire consume --group`
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
+use quire_test_support::HANG_TIMEOUT;
 use rustix::process::Signal;
 
 use crate::support::{ChildProcess, Dev, ignores_signal, text, words};
@@ -211,7 +212,7 @@ fn member_with_full_stdout_commits_and_stops() {
     }
     let committed =
         || home.json(&["group", "describe", "g", "--json"])[0]["partitions"][0]["committed"].as_u64();
-    let end = Instant::now() + Duration::from_secs(30);
+    let end = Instant::now() + HANG_TIMEOUT;
     while committed().is_none_or(|committed| committed == 0) {
         assert!(Instant::now() < end, "nothing is committed while the output is full");
     }

@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use quire_test_support::{block_until, http_get, wait_until};
+use quire_test_support::{HANG_TIMEOUT, block_until, http_get, wait_until};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::support::{ChildProcess, Dev, Home, numbered, path, words};
@@ -14,7 +14,7 @@ const API_VERSIONS_KEY: u8 = 18;
 
 fn connect(dev: &Dev) -> TcpStream {
     let stream = TcpStream::connect(dev.ready["kafka"].as_str().expect("it says where")).expect("it listens");
-    stream.set_read_timeout(Some(Duration::from_secs(60))).expect("it is not zero");
+    stream.set_read_timeout(Some(HANG_TIMEOUT)).expect("it is not zero");
     stream
 }
 

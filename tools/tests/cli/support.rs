@@ -5,13 +5,10 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStderr, ChildStdout, Command, Output, Stdio};
-use std::time::Duration;
 
-use quire_test_support::{block_until, is_machine_noise, without_machine_noise};
+use quire_test_support::{HANG_TIMEOUT, block_until, is_machine_noise, without_machine_noise};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct Home(tempfile::TempDir);
 
@@ -44,7 +41,7 @@ impl Home {
     /// Returns a `quire` command to run to completion.
     pub fn quire(&self, args: &[&str]) -> assert_cmd::Command {
         let mut command = assert_cmd::Command::new(env!("CARGO_BIN_EXE_quire"));
-        command.args(args).envs(self.environment()).timeout(TIMEOUT);
+        command.args(args).envs(self.environment()).timeout(HANG_TIMEOUT);
         command.env_remove("QUIRE_PROFILE").env_remove("RUST_LOG").env_remove("NOTIFY_SOCKET");
         command.env_remove("QUIRE_SCHEMA_REGISTRY");
         command

@@ -4,9 +4,9 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, Stdio};
 use std::sync::mpsc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use quire_test_support::block_until;
+use quire_test_support::{HANG_TIMEOUT, block_until};
 use rustix::fs::{Mode, OFlags};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{LocalModes, Winsize, tcgetattr, tcsetwinsize};
@@ -103,7 +103,7 @@ impl Terminal {
 
     /// Waits until `text` appears after the previous match.
     pub fn wait_for_text(&mut self, text: &str) {
-        let deadline = Instant::now() + Duration::from_secs(30);
+        let deadline = Instant::now() + HANG_TIMEOUT;
         loop {
             if let Some(at) = self.screen.find(text) {
                 self.screen.drain(..at + text.len());

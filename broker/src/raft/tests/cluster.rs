@@ -12,6 +12,7 @@ use quire_engine::controller::{Image, RegisterBroker, Request};
 use quire_protocol::{BrokerId, ErrorCode};
 use quire_shard::metadata_log::{Metadata, ProposeError};
 use quire_storage::disk::Fault;
+use quire_test_support::HANG_TIMEOUT;
 
 use super::mesh::{Cluster, Host, Mesh, create_request, create_with_retries, registration, test_timing};
 use crate::coordinator::topic;
@@ -326,7 +327,7 @@ async fn isolated_leader_rejects_heartbeats() {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(20), accepted).await.expect("there is a quorum");
+        tokio::time::timeout(HANG_TIMEOUT, accepted).await.expect("there is a quorum");
     };
     // The controller is the broker that founded the cluster, unless the machine was busy.
     let cut = cluster.wait_for_controller(&[0, 1, 2]).await;
@@ -417,6 +418,6 @@ async fn nodes_have_the_address_that_their_broker_registered_with() {
             metrics.changed().await.expect("the node runs");
         }
     };
-    tokio::time::timeout(Duration::from_secs(20), is_known).await.expect("its address is known in time");
+    tokio::time::timeout(HANG_TIMEOUT, is_known).await.expect("its address is known in time");
     assert!(node.has_one_voter());
 }

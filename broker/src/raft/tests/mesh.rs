@@ -13,6 +13,7 @@ use quire_protocol::{BrokerId, limits};
 use quire_shard::clock::SystemClock;
 use quire_shard::metadata_log::{Metadata, ProposeError};
 use quire_storage::disk::{CrashOptions, SimDisk, Survival};
+use quire_test_support::HANG_TIMEOUT;
 
 use super::delayed_disk::{Delayed, SyncDelay};
 use crate::raft::{
@@ -231,7 +232,7 @@ impl Cluster {
     }
 
     pub(super) async fn wait_until(&self, what: &str, mut is_so: impl FnMut() -> bool) {
-        let end = Instant::now() + Duration::from_secs(20);
+        let end = Instant::now() + HANG_TIMEOUT;
         while !is_so() {
             if Instant::now() > end {
                 let quorums: Vec<_> = self.nodes.iter().map(|node| node.quorum()).collect();

@@ -9,7 +9,7 @@ use super::mesh::{Cluster, create_request, create_with_retries, test_timing};
 
 const SLOW_SYNC: Duration = Duration::from_millis(400);
 /// A sync that lasts until the test ends it.
-const HUNG_SYNC: Duration = Duration::from_secs(60);
+const HUNG_SYNC: Duration = quire_test_support::HANG_TIMEOUT.saturating_mul(2);
 
 /// Returns a cluster and the positions of its controller and its two followers.
 async fn settled_cluster(seed: u64) -> (Cluster, [usize; 3]) {

@@ -21,6 +21,7 @@ use quire_shard::testing::{SharedMetadata, produce_request, test_batch, test_bro
 use quire_shard::{PartitionHandle, ProduceReply, ProduceRequest, ScrubOptions, Shards, ShardsOptions};
 use quire_storage::Residency;
 use quire_storage::disk::{CrashOptions, Disk, SimDisk};
+use quire_test_support::HANG_TIMEOUT;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
@@ -210,7 +211,7 @@ impl Cluster {
                 sleep(Duration::from_millis(5)).await;
             }
         };
-        timeout(TIMEOUT, found).await.expect("there is a leader")
+        timeout(HANG_TIMEOUT, found).await.expect("there is a leader")
     }
 
     async fn wait_until(&self, what: &str, mut is_so: impl FnMut(&Cluster) -> bool) {

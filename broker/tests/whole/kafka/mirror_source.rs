@@ -10,11 +10,12 @@ use kafka_protocol::messages::{FindCoordinatorRequest, OffsetCommitRequest};
 use quire_broker::Config;
 use quire_broker::mirror_source::{FetchLimits, GroupOffset, OffsetSpec, Source};
 use quire_protocol::Offset;
+use quire_test_support::HANG_TIMEOUT;
 
 use super::logins::start_with_sections;
 use super::records::{TOPIC, batch};
 use super::{start_with_topic, str_bytes};
-use crate::support::{TIMEOUT, TestBroker};
+use crate::support::TestBroker;
 
 /// In `options`, `@` stands for a folder with the authority and an administrator's certificate and key.
 fn source(broker: &TestBroker, options: &str) -> Result<Source> {
@@ -118,7 +119,7 @@ async fn source_reads_records_settings_and_group_offsets() -> Result<()> {
         while client.call(8, &commit).await?.topics[0].partitions[0].error_code != 0 {}
         anyhow::Ok(())
     };
-    tokio::time::timeout(TIMEOUT, committing).await??;
+    tokio::time::timeout(HANG_TIMEOUT, committing).await??;
     let groups = source.groups(&metadata).await.groups;
     let expected = [Ok(vec![GroupOffset {
         topic: TOPIC.into(),

@@ -41,10 +41,11 @@ mod undeletion;
 
 use anyhow::{Context, Result, ensure};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use kafka_protocol::messages::{CreateTopicsRequest, metadata_response::MetadataResponseTopic};
+use kafka_protocol::messages::{ApiKey, CreateTopicsRequest, metadata_response::MetadataResponseTopic};
 use kafka_protocol::messages::{MetadataRequest, TopicName, create_topics_request};
 use kafka_protocol::protocol::{Decodable, HeaderVersion, Request, StrBytes};
 use quire_broker::Broker;
+use quire_test_support::HANG_TIMEOUT;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -89,7 +90,19 @@ impl Client {
     async fn call<Q: Request>(&mut self, version: i16, request: &Q) -> Result<Q::Response> {
         self.send(version, request).await?;
         let response = self.read::<Q>(version);
-        timeout(TIMEOUT, response).await.with_context(|| format!("request {} is not answered", Q::KEY))?
+
+        // Tests check that these requests do not wait for a timer: that of a long poll, a rebalance, a quota or a stalled client.
+        let prompt = [
+            ApiKey::Produce,
+            ApiKey::Fetch,
+            ApiKey::ShareFetch,
+            ApiKey::Metadata,
+            ApiKey::ApiVersions,
+            ApiKey::JoinGroup,
+            ApiKey::SyncGroup,
+        ];
+        let limit = if prompt.map(|key| key as i16).contains(&Q::KEY) { TIMEOUT } else { HANG_TIMEOUT };
+        timeout(limit, response).await.with_context(|| format!("request {} is not answered", Q::KEY))?
     }
 
     async fn send<Q: Request>(&mut self, version: i16, request: &Q) -> Result<()> {

@@ -26,7 +26,7 @@ use rustls::crypto::aws_lc_rs;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
-/// A test that waits this long for anything has failed.
+/// Ends a wait before the broker's timers of 30 s can. A wait that only guards against a hang takes `HANG_TIMEOUT`.
 pub const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A broker on loopback, with its temporary data directory.
