@@ -29,6 +29,25 @@ fn no_code_exists_only_without_the_mutants() {
     assert_eq!(unchecked.map(|file| file.path).collect::<Vec<_>>(), [""; 0]);
 }
 
+/// The step `cli-tests` runs one binary, and takes each test's name from the line below its reason.
+#[test]
+fn the_gate_finds_the_longer_tests_of_the_command_line() {
+    let mut found = 0;
+    for file in rust_files("") {
+        for (line, next) in file.text.lines().zip(file.text.lines().skip(1)) {
+            if line.trim_start().starts_with("#[ignore") && line.contains("cli-tests") {
+                assert!(
+                    file.path.starts_with("tools/tests/cli/") && next.contains("fn "),
+                    "{}: {next}",
+                    file.path
+                );
+                found += 1;
+            }
+        }
+    }
+    assert!(found > 5, "the tests were found");
+}
+
 /// A renamed test would leave the gate unnoticed.
 #[test]
 fn the_tests_that_the_gate_names_exist() {

@@ -76,6 +76,7 @@ fn an_older_copy_leaves_the_bucket_alone_until_it_is_recovered() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn the_status_reports_damage_that_a_read_has_met() {
     let bucket = Home::new();
     let first = start(&bucket);
@@ -156,6 +157,7 @@ fn a_restore_can_be_repeated_and_its_cluster_restored_again() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn a_missing_object_stops_only_its_topic_and_a_deleted_topic_stays_deleted() {
     let bucket = Home::new();
     let lost = start(&bucket);
@@ -190,6 +192,7 @@ fn a_missing_object_stops_only_its_topic_and_a_deleted_topic_stays_deleted() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn a_restore_names_the_groups_whose_unread_records_were_trimmed() {
     let bucket = Home::new();
     let dev = start(&bucket);

@@ -13,6 +13,7 @@ fn has_frames(path: &Path) -> bool {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn records_stay_without_copying_until_retention_or_deletion() {
     let bucket = Home::new();
     let dev = Dev::start_in(Home::new(), &["--ephemeral", "--archive", path(bucket.path())]);

@@ -12,6 +12,7 @@ fn status(home: &Home) -> Value {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn status_follows_uploads_an_outage_and_a_trim_without_the_bucket() {
     let home = Home::new();
     let [bucket, away] = ["bucket", "away"].map(|name| home.path().join(name));

@@ -127,6 +127,7 @@ fn mixed_produces_while_reading_prefill() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn every_group_reads_every_record_of_many_topics() {
     let layout = ["--topics", "5", "--partitions", "2", "--producers", "2", "--keys", "99"];
     let flags = ["end-to-end", "--groups", "2", "--consumers", "3", "--verify"];
@@ -144,6 +145,7 @@ fn every_group_reads_every_record_of_many_topics() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn consumers_share_out_topics_and_skip_the_records_that_fill_the_retention() {
     let flags = ["end-to-end", "--topics", "3", "--consumers", "2", "--prefill", "500"];
     let report = bench(&Home::new(), &[&flags[..], &["--config", "retention.bytes=1000000000"]].concat());
@@ -152,6 +154,7 @@ fn consumers_share_out_topics_and_skip_the_records_that_fill_the_retention() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn several_producers_keys_sizes_and_a_compression_are_all_checked() {
     for cipher in ["aes-256-gcm", "chacha20-poly1305"] {
         let flags =
@@ -195,6 +198,7 @@ fn a_matrix_is_a_report_for_each_combination_and_one_table() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn matrix_continues_after_failed_combination() {
     let dev = Dev::start();
     let page = dev.home.path().join("page.html");
@@ -224,6 +228,7 @@ fn three_replicas_are_measured_on_a_cluster_of_three_brokers() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn prints_progress_table_and_html_report() {
     let home = Home::new();
     let page = home.path().join("page.html");
@@ -245,6 +250,7 @@ fn prints_progress_table_and_html_report() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn a_running_broker_is_loaded_and_left_as_it_was() {
     let dev = Dev::start();
     let admin = dev.ready["admin"].as_str().expect("it has one").to_owned();
@@ -290,6 +296,7 @@ fn conflicting_flags_are_rejected_with_hint() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn own_brokers_are_loaded_over_the_chosen_transport() {
     for transport in ["quic", "tcp"] {
         let report = bench(&Home::new(), &["end-to-end", "--transport", transport]);
@@ -328,6 +335,7 @@ fn missing_data_folder_is_reported() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn ctrl_c_stops_benchmark_and_cleans_up() {
     let home = Home::new();
     let flags = ["bench", "produce", "--duration", "60s", "--rate", "100", "--no-page-cache-warm-up"];
@@ -340,6 +348,7 @@ fn ctrl_c_stops_benchmark_and_cleans_up() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn interrupted_matrix_prints_partial_results() {
     let home = Home::new();
     let flags =
@@ -358,6 +367,7 @@ fn interrupted_matrix_prints_partial_results() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn broker_exits_when_benchmark_is_killed() {
     let home = Home::new();
     let flags = ["bench", "produce", "--duration", "60s", "--rate", "100", "--no-page-cache-warm-up"];

@@ -49,6 +49,7 @@ fn profile_address_count(home: &Home, broker: u32) -> usize {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn profile_lists_all_brokers_for_failover() {
     let mut three = ThreeBrokers::start();
     // Each broker adds later brokers to the profile in its data directory.

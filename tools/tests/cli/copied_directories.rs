@@ -69,6 +69,7 @@ fn a_power_loss_and_a_snapshot_are_reported_and_a_killed_process_is_not() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn a_copy_leaves_the_archive_of_a_stopped_original_alone_until_it_is_enabled() {
     let [bucket, original, copy] = [(); 3].map(|()| Home::new());
     let dev = start(&original, &bucket, "1");
@@ -104,6 +105,7 @@ fn a_copy_leaves_the_archive_of_a_stopped_original_alone_until_it_is_enabled() {
 
 /// Regression: the original said "all well" after a snapshot of it had purged a topic from the archive.
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn the_original_reports_that_a_snapshot_has_changed_its_archive() {
     for (command, report) in
         [("topic delete t --purge", "has changed the archive"), ("produce t", "has taken its archive over")]
@@ -157,6 +159,7 @@ fn one_copy_among_original_brokers_uploads_and_three_copies_do_not() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn a_copy_reports_that_transactions_may_be_partial_and_a_restart_does_not() {
     const WARNING: &str = "transactions that ran during the backup may be partial";
     let mut site = Site::start(None);

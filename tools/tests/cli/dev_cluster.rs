@@ -50,6 +50,7 @@ fn ephemeral_cluster_starts_ready_and_leaves_no_data() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn a_broker_grows_into_a_cluster_that_restarts_on_its_data_and_does_not_shrink() {
     let dev = Dev::start_in(Home::new(), &[]);
     dev.create_topic("orders", "3");
@@ -92,6 +93,7 @@ fn a_broker_grows_into_a_cluster_that_restarts_on_its_data_and_does_not_shrink()
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn the_directory_of_a_removed_broker_is_named_and_can_be_deleted() {
     let dev = Dev::start_in(Home::new(), &["--brokers", "3"]);
     let removed = brokers(&dev)[2]["data"].as_str().expect("a path").to_owned();

@@ -105,6 +105,7 @@ fn drills_a_standalone_broker() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn transfers_stay_whole_when_their_coordinator_is_killed() {
     let home = Home::new();
     let args = ["drill", "--transactions", "--duration", "4s", "--rate", "600", "--seed", "7", "--json"];

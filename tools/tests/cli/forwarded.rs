@@ -141,6 +141,7 @@ fn standalone_broker_works_whole() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn cluster_is_administered_and_unreachable_brokers_are_named() {
     let hidden = HiddenCluster::start(3);
     let profile = hidden.forward(1, "127.0.0.1");

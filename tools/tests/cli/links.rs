@@ -10,6 +10,7 @@ use crate::support::{text, words};
 use crate::three::ThreeBrokers;
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn status_names_a_broken_link_until_it_is_repaired() {
     let three = ThreeBrokers::start_with_relays();
     three.home.stdout(&["topic", "create", "t", "--partitions", "6", "--replicas", "3"]);
@@ -27,6 +28,7 @@ fn status_names_a_broken_link_until_it_is_repaired() {
 
 /// Regression: a creation waited only for the responding broker, so the next request could reach one that lacked the topic.
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn new_partitions_are_open_on_a_distant_replica() {
     let three = ThreeBrokers::start_with_relays();
     let controller = three.status(1)["controller"].as_u64().expect("there is one") as u32;

@@ -12,6 +12,7 @@ use crate::site::{Site, assert_contains};
 use crate::support::{Home, numbered, path, text};
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn archived_mirror_follows_the_sources_log_start() {
     let a = Site::start(None);
     a.admit_mirrors();
@@ -78,6 +79,7 @@ fn planned_move_keeps_records_and_groups_along_a_chain() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn mirror_follows_its_sources_settings_or_halts() {
     let (a, b) = Site::pair();
     a.run("topic create table --partitions 1 --config cleanup.policy=compact");
@@ -99,6 +101,7 @@ fn mirror_follows_its_sources_settings_or_halts() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn promotion_refuses_a_copy_that_outgrew_its_retention_bytes() {
     let (a, b) = Site::pair();
     b.run("mirror start old t");
@@ -121,6 +124,7 @@ fn promotion_refuses_a_copy_that_outgrew_its_retention_bytes() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn promotion_of_all_names_new_and_deleted_topics() {
     let (a, b) = Site::pair();
     a.run("topic create scratch --partitions 1");
@@ -150,6 +154,7 @@ fn promotion_of_all_names_new_and_deleted_topics() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn start_refuses_a_source_that_is_too_old() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut site = Site { broker: None, home: Home::new(), kafka: String::new() };
@@ -199,6 +204,7 @@ fn serve_old_source(mut socket: TcpStream) -> io::Result<()> {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn forced_promotion_aborts_an_open_transaction_and_compare_finds_it() {
     let (a, b) = Site::pair();
     a.run("topic create table --partitions 1 --config cleanup.policy=compact");
@@ -246,6 +252,7 @@ fn forced_promotion_aborts_an_open_transaction_and_compare_finds_it() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn changes_during_an_outage_halt_or_extend_the_mirror() {
     let (a, mut b) = Site::pair();
     a.run("topic create replaced --partitions 1");
@@ -345,6 +352,7 @@ fn check_names_what_is_missing_and_acls_are_copied_once() {
 
 /// A relay stands for the broker's own address, which is not known before it starts.
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn cluster_does_not_mirror_itself() {
     let relay = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let mut site = Site { broker: None, home: Home::new(), kafka: String::new() };

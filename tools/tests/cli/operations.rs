@@ -172,6 +172,7 @@ fn restarted_broker_regains_leadership() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn rebalance_plans_then_empties_a_broker() {
     let mut three = ThreeBrokers::start();
     let home = &three.home;

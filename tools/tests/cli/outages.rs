@@ -31,6 +31,7 @@ pub fn expect_connections_closed(dev: &Dev) {
 
 /// Regression: `/readyz` returned 200 during catch-up, so stopping the next broker blocked all writes.
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn the_next_broker_may_stop_only_once_the_last_one_is_in_sync() {
     let mut three = ThreeBrokers::start();
     three.home.stdout(&["topic", "create", "single", "--replicas", "1"]);
@@ -87,6 +88,7 @@ fn cluster_ready_waits_for_brokers_that_do_not_listen_yet() {
 
 /// Regression: these commands failed with an unknown outcome when their request was forwarded to a controller that had just failed.
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn repeatable_topic_changes_survive_the_loss_of_the_controller() {
     let mut three = ThreeBrokers::start();
     three.home.stdout(&words("topic create t --replicas 3"));
@@ -129,6 +131,7 @@ fn end_offsets_of_a_broker_that_is_cut_off_come_with_a_warning() {
 
 /// Regression: the status showed the isolated broker's stale metadata, in which it still led.
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn commands_are_not_misled_by_a_broker_that_is_cut_off() {
     let three = ThreeBrokers::start_with_relays();
     three.home.stdout(&["topic", "create", "t", "--partitions", "3", "--replicas", "3"]);
@@ -150,6 +153,7 @@ fn commands_are_not_misled_by_a_broker_that_is_cut_off() {
 
 /// Regression: each command waited two seconds for the fenced broker.
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn no_command_waits_for_a_fenced_broker() {
     let mut three = ThreeBrokers::start();
     three.home.stdout(&["topic", "create", "t", "--partitions", "3", "--replicas", "3"]);
@@ -175,6 +179,7 @@ fn no_command_waits_for_a_fenced_broker() {
 
 /// Regression: a command waited for the handshake with the old coordinator to time out.
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn a_client_stops_connecting_to_a_broker_that_is_fenced_meanwhile() {
     let mut three = ThreeBrokers::start();
     three.home.stdout(&["topic", "create", "t", "--replicas", "3"]);
@@ -199,6 +204,7 @@ fn a_client_stops_connecting_to_a_broker_that_is_fenced_meanwhile() {
 
 /// QUIC drains a connection for a multiple of its round trip, and the first round trip included the broker's pause.
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn a_command_ends_at_once_after_a_slow_handshake_and_the_broker_notices() {
     let dev = Dev::with_topic("t");
     let time_to_exit = || {

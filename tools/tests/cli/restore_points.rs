@@ -43,6 +43,7 @@ fn committed(dev: &Dev, group: &str) -> Value {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn a_job_without_transactions_goes_back_to_the_time_of_the_oldest_topic() {
     let bucket = Home::new();
     let mut lost = start_archiving(&bucket, None);
@@ -77,6 +78,7 @@ fn a_job_without_transactions_goes_back_to_the_time_of_the_oldest_topic() {
 
 /// A mirror of a mirror gets no restore points, like a mirror of Kafka.
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn without_a_restore_point_a_restore_and_a_forced_promotion_warn_of_torn_transactions() {
     let (first, second) = Site::pair();
     for topic in ["debits", "credits"] {
@@ -103,6 +105,7 @@ fn without_a_restore_point_a_restore_and_a_forced_promotion_warn_of_torn_transac
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn a_broker_removes_the_objects_of_a_restore_that_its_stop_has_interrupted() {
     let bucket = Home::new();
     let mut site = start_archiving(&bucket, None);
@@ -142,6 +145,7 @@ fn a_broker_removes_the_objects_of_a_restore_that_its_stop_has_interrupted() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn a_restored_mirror_has_whole_transactions_and_the_offsets_that_belong_to_them() {
     const TOPICS: [&str; 4] = ["debits", "credits", "t", "out"];
     let primary = Site::start(None);
@@ -179,6 +183,7 @@ fn a_restored_mirror_has_whole_transactions_and_the_offsets_that_belong_to_them(
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn a_restored_mirror_aborts_the_transaction_that_was_open_at_its_point() {
     let primary = Site::start(None);
     primary.admit_mirrors();
@@ -221,6 +226,7 @@ fn a_restored_mirror_aborts_the_transaction_that_was_open_at_its_point() {
 
 /// A restored cluster has its history only in the archive.
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn a_return_saves_only_the_aborted_records_among_the_archived_ones() {
     let bucket = Home::new();
     let mut primary = start_archiving(&bucket, None);

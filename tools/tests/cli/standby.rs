@@ -98,6 +98,7 @@ fn failover_keeps_transactions_whole_and_the_return_saves_the_lost_ones() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn a_failover_drops_the_transactions_of_a_topic_that_has_no_mirror_yet() {
     let (mut primary, standby) = Site::pair();
     for topic in ["debits", "credits"] {
@@ -123,6 +124,7 @@ fn a_failover_drops_the_transactions_of_a_topic_that_has_no_mirror_yet() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn a_failover_waits_for_a_job_that_already_runs_on_the_standby() {
     let (mut primary, standby) = Site::pair();
     let runtime = Runtime::new().expect("a runtime");
@@ -158,6 +160,7 @@ fn a_failover_waits_for_a_job_that_already_runs_on_the_standby() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn keep_all_keeps_the_records_after_the_point_and_says_what_may_be_torn() {
     let (_primary, standby) = fail_with_one_topic_behind();
     let (_, warnings) = standby.output("mirror promote --all --force --keep-all --yes", 0);
@@ -166,6 +169,7 @@ fn keep_all_keeps_the_records_after_the_point_and_says_what_may_be_torn() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn a_forced_promotion_names_the_compacted_topics_that_are_behind() {
     let (primary, standby) = Site::pair();
     primary.run("topic create state --partitions 1 -c cleanup.policy=compact");
@@ -177,6 +181,7 @@ fn a_forced_promotion_names_the_compacted_topics_that_are_behind() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn a_share_group_continues_at_its_start_offset_with_its_settings() {
     let (mut primary, standby) = Site::pair();
     primary.run("acl add anonymous describe-configs --all-groups");
@@ -191,6 +196,7 @@ fn a_share_group_continues_at_its_start_offset_with_its_settings() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn a_topic_that_the_source_did_not_copy_from_here_cannot_return() {
     let (_source, site) = Site::pair();
     site.run("topic create t --partitions 1");
@@ -202,6 +208,7 @@ fn a_topic_that_the_source_did_not_copy_from_here_cannot_return() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn a_return_reports_the_lost_records_that_it_can_no_longer_save() {
     let (mut primary, standby) = Site::pair();
     primary.produce("t", 0..4);
@@ -222,6 +229,7 @@ fn a_return_reports_the_lost_records_that_it_can_no_longer_save() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn a_share_group_loses_a_copied_setting_and_keeps_its_own() {
     let (primary, standby) = Site::pair();
     primary.run("acl add anonymous describe-configs --all-groups");
@@ -238,6 +246,7 @@ fn a_share_group_loses_a_copied_setting_and_keeps_its_own() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn hidden_groups_missing_topics_and_other_settings_reach_the_status_and_the_forced_plan() {
     let (mut primary, standby) = Site::pair();
     primary.produce("t", 0..3);
@@ -258,6 +267,7 @@ fn hidden_groups_missing_topics_and_other_settings_reach_the_status_and_the_forc
 
 /// The archive has the lost transfers, in one object with the shared ones. Of `t` it has only lost records, so `t` is copied whole.
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn an_archived_topic_returns_and_both_histories_can_be_restored() {
     let (mut primary, standby) = fail_with_one_topic_behind();
     standby.run("mirror promote --all --force --yes");

@@ -34,6 +34,7 @@ fn fail_over(primary: &mut Site, standby: &Site) {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn a_standby_follows_replacements_and_undeletions_but_no_lost_permission() {
     let (primary, standby) = start_pair(&["replaced", "hidden", "guarded"], "--all --follow");
     primary.run("topic alter guarded --config deletion.protection.enable=true");
@@ -58,6 +59,7 @@ fn a_standby_follows_replacements_and_undeletions_but_no_lost_permission() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn hidden_topics_reach_the_start_the_status_and_both_promotions() {
     let (primary, standby) = Site::pair();
     create(&primary, "secret", "old");
@@ -79,6 +81,7 @@ fn hidden_topics_reach_the_start_the_status_and_both_promotions() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn a_purge_names_the_standby_which_can_still_undelete_the_topic() {
     let (primary, mut standby) = start_pair(&["customers"], "--all --follow");
     standby.broker = None;
@@ -101,6 +104,7 @@ fn a_purge_names_the_standby_which_can_still_undelete_the_topic() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn a_return_takes_the_selection_over() {
     let (mut primary, standby) = start_pair(&["replaced", "deleted"], "--all --follow");
     fail_over(&mut primary, &standby);
@@ -120,6 +124,7 @@ fn a_return_takes_the_selection_over() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn a_topic_that_the_standby_has_trimmed_returns_without_a_halt() {
     let (mut primary, standby) = start_pair(&["orders"], "--all");
     fail_over(&mut primary, &standby);
@@ -134,6 +139,7 @@ fn a_topic_that_the_standby_has_trimmed_returns_without_a_halt() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn a_failback_refuses_to_leave_topics_behind_or_stale() {
     let (mut primary, standby) = start_pair(&["guarded", "purged", "replaced"], "--all");
     fail_over(&mut primary, &standby);
@@ -154,6 +160,7 @@ fn a_failback_refuses_to_leave_topics_behind_or_stale() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn the_purge_of_a_returned_topic_does_not_advise_erasing_its_source() {
     let (mut primary, standby) = start_pair(&["orders"], "--all");
     fail_over(&mut primary, &standby);
@@ -165,6 +172,7 @@ fn the_purge_of_a_returned_topic_does_not_advise_erasing_its_source() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn a_purge_names_the_standbys_user_only_to_administrators() {
     let (primary, _standby) = start_pair(&["orders"], "--all");
     primary.run("user create ann --may manage:orders --out ann.toml");
@@ -177,6 +185,7 @@ fn a_purge_names_the_standbys_user_only_to_administrators() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn a_promoted_topic_stays_deleted_while_others_are_followed() {
     let (primary, standby) = start_pair(&["moved"], "--all --follow");
     standby.run("mirror promote moved");
