@@ -288,6 +288,16 @@ fn every_command_of_the_operating_page_works() -> Result<()> {
 }
 
 #[test]
+fn every_command_of_the_backups_page_works() -> Result<()> {
+    run_page_commands("docs/backups.md")
+}
+
+#[test]
+fn every_command_of_the_undo_page_works() -> Result<()> {
+    run_page_commands("docs/undo.md")
+}
+
+#[test]
 fn every_command_of_the_security_page_works() -> Result<()> {
     run_page_commands("docs/security.md")
 }
