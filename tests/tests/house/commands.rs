@@ -7,6 +7,26 @@ use quire_tests::repository::shipped_files;
 
 use crate::generated::{assert_generated, code_spans, manual_pages, read, table};
 
+/// Options that several commands take with the same meaning.
+const SHARED_OPTIONS: &[&str] = &[
+    "contains",
+    "field",
+    "from",
+    "header",
+    "json",
+    "key",
+    "key-message",
+    "key-schema",
+    "parse-json",
+    "partition",
+    "password-file",
+    "schema-path",
+    "schema-registry",
+    "value-message",
+    "value-schema",
+    "yes",
+];
+
 fn command_line() -> Command {
     let mut command = quire::args::command();
     command.build();
@@ -17,27 +37,96 @@ fn command_line() -> Command {
 fn the_manual_has_each_command_with_its_options() {
     let root = command_line();
     let commands = leaf_commands(&root, "quire");
-    let index = commands.iter().map(|(path, command)| {
-        let mut about = command.get_about().map(ToString::to_string).unwrap_or_default();
-        if let Some(first) = about.get_mut(..1) {
-            first.make_ascii_uppercase();
-        }
-        [format!("[{path}](#{})", path.replace(' ', "-")), escape_markdown(&about)]
-    });
-    let mut page = table(["command", "purpose"], index);
+    let shared = shared_options(&commands);
+
+    let mut page = command_index(&root);
     page += &format!("\n## Global options\n\n{}", options_table(root.get_arguments()));
+    page += "\n## Shared options\n\nEach command names those that it takes.\n\n";
+    page += &options_table(shared.values().copied());
+
     let mut first_with = BTreeMap::new();
     for (path, command) in &commands {
-        let own = || command.get_arguments().filter(|arg| !arg.is_global_set() && !is_built_in(arg));
-        page += &format!("\n## {path}\n\n");
-        let text = options_table(own());
-        match (own().count(), first_with.entry(text.clone()).or_insert(path)) {
-            (0, _) => page += "No options of its own.\n",
-            (10.., first) if *first != path => page += &format!("The same options as `{first}`.\n"),
-            _ => page += &text,
+        page += &format!("\n## {path}\n\n{}.\n", purpose(command));
+        let args = own_arguments(command);
+        let text = describe_arguments(&args, &shared);
+        let first = *first_with.entry(text.clone()).or_insert(path);
+        if args.len() >= 10 && first != path {
+            page += &format!("\nThe same options as `{first}`.\n");
+        } else {
+            page += &text;
         }
     }
     assert_generated("docs/commands.md", "commands", &page);
+}
+
+/// A list with a line for each top-level command, which links to its subcommands.
+fn command_index(root: &Command) -> String {
+    let link = |text: &str, path: &str| format!("[{text}](#{})", path.replace(' ', "-"));
+    let mut index = String::new();
+    for command in root.get_subcommands().filter(|sub| !sub.is_hide_set() && sub.get_name() != "help") {
+        let name = command.get_name();
+        let path = format!("quire {name}");
+        if command.has_subcommands() {
+            let leaves = leaf_commands(command, &path);
+            let links: Vec<_> = leaves.iter().map(|(leaf, _)| link(&leaf[path.len() + 1..], leaf)).collect();
+            index += &format!("- {name}: {}\n", links.join(", "));
+        } else {
+            index += &format!("- {}\n", link(name, &path));
+        }
+    }
+    index
+}
+
+fn purpose(command: &Command) -> String {
+    let mut about = command.get_about().map(ToString::to_string).unwrap_or_default();
+    if let Some(first) = about.get_mut(..1) {
+        first.make_ascii_uppercase();
+    }
+    escape_markdown(&about)
+}
+
+/// The options that the page explains once, by name. Each has the meaning that most commands give it.
+fn shared_options<'a>(commands: &[(String, &'a Command)]) -> BTreeMap<&'static str, &'a Arg> {
+    let args: Vec<&Arg> = commands.iter().flat_map(|&(_, command)| own_arguments(command)).collect();
+    let mut shared = BTreeMap::new();
+    for &name in SHARED_OPTIONS {
+        let named: Vec<&Arg> = args.iter().copied().filter(|arg| arg.get_long() == Some(name)).collect();
+        let count_uses = |arg: &Arg| named.iter().filter(|other| is_same_option(arg, other)).count();
+        let usual = named.iter().copied().max_by_key(|arg| count_uses(arg));
+        shared.insert(name, usual.expect(name));
+    }
+    shared
+}
+
+/// A table of a command's arguments, and the names of its shared options.
+fn describe_arguments(args: &[&Arg], shared: &BTreeMap<&str, &Arg>) -> String {
+    let (mut rows, mut names) = (Vec::new(), Vec::new());
+    for &arg in args {
+        let name = arg.get_long().unwrap_or_default();
+        if shared.get(name).is_some_and(|usual| is_same_option(arg, usual)) {
+            names.push(format!("`--{name}`"));
+        } else {
+            rows.push(arg);
+        }
+    }
+
+    let mut text = String::new();
+    if !rows.is_empty() {
+        text += &format!("\n{}", options_table(rows.into_iter()));
+    }
+    if !names.is_empty() {
+        text += &format!("\n[Shared options](#shared-options): {}\n", names.join(", "));
+    }
+    text
+}
+
+fn own_arguments(command: &Command) -> Vec<&Arg> {
+    let is_own = |arg: &&Arg| !arg.is_global_set() && !arg.is_hide_set() && !is_built_in(arg);
+    command.get_arguments().filter(is_own).collect()
+}
+
+fn is_same_option(one: &Arg, other: &Arg) -> bool {
+    flag_syntax(one) == flag_syntax(other) && flag_help(one) == flag_help(other)
 }
 
 /// The visible commands that have no subcommands, each with the words that call it.
