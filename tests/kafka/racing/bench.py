@@ -6,9 +6,9 @@ from harness.quire import Quire
 from .rows import RECORD_BYTES
 
 
-def bench(quire: Quire, scenario: str, *options: object) -> Any:
+def bench(quire: Quire, scenario: str, *options: object, record_bytes: int = RECORD_BYTES) -> Any:
     """Returns the report of the only repetition."""
-    (report,) = quire.json("bench", scenario, "--cluster", "--repeat", 1, "--record-size", RECORD_BYTES, *options)
+    (report,) = quire.json("bench", scenario, "--cluster", "--repeat", 1, "--record-size", record_bytes, *options)
     return report["runs"][0]
 
 

@@ -34,7 +34,7 @@ def draw(results: Results) -> str:
     drawn = [line for line in lines(results) if line.is_drawn]
     clients = [client for client in CLIENTS if any(ROWS[line.row].client == client for line in drawn)]
     inner = max(len(clients), 2) * (COLUMN_WIDTH + COLUMN_GAP)
-    width, step, top = inner - COLUMN_GAP + 2 * MARGIN, inner // len(clients), MARGIN
+    width, step, top = inner - COLUMN_GAP + 2 * MARGIN, inner // max(len(clients), 1), MARGIN
     shapes: list[str] = []
     for replicas, heading in CLUSTERS.items():
         if not (panel := [line for line in drawn if ROWS[line.row].replicas == replicas]):

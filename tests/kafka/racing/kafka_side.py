@@ -86,7 +86,7 @@ class KafkaSide:
 
     def measure_java(self, brokers: Brokers, row: Row) -> Figures:
         with brokers.topic(row) as topic:
-            figures = self.latency(topic, row.records, row.rate) if row.rate else self.produce(topic, row.records)
+            figures = self.latency(topic, row, row.rate) if row.rate else self.produce(topic, row.records)
             if row.consumes:
                 brokers.sync()
                 figures |= self.consume(topic, row.records)
@@ -105,11 +105,12 @@ class KafkaSide:
         assert int(columns["data.consumed.in.nMsg"]) == records, output
         return {"consume_per_second": float(columns["fetch.nMsg.sec"]), "consume_cpu_seconds_per_gb": per_gb(cpu, records)}
 
-    def latency(self, topic: str, records: int, rate: int) -> Figures:
-        output, cpu = self.timed("latency", topic, rate, records // rate, RECORD_BYTES)
+    def latency(self, topic: str, row: Row, rate: int) -> Figures:
+        output, cpu = self.timed("latency", topic, rate, row.records // rate, *row.schedule())
         p50, p99 = (int(nanoseconds) / 1e6 for nanoseconds in output.split())
-        # The processor time includes the second of warm-up.
-        return {"p50_ms": p50, "p99_ms": p99, "latency_cpu_seconds_per_gb": per_gb(cpu, records + rate)}
+        # The processor time includes the warm-up.
+        records = row.records + row.schedule().warm_up_seconds * rate
+        return {"p50_ms": p50, "p99_ms": p99, "produce_cpu_us_per_record": cpu * 1e6 / records}
 
     def tool_flags(self, topic: str, records: int) -> tuple[object, ...]:
         cluster = ("--bootstrap-server", ",".join(self.addresses), "--command-config", self.config)

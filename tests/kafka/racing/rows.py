@@ -4,8 +4,9 @@ from typing import Literal, NamedTuple
 RECORD_BYTES = 1024
 BATCH_BYTES = 256 * 1024
 LATENCY_RATE = 10_000
-# The rate of the action `steady` in clients/go/load.
+# The load of the action `steady` in clients/go/load.
 STEADY_RATE = 5_000
+STEADY_WARM_UP_SECONDS = 3
 # Memory for the processes of a measurement, beyond that for its records.
 HEADROOM_BYTES = 512 * 2**20
 
@@ -21,6 +22,17 @@ class Setup(NamedTuple):
     kafka_syncs_every_log: bool
 
 
+class Schedule(NamedTuple):
+    """The load of a row with a rate, in the order of the arguments of Latency.java."""
+
+    record_bytes: int = RECORD_BYTES
+    producers: int = 1
+    readers: int = 1
+    keys: int = 0
+    linger_ms: int = 0
+    warm_up_seconds: int = 1
+
+
 class Row(NamedTuple):
     name: str
     # "own" is Quire's client on Quire, and Apache's Java client on Kafka.
@@ -32,8 +44,14 @@ class Row(NamedTuple):
     consumes: bool = False
     waiting_seconds: int = 0
     transacts: bool = False
-    # Whether the clients of `waiting_seconds` send on a schedule, and not when the record before is acknowledged.
+    # Whether several producers send small keyed records on a schedule, and several readers each get all of them.
     is_steady: bool = False
+    kills_broker: bool = False
+
+    def schedule(self) -> Schedule:
+        if not self.is_steady:
+            return Schedule()
+        return Schedule(record_bytes=500, producers=4, readers=3, keys=8000, linger_ms=5, warm_up_seconds=STEADY_WARM_UP_SECONDS)
 
     def setup(self) -> Setup:
         return Setup(self.replicas, self.client == "own" and self.replicas > 1, self.transacts)
@@ -43,6 +61,8 @@ class Row(NamedTuple):
         replaced = {} if self.client == "own" else {"quire-tcp": "quire", "quire-quic": "quire"}
         if self.transacts:
             replaced["kafka"] = "kafka-synced"
+        if self.kills_broker:
+            return [side for side in chosen if side.startswith("quire")]
         return list(dict.fromkeys(replaced.get(side, side) for side in chosen))
 
     def memory_bytes(self) -> int:
@@ -53,6 +73,8 @@ class Row(NamedTuple):
 
     def kafka_warm_up(self) -> "Row":
         """A round of small requests is too short for the JVMs to compile the code that serves them."""
+        if self.is_steady:
+            return self
         return self._replace(records=self.records * (3 if self.rate else 1), waiting_seconds=self.waiting_seconds * 5 // 3)
 
     def quire_warm_up(self) -> "Row":
@@ -62,12 +84,15 @@ class Row(NamedTuple):
 def all_rows(records: int, seconds: int) -> list[Row]:
     """Three replicas come first, because a run may be cut short."""
     third = max(records // 3, 1)
+    steady = seconds * STEADY_RATE
     return [
         Row("franz-replicated", "franz-go", replicas=3, partitions=6, records=third, consumes=True),
         Row("waiting-replicated", "franz-go", replicas=3, partitions=6, waiting_seconds=seconds),
         Row("many-partitions", "franz-go", replicas=3, partitions=300, waiting_seconds=seconds, is_steady=True),
         Row("replicated", "own", replicas=3, partitions=6, records=third),
         Row("latency", "own", replicas=3, partitions=1, records=seconds * LATENCY_RATE, rate=LATENCY_RATE),
+        Row("many-partitions-own", "own", replicas=3, partitions=300, records=steady, rate=STEADY_RATE, is_steady=True),
+        Row("failover", "own", replicas=3, partitions=6, kills_broker=True),
         Row("franz-standalone", "franz-go", replicas=1, partitions=1, records=third, consumes=True),
         Row("waiting-standalone", "franz-go", replicas=1, partitions=1, waiting_seconds=seconds),
         Row("standalone", "own", replicas=1, partitions=1, records=records, consumes=True),

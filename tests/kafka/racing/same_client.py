@@ -7,7 +7,7 @@ from harness.installs import installed
 from harness.processes import run
 
 from .brokers import Brokers, Usage
-from .rows import Figures, Row, per_gb
+from .rows import STEADY_RATE, STEADY_WARM_UP_SECONDS, Figures, Row, per_gb
 
 COMMITS = 200
 
@@ -46,11 +46,12 @@ def waiting(brokers: Brokers, row: Row) -> Figures:
         usage = load(brokers, row, "steady" if row.is_steady else "wait", topic)
         idle_after, all_after = machine_ticks()
     records, seconds, p50, p99 = map(float, usage.output.split())
+    untimed = STEADY_WARM_UP_SECONDS * STEADY_RATE if row.is_steady else 0
     return {
         "produce_per_second": records / seconds,
         "p50_ms": p50 * 1e3,
         "p99_ms": p99 * 1e3,
-        "produce_cpu_us_per_record": usage.cpu_seconds * 1e6 / records,
+        "produce_cpu_us_per_record": usage.cpu_seconds * 1e6 / (records + untimed),
         "produce_memory_mib": usage.memory_mib,
         "machine_busy_percent": 100 - 100 * (idle_after - idle_before) / (all_after - all_before),
     }

@@ -33,11 +33,13 @@ def lines(results: Results) -> list[Line]:
             load = f"{row.partitions} partitions at {STEADY_RATE:,} records/s"
             found.append(Line(name, "p50_ms", f"{load}, median", "produce"))
             found.append(Line(name, "p99_ms", f"{load}, p99"))
+        elif row.kills_broker:
+            found.append(Line(name, "longest_ms", "the longest wait after a broker is killed", is_drawn=False))
         elif row.waiting_seconds:
             found.append(Line(name, "produce_per_second", "64 services that wait for each record", "produce"))
             found.append(Line(name, "p99_ms", "their wait, p99", is_drawn=False))
         elif row.rate:
-            found.append(Line(name, "p50_ms", f"latency at {LATENCY_RATE:,} records/s, median", "latency"))
+            found.append(Line(name, "p50_ms", f"latency at {LATENCY_RATE:,} records/s, median", "produce"))
             found.append(Line(name, "p99_ms", f"latency at {LATENCY_RATE:,} records/s, p99"))
         elif row.transacts:
             found.append(Line(name, "p50_ms", "a small transaction, median"))

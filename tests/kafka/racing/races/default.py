@@ -29,6 +29,8 @@ from racing.summary import row_notes
 WARM_COMPILING_PERCENT = 5
 WARM_UP_ROUNDS_MIN = 3
 WARM_UP_ROUNDS_MAX = 8
+# Kafka's rate for services that wait still rises after eight rounds.
+WAITING_WARM_UP_ROUNDS_MAX = 24
 
 
 def main(parser: argparse.ArgumentParser, arguments: list[str]) -> None:
@@ -65,7 +67,7 @@ def parse_options(parser: argparse.ArgumentParser, arguments: list[str]) -> argp
     parser.add_argument("--rows", type=names_of(rows), help=f"some of {', '.join(rows)} [default: all but the last two]")
     add_option(parser, "--sides", names_of(SIDE_NAMES), "quire,kafka", f"some of {', '.join(SIDE_NAMES)}")
     add_option(parser, "--rounds", at_least(1), 3, "rounds that count")
-    until_warm = f"until its code is compiled, {WARM_UP_ROUNDS_MIN} to {WARM_UP_ROUNDS_MAX}"
+    until_warm = f"until its code is compiled, at most {WARM_UP_ROUNDS_MAX}, or {WAITING_WARM_UP_ROUNDS_MAX} for services that wait"
     parser.add_argument("--warm-up", type=at_least(0), help=f"rounds on Kafka before them [default: {until_warm}]")
     add_option(parser, "--records", at_least(1), 1_200_000, "records in a round; rows with three replicas or franz-go get a third")
     add_option(parser, "--seconds", at_least(1), 3, "the length of a round of latency or of waiting services")
@@ -125,7 +127,7 @@ def race(options: argparse.Namespace, rows: list[Row], folder: Path) -> None:
 def race_row(options: argparse.Namespace, row: Row, quire: QuireSide, kafka: KafkaSide | None, results: Results) -> None:
     sides = row.sides(options.sides)
     warm_up = {side: warm_up_kafka(kafka, side, row, options.warm_up) for side in sides if kafka and side.startswith("kafka")}
-    if "quire" in sides:
+    if any(side.startswith("quire") for side in sides):
         quire.warm_up(row)
     results["settings"]["rows"][row.name] = row._asdict() | {"warm_up_rounds": warm_up}
 
@@ -142,8 +144,9 @@ def race_row(options: argparse.Namespace, row: Row, quire: QuireSide, kafka: Kaf
 
 def warm_up_kafka(kafka: KafkaSide, side: str, row: Row, rounds: int | None) -> int:
     """Returns the number of rounds that it ran."""
+    most = WAITING_WARM_UP_ROUNDS_MAX if row.waiting_seconds and not row.is_steady else WARM_UP_ROUNDS_MAX
     number = 0
-    for number in range(1, 1 + (WARM_UP_ROUNDS_MAX if rounds is None else rounds)):
+    for number in range(1, 1 + (most if rounds is None else rounds)):
         figures = kafka.measure(side, row.kafka_warm_up(), is_warm_up=True)
         log_figures(f"{row.name}, warm-up {number}, {side}", figures)
         if rounds is None and number >= WARM_UP_ROUNDS_MIN and figures["compiling_percent"] < WARM_COMPILING_PERCENT:

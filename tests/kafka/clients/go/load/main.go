@@ -2,12 +2,13 @@
 //
 //	produce, consume  prints the seconds that COUNT records took
 //	wait              runs the services for COUNT seconds, and prints their records, the seconds, and p50 and p99 in seconds
-//	steady            offers keyed records on a schedule for COUNT seconds, and prints the same
+//	steady            offers keyed records on a schedule for COUNT seconds, and prints the same for their way to three readers
 package main
 
 import (
 	"context"
 	"crypto/rand"
+	"encoding/binary"
 	"fmt"
 	"log"
 	"os"
@@ -28,8 +29,10 @@ const (
 	steadyRate      = 5000
 	steadyBytes     = 500
 	steadyProducers = 4
-	// So many keys reach nearly all of some hundred partitions.
-	openingKeys = 2000
+	steadyReaders   = 3
+	steadyKeys      = 8000
+	// The first writes to a partition take longer.
+	steadyWarmUp = 3 * steadyRate
 )
 
 var (
@@ -94,43 +97,66 @@ func wait(seconds int) {
 		})
 	}
 	group.Wait()
-	report(slices.Concat(latencies[:]...), time.Since(start))
+	all := slices.Concat(latencies[:]...)
+	report(len(all), all, time.Since(start))
 }
 
 // A record's latency counts from the moment that it was due, so a stalled broker cannot slow the schedule down.
 func steady(seconds int) {
-	var clients [steadyProducers]*kgo.Client
-	send := func(number, key int, done func()) {
-		record := kgo.Record{Key: []byte(strconv.Itoa(key)), Value: value[:steadyBytes]}
-		clients[number%steadyProducers].Produce(ctx, &record, func(_ *kgo.Record, err error) { check(err); done() })
+	count := seconds * steadyRate
+	var readers sync.WaitGroup
+	var latencies [steadyReaders][]time.Duration
+	for reader := range latencies {
+		readers.Go(func() { latencies[reader] = receive(count) })
 	}
-	flush := func() {
-		for _, client := range clients {
-			check(client.Flush(ctx))
-		}
+	var producers [steadyProducers]*kgo.Client
+	for number := range producers {
+		producers[number] = newClient(kgo.ProducerLinger(5 * time.Millisecond))
 	}
-	for number := range clients {
-		clients[number] = newClient(kgo.ProducerLinger(5 * time.Millisecond))
-		for key := range openingKeys {
-			send(number, key, func() {})
-		}
-	}
-	flush()
-	latencies := make([]time.Duration, seconds*steadyRate)
+
+	offer(producers[:], steadyWarmUp, false)
 	start := time.Now()
-	for number := range latencies {
-		due := start.Add(time.Second * time.Duration(number) / steadyRate)
-		time.Sleep(time.Until(due))
-		send(number, number, func() { latencies[number] = time.Since(due) })
-	}
-	flush()
-	report(latencies, time.Since(start))
+	offer(producers[:], count, true)
+	readers.Wait()
+	report(count, slices.Concat(latencies[:]...), time.Since(start))
 }
 
-func report(latencies []time.Duration, elapsed time.Duration) {
+// A timed record starts with the moment that it was due, and any other with zeros.
+func offer(producers []*kgo.Client, count int, isTimed bool) {
+	start := time.Now()
+	for number := range count {
+		due := start.Add(time.Second * time.Duration(number) / steadyRate)
+		time.Sleep(time.Until(due))
+		record := kgo.Record{Key: []byte(strconv.Itoa(number % steadyKeys)), Value: slices.Concat(make([]byte, 8), value[8:steadyBytes])}
+		if isTimed {
+			binary.BigEndian.PutUint64(record.Value, uint64(due.UnixNano()))
+		}
+		producers[number%len(producers)].Produce(ctx, &record, func(_ *kgo.Record, err error) { check(err) })
+	}
+	for _, producer := range producers {
+		check(producer.Flush(ctx))
+	}
+}
+
+func receive(count int) []time.Duration {
+	client := newClient(kgo.ConsumeTopics(os.Args[3]))
+	latencies := make([]time.Duration, 0, count)
+	for len(latencies) < count {
+		fetches := client.PollFetches(ctx)
+		check(fetches.Err())
+		fetches.EachRecord(func(record *kgo.Record) {
+			if due := int64(binary.BigEndian.Uint64(record.Value)); due != 0 {
+				latencies = append(latencies, time.Since(time.Unix(0, due)))
+			}
+		})
+	}
+	return latencies
+}
+
+func report(records int, latencies []time.Duration, elapsed time.Duration) {
 	slices.Sort(latencies)
 	count := len(latencies)
-	fmt.Println(count, elapsed.Seconds(), latencies[count/2].Seconds(), latencies[count*99/100].Seconds())
+	fmt.Println(records, elapsed.Seconds(), latencies[count/2].Seconds(), latencies[count*99/100].Seconds())
 }
 
 // The keys spread the records over the partitions.
