@@ -70,7 +70,7 @@ def row_notes(results: Results) -> list[str]:
             parts.append(f"the cores limit {' and '.join(saturated)}")
         if parts:
             label = next(line.label for line in lines(results) if line.row == name).removesuffix(", median")
-            notes.append(f"{label.capitalize()}: {'; '.join(parts)}.")
+            notes.append(f"{label.capitalize()}, {CLUSTERS[ROWS[name].replicas]}: {'; '.join(parts)}.")
     return notes
 
 

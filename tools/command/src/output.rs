@@ -249,7 +249,11 @@ fn add_flags(mut rest: &str, flags: &str) -> String {
         sentence += &rest[..end];
         // Commands that set a cluster up, such as `quire dev`, give the flags another meaning.
         let command = &rest[start..end];
-        if find(command, &["quire mirror ", "quire topic ", "quire kafka "]).is_some()
+        if find(
+            command,
+            &["quire mirror ", "quire topic ", "quire kafka ", "quire transaction ", "quire group "],
+        )
+        .is_some()
             && !rest[start..].contains(flags)
         {
             sentence += &format!(" {flags}");
