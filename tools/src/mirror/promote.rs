@@ -85,7 +85,7 @@ pub(super) async fn run(client: &Client, args: &PromoteArgs) -> Result<Exit, Fai
     ))?;
     if args.force {
         output::note(
-            "keep the applications away from the source if it comes back; a Quire source can then run: quire mirror return",
+            "keep the applications away from the source if it comes back; a Quire source can then run: quire mirror return SOURCE --all --save DIR",
         );
     } else {
         output::note(
@@ -93,7 +93,9 @@ pub(super) async fn run(client: &Client, args: &PromoteArgs) -> Result<Exit, Fai
              quire mirror compare reports records that arrive later",
         );
     }
-    super::advise("next: restart the applications with this cluster's address: quire kafka client-config");
+    super::advise(
+        "next: restart the applications with this cluster's address: quire kafka client-config HOST:PORT --for LIBRARY",
+    );
     Ok(Exit::Done)
 }
 

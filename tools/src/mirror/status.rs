@@ -55,7 +55,7 @@ pub(super) async fn run(client: &Client, args: &StatusArgs) -> Result<Exit, Fail
     if args.output.json {
         topics.iter().try_for_each(|topic| json::print_topic(topic, &topic.group_offsets_warnings))?;
     } else if topics.is_empty() {
-        super::advise("no mirrors yet   next: quire mirror check SOURCE");
+        super::advise("no mirrors yet   next: quire mirror check SOURCE --config FILE");
     } else {
         let table = if args.topics.is_empty() {
             format_topics(&topics, palette)
@@ -101,11 +101,11 @@ fn next_step(state: CopyState) -> Option<&'static str> {
     match state {
         CopyState::Promoted | CopyState::Halted => None,
         CopyState::CaughtUp => Some(
-            "to switch over: quire mirror compare, stop the applications, then quire mirror promote --all",
+            "to switch over: quire mirror compare --config FILE, stop the applications, then quire mirror promote --all",
         ),
         CopyState::Copying | CopyState::Promoting => Some("to follow it: quire mirror status --wait"),
         CopyState::Returning => Some("to finish the return, repeat: quire mirror return"),
-        CopyState::Retrying => Some("to test the source: quire mirror check SOURCE"),
+        CopyState::Retrying => Some("to test the source: quire mirror check SOURCE --config FILE"),
     }
 }
 

@@ -239,9 +239,7 @@ pub(super) async fn list(client: &Client, format: &JsonArg) -> Result<(), Failur
     output::print(&table.render(Palette::stdout()))?;
 
     let total = topics.iter().filter_map(|topic| topic.size_bytes).sum();
-    output::note(&format!(
-        "they keep {} on the disks; to erase one now: quire topic delete ID --purge",
-        output::bytes(total)
-    ));
+    let purge = output::shell_command("quire topic delete", "ID", "--purge");
+    output::note(&format!("they keep {} on the disks; to erase one now: {purge}", output::bytes(total)));
     Ok(())
 }

@@ -53,7 +53,16 @@ pub(super) async fn run(choice: &ClusterChoice, args: &CheckArgs) -> Result<Exit
         })),
         false => output::print(&findings.render(Palette::stdout())),
     };
-    let next = if problems == 0 { "   next: quire mirror start" } else { "" };
+    let selection = match &args.prefix {
+        Some(prefix) => output::shell_option("--prefix", prefix),
+        None if args.topics.is_empty() => "--all".to_owned(),
+        None => args.topics.join(" "),
+    };
+    let next = if problems == 0 {
+        format!("   next: quire mirror start {} {selection}", output::shell_quote(&args.source))
+    } else {
+        String::new()
+    };
     super::advise(&format!("{}, {}{next}", counted(problems, "problem"), counted(warnings, "warning")));
     if problems == 0 { printed.map(|()| Exit::Done) } else { Ok(Exit::Failed) }
 }
