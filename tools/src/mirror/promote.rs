@@ -85,7 +85,8 @@ pub(super) async fn run(client: &Client, args: &PromoteArgs) -> Result<Exit, Fai
     ))?;
     if args.force {
         output::note(
-            "keep the applications away from the source if it comes back; a Quire source can then run: quire mirror return SOURCE --all --save DIR",
+            "keep the applications away from the source if it comes back; \
+             a Quire source can then run: quire mirror return SOURCE --all --save DIR",
         );
     } else {
         output::note(
