@@ -7,7 +7,7 @@ use quire_protocol::{ErrorCode, PartitionIndex, limits};
 use crate::client::Client;
 use crate::connection::Connection;
 use crate::error::Error;
-use crate::leadership::{self, StreamActivity};
+use crate::leadership;
 use crate::metadata::TopicMetadata;
 
 /// Rejects a key that is too long for a lookup.
@@ -35,16 +35,11 @@ pub(crate) async fn unless_leader_changes<T>(
     partition: PartitionIndex,
     request: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {
-    let changed = leadership::watch_leader_change(
-        client.clone(),
-        Arc::clone(known),
-        partition,
-        Arc::new(StreamActivity::waiting()),
-    );
+    let changed = leadership::watch_leader_change(client.clone(), Arc::clone(known), partition);
     tokio::select! {
         biased;
         result = request => result,
-        _ = changed => Err(Error::broker(ErrorCode::LeadershipLost, "the partition has another leader now")),
+        () = changed => Err(Error::broker(ErrorCode::LeadershipLost, "the partition has another leader now")),
     }
 }
 

@@ -1,7 +1,6 @@
 //! Detects a leader change by polling metadata, because a killed or isolated leader sends no error.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use quire_protocol::PartitionIndex;
@@ -13,54 +12,40 @@ use crate::metadata::TopicMetadata;
 const BACKOFF: ExponentialBackoff = ExponentialBackoff { first: CHECK_INTERVAL, longest: CHECK_INTERVAL_MAX };
 
 /// After this long without a response, other brokers are asked for the leader.
-const FIRST_CHECK_DELAY: Duration = Duration::from_millis(500);
+pub(crate) const FIRST_CHECK_DELAY: Duration = Duration::from_millis(500);
 /// The interval of further checks, short so that a new leader is found soon after its election.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Checks at that interval. An election takes no longer, so after them the pauses double.
 const FAST_CHECKS_MAX: u32 = 50;
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
-/// A stream's activity, shared with the task that watches its leader.
-#[derive(Debug, Default)]
-pub(crate) struct StreamActivity {
-    /// Grows whenever data arrives from the broker.
-    pub received: AtomicU64,
-    /// Whether a response is outstanding.
-    pub is_waiting: AtomicBool,
-}
-
-impl StreamActivity {
-    pub(crate) fn waiting() -> StreamActivity {
-        StreamActivity { is_waiting: AtomicBool::new(true), ..StreamActivity::default() }
-    }
-}
-
-/// Polls the metadata while a response is outstanding. Returns whether the leader has changed.
+/// Returns once the partition has another leader. It runs beside a request that was just sent.
 pub(crate) async fn watch_leader_change(
+    client: Client,
+    known: Arc<TopicMetadata>,
+    partition: PartitionIndex,
+) {
+    tokio::time::sleep(FIRST_CHECK_DELAY).await;
+    // Boxed, because the future is large and few requests take this long.
+    Box::pin(poll_for_leader_change(client, known, partition)).await;
+}
+
+/// As [`watch_leader_change`], for a response that is overdue already.
+pub(crate) async fn poll_for_leader_change(
     client: Client,
     mut known: Arc<TopicMetadata>,
     partition: PartitionIndex,
-    progress: Arc<StreamActivity>,
-) -> bool {
+) {
     let led = known.leadership(partition);
-    let mut checks = 0;
-    loop {
-        let before = progress.received.load(Ordering::Relaxed);
-        tokio::time::sleep(delay_before_check(checks)).await;
-        if !progress.is_waiting.load(Ordering::Relaxed) {
-            return false;
-        }
-        if progress.received.load(Ordering::Relaxed) != before {
-            checks = 0;
-            continue;
-        }
-        checks += 1;
+    for checks in 1.. {
         // If no broker responds, there is no other leader to switch to.
-        let Ok(now) = client.metadata().refresh_from_others(&known, led).await else { continue };
-        if now.id != known.id || now.leadership(partition) != led {
-            return true;
+        if let Ok(now) = client.metadata().refresh_from_others(&known, led).await {
+            if now.id != known.id || now.leadership(partition) != led {
+                return;
+            }
+            known = now;
         }
-        known = now;
+        tokio::time::sleep(delay_before_check(checks)).await;
     }
 }
 

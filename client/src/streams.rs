@@ -71,6 +71,11 @@ impl StreamPool {
         Ok(StreamPermit { _all: self.acquire().await, _consume: Some(consume) })
     }
 
+    /// Whether the next caller must wait for a stream.
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.all.available_permits() == 0
+    }
+
     /// Waits until the caller should release its stream for another partition. Cancel-safe.
     pub(crate) async fn release_requested(self: &Arc<Self>) -> PendingRelease {
         loop {

@@ -38,7 +38,7 @@ pub(crate) struct AssignedPartitions {
     reading: ReadOptions,
     consumer: Consumer,
     partitions: BTreeMap<TopicPartition, PartitionSlot>,
-    by_slot: BTreeMap<usize, TopicPartition>,
+    by_slot: Vec<Option<TopicPartition>>,
     /// Indexes of per-partition buffers that no partition uses at present.
     free: Vec<usize>,
 }
@@ -118,7 +118,7 @@ impl AssignedPartitions {
             reading,
             consumer,
             partitions: BTreeMap::new(),
-            by_slot: BTreeMap::new(),
+            by_slot: Vec::new(),
             free: Vec::new(),
         }
     }
@@ -131,7 +131,7 @@ impl AssignedPartitions {
         // All partitions share the memory. Fetchers with more than the new share start again with less.
         let larger: Vec<_> = self.partitions.values().filter(|slot| slot.share > share).collect();
         for (index, is_paused) in larger.iter().map(|slot| (slot.index, slot.is_paused)).collect::<Vec<_>>() {
-            let id = self.by_slot[&index];
+            let id = self.partition_at(index);
             let slot = self.partitions.get_mut(&id).expect("just seen");
             slot.fetcher.abort();
             slot.share = share;
@@ -190,7 +190,8 @@ impl AssignedPartitions {
             chosen: None,
         };
         self.partitions.insert(id, slot);
-        self.by_slot.insert(index, id);
+        self.by_slot.resize(self.by_slot.len().max(index + 1), None);
+        self.by_slot[index] = Some(id);
     }
 
     fn new_fetcher(
@@ -225,7 +226,7 @@ impl AssignedPartitions {
     pub(crate) fn remove(&mut self, id: TopicPartition) {
         let Some(slot) = self.partitions.remove(&id) else { return };
         slot.fetcher.abort();
-        self.by_slot.remove(&slot.index);
+        self.by_slot[slot.index] = None;
         self.free.push(slot.index);
         let consumer = &mut self.consumer;
         if consumer.cursors[slot.index].is_finished() {
@@ -316,7 +317,7 @@ impl AssignedPartitions {
         match self.consumer.poll_round_robin(context) {
             Poll::Ready(Some((slot, Ok(record)))) => {
                 let reached = self.consumer.cursors[slot].reached();
-                Poll::Ready(Ok((self.by_slot[&slot], reached, record)))
+                Poll::Ready(Ok((self.partition_at(slot), reached, record)))
             }
             Poll::Ready(Some((slot, Err(error)))) => Poll::Ready(Err(self.on_error(slot, error))),
             // The task is woken when the first records of a newly added partition arrive.
@@ -324,9 +325,13 @@ impl AssignedPartitions {
         }
     }
 
+    fn partition_at(&self, slot: usize) -> TopicPartition {
+        self.by_slot[slot].expect("the slot is assigned")
+    }
+
     /// Restarts the partition if it can continue at its position. Returns the error for the application.
     fn on_error(&mut self, slot: usize, error: ConsumeError) -> ConsumeError {
-        let id = self.by_slot[&slot];
+        let id = self.partition_at(slot);
         let error = match error {
             // The group revokes the partition, unless the topic is undeleted before the next heartbeat.
             ConsumeError::Broker(cause) if cause.code() == Some(ErrorCode::UnknownTopic) => {
@@ -357,8 +362,8 @@ impl AssignedPartitions {
     /// Returns a partition that may have new records or an error. It is not returned again before more arrive.
     pub(crate) fn poll_readable(&mut self, context: &Context<'_>) -> Poll<TopicPartition> {
         while let Some(slot) = self.consumer.buffers.next_changed(context.waker()) {
-            if let Some(id) = self.by_slot.get(&slot) {
-                return Poll::Ready(*id);
+            if let Some(id) = self.by_slot[slot] {
+                return Poll::Ready(id);
             }
         }
         Poll::Pending

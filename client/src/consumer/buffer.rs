@@ -3,15 +3,14 @@
 //! Requests go the other way: where to read, and how many consumed bytes can become credit.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, RwLock};
-use std::task::Waker;
+use std::task::{Poll, Waker};
 
 use quire_protocol::stream::Start;
 use quire_protocol::sync::lock;
-use quire_protocol::sync::{read_lock, write_lock};
 use quire_protocol::{BrokerId, Offset};
-use tokio::sync::Notify;
 
 use super::ConsumeError;
 use super::frames::Slice;
@@ -23,8 +22,6 @@ pub(super) type Generation = u64;
 #[derive(Debug)]
 pub(super) struct FetchBuffers {
     state: Mutex<State>,
-    /// The current instruction for each partition's fetcher. The list only ever grows.
-    requests: RwLock<Vec<Arc<RequestMailbox>>>,
     /// Caps each fetcher's share of the memory (bytes).
     share_max: AtomicU64,
 }
@@ -39,7 +36,11 @@ struct State {
 
 #[derive(Debug)]
 struct FetchBuffer {
-    generation: Generation,
+    /// The current instruction for the partition's fetcher.
+    request: FetchCommand,
+    fetcher: Option<Waker>,
+    /// The fetcher is woken only when the released bytes reach this, because it could grant no credit before.
+    wake_at: u64,
     slices: VecDeque<Slice>,
     status: FetchStatus,
     high_watermark: Offset,
@@ -67,12 +68,6 @@ pub(super) enum TakeResult {
     Nothing(FetchStatus),
 }
 
-#[derive(Debug)]
-struct RequestMailbox {
-    request: Mutex<FetchCommand>,
-    changed: Notify,
-}
-
 #[derive(Debug, Clone, Copy)]
 pub(super) struct FetchCommand {
     pub generation: Generation,
@@ -80,19 +75,13 @@ pub(super) struct FetchCommand {
     pub start: Option<Start>,
     /// How many bytes the consumer has consumed since this instruction started the fetch.
     pub released: u64,
-    /// The fetcher is woken only when `released` reaches this, because it could grant no credit before.
-    wake_at: u64,
 }
 
 impl FetchBuffers {
     /// Creates a buffer for each start and high watermark.
     pub(super) fn new(starts: impl IntoIterator<Item = (Option<Start>, Offset)>) -> FetchBuffers {
         let state = State { buffers: Vec::new(), changed: VecDeque::new(), waker: None };
-        let buffers = FetchBuffers {
-            state: Mutex::new(state),
-            requests: RwLock::default(),
-            share_max: AtomicU64::new(u64::MAX),
-        };
+        let buffers = FetchBuffers { state: Mutex::new(state), share_max: AtomicU64::new(u64::MAX) };
         for (start, high_watermark) in starts {
             buffers.add(start, high_watermark);
         }
@@ -101,23 +90,19 @@ impl FetchBuffers {
 
     /// Adds a buffer, and returns its index.
     pub(super) fn add(&self, start: Option<Start>, high_watermark: Offset) -> usize {
-        let request = Mutex::new(FetchCommand { generation: 0, start, released: 0, wake_at: 0 });
         let buffer = FetchBuffer {
-            generation: 0,
+            request: FetchCommand { generation: 0, start, released: 0 },
+            fetcher: None,
+            wake_at: u64::MAX,
             slices: VecDeque::new(),
             status: if start.is_some() { FetchStatus::Reading } else { FetchStatus::Ended },
             high_watermark,
             source: None,
             is_listed: false,
         };
-        let mut requests = write_lock(&self.requests);
-        requests.push(Arc::new(RequestMailbox { request, changed: Notify::new() }));
-        lock(&self.state).buffers.push(buffer);
-        requests.len() - 1
-    }
-
-    fn mailbox(&self, slot: usize) -> Arc<RequestMailbox> {
-        Arc::clone(&read_lock(&self.requests)[slot])
+        let mut state = lock(&self.state);
+        state.buffers.push(buffer);
+        state.buffers.len() - 1
     }
 
     // Methods that the fetchers call.
@@ -127,24 +112,20 @@ impl FetchBuffers {
     }
 
     pub(super) fn request(&self, slot: usize) -> FetchCommand {
-        *lock(&read_lock(&self.requests)[slot].request)
+        lock(&self.state).buffers[slot].request
     }
 
-    /// Waits until the request may have changed.
-    pub(super) async fn wait_for_request(&self, slot: usize) {
-        self.mailbox(slot).changed.notified().await;
+    /// Waits for the request that follows this generation.
+    pub(super) async fn wait_for_request(&self, slot: usize, generation: Generation) {
+        self.wait_for_release(slot, generation, u64::MAX).await;
     }
 
-    /// Lets the fetcher sleep until the consumer has released so many bytes in this generation.
-    pub(super) fn wake_at_release(&self, slot: usize, generation: Generation, released: u64) {
-        let mailbox = &read_lock(&self.requests)[slot];
-        let mut current = lock(&mailbox.request);
-        if current.generation == generation {
-            current.wake_at = released;
-            if current.released >= released {
-                mailbox.changed.notify_one();
-            }
-        }
+    /// Waits until the consumer has released so many bytes in this generation, or has sent the next request.
+    pub(super) async fn wait_for_release(&self, slot: usize, generation: Generation, released: u64) {
+        poll_fn(|context| {
+            lock(&self.state).buffers[slot].poll_request(generation, released, context.waker())
+        })
+        .await;
     }
 
     /// Buffers fetched records; `false` if the consumer has restarted the fetch since `generation`.
@@ -173,7 +154,7 @@ impl FetchBuffers {
     fn update(&self, slot: usize, generation: Generation, change: impl FnOnce(&mut FetchBuffer)) -> bool {
         let mut state = lock(&self.state);
         let buffer = &mut state.buffers[slot];
-        if buffer.generation != generation {
+        if buffer.request.generation != generation {
             return false;
         }
         change(buffer);
@@ -227,27 +208,24 @@ impl FetchBuffers {
 
     /// Reports `bytes` of a partition's records as consumed, so that its fetcher may fetch more.
     pub(super) fn release(&self, slot: usize, generation: Generation, bytes: usize) {
-        let request = self.mailbox(slot);
-        let mut current = lock(&request.request);
-        if current.generation == generation {
-            current.released += bytes as u64;
-            if current.released >= current.wake_at {
-                request.changed.notify_one();
+        let buffer = &mut lock(&self.state).buffers[slot];
+        if buffer.request.generation == generation {
+            buffer.request.released += bytes as u64;
+            if buffer.request.released >= buffer.wake_at {
+                buffer.wake_fetcher();
             }
         }
     }
 
     /// Drops the buffered slices, and restarts the fetcher at `start`; `None` stops it.
     pub(super) fn restart(&self, slot: usize, start: Option<Start>) -> Generation {
-        let request = self.mailbox(slot);
         let mut state = lock(&self.state);
         let buffer = &mut state.buffers[slot];
-        buffer.generation += 1;
         buffer.slices.clear();
         buffer.status = if start.is_some() { FetchStatus::Reading } else { FetchStatus::Ended };
-        let generation = buffer.generation;
-        *lock(&request.request) = FetchCommand { generation, start, released: 0, wake_at: 0 };
-        request.changed.notify_one();
+        let generation = buffer.request.generation + 1;
+        buffer.request = FetchCommand { generation, start, released: 0 };
+        buffer.wake_fetcher();
         generation
     }
 
@@ -261,6 +239,31 @@ impl FetchBuffers {
     }
 }
 
+impl FetchBuffer {
+    fn wake_fetcher(&self) {
+        self.fetcher.iter().for_each(Waker::wake_by_ref);
+    }
+
+    fn poll_request(&mut self, generation: Generation, released: u64, waker: &Waker) -> Poll<()> {
+        if self.request.generation != generation || self.request.released >= released {
+            return Poll::Ready(());
+        }
+
+        self.wake_at = released;
+        // An aborted fetcher can finish its last poll after its successor's first. The successor must then register again.
+        if !self.fetcher.as_ref().is_some_and(|known| known.will_wake(waker)) {
+            let replaced = self.fetcher.replace(waker.clone());
+            // `will_wake` may deny that two wakers of one task are equal, and a task that woke itself here would spin.
+            if let Some(replaced) = replaced
+                && replaced.data() != waker.data()
+            {
+                replaced.wake();
+            }
+        }
+        Poll::Pending
+    }
+}
+
 impl State {
     fn mark_changed(&mut self, slot: usize) {
         if !std::mem::replace(&mut self.buffers[slot].is_listed, true) {
@@ -271,7 +274,9 @@ impl State {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
     use quire_protocol::frame::Chain;
+    use quire_transport::PollOnWake;
 
     use super::*;
 
@@ -337,14 +342,27 @@ mod tests {
     #[test]
     fn a_release_wakes_the_fetcher_only_at_its_threshold() {
         let buffers = FetchBuffers::new([(Some(Start::Beginning), Offset(0))]);
-        let is_woken = || futures_util::FutureExt::now_or_never(buffers.wait_for_request(0)).is_some();
-        buffers.wake_at_release(0, 0, 100);
+        let mut released = PollOnWake::new(Box::pin(buffers.wait_for_release(0, 0, 100)));
         buffers.release(0, 0, 99);
-        assert!(!is_woken());
+        assert_eq!((&mut released).now_or_never(), None);
         buffers.release(0, 0, 1);
-        assert!(is_woken());
+        assert_eq!(released.now_or_never(), Some(()));
 
-        buffers.wake_at_release(0, 0, 100);
-        assert!(is_woken(), "the release came before the threshold");
+        assert!(
+            buffers.wait_for_release(0, 0, 100).now_or_never().is_some(),
+            "the release came before the wait"
+        );
+    }
+
+    #[test]
+    fn an_aborted_fetcher_does_not_take_the_wake_up_of_its_successor() {
+        let buffers = test_buffers(1);
+        let mut successor = PollOnWake::new(Box::pin(buffers.wait_for_request(0, 0)));
+        assert_eq!((&mut successor).now_or_never(), None);
+        assert_eq!(buffers.wait_for_request(0, 0).now_or_never(), None);
+        assert_eq!((&mut successor).now_or_never(), None);
+
+        buffers.restart(0, None);
+        assert_eq!(successor.now_or_never(), Some(()));
     }
 }

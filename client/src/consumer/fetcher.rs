@@ -118,7 +118,7 @@ impl Fetcher {
             let request = self.buffers.request(self.slot);
             match request.start {
                 Some(start) => self.serve_request(request.generation, start).await,
-                None => self.buffers.wait_for_request(self.slot).await,
+                None => self.buffers.wait_for_request(self.slot, request.generation).await,
             }
         }
     }
@@ -233,21 +233,14 @@ impl Fetcher {
     /// Reports how reading ended, and waits for the next request.
     async fn finish(&self, status: FetchStatus, generation: Generation) {
         self.buffers.set_status(self.slot, generation, status);
-        while self.buffers.request(self.slot).generation == generation {
-            self.buffers.wait_for_request(self.slot).await;
-        }
+        self.buffers.wait_for_request(self.slot, generation).await;
     }
 
     /// Waits for the backoff to end, and returns whether the fetch instruction is still current.
     async fn back_off_until(&self, until: Instant, generation: Generation) -> bool {
-        let superseded = async {
-            while self.buffers.request(self.slot).generation == generation {
-                self.buffers.wait_for_request(self.slot).await;
-            }
-        };
         tokio::select! {
             () = sleep_until(until.into()) => true,
-            () = superseded => false,
+            () = self.buffers.wait_for_request(self.slot, generation) => false,
         }
     }
 
@@ -255,7 +248,8 @@ impl Fetcher {
     async fn read(&mut self, progress: &mut FetchProgress, is_stale: bool) -> StopReason {
         self.note_released(progress);
         let after = self.client.brokers().config().request_timeout;
-        let opened = match timeout(after, self.open(progress, is_stale)).await {
+        // Boxed, to keep the state that each frame needs close together.
+        let opened = match timeout(after, Box::pin(self.open(progress, is_stale))).await {
             Ok(opened) => opened,
             Err(_) => {
                 let address = format!("the leader of \"{}\", partition {}", self.topic.name, self.partition);
@@ -288,11 +282,14 @@ impl Fetcher {
                 stream.answers.stop();
                 return stop;
             }
+
+            let next_grant_at = progress.released + progress.credit.bytes_before_grant();
             tokio::select! {
-                exchanged = stream.wait_for_input(&self.buffers, self.slot) => match exchanged {
+                () = self.buffers.wait_for_release(self.slot, progress.generation, next_grant_at) => {}
+                exchanged = stream.wait_for_input() => match exchanged {
                     Err(error) => return StopReason::Lost(error),
                     Ok(WakeReason::Received) => leader_check.on_received(),
-                    Ok(WakeReason::Otherwise) => {}
+                    Ok(WakeReason::Written) => {}
                 },
                 event = leader_check.next() => match event {
                     CheckEvent::Due => leader_check.check(after, self.check_leader()),
@@ -387,15 +384,14 @@ impl Fetcher {
         loop {
             // A leader that was killed does not respond, and another broker may lead meanwhile.
             let (client, topic) = (self.client.clone(), Arc::clone(&self.topic));
-            let waiting = Arc::new(leadership::StreamActivity::waiting());
-            let moved = leadership::watch_leader_change(client, topic, self.partition, waiting);
+            let moved = leadership::watch_leader_change(client, topic, self.partition);
             let opening = async {
                 let connection = self.client.metadata().leader(&self.topic, self.partition).await?;
                 self.open_at(progress, connection).await
             };
             tokio::select! {
                 opened = opening => return opened,
-                _ = moved => {}
+                () = moved => {}
             }
             self.refresh_metadata().await?;
         }
@@ -470,8 +466,6 @@ impl Fetcher {
         if let Some(grant) = progress.credit.take_grant() {
             stream.outgoing.extend_from_slice(&grant.to_le_bytes());
         }
-        let wake_at = progress.released + progress.credit.bytes_before_grant();
-        self.buffers.wake_at_release(self.slot, progress.generation, wake_at);
 
         if stream.outgoing.len() > CREDIT_BYTES_WAITING_MAX {
             return Some(StopReason::Lost(
@@ -683,8 +677,7 @@ async fn refresh_topic(
 
 enum WakeReason {
     Received,
-    /// Data was written to the stream, or the consumer changed its fetch instruction.
-    Otherwise,
+    Written,
 }
 
 impl ConsumeStream {
@@ -692,8 +685,8 @@ impl ConsumeStream {
         self.connection.broker_id()
     }
 
-    /// Waits until something was received or the request changed, and writes credit meanwhile. Cancel-safe.
-    async fn wait_for_input(&mut self, buffers: &FetchBuffers, slot: usize) -> Result<WakeReason, Error> {
+    /// Waits until something was received, or credit was written. Cancel-safe.
+    async fn wait_for_input(&mut self) -> Result<WakeReason, Error> {
         let ConsumeStream { connection, send, answers, outgoing, .. } = self;
         let write = async {
             match outgoing.is_empty() {
@@ -702,17 +695,17 @@ impl ConsumeStream {
             }
         };
         tokio::select! {
-            // The caller checks the request after every event.
+            // Credit leaves first, so that the broker does not run out of it.
             biased;
             written = write => match written {
                 Ok(count) => {
                     outgoing.drain(..count);
-                    Ok(WakeReason::Otherwise)
+                    Ok(WakeReason::Written)
                 }
                 // The broker reports the reason on its side of the stream.
                 Err(quinn::WriteError::Stopped(_)) => {
                     outgoing.clear();
-                    Ok(WakeReason::Otherwise)
+                    Ok(WakeReason::Written)
                 }
                 Err(error) => Err(connection.stream_lost_error(error)),
             },
@@ -721,7 +714,6 @@ impl ConsumeStream {
                 Ok(false) => Err(connection.stream_lost_error("the broker ended the stream")),
                 Err(error) => Err(connection.stream_lost_error(error)),
             },
-            () = buffers.wait_for_request(slot) => Ok(WakeReason::Otherwise),
         }
     }
 }

@@ -13,7 +13,7 @@ use quire_protocol::batch::{self, ProducerIdentity};
 use quire_protocol::stream::{Acks, Answer, ProduceHeader, Throttled, TransactionHeader};
 use quire_protocol::sync::lock;
 use quire_protocol::{ErrorCode, PartitionIndex};
-use quire_transport::SendStream;
+use quire_transport::{PollOnWake, SendStream};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
@@ -33,7 +33,7 @@ use crate::client::Client;
 use crate::connection::Connection;
 use crate::connection::throttle::HeldUntil;
 use crate::error::Error;
-use crate::leadership::{self, StreamActivity};
+use crate::leadership;
 use crate::metadata::TopicMetadata;
 use crate::streams::{PendingRelease, StreamPermit};
 
@@ -163,8 +163,7 @@ enum Event {
     /// Another partition waits for a stream.
     ReleaseRequested(PendingRelease),
     Lost(Error),
-    /// A leader watch ended; `true` if the leader has changed.
-    Watched(bool),
+    LeaderChanged,
 }
 
 /// Whether the topic's metadata can be trusted for the next attempt.
@@ -184,10 +183,19 @@ struct WorkerIo {
     stream: Option<ProduceStream>,
     opening: Option<OpenStreamFuture>,
     metadata_state: MetadataState,
-    /// Checks for a leader change while an acknowledgement is outstanding.
-    watch: Option<Pin<Box<dyn Future<Output = bool> + Send>>>,
-    progress: Arc<StreamActivity>,
+    watch: LeaderWatch,
+    /// Waits until another partition needs the stream.
+    release_request: Option<PollOnWake<BoxFuture<'static, PendingRelease>>>,
     alarm: Alarm,
+}
+
+/// Checks for a leader change while an acknowledgement is overdue.
+#[derive(Default)]
+enum LeaderWatch {
+    #[default]
+    Off,
+    StartsAt(Instant),
+    Running(BoxFuture<'static, ()>),
 }
 
 impl Worker {
@@ -198,13 +206,14 @@ impl Worker {
             self.discard_if_requested(&mut io);
             self.take_batches(&mut io);
             self.publish_load();
+            self.watch_leader(&mut io);
             if let Some(deadline) = self.next_deadline() {
                 io.alarm.fire_by(deadline);
             }
             // A stream that was opened for records is not released before it has carried some.
             let may_give_up = self.pipeline.has_sent_on_stream() || lock(&self.queue.accumulator).is_empty();
-            self.watch_leader(&mut io);
-            let event = io.next_event(&self.queue, may_give_up).await;
+            io.offer_stream(may_give_up);
+            let event = io.next_event(&self.queue).await;
             self.apply(event, &mut io);
             self.publish_obstacle();
         }
@@ -253,7 +262,8 @@ impl Worker {
                 let (stream, established) = *opened;
                 let known = Arc::clone(&stream.known);
                 io.stream = Some(stream);
-                (io.watch, io.progress) = (None, Arc::default());
+                io.watch = LeaderWatch::Off;
+                io.release_request = None;
                 self.handle(Input::Opened(established), io);
                 // The pipeline drops a new stream at once only if it leads to a deleted topic.
                 io.metadata_state =
@@ -268,7 +278,7 @@ impl Worker {
             }
             Event::Written => self.handle(Input::Written, io),
             Event::Received => {
-                io.progress.received.fetch_add(1, Ordering::Relaxed);
+                io.watch = LeaderWatch::Off;
                 self.read_responses(io);
             }
             Event::ReleaseRequested(promise) => {
@@ -278,26 +288,36 @@ impl Worker {
                 self.handle(Input::ReleaseRequested, io);
             }
             Event::Lost(error) => self.fail_stream(error, io),
-            Event::Watched(false) => {}
-            Event::Watched(true) => {
+            Event::LeaderChanged => {
                 let message = "the partition has another leader now";
                 self.fail_stream(Error::broker(ErrorCode::NotLeader, message), io);
             }
         }
     }
 
-    /// Starts a leader watch if an acknowledgement is outstanding. The watch ends by itself.
     fn watch_leader(&self, io: &mut WorkerIo) {
-        let is_waiting = self.pipeline.is_awaiting_ack();
-        io.progress.is_waiting.store(is_waiting, Ordering::Relaxed);
-        let Some(stream) = &io.stream else { return io.watch = None };
-        if is_waiting && io.watch.is_none() {
-            let client = self.client.clone();
+        let (Some(stream), true) = (&io.stream, self.pipeline.is_awaiting_ack()) else {
+            io.watch = LeaderWatch::Off;
+            return;
+        };
+
+        let now = Instant::now();
+        let start = match io.watch {
+            LeaderWatch::Off => now + leadership::FIRST_CHECK_DELAY,
+            LeaderWatch::StartsAt(start) => start,
+            LeaderWatch::Running(_) => return,
+        };
+        io.watch = if now < start {
+            io.alarm.fire_by(start);
+            LeaderWatch::StartsAt(start)
+        } else {
             let known = Arc::clone(&stream.known);
-            let watch =
-                leadership::watch_leader_change(client, known, self.partition, Arc::clone(&io.progress));
-            io.watch = Some(Box::pin(watch));
-        }
+            LeaderWatch::Running(Box::pin(leadership::poll_for_leader_change(
+                self.client.clone(),
+                known,
+                self.partition,
+            )))
+        };
     }
 
     /// Fails all batches if their transaction is being aborted.
@@ -539,13 +559,30 @@ impl Drop for Worker {
 }
 
 impl WorkerIo {
-    async fn next_event(&mut self, queue: &PartitionQueue, may_give_up: bool) -> Event {
-        let WorkerIo { stream, opening, watch, alarm, .. } = self;
-        let streams = stream.as_ref().filter(|stream| may_give_up && stream.promise.is_none());
-        let streams = streams.map(|stream| Arc::clone(&stream.connection.streams));
+    /// Starts or stops waiting for another partition's request for the stream.
+    fn offer_stream(&mut self, may_give_up: bool) {
+        let pool = match &self.stream {
+            Some(stream) if may_give_up && stream.promise.is_none() => &stream.connection.streams,
+            _ => {
+                self.release_request = None;
+                return;
+            }
+        };
+
+        // A new wait is the last in line, so that the stream that has been idle longest is released first. That order is only worth
+        // its cost when streams are scarce. Until then, the oldest stream is first in line.
+        if self.release_request.is_none() || pool.is_exhausted() {
+            let pool = Arc::clone(pool);
+            self.release_request =
+                Some(PollOnWake::new(Box::pin(async move { pool.release_requested().await })));
+        }
+    }
+
+    async fn next_event(&mut self, queue: &PartitionQueue) -> Event {
+        let WorkerIo { stream, opening, watch, release_request, alarm, .. } = self;
         let release_requested = async {
-            match &streams {
-                Some(streams) => streams.release_requested().await,
+            match release_request {
+                Some(request) => request.await,
                 None => std::future::pending().await,
             }
         };
@@ -557,8 +594,8 @@ impl WorkerIo {
         };
         let watched = async {
             match watch {
-                Some(watch) => watch.await,
-                None => std::future::pending().await,
+                LeaderWatch::Running(watch) => watch.await,
+                LeaderWatch::Off | LeaderWatch::StartsAt(_) => std::future::pending().await,
             }
         };
         let exchanged = async {
@@ -575,11 +612,12 @@ impl WorkerIo {
             opened = opened => Event::Opened(opened.map(Box::new)),
             promise = release_requested => Event::ReleaseRequested(promise),
             () = alarm.wait_until_fired() => Event::Deadline,
-            has_moved = watched => Event::Watched(has_moved),
+            () = watched => Event::LeaderChanged,
         };
         match event {
             Event::Opened(_) => self.opening = None,
-            Event::Watched(_) => self.watch = None,
+            Event::ReleaseRequested(_) => self.release_request = None,
+            Event::LeaderChanged => self.watch = LeaderWatch::Off,
             _ => {}
         }
         event
@@ -674,12 +712,10 @@ async fn open_stream(
     };
     loop {
         // A leader that was killed does not respond, and another may lead meanwhile.
-        let progress = Arc::new(StreamActivity::waiting());
-        let moved =
-            leadership::watch_leader_change(client.clone(), Arc::clone(&known), wanted.partition, progress);
+        let moved = leadership::watch_leader_change(client.clone(), Arc::clone(&known), wanted.partition);
         tokio::select! {
             opened = open_at_leader(&client, Arc::clone(&known), wanted, producer) => return opened,
-            _ = moved => known = metadata.topic(topic).await?,
+            () = moved => known = metadata.topic(topic).await?,
         }
     }
 }

@@ -16,6 +16,7 @@ mod congestion;
 mod connection;
 mod endpoint;
 mod pieces;
+mod poll_on_wake;
 #[cfg(all(feature = "ring", not(feature = "aws-lc-rs")))]
 mod ring_provider;
 mod socket;
@@ -32,6 +33,7 @@ pub use congestion::{AdaptiveTcpStream, CongestionControl};
 pub use connection::Connection;
 pub use endpoint::endpoint;
 pub use pieces::{COPIED_BYTES_MAX, pieces};
+pub use poll_on_wake::PollOnWake;
 #[cfg(all(feature = "ring", not(feature = "aws-lc-rs")))]
 pub use ring_provider::provider;
 pub use socket::{enlarge_buffer, socket};

@@ -2,8 +2,8 @@
 
 use std::future::poll_fn;
 use std::io;
-use std::pin::Pin;
-use std::task::{Context, Poll, Waker};
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use quinn::{ReadError, ReadExactError, StoppedError, VarInt, WriteError, Written};
@@ -99,6 +99,21 @@ impl SendStream {
             SendStream::Tcp(tcp) => poll_fn(|context| tcp.poll_stopped(context)).await,
         }
     }
+
+    /// Returns a future that completes if the peer stops reading in a way that the receiving half does not report. That never
+    /// happens over TCP, where both halves are reset together.
+    pub fn stopped_alone(&self) -> impl Future<Output = ()> + Send + use<> {
+        let stopped = match self {
+            SendStream::Quic(quic) => Some(quic.stopped()),
+            SendStream::Tcp(_) => None,
+        };
+        async {
+            match stopped {
+                Some(stopped) => _ = stopped.await,
+                None => std::future::pending().await,
+            }
+        }
+    }
 }
 
 impl RecvStream {
@@ -131,28 +146,28 @@ impl RecvStream {
         Ok(())
     }
 
-    /// Fills the first elements of `out` with the chunks that have arrived, at least one, and returns how many; `None` at the stream's
-    /// end. Cancel-safe.
+    /// Passes chunks that have arrived to `take`: one HTTP/2 frame, or up to `N` of QUIC's datagrams.
+    /// Returns `false` at the stream's end. Cancel-safe.
     ///
     /// # Errors
     /// As [`RecvStream::read`].
-    pub async fn read_chunks(&mut self, out: &mut [Bytes]) -> Result<Option<usize>, ReadError> {
-        let tcp = match self {
-            RecvStream::Quic(quic) => return quic.read_chunks(out).await,
-            RecvStream::Tcp(tcp) => tcp,
-        };
-        let Some(first) = poll_fn(|context| tcp.poll_chunk(context, usize::MAX)).await? else {
-            return Ok(None);
-        };
-        // The next call reports an end or an error that follows these chunks.
-        let more = std::iter::from_fn(|| {
-            match tcp.poll_chunk(&mut Context::from_waker(Waker::noop()), usize::MAX) {
-                Poll::Ready(Ok(chunk)) => chunk,
-                _ => None,
+    pub async fn read_chunks<const N: usize>(
+        &mut self,
+        mut take: impl FnMut(Bytes),
+    ) -> Result<bool, ReadError> {
+        poll_fn(|context| match self {
+            RecvStream::Quic(quic) => {
+                let mut chunks = [const { Bytes::new() }; N];
+                let count = ready!(pin!(quic.read_chunks(&mut chunks)).poll(context))?;
+                chunks.into_iter().take(count.unwrap_or(0)).for_each(&mut take);
+                Poll::Ready(Ok(count.is_some()))
             }
-        });
-        let chunks = std::iter::once(first).chain(more);
-        Ok(Some(out.iter_mut().zip(chunks).map(|(slot, chunk)| *slot = chunk).count()))
+            RecvStream::Tcp(tcp) => {
+                let chunk = ready!(tcp.poll_chunk(context, usize::MAX))?;
+                Poll::Ready(Ok(chunk.map(&mut take).is_some()))
+            }
+        })
+        .await
     }
 
     /// Discards all further data. Over TCP the peer's writes fail only when both halves are dropped.

@@ -3,6 +3,8 @@
 //! Usually it gets all its memory at once, and is never copied. If other uploads already hold much, the
 //! announced length is not trusted: the buffer starts small, and grows whenever it is full.
 
+use std::pin::pin;
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
@@ -67,9 +69,18 @@ impl Upload {
             }
             let room = self.memory.amount - self.bytes.len();
             let mut buffer = (&mut self.bytes).limit(room);
-            let accounts = [&self.memory.account];
-            let read = timeout_at(self.due, self.pace.run_io(&accounts, from.read_buf(&mut buffer))).await;
-            match read.map_err(|_| UploadError::TooSlow)?? {
+
+            // Small messages have arrived whole, and need no timers.
+            let arrived = pin!(from.read_buf(&mut buffer)).poll(&mut Context::from_waker(Waker::noop()));
+            let read = match arrived {
+                Poll::Ready(read) => read,
+                Poll::Pending => {
+                    let accounts = [&self.memory.account];
+                    let reading = self.pace.run_io(&accounts, from.read_buf(&mut buffer));
+                    timeout_at(self.due, reading).await.map_err(|_| UploadError::TooSlow)??
+                }
+            };
+            match read {
                 Ok(0) | Err(_) => return Err(UploadError::Gone),
                 Ok(count) => self.pace.record_progress(count),
             }

@@ -2,14 +2,13 @@
 
 mod divergence;
 
-use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, OptionFuture};
-use futures_util::stream::FuturesUnordered;
 use quire_protocol::stream::{Diverging, Start};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::{PartitionHandle, Watermarks};
+use quire_transport::PollOnWake;
 use tokio::sync::watch;
 
 use super::access::{Operation, StreamPermission};
@@ -26,8 +25,8 @@ pub(crate) struct Reader<'a> {
     reading: FrameReader<'a>,
     changes: watch::Receiver<Watermarks>,
     stopping: Stopping,
-    /// One [`wait_for_broker_change`]. This set polls it only when it is woken, so a read does not touch the broker's lists of waiters.
-    broker_change: FuturesUnordered<BoxFuture<'static, ()>>,
+    /// The subscription is kept between waits, so that a read does not touch the broker's lists of waiters.
+    broker_change: PollOnWake<BoxFuture<'static, ()>>,
     /// The download from the archive that the last read lacked.
     download: Option<BoxFuture<'static, ()>>,
     /// The first offset not read yet.
@@ -59,7 +58,7 @@ pub(crate) async fn open(
         permission,
         changes: partition.changes(),
         stopping: context.stopping.clone(),
-        broker_change: FuturesUnordered::from_iter([wait_for_broker_change(caller)]),
+        broker_change: wait_for_broker_change(caller),
         reading: FrameReader::new(partition, isolation),
         download: None,
         next,
@@ -118,7 +117,7 @@ impl<'a> Reader<'a> {
             biased;
             changed = self.changes.changed() => return changed.map_err(|_| self.closed_error()),
             Some(()) = OptionFuture::from(self.download.as_mut()) => self.download = None,
-            _ = self.broker_change.next() => self.broker_change.push(wait_for_broker_change(self.caller)),
+            () = &mut self.broker_change => self.broker_change = wait_for_broker_change(self.caller),
         }
         Ok(())
     }
@@ -133,18 +132,18 @@ impl<'a> Reader<'a> {
 }
 
 /// Subscribes at once to the next change of permissions or of the contact with the controller, and to the broker's stop.
-fn wait_for_broker_change(caller: &Caller) -> BoxFuture<'static, ()> {
+fn wait_for_broker_change(caller: &Caller) -> PollOnWake<BoxFuture<'static, ()>> {
     let mut permissions = caller.permission_changes();
     let mut stopping = caller.context.stopping.clone();
     let mut is_alive = caller.context.is_alive.clone();
     is_alive.mark_unchanged();
-    Box::pin(async move {
+    PollOnWake::new(Box::pin(async move {
         tokio::select! {
             Ok(()) = permissions.changed() => {}
             Ok(()) = is_alive.changed() => {}
             () = stopping.wait_for_stop() => {}
         }
-    })
+    }))
 }
 
 async fn resolve_start(

@@ -6,6 +6,7 @@
 use std::pin::pin;
 
 use bytes::Bytes;
+use futures_util::stream::{self, BoxStream, StreamExt};
 use quire_archive::read::remove_aborted_records;
 use quire_base::budget::Account;
 use quire_protocol::frame::FrameSeed;
@@ -14,7 +15,7 @@ use quire_protocol::stream::{Answer, ConsumeHeader, Frames, Opened};
 use quire_protocol::transaction::{AbortedTransaction, IsolationLevel};
 use quire_protocol::{ErrorCode, Offset, limits};
 use quire_shard::error::RequestError;
-use quire_transport::{RecvStream, SendStream};
+use quire_transport::{PollOnWake, RecvStream, SendStream};
 
 use super::message::{StreamEnd, write_or_evict};
 use super::session::Session;
@@ -23,7 +24,6 @@ use crate::handlers::fetch::{self, Reader};
 use crate::handlers::reading::{Read, without_copied_flags};
 use crate::handlers::throttle::Throttle;
 
-const CREDIT_MESSAGE_LEN: usize = 8;
 /// One read takes at most this fraction of a second's quota, so that the streams of a quota take short turns.
 const READS_PER_SECOND: u64 = 10;
 
@@ -45,13 +45,14 @@ pub(super) async fn serve(
                 sent_range: reader.readable_range(),
                 reader,
                 credit,
+                grants: PollOnWake::new(receive_grants(send, recv)),
                 throttle,
                 seed: FrameSeed::new(header.partition),
                 is_old_client: header.isolation.is_none(),
                 send,
                 caller,
             }
-            .run(recv)
+            .run()
             .await
         }
         Err(diverging) => write_response(send, [Answer::Diverging(diverging)], Vec::new(), None).await,
@@ -66,9 +67,6 @@ pub(super) async fn serve(
 #[derive(Debug, Default)]
 struct Credit {
     bytes: i64,
-    /// The bytes of the next grant that have arrived so far.
-    partial: [u8; CREDIT_MESSAGE_LEN],
-    filled: usize,
 }
 
 impl Credit {
@@ -90,25 +88,22 @@ impl Credit {
     fn spend(&mut self, bytes: usize) {
         self.bytes -= bytes as i64;
     }
+}
 
-    /// Receives bytes of a grant, and applies it once it is complete. Cancel-safe.
-    async fn receive_grant(&mut self, recv: &mut RecvStream) -> Result<(), StreamEnd> {
-        match recv.read(&mut self.partial[self.filled..]).await {
-            Ok(Some(count)) => self.filled += count,
-            // A client that closes its side is gone, or about to be.
-            Ok(None) | Err(_) => return Err(StreamEnd::Gone),
-        }
-        if self.filled == CREDIT_MESSAGE_LEN {
-            self.filled = 0;
-            self.grant(u64::from_le_bytes(self.partial))?;
-        }
-        Ok(())
-    }
+/// Returns the client's grants of credit. They end when it closes either half, because it is then gone or about to be.
+fn receive_grants<'a>(send: &SendStream, recv: &'a mut RecvStream) -> BoxStream<'a, u64> {
+    let grants = stream::unfold(recv, |recv| async {
+        let mut grant = [0; size_of::<u64>()];
+        recv.read_exact(&mut grant).await.ok()?;
+        Some((u64::from_le_bytes(grant), recv))
+    });
+    grants.take_until(send.stopped_alone()).boxed()
 }
 
 struct ConsumeStream<'a> {
     reader: Reader<'a>,
     credit: Credit,
+    grants: PollOnWake<BoxStream<'a, u64>>,
     throttle: Throttle,
     seed: FrameSeed,
     /// Whether the client cannot skip aborted batches. It then gets them without records.
@@ -120,13 +115,13 @@ struct ConsumeStream<'a> {
 }
 
 impl<'a> ConsumeStream<'a> {
-    async fn run(&mut self, recv: &mut RecvStream) -> Result<(), StreamEnd> {
+    async fn run(&mut self) -> Result<(), StreamEnd> {
         self.open().await?;
         loop {
             let read = match self.throttle.limit() {
                 None => self.reader.next(self.credit.available()).await?,
                 // Boxed, to keep the future of a stream without a quota small.
-                Some(_) => Box::pin(self.read_within_quota(recv)).await?,
+                Some(_) => Box::pin(self.read_within_quota()).await?,
             };
             if let Some(Read { mut slice, mut aborted, memory }) = read {
                 if self.is_old_client {
@@ -148,14 +143,13 @@ impl<'a> ConsumeStream<'a> {
                 // A change needs no look at the transport, and the next wait takes the credit that has arrived.
                 biased;
                 changed = self.reader.wait_for_change() => changed?,
-                received = self.credit.receive_grant(recv) => received?,
-                () = self.send.stopped() => return Err(StreamEnd::Gone),
+                grant = self.grants.next() => self.credit.grant(grant.ok_or(StreamEnd::Gone)?)?,
             }
         }
     }
 
     /// Like [`Reader::next`], but waits for the quota if there are frames and credit.
-    async fn read_within_quota(&mut self, recv: &mut RecvStream) -> Result<Option<Read<'a>>, StreamEnd> {
+    async fn read_within_quota(&mut self) -> Result<Option<Read<'a>>, StreamEnd> {
         // A read of no bytes only checks that the partition is still served.
         self.reader.next(0).await?;
         if self.credit.available() == 0 || self.reader.position() >= self.reader.readable_range().1 {
@@ -168,8 +162,7 @@ impl<'a> ConsumeStream<'a> {
                     biased;
                     () = &mut turn => break,
                     changed = self.reader.wait_for_change() => changed?,
-                    received = self.credit.receive_grant(recv) => received?,
-                    () = self.send.stopped() => return Err(StreamEnd::Gone),
+                    grant = self.grants.next() => self.credit.grant(grant.ok_or(StreamEnd::Gone)?)?,
                 }
                 self.reader.next(0).await?;
             }

@@ -54,6 +54,15 @@ pub(super) async fn write_or_evict(
         return Ok(());
     }
 
+    // Boxed, to keep the futures of consumers small.
+    Box::pin(write_with_deadline(send, chunks, accounts)).await
+}
+
+async fn write_with_deadline(
+    send: &mut SendStream,
+    mut chunks: &mut [Bytes],
+    accounts: &[&Account],
+) -> Result<(), StreamEnd> {
     let mut pace = StallDetector::new(chunks.iter().map(Bytes::len).sum());
     while !chunks.is_empty() {
         let writing = timeout(limits::CONSUME_STALL_MAX, send.write_chunks(chunks));

@@ -22,7 +22,7 @@ use quire_protocol::sync::lock;
 use quire_protocol::{ErrorCode, limits};
 use quire_shard::ProduceReply;
 use quire_shard::error::RequestError;
-use quire_transport::{RecvStream, SendStream};
+use quire_transport::{PollOnWake, RecvStream, SendStream};
 use tokio::io::AsyncReadExt;
 use tokio::sync::{Semaphore, mpsc};
 
@@ -104,10 +104,11 @@ async fn serve_batches(
     };
     let answered = write_replies(context, &in_flight, replies, &notice, send);
     tokio::pin!(received, answered);
+    let mut answered = PollOnWake::new(answered);
     tokio::select! {
         // The shard rejected a batch, or the client is gone: stop receiving.
         answered = &mut answered => answered,
-        received = &mut received => {
+        received = PollOnWake::new(received) => {
             answered.await?;
             received
         }
@@ -283,7 +284,7 @@ async fn write_replies(
     let mut ready = Vec::with_capacity(IN_FLIGHT_BATCHES_MAX);
     let mut bytes = Vec::new();
     loop {
-        let has_more = poll_fn(|cx| match notice.take() {
+        let has_more = poll_fn(|cx| match notice.take_or_register(cx.waker()) {
             Some(throttled) => {
                 Answer::Throttled(throttled).encode(&mut bytes);
                 Poll::Ready(true)

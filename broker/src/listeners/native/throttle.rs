@@ -5,7 +5,9 @@
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicU8, Ordering};
+use std::task::Waker;
 
+use futures_util::task::AtomicWaker;
 use quire_protocol::limits;
 use quire_protocol::stream::Throttled;
 use tokio::time::{Instant, sleep_until};
@@ -24,9 +26,10 @@ pub(super) struct ProduceThrottle<'a> {
     reported_until: Option<Instant>,
 }
 
-/// The message that the sending half writes next. Both halves run in one task, so it needs no waker.
+/// The message that the sending half writes next.
 pub(super) struct PendingNotice {
     kind: AtomicU8,
+    writer: AtomicWaker,
     in_flight_bytes_max: u32,
 }
 
@@ -39,7 +42,18 @@ impl PendingNotice {
     pub(super) fn new(session: &Session) -> PendingNotice {
         // The other half of the window stays free for heartbeats, commits and credit.
         let in_flight_bytes_max = session.caller.context.memory.budgets.connection_window_bytes / 2;
-        PendingNotice { kind: AtomicU8::new(NO_NOTICE), in_flight_bytes_max }
+        PendingNotice { kind: AtomicU8::new(NO_NOTICE), writer: AtomicWaker::new(), in_flight_bytes_max }
+    }
+
+    fn set(&self, kind: u8) {
+        self.kind.store(kind, Ordering::Relaxed);
+        self.writer.wake();
+    }
+
+    /// As [`PendingNotice::take`], and the next notice wakes `writer`.
+    pub(super) fn take_or_register(&self, writer: &Waker) -> Option<Throttled> {
+        self.writer.register(writer);
+        self.take()
     }
 
     pub(super) fn take(&self) -> Option<Throttled> {
@@ -73,7 +87,7 @@ impl<'a> ProduceThrottle<'a> {
         if std::mem::replace(&mut self.has_reported_quota, has_quota) != has_quota
             && let Some(notice) = self.notice
         {
-            notice.kind.store(if has_quota { LIMITED } else { UNLIMITED }, Ordering::Relaxed);
+            notice.set(if has_quota { LIMITED } else { UNLIMITED });
         }
         has_quota
     }
@@ -89,9 +103,7 @@ impl<'a> ProduceThrottle<'a> {
                 () = sleep_until(self.reported_until.unwrap_or_else(Instant::now)) => {}
             }
             self.reported_until = Some(Instant::now() + limits::THROTTLE_NOTICE_INTERVAL);
-            notice.kind.store(HELD, Ordering::Relaxed);
-            // Polls the task again, so that the sending half finds the notice.
-            tokio::task::yield_now().await;
+            notice.set(HELD);
         }
     }
 }

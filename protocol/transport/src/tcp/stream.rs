@@ -31,7 +31,7 @@ pub struct SendStream {
     /// `None` only during the drop.
     send: Option<h2::SendStream<Payload>>,
     state: SendState,
-    owner: Arc<StreamOwner>,
+    owner: StreamOwner,
 }
 
 #[derive(Debug)]
@@ -48,7 +48,7 @@ pub struct RecvStream {
     body: Body,
     /// The unread rest of the last chunk.
     unread: Bytes,
-    owner: Arc<StreamOwner>,
+    owner: StreamOwner,
 }
 
 #[derive(Debug)]
@@ -60,10 +60,10 @@ enum Body {
 }
 
 /// The connection that both halves keep open, and their place among its streams.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct StreamOwner {
     connection: Connection,
-    _permit: Option<OwnedSemaphorePermit>,
+    _permit: Option<Arc<OwnedSemaphorePermit>>,
 }
 
 /// The content of a frame on its way to the socket. h2 drops it when it is written or discarded.
@@ -89,12 +89,11 @@ pub(super) fn accepted(
     inbox: Inbox,
     permit: OwnedSemaphorePermit,
 ) -> (SendStream, RecvStream) {
-    build_halves(StreamOwner { connection, _permit: Some(permit) }, send, Body::Request(inbox))
+    build_halves(StreamOwner { connection, _permit: Some(Arc::new(permit)) }, send, Body::Request(inbox))
 }
 
 fn build_halves(owner: StreamOwner, send: h2::SendStream<Payload>, body: Body) -> (SendStream, RecvStream) {
-    let owner = Arc::new(owner);
-    let send = SendStream { send: Some(send), state: SendState::Open, owner: Arc::clone(&owner) };
+    let send = SendStream { send: Some(send), state: SendState::Open, owner: owner.clone() };
     (send, RecvStream { body, unread: Bytes::new(), owner })
 }
 
@@ -201,7 +200,7 @@ impl Drop for SendStream {
             && is_sent.try_recv() == Err(oneshot::error::TryRecvError::Empty)
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
-            let held = (self.send.take(), Arc::clone(&self.owner));
+            let held = (self.send.take(), self.owner.clone());
             runtime.spawn(async move { drop((is_sent.await, held)) });
         }
     }
