@@ -342,11 +342,18 @@ mod tests {
     #[test]
     fn a_release_wakes_the_fetcher_only_at_its_threshold() {
         let buffers = FetchBuffers::new([(Some(Start::Beginning), Offset(0))]);
-        let mut released = PollOnWake::new(Box::pin(buffers.wait_for_release(0, 0, 100)));
-        buffers.release(0, 0, 99);
-        assert_eq!((&mut released).now_or_never(), None);
-        buffers.release(0, 0, 1);
+        let mut wait = Box::pin(buffers.wait_for_release(0, 0, 100));
+        let mut polls = 0;
+        let mut released = PollOnWake::new(poll_fn(|context| {
+            polls += 1;
+            wait.poll_unpin(context)
+        }));
+        for bytes in [99, 1] {
+            assert_eq!((&mut released).now_or_never(), None);
+            buffers.release(0, 0, bytes);
+        }
         assert_eq!(released.now_or_never(), Some(()));
+        assert_eq!(polls, 2, "the first release wakes nothing");
 
         assert!(
             buffers.wait_for_release(0, 0, 100).now_or_never().is_some(),

@@ -1,7 +1,7 @@
 //! Skips the polls of a future that has not been woken.
 //!
 //! `select!` polls all its branches for each event. With a task for each of hundreds of partitions, the state of a branch that is
-//! rarely ready has left the processor's caches by then, and loading it costs more than handling a small batch.
+//! rarely ready has often left the processor's caches by then, and must be loaded again.
 
 use std::pin::Pin;
 use std::sync::Arc;
