@@ -12,33 +12,38 @@ use quire_transport::{RecvStream, SendStream};
 use crate::connection::Connection;
 use crate::error::Error;
 
-/// Chunks read from a QUIC stream at once; each is at most one datagram.
+/// Chunks read from a stream at once; each is at most one datagram or one HTTP/2 frame.
 const CHUNKS_PER_READ: usize = 32;
 
 /// A receive stream and its unread bytes.
 #[derive(Debug)]
 pub(crate) struct ResponseStream {
     receive: RecvStream,
+    /// Empty places for the next read. They are kept, because building and dropping them costs more than reading a small message.
+    places: Vec<Bytes>,
     pub(crate) inbox: ReceiveBuffer,
 }
 
 impl ResponseStream {
     pub(crate) fn new(receive: RecvStream) -> ResponseStream {
-        ResponseStream { receive, inbox: ReceiveBuffer::default() }
+        ResponseStream { receive, places: Vec::new(), inbox: ReceiveBuffer::default() }
     }
 
     /// Waits for more bytes; `false` at the stream's end. Cancel-safe.
     pub(crate) async fn fill(&mut self) -> Result<bool, ReadError> {
-        self.fill_at_most::<1>().await
+        self.fill_at_most(1).await
     }
 
     /// As [`ResponseStream::fill`], for a stream that carries frames: takes many pieces at once.
     pub(crate) async fn fill_with_frames(&mut self) -> Result<bool, ReadError> {
-        self.fill_at_most::<CHUNKS_PER_READ>().await
+        self.fill_at_most(CHUNKS_PER_READ).await
     }
 
-    async fn fill_at_most<const N: usize>(&mut self) -> Result<bool, ReadError> {
-        self.receive.read_chunks::<N>(|chunk| self.inbox.extend(std::iter::once(chunk))).await
+    async fn fill_at_most(&mut self, chunks: usize) -> Result<bool, ReadError> {
+        self.places.resize_with(chunks, Bytes::new);
+        let Some(count) = self.receive.read_chunks(&mut self.places).await? else { return Ok(false) };
+        self.inbox.extend(self.places[..count].iter_mut().map(std::mem::take));
+        Ok(true)
     }
 
     /// Asks the broker to stop sending.

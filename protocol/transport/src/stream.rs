@@ -2,8 +2,8 @@
 
 use std::future::poll_fn;
 use std::io;
-use std::pin::{Pin, pin};
-use std::task::{Context, Poll, ready};
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use quinn::{ReadError, ReadExactError, StoppedError, VarInt, WriteError, Written};
@@ -146,28 +146,28 @@ impl RecvStream {
         Ok(())
     }
 
-    /// Passes chunks that have arrived to `take`: one HTTP/2 frame, or up to `N` of QUIC's datagrams.
-    /// Returns `false` at the stream's end. Cancel-safe.
+    /// Fills the first elements of `out` with the chunks that have arrived, at least one, and returns how many; `None` at the stream's
+    /// end. Cancel-safe.
     ///
     /// # Errors
     /// As [`RecvStream::read`].
-    pub async fn read_chunks<const N: usize>(
-        &mut self,
-        mut take: impl FnMut(Bytes),
-    ) -> Result<bool, ReadError> {
-        poll_fn(|context| match self {
-            RecvStream::Quic(quic) => {
-                let mut chunks = [const { Bytes::new() }; N];
-                let count = ready!(pin!(quic.read_chunks(&mut chunks)).poll(context))?;
-                chunks.into_iter().take(count.unwrap_or(0)).for_each(&mut take);
-                Poll::Ready(Ok(count.is_some()))
+    pub async fn read_chunks(&mut self, out: &mut [Bytes]) -> Result<Option<usize>, ReadError> {
+        let tcp = match self {
+            RecvStream::Quic(quic) => return quic.read_chunks(out).await,
+            RecvStream::Tcp(tcp) => tcp,
+        };
+        let Some(first) = poll_fn(|context| tcp.poll_chunk(context, usize::MAX)).await? else {
+            return Ok(None);
+        };
+        // The next call reports an end or an error that follows these chunks.
+        let more = std::iter::from_fn(|| {
+            match tcp.poll_chunk(&mut Context::from_waker(Waker::noop()), usize::MAX) {
+                Poll::Ready(Ok(chunk)) => chunk,
+                _ => None,
             }
-            RecvStream::Tcp(tcp) => {
-                let chunk = ready!(tcp.poll_chunk(context, usize::MAX))?;
-                Poll::Ready(Ok(chunk.map(&mut take).is_some()))
-            }
-        })
-        .await
+        });
+        let chunks = std::iter::once(first).chain(more);
+        Ok(Some(out.iter_mut().zip(chunks).map(|(slot, chunk)| *slot = chunk).count()))
     }
 
     /// Discards all further data. Over TCP the peer's writes fail only when both halves are dropped.

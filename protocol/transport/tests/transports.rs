@@ -64,9 +64,9 @@ async fn bytes_arrive_whole_and_in_order_in_both_directions(client: Connection, 
         send.finish();
     };
     let echo = async {
-        let mut chunks = Vec::new();
-        while broker_recv.read_chunks::<8>(|chunk| chunks.push(chunk)).await.expect("read") {
-            broker_send.write_all(&std::mem::take(&mut chunks).concat()).await.expect("written");
+        let mut chunks = [const { Bytes::new() }; 8];
+        while let Some(count) = broker_recv.read_chunks(&mut chunks).await.expect("read") {
+            broker_send.write_all(&chunks[..count].concat()).await.expect("written");
         }
         broker_send.finish();
     };
@@ -326,11 +326,9 @@ async fn short_unread_tcp_frames_hold_no_large_buffers() {
         transfer(&client, &broker, 60_000).await;
     }
     // Each chunk may be a slice of another buffer.
-    let mut chunks: Vec<Bytes> = Vec::new();
-    while chunks.concat().len() < 100 {
-        assert!(broker_recv.read_chunks::<8>(|chunk| chunks.push(chunk)).await.expect("read"));
-    }
-    assert!(chunks.len() < 50, "{} chunks", chunks.len());
+    let mut chunks = [const { Bytes::new() }; 100];
+    let count = broker_recv.read_chunks(&mut chunks).await.expect("read").expect("open");
+    assert!(count < 50 && chunks.concat().len() > 50, "{count} chunks");
 }
 
 #[tokio::test]
