@@ -28,6 +28,7 @@ SUITES_HEAD = """
 
 [DIFFERENCES.md](DIFFERENCES.md#the-clients-own-tests) gives the reason for each failure. Some of the Go tests use no broker.
 librdkafka's share tests for its mock broker and for telemetry are not run, nor are those of the Python and Java clients.
+Apache Kafka's tests count as skipped if they are [left out](DIFFERENCES.md#tests-that-are-left-out), or pass without a broker.
 A row without counts has no complete run on record.
 """
 CLIENTS_HEAD = """

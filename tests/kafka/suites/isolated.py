@@ -14,7 +14,7 @@ from pathlib import Path
 from harness.processes import connect, reserve_address, run, wait_for
 from harness.quire import Cluster, Quire
 
-from . import librdkafka
+from . import apache, librdkafka
 
 TEST_SECONDS_MAX = 150
 
@@ -106,6 +106,10 @@ def main() -> None:
     assert [name for _, name in socket.if_nameindex()] == ["lo"], "this network has more interfaces than loopback"
     run("ip", "link", "set", "lo", "up")
     folder = Path(job["folder"])
+    if job["client"] in apache.CLASSES:
+        json.dump(apache.run_tests(job["tests"], folder), sys.stdout)
+        return
+
     quire = ClusterWithLogins(folder) if job["on_cluster"] else OneBroker(folder)
 
     def run_one(test: str) -> dict[str, str]:

@@ -1,4 +1,4 @@
-"""Runs the tests of franz-go, kafka-go and librdkafka, and holds their failures against the second table of DIFFERENCES.md."""
+"""Runs the tests of franz-go, kafka-go, librdkafka and Apache Kafka, and compares their failures with DIFFERENCES.md."""
 import json
 import re
 import subprocess
@@ -14,7 +14,7 @@ from harness.installs import HERE, Skipped, need
 from harness.quire import binary
 from harness.report import Report
 
-from . import builds, librdkafka
+from . import apache, builds, librdkafka
 
 HEADING = "## The clients' own tests"
 # The namespace of process ids ends the tests and the brokers with the run.
@@ -30,7 +30,7 @@ class Suite(NamedTuple):
     client: str
     about: str
     tests: Callable[[], dict[str, str]]  # installs them, and returns the program that holds each
-    on_cluster: bool
+    on_cluster: bool = False  # Apache's tests choose their brokers themselves
 
     def run(self, folder: Path, report: Report) -> dict[str, int]:
         """Returns the counts for the card."""
@@ -55,7 +55,8 @@ class Suite(NamedTuple):
             elif not any(fnmatchcase(name, pattern) for name in named("FAIL", outcomes)):
                 report.fail("DIFFERENCES.md", f"{self.client} has no failing test {pattern}")
         counts = Counter(leaves(outcomes).values())
-        print(f"{self.client}: {counts['PASS']} passed, {counts['FAIL']} failed, {counts['SKIP']} skipped themselves", flush=True)
+        assert counts["PASS"], "no test has passed"
+        print(f"{self.client}: {counts['PASS']} passed, {counts['FAIL']} failed, {counts['SKIP']} skipped", flush=True)
         return {"passed": counts["PASS"], "failed": counts["FAIL"], "skipped": counts["SKIP"]}
 
     def listed(self) -> list[str]:
@@ -104,5 +105,8 @@ ALL = [
     Suite("franz-go-share", "1.22.3, the tests with `Share` in their names", franz_go(shares=True), on_cluster=True),
     Suite("kafka-go", "0.4.51", lambda: go_tests(builds.kafka_go_tests()), on_cluster=False),
     Suite("librdkafka-share", "2.16, the files of share tests that use a broker", librdkafka.tests, on_cluster=True),
+    Suite("apache-tools", "Kafka 4.4.0, the command-line tools", lambda: apache.tests("apache-tools")),
+    Suite("apache-transactions", "Kafka 4.4.0, `TransactionsTest`", lambda: apache.tests("apache-transactions")),
+    Suite("apache-groups", "Kafka 4.4.0, the requests of groups", lambda: apache.tests("apache-groups")),
 ]
 SUITES = {f"{suite.client}-tests": suite for suite in ALL}
