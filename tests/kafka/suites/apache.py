@@ -14,7 +14,7 @@ from typing import Any
 
 from harness.installs import HERE, LIGHT_JVM, compile_java, download_jars, installed, java
 from harness.processes import SECONDS_MAX, Process, kill, run, start, wait_for
-from harness.quire import Quire
+from harness.quire import Quire, binary
 
 LEFT_OUT_HEADING = "### Tests that are left out"
 # Read a class before you add it: its tests must use only loopback addresses.
@@ -98,7 +98,11 @@ class Brokers(Quire):
         del self.processes[number]
 
     def status(self) -> Any:
-        return self.json("cluster", "status")[0]
+        """Ignores the exit code, which is 1 while a broker is down."""
+        command = [binary(), "cluster", "status", "--json"]
+        done = subprocess.run(command, env=self.env, capture_output=True, timeout=SECONDS_MAX)
+        assert done.stdout, done.stderr
+        return json.loads(done.stdout)
 
 
 @installed("suites/seam/pom.xml")
