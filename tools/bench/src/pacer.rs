@@ -1,4 +1,7 @@
-//! A thread that wakes producers when records are due. Tokio's millisecond timers are too coarse for this.
+//! Wakes producers when records are due.
+//!
+//! Tokio's timers are too coarse for a short linger, which gets a thread. A longer one gets a task, because on a busy machine a thread
+//! waits for a processor too, and that wait would count as latency.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,10 +14,10 @@ use tokio::sync::Notify;
 
 /// The pacer's shortest sleep. Records due within it are released together.
 const SLEEP_MIN: Duration = Duration::from_micros(50);
-/// Records that linger are released together for up to this long, because a wake-up for each takes processor time from the brokers.
+/// Records that linger are released together, because a wake-up for each takes processor time from the brokers.
 /// The delay counts as latency.
-const SLEEP_MIN_WITH_LINGER: Duration = Duration::from_millis(1);
 const SLEEPS_PER_LINGER: u32 = 5;
+const TOKIO_TIMER_RESOLUTION: Duration = Duration::from_millis(1);
 /// How late the kernel may wake the pacer.
 #[cfg(target_os = "linux")]
 const TIMER_SLACK_NS: std::num::NonZeroU64 = std::num::NonZeroU64::MIN;
@@ -38,7 +41,7 @@ impl DueSignal {
     }
 }
 
-/// A handle to the pacing thread. Dropping it stops the thread.
+/// A handle to the pacing thread or task. Dropping it stops the pacing.
 #[derive(Debug)]
 pub struct Pacer {
     is_over: Arc<AtomicBool>,
@@ -53,12 +56,17 @@ impl Pacer {
         linger: Duration,
         gates: Vec<Arc<DueSignal>>,
     ) -> Result<Pacer, Failure> {
-        let sleep_min = (linger / SLEEPS_PER_LINGER).clamp(SLEEP_MIN, SLEEP_MIN_WITH_LINGER);
         let is_over = Arc::new(AtomicBool::new(false));
-        let over = Arc::clone(&is_over);
+        let pacing = Pacing { schedule, start, gates, signalled: 0, is_over: Arc::clone(&is_over) };
+        let sleep_min = (linger / SLEEPS_PER_LINGER).max(SLEEP_MIN);
+        if sleep_min >= TOKIO_TIMER_RESOLUTION {
+            tokio::spawn(pacing.run_as_task());
+            return Ok(Pacer { is_over, thread: None });
+        }
+
         let thread = Builder::new()
             .name("pacer".into())
-            .spawn(move || run_pacer(schedule, start, sleep_min, &gates, &over))
+            .spawn(move || pacing.run_as_thread(sleep_min))
             .map_err(|error| Failure::failed(format!("cannot start the pacing thread: {error}")))?;
         Ok(Pacer { is_over, thread: Some(thread) })
     }
@@ -74,29 +82,70 @@ impl Drop for Pacer {
     }
 }
 
-fn run_pacer(
+struct Pacing {
     schedule: Schedule,
     start: Instant,
-    sleep_min: Duration,
-    gates: &[Arc<DueSignal>],
-    is_over: &AtomicBool,
-) {
-    #[cfg(target_os = "linux")]
-    if let Err(error) = rustix::thread::set_current_timer_slack(Some(TIMER_SLACK_NS)) {
-        tracing::debug!(%error, "cannot reduce the timer slack");
-    }
-    let mut signalled = 0;
-    while !is_over.load(Ordering::Acquire) {
-        let elapsed = start.elapsed();
-        let due = schedule.due_total(elapsed);
-        // Records go to producers round-robin. Wake only the producers with newly due records.
-        for turn in (signalled..due).take(gates.len()) {
-            let producer = (turn % gates.len() as u64) as usize;
-            gates[producer].due.store(schedule.due_count(producer as u32, elapsed), Ordering::Release);
-            gates[producer].changed.notify_one();
+    gates: Vec<Arc<DueSignal>>,
+    /// The records of all producers that were due at the last signal.
+    signalled: u64,
+    is_over: Arc<AtomicBool>,
+}
+
+impl Pacing {
+    async fn run_as_task(mut self) {
+        while !self.is_over.load(Ordering::Acquire) {
+            let next = self.signal_due(self.start.elapsed());
+            tokio::time::sleep(next.saturating_sub(self.start.elapsed())).await;
         }
-        signalled = due;
-        let pause = schedule.next_after(elapsed).saturating_sub(start.elapsed());
-        std::thread::park_timeout(pause.max(sleep_min));
+    }
+
+    fn run_as_thread(mut self, sleep_min: Duration) {
+        #[cfg(target_os = "linux")]
+        if let Err(error) = rustix::thread::set_current_timer_slack(Some(TIMER_SLACK_NS)) {
+            tracing::debug!(%error, "cannot reduce the timer slack");
+        }
+
+        while !self.is_over.load(Ordering::Acquire) {
+            let next = self.signal_due(self.start.elapsed());
+            std::thread::park_timeout(next.saturating_sub(self.start.elapsed()).max(sleep_min));
+        }
+    }
+
+    /// Wakes the producers with newly due records. Returns when the next record is due, since the start.
+    fn signal_due(&mut self, elapsed: Duration) -> Duration {
+        let due = self.schedule.due_total(elapsed);
+        // Records go to producers round-robin.
+        for turn in (self.signalled..due).take(self.gates.len()) {
+            let producer = (turn % self.gates.len() as u64) as usize;
+            let gate = &self.gates[producer];
+            gate.due.store(self.schedule.due_count(producer as u32, elapsed), Ordering::Release);
+            gate.changed.notify_one();
+        }
+        self.signalled = due;
+
+        self.schedule.next_after(elapsed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn thread_and_task_release_records_no_earlier_than_scheduled() {
+        let schedule = Schedule::new(5000.0, 3);
+        for linger in [Duration::ZERO, Duration::from_millis(5)] {
+            let gates: Vec<Arc<DueSignal>> = (0..3).map(|_| Arc::default()).collect();
+            let start = Instant::now();
+            let pacer = Pacer::start(schedule, start, linger, gates.clone()).expect("the pacer starts");
+            assert_eq!(pacer.thread.is_some(), linger.is_zero());
+
+            for (producer, gate) in (0..).zip(&gates) {
+                while gate.due_count() < 20 {
+                    gate.changed().await;
+                }
+                assert!(gate.due_count() <= schedule.due_count(producer, start.elapsed()));
+            }
+        }
     }
 }

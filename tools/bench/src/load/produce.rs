@@ -147,8 +147,12 @@ impl LoadProducer {
             let since_ns = match &part.pace {
                 Pace::FlatOut => None,
                 Pace::Scheduled { schedule, start_ns, gate } => {
-                    self.wait_until_due(number, gate).await;
-                    Some(start_ns + nanos(schedule.due(self.number, number)))
+                    let due_ns = start_ns + nanos(schedule.due(self.number, number));
+                    // More records have become due while this task waited for its turn.
+                    if self.clock.now_ns() < due_ns {
+                        self.wait_until_due(number, gate).await;
+                    }
+                    Some(due_ns)
                 }
             };
             while self.outstanding.len() >= self.in_flight_max {
