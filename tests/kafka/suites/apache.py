@@ -3,6 +3,7 @@
 The JVM writes one request in each line, as a JSON list, and waits for the answer. seam/Runner.java is the other side.
 """
 import contextlib
+import functools
 import json
 import re
 import shutil
@@ -13,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from harness.installs import HERE, LIGHT_JVM, compile_java, download_jars, installed, java
-from harness.processes import SECONDS_MAX, Process, kill, run, start, wait_for
+from harness.processes import SECONDS_MAX, Process, kill, reserve_address, run, start, wait_for
 from harness.quire import Quire, binary
 
 LEFT_OUT_HEADING = "### Tests that are left out"
@@ -49,31 +50,37 @@ VARIABLES = {
 }
 
 
+@functools.cache
+def address_of(_listener: str, _broker: int) -> str:
+    """Each cluster takes over the addresses of the one before, because a reservation holds a file descriptor."""
+    return reserve_address()
+
+
 class Brokers(Quire):
-    """The cluster of one test. Its ports are fixed, because the network namespace has one cluster at a time."""
+    """The cluster of one test."""
 
     name = "the test's cluster"
     CONFIG = """
         broker = {{ data_dir = "data-{number}", shards = 1, drain_ms = 3000 }}
-        network = {{ listen = "127.0.0.1:{native}", peer_listen = "127.0.0.1:{peer}" }}
+        network = {{ listen = "{native}", peer_listen = "{peer}" }}
         admin = {{ enabled = false }}
         cluster = {{ session_ms = 3000, leader_return_ms = 0 }}
         kafka = {{ listen = ["open=127.0.0.1:{kafka}"], advertise = ["open=localhost:{kafka}"], security = ["open=plaintext"] }}
     """
-    KAFKA, NATIVE, PEER = 19_100, 19_200, 19_300
 
     def __init__(self, folder: Path, settings: list[dict[str, str]]) -> None:
         super().__init__(folder)
         self.settings = dict(enumerate(settings, 1))
+        self.kafka_ports = [int(address_of("kafka", number).rpartition(":")[2]) for number in self.settings]
 
     def start(self) -> None:
-        for number in self.settings:
-            ports = {"kafka": self.KAFKA + number, "native": self.NATIVE + number, "peer": self.PEER + number}
-            (self.folder / f"{number}.toml").write_text(self.CONFIG.format(number=number, **ports))
+        for number, port in enumerate(self.kafka_ports, 1):
+            config = self.CONFIG.format(number=number, kafka=port, native=address_of("native", number), peer=address_of("peer", number))
+            (self.folder / f"{number}.toml").write_text(config)
             if number == 1:
                 self.launch(number, "--init")
             else:
-                self.launch(number, "--join", f"127.0.0.1:{self.NATIVE + 1}", "--token", self("cluster", "token").strip())
+                self.launch(number, "--join", address_of("native", 1), "--token", self("cluster", "token").strip())
             self.import_profile(f"data-{number}")
         self.grant()
 
@@ -153,7 +160,7 @@ def serve(jvm: Process, folder: Path) -> Iterator[tuple[str, str]]:
             match json.loads(line):
                 case ["create", test, settings]:
                     brokers = running.enter_context(Brokers(folder / test.replace("/", "-"), settings))
-                    answer = {"id": brokers.status()["cluster_id"], "first_port": Brokers.KAFKA + 1}
+                    answer = {"id": brokers.status()["cluster_id"], "ports": brokers.kafka_ports}
                 case ["start", number]:
                     brokers.launch(number)
                 case ["stop", number]:

@@ -1,5 +1,6 @@
 import static org.apache.kafka.test.TestUtils.waitForCondition;
 
+import com.fasterxml.jackson.databind.JsonNode;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
@@ -23,7 +24,7 @@ public final class Brokers {
     private static final Map<Short, Short> offeredVersions = new ConcurrentHashMap<>();
     private static volatile String owner;
     private static volatile String clusterId;
-    private static volatile int firstPort;
+    private static volatile JsonNode brokerPorts;
     static volatile boolean hasResponded;
 
     private Brokers() {}
@@ -34,7 +35,7 @@ public final class Brokers {
         var cluster = Runner.ask("create", Runner.current, settings);
         owner = Runner.current;
         clusterId = cluster.get("id").asText();
-        firstPort = cluster.get("first_port").asInt();
+        brokerPorts = cluster.get("ports");
         reportedClusterIds.clear();
         running.addAll(kit.brokers().keySet());
 
@@ -129,10 +130,10 @@ public final class Brokers {
     }
 
     static int port(int id) {
-        return firstPort + id;
+        return brokerPorts.get(id).asInt();
     }
 
     private static Admin admin() {
-        return Admin.create(Map.of("bootstrap.servers", "localhost:" + firstPort));
+        return Admin.create(Map.of("bootstrap.servers", "localhost:" + port(0)));
     }
 }
