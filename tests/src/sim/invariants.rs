@@ -159,6 +159,8 @@ struct ObservedLog {
     high_watermark: Offset,
     /// Frames up to this offset have been compared with the committed history.
     compared_to: Offset,
+    /// The high watermark with which the log was opened, as far as it had been exposed before.
+    recovered_to: Offset,
 }
 
 #[derive(Debug, Default)]
@@ -474,8 +476,9 @@ impl Invariants {
         history.deleted_to = history.deleted_to.max(start);
         // A newly opened log may reveal frames that were written long ago.
         let written_at = if history.logs.contains_key(&broker) { now } else { Time::ZERO };
-        let log =
-            history.logs.entry(broker).or_insert_with(|| ObservedLog { start, ..ObservedLog::default() });
+        let recovered_to = high_watermark.min(Offset(history.exposed));
+        let opened = || ObservedLog { start, recovered_to, ..ObservedLog::default() };
+        let log = history.logs.entry(broker).or_insert_with(opened);
         let known_end = log.frames.last().map_or(log.start, |frame| frame.end);
         // A truncated log contacts its leader before it grows, so equal ends mean equal frames.
         if (log.start, known_end) == (start, end) {
@@ -711,7 +714,12 @@ impl History {
         }
         log.compared_to = to;
         self.exposed = self.exposed.max(to.0);
-        // After a restart the metadata may be older than the log.
+
+        // After a restart the metadata may be older than the log. A recovered high watermark already counts for the epoch that
+        // exposed it, which may have no frames.
+        if to <= log.recovered_to {
+            return Ok(());
+        }
         let leader_epoch = log.frames.last().map_or(leader_epoch, |last| last.leader_epoch.max(leader_epoch));
         let shown = self.exposed_by_epoch.entry(leader_epoch).or_default();
         *shown = to.0.max(*shown);
