@@ -180,6 +180,10 @@ impl World {
                 self.serve_write(broker, id, Participant::Partition(partition))
             }
             Operation::CommitOffsets(commit) => {
+                // As in Kafka's TxnOffsetCommit, the handler rejects a topic that its metadata lacks, and the producer retries.
+                if commit.offsets.iter().any(|it| running.image().topic(it.partition.topic).is_none()) {
+                    return self.respond_to_call(broker, id, Err(ErrorCode::UnknownTopic));
+                }
                 self.serve_write(broker, id, Participant::Group(commit.group))
             }
             Operation::FetchOffset => {
