@@ -33,11 +33,13 @@ impl Groups {
         }
 
         // A classic assignment has names, which now lead to the new topic. The others have the deleted topic's id, without its name.
+        // There the new topic's id is no sign of an old position, because it was assigned after that topic's creation.
         let consumers = state.native().members.keys().filter(|member| self.is_consumer(group, member));
         let members = state.classic().keys().chain(consumers);
         let held =
             Partitions::from_iter(members.flat_map(|member| state.held_partitions(member, &self.topics)));
-        new.retain(|topic| held.iter().any(|id| id.topic == *topic || self.topics.topic(id.topic).is_none()));
+        let holds_deleted = held.iter().any(|id| self.topics.topic(id.topic).is_none());
+        new.retain(|topic| holds_deleted || (state.is_classic() && held.iter().any(|id| id.topic == *topic)));
 
         let partitions =
             new.into_iter().filter_map(|id| self.topics.topic(id)).flat_map(|topic| topic.partitions());

@@ -159,3 +159,20 @@ fn a_position_in_a_deleted_topic_does_not_become_the_offset_of_its_successor() {
         assert_eq!(classic.rig.offsets(), [(partition("b", 0), 0)].into());
     }
 }
+
+/// The topic is recent and has no offsets, but was never deleted. Seeds `0x100500170` and `0x2005001ec` lost a commit to such a reset.
+#[test]
+fn a_new_coordinator_does_not_move_a_mixed_group_that_was_assigned_the_new_topic() {
+    let mut classic = ClassicRig::with_topics(topics(&[]));
+    classic.rig.now.remembers_resets = true;
+    classic.handle(Input::Topics(topics(&[("a", 1)])));
+    let member = classic.join_now(consumer_join("c0")).member;
+    let generation = classic.rig.describe().summary.generation.0;
+    let assignments = vec![(member.clone(), assignment(&[("a", &[0])]))];
+    classic.request(ClassicRequest::Sync(sync_group(&member, generation, assignments))).expect("it leads");
+    classic.rig.join("m1", &["a"]);
+
+    classic.rig.handle_event(Event::Partition(None));
+    classic.rig.become_leader();
+    assert!(classic.rig.describe().hold.is_none());
+}
