@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quire_broker::simulation::PartitionHandle;
 use quire_engine::group::records::{
-    CurrentAssignment, DecodeError, GroupRecord, KeyValue, NO_OP_KEY, Protocol,
+    CurrentAssignment, DecodeError, GroupRecord, Hold, KeyValue, NO_OP_KEY, Protocol,
 };
 use quire_engine::group::request::MemberRef;
 use quire_engine::group::{Generation, GroupSettings, Groups, Partitions, Record, Topics};
@@ -44,6 +44,28 @@ struct GroupState {
     offsets: Offsets,
     /// The offsets that a coordinator reported as committed.
     reported: Offsets,
+    /// The partitions that a pending reset may move back to offset 0.
+    restarting: Partitions,
+    /// The offsets that such a reset has replaced.
+    replaced: Offsets,
+}
+
+impl GroupState {
+    /// A classic assignment has only names, so the coordinator cannot tell a new topic from one that was created again. It may move a
+    /// classic group to the start of a topic in which the group has committed nothing (`docs/kafka-groups.md`).
+    fn apply_hold(&mut self, hold: Option<&Hold>) {
+        let Some(reset) = hold.and_then(Hold::pending_reset) else {
+            self.restarting.clear();
+            return;
+        };
+        for partition in reset.positions.keys() {
+            let has_progress =
+                self.offsets.iter().any(|(id, offset)| id.topic == partition.topic && *offset > 0);
+            if self.is_classic && !has_progress {
+                self.restarting.insert(*partition);
+            }
+        }
+    }
 }
 
 impl GroupLog {
@@ -93,11 +115,17 @@ impl GroupLog {
                     }
                 }
                 Record::Offset { partition, value: Some(committed), .. } => {
-                    let before = state.offsets.insert(partition, committed.offset.0);
-                    if !state.is_classic && before.is_some_and(|before| before > committed.offset.0) {
-                        return Err(format!("the offset of {partition} goes back in the log"));
+                    let offset = committed.offset.0;
+                    let before = state.offsets.insert(partition, offset).unwrap_or(0);
+                    if offset == 0 && state.restarting.contains(&partition) {
+                        state.replaced.insert(partition, before);
+                    } else if !state.is_classic && before > offset {
+                        return Err(format!(
+                            "the offset of {partition} goes back in the log, from {before} to {offset}"
+                        ));
                     }
                 }
+                Record::Hold { value, .. } => state.apply_hold(value.as_deref()),
                 // The offset was removed because its topic was deleted.
                 Record::Offset { partition, value: None, .. } => {
                     state.offsets.remove(&partition);
@@ -175,12 +203,20 @@ impl GroupLog {
             let (read, shown) = self.read[&id];
             read >= shown
         });
-        if is_known && state.offsets.get(&partition).is_none_or(|committed| *committed < offset) {
+        let is_missing = state.offsets.get(&partition).is_none_or(|committed| *committed < offset);
+        // The response may arrive after the reset.
+        if is_missing && state.replaced.get(&partition).is_some_and(|replaced| offset <= *replaced) {
+            return Ok(());
+        }
+        if is_known && is_missing {
             let what = format!("{group} was told that {offset} of {partition} is committed, and it is not");
             return Err(Violation::Group { what });
         }
-        let reported = state.reported.entry(partition).or_default();
-        *reported = offset.max(*reported);
+
+        if !state.restarting.contains(&partition) {
+            let reported = state.reported.entry(partition).or_default();
+            *reported = offset.max(*reported);
+        }
         Ok(())
     }
 }
