@@ -60,6 +60,8 @@ pub(super) struct Mirror {
     ending: Ending,
     /// When the source's producers stop, or the operator forces the promotion.
     ends_at: Time,
+    /// The source's producers stay stopped after this request, because it can succeed before a later forced one arrives.
+    has_requested_planned: bool,
     unreachable_until: Time,
     /// The result of the operator's last check for a planned promotion.
     obstacle: Option<Obstacle>,
@@ -114,6 +116,7 @@ impl Mirror {
             },
             standby: has_points.then(Standby::default),
             ends_at: Time::ZERO + Duration::from_millis(rng.between(1500, 7000)),
+            has_requested_planned: false,
             unreachable_until: Time::ZERO,
             obstacle: Some(Obstacle::Wait("the source is being written".to_owned())),
             rng,
@@ -122,7 +125,8 @@ impl Mirror {
 
     fn run_source(&mut self, now: Time, has_faults: bool) {
         let (rng, wall) = (&mut self.rng, START_TIMESTAMP + now.since(Time::ZERO).as_millis() as i64);
-        let is_written = now < self.ends_at || (has_faults && self.ending == Ending::Forced);
+        let is_written = now < self.ends_at
+            || (has_faults && self.ending == Ending::Forced && !self.has_requested_planned);
         if has_faults && rng.chance(2) {
             self.unreachable_until = now + Duration::from_millis(rng.below(2000));
         }
@@ -389,11 +393,14 @@ impl World {
             self.mirror.obstacle = checked.clone().err();
         }
         match checked.and_then(Result::ok).filter(|_| self.mirror.ending == Ending::Planned) {
-            Some(ends) => Some(MirrorRequest::Promote {
-                topics: vec![(topic.id, ends)],
-                is_forced: false,
-                keeps_all: false,
-            }),
+            Some(ends) => {
+                self.mirror.has_requested_planned = true;
+                Some(MirrorRequest::Promote {
+                    topics: vec![(topic.id, ends)],
+                    is_forced: false,
+                    keeps_all: false,
+                })
+            }
             None => mirror.halts().next().map(|_| self.mirror.start_request()),
         }
     }
