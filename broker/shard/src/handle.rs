@@ -501,6 +501,23 @@ impl SharedPartition {
         }
     }
 
+    /// Ends the published role of a log that is being reopened, if the metadata no longer supports it. The only replica keeps its
+    /// role, so that its records stay readable.
+    pub(super) fn withdraw_outdated_role(&self, broker: BrokerId, assignment: &Assignment) {
+        let Assignment { leader, leader_epoch, membership, .. } = assignment;
+        let role = **self.role.load();
+        let is_only_replica = membership.replicas.keys().all(|replica| *replica == broker);
+        let is_current = role.leader == *leader
+            && role.leader_epoch == *leader_epoch
+            && membership.in_sync.contains(&broker);
+        if !self.is_open() || is_only_replica || is_current || *leader_epoch < role.leader_epoch {
+            return;
+        }
+
+        let leader = leader.filter(|leader| *leader != broker);
+        self.publish_role(PartitionRole { leader, leader_epoch: *leader_epoch, ..PartitionRole::default() });
+    }
+
     /// Returns whether the log has been opened.
     pub fn is_open(&self) -> bool {
         self.reader.get().is_some()

@@ -309,10 +309,12 @@ impl Shard {
                 }
                 Some(Slot::Open { .. }) | None => {}
                 Some(Slot::Failed { shared, .. }) => {
+                    shared.withdraw_outdated_role(self.broker, &assignment);
                     shared.configure(assignment, config);
                     self.on_open_failure(partition, tasks);
                 }
                 Some(Slot::Opening { shared, .. } | Slot::Closing { shared }) => {
+                    shared.withdraw_outdated_role(self.broker, &assignment);
                     shared.configure(assignment, config);
                 }
             },

@@ -199,6 +199,26 @@ fn rig_after_full_disk(is_cache_lost: bool) -> Rig {
     rig
 }
 
+/// Seed 0x42051011a: a deposed leader kept its published role for as long as its log could not be reopened.
+#[test]
+fn log_that_cannot_be_reopened_stops_leading_when_it_is_deposed() {
+    use super::suspects::{OTHER, two_replicas};
+
+    let mut rig = Rig::with_first_record(TopicConfig::default());
+    let stream = Stream::new(Acks::All);
+    rig.produce(&stream, "one");
+    rig.disk.set_full_when_synced(true);
+    rig.run_all();
+    rig.advance_and_run(RETENTION_INTERVAL);
+    rig.apply_and_run(configure(TopicConfig::default()));
+    assert!(rig.handle().role().is_leading, "the only replica serves reads");
+
+    let assignment = Arc::new(two_replicas(Some(OTHER), 2, false));
+    rig.apply_and_run(Event::Configure { partition: PARTITION, assignment, config: rig.shared.config() });
+    let role = rig.handle().role();
+    assert_eq!((role.leader, role.is_leading, role.is_readable), (Some(OTHER), false, false));
+}
+
 /// The log must continue in new files: in the old ones, a power loss could remove acknowledged records.
 #[test]
 fn only_replica_recovers_from_a_sync_without_space() {
