@@ -3,12 +3,15 @@
 use std::sync::Arc;
 
 use quire_engine::controller::mirrors::MirrorState;
+use quire_engine::controller::recovery::EPOCHS_SKIPPED;
 use quire_engine::mutant::{self, Mutant};
 use quire_engine::replication::{ArchiveAssignment, ArchiveCheck, LogAtHead};
 use quire_protocol::archive::ArchiveHead;
+use quire_protocol::topic_config::Sync;
 use quire_protocol::{Offset, Timestamp};
 use quire_storage::{LogReader, Residency};
 
+use super::assignment::{Assignment, Election};
 use super::core::{PartitionCore, retention_clocks};
 use super::handle::PartitionHandle;
 use crate::clock::Now;
@@ -99,6 +102,24 @@ impl PartitionCore {
             reader.open_transactions().first().copied().filter(|_| self.mirror == MirrorState::Writable);
         let first_open = open.map(|open| open.first_offset);
         archive.check(&LogAtHead { end, has_other_epoch: has_other_epoch(&reader, head), chain, first_open })
+    }
+
+    /// Whether the log lacks archived records that every electable replica must have, as in an older copy of the data directory.
+    /// Continuing from the archive would hide that from the other replicas, which may have later committed records.
+    pub(super) fn is_rolled_back(&self, assignment: &Assignment) -> bool {
+        let Some(head) = self.archive_head().filter(|head| !head.is_empty()) else { return false };
+        // A recovery skips epochs from those in its metadata, which can be older than the head.
+        let is_restored = assignment.leader_epoch.0.saturating_sub(head.leader_epoch.0) >= EPOCHS_SKIPPED / 2;
+        let is_loss_accepted = assignment.election != Election::Clean
+            || assignment.unclean_epoch > Some(head.leader_epoch)
+            || assignment.truncation.is_some()
+            || self.config.sync == Sync::Interval;
+        if is_restored || is_loss_accepted || assignment.membership.replicas.len() < 2 {
+            return false;
+        }
+
+        matches!(self.check_archive(), ArchiveCheck::Restart | ArchiveCheck::Refill)
+            && (self.log.end_offset() < head.end || has_other_epoch(&self.log.reader(), head))
     }
 
     /// Gives an empty log at the head's end the head's chain, so that consumers can verify it across both tiers.

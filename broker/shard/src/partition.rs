@@ -303,7 +303,14 @@ impl Partition {
         if is_elected {
             self.core.on_elected(&assignment);
         }
-        let leads = is_elected && self.core.may_lead(&assignment) && truncation.is_none();
+        let mut leads = is_elected && self.core.may_lead(&assignment) && truncation.is_none();
+        if leads && self.core.is_rolled_back(&assignment) {
+            tracing::warn!(
+                partition = %self.core.shared, end = %self.core.log.end_offset(), archive_end = %self.core.archive_end(),
+                "the elected replica lacks archived records: it is reported as suspect, and does not lead"
+            );
+            leads = false;
+        }
         if leads && !self.core.log.awaits_repair() && self.core.check_archive() != ArchiveCheck::Continues {
             return self.resume_archive();
         }

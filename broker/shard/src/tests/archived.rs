@@ -197,6 +197,26 @@ fn recovered_leader_takes_no_records_until_it_has_adopted_a_head() {
     assert_eq!(rig.produce_once("next"), [Ok(5)]);
 }
 
+/// Seed 0x4205101bd: an older copy of a disk was elected, and refused the complete replica while it waited for the bucket.
+#[test]
+fn elected_replica_that_lacks_archived_records_without_a_cause_reports_itself() {
+    let head = Rig::with_records(CleanupPolicy::Delete, 1, 5, 1).head_at(5);
+    for archive in [whole(&head), tiered(&head)] {
+        for (epoch, unclean_epoch, is_reported) in
+            [(3, None, true), (3, Some(LeaderEpoch(2)), false), (EPOCHS_SKIPPED, None, false)]
+        {
+            let mut rig = Rig::with_records(CleanupPolicy::Delete, 1, 2, 1);
+            let elected = Assignment { unclean_epoch, ..two_replicas(Some(BrokerId(0)), epoch, true) };
+            rig.assign_archive(elected, archive.clone());
+            let outgoing = rig.shard.take_outgoing();
+            assert_eq!(outgoing.iter().any(|it| matches!(it, Outgoing::ReportSuspect { .. })), is_reported);
+            if is_reported {
+                assert_eq!((rig.handle().role().is_leading, rig.bounds()), (false, [0, 0, 2]));
+            }
+        }
+    }
+}
+
 #[test]
 fn refill_keeps_only_a_proven_prefix() {
     let source = Rig::with_records(CleanupPolicy::Compact, 1, 20, 1);
