@@ -272,6 +272,7 @@ impl World {
         }
         self.check_mirrored_reset(id, partition, &task)?;
         self.record_archive_reset(id, partition, &task);
+        self.record_archive_gaps(id, partition, &task);
         self.record_reset_task(id, partition, &task);
         self.record_repair_task(id, partition, &task);
         self.forget_replaced_replay(id, partition, &task);
