@@ -45,6 +45,10 @@ struct Search {
     rejected: BTreeSet<BrokerId>,
     /// The sender of the latest frames.
     sender: Option<BrokerId>,
+    /// The senders of all frames so far.
+    senders: BTreeSet<BrokerId>,
+    /// Replicas that got a second attempt, because their frames did not fit after those of another replica.
+    retried: BTreeSet<BrokerId>,
     /// Whether one of the frames so far came from a replica that is not in sync, or has holes of its own.
     is_doubtful: bool,
     /// An intact in-sync replica has other frames, which cannot substitute the lost ones.
@@ -154,6 +158,7 @@ impl HoleRepair {
         match response {
             SourceResponse::Frames { is_complete } => {
                 search.sender = Some(source);
+                search.senders.insert(source);
                 search.is_doubtful |= !is_complete;
             }
             SourceResponse::Lacking => drop(search.lacking.insert(source)),
@@ -169,10 +174,22 @@ impl HoleRepair {
     }
 
     /// Handles the log's verdict that the latest frames are not the lost ones. The hole starts again without their sender.
+    ///
+    /// If another replica sent earlier frames, those may be the wrong ones: a tail that it has not truncated yet. The latest sender then
+    /// gets one attempt from the start of the hole.
     pub fn on_mismatch(&mut self) {
         let Some(search) = &mut self.search else { return };
+        let is_doubtful = std::mem::take(&mut search.is_doubtful);
+        let senders = std::mem::take(&mut search.senders);
+        if senders.len() > 1
+            && let Some(sender) = search.sender
+            && search.retried.insert(sender)
+        {
+            return;
+        }
+
         search.rejected.extend(search.sender.take());
-        search.has_other_frames |= !std::mem::take(&mut search.is_doubtful);
+        search.has_other_frames |= !is_doubtful;
     }
 
     /// Ends a round that has left damage.

@@ -69,11 +69,31 @@ fn only_other_frames_of_a_complete_replica_cause_a_refetch() {
         exchange(&mut repair, 12, 2, Lacking);
         exchange(&mut repair, 12, 3, Frames { is_complete: true });
         repair.on_mismatch();
+        // The second attempt of broker 3 ends the same way, and is its last.
+        exchange(&mut repair, 10, 3, Lacking);
+        exchange(&mut repair, 10, 2, Frames { is_complete });
+        exchange(&mut repair, 12, 2, Lacking);
+        exchange(&mut repair, 12, 3, Frames { is_complete: true });
+        repair.on_mismatch();
         exchange(&mut repair, 10, 2, Lacking);
         exchange(&mut repair, 10, 1, Lacking);
         assert_eq!((want(&mut repair, 10), repair.end_round(Time::ZERO, COMMITTED)), (Skip, expected));
         assert!(repair.has_other_copy());
     }
+}
+
+/// Regression: a follower sent a frame that it had yet to truncate. The only intact replica could not continue it, and was rejected.
+#[test]
+fn a_replica_is_not_rejected_for_the_earlier_frames_of_another() {
+    let mut repair = HoleRepair::default();
+    exchange(&mut repair, 10, 2, Frames { is_complete: false });
+    exchange(&mut repair, 12, 2, Lacking);
+    exchange(&mut repair, 12, 3, Frames { is_complete: true });
+    repair.on_mismatch();
+    exchange(&mut repair, 10, 3, Frames { is_complete: true });
+
+    repair.on_mismatch();
+    assert_eq!(want(&mut repair, 10), Ask(BrokerId(2)), "broker 3 has sent all frames of that attempt");
 }
 
 #[test]
