@@ -41,9 +41,15 @@ pub fn plan_unclean_election(
         Some(last) if Some(last.leader_epoch) < partition.unclean_epoch => start,
         _ => log.high_watermark,
     };
+    let committed_end = logs.values().map(committed).max()?;
     let counted = |log: &LogContents| -> Vec<Run> {
+        // An epoch that starts below the highest high watermark has not replaced that log's records: they were committed in its place.
+        let mut replacing = epoch_starts.clone();
+        if committed(log) == committed_end && committed_end > start {
+            replacing.retain(|_, from| *from >= committed_end);
+        }
         let count = |run: &Run| {
-            let later = epoch_starts.range(run.leader_epoch..).find(|(epoch, _)| **epoch > run.leader_epoch);
+            let later = replacing.range(run.leader_epoch..).find(|(epoch, _)| **epoch > run.leader_epoch);
             let end =
                 later.map_or(run.offsets.end, |(_, from)| run.offsets.end.min(committed(log).max(*from)));
             Run { leader_epoch: run.leader_epoch, offsets: run.offsets.start.max(start)..end }
@@ -57,7 +63,6 @@ pub fn plan_unclean_election(
         (Reverse(records), log.is_damaged, partition.suspects.contains(id))
     })?;
 
-    let committed_end = logs.values().map(committed).max()?;
     // Losing the last leader takes one epoch, so a larger distance means a leadership of which no log has a record.
     let has_unseen_leader =
         epoch_starts.keys().last().is_some_and(|last| partition.leader_epoch.0.saturating_sub(last.0) > 1);

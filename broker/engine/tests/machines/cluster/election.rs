@@ -84,6 +84,20 @@ fn committed_records_count_although_a_restored_leader_wrote_others_in_their_plac
     assert_eq!(plan_election(Some(3), logs()), Some((0, vec![])), "an earlier election has given them up");
 }
 
+/// Regression: broker 1 led epoch 7 from an older copy of its disk, and committed nothing. It won with fewer records.
+#[test]
+fn a_tail_counts_if_its_high_watermark_has_passed_the_start_of_the_later_epoch() {
+    let logs = |high_watermark| {
+        [epoch_log(63, &[(1, 0, 74)]), epoch_log(high_watermark, &[(1, 0, 59), (7, 59, 69)])]
+    };
+    assert_eq!(plan_election(None, logs(54)), Some((0, vec![(59, 69)])));
+    assert_eq!(
+        plan_election(None, logs(69)),
+        Some((1, vec![(59, 63)])),
+        "a restored leader has committed more"
+    );
+}
+
 #[test]
 fn records_that_retention_deleted_elsewhere_do_not_count() {
     let trimmed = LogContents { start: Offset(900), ..epoch_log(1100, &[(1, 900, 1100)]) };
