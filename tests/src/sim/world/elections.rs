@@ -139,8 +139,8 @@ impl World {
         let frames = self.committed_frames(id, partition).into_values();
         let names = self.brokers[&id].disk.list(&log_dir(partition)).unwrap_or_default();
         let held = frames.filter(|found| {
-            let is_in_log = found.offsets().end <= end && !found.is_beyond_its_segment(&names);
-            found.header.base_offset >= start && (found.is_set_aside() || is_in_log)
+            let is_in_log = found.is_set_aside() || found.offsets().end <= end;
+            found.header.base_offset >= start && is_in_log && !found.is_beyond_its_segment(&names)
         });
         held.map(|found| found.offsets()).collect()
     }
