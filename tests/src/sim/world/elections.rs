@@ -9,7 +9,7 @@ use std::ops::Range;
 use quire_broker::simulation::Event;
 use quire_engine::controller::{Request, election};
 use quire_protocol::contents::LogContents;
-use quire_protocol::{BrokerId, Offset, TopicPartition};
+use quire_protocol::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 use quire_storage::disk::Disk;
 
 use super::super::broker::Effect;
@@ -94,10 +94,16 @@ impl World {
             return wrong(format!("it had {missing:?}, and has {kept:?}"));
         }
         for (other, offsets) in &held {
-            if count_offsets(offsets) > count_offsets(&planned) {
+            // No log shows that a lost leader has committed replaced records (docs/recovery.md, "Give up records").
+            let mut counted = offsets.clone();
+            counted.retain(|frame| {
+                !(looks_replaced(&logs, *other, frame, known.unclean_epoch)
+                    && any_range_covers(&plan.lost, frame))
+            });
+            if count_offsets(&counted) > count_offsets(&planned) {
                 return wrong(format!(
                     "it had {planned:?}, and broker {other} {} committed records",
-                    count_offsets(offsets)
+                    count_offsets(&counted)
                 ));
             }
             if let Some(lost) = offsets.iter().find(|it| !is_kept(it) && !any_range_covers(&plan.lost, it)) {
@@ -164,6 +170,26 @@ impl World {
             is_behind.then(|| format!("after an unclean election, {partition} is {known:?}"))
         })
     }
+}
+
+/// Whether a frame lies beyond its holder's high watermark, and a log has a later leader epoch in its place or before it.
+fn looks_replaced(
+    logs: &BTreeMap<BrokerId, LogContents>,
+    holder: BrokerId,
+    frame: &Range<Offset>,
+    unclean_epoch: Option<LeaderEpoch>,
+) -> bool {
+    let log = &logs[&holder];
+    let Some(own) = log.runs.iter().find(|run| run.offsets.contains(&frame.start)) else { return false };
+    let is_outdated = log.runs.last().map(|run| run.leader_epoch) < unclean_epoch;
+    let committed = if is_outdated { Offset::ZERO } else { log.high_watermark };
+
+    // The highest high watermark disproves the epochs that start below it.
+    let is_highest = logs.values().all(|other| other.high_watermark <= committed && other.start < committed);
+    let starts = if is_highest { committed..frame.end } else { Offset::ZERO..frame.end };
+    let mut runs = logs.values().flat_map(|other| &other.runs);
+    committed < frame.end
+        && runs.any(|run| run.leader_epoch > own.leader_epoch && starts.contains(&run.offsets.start))
 }
 
 fn any_range_covers(ranges: &[Range<Offset>], offsets: &Range<Offset>) -> bool {
