@@ -162,11 +162,6 @@ impl World {
     }
 
     pub(super) fn record_repair_task(&mut self, id: BrokerId, partition: TopicPartition, task: &Task) {
-        // An empty log is reset to continue its leader's new chain, and fetches nothing again.
-        let is_empty = || {
-            self.partition_handle(id, partition)
-                .is_some_and(|it| it.reader().log_start() == it.reader().end_offset())
-        };
         match task {
             Task::Job(job) if job.kind() == JobKind::InstallRepair => self.coverage.segments_repaired += 1,
             Task::Job(job) | Task::RebuildAndTruncate { job, .. }
@@ -178,7 +173,9 @@ impl World {
                 self.repairs.cut_at_damage.insert((id, partition));
             }
             Task::Job(job) if job.is_reset() && self.repairs.cut_at_damage.contains(&(id, partition)) => {}
-            Task::Job(job) if job.is_reset() && !is_empty() => drop(self.repairs.reset.insert(partition)),
+            Task::Job(job) if job.is_reset() && self.refetches_commits(id, partition) => {
+                drop(self.repairs.reset.insert(partition))
+            }
             Task::Replace { .. } => drop(self.repairs.reset.insert(partition)),
             Task::OpenRepaired { .. } => {
                 self.coverage.reopened_after_repair += 1;
@@ -186,6 +183,17 @@ impl World {
             }
             _ => {}
         }
+    }
+
+    /// Whether a replica has committed records that its leader retains. Without any, even an intact log may be reset: it cannot be
+    /// compared with the leader's, or must continue a new chain.
+    fn refetches_commits(&self, id: BrokerId, partition: TopicPartition) -> bool {
+        let Some(handle) = self.partition_handle(id, partition) else { return true };
+        let leader = self.image().partition(partition).and_then(|known| known.leader);
+        let leader = leader.and_then(|leader| self.partition_handle(leader, partition));
+        let leader_start = leader.map_or(Offset::ZERO, |leader| leader.reader().log_start());
+        let reader = handle.reader();
+        reader.high_watermark() > reader.log_start().max(leader_start)
     }
 
     /// Whether a replica has uncommitted records, and one of them or the last committed one is damaged.
