@@ -27,6 +27,9 @@ const SHARED_OPTIONS: &[&str] = &[
     "yes",
 ];
 
+/// A repeated help text of this many words is replaced by a link. A shorter one is quicker to read again.
+const LINKED_HELP_WORDS_MIN: usize = 12;
+
 fn command_line() -> Command {
     let mut command = quire::args::command();
     command.build();
@@ -40,20 +43,20 @@ fn the_manual_has_each_command_with_its_options() {
     let shared = shared_options(&commands);
 
     let mut page = command_index(&root);
-    page += &format!("\n## Global options\n\n{}", options_table(root.get_arguments()));
+    page += &format!("\n## Global options\n\n{}", options_table(root.get_arguments(), &[]));
     page += "\n## Shared options\n\nEach command names those that it takes.\n\n";
-    page += &options_table(shared.values().copied());
+    page += &options_table(shared.values().copied(), &[]);
 
     let mut first_with = BTreeMap::new();
-    for (path, command) in &commands {
+    for (index, (path, command)) in commands.iter().enumerate() {
         page += &format!("\n## {path}\n\n{}.\n", purpose(command));
         let args = own_arguments(command);
-        let text = describe_arguments(&args, &shared);
-        let first = *first_with.entry(text.clone()).or_insert(path);
+        let full_text = describe_arguments(&args, &shared, &[]);
+        let first = *first_with.entry(full_text).or_insert(path);
         if args.len() >= 10 && first != path {
             page += &format!("\nThe same options as `{first}`.\n");
         } else {
-            page += &text;
+            page += &describe_arguments(&args, &shared, &commands[..index]);
         }
     }
     assert_generated("docs/commands.md", "commands", &page);
@@ -99,7 +102,11 @@ fn shared_options<'a>(commands: &[(String, &'a Command)]) -> BTreeMap<&'static s
 }
 
 /// A table of a command's arguments, and the names of its shared options.
-fn describe_arguments(args: &[&Arg], shared: &BTreeMap<&str, &Arg>) -> String {
+fn describe_arguments(
+    args: &[&Arg],
+    shared: &BTreeMap<&str, &Arg>,
+    earlier: &[(String, &Command)],
+) -> String {
     let (mut rows, mut names) = (Vec::new(), Vec::new());
     for &arg in args {
         let name = arg.get_long().unwrap_or_default();
@@ -111,8 +118,10 @@ fn describe_arguments(args: &[&Arg], shared: &BTreeMap<&str, &Arg>) -> String {
     }
 
     let mut text = String::new();
-    if !rows.is_empty() {
-        text += &format!("\n{}", options_table(rows.into_iter()));
+    if rows.len() == 1 {
+        text += &format!("\n{}: {}\n", flag_syntax(rows[0]), help_or_link(rows[0], earlier));
+    } else if !rows.is_empty() {
+        text += &format!("\n{}", options_table(rows.into_iter(), earlier));
     }
     if !names.is_empty() {
         text += &format!("\n[Shared options](#shared-options): {}\n", names.join(", "));
@@ -142,10 +151,25 @@ fn is_built_in(arg: &Arg) -> bool {
     matches!(arg.get_long(), Some("help" | "version"))
 }
 
-fn options_table<'a>(args: impl Iterator<Item = &'a Arg>) -> String {
+fn options_table<'a>(args: impl Iterator<Item = &'a Arg>, earlier: &[(String, &Command)]) -> String {
     let mut args: Vec<_> = args.filter(|arg| !arg.is_hide_set()).collect();
     args.sort_by_key(|arg| !arg.is_positional());
-    table(["argument", "meaning"], args.into_iter().map(|arg| [flag_syntax(arg), flag_help(arg)]))
+    table(["argument", "meaning"], args.into_iter().map(|arg| [flag_syntax(arg), help_or_link(arg, earlier)]))
+}
+
+/// An argument's help, or a link to the first earlier command that has the same long text.
+fn help_or_link(arg: &Arg, earlier: &[(String, &Command)]) -> String {
+    let help = flag_help(arg);
+    if help.split_whitespace().count() < LINKED_HELP_WORDS_MIN {
+        return help;
+    }
+    for (path, command) in earlier {
+        if own_arguments(command).into_iter().any(|other| is_same_option(arg, other)) {
+            let name = path.trim_start_matches("quire ");
+            return format!("As in [{name}](#{})", path.replace(' ', "-"));
+        }
+    }
+    help
 }
 
 fn flag_syntax(arg: &Arg) -> String {
