@@ -360,6 +360,32 @@ fn seeds_that_failed_once_are_clean() {
         0x2_207e_00a8,
         // The preferred replica took over 7 ms after an unclean election. The check polled, and missed the elected replica's leadership.
         0x1_207e_0114,
+        // A new coordinator moved a mixed group to the start of a recent topic (`groups/undeleted.rs` of the engine).
+        0x1_0050_0170,
+        0x2_0050_01ec,
+        // The checks counted a recovered high watermark for an earlier leadership than the one that had exposed it.
+        0x1_2051_00e0,
+        // A coordinator's broker did not know a topic yet. The model of TxnOffsetCommit lacked the handler's retriable error.
+        0x2_2051_0180,
+        // The source's producers started again while a planned promotion was under way.
+        0x3_0050_042e,
+        // A deposed leader kept its role while its log could not be reopened (`shard/src/tests/failures.rs`).
+        0x4_2051_011a,
+        // A rolled-back leader waited for the bucket, and refused the complete replica (`shard/src/tests/archived.rs`).
+        0x4_2051_01bd,
+        // An unclean election gave up an archived record inside a compacted log (docs/known-issues.md).
+        0x4_0050_0224,
+        // A repair rejected the intact replica for another one's stale frame (`machines/repair.rs` of the engine).
+        0x2_200e_01d5,
+        // A restored leader's epoch made an election discount committed records (`cluster/election.rs` of the engine).
+        0x3_1050_0333,
+        // The check of elections counted stale bytes behind the end of a segment.
+        0x3_3051_0366,
+        // No remaining log showed which of two histories the lost leader had committed.
+        0x2_0050_03d6,
+        0x1_2004_9541,
+        // Replicas without committed records were reset, which the check took for the refetch of a hole.
+        0x2_2051_0407,
     ];
     for seed in seeds {
         run_seed(seed);

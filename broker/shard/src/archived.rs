@@ -107,12 +107,13 @@ impl PartitionCore {
     /// Whether the log lacks archived records that every electable replica must have, as in an older copy of the data directory.
     /// Continuing from the archive would hide that from the other replicas, which may have later committed records.
     pub(super) fn is_rolled_back(&self, assignment: &Assignment) -> bool {
+        // A trim can move an empty head beyond the logs of followers.
         let Some(head) = self.archive_head().filter(|head| !head.is_empty()) else { return false };
         // A recovery skips epochs from those in its metadata, which can be older than the head.
         let is_restored = assignment.leader_epoch.0.saturating_sub(head.leader_epoch.0) >= EPOCHS_SKIPPED / 2;
         let is_loss_accepted = assignment.election != Election::Clean
             || assignment.unclean_epoch > Some(head.leader_epoch)
-            || assignment.truncation.is_some()
+            || assignment.truncation.as_ref().is_some_and(|it| it.leader_epoch > head.leader_epoch)
             || self.config.sync == Sync::Interval;
         if is_restored || is_loss_accepted || assignment.membership.replicas.len() < 2 {
             return false;

@@ -46,13 +46,13 @@ struct GroupState {
     reported: Offsets,
     /// The partitions that a pending reset may move back to offset 0.
     restarting: Partitions,
-    /// The offsets that such a reset has replaced.
+    /// The offsets that such a reset has replaced, until the next commit.
     replaced: Offsets,
 }
 
 impl GroupState {
     /// A classic assignment has only names, so the coordinator cannot tell a new topic from one that was created again. It may move a
-    /// classic group to the start of a topic in which the group has committed nothing (`docs/kafka-groups.md`).
+    /// classic group to the start of a topic in which the group has committed nothing (`docs/known-issues.md`).
     fn apply_hold(&mut self, hold: Option<&Hold>) {
         let Some(reset) = hold.and_then(Hold::pending_reset) else {
             self.restarting.clear();
@@ -123,6 +123,8 @@ impl GroupLog {
                         return Err(format!(
                             "the offset of {partition} goes back in the log, from {before} to {offset}"
                         ));
+                    } else if offset > 0 {
+                        state.replaced.remove(&partition);
                     }
                 }
                 Record::Hold { value, .. } => state.apply_hold(value.as_deref()),

@@ -4,7 +4,7 @@
 //! lists the offsets that would be lost, so that an operator can decide.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use quire_protocol::contents::{LogContents, Run, union};
@@ -35,21 +35,20 @@ pub fn plan_unclean_election(
     logs: &BTreeMap<BrokerId, LogContents>,
 ) -> Option<UncleanElectionPlan> {
     let start = logs.values().map(|log| log.start).max()?;
-    let epoch_starts = epoch_starts(logs.values());
     // An earlier unclean election invalidates a replica's high watermark, unless it has fetched since.
     let committed = |log: &LogContents| match log.runs.last() {
         Some(last) if Some(last.leader_epoch) < partition.unclean_epoch => start,
         _ => log.high_watermark,
     };
     let committed_end = logs.values().map(committed).max()?;
+    let runs = logs.values().flat_map(|log| &log.runs);
+    let most_committed = logs.values().filter(|log| committed(log) == committed_end && committed_end > start);
+    let abandoned = abandoned_epochs(runs.clone(), most_committed);
+    let epoch_starts = epoch_starts(runs.clone().filter(|run| !abandoned.contains(&run.leader_epoch)));
+
     let counted = |log: &LogContents| -> Vec<Run> {
-        // An epoch that starts below the highest high watermark has not replaced that log's records: they were committed in its place.
-        let mut replacing = epoch_starts.clone();
-        if committed(log) == committed_end && committed_end > start {
-            replacing.retain(|_, from| *from >= committed_end);
-        }
         let count = |run: &Run| {
-            let later = replacing.range(run.leader_epoch..).find(|(epoch, _)| **epoch > run.leader_epoch);
+            let later = epoch_starts.range(run.leader_epoch..).find(|(epoch, _)| **epoch > run.leader_epoch);
             let end =
                 later.map_or(run.offsets.end, |(_, from)| run.offsets.end.min(committed(log).max(*from)));
             Run { leader_epoch: run.leader_epoch, offsets: run.offsets.start.max(start)..end }
@@ -64,8 +63,9 @@ pub fn plan_unclean_election(
     })?;
 
     // Losing the last leader takes one epoch, so a larger distance means a leadership of which no log has a record.
+    let last_epoch = runs.map(|run| run.leader_epoch).max();
     let has_unseen_leader =
-        epoch_starts.keys().last().is_some_and(|last| partition.leader_epoch.0.saturating_sub(last.0) > 1);
+        last_epoch.is_some_and(|last| partition.leader_epoch.0.saturating_sub(last.0) > 1);
     // That leader may have committed the replaced records, unless their replacements are known to be committed.
     let maybe_committed = |log: &LogContents| -> Vec<Run> {
         let runs = counted(log);
@@ -116,9 +116,26 @@ pub fn partitions_to_elect(image: &Image) -> Vec<TopicPartition> {
         .collect()
 }
 
-/// For each leader epoch, the lowest offset at which any log has a record of that epoch or a later one.
-fn epoch_starts<'a>(logs: impl Iterator<Item = &'a LogContents>) -> BTreeMap<LeaderEpoch, Offset> {
-    let mut runs = Vec::from_iter(logs.flat_map(|log| &log.runs));
+/// Returns the epochs that have replaced nothing, because records of an earlier epoch are committed in their place. Their leaders ran on
+/// older copies of their disks. `most_committed` has the logs with the highest high watermark.
+fn abandoned_epochs<'a>(
+    runs: impl Iterator<Item = &'a Run>,
+    most_committed: impl Iterator<Item = &'a LogContents>,
+) -> BTreeSet<LeaderEpoch> {
+    let last_commit = |log: &LogContents| {
+        let run = log.runs.iter().rfind(|run| run.offsets.start < log.high_watermark)?;
+        Some((run.leader_epoch, run.offsets.end.min(log.high_watermark)))
+    };
+    let Some((epoch, end)) = most_committed.filter_map(last_commit).max() else { return BTreeSet::new() };
+
+    runs.filter(|run| run.leader_epoch > epoch && run.offsets.start < end)
+        .map(|run| run.leader_epoch)
+        .collect()
+}
+
+/// For each leader epoch, the lowest offset of a run of that epoch or a later one.
+fn epoch_starts<'a>(runs: impl Iterator<Item = &'a Run>) -> BTreeMap<LeaderEpoch, Offset> {
+    let mut runs = Vec::from_iter(runs);
     runs.sort_by_key(|run| Reverse(run.leader_epoch));
     let (mut starts, mut lowest) = (BTreeMap::new(), Offset(u64::MAX));
     for run in runs {

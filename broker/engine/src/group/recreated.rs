@@ -33,13 +33,18 @@ impl Groups {
         }
 
         // A classic assignment has names, which now lead to the new topic. The others have the deleted topic's id, without its name.
-        // There the new topic's id is no sign of an old position, because it was assigned after that topic's creation.
+        // The partitions that a classic member reports as owned have names in any group.
         let consumers = state.native().members.keys().filter(|member| self.is_consumer(group, member));
-        let members = state.classic().keys().chain(consumers);
-        let held =
-            Partitions::from_iter(members.flat_map(|member| state.held_partitions(member, &self.topics)));
-        let holds_deleted = held.iter().any(|id| self.topics.topic(id.topic).is_none());
-        new.retain(|topic| holds_deleted || (state.is_classic() && held.iter().any(|id| id.topic == *topic)));
+        let mut stale = Partitions::new();
+        for member in state.classic().keys().chain(consumers) {
+            let is_assigned_by_id =
+                |id: &_| !state.is_classic() && state.current_assignment(member).is_owner_of(id);
+            let held = state.held_partitions(member, &self.topics).into_iter();
+            stale.extend(held.filter(|id| self.topics.topic(id.topic).is_none() || !is_assigned_by_id(id)));
+        }
+        new.retain(|topic| {
+            stale.iter().any(|id| id.topic == *topic || self.topics.topic(id.topic).is_none())
+        });
 
         let partitions =
             new.into_iter().filter_map(|id| self.topics.topic(id)).flat_map(|topic| topic.partitions());

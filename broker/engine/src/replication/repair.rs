@@ -137,7 +137,10 @@ impl HoleRepair {
         sources.retain(|id| {
             [&search.lacking, &search.rejected, &self.round.silent].iter().all(|set| !set.contains(id))
         });
-        let rank = |id: &BrokerId| (!membership.in_sync.contains(id), search.sender != Some(*id));
+        let rank = |id: &BrokerId| {
+            let is_sender = search.sender == Some(*id);
+            (!(is_sender && search.retried.contains(id)), !membership.in_sync.contains(id), !is_sender)
+        };
         let Some(source) = sources.into_iter().min_by_key(rank) else {
             self.round.has_skipped = true;
             self.round.has_other_copy |= !search.rejected.is_empty();

@@ -181,15 +181,24 @@ fn looks_replaced(
 ) -> bool {
     let log = &logs[&holder];
     let Some(own) = log.runs.iter().find(|run| run.offsets.contains(&frame.start)) else { return false };
-    let is_outdated = log.runs.last().map(|run| run.leader_epoch) < unclean_epoch;
-    let committed = if is_outdated { Offset::ZERO } else { log.high_watermark };
+    let committed = |log: &LogContents| {
+        let is_outdated = log.runs.last().map(|run| run.leader_epoch) < unclean_epoch;
+        if is_outdated { Offset::ZERO } else { log.high_watermark }
+    };
 
-    // The highest high watermark disproves the epochs that start below it.
-    let is_highest = logs.values().all(|other| other.high_watermark <= committed && other.start < committed);
-    let starts = if is_highest { committed..frame.end } else { Offset::ZERO..frame.end };
-    let mut runs = logs.values().flat_map(|other| &other.runs);
-    committed < frame.end
-        && runs.any(|run| run.leader_epoch > own.leader_epoch && starts.contains(&run.offsets.start))
+    // A run replaces nothing if the logs with the highest high watermark have committed only earlier epochs, and one in its place.
+    let highest = logs.values().map(committed).max().unwrap_or(Offset::ZERO);
+    let witnesses =
+        logs.values().filter(|log| committed(log) == highest && logs.values().all(|it| it.start < highest));
+    let commits =
+        Vec::from_iter(witnesses.flat_map(|log| &log.runs).filter(|run| run.offsets.start < highest));
+    let mut replacing = logs.values().flat_map(|log| &log.runs).filter(|run| {
+        commits.iter().any(|it| it.leader_epoch >= run.leader_epoch)
+            || commits.iter().all(|it| it.offsets.end.min(highest) <= run.offsets.start)
+    });
+
+    committed(log) < frame.end
+        && replacing.any(|run| run.leader_epoch > own.leader_epoch && run.offsets.start < frame.end)
 }
 
 fn any_range_covers(ranges: &[Range<Offset>], offsets: &Range<Offset>) -> bool {

@@ -174,7 +174,7 @@ impl World {
             }
             Task::Job(job) if job.is_reset() && self.repairs.cut_at_damage.contains(&(id, partition)) => {}
             Task::Job(job) if job.is_reset() && self.refetches_commits(id, partition) => {
-                drop(self.repairs.reset.insert(partition))
+                self.repairs.reset.insert(partition);
             }
             Task::Replace { .. } => drop(self.repairs.reset.insert(partition)),
             Task::OpenRepaired { .. } => {
@@ -193,7 +193,8 @@ impl World {
         let leader = leader.and_then(|leader| self.partition_handle(leader, partition));
         let leader_start = leader.map_or(Offset::ZERO, |leader| leader.reader().log_start());
         let reader = handle.reader();
-        reader.high_watermark() > reader.log_start().max(leader_start)
+        let committed_end = reader.end_offset().min(Offset(self.invariants.max_high_watermark(partition)));
+        committed_end > reader.log_start().max(leader_start)
     }
 
     /// Whether a replica has uncommitted records, and one of them or the last committed one is damaged.

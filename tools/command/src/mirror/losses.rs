@@ -149,7 +149,8 @@ fn describe_without_point(topics: &[&MirroredTopic], keeps_all: bool) -> Vec<Str
         _ if keeps_all => "--keep-all ignores the restore points",
         true => "no restore point has been copied yet",
         false => {
-            "there is no restore point, which needs Quire 0.1.4 in both clusters and a 'quire mirror start' since"
+            "there is no restore point, which needs Quire 0.1.4 in both clusters and a 'quire mirror start' since, \
+             and ends when the source deletes the topic"
         }
     };
     let mut risks = vec![format!(

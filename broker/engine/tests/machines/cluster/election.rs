@@ -99,6 +99,17 @@ fn a_tail_counts_if_its_high_watermark_has_passed_the_start_of_the_later_epoch()
 }
 
 #[test]
+fn an_abandoned_epoch_replaces_no_tail_and_hides_no_other_epoch() {
+    let restored = || epoch_log(54, &[(1, 0, 59), (7, 59, 69)]);
+
+    let logs = [epoch_log(63, &[(1, 0, 64)]), epoch_log(60, &[(1, 0, 74)]), restored()];
+    assert_eq!(plan_election(None, logs), Some((1, vec![(59, 69)])));
+
+    let logs = [epoch_log(63, &[(1, 0, 100)]), epoch_log(63, &[(1, 0, 65), (5, 65, 80)]), restored()];
+    assert_eq!(plan_election(None, logs), Some((1, vec![(59, 69)])));
+}
+
+#[test]
 fn records_that_retention_deleted_elsewhere_do_not_count() {
     let trimmed = LogContents { start: Offset(900), ..epoch_log(1100, &[(1, 900, 1100)]) };
     assert_eq!(plan_election(None, [epoch_log(1000, &[(1, 0, 1000)]), trimmed]), Some((1, vec![])));

@@ -35,7 +35,8 @@ pub(super) struct ArchiveHistory {
     records: BTreeMap<Offset, RecordView>,
     /// The chain at the end of each frame that was not compacted.
     pub(super) chains: BTreeMap<Offset, Chain>,
-    /// The records that an unclean election gave up inside a log that is whole on disk. The archive fills no such gap (docs/archive.md).
+    /// The records that an unclean election gave up inside a log that is whole on disk. The archive fills no such gap
+    /// (docs/known-issues.md).
     given_up: BTreeSet<Offset>,
     trimmed_to: Offset,
     /// The shortest retention that the topic ever had.
@@ -67,8 +68,10 @@ impl ArchiveHistory {
                 .is_some_and(|(at, _)| self.given_up.contains(at)),
             false => self.given_up.contains(&record.offset),
         };
+        let is_excused =
+            |at: &Offset, record: &RecordView| is_given_up(record) && self.records.get(at) == Some(record);
         let mut records = expected.iter().chain(&read);
-        match records.find(|&(at, record)| expected.get(at) != read.get(at) && !is_given_up(record)) {
+        match records.find(|&(at, record)| expected.get(at) != read.get(at) && !is_excused(at, record)) {
             Some((at, _)) => {
                 Err(format!("a read of {span:?} has {:?} in place of {:?}", read.get(at), expected.get(at)))
             }
@@ -168,7 +171,7 @@ impl World {
         let intact = contents.ranges();
         let Some(last) = intact.last() else { return };
         let ArchiveHistory { records, given_up, .. } = self.history(id);
-        let offsets = records.range(..last.start).map(|(at, _)| *at);
+        let offsets = records.range(..last.start).map(|(at, _)| *at).filter(|at| *at >= contents.start);
         given_up.extend(offsets.filter(|at| !intact.iter().any(|range| range.contains(at))));
     }
 
