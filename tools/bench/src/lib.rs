@@ -139,6 +139,9 @@ pub async fn run(choice: &ClusterChoice, command: &BenchCommand, serve: ServeFn)
         () = stop.stop() => Ok(Exit::Interrupted),
     };
     stop.exit_on_next_ctrl_c();
+    if matches!(outcome, Ok(Exit::Interrupted)) {
+        output::note("interrupted: removing the benchmark's data");
+    }
     session.end(&plans).await;
     // Show the completed measurements even after an error or a signal.
     let shown = session.print_results(plans.len());

@@ -339,6 +339,8 @@ impl Bench<'_> {
         let end_ns = after.last_ns.max(if scenario == Scenario::EndToEnd { arrivals.last_ns() } else { 0 });
         reading.end().await?;
         let end_ns = if end_ns > start_ns { end_ns } else { self.clock.now_ns() };
+        let end_ns = end_ns.max(start_ns + nanos(self.scheduled_length(after.enqueued - before.enqueued)));
+        tokio::time::sleep_until(self.clock.to_instant(end_ns).into()).await;
         let samples = sampler.finish(self.clock.to_instant(end_ns));
         print_first_failure(&producers);
         // The members need their connections to leave.
@@ -350,6 +352,14 @@ impl Bench<'_> {
         let drained_seconds =
             backlog.and_then(|it| drained_after(&samples.seconds, it, self.plan.settings.readers()));
         Ok(Measurement { samples, seconds: seconds(end_ns - start_ns), failed, drained_seconds, producers })
+    }
+
+    /// Returns the time that the schedule gives to so many records. It includes the pause after the last one, without which a low rate
+    /// would seem higher.
+    fn scheduled_length(&self, records: u64) -> Duration {
+        let Some(rate) = self.plan.settings.rate else { return Duration::ZERO };
+        let length = Schedule::new(rate, 1).due(0, records);
+        self.plan.duration.map_or(length, |duration| length.min(duration))
     }
 
     async fn consume(

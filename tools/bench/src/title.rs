@@ -39,6 +39,7 @@ pub fn format_title(settings: &Settings) -> String {
         parts.push(format!("acks {}", settings.acks));
         parts.extend(in_flight(settings));
         parts.push(match settings.rate {
+            Some(rate) if rate < 10.0 => format!("{rate} records/s on schedule"),
             Some(rate) => format!("{} records/s on schedule", thousands(rate.round() as u64)),
             None => "flat out".to_owned(),
         });

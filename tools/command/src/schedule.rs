@@ -19,7 +19,8 @@ impl Schedule {
     /// Returns when a producer's record `number` is due, relative to the start.
     pub fn due(&self, producer: u32, number: u64) -> Duration {
         let place = number as f64 * f64::from(self.producers) + f64::from(producer);
-        Duration::from_secs_f64(place / self.rate)
+        // A tiny rate must not overflow a `Duration` or an `Instant`.
+        Duration::from_secs_f64((place / self.rate).min(f64::from(u32::MAX)))
     }
 
     /// Returns how many of a producer's records are due by `elapsed`.

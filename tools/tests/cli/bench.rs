@@ -116,6 +116,19 @@ fn end_to_end_times_every_record_until_its_consumer_has_it() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
+fn a_low_rate_is_measured_over_its_whole_schedule() {
+    let home = Home::new();
+    let flags = ["bench", "produce", "--duration", "2s", "--rate", "0.5", "--no-page-cache-warm-up"];
+    let ended = home.spawn(&[&flags[..], &["--repeat", "1", "--warm-up", "0", "--json"]].concat()).end();
+
+    let report: Value = serde_json::from_slice(&ended.stdout).expect("a report");
+    let produced = &report["runs"][0]["produced"];
+    assert_eq!(produced["records"], 1);
+    assert!(number(&produced["records_per_second"]) <= 0.5, "{produced}");
+}
+
+#[test]
 fn mixed_produces_while_reading_prefill() {
     let report = bench(&Home::new(), &["mixed", "--prefill", "3000", "--verify", "--record-size", "100"]);
     let run = &report["runs"][0];
