@@ -23,6 +23,8 @@ pub(crate) struct Replay {
     pub(crate) end: Offset,
     /// Whether frames are left out because they are damaged, or because the segment lacks the frames before them.
     pub(crate) is_incomplete: bool,
+    /// Whether entries are damaged or overlap, so that `end` does not show where the log ended.
+    pub(crate) has_bad_entries: bool,
 }
 
 /// Adjacent frames of one segment.
@@ -50,7 +52,7 @@ impl Replay {
             let bytes = read_or_zeros(ring, location.position, location.len as usize)?.0;
             match Entry::decode(ring.name.seed(location.position), &bytes) {
                 Some(entry) => replay.add(disk, dir, &entry)?,
-                None => replay.is_incomplete = true,
+                None => (replay.is_incomplete, replay.has_bad_entries) = (true, true),
             }
         }
         Ok(replay)
@@ -80,6 +82,7 @@ impl Replay {
             self.patches.entry(path).or_default().push(Patch { position, bytes: entry.frames.to_vec() });
         } else {
             self.is_incomplete = true;
+            self.has_bad_entries |= patched_to > position;
         }
         Ok(())
     }

@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use quire_protocol::ids::Offset;
 
-use super::RecoveredLog;
+use super::{OpenContext, RecoveredLog, RecoveryReport};
 use crate::disk::Disk;
+use crate::error::OpenError;
 use crate::journal::{Lease, Overlay};
 use crate::suspicion::Suspicion;
 
@@ -17,15 +18,20 @@ pub(super) struct JournaledFrames {
     /// The offset after the last frame in the journal.
     end: Offset,
     is_incomplete: bool,
+    /// The log is suspect unless recovery finds that it reaches this offset.
+    pub(super) required_end: Option<Offset>,
 }
 
 impl JournaledFrames {
     /// Loads the frames, if there are any. If some cannot be used, the log becomes suspect, and `names` gets the file that says so.
+    ///
+    /// Intact entries are also left out at a hole in the middle of a log. If holes are repaired, the log's end therefore decides.
     pub(super) fn load(
         lease: &Lease,
         disk: &Arc<dyn Disk>,
         dir: &Path,
         names: &mut Vec<String>,
+        repairs_holes: bool,
     ) -> io::Result<Option<JournaledFrames>> {
         lease.retry_void()?;
         let replay = lease.journal.replay(lease.partition, dir)?;
@@ -33,12 +39,14 @@ impl JournaledFrames {
         if end == Offset::ZERO && !is_incomplete {
             return Ok(None);
         }
-        if is_incomplete && !names.is_empty() {
+
+        let may_be_hole = is_incomplete && repairs_holes && !replay.has_bad_entries;
+        if is_incomplete && !may_be_hole && !names.is_empty() {
             Suspicion::UNCLEAN.add_if_possible(&**disk, dir);
             *names = disk.list(dir)?;
         }
         let overlay = Arc::new(Overlay::new(Arc::clone(disk), [replay]));
-        Ok(Some(JournaledFrames { overlay, end, is_incomplete }))
+        Ok(Some(JournaledFrames { overlay, end, is_incomplete, required_end: may_be_hole.then_some(end) }))
     }
 
     /// The disk on which recovery finds the frames in their segments.
@@ -66,6 +74,24 @@ impl JournaledFrames {
             return lease.void();
         }
         lease.release();
+        Ok(())
+    }
+}
+
+impl OpenContext<'_> {
+    /// Makes the log suspect if entries of the journal were left out, and the log ends before the journal's last frame.
+    pub(super) fn check_required_end(
+        &self,
+        log_end: Offset,
+        report: &mut RecoveryReport,
+    ) -> Result<(), OpenError> {
+        if self.required_end.is_some_and(|required| log_end < required) {
+            // The open must not go on without the file, because it voids the entries that show the loss.
+            Suspicion::UNCLEAN
+                .add(&*self.disk, &self.dir)
+                .map_err(OpenError::io("noting a loss in", self.dir.as_path()))?;
+            report.suspicion.is_unclean = true;
+        }
         Ok(())
     }
 }

@@ -181,6 +181,8 @@ struct OpenContext<'a> {
     options: &'a LogOptions,
     /// Set if a write or sync failed in this process. No record from this offset on was synced.
     unsynced_from: Option<Offset>,
+    /// See [`JournaledFrames::required_end`].
+    required_end: Option<Offset>,
     names: Vec<String>,
     lease: Option<Lease>,
 }
@@ -203,13 +205,26 @@ pub(crate) fn recover(
     aside::undo_interrupted_reset(&*disk, dir, &mut names)
         .map_err(OpenError::io("restoring segments in", dir))?;
     let journaled = match &lease {
-        Some(lease) => JournaledFrames::load(lease, &disk, dir, &mut names)
+        Some(lease) => JournaledFrames::load(lease, &disk, dir, &mut names, options.repairs_holes)
             .map_err(OpenError::io("reading the journal for", dir))?,
         None => None,
     };
     let disk = journaled.as_ref().map_or(disk, JournaledFrames::disk);
-    let opening = OpenContext { disk, dir: dir.to_owned(), partition, options, unsynced_from, names, lease };
+    let required_end = journaled.as_ref().and_then(|journaled| journaled.required_end);
+    let opening = OpenContext {
+        disk,
+        dir: dir.to_owned(),
+        partition,
+        options,
+        unsynced_from,
+        required_end,
+        names,
+        lease,
+    };
     let mut recovered = opening.recover(if_missing)?;
+    if recovered.report.was_clean {
+        opening.check_required_end(recovered.tail.next_offset, &mut recovered.report)?;
+    }
     if let (Some(journaled), Some(lease)) = (journaled, &opening.lease) {
         journaled.finish(lease, &recovered).map_err(OpenError::io("writing the journal for", dir))?;
     }

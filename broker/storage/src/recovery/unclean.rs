@@ -82,6 +82,10 @@ pub(super) fn open(opening: &OpenContext<'_>, mut manifest: Manifest) -> Result<
     // No other replica can prove where this log ended.
     let may_lack_end = scan.is_end_damaged || matches!(&scanned, Ok(Some(cut)) if cut.is_loss_possible);
     report.suspicion.is_damaged |= report.corruption.is_some() && may_lack_end;
+    if scanned.is_ok() {
+        // A truncation can remove the segment that shows the loss, so this comes first.
+        opening.check_required_end(scan.expected, &mut report)?;
+    }
     if has_transactions {
         super::restored::mark_transactional(opening, &mut manifest)?;
     }

@@ -199,6 +199,35 @@ fn a_log_that_loses_records_to_damage_before_the_last_commit_is_suspect() {
     assert!(losses > 20, "{losses}");
 }
 
+/// Zeros across the start of an entry look like an older copy of the segment. That made a log suspect although it only had a hole, and left
+/// its partition offline if it was the last in-sync replica (simulator seed 0x27a53eb76).
+#[test]
+fn a_log_with_a_left_out_entry_is_suspect_only_if_it_lacks_its_end() {
+    let options = LogOptions { repairs_holes: true, ..LogOptions::default() };
+    for (is_checkpointed, zeroed_frames, end) in [(true, 2, 5), (false, 2, 5), (false, 5, 1)] {
+        let mut broker = started(1);
+        (0..4).for_each(|_| commit(&mut broker, 0, 100));
+        if is_checkpointed {
+            broker.logs[0].request_checkpoint();
+            broker.sync();
+        }
+        let frames = read_all(&broker.logs[0].reader(), Offset(0), Offset(5)).expect("it is intact");
+        let zeros = vec![0; frames.len() / 5 * zeroed_frames];
+
+        broker.disk.kill();
+        let file = broker.disk.open(&segment(0), OpenMode::ReadWrite).expect("it exists");
+        file.write_at(0, &[io::IoSlice::new(&zeros)]).expect("room");
+
+        // The second start no longer has the entries.
+        for _ in 0..2 {
+            let recovered = Broker::start(&broker.disk, 1, CAPACITY, &options).expect("it opens");
+            let report = &recovered.reports[0];
+            assert_eq!((recovered.ends(), report.is_suspect), (vec![Offset(end)], end < 5), "{report:?}");
+            broker.disk.kill();
+        }
+    }
+}
+
 /// `tar` copies each file at another moment.
 #[test]
 fn a_backup_opens_whether_its_ring_is_older_or_newer_than_its_segments() {
