@@ -234,6 +234,11 @@ impl PartitionCore {
         !self.log.is_corrupt() && !self.log.is_poisoned()
     }
 
+    /// Returns whether the log is marked as damaged, which only a reset or a salvage clears.
+    pub(super) fn is_beyond_repair(&self) -> bool {
+        self.log.is_corrupt() && !self.log.awaits_repair()
+    }
+
     /// Reports this replica as suspect. The epoch is taken now, because an election may arrive before the report is sent.
     pub(super) fn report_suspect(&mut self) {
         self.outbound.push(Outbound::ReportSuspect { found_in: self.role_epoch });
@@ -344,9 +349,15 @@ impl PartitionCore {
     /// Marks the log as damaged beyond repair. Returns whether the role must react.
     pub(super) fn on_damage(&mut self, what: String) -> bool {
         // Every reader that hits the damage reports it, so the log may be marked already.
-        if self.log.is_corrupt() && !self.log.awaits_repair() {
+        if self.is_beyond_repair() {
             return false;
         }
+        self.log.mark_corrupt();
+        self.publish_damage(what)
+    }
+
+    /// Rejects writes to a log that was just marked as damaged, and publishes its state. Returns whether the role must react.
+    pub(super) fn publish_damage(&mut self, what: String) -> bool {
         match self.shared.is_replicated() {
             true => tracing::error!(
                 partition = %self.shared, what,
@@ -359,7 +370,6 @@ impl PartitionCore {
                 self.shared.topic_name(), self.shared.id.partition
             ),
         }
-        self.log.mark_corrupt();
         self.shared.last_survey.on_fault();
         let is_first = self.health.on_damage(match self.shared.is_replicated() {
             true => damaged_replica_error(),

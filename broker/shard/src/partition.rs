@@ -564,14 +564,26 @@ impl Partition {
 
     /// Applies the result of a log job.
     pub(super) fn on_job_done(&mut self, now: Now, done: JobDone, rebuilt: Option<LoadedProducers>) {
+        let was_beyond_repair = self.core.is_beyond_repair();
         let completed = self.core.on_job_done(done, rebuilt);
         if completed.space {
             self.core.on_allocation_done();
         }
+
+        // A truncation marks the log if damage hides its transactions. The health must show that before the next role starts.
+        let mut has_new_damage = false;
+        if !was_beyond_repair && self.core.is_beyond_repair() {
+            let what = "found by loading the state of its transactions after a truncation";
+            has_new_damage = self.core.publish_damage(what.to_owned()) && completed.poisoned.is_none();
+        }
+
         match &mut self.role {
             Role::Leading(leading) => leading.on_job_done(&mut self.core, now, completed),
             Role::Following(following) => {
                 following.on_job_done(&mut self.core, now, completed);
+                if has_new_damage {
+                    following.on_damage(&mut self.core, now);
+                }
                 if self.is_role_pending {
                     self.apply_role(now);
                 }

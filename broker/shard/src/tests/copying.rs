@@ -2,12 +2,14 @@
 
 use bytes::{Bytes, BytesMut};
 use quire_engine::controller::mirrors::MirrorState::{self, Copying, Promoting, Writable};
+use quire_engine::controller::mirrors::Truncation;
 use quire_protocol::batch::{self, Marker, ProducerIdentity};
 use quire_protocol::transaction::{TransactionNumber, TransactionOutcome};
 use quire_protocol::{ProducerEpoch, ProducerId, Sequence, frame};
 use quire_storage::NewBatch;
 
 use super::CopyContent::{AbortOpenTransactions, Batches, Bridge, SkipTo};
+use super::suspects::two_replicas;
 use super::*;
 
 fn producer(id: u64) -> ProducerIdentity {
@@ -175,6 +177,35 @@ fn transactions_without_a_marker_are_aborted() {
     rig.set_mirror(Promoting);
     assert_eq!([14, 15].map(|end| rig.copy(end, AbortOpenTransactions)), [Ok(15), Ok(15)]);
     assert_eq!(rig.aborted_ranges(), [(0, 4), (1, 5), (2, 3), (13, 14)]);
+}
+
+/// The replica once led without its open transactions, so the promotion did not abort them (seed 0x39c9a4a49).
+#[test]
+fn replica_does_not_lead_if_its_truncation_finds_damage() {
+    let config = || TopicConfig { segment_bytes: 65_536, ..TopicConfig::default() };
+    let mut rig = Rig::mirror(config());
+    assert_eq!(rig.copy(0, Batches(vec![transactional(0, 1)])), Ok(1));
+    for offset in 1..7 {
+        assert_eq!(rig.copy(offset, Batches(vec![plain(offset)])), Ok(offset + 1));
+    }
+
+    // Closing stores a snapshot at the log end, so the truncation must replay the whole log.
+    rig.close();
+    let mut rig = Rig::on_disk(rig.disk.clone(), config());
+    rig.damage_first_segment();
+    let truncation =
+        Truncation { leader_epoch: LeaderEpoch(2), offsets: Offset(6)..Offset(7), is_by_promotion: true };
+    let assignment = Arc::new(Assignment {
+        mirror: Promoting,
+        truncation: Some(truncation),
+        ..two_replicas(Some(BrokerId(0)), 2, true)
+    });
+    rig.apply_and_run(Event::Configure { partition: PARTITION, assignment, config: Arc::new(config()) });
+
+    assert_eq!(rig.handle().reader().end_offset(), Offset(6));
+    assert!(matches!(*rig.handle().state(), PartitionState::Corrupt { .. }));
+    assert!(!rig.handle().role().is_leading);
+    assert!(rig.shard.take_outgoing().iter().any(|it| matches!(it, Outgoing::ReportSuspect { .. })));
 }
 
 #[test]
