@@ -38,6 +38,8 @@ pub(super) struct Repairs {
     reset: BTreeSet<TopicPartition>,
     /// The replicas that had to truncate at a damaged end since. A log cannot continue from a frame that it lacks, so they may be reset.
     cut_at_damage: BTreeSet<(BrokerId, TopicPartition)>,
+    /// For each frame that a replica has requested since, beyond its high watermark: the sources that did not supply it.
+    lacking_sources: BTreeMap<(BrokerId, TopicPartition, Offset), BTreeSet<BrokerId>>,
 }
 
 #[derive(Debug, Clone)]
@@ -78,6 +80,7 @@ impl Repairs {
             has_damaged: false,
             reset: BTreeSet::new(),
             cut_at_damage: BTreeSet::new(),
+            lacking_sources: BTreeMap::new(),
         }
     }
 }
@@ -155,6 +158,14 @@ impl World {
         self.log(format_args!(
             "broker {id}: gets {count:?} frames for {offsets:?} of {partition} from broker {source}"
         ));
+
+        let is_uncommitted = self
+            .partition_handle(id, partition)
+            .is_some_and(|it| it.reader().high_watermark() <= offsets.start);
+        if self.repairs.has_damaged && is_uncommitted && count.unwrap_or(0) == 0 {
+            self.repairs.lacking_sources.entry((id, partition, offsets.start)).or_default().insert(source);
+        }
+
         self.with_broker(id, |running, effects| {
             running.events.push(Event::RepairResponse { partition, source, from: offsets.start, response });
             effects.push(Effect::Round);
@@ -173,6 +184,9 @@ impl World {
                 self.repairs.cut_at_damage.insert((id, partition));
             }
             Task::Job(job) if job.is_reset() && self.repairs.cut_at_damage.contains(&(id, partition)) => {}
+            Task::Job(job) if job.is_reset() && self.has_lost_uncommitted_frame(id, partition) => {
+                self.repairs.lacking_sources.retain(|(broker, of, _), _| (*broker, *of) != (id, partition));
+            }
             Task::Job(job) if job.is_reset() && self.refetches_commits(id, partition) => {
                 self.repairs.reset.insert(partition);
             }
@@ -183,6 +197,17 @@ impl World {
             }
             _ => {}
         }
+    }
+
+    /// Whether a replica has asked all others in vain for an uncommitted frame. It then refetches its log (broker/engine/README.md).
+    ///
+    /// The damage spares one copy of each existing frame, but a leader also loses the frames that it appends to a removed file.
+    fn has_lost_uncommitted_frame(&self, id: BrokerId, partition: TopicPartition) -> bool {
+        let Some(known) = self.image().partition(partition) else { return false };
+        let mut requests =
+            self.repairs.lacking_sources.range((id, partition, Offset::ZERO)..=(id, partition, Offset::MAX));
+        requests
+            .any(|(_, sources)| known.replicas.iter().all(|other| *other == id || sources.contains(other)))
     }
 
     /// Whether a replica has committed records that its leader retains. Without any, even an intact log may be reset: it cannot be
