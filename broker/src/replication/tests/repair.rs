@@ -104,6 +104,27 @@ async fn a_hole_shrinks_to_the_record_that_no_replica_has() {
     assert_eq!(handle.holes().offsets, [lost]);
 }
 
+/// No election gives up a hole that an in-sync replica has trimmed already, so a trim must remove it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_trim_removes_a_hole_that_no_replica_fills() {
+    let (cluster, id) = Cluster::with_batches(&[1_000; 8]).await;
+    let leader = cluster.leader(id).expect("there is a leader");
+    (0..3).for_each(|broker| cluster.flip_in_record(broker, id, 3));
+    let handle = cluster.handle(leader, id);
+    assert_eq!(read_all(&handle).await, Err(ErrorCode::Unavailable));
+    cluster.wait_until("every replica was asked", |_| handle.holes().is_exhausted).await;
+
+    assert_eq!(handle.trim(Offset(4)).await.expect("it leads"), Offset(4));
+    for broker in 0..3 {
+        let replica = cluster.handle(broker, id);
+        cluster
+            .wait_until("the hole is gone", |_| {
+                replica.reader().log_start() == Offset(4) && replica.holes().offsets.is_empty()
+            })
+            .await;
+    }
+}
+
 /// Recovery finds this damage, because no checkpoint covers it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_that_all_crash_with_damage_need_no_election() {

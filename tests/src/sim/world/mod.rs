@@ -689,6 +689,7 @@ impl World {
                     return self.elect_offline_partitions();
                 }
                 None => end = self.schedule.now() + HEALING_TIME_MAX,
+                Some(_) if look >= end && self.repeat_interrupted_trims()? => end = look + HEALING_TIME_MAX,
                 Some(what) if look >= end => return Err(Violation::NotHealed { what }),
                 Some(_) => {}
             }

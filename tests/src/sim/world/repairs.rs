@@ -40,6 +40,8 @@ pub(super) struct Repairs {
     cut_at_damage: BTreeSet<(BrokerId, TopicPartition)>,
     /// For each frame that a replica has requested since, beyond its high watermark: the sources that did not supply it.
     lacking_sources: BTreeMap<(BrokerId, TopicPartition, Offset), BTreeSet<BrokerId>>,
+    /// The trims that an operator has repeated.
+    repeated_trims: BTreeSet<(TopicPartition, Offset)>,
 }
 
 #[derive(Debug, Clone)]
@@ -81,6 +83,7 @@ impl Repairs {
             reset: BTreeSet::new(),
             cut_at_damage: BTreeSet::new(),
             lacking_sources: BTreeMap::new(),
+            repeated_trims: BTreeSet::new(),
         }
     }
 }
@@ -257,6 +260,43 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    /// Repeats each interrupted trim that has left a hole, as an operator must (docs/recovery.md). Returns whether there was a new one.
+    pub(super) fn repeat_interrupted_trims(&mut self) -> Result<bool, Violation> {
+        let mut has_trimmed = false;
+        for partition in self.partitions() {
+            let Some((leader, to)) = self.interrupted_trim(partition) else { continue };
+            if !self.repairs.repeated_trims.insert((partition, to)) {
+                continue;
+            }
+
+            self.check_holes_are_lost(partition)?;
+            self.log(format_args!("operator: trims {partition} before {to} again"));
+            self.with_broker(leader, |running, effects| {
+                running.events.push(Event::Trim { partition, to });
+                effects.push(Effect::Round);
+            })?;
+            has_trimmed = true;
+        }
+        Ok(has_trimmed)
+    }
+
+    /// Returns the leader and the end of its unfillable holes, if an in-sync replica without holes has deleted those offsets.
+    fn interrupted_trim(&self, partition: TopicPartition) -> Option<(BrokerId, Offset)> {
+        let image = self.image();
+        let (topic, known) = (image.topic(partition.topic)?, image.partition(partition)?);
+        // A mirror refuses an operator's trim, and an archive may have the records.
+        if topic.active_mirror().is_some() || image.is_archived(topic) {
+            return None;
+        }
+
+        let leader = known.leader?;
+        let holes = self.partition_handle(leader, partition)?.holes();
+        let end = holes.offsets.last()?.end;
+        let mut in_sync = known.in_sync.iter().filter_map(|id| self.partition_handle(*id, partition));
+        let is_deleted = in_sync.any(|it| it.holes().offsets.is_empty() && end <= it.reader().log_start());
+        (holes.is_exhausted && is_deleted).then_some((leader, end))
     }
 
     /// Damages the recovered cluster, and waits for its repair. Returns `true` if no such test was left.
