@@ -68,6 +68,7 @@ impl LogReader {
 
     /// Like [`LogReader::read`], but stops at the last stable offset if that is lower than `below`. Also returns, by first offset, the
     /// aborted transactions that have a record or their marker in the frames. The marker of each is in the frames or after them.
+    /// A bridge that extends beyond the end of the read counts as a gap.
     ///
     /// # Errors
     /// As [`LogReader::read`]. Damage that hides the state of the log's transactions fails every such read.
@@ -81,7 +82,16 @@ impl LogReader {
         let transactions = &self.shared.transactions;
         loop {
             let generation = transactions.generation();
-            let slice = self.read(from, max_bytes, below.min(self.last_stable_offset()), residency)?;
+            let end = below.min(self.last_stable_offset());
+            let mut slice = self.read(from, max_bytes, end, residency)?;
+            // A standby's restore point can lie inside a bridge. A reader that stayed before it would repeat the read without waiting.
+            if slice.bytes == 0
+                && slice.next_offset < end
+                && self.is_bridged(slice.next_offset..end, residency)?
+            {
+                slice.next_offset = end;
+            }
+
             if !transactions.is_used() {
                 return Ok((slice, Vec::new()));
             }
@@ -118,6 +128,14 @@ impl LogReader {
         }
         found.sort_unstable_by_key(|range| range.first_offset);
         Ok(found)
+    }
+
+    /// Whether one committed bridge covers `offsets`.
+    fn is_bridged(&self, offsets: Range<Offset>, residency: Residency) -> Result<bool> {
+        let slice = self.read(offsets.start, 1, self.high_watermark(), residency)?;
+        let Some((frame, batch)) = slice.batches().next() else { return Ok(false) };
+        Ok(frame.next_offset() >= offsets.end
+            && BatchHeader::parse(batch).is_ok_and(|header| header.is_bridge()))
     }
 
     /// Returns the aborted transactions with a record or a marker in the slice. An empty batch, or a control batch of another type, does

@@ -9,10 +9,11 @@ use quire_storage::disk::{CrashOptions, Disk, OpenMode, SimDisk};
 use quire_storage::inspect::{self, FindingKind};
 use quire_storage::{AppendErrorKind, AppendFramesErrorKind, Log, ReadError, Residency};
 
-use super::Batch::{self, Abort, Commit, Plain, Records};
+use super::Batch::{self, Abort, Bridge, Commit, Plain, Records};
 use super::{checked, consume, producer};
 use crate::harness::{
-    DIR, Harness, ModelFrame, SYNC, files_with_suffix, open, small_options, split_frames, test_partition,
+    DIR, Harness, ModelFrame, SYNC, copy_to, files_with_suffix, open, small_options, split_frames,
+    test_partition,
 };
 
 /// A log with one offset for each batch, all committed.
@@ -365,4 +366,25 @@ fn a_cut_has_the_transactions_that_are_open_at_the_high_watermark() {
         assert_eq!(Vec::from_iter(cut.open.iter().map(|it| it.first_offset.0)), open, "at {end}");
         assert_eq!((cut.end, cut.stable_end()), (end, follower.log.last_stable_offset()));
     }
+}
+
+/// Seed 0x351ac47dd: a standby's restore point lay inside a bridge, and committed reads never reached the last stable offset.
+#[test]
+fn a_committed_read_reaches_a_stable_limit_inside_a_bridge() {
+    let mut harness = log_of(&[]);
+    let context = harness.context();
+    let log = &mut harness.log;
+    for batch in [Records(1).build(1), Commit(1).build(1), Bridge(10).build(0), Plain.build(3)] {
+        copy_to(log, &batch.bytes, context);
+    }
+    log.run_jobs(SYNC);
+    log.set_high_watermark(Offset(15));
+
+    log.limit_stable_offset(Some(Offset(7)));
+    assert_eq!(read(log, 2, 9999), (7, vec![]));
+    assert_eq!(read(log, 5, 9999), (7, vec![]));
+
+    log.limit_stable_offset(Some(Offset(13)));
+    assert_eq!(read(log, 7, 9999), (12, vec![]));
+    assert_eq!(read(log, 12, 9999), (12, vec![]), "a batch with records is never skipped");
 }
