@@ -386,6 +386,16 @@ fn seeds_that_failed_once_are_clean() {
         0x1_2004_9541,
         // Replicas without committed records were reset, which the check took for the refetch of a hole.
         0x2_2051_0407,
+        // A hole beside a journal entry made the last in-sync replica suspect (`logs/journal/cases.rs` of the storage).
+        0x2_7a53_eb76,
+        // A replica led although its truncation had found damage (`shard/src/tests/copying.rs`).
+        0x3_9c9a_4a49,
+        // A committed read stood still before a restore point inside a bridge (`logs/transactions/cases.rs` of the storage).
+        0x3_51ac_47dd,
+        // A leader lost an uncommitted frame that no other replica had, and rightly refetched its log.
+        0x3_5826_04c7,
+        // Only one replica had applied a trim, and the others had holes there. The simulator's operator did not repeat it.
+        0x3_dfde_987e,
     ];
     for seed in seeds {
         run_seed(seed);

@@ -109,8 +109,13 @@ impl PartitionCore {
     pub(super) fn is_rolled_back(&self, assignment: &Assignment) -> bool {
         // A trim can move an empty head beyond the logs of followers.
         let Some(head) = self.archive_head().filter(|head| !head.is_empty()) else { return false };
+        // A broker that starts on an older copy leads only in a later epoch.
+        if assignment.leader_epoch <= head.leader_epoch {
+            return false;
+        }
+
         // A recovery skips epochs from those in its metadata, which can be older than the head.
-        let is_restored = assignment.leader_epoch.0.saturating_sub(head.leader_epoch.0) >= EPOCHS_SKIPPED / 2;
+        let is_restored = assignment.leader_epoch.0 - head.leader_epoch.0 >= EPOCHS_SKIPPED / 2;
         let is_loss_accepted = assignment.election != Election::Clean
             || assignment.unclean_epoch > Some(head.leader_epoch)
             || assignment.truncation.as_ref().is_some_and(|it| it.leader_epoch > head.leader_epoch)

@@ -576,6 +576,9 @@ impl Partition {
             let what = "found by loading the state of its transactions after a truncation";
             has_new_damage = self.core.publish_damage(what.to_owned()) && completed.poisoned.is_none();
         }
+        if has_new_damage && matches!(self.role, Role::Resuming(_) | Role::Idle) {
+            self.report_suspect();
+        }
 
         match &mut self.role {
             Role::Leading(leading) => leading.on_job_done(&mut self.core, now, completed),

@@ -54,8 +54,8 @@ fn advise_on_holes(holes: &Holes, topic: &str, partition: u32) -> String {
             only one replica, so save those of the others first with 'quire log export'"
             .to_owned(),
         true => format!(
-            "no replica has them intact. To give them up: quire topic elect {topic} --unclean {partition} \
-             (if an interrupted trim has left them, repeat that trim instead)"
+            "no replica has them intact. If an interrupted trim has left them, repeat that trim. \
+             To give them up: quire topic elect {topic} --unclean {partition}"
         ),
         false => {
             "the repair is repeated; start the brokers that are down, and check this broker's disk".to_owned()

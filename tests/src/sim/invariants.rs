@@ -239,6 +239,11 @@ impl Invariants {
         history.trimmed_to = history.trimmed_to.max(to);
     }
 
+    /// The highest offset to which an operator has asked to trim.
+    pub fn trimmed_to(&self, partition: TopicPartition) -> Offset {
+        self.partitions.get(&partition).map_or(Offset::ZERO, |history| history.trimmed_to)
+    }
+
     /// Forgets the committed frames that a promotion has given up. Returns whether the truncation is new.
     pub fn on_truncation(&mut self, partition: TopicPartition, truncation: &Truncation) -> bool {
         let (history, to) = (self.partitions.entry(partition).or_default(), truncation.offsets.start.0);

@@ -337,10 +337,10 @@ impl Bench<'_> {
             failed += reading.await_arrivals(&arrivals, acknowledged * self.plan.settings.readers()).await?;
         }
         let end_ns = after.last_ns.max(if scenario == Scenario::EndToEnd { arrivals.last_ns() } else { 0 });
-        reading.end().await?;
         let end_ns = if end_ns > start_ns { end_ns } else { self.clock.now_ns() };
         let end_ns = end_ns.max(start_ns + nanos(self.scheduled_length(after.enqueued - before.enqueued)));
         tokio::time::sleep_until(self.clock.to_instant(end_ns).into()).await;
+        reading.end().await?;
         let samples = sampler.finish(self.clock.to_instant(end_ns));
         print_first_failure(&producers);
         // The members need their connections to leave.

@@ -198,7 +198,8 @@ fn a_record_that_is_damaged_everywhere_is_shown_and_costs_only_its_offset() {
     std::thread::scope(|scope| {
         let read = scope.spawn(|| waiting.output().expect("it runs"));
         three.wait_for_status(1, "every broker names the lost offset", |status| {
-            let advice = "offsets 2 cannot be read there; no replica has them intact. To give them up: \
+            let advice = "offsets 2 cannot be read there; no replica has them intact. \
+                          If an interrupted trim has left them, repeat that trim. To give them up: \
                           quire topic elect orders --unclean 0";
             status["is_well"] == false && status.to_string().matches(advice).count() >= 3
         });

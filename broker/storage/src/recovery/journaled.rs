@@ -8,7 +8,6 @@ use quire_protocol::ids::Offset;
 
 use super::{OpenContext, RecoveredLog, RecoveryReport};
 use crate::disk::Disk;
-use crate::error::OpenError;
 use crate::journal::{Lease, Overlay};
 use crate::suspicion::Suspicion;
 
@@ -80,17 +79,12 @@ impl JournaledFrames {
 
 impl OpenContext<'_> {
     /// Makes the log suspect if entries of the journal were left out, and the log ends before the journal's last frame.
-    pub(super) fn check_required_end(
-        &self,
-        log_end: Offset,
-        report: &mut RecoveryReport,
-    ) -> Result<(), OpenError> {
+    ///
+    /// If that cannot be stored, recovery must not void the entries, because only they show the loss.
+    pub(super) fn check_required_end(&self, log_end: Offset, report: &mut RecoveryReport) -> io::Result<()> {
         if self.required_end.is_some_and(|required| log_end < required) {
-            // The open must not go on without the file, because it voids the entries that show the loss.
-            Suspicion::UNCLEAN
-                .add(&*self.disk, &self.dir)
-                .map_err(OpenError::io("noting a loss in", self.dir.as_path()))?;
             report.suspicion.is_unclean = true;
+            Suspicion::UNCLEAN.add(&*self.disk, &self.dir)?;
         }
         Ok(())
     }

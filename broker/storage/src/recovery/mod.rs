@@ -223,7 +223,9 @@ pub(crate) fn recover(
     };
     let mut recovered = opening.recover(if_missing)?;
     if recovered.report.was_clean {
-        opening.check_required_end(recovered.tail.next_offset, &mut recovered.report)?;
+        opening
+            .check_required_end(recovered.tail.next_offset, &mut recovered.report)
+            .map_err(OpenError::io("noting a loss in", dir))?;
     }
     if let (Some(journaled), Some(lease)) = (journaled, &opening.lease) {
         journaled.finish(lease, &recovered).map_err(OpenError::io("writing the journal for", dir))?;

@@ -82,16 +82,23 @@ pub(super) fn open(opening: &OpenContext<'_>, mut manifest: Manifest) -> Result<
     // No other replica can prove where this log ended.
     let may_lack_end = scan.is_end_damaged || matches!(&scanned, Ok(Some(cut)) if cut.is_loss_possible);
     report.suspicion.is_damaged |= report.corruption.is_some() && may_lack_end;
-    if scanned.is_ok() {
-        // A truncation can remove the segment that shows the loss, so this comes first.
-        opening.check_required_end(scan.expected, &mut report)?;
-    }
+    // A truncation can remove the segment that shows a loss, so this comes first.
+    let noted_loss =
+        if scanned.is_ok() { opening.check_required_end(scan.expected, &mut report) } else { Ok(()) };
     if has_transactions {
         super::restored::mark_transactional(opening, &mut manifest)?;
     }
     report.frames_scanned = scan.totals.frames;
     report.bytes_scanned = scan.totals.bytes;
     let ending = ScannedLog { opening, manifest, start, pieces, scan, report };
+    if let Err(error) = noted_loss {
+        rewrite.into_iter().for_each(TailRewrite::discard);
+        return match ending.is_before_log_start() {
+            true => Err(OpenError::io("noting a loss in", dir)(error)),
+            false => ending.open_read_only(Failure::of("noting a loss")(error)),
+        };
+    }
+
     match (scanned, rewrite) {
         (Ok(_), rewrite) if ending.is_before_log_start() => {
             rewrite.into_iter().for_each(TailRewrite::discard);

@@ -38,7 +38,7 @@ pub(super) struct Repairs {
     reset: BTreeSet<TopicPartition>,
     /// The replicas that had to truncate at a damaged end since. A log cannot continue from a frame that it lacks, so they may be reset.
     cut_at_damage: BTreeSet<(BrokerId, TopicPartition)>,
-    /// For each frame that a replica has requested since, beyond its high watermark: the sources that did not supply it.
+    /// For each uncommitted frame that a replica has requested since: the sources that lack it.
     lacking_sources: BTreeMap<(BrokerId, TopicPartition, Offset), BTreeSet<BrokerId>>,
     /// The trims that an operator has repeated.
     repeated_trims: BTreeSet<(TopicPartition, Offset)>,
@@ -162,11 +162,12 @@ impl World {
             "broker {id}: gets {count:?} frames for {offsets:?} of {partition} from broker {source}"
         ));
 
-        let is_uncommitted = self
-            .partition_handle(id, partition)
-            .is_some_and(|it| it.reader().high_watermark() <= offsets.start);
-        if self.repairs.has_damaged && is_uncommitted && count.unwrap_or(0) == 0 {
-            self.repairs.lacking_sources.entry((id, partition, offsets.start)).or_default().insert(source);
+        let frame = (id, partition, offsets.start);
+        let is_uncommitted = self.invariants.max_high_watermark(partition) <= offsets.start.0;
+        if count.is_some_and(|count| count > 0) {
+            self.repairs.lacking_sources.remove(&frame);
+        } else if count.is_some() && is_uncommitted && self.repairs.has_damaged {
+            self.repairs.lacking_sources.entry(frame).or_default().insert(source);
         }
 
         self.with_broker(id, |running, effects| {
@@ -296,7 +297,8 @@ impl World {
         let end = holes.offsets.last()?.end;
         let mut in_sync = known.in_sync.iter().filter_map(|id| self.partition_handle(*id, partition));
         let is_deleted = in_sync.any(|it| it.holes().offsets.is_empty() && end <= it.reader().log_start());
-        (holes.is_exhausted && is_deleted).then_some((leader, end))
+        (holes.is_exhausted && is_deleted && end <= self.invariants.trimmed_to(partition))
+            .then_some((leader, end))
     }
 
     /// Damages the recovered cluster, and waits for its repair. Returns `true` if no such test was left.

@@ -228,6 +228,24 @@ fn a_log_with_a_left_out_entry_is_suspect_only_if_it_lacks_its_end() {
     }
 }
 
+#[test]
+fn a_log_that_lacks_its_end_opens_on_a_full_disk_and_stays_suspect() {
+    let options = LogOptions { repairs_holes: true, ..LogOptions::default() };
+    let mut broker = started(1);
+    (0..4).for_each(|_| commit(&mut broker, 0, 100));
+    let frames = read_all(&broker.logs[0].reader(), Offset(0), Offset(5)).expect("it is intact");
+    broker.disk.kill();
+    let file = broker.disk.open(&segment(0), OpenMode::ReadWrite).expect("it exists");
+    file.write_at(0, &[io::IoSlice::new(&vec![0; frames.len()])]).expect("room");
+
+    for capacity in [Some(0), None, None] {
+        broker.disk.set_capacity(capacity);
+        let recovered = Broker::start(&broker.disk, 1, CAPACITY, &options).expect("it opens");
+        assert!(recovered.reports[0].is_suspect, "{capacity:?}: {:?}", recovered.reports[0]);
+        broker.disk.kill();
+    }
+}
+
 /// `tar` copies each file at another moment.
 #[test]
 fn a_backup_opens_whether_its_ring_is_older_or_newer_than_its_segments() {
