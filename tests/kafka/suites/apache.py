@@ -75,8 +75,8 @@ class Brokers(Quire):
 
     def start(self) -> None:
         for number, port in enumerate(self.kafka_ports, 1):
-            config = self.CONFIG.format(number=number, kafka=port, native=address_of("native", number), peer=address_of("peer", number))
-            (self.folder / f"{number}.toml").write_text(config)
+            addresses = {listener: address_of(listener, number) for listener in ("native", "peer")}
+            (self.folder / f"{number}.toml").write_text(self.CONFIG.format(number=number, kafka=port, **addresses))
             if number == 1:
                 self.launch(number, "--init")
             else:
