@@ -29,9 +29,8 @@ pub(crate) struct Segment {
     position: AtomicU64,
     /// The offset after the last frame.
     end: AtomicU64,
-    /// The first offset and the position of each of the latest appends, where followers and live consumers read next. Under load, a few
-    /// more follow an append before it is committed.
-    recent_appends: Mutex<[Option<(Offset, u64)>; 6]>,
+    /// The first offset and the position of the latest append, where followers and live consumers read next.
+    last_append: Mutex<Option<(Offset, u64)>>,
     max_timestamp: AtomicI64,
     /// The timestamps that lookups by time have read, while no batch has a max timestamp.
     searched: Mutex<Option<TimeSearchProgress>>,
@@ -137,7 +136,7 @@ impl Segment {
             position: AtomicU64::new(extent.position),
             end: AtomicU64::new(extent.end.0),
             max_timestamp: AtomicI64::new(extent.max_timestamp.0),
-            recent_appends: Mutex::default(),
+            last_append: Mutex::new(None),
             searched: Mutex::new(None),
             first_append_time: AtomicI64::new(i64::MIN),
             last_append_time: AtomicI64::new(extent.last_append_time.0),
@@ -306,18 +305,12 @@ impl Segment {
 
     /// Notes that the next frame is the first of an append.
     pub(crate) fn begin_append(&self, base_offset: Offset) {
-        let mut recent = lock(&self.recent_appends);
-        recent.rotate_right(1);
-        recent[0] = Some((base_offset, self.position()));
+        *lock(&self.last_append) = Some((base_offset, self.position()));
     }
 
-    /// The position of the recent append that starts at `offset`.
-    pub(crate) fn find_recent_append(&self, offset: Offset) -> Option<u64> {
-        lock(&self.recent_appends)
-            .iter()
-            .flatten()
-            .find(|(first, _)| *first == offset)
-            .map(|(_, position)| *position)
+    /// The position of the latest append, if it starts at `offset`.
+    pub(crate) fn find_last_append(&self, offset: Offset) -> Option<u64> {
+        lock(&self.last_append).filter(|(first, _)| *first == offset).map(|(_, position)| position)
     }
 
     /// Where to start looking for `offset`; `None` if the index is not loaded.

@@ -96,7 +96,7 @@ impl<'a> SegmentView<'a> {
 
     /// Reads whole frames, starting with the one that holds `from`.
     pub(super) fn read_from(&self, from: Offset, max_bytes: usize, below: Offset) -> Result<Slice> {
-        if let Some(place) = self.segment.find_recent_append(from).filter(|place| *place < self.end) {
+        if let Some(place) = self.segment.find_last_append(from).filter(|place| *place < self.end) {
             return self.read_frames(place, from, max_bytes, below);
         }
         // In the rare case that the index was released since it was loaded, search from the start.
