@@ -297,7 +297,7 @@ fn seeds_that_failed_once_are_clean() {
         0x3200_15c0,
         // A broker learned the time from heartbeats that were 3.7 s late. The check allowed less than the network's longest delay.
         0x3500_00c3,
-        // A leader with an empty log began a new chain, and intact replicas became suspect (`machines/replication.rs` of the engine).
+        // A leader with an empty log began a new chain, and intact replicas became suspect (`machines/replication` of the engine).
         0x3520_00e2,
         // All brokers were stopping, and drained forever: the simulator lacked the product's time limit.
         0x3540_0077,
@@ -321,7 +321,7 @@ fn seeds_that_failed_once_are_clean() {
         0x2_200e_0064,
         // A log was damaged from its first frame on, and an I/O error in it was reported as an offset out of range.
         0x1_200f_0051,
-        // A leader never declined the offer of a follower with an unrelated log (`machines/replication.rs` of the engine).
+        // A leader never declined the offer of a follower with an unrelated log (`replication/offers.rs` of the engine).
         0x4_200d_0184,
         // A mirror stored the age that a wrong clock had given its backlog, and missed a tombstone (`mirror/tests.rs` of the engine).
         0x3_300d_00d4,
@@ -396,6 +396,10 @@ fn seeds_that_failed_once_are_clean() {
         0x3_5826_04c7,
         // Only one replica had applied a trim, and the others had holes there. The simulator's operator did not repeat it.
         0x3_dfde_987e,
+        // A leader was rolled back to an empty log, and its followers reset theirs (`replication/offers.rs` of the engine).
+        0xe008_5ecf,
+        0x2_f9a5_f0dc,
+        0x4_9227_4ad1,
     ];
     for seed in seeds {
         run_seed(seed);

@@ -220,8 +220,7 @@ impl FollowerRole {
                 let own = core.log.epochs().end_offset_for(epoch, core.log.end_offset());
                 let own = own.map(|(epoch, end)| EpochEnd { epoch, end });
                 let leader = EpochEnd { epoch, end };
-                let takes_offers = self.offers_from.is_some_and(|from| end >= from);
-                let input = match own.filter(|_| takes_offers && core.may_offer_to_lead()) {
+                let input = match own.filter(|_| self.may_offer(core, end)) {
                     Some(own) => FollowerInput::DivergingFromLoneLeader { leader, own },
                     None => FollowerInput::Diverging { leader, own },
                 };
@@ -245,6 +244,11 @@ impl FollowerRole {
                 self.handle_input(core, now, FollowerInput::Refused);
             }
         }
+    }
+
+    /// Returns whether this replica could take over from a leader whose log ends at `leader_end`.
+    fn may_offer(&self, core: &PartitionCore, leader_end: Offset) -> bool {
+        self.offers_from.is_some_and(|from| leader_end >= from) && core.may_offer_to_lead()
     }
 
     fn on_accepted(
@@ -273,7 +277,11 @@ impl FollowerRole {
             );
             return self.handle_input(core, now, FollowerInput::NeedsRemovedRecords);
         }
-        self.handle_input(core, now, FollowerInput::Accepted { from, high_watermark, log_start });
+        let input = match self.may_offer(core, from) {
+            true => FollowerInput::AcceptedByLoneLeader { from, high_watermark, log_start },
+            false => FollowerInput::Accepted { from, high_watermark, log_start },
+        };
+        self.handle_input(core, now, input);
         if self.follower.is_fetching() {
             core.origin.on_joined(&join);
             core.shared.unseen_epochs.on_replicating(join.leader_epoch);

@@ -59,7 +59,11 @@ impl SharedPartition {
             state.diverging.entry(follower).or_insert((epoch, request.end));
         }
 
-        let FollowResponse::Accepted { from } = *response else { return };
+        // A follower that is accepted elsewhere than at its log end has dropped nothing yet. It asks again after its reset.
+        let from = request.end;
+        if *response != (FollowResponse::Accepted { from }) {
+            return;
+        }
         let Some((epoch, end)) = state.diverging.remove(&follower) else { return };
         // Elections and promotions report what they give up, and a mirror copies its records again.
         let assignment = self.assignment();

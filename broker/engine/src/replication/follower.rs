@@ -104,6 +104,8 @@ enum Phase {
     Comparing,
     /// An offer to lead was sent. The log is truncated at this offset if the leader declines.
     Offering(Offset),
+    /// An offer to lead was sent to a leader that has none of this log's epochs. If it declines, the log is reset at this offset.
+    OfferingWholeLog(Offset),
     /// The log is being truncated. A new request follows.
     Truncating,
     /// The log is being reset. A new request follows.
@@ -308,12 +310,16 @@ impl Follower {
             actions.push(FollowerAction::Truncate { to, is_committed: false });
             return;
         }
+        if let Phase::OfferingWholeLog(at) = self.phase {
+            self.reset_log_at(at, actions);
+            return;
+        }
         if !matches!(self.phase, Phase::Asking | Phase::Comparing) {
             return;
         }
         let shared = truncation_point(leader, own).filter(|to| *to >= self.log_start);
-        // Without a common leader epoch, the leader has no record of this log.
-        let shared_end = shared.unwrap_or(self.log_start);
+        // Without a common leader epoch, the leader has no record of this log. The deleted records before it were committed too.
+        let shared_end = shared.unwrap_or(self.log_start.min(leader.end));
         if self.has_commits_after(shared_end) {
             self.refuse_truncation(now, shared_end, actions);
             return;
@@ -348,9 +354,7 @@ impl Follower {
         actions: &mut Vec<FollowerAction>,
     ) {
         let shared = EpochEnd { epoch: own.epoch, end: leader.end };
-        let has_more = shared.end <= own.end && shared.end < self.ends.log_end;
-        let may_offer = self.phase == Phase::Asking && !self.needs_reset() && !self.is_discardable();
-        if !may_offer || !has_more || shared.end < self.high_watermark {
+        if own.end < shared.end || !self.may_offer_from(shared.end) {
             self.on_diverging_epoch(now, leader, Some(own), actions);
         } else if self.ends.safe_end(self.sync) < shared.end {
             // A successor must have the leader's records as safely as an in-sync replica.
@@ -364,6 +368,36 @@ impl Follower {
                 log_start: self.log_start,
             });
         }
+    }
+
+    /// Offers to lead instead of resetting the log. A leader whose log is empty has no epoch in which the two could diverge, so it
+    /// accepts every follower at its log start.
+    fn on_accepted_by_lone_leader(
+        &mut self,
+        now: Time,
+        from: Offset,
+        high_watermark: Offset,
+        log_start: Offset,
+        actions: &mut Vec<FollowerAction>,
+    ) {
+        let may_offer = from == self.log_start && from == high_watermark && self.may_offer_from(from);
+        let Some(epoch) = self.last_epoch.filter(|_| may_offer) else {
+            return self.on_follow_accepted(now, from, high_watermark, log_start, actions);
+        };
+
+        self.phase = Phase::OfferingWholeLog(from);
+        actions.push(FollowerAction::Unfollow);
+        actions.push(FollowerAction::Offer {
+            leader_epoch: self.leader_epoch,
+            shared: EpochEnd { epoch, end: from },
+            log_start: self.log_start,
+        });
+    }
+
+    /// Returns whether this log has records from `shared` on that are neither known to be committed nor given up.
+    fn may_offer_from(&self, shared: Offset) -> bool {
+        let has_more = (self.high_watermark..self.ends.log_end).contains(&shared);
+        has_more && self.phase == Phase::Asking && !self.needs_reset() && !self.is_discardable()
     }
 
     fn reset_log_at(&mut self, at: Offset, actions: &mut Vec<FollowerAction>) {
@@ -454,6 +488,9 @@ impl EventMachine for Follower {
             FollowerInput::Accepted { from, high_watermark, log_start } => {
                 self.on_follow_accepted(now, from, high_watermark, log_start, actions);
             }
+            FollowerInput::AcceptedByLoneLeader { from, high_watermark, log_start } => {
+                self.on_accepted_by_lone_leader(now, from, high_watermark, log_start, actions);
+            }
             FollowerInput::NeedsRemovedRecords => {
                 if matches!(self.phase, Phase::Asking | Phase::Comparing) {
                     // The leader has accepted the whole log, so it has its committed records.
@@ -468,7 +505,11 @@ impl EventMachine for Follower {
             FollowerInput::Refused => {
                 if matches!(
                     self.phase,
-                    Phase::Asking | Phase::Comparing | Phase::Offering(_) | Phase::Fetching
+                    Phase::Asking
+                        | Phase::Comparing
+                        | Phase::Offering(_)
+                        | Phase::OfferingWholeLog(_)
+                        | Phase::Fetching
                 ) {
                     self.phase = Phase::Waiting;
                     self.retry_at = Some(now + limits::FOLLOW_RETRY_INTERVAL);

@@ -267,8 +267,10 @@ impl Leader {
     ) {
         let rejection = self.check_follow_request(follow);
         let log_end = self.local.log_end;
-        let has_whole_log =
-            follow.end == log_end && compare_logs(follow, self.log_start, log_end) == LogComparison::Prefix;
+        let is_empty = self.log_start == log_end && follow.known.is_none();
+        let has_same_records =
+            is_empty || compare_logs(follow, self.log_start, log_end) == LogComparison::Prefix;
+        let has_whole_log = follow.end == log_end && has_same_records;
         // A follower that missed a trim would bring deleted records back.
         let is_successor = has_whole_log && log_start >= self.log_start;
         let hands_over = is_successor && !is_confirmed && self.membership.in_sync.len() == 1;

@@ -97,6 +97,15 @@ pub enum FollowerInput {
         /// The leader's log start offset.
         log_start: Offset,
     },
+    /// Like [`FollowerInput::Accepted`], while the leader is alone in the ISR and this replica could lead.
+    AcceptedByLoneLeader {
+        /// The first offset that it sends: the follower's log end, or the offset to reset the log to.
+        from: Offset,
+        /// The leader's high watermark.
+        high_watermark: Offset,
+        /// The leader's log start offset.
+        log_start: Offset,
+    },
     /// The leader accepted the request at the log end, but may have removed tombstones or markers that the log's records need.
     NeedsRemovedRecords,
     /// The two logs diverge.

@@ -1,5 +1,7 @@
 //! Leader and follower: the exact actions for given inputs, and invariants of both together.
 
+mod offers;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -502,6 +504,19 @@ fn leader_without_any_of_the_followers_epochs_lacks_all_its_records() {
 }
 
 #[test]
+fn leader_that_ends_before_the_followers_log_start_lacks_committed_records() {
+    let start = FollowerStart { log_start: Offset(8), ..initial_follower_state(10, 8, true) };
+    let mut follower = Follower::start(start, &mut Vec::new());
+    follower.on(time_ms(0), LinkUp);
+
+    let diverging = FollowerInput::Diverging { leader: epoch_end(4, 5), own: Some(epoch_end(4, 10)) };
+    assert_eq!(
+        follower.on(time_ms(0), diverging),
+        [Unfollow, FollowerAction::LeaderLacks { from: Offset(5) }]
+    );
+}
+
+#[test]
 fn follower_stops_after_a_disk_failure() {
     let mut follower = connected_follower(3, 3, true);
     assert_eq!(follower.on(time_ms(0), FollowerInput::Failed), [ReportSuspect, Unfollow]);
@@ -707,109 +722,6 @@ proptest! {
             }
         }
     }
-}
-
-/// Returns a follower's offer to lead with a log that shares epoch 4 up to `end` with the leader, whose epoch 4 ends at 8.
-fn offer(follower: u32, end: u64, is_confirmed: bool) -> LeaderInput {
-    let LeaderInput::Follow(follow) = follow(follower, Some(4), end, Some((4, 8))) else { unreachable!() };
-    LeaderInput::Offer { follow, log_start: Offset::ZERO, is_confirmed }
-}
-
-fn diverging_from_lone_leader(leader_end: u64, own_end: u64) -> FollowerInput {
-    FollowerInput::DivergingFromLoneLeader { leader: epoch_end(4, leader_end), own: epoch_end(4, own_end) }
-}
-
-const KEEP_LONGER_LOG: LeaderAction =
-    LeaderAction::Respond(FollowResponse::Refused(FollowRejection::LongerLog));
-
-/// Regression: all brokers were killed before the followers learned of a commit. The leader returned from an older copy, and they
-/// truncated the acknowledged records.
-#[test]
-fn follower_with_a_longer_log_offers_to_lead_and_truncates_only_if_the_leader_declines() {
-    let offer = FollowerAction::Offer {
-        leader_epoch: LEADER_EPOCH,
-        shared: epoch_end(4, 8),
-        log_start: Offset::ZERO,
-    };
-    for is_counted in [true, false] {
-        let mut follower = connected_follower(10, 8, is_counted);
-        assert_eq!(follower.on(time_ms(0), diverging_from_lone_leader(8, 10)), [offer]);
-        assert_eq!(follower.on(time_ms(0), FollowerInput::Refused), []);
-        assert_eq!(follower.on(time_ms(1000), FollowerInput::TimePassed), [follow_request(Some(4), 10)]);
-        assert_eq!(follower.on(time_ms(1000), diverging_from_lone_leader(8, 10)), [offer]);
-        let cut = FollowerAction::Truncate { to: Offset(8), is_committed: false };
-        assert_eq!(follower.on(time_ms(1000), diverging_from_lone_leader(8, 10)), [cut]);
-    }
-}
-
-#[test]
-fn follower_offers_to_lead_only_with_all_of_the_leaders_records_on_disk() {
-    let cut = |to| [FollowerAction::Truncate { to: Offset(to), is_committed: false }];
-    let actions = connected_follower(10, 4, true).on(time_ms(0), diverging_from_lone_leader(8, 6));
-    assert_eq!(actions, cut(6), "it lacks records of the leader");
-    let actions = connected_follower(10, 9, true).on(time_ms(0), diverging_from_lone_leader(8, 10));
-    assert_eq!(actions, [Unfollow, FollowerAction::LeaderLacks { from: Offset(8) }], "it may be behind too");
-    let mut given_up = connected_follower(10, 4, true);
-    given_up.on(time_ms(0), follower_reconfigured(true, 5));
-    assert_eq!(
-        given_up.on(time_ms(0), diverging_from_lone_leader(8, 10)),
-        cut(8),
-        "the election was unclean"
-    );
-    let start = FollowerStart { ends: log_progress(10, 7), ..initial_follower_state(10, 4, true) };
-    let mut unsynced = Follower::start(start, &mut Vec::new());
-    unsynced.on(time_ms(0), LinkUp);
-    assert_eq!(unsynced.on(time_ms(0), diverging_from_lone_leader(8, 10)), []);
-    assert_eq!(unsynced.on(time_ms(1000), FollowerInput::TimePassed), [follow_request(Some(4), 10)]);
-}
-
-#[test]
-fn restarted_leader_hands_over_to_a_longer_log_and_commits_nothing_meanwhile() {
-    let LeaderAction::Propose(proposal) = isr_proposal(1, 1, &[0, 1]) else { unreachable!() };
-    let handover = Some(Handover { successor: BrokerId(1), log_end: Offset(8) });
-    let proposal = LeaderAction::Propose(IsrProposal { handover, ..proposal });
-    for min in [1, 2] {
-        let mut leader = start_leader(&[0], min, 8, 8);
-        assert_eq!(leader.on(time_ms(1), offer(1, 8, false)), [KEEP_LONGER_LOG, proposal.clone()]);
-        assert_eq!(leader.on(time_ms(2), offer(2, 8, false)), [KEEP_LONGER_LOG], "one proposal at a time");
-        leader.on(time_ms(3), LeaderInput::Appended { end: Offset(9) });
-        assert_eq!(leader.on(time_ms(3), LeaderInput::LocalDurable { end: Offset(9) }), []);
-    }
-}
-
-#[test]
-fn follower_that_may_not_join_yet_keeps_its_longer_log() {
-    let mut leader = start_leader(&[0], 2, 8, 8);
-    let mut fenced = membership(1, &[0]);
-    fenced.replicas.insert(BrokerId(1), Replica { broker_epoch: 11, is_eligible: false, is_slow: false });
-    leader.on(time_ms(1), config_input(fenced, 2));
-    assert_eq!(leader.on(time_ms(2), offer(1, 8, false)), [KEEP_LONGER_LOG]);
-    connect_follower(&mut leader, 3, 2, 8);
-    assert_eq!(leader.on(time_ms(4), progress(2, 8)), [isr_proposal(1, 1, &[0, 2])], "it delays no other");
-}
-
-#[test]
-fn leader_declines_an_offer_that_could_lose_or_restore_records() {
-    let declined = [LeaderAction::Respond(FollowResponse::Diverging(epoch_end(4, 8)))];
-    let lone = || start_leader(&[0], 2, 8, 8);
-    assert_eq!(lone().on(time_ms(1), offer(1, 8, true)), declined, "it has not restarted");
-    assert_eq!(lone().on(time_ms(1), offer(1, 7, false)), declined, "the follower lacks a record");
-    assert_eq!(
-        start_leader(&[0, 2], 2, 8, 8).on(time_ms(1), offer(1, 8, false)),
-        declined,
-        "it is confirmed"
-    );
-    assert_eq!(
-        start_leader(&[0], 2, 9, 8).on(time_ms(1), offer(1, 8, false)),
-        declined,
-        "it has later records"
-    );
-    let mut trimmed = lone();
-    trimmed.on(time_ms(1), LeaderInput::Trimmed { start: Offset(3) });
-    assert_eq!(trimmed.on(time_ms(1), offer(1, 8, false)), declined, "the follower missed a trim");
-    let LeaderInput::Follow(follow) = follow(1, Some(4), 8, None) else { unreachable!() };
-    let unrelated = LeaderInput::Offer { follow, log_start: Offset::ZERO, is_confirmed: false };
-    assert_eq!(lone().on(time_ms(1), unrelated), declined, "the logs share no epoch");
 }
 
 /// Returns [`membership`] with broker 2 as a slow one.
