@@ -156,8 +156,15 @@ impl Partition {
             partition.enter_read_only(now, reason);
             return partition;
         }
-        if let PartitionState::Outdated { what } = &state {
-            tracing::warn!(partition = %partition.core.shared, what, "the partition accepts no records");
+        if matches!(state, PartitionState::Outdated { .. }) {
+            // Only the partition's error advises a restore, because it ends with the wait, and a log line stays.
+            tracing::warn!(
+                partition = %partition.core.shared,
+                log_epoch = %partition.core.log.leader_epoch(),
+                metadata_epoch = %partition.assignment.leader_epoch,
+                "the partition accepts no records until the metadata has caught up with its log; \
+                 a short wait is normal after a crash, and a lasting one means that the metadata directory is outdated"
+            );
         }
         partition.core.shared.publish_state(state);
         // The log opened, so there is some room. Confirm that it is enough to end the shortage.

@@ -407,6 +407,7 @@ fn outdated_metadata_blocks_writes_but_not_reads() {
         panic!("it cannot lead in an epoch that has passed")
     };
     assert!(what.contains("leader epoch 1, but the metadata has only 0"), "{what}");
+    assert!(what.ends_with("restore a newer one"), "{what}");
     let mut refused = Stream::new(Acks::All);
     rig.produce(&refused, "one more");
     assert_eq!(refused.take_offsets(), [Err(ErrorCode::StorageFailed)]);
