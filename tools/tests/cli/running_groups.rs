@@ -99,16 +99,15 @@ fn the_command_names_a_member_that_does_not_respond_and_the_reset_ends_without_i
 }
 
 #[test]
-fn explain_shows_the_records_around_the_committed_offset_and_the_command_that_skips_one() {
+fn explain_shows_the_first_uncommitted_record_and_the_command_that_skips_it() {
     let (dev, member) = running_group(" --session-timeout 10m");
     member.signal(Signal::STOP);
     produce(&dev, 10..13);
     let explain = || dev.home.stdout(&words("group explain billing"));
     block_until("the partition has stalled", || explain().contains("skip it: quire "));
     let report = explain();
-    for part in
-        ["last committed record has offset 9", "first uncommitted record has offset 10", "value \"10\""]
-    {
+    assert!(!report.contains("librdkafka"), "{report}");
+    for part in ["first uncommitted record has offset 10", "value \"10\""] {
         assert!(report.contains(part), "{report}");
     }
     let command =

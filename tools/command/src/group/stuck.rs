@@ -74,7 +74,10 @@ fn describe_records(
         todo,
     };
     let restart = "librdkafka commits a record before it is processed: if the consumer hangs on this one, restart it, and skip nothing";
-    let last = last.map(|record| describe("last committed", record, restart.to_owned()));
+    let last = match progress.member.and_then(|index| now.group.members.get(index)) {
+        Some(member) if now.protocol_of(member) == "native" => None,
+        _ => last.map(|record| describe("last committed", record, restart.to_owned())),
+    };
     let todo = format!(
         "the consumer may fail on a later record of its batch. If its log names this one, skip it: {skip}"
     );
