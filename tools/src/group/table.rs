@@ -145,7 +145,9 @@ fn partition_row(snapshot: &Snapshot, progress: &GroupProgress) -> Vec<String> {
             cells.push(thousands(log.end.0));
             cells.push(if is_beyond_end(progress) { dash() } else { thousands(log.lag) });
             cells.push(log.behind.map_or_else(dash, time::format_elapsed));
-            cells.push(log.retention_in.map_or_else(dash, format_coarse_duration));
+            // After a loss the time is zero, which says nothing about the remaining records.
+            let expires_in = if log.lost == 0 { log.retention_in } else { None };
+            cells.push(expires_in.map_or_else(dash, format_coarse_duration));
             let problem = offset_problem(progress).or_else(|| share_problem(in_flight?).map(str::to_owned));
             cells.extend(problem.map(|problem| format!("! {problem}")));
         }
@@ -365,6 +367,18 @@ mod tests {
             snapshot(Vec::new(), vec![GroupProgress { committed: Some(Offset(1000)), ..progress() }]);
         let page = format_group(&beyond, &BTreeSet::new(), Palette::PLAIN);
         assert!(page.contains("! committed beyond the end") && page.contains("   lag unknown: "), "{page}");
+    }
+
+    #[test]
+    fn the_records_after_a_trim_do_not_expire_now() {
+        for (lost, expires_now) in [(0, true), (5, false)] {
+            let mut progress = progress();
+            let log = progress.log.as_mut().expect("the sample has a log");
+            log.lost = lost;
+            log.retention_in = Some(Duration::ZERO);
+            let cells = partition_row(&snapshot(Vec::new(), Vec::new()), &progress);
+            assert_eq!(cells.iter().any(|cell| cell == "now"), expires_now, "{cells:?}");
+        }
     }
 
     #[test]
