@@ -274,10 +274,8 @@ fn describe_times(cut: &Cut, topics: &BTreeMap<TopicId, &CatalogTopic>) -> Optio
 pub fn list_lost_users(catalog: &Catalog, exists: impl Fn(&str) -> bool) -> Vec<String> {
     let lost = catalog.users.iter().filter(|name| !exists(name));
     let advice = "its permissions are restored; create it again, with --password if it had one";
-    lost.map(|name| {
-        format!("user {name:?} cannot log in; {advice}: quire user create {name} -o {name}.profile")
-    })
-    .collect()
+    lost.map(|name| format!("user {name:?} cannot log in; {advice}: quire user create {name} -o {name}.toml"))
+        .collect()
 }
 
 fn first_partition(topic: &CatalogTopic) -> TopicPartition {
