@@ -13,8 +13,8 @@
 //! A leader that lacks committed records is not followed: the follower reports it and asks again later. A damaged replica makes the same
 //! check, in the phase `Comparing`, before it resets its log.
 //!
-//! The last records of a log can be committed without the follower knowing it. So before it truncates them for a leader that is alone in
-//! the ISR, it offers to lead, in the phase `Offering`. It truncates only if the leader declines.
+//! The last records of a log can be committed without the follower knowing it. So before it drops them for a leader that is alone in
+//! the ISR, it offers to lead, in the phase `Offering` or `OfferingWholeLog`. It drops them only if the leader declines.
 
 use quire_protocol::topic_config::Sync;
 use quire_protocol::{LeaderEpoch, Offset, limits};
@@ -381,10 +381,11 @@ impl Follower {
         actions: &mut Vec<FollowerAction>,
     ) {
         let may_offer = from == self.log_start && from == high_watermark && self.may_offer_from(from);
-        let Some(epoch) = self.last_epoch.filter(|_| may_offer) else {
+        if !may_offer {
             return self.on_follow_accepted(now, from, high_watermark, log_start, actions);
-        };
+        }
 
+        let epoch = self.last_epoch.expect("a log without an epoch is discardable");
         self.phase = Phase::OfferingWholeLog(from);
         actions.push(FollowerAction::Unfollow);
         actions.push(FollowerAction::Offer {
