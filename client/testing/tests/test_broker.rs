@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use quire_client::{NewTopic, Offset, Record};
 use quire_testing::TestBroker;
-use tokio::task::JoinSet;
 
 /// Set in the child process of [`rerun_alone`].
 const CHILD_VARIABLE: &str = "TEST_BROKER_CHILD";
@@ -145,7 +144,7 @@ async fn assert_fifty_brokers_fit() {
         assert_eq!(send(&broker, Record::from_value("a")).await, Offset(0), "each has its own log");
         broker
     };
-    let brokers = (0..BROKERS).map(start).collect::<JoinSet<_>>().join_all().await;
+    let brokers = (0..BROKERS).map(start).collect::<tokio::task::JoinSet<_>>().join_all().await;
     let (took, threads, memory_mib) =
         (started.elapsed(), process_status("Threads:"), process_status("VmHWM:") / 1024);
     println!("{BROKERS} brokers: {took:?}, {threads} threads, {memory_mib} MiB");
