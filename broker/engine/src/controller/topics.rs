@@ -47,7 +47,8 @@ pub(super) fn create(
     let creator = request.creator.filter(|_| image.supports(Feature::Quotas));
     quotas::check_partitions(image, creator.as_deref(), request.partitions)?;
     let id = random_topic_id(image, random);
-    let partitions = assign_replicas(image, random, None, 0..request.partitions, replicas, chosen)?;
+    let mut partitions = assign_replicas(image, random, None, 0..request.partitions, replicas, chosen)?;
+    inherit_leader_epochs(image, &request.name, &mut partitions);
     let name = request.name.into();
     let mut records = settings::raise_level_for(image, &config)?;
     records.extend(protection::raise_level_for(image, &notes)?);
@@ -133,8 +134,22 @@ pub(super) fn add_partitions(
     let have = topic.partitions.len() as u32;
     check_partitions(wanted, have)?;
     quotas::check_partitions(image, topic.creator.as_deref(), wanted - have)?;
-    let partitions = assign_replicas(image, random, Some(topic), have..wanted, topic.replicas, chosen)?;
+    let mut partitions = assign_replicas(image, random, Some(topic), have..wanted, topic.replicas, chosen)?;
+    inherit_leader_epochs(image, &topic.name, &mut partitions);
     Ok(Record::TopicPartitionsAdded { id: topic.id, partitions })
+}
+
+/// Starts new partitions at the leader epochs of the deleted topics with this name. librdkafka ignores a leader with a lower epoch
+/// than it has seen for the name, so its running clients would stall.
+fn inherit_leader_epochs(image: &Image, name: &str, partitions: &mut [Partition]) {
+    // The epochs of a restored topic would mark the new one as restored too, and its groups would not move to its start.
+    for deleted in image.soft_deleted_topics().filter(|topic| *topic.name == *name && !topic.is_restored()) {
+        for partition in &mut *partitions {
+            if let Some(earlier) = deleted.partition(partition.index) {
+                partition.leader_epoch = partition.leader_epoch.max(earlier.leader_epoch);
+            }
+        }
+    }
 }
 
 pub(super) fn delete(image: &Image, now: Timestamp, name: &str) -> Result<(TopicId, Record)> {

@@ -306,6 +306,35 @@ fn the_leader_epoch_of_a_name_does_not_go_back() {
     check_replay(&cluster, 0);
 }
 
+/// Regression: librdkafka's running clients never reached the new topic if the deleted one had changed its leader before.
+#[test]
+fn new_and_added_partitions_inherit_the_leader_epochs_of_their_name() {
+    let epochs = |cluster: &Cluster, name| {
+        let topic = cluster.image().topic_named(name).expect("it exists");
+        Vec::from_iter(topic.partitions.iter().map(|partition| partition.leader_epoch.0))
+    };
+    let mut cluster = upgraded(1);
+    cluster.create_topic(CreateTopic { partitions: 2, ..small_topic("flights") });
+    cluster.fence(0);
+    cluster.unfence(0);
+    let seen = epochs(&cluster, "flights");
+    assert!(seen.iter().all(|epoch| *epoch > 1));
+
+    cluster.request(soft_delete("flights"));
+    for name in ["flights", "other"] {
+        cluster.create_topic(CreateTopic { partitions: 1, ..small_topic(name) });
+    }
+    cluster.request(Request::AlterTopic(AlterTopic {
+        name: "flights".into(),
+        partitions: Some(3),
+        ..AlterTopic::default()
+    }));
+
+    assert_eq!(epochs(&cluster, "flights"), [seen[0], seen[1], 1]);
+    assert_eq!(epochs(&cluster, "other"), [1]);
+    check_replay(&cluster, 0);
+}
+
 /// A purged newcomer leaves no trace in the metadata.
 #[test]
 fn a_free_name_may_have_had_a_newcomer() {
