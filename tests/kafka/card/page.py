@@ -21,7 +21,7 @@ HEAD = """# Kafka's clients and programs
 
 ## Programs
 
-Each program runs against `quire dev` and a cluster of three. Those that log in or kill brokers run against the cluster only.
+Each program runs against `quire dev` and a cluster of three. Most that log in or kill brokers run against the cluster only.
 """
 SUITES_HEAD = """
 ## The clients' own tests

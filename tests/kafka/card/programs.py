@@ -16,6 +16,7 @@ from programs import (
     permitting,
     quotas,
     rewinding,
+    stalling,
     throttling,
     undoing,
 )
@@ -200,6 +201,13 @@ PROGRAMS = [
         "are rewound, paused and skipped while they run; `quire group reset --undo` takes back the tool's reset",
         commands.install,
         rewinding.rewind,
+    ),
+    Program(
+        "stalled-librdkafka",
+        "confluent-kafka 2.16.1 on librdkafka 2.16",
+        "continues in a topic that is deleted and created again; `quire group explain` shows the record on which it hangs",
+        stalling.install,
+        stalling.check,
     ),
     Program("archive-minio", "MinIO of 2025-01-20", RESTORES, list, undoing.restore, undoing.MinioDev),
     Program("archive-seaweedfs", "SeaweedFS 4.18", RESTORES, list, undoing.restore, undoing.SeaweedDev),
