@@ -24,7 +24,13 @@ class RunningGroup:
         self.quire, self.topic, self.members = quire, topic, members
 
     def ends(self) -> list[int]:
-        return [partition["end"] for partition in self.quire.group(self.topic)["partitions"]]
+        """A description omits the end of a partition whose leader takes more than a second."""
+
+        def measured() -> list[int]:
+            ends = [partition["end"] for partition in self.quire.group(self.topic)["partitions"]]
+            return [] if None in ends else ends
+
+        return wait_for("every partition's end", measured)
 
     def produce(self) -> set[tuple[int, int]]:
         """Returns the partitions and offsets of the new records."""

@@ -1,6 +1,7 @@
 //! `quire transaction`, and permissions on transactional ids.
 
 use std::fs;
+use std::time::Duration;
 
 use quire_client::{Client, Profile, Record};
 use quire_test_support::{block_until, copy_all};
@@ -10,11 +11,14 @@ use tokio::runtime::Runtime;
 use crate::dev_console::{Browser, assert_responds, read_all};
 use crate::support::{Dev, Home, path, words};
 
+/// Longer than any test on a busy machine, so that only the test ends its transaction.
+const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+
 /// Writes a record to `accounts` in a transaction, and ends like a killed program.
 fn leave_open(profile: &str, id: &str) -> Result<(), quire_client::Error> {
     Runtime::new().expect("a runtime").block_on(async {
         let client = Client::connect_with(Profile::load_name_or_file(profile)?).await?;
-        let mut producer = client.producer().transactional(id).start().await?;
+        let mut producer = client.producer().transactional(id).timeout(TRANSACTION_TIMEOUT).start().await?;
         let transaction = producer.transaction().await.expect("it begins");
         transaction.send("accounts", Record::from_value("open")).await?;
         std::mem::forget(transaction);
