@@ -290,9 +290,19 @@ impl ConsumerOptions {
         &self,
         partition: PartitionIndex,
     ) -> impl Iterator<Item = (PartitionIndex, Position)> {
-        std::iter::once(self.start_of(partition))
+        std::iter::once(self.start_to_resolve(partition))
             .chain(self.until_to_resolve(partition))
             .map(move |position| (partition, position))
+    }
+
+    /// A read from the beginning that stops at the current end looks up that end, and the response includes the log start. A leader does
+    /// not confirm its high watermark for a lookup of the beginning, and a new leader's may be too low.
+    fn start_to_resolve(&self, partition: PartitionIndex) -> Position {
+        let needs_end = !self.follow || self.end_of(partition) == Some(Position::End);
+        match self.start_of(partition) {
+            Position::Beginning if needs_end => Position::End,
+            start => start,
+        }
     }
 
     fn until_to_resolve(&self, partition: PartitionIndex) -> Option<Position> {
@@ -319,16 +329,16 @@ impl ConsumerOptions {
             None => None,
         };
         let bound = self.stop_bound(&from, until.as_ref());
-        let is_empty = bound.end.is_some_and(|end| from.offset >= end);
-        let start = match self.start_of(partition) {
+        let (start, position) = match self.start_of(partition) {
             // Retention may have moved the log start since the lookup.
-            Position::Beginning => Start::Beginning,
-            _ => Start::Offset(from.offset),
+            Position::Beginning => (Start::Beginning, from.log_start),
+            _ => (Start::Offset(from.offset), from.offset),
         };
+        let is_empty = bound.end.is_some_and(|end| position >= end);
         Ok(ReadPlan {
             partition,
             start: (!is_empty).then_some(start),
-            position: from.offset,
+            position,
             bound,
             log_start: from.log_start,
             high_watermark: from.readable_end,
@@ -498,12 +508,28 @@ mod tests {
         }
     }
 
+    /// A read stopped at a new leader's unconfirmed high watermark, and missed committed records without an error.
+    #[test]
+    fn bounded_read_from_the_beginning_looks_up_the_end() {
+        for (until, follow) in [(None, false), (Some(Position::End), false), (Some(Position::End), true)] {
+            let options = test_options(until, follow);
+            let asked: Vec<_> = options.positions_to_resolve(PartitionIndex(0)).map(|(_, at)| at).collect();
+            assert_eq!(asked, [Position::End]);
+
+            let mut answers = [Ok(test_offset(100, None))].into_iter();
+            let plan = options.plan_partition(PartitionIndex(0), &mut answers).expect("answered");
+            assert_eq!((plan.start, plan.position), (Some(Start::Beginning), Offset(10)));
+            assert_eq!(plan.bound.end, Some(Offset(100)));
+        }
+        assert_eq!(test_options(None, true).start_to_resolve(PartitionIndex(0)), Position::Beginning);
+    }
+
     /// Markers and aborted records take offsets, so only the broker can count records back from the end.
     #[test]
     fn until_before_the_end_is_resolved_by_the_broker() {
         let options = test_options(Some(Position::BeforeEnd(30)), false);
         let asked: Vec<_> = options.positions_to_resolve(PartitionIndex(0)).map(|(_, at)| at).collect();
-        assert_eq!(asked, [Position::Beginning, Position::BeforeEnd(30)]);
+        assert_eq!(asked, [Position::End, Position::BeforeEnd(30)]);
         let mut answers = [test_offset(10, None), test_offset(55, None)].into_iter().map(Ok);
         let plan = options.plan_partition(PartitionIndex(0), &mut answers).expect("answered");
         assert_eq!(plan.bound.end, Some(Offset(55)));
