@@ -197,6 +197,9 @@ fn records_that_are_dropped_for_an_older_copy_are_reported() {
         status["brokers"][follower as usize - 1]["state"] == "fenced"
     });
     three.kill(leader);
+    // An active controller would recognize the copy, which would then wait for both other brokers.
+    let third = (1..=3).find(|id| ![leader, follower].contains(id)).expect("one broker has no replica");
+    three.wait_for_status(third, "no controller is active", |status| status["controller"].is_null());
     fs::remove_dir_all(three.data(leader)).expect("it is removed");
     copy_all(copy.path(), &three.data(leader)).expect("it is copied");
     three.restart(leader);
