@@ -20,6 +20,7 @@ use quire_test_support::wait_until;
 use tokio::time::timeout;
 use uuid::Uuid;
 
+use super::configs::create_partitions_request;
 use super::{Client, start, start_connected, start_with_topic, topic_name};
 use crate::support::TIMEOUT;
 
@@ -289,6 +290,36 @@ async fn no_batch_overtakes_a_rejected_first_batch() -> Result<()> {
     for (producer, sequence, expected) in [(7, 1, (6, -1)), (8, 1, (0, 0)), (7, 0, (0, 1)), (7, 1, (0, 2))] {
         let response = client.produce(idempotent_batch(producer, 0, sequence)).await?;
         assert_eq!((response.error_code, response.base_offset), expected);
+    }
+    Ok(())
+}
+
+/// Regression: a producer continued its sequence at the leader of a recreated topic, which rejected the first batch while it opened the
+/// log, and accepted the second. librdkafka then reported both as delivered.
+#[tokio::test]
+async fn no_batch_overtakes_a_rejected_one_of_an_unknown_producer() -> Result<()> {
+    let (_broker, mut client) = start_with_topic(&[]).await?;
+    let request = |batch| {
+        let mut request = produce_request(9, Uuid::nil(), -1, batch);
+        request.topic_data[0].partition_data[0].index = 1;
+        request
+    };
+    let produce = async |client: &mut Client, batch| -> Result<(i16, i64)> {
+        let response =
+            client.call(9, &request(batch)).await?.responses.remove(0).partition_responses.remove(0);
+        Ok((response.error_code, response.base_offset))
+    };
+    assert_eq!(produce(&mut client, idempotent_batch(7, 0, 31)).await?, (3, -1));
+
+    client.call(3, &create_partitions_request(2)).await?;
+    wait_until("a leader", async || Ok(produce(&mut client, batch(1, &["a"])).await? == (0, 0))).await?;
+
+    for (sequence, expected) in [(32, (6, -1)), (31, (0, 1)), (32, (0, 2))] {
+        assert_eq!(
+            produce(&mut client, idempotent_batch(7, 0, sequence)).await?,
+            expected,
+            "sequence {sequence}"
+        );
     }
     Ok(())
 }

@@ -21,7 +21,7 @@ use quire_protocol::batch::{self, BatchHeader, Compression, Numbering};
 use quire_protocol::stream::{Ack, Acks};
 use quire_protocol::sync::lock;
 use quire_protocol::topic_config::MessageTimestampType;
-use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Sequence, TopicPartition, limits};
+use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition, limits};
 use quire_shard::error::RequestError;
 use quire_shard::{OnceReply, Permit, ProduceReply, Reply, ReplyCollector};
 use tokio::io::AsyncRead;
@@ -350,7 +350,6 @@ impl<'a> BatchChecker<'a, '_> {
             Ok(topic.led_partition(id.partition)?)
         });
         let was_undeleted = topic.is_ok_and(|topic| topic.was_undeleted);
-        let is_unknown = matches!(topic, Err(errors::UNKNOWN_TOPIC_OR_PARTITION));
         let numbering = BatchHeader::parse(&bytes).and_then(|header| header.numbering()).ok().flatten();
         let is_other_topic = match (topic, numbering) {
             (Ok(topic), Some(_)) => self.rejected_batches.changes_topic(to, topic.id()),
@@ -358,7 +357,6 @@ impl<'a> BatchChecker<'a, '_> {
         };
         if found.is_err()
             && let Some(numbering) = numbering
-            && (numbering.base_sequence == Sequence::ZERO || was_undeleted || is_unknown || is_other_topic)
         {
             self.rejected_batches.record_rejection(Instant::now(), to, &numbering);
         }
@@ -372,9 +370,8 @@ impl<'a> BatchChecker<'a, '_> {
         }
         // Another leader may have appended the rejected batch. The partition's producer state shows that, unless the numbers restart.
         let behind_rejected = numbering.filter(|numbering| !self.rejected_batches.may_append(to, numbering));
-        if behind_rejected.is_some_and(|numbering| {
-            !was_undeleted || self.rejected_batches.awaits_sequence_zero(to, &numbering)
-        }) {
+        if behind_rejected.is_some_and(|numbering| self.rejected_batches.awaits_sequence_zero(to, &numbering))
+        {
             return Err(RequestError::new(
                 ErrorCode::NotLeader,
                 "the producer's first batch was refused, and must come first",

@@ -8,8 +8,8 @@
 //!
 //! In both cases the later batches get a retriable error.
 //!
-//! When a name passes to another topic, the first batch for that topic can have any sequence number. It must not be overtaken either,
-//! because librdkafka counts it as delivered once a later batch is.
+//! A producer's first batch can have any sequence number, if the name has passed to another topic or the producer's state has expired.
+//! Only the partition knows that, so every rejection is remembered. librdkafka counts a batch as delivered once a later batch is.
 
 use std::collections::HashMap;
 use std::hash::BuildHasher;
@@ -52,7 +52,7 @@ impl RejectedBatches {
         }
     }
 
-    /// Records a batch that was rejected before it reached its partition, and that may be the producer's first one there.
+    /// Records a batch that was rejected before it reached its partition. It may be the producer's first one there.
     pub(super) fn record_rejection(&mut self, now: Instant, to: (&ProduceTarget, i32), batch: &Numbering) {
         if self.may_append(to, batch) && self.first.len() < ENTRIES_MAX {
             self.first.insert(self.producer_hash(to, batch), (now, batch.base_sequence));
