@@ -17,7 +17,8 @@ use crate::Random;
 pub const PRODUCER_IDS_SKIPPED: u64 = 1 << 32;
 
 impl Topic {
-    /// Whether the topic comes from a lost cluster. The result is exact only for a topic that has just been created.
+    /// Whether the topic comes from a lost cluster. The result is exact only for a topic that has just been created,
+    /// because a recovery skips as many leader epochs.
     pub fn is_restored(&self) -> bool {
         self.partition(PartitionIndex(0)).is_some_and(|first| first.leader_epoch.0 >= EPOCHS_SKIPPED)
     }

@@ -121,8 +121,11 @@ pub(super) fn undelete(
     // A free name proves nothing: a newcomer may have had the clients, and have been purged since.
     let mut first_epochs = Vec::new();
     if keeps_name && image.supports(Feature::UndeletionNotes) {
+        let namesakes = Vec::from_iter(
+            image.soft_deleted_topics().filter(|other| other.name == topic.name).chain(newcomer),
+        );
         let raised =
-            Vec::from_iter(topic.partitions.iter().map(|partition| in_first_epoch(partition, newcomer)));
+            Vec::from_iter(topic.partitions.iter().map(|partition| in_first_epoch(partition, &namesakes)));
         first_epochs.extend(raised.iter().map(|partition| partition.leader_epoch));
         records.extend(leadership::partitions_record(id, raised));
     }
@@ -167,10 +170,10 @@ fn rename(image: &Image, random: &mut dyn Random, topic: &Topic, name: &str) -> 
     Ok(records)
 }
 
-/// The epoch also exceeds the newcomer's, because librdkafka ignores a lower epoch for a name, even under another id.
-fn in_first_epoch(partition: &Partition, newcomer: Option<&Arc<Topic>>) -> Partition {
-    let other = newcomer.and_then(|topic| topic.partition(partition.index));
-    let highest = other.map_or(0, |other| other.leader_epoch.0).max(partition.leader_epoch.0);
+/// The epoch exceeds those of all topics with the name, because librdkafka ignores a lower epoch for a name, even under another id.
+fn in_first_epoch(partition: &Partition, namesakes: &[&Arc<Topic>]) -> Partition {
+    let others = namesakes.iter().filter_map(|topic| topic.partition(partition.index));
+    let highest = others.map(|other| other.leader_epoch.0).fold(partition.leader_epoch.0, u32::max);
     Partition {
         leader_epoch: LeaderEpoch(highest + 1),
         partition_epoch: partition.partition_epoch + 1,

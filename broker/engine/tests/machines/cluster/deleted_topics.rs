@@ -303,6 +303,15 @@ fn the_leader_epoch_of_a_name_does_not_go_back() {
     let seen = cluster.partition(new).leader_epoch;
     cluster.request(undelete_in_place(old, true));
     assert!(cluster.partition(old).leader_epoch > seen);
+
+    cluster.request(soft_delete("flights"));
+    let deleted_too = create(&mut cluster, 1);
+    cluster.fence(1);
+    cluster.unfence(1);
+    let seen = cluster.partition(deleted_too).leader_epoch;
+    cluster.request(soft_delete("flights"));
+    cluster.request(undelete(old, "flights"));
+    assert!(cluster.partition(old).leader_epoch > seen);
     check_replay(&cluster, 0);
 }
 
