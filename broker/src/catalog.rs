@@ -1,12 +1,13 @@
 //! Reads a stopped broker's metadata log, for tools to map log directories to topics and find missing ones.
 
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quire_engine::controller::{Image, Record};
 use quire_protocol::batch::{BatchHeader, Records};
-use quire_protocol::{BrokerId, PartitionIndex, TopicId, TopicPartition};
+use quire_protocol::{BrokerId, Offset, PartitionIndex, TopicId, TopicPartition};
 use quire_storage::disk::Disk;
 use quire_storage::inspect::{InspectError, each_batch};
 
@@ -75,6 +76,11 @@ impl Catalog {
     pub fn topic(&self, id: TopicId) -> Option<&str> {
         let deleted = || self.image.deleted_topic(id).map(|topic| &*topic.name);
         self.image.replicated_topic(id).map(|topic| &*topic.name).or_else(deleted)
+    }
+
+    /// Returns the partition's archived offsets, if it has an archive.
+    pub fn archived_offsets(&self, id: TopicPartition) -> Option<Range<Offset>> {
+        self.image.archive_head(id).map(|head| head.start..head.end)
     }
 
     /// Returns whether this partition's directory belongs to no topic.

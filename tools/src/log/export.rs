@@ -1,6 +1,7 @@
 //! `quire log export`: the records of a topic, from the files of a stopped broker.
 
 use std::io::Write;
+use std::ops::Range;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -98,6 +99,9 @@ pub(super) fn run(args: &ExportArgs) -> Result<Exit, Failure> {
         if !records.write(args.from.0..args.until.0, &mut writer)? {
             exit = Exit::Failed;
         }
+        if let Some(archived) = logs.catalog.archived_offsets(partition) {
+            report_archived(disk, log, archived);
+        }
     }
     writer.out.flush()?;
     output::note(&counted(writer.records, "record"));
@@ -131,6 +135,20 @@ fn topic_id(logs: &Logs, args: &ExportArgs) -> Result<TopicId, Failure> {
         Some(nearest) => failure.hint(format!("did you mean \"{nearest}\"?")),
         None => failure.hint(format!("see what there is: quire log inspect {}", args.dir.display())),
     })
+}
+
+/// Warns of the records that were deleted from this disk, or never downloaded.
+fn report_archived(disk: &dyn Disk, log: &FoundLog, archived: Range<Offset>) {
+    let Ok(report) = quire_storage::inspect::inspect(disk, &log.path) else { return };
+    let end = archived.end.min(report.log_start);
+    if archived.start < end {
+        output::note(&format!(
+            "warning: {}: offsets {} to {} are only in the archive, and are not exported; 'quire archive restore' restores them",
+            log.title(),
+            archived.start,
+            end.0 - 1
+        ));
+    }
 }
 
 fn report_missing(logs: &Logs, id: TopicId, args: &ExportArgs, is_wanted: impl Fn(PartitionIndex) -> bool) {

@@ -270,6 +270,27 @@ fn a_topic_is_restored_to_before_a_mistake_in_the_running_cluster_and_in_a_new_o
 }
 
 #[test]
+fn an_export_names_the_records_that_are_only_in_the_archive() {
+    let bucket = Home::new();
+    let data = Home::new();
+    let dev = Dev::start_in(Home::new(), &["--data", path(data.path()), "--archive", path(bucket.path())]);
+    fill(&dev);
+    checkpoint(&dev);
+    dev.home.stdout(&restore(&bucket, &words("--topic t --as copy")));
+    dev.home.run_with_stdin(&words("produce copy"), numbered(10..11));
+    let (home, _) = dev.stop();
+
+    let export = |topic| home.output(&["log", "export", path(data.path()), topic, "--format", "%s\\n"], 0);
+    let (records, messages) = export("copy");
+    assert_eq!(records, numbered(10..11));
+    assert!(messages.contains("offsets 0 to 9 are only in the archive"), "{messages}");
+
+    let (records, messages) = export("t");
+    assert_eq!(records, numbered(0..10));
+    assert!(!messages.contains("archive"), "{messages}");
+}
+
+#[test]
 fn a_purge_erases_a_deleted_topic_from_the_bucket() {
     let bucket = Home::new();
     let dev = start(&bucket);
