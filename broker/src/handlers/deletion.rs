@@ -49,22 +49,28 @@ pub(crate) fn undelete_time(context: &Context) -> Duration {
 /// Deletes a topic. Its records are unreadable when this returns; its files are removed later.
 pub(crate) async fn delete(caller: &Caller, name: &str) -> Result<()> {
     authorize_deletion(caller, name)?;
-    let request = match undelete_time(&caller.context) {
-        Duration::ZERO => Request::DeleteTopic { name: name.to_owned() },
-        keep_for => {
-            let size = match caller.image().topic_named(name) {
-                Some(topic) => TopicLogs::collect(&caller.context.cluster.peers, &[topic]).await.size(topic),
-                None => None,
-            };
-            Request::Deletion(DeletionRequest::SoftDelete { name: name.to_owned(), keep_for, size })
-        }
-    };
-    match topics::propose(caller, request).await? {
-        Response::TopicDeleted { id } => {
-            tracing::info!(topic = name, %id, principal = caller.principal, "topic deleted");
+    let request = plan_deletion(caller, name).await;
+    propose_deletion(caller, name, request).await
+}
+
+/// Deletes a topic, unless another request deletes it first.
+pub(super) async fn ensure_deleted(caller: &Caller, topic: &Topic) -> Result<()> {
+    authorize_deletion(caller, &topic.name)?;
+    let request = plan_deletion(caller, &topic.name).await;
+
+    // The controller deletes by name, and a new topic may have taken the name by now.
+    let is_deleted = |image: &Arc<Image>| image.topic(topic.id).is_none();
+    if is_deleted(&caller.context.image()) {
+        return Ok(());
+    }
+
+    match propose_deletion(caller, &topic.name, request).await {
+        Err(error) if error.code == ErrorCode::UnknownTopic => {
+            // The refusal can arrive before this broker has applied the other deletion.
+            let _ = timeout(WAIT_MAX, caller.context.metadata.changes().wait_for(is_deleted)).await;
             Ok(())
         }
-        other => Err(unexpected_response(&other)),
+        result => result,
     }
 }
 
@@ -208,6 +214,29 @@ async fn wait_for_epochs(context: &Context, topic: &Topic) {
         while context.partitions.leader_replica(id).is_ok_and(|log| Some(log.leader_epoch()) < epoch) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+}
+
+async fn plan_deletion(caller: &Caller, name: &str) -> Request {
+    match undelete_time(&caller.context) {
+        Duration::ZERO => Request::DeleteTopic { name: name.to_owned() },
+        keep_for => {
+            let size = match caller.image().topic_named(name) {
+                Some(topic) => TopicLogs::collect(&caller.context.cluster.peers, &[topic]).await.size(topic),
+                None => None,
+            };
+            Request::Deletion(DeletionRequest::SoftDelete { name: name.to_owned(), keep_for, size })
+        }
+    }
+}
+
+async fn propose_deletion(caller: &Caller, name: &str, request: Request) -> Result<()> {
+    match topics::propose(caller, request).await? {
+        Response::TopicDeleted { id } => {
+            tracing::info!(topic = name, %id, principal = caller.principal, "topic deleted");
+            Ok(())
+        }
+        other => Err(unexpected_response(&other)),
     }
 }
 

@@ -49,12 +49,14 @@ pub(super) async fn delete_outlived(
         |name: &str| source.report.promoted_prefixes.iter().any(|prefix| name.starts_with(prefix));
     let outlived =
         image.topics().filter(|topic| source.has_deleted_successor(topic) && !topic.is_protected());
-    let mut names = Vec::from_iter(outlived.map(|topic| topic.name.to_string()));
-    names.retain(|name| request.topics.contains(name) && was_followed(name));
-    for name in &names {
-        deletion::delete(caller, name).await?;
+    let mut outlived = Vec::from_iter(outlived.cloned());
+    outlived.retain(|topic| request.topics.contains(&topic.name) && was_followed(&topic.name));
+
+    // The request of an interrupted command may still be deleting the same topics.
+    for topic in &outlived {
+        deletion::ensure_deleted(caller, topic).await?;
     }
-    Ok(names)
+    Ok(outlived.iter().map(|topic| topic.name.to_string()).collect())
 }
 
 /// After a return has begun, follows the source as it had followed this cluster.

@@ -1,5 +1,6 @@
 //! A standby's topics while its source creates, deletes and undeletes them, in both directions of a failover.
 
+use quire_client::mirror::TopicSelection;
 use quire_test_support::block_until;
 
 use crate::site::{Site, assert_contains};
@@ -121,6 +122,30 @@ fn a_return_takes_the_selection_over() {
     primary.run("mirror promote --all");
     assert_eq!(primary.run("consume replaced"), "new\n");
     assert!(!has_topic(&primary, "deleted"));
+}
+
+/// A repeated return overlapped the request of the interrupted one, and failed on a topic that the latter
+/// had just deleted (seed 18876089 of `tests/kafka/operate`).
+#[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
+fn overlapping_returns_delete_each_topic_once() {
+    let (mut primary, standby) = start_pair(&["a", "b", "c", "replaced"], "--all --follow");
+    fail_over(&mut primary, &standby);
+    standby.run("topic delete a b c replaced --yes");
+    create(&standby, "replaced", "new");
+
+    tokio::runtime::Runtime::new().expect("it starts").block_on(async {
+        let (first, second) = (primary.connect().await, primary.connect().await);
+        let (first, second, all) = (first.admin(), second.admin(), TopicSelection::All);
+        let (interrupted, repeated) =
+            tokio::join!(first.begin_return("old", &all), second.begin_return("old", &all));
+        interrupted.expect("the return begins");
+        repeated.expect("the return can be repeated");
+    });
+
+    primary.run("mirror return old --all --save lost --yes");
+    primary.await_output("consume replaced", "new");
+    assert_eq!(primary.json("topic list --deleted", 0).len(), 4);
 }
 
 #[test]
