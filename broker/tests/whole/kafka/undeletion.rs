@@ -72,6 +72,21 @@ async fn the_newcomers_id_ends_with_its_name_and_an_idempotent_producer_continue
     .await
 }
 
+/// The deleted topic may still reject an earlier batch, which this one would overtake.
+#[tokio::test]
+async fn the_first_batch_for_a_recreated_topic_is_sent_again() -> Result<()> {
+    let (_broker, mut client) = start_with_topic(&[]).await?;
+    assert_eq!(client.produce(idempotent_batch(7, 0, 0)).await?.error_code, 0);
+    assert_eq!(delete(&mut client).await?, 0);
+    client.create_topic(TOPIC, &[]).await?;
+
+    for (sequence, expected) in [(1, (3, -1)), (2, (6, -1)), (1, (0, 0)), (2, (0, 1))] {
+        let response = client.produce(idempotent_batch(7, 0, sequence)).await?;
+        assert_eq!((response.error_code, response.base_offset), expected, "sequence {sequence}");
+    }
+    Ok(())
+}
+
 /// Regression: the connection refused later batches for 5 s, although the rejected one had reached the partition by another way.
 #[tokio::test]
 async fn a_rejected_batch_holds_later_ones_back_only_until_the_partition_has_it() -> Result<()> {

@@ -21,7 +21,7 @@ use quire_protocol::batch::{self, BatchHeader, Compression, Numbering};
 use quire_protocol::stream::{Ack, Acks};
 use quire_protocol::sync::lock;
 use quire_protocol::topic_config::MessageTimestampType;
-use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition, limits};
+use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Sequence, TopicPartition, limits};
 use quire_shard::error::RequestError;
 use quire_shard::{OnceReply, Permit, ProduceReply, Reply, ReplyCollector};
 use tokio::io::AsyncRead;
@@ -355,10 +355,13 @@ impl<'a> BatchChecker<'a, '_> {
             (Ok(topic), Some(_)) => self.rejected_batches.changes_topic(to, topic.id()),
             _ => false,
         };
+        let now = Instant::now();
+        let behind_rejected =
+            numbering.filter(|numbering| self.rejected_batches.arrives_behind_rejected(now, to, numbering));
         if found.is_err()
             && let Some(numbering) = numbering
         {
-            self.rejected_batches.record_rejection(Instant::now(), to, &numbering);
+            self.rejected_batches.record_rejection(now, to, &numbering);
         }
         let partition = found?;
         let config = partition.config();
@@ -369,7 +372,6 @@ impl<'a> BatchChecker<'a, '_> {
             return Err(errors::UNSUPPORTED_COMPRESSION_TYPE.into());
         }
         // Another leader may have appended the rejected batch. The partition's producer state shows that, unless the numbers restart.
-        let behind_rejected = numbering.filter(|numbering| !self.rejected_batches.may_append(to, numbering));
         if behind_rejected.is_some_and(|numbering| self.rejected_batches.awaits_sequence_zero(to, &numbering))
         {
             return Err(RequestError::new(
@@ -378,12 +380,12 @@ impl<'a> BatchChecker<'a, '_> {
             )
             .into());
         }
-        // The newcomer may still reject earlier batches. After this error the producer sends them again in order, with new metadata.
+        // The other topic may still reject earlier batches. After this error the producer sends them again in order, with new metadata.
         if let Some(numbering) = &numbering
             && is_other_topic
-            && was_undeleted
+            && (was_undeleted || numbering.base_sequence != Sequence::ZERO)
         {
-            self.rejected_batches.record_rejection(Instant::now(), to, numbering);
+            self.rejected_batches.record_rejection(now, to, numbering);
             return Err(errors::UNKNOWN_TOPIC_OR_PARTITION.into());
         }
         // Kafka's clients treat it as fatal when the state of an idle producer has expired.
