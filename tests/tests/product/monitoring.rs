@@ -190,13 +190,15 @@ async fn broker_failures_fire_alerts() -> Result<()> {
     }
     let rules = fs::read_to_string(shipped_file("rules.yml"))?;
     let words = rules.split(|c: char| !c.is_alphanumeric() && !"_:".contains(c));
-    // This cluster has no mirrors and no archive.
-    let words =
-        words.filter(|word| !word.starts_with("quire_mirror_") && !word.starts_with("quire_archive_"));
+    // This cluster has no mirrors, archive or share groups. The test of the manual's metrics has them.
+    let absent = ["quire_mirror_", "quire_archive_", "quire_share_"];
+    let words = words.filter(|word| !absent.iter().any(|prefix| word.starts_with(prefix)));
+    operator.run("group pause billing").await?;
     // Only a restore or a loss of records gives this metric a series. The test of the manual's metrics causes one.
     for metric in words.filter(|word| word.starts_with("quire_") && *word != "quire_transaction_hanging") {
         prometheus.wait_for_result(metric).await?;
     }
+    operator.run("group resume billing").await?;
     for broker in [1, 3] {
         let page = operator.folder.path().join("metrics");
         fs::write(&page, http_get(operator.node(broker).admin(), "/metrics", 200).await?)?;
