@@ -119,6 +119,9 @@ def main() -> None:
         return run_test(program, test, quire.variables(), folder)
 
     with quire, ThreadPoolExecutor(job["at_once"]) as pool:
+        if job["client"] == "librdkafka-share":
+            # The tests' default scenario has this value. A producer's records would fail if it recreated its topic with fewer.
+            quire("cluster", "defaults", "--set", "partitions=4")
         results = pool.map(run_one, job["tests"])
         outcomes = {name: outcome for result in results for name, outcome in result.items()}
     json.dump(outcomes, sys.stdout)
