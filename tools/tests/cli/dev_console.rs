@@ -119,7 +119,13 @@ fn a_stopped_broker_returns_on_its_addresses_and_ctrl_c_is_clean_during_a_stop()
     assert_responds(browser.change("start", 7), "broker 7 does not run in this");
     dev.home.run_with_stdin(&["produce", "orders"], "a\nb\n");
 
-    assert_responds(browser.change("start", 1), "Broker 1 has started.");
+    // The system picked the broker's ports, so it can have lent one to another test meanwhile.
+    block_until("the broker's ports are free", || {
+        let response = read_all(browser.change("start", 1));
+        let has_started = response.contains("Broker 1 has started.");
+        assert!(has_started || response.contains("address already in use"), "{response}");
+        has_started
+    });
     block_until("all is well", || dev.home.status(&[])["is_well"] == true);
     assert!(UdpSocket::bind(address("address")).is_err(), "the broker has its port again");
     assert!(TcpStream::connect(address("admin")).is_ok() && TcpStream::connect(address("kafka")).is_ok());
