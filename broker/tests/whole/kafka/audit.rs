@@ -382,8 +382,10 @@ async fn a_large_change_of_permissions_is_forwarded_and_recorded_in_full() -> Re
     use super::acls::{creation, describe, filter};
     const HALF: usize = 5500;
     let any_port = Some("127.0.0.1:0".parse()?);
+    // Without optimization and on a busy machine, these megabytes delay the heartbeats until the controller loses its quorum.
+    let config = Config::parse(&format!("{AUDITING}[cluster]\nround_trip_ms_max = 250\n"), "a test", [])?;
     let cluster =
-        EmbeddedCluster::start(2, |_, builder| builder.config(auditing_config()).kafka(any_port)).await?;
+        EmbeddedCluster::start(2, |_, builder| builder.config(config.clone()).kafka(any_port)).await?;
     let (mut client, principal) =
         (Client::of(&cluster.brokers[1]).await?, format!("User:{}", "u".repeat(256)));
     wait_until("two replicas", async || Ok(client.audit_partition().await? == Some((1, 2)))).await?;
