@@ -135,8 +135,10 @@ fn overlapping_returns_delete_each_topic_once() {
     create(&standby, "replaced", "new");
 
     tokio::runtime::Runtime::new().expect("it starts").block_on(async {
-        let (first, second) = (primary.connect().await, primary.connect().await);
-        let (first, second, all) = (first.admin(), second.admin(), TopicSelection::All);
+        let clients = [primary.connect().await, primary.connect().await];
+        let first = clients[0].admin();
+        let second = clients[1].admin();
+        let all = TopicSelection::All;
         let (interrupted, repeated) =
             tokio::join!(first.begin_return("old", &all), second.begin_return("old", &all));
         interrupted.expect("the return begins");
