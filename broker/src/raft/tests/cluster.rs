@@ -14,13 +14,15 @@ use quire_shard::metadata_log::{Metadata, ProposeError};
 use quire_storage::disk::Fault;
 use quire_test_support::HANG_TIMEOUT;
 
-use super::mesh::{Cluster, Host, Mesh, create_request, create_with_retries, registration, test_timing};
+use super::mesh::{
+    Cluster, Host, Mesh, create_request, create_with_retries, registration, steady_timing, test_timing,
+};
 use crate::coordinator::topic;
 use crate::raft::{Heartbeat, HeartbeatOutcome, Member, RaftMetadata, Timing};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_node_can_propose_and_reads_its_own_writes() {
-    let cluster = Cluster::start(1, test_timing()).await;
+    let cluster = Cluster::start(1, steady_timing()).await;
     for (position, node) in cluster.nodes.iter().enumerate() {
         let name = format!("t-{position}");
         node.propose(create_request(&name)).await.expect("the quorum is whole");
@@ -39,7 +41,7 @@ async fn any_node_can_propose_and_reads_its_own_writes() {
 /// offsets topic already exists, and the member gave up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_creation_of_the_offsets_topic_succeeds_everywhere() {
-    let cluster = Cluster::start(16, test_timing()).await;
+    let cluster = Cluster::start(16, steady_timing()).await;
     let created = join_all(cluster.nodes.iter().map(|node| topic::ensure_offsets_topic(node))).await;
     assert!(created.iter().any(Result::is_ok), "{created:?}");
     let refused =
@@ -144,7 +146,7 @@ async fn isolated_leader_commits_nothing_and_reports_an_unknown_outcome() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_was_away_catches_up_by_the_log() {
-    let mut cluster = Cluster::start(4, test_timing()).await;
+    let mut cluster = Cluster::start(4, steady_timing()).await;
     cluster.hosts[2].kill(&cluster.mesh).await;
     for number in 0..20 {
         cluster.nodes[0].propose(create_request(&format!("t-{number}"))).await.expect("two are a quorum");
@@ -177,7 +179,7 @@ async fn a_node_that_comes_back_from_an_older_copy_unnoticed_catches_up() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_was_away_for_long_catches_up_by_a_snapshot() {
-    let timing = Timing { snapshot_entries: 8, ..test_timing() };
+    let timing = Timing { snapshot_entries: 8, ..steady_timing() };
     let mut cluster = Cluster::start(5, timing).await;
     cluster.hosts[2].kill(&cluster.mesh).await;
     for number in 0..60 {
@@ -243,12 +245,14 @@ async fn changes_are_made_once_over_a_network_that_loses_messages() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_resigns_hands_over_at_once() {
-    let cluster = Cluster::start(8, test_timing()).await;
+    let cluster = Cluster::start(8, steady_timing()).await;
+    cluster.wait_for_same_image().await;
     let begun = Instant::now();
     cluster.nodes[0].resign(Duration::from_secs(5)).await;
     let active = cluster.wait_for_controller(&[1, 2]).await;
-    println!("the leadership was handed over in {:?}", begun.elapsed());
-    assert!(!cluster.nodes[0].is_active());
+    // Another task deactivates the old controller, so its successor can be active first.
+    cluster.wait_until("the old controller is inactive", || !cluster.nodes[0].is_active()).await;
+    assert!(begun.elapsed() < cluster.timing.election_min, "the voters waited for an election timeout");
     cluster.nodes[0].propose(create_request("flights")).await.expect("there is a leader");
     cluster.nodes[active].close().await.expect("nothing failed");
 }
@@ -270,7 +274,7 @@ async fn send_heartbeat(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn heartbeats_unfence_brokers_and_session_expiry_fences_them() {
-    let cluster = Cluster::start(9, test_timing()).await;
+    let cluster = Cluster::start(9, steady_timing()).await;
     let state = |broker| cluster.nodes[1].image().broker(BrokerId(broker)).map(|broker| broker.state);
     assert_eq!(state(1), Some(BrokerState::Fenced), "it has sent no heartbeat yet");
     let elsewhere = send_heartbeat(&cluster.nodes[1], &cluster.nodes[1], 2, false).await;

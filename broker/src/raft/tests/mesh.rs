@@ -190,6 +190,11 @@ pub(super) fn test_timing() -> Timing {
     }
 }
 
+/// For tests that need no election. With [`test_timing`], a busy machine can replace the leader.
+pub(super) fn steady_timing() -> Timing {
+    Timing { election_min: Duration::from_secs(5), election_max: Duration::from_secs(6), ..test_timing() }
+}
+
 /// Three voters, with broker 1 as leader.
 pub(super) struct Cluster {
     pub(super) mesh: Mesh,
@@ -244,9 +249,13 @@ impl Cluster {
 
     /// Waits until one of these nodes is the active controller, and returns its position.
     pub(super) async fn wait_for_controller(&self, among: &[usize]) -> usize {
-        let is_active = |position: &&usize| self.nodes[**position].is_active();
-        self.wait_until("one decides", || among.iter().any(|position| is_active(&position))).await;
-        *among.iter().find(is_active).expect("just seen")
+        let mut active = None;
+        self.wait_until("a controller is active", || {
+            active = among.iter().copied().find(|position| self.nodes[*position].is_active());
+            active.is_some()
+        })
+        .await;
+        active.expect("the wait ends only with a controller")
     }
 
     /// Waits until all nodes have applied the same entries and have the same image.
