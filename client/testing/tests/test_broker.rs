@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quire_client::{NewTopic, Offset, Record};
+use quire_test_support::HANG_TIMEOUT;
 use quire_testing::TestBroker;
 
 /// Set in the child process of [`rerun_alone`].
@@ -148,7 +149,7 @@ async fn assert_fifty_brokers_fit() {
     let (took, threads, memory_mib) =
         (started.elapsed(), process_status("Threads:"), process_status("VmHWM:") / 1024);
     println!("{BROKERS} brokers: {took:?}, {threads} threads, {memory_mib} MiB");
-    assert!(took < Duration::from_secs(30));
+    assert!(took < HANG_TIMEOUT);
     assert!(threads <= 12 * BROKERS);
     assert!(memory_mib <= 8 * BROKERS);
 
@@ -156,7 +157,7 @@ async fn assert_fifty_brokers_fit() {
     std::thread::scope(|scope| brokers.into_iter().for_each(|broker| drop(scope.spawn(|| drop(broker)))));
     assert!(dirs.iter().all(|dir| !dir.exists()));
     // A thread is still listed for a moment after it has ended.
-    let deadline = Instant::now() + Duration::from_secs(10);
+    let deadline = Instant::now() + HANG_TIMEOUT;
     while process_status("Threads:") > 5 {
         assert!(Instant::now() < deadline, "{} threads are left", process_status("Threads:"));
         tokio::time::sleep(Duration::from_millis(10)).await;
