@@ -408,9 +408,18 @@ async fn a_batch_that_compaction_emptied_is_left_out_while_records_follow() -> R
         number(&mut batch, identity, Sequence::ZERO);
         client.produce(batch).await?;
     }
-    wait_until("it is compacted", async || Ok(record_values(&client.fetch(0).await?)?.len() < 4)).await?;
-    let data = only_partition(client.call(11, &fetch_request(11, Uuid::nil(), 0).with_max_bytes(0)).await?)?;
-    let first = BatchHeader::parse(&data.records.unwrap_or_default())?;
+    let request = fetch_request(11, Uuid::nil(), 0).with_max_bytes(0);
+    let mut first_batch = async || {
+        let data = only_partition(client.call(11, &request).await?)?;
+        anyhow::Ok(BatchHeader::parse(&data.records.unwrap_or_default())?)
+    };
+    // A fetch may return fewer records than the log has, so their number does not show a compaction.
+    wait_until("the first record is compacted away", async || {
+        let first = first_batch().await?;
+        Ok(first.base_offset.0 > 0 || first.record_count == 0)
+    })
+    .await?;
+    let first = first_batch().await?;
     assert!(first.record_count == 1 && first.base_offset.0 > 0, "{first:?}");
     Ok(())
 }
