@@ -64,13 +64,20 @@ pub fn assert_responds(stream: TcpStream, expected: &str) {
 
 #[test]
 fn the_only_broker_keeps_running_and_the_console_is_not_counted_as_a_client() {
+    // `Client::close` waits only briefly. A console that stays connected is counted in every run, and one on a busy machine only in some.
+    assert!((0..5).any(|_| stop_with_an_open_page().contains("stopping: 0 clients told")));
+}
+
+/// Returns the last lines that `quire dev` prints.
+fn stop_with_an_open_page() -> String {
     let dev = Dev::start();
     let browser = Browser::sign_in(&dev);
     assert_responds(browser.change("stop", 1), "broker 1 is the only broker");
     let mut events = browser.send("GET", "/cluster/events", "");
     events.read_exact(&mut [0]).expect("the stream has begun");
     let (_, last) = dev.stop();
-    assert!(last.contains("stopping: 0 clients told, 0 partitions synced, clean"), "{last}");
+    assert!(last.contains(" told, 0 partitions synced, clean"), "{last}");
+    last
 }
 
 #[test]
