@@ -10,6 +10,8 @@ mod log;
 mod queue;
 mod recent;
 mod run;
+#[cfg(test)]
+mod run_tests;
 pub(crate) mod topic;
 mod topic_cache;
 

@@ -91,8 +91,9 @@ impl<M: HostedCoordinator> Runner<M> {
         self.update_topics(&handle).await;
         self.handle_event(&handle, Event::Partition(handle.leadership())).await;
         while let Some(event) = self.next_event(&handle, &mut changes).await {
-            // A request is never decided on older topics than its handler saw.
-            if self.images.has_changed().unwrap_or(false) {
+            // A request is never decided on older topics than its handler saw. An event with topics must not follow newer ones.
+            let has_topics = matches!(event, Event::Input(Input::Topics(_)));
+            if !has_topics && self.images.has_changed().unwrap_or(false) {
                 self.update_topics(&handle).await;
             }
             self.handle_event(&handle, event).await;

@@ -16,7 +16,7 @@ mod maintenance;
 mod opening;
 mod outages;
 #[cfg(test)]
-mod shard_tests;
+pub(crate) mod shard_tests;
 mod thread_delay;
 
 use std::fmt;

@@ -74,13 +74,13 @@ async fn open_metadata(disk: &SimDisk, clock: Arc<SystemClock>) -> Arc<RaftMetad
     Arc::new(metadata)
 }
 
-struct Broker {
-    metadata: Arc<RaftMetadata>,
-    shards: Shards,
+pub(crate) struct Broker {
+    pub(crate) metadata: Arc<RaftMetadata>,
+    pub(crate) shards: Shards,
 }
 
 impl Broker {
-    async fn start(disk: &SimDisk) -> Broker {
+    pub(crate) async fn start(disk: &SimDisk) -> Broker {
         Broker::start_with_retention(disk, RETENTION_INTERVAL).await
     }
 
@@ -123,13 +123,13 @@ impl Broker {
         Broker { metadata, shards }
     }
 
-    async fn stop(self) -> Closed {
+    pub(crate) async fn stop(self) -> Closed {
         let closed = self.shards.close().await;
         self.metadata.close().await.expect("a sound log");
         closed
     }
 
-    async fn create_topic(&self, name: &str, partitions: u32) -> TopicId {
+    pub(crate) async fn create_topic(&self, name: &str, partitions: u32) -> TopicId {
         let request = CreateTopic { name: name.into(), partitions, ..CreateTopic::default() };
         let response = self.metadata.propose(Request::CreateTopic(request)).await;
         let Ok(Response::Topic(topic)) = response else { panic!("the topic is made: {response:?}") };

@@ -62,7 +62,8 @@ async fn until_assigned(consumer: &mut GroupConsumer, count: usize) {
             let _ = timeout(Duration::from_millis(5), consumer.next()).await;
         }
     };
-    timeout(TIMEOUT, assigned).await.expect("in time");
+    let is_assigned = timeout(TIMEOUT, assigned).await.is_ok();
+    assert!(is_assigned, "expected {count} partitions, and got {:?}", consumer.assignment());
 }
 
 async fn committed_offsets(client: &Client, group: &str) -> BTreeMap<TopicPartition, Offset> {
