@@ -423,7 +423,9 @@ impl OpenContext<'_> {
             self.options.repairs_holes
                 && entry.sealed.map_or(clean.segment_serial == entry.name.serial, |sealed| sealed.len > 0)
         };
+        // A backup can have the marker of a close, and the manifest of a later trim.
         ends_there
+            && clean.next_offset >= manifest.log_start
             && manifest.segments.iter().all(|it| is_hole(it) || self.has_file(&segment_file_name(it.name)))
     }
 

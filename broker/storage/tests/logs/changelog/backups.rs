@@ -355,3 +355,27 @@ fn a_snapshot_from_before_a_compaction_is_rebuilt() {
         .check_committed_reads(&restore(&files).expect("nothing is damaged"))
         .expect("the reads are right");
 }
+
+/// The copy had the segment and the clean marker of a close, and the manifest of a later trim. It opened with its end before its start.
+#[test]
+fn a_clean_marker_from_before_the_log_start_is_ignored() {
+    for producer in [None, Some(1)] {
+        let (mut history, write) = (History::new(), Step::Write(None, vec![(1, true)]));
+        history.run(&Step::Write(producer, vec![(1, true)]));
+        history.run(&Step::End(1, Commit));
+        history.run(&Step::Close);
+        let mut files = read_files(&history.log.leader.disk);
+        assert!(files.contains_key("clean"));
+
+        history.run(&write);
+        let start = history.log.leader.log.end_offset();
+        history.run(&write);
+        history.log.leader.log.delete_before(start);
+        history.run(&Step::Checkpoint);
+        files.insert("manifest".to_owned(), read_files(&history.log.leader.disk)["manifest"].clone());
+
+        let replica = restore(&files).expect("nothing is damaged");
+        assert_eq!((replica.log.start_offset(), replica.log.end_offset()), (start, start));
+        history.check_committed_reads(&replica).expect("the reads are right");
+    }
+}
