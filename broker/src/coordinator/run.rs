@@ -91,7 +91,8 @@ impl<M: HostedCoordinator> Runner<M> {
         self.update_topics(&handle).await;
         self.handle_event(&handle, Event::Partition(handle.leadership())).await;
         while let Some(event) = self.next_event(&handle, &mut changes).await {
-            // A request is never decided on older topics than its handler saw. An event with topics must not follow newer ones.
+            // A request is never decided on older topics than its handler saw.
+            // An event with topics skips the update, because its older topics would replace the newer ones.
             let has_topics = matches!(event, Event::Input(Input::Topics(_)));
             if !has_topics && self.images.has_changed().unwrap_or(false) {
                 self.update_topics(&handle).await;

@@ -27,6 +27,7 @@ const IDLE_THREAD_TIME: Duration = Duration::from_millis(100);
 const BLOCKING_THREADS_MAX: usize = 4;
 /// Slows Raft's timer, which a standalone broker hardly needs. In a debug build its ticks take most of an idle broker's processor
 /// time, and at the default rate fifty brokers keep a slow core busy.
+/// The value exceeds the maximum of `round_trip_ms_max`, and lengthens the broker's session to 10 s.
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(750);
 
 /// A running broker. Dropping this stops it, and waits for the end of its thread.

@@ -376,7 +376,8 @@ async fn follower_forwards_each_record_once_while_the_leader_stops() -> Result<(
 
 /// The deletion exceeds a message between brokers, and the records exceed one user's share of the audit queue.
 ///
-/// The broker gives each slice `PROPOSE_TIME_MAX`. Without optimization and beside seven other tests, a busy machine needs longer.
+/// Without optimization and with a twentieth of a core, the brokers exceed `PEER_CONTROL_IDLE_TIME_MAX` or `PROPOSE_TIME_MAX`.
+/// So the test does not run beside the seven others of `cargo test`.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn a_large_change_of_permissions_is_forwarded_and_recorded_in_full() -> Result<()> {
