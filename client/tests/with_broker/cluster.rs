@@ -78,7 +78,8 @@ async fn keyless_records_avoid_an_unavailable_partition() {
     let mut trio = ThreeBrokers::start().await;
     let client = trio.client(&[0, 1]).await;
     let (lost, _) = create_spread_topic(&client).await;
-    let producer = client.producer().delivery_timeout(4 * TIMEOUT).build();
+    // Some records wait while all others are sent, one at a time.
+    let producer = client.producer().delivery_timeout(RECORDS as u32 * TIMEOUT).build();
     for number in 0..3 {
         producer.send_to("spread", partition(number), record("before")).await.expect("acknowledged");
     }

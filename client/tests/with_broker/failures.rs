@@ -11,6 +11,9 @@ use tokio::time::timeout;
 use crate::counters::producer_counts;
 use crate::support::{Relay, TIMEOUT, fast_retry_config, read_to_end, record, record_values, start_broker};
 
+/// The handshake must also finish within the idle timeout, even on a busy machine.
+const SHORT_IDLE_TIMEOUT: Duration = Duration::from_millis(1500);
+
 #[tokio::test(flavor = "multi_thread")]
 async fn closed_port_is_detected_at_once() {
     let mut rig = TestBroker::start().await;
@@ -137,7 +140,7 @@ async fn records_are_resent_after_an_idle_timeout() {
     let rig = TestBroker::with_topic("t", 1).await;
     let relay = Relay::start(rig.address()).await;
     let profile = rig.profile().at(format!("quire://{}", relay.address));
-    let config = ClientConfig { idle_timeout: Duration::from_millis(300), ..fast_retry_config() };
+    let config = ClientConfig { idle_timeout: SHORT_IDLE_TIMEOUT, ..fast_retry_config() };
     let client = Client::connect_configured(profile, config).await.expect("the relay leads to the broker");
     let mut consumer = client.consumer().topic("t").follow(true).build().await.expect("built");
     let producer = client.producer().build();
@@ -163,9 +166,9 @@ async fn a_consumer_of_a_quiet_topic_survives_one_lost_connection_after_another(
     let rig = TestBroker::with_topic("t", 1).await;
     let relay = Relay::start(rig.address()).await;
     let profile = rig.profile().at(format!("quire://{}", relay.address));
-    let config = ClientConfig { idle_timeout: Duration::from_millis(150), ..fast_retry_config() };
+    let config = ClientConfig { idle_timeout: SHORT_IDLE_TIMEOUT, ..fast_retry_config() };
     let client = Client::connect_configured(profile, config).await.expect("the broker is there");
-    let retry_timeout = Duration::from_millis(500);
+    let retry_timeout = 3 * SHORT_IDLE_TIMEOUT;
     let consumer = client.consumer().topic("t").follow(true).retry_timeout(retry_timeout);
     let mut consumer = consumer.build().await.expect("built");
     for _ in 0..2 {
