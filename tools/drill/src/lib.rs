@@ -25,6 +25,7 @@ pub mod journal;
 pub mod payload;
 pub mod plan;
 pub mod ports;
+mod read_progress;
 pub mod relay;
 pub mod replicas;
 pub mod report;

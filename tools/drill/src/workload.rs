@@ -16,18 +16,19 @@ use quire_client::{
 use quire_command::schedule::Schedule;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::clients::LoadClients;
 use super::group::{GroupLoad, GroupReport};
 use super::history::{Action, Kind, Phase, Process, Read, Value};
 use super::journal::Journal;
 use super::payload;
+use super::read_progress::ReadProgress;
 
 const POLL_RECORDS_MAX: usize = 256;
 /// The delivery timeout, which must outlast faults and retries.
 const DELIVERY_TIME_MAX: Duration = Duration::from_secs(60);
-/// Timeout of the final read.
+/// How long the final read waits for a new record, and how long the other readers may take to catch up.
 pub const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a consumer retries while the cluster is unavailable.
 pub(crate) const CONSUMER_RETRY_TIME_MAX: Duration = Duration::from_secs(120);
@@ -151,22 +152,23 @@ impl Workload {
     /// Reads every partition again from its start to its end.
     ///
     /// # Errors
-    /// If a partition cannot be read within [`FINAL_READ_TIMEOUT`]. The records read so far stay in the history.
+    /// If the read fails, or gets no new record within [`FINAL_READ_TIMEOUT`]. The records read so far stay in the history.
     pub async fn read_everything(&mut self) -> Result<(), FinalReadError> {
         self.consumers.shutdown().await;
-        let deadline = Instant::now() + FINAL_READ_TIMEOUT;
-        loop {
-            match timeout_at(deadline, self.read_to_the_end()).await {
-                Ok(Ok(())) => return Ok(()),
-                // A retry reads and reports everything again from the start.
-                Ok(Err(error)) if error.is_retriable() => sleep(PAUSE_AFTER_ERROR).await,
-                Ok(Err(error)) => return Err(error.into()),
-                Err(_) => return Err(FinalReadError::TimedOut),
+        let progress = ReadProgress::default();
+        let read = async {
+            loop {
+                match self.read_to_the_end(&progress).await {
+                    // A retry reads and reports everything again from the start.
+                    Err(error) if error.is_retriable() => sleep(PAUSE_AFTER_ERROR).await,
+                    result => return result,
+                }
             }
-        }
+        };
+        progress.run_until_stalled(read).await
     }
 
-    async fn read_to_the_end(&self) -> Result<(), ConsumeError> {
+    async fn read_to_the_end(&self, progress: &ReadProgress) -> Result<(), ConsumeError> {
         let ends = (0..self.load.partitions).map(|index| (PartitionIndex(index), Position::End));
         let ends = self.clients.main().admin().list_offsets(&self.load.topic, ends).await?;
         for end in &ends {
@@ -179,6 +181,7 @@ impl Workload {
         let builder = self.clients.main().consumer().topic(&self.load.topic).from(Position::Beginning);
         let mut consumer = builder.until(Position::End).build().await?;
         while let Some(records) = poll(&mut consumer).await? {
+            records.iter().for_each(|record| progress.advance(record.partition, record.offset));
             report_poll(&self.journal, &self.load, self.topic, FINAL_READER_PROCESS, Phase::Final, records);
         }
         Ok(())
@@ -222,7 +225,7 @@ pub enum FinalReadError {
     #[error(transparent)]
     Consume(#[from] ConsumeError),
     /// The read timed out.
-    #[error("not every partition could be read to its end within {FINAL_READ_TIMEOUT:?}")]
+    #[error("not every partition could be read to its end: no new record came within {FINAL_READ_TIMEOUT:?}")]
     TimedOut,
 }
 

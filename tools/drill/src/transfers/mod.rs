@@ -17,15 +17,15 @@ use quire_client::{
 };
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::clients::LoadClients;
 use crate::health::HEAL_TIME_MAX;
 use crate::history::{Phase, Process, TransferAction};
 use crate::journal::Journal;
+use crate::read_progress::ReadProgress;
 use crate::workload::{
-    FINAL_READ_TIMEOUT, FINAL_READER_PROCESS, FIRST_CONSUMER_PROCESS, FinalReadError, PAUSE_AFTER_ERROR,
-    WorkloadConfig,
+    FINAL_READ_TIMEOUT, FINAL_READER_PROCESS, FIRST_CONSUMER_PROCESS, PAUSE_AFTER_ERROR, WorkloadConfig,
 };
 use producer::ProducerTask;
 use reader::{Offsets, ReaderTask};
@@ -115,9 +115,8 @@ impl TransferWorkload {
             }
             false => self.readers.shutdown().await,
         }
-        let read =
-            timeout(FINAL_READ_TIMEOUT, self.build_reader_task(FINAL_READER_PROCESS).read_everything()).await;
-        match read.map_or(Err(FinalReadError::TimedOut), |read| read.map_err(FinalReadError::from)) {
+        let (reader, progress) = (self.build_reader_task(FINAL_READER_PROCESS), ReadProgress::default());
+        match progress.run_until_stalled(reader.read_everything(&progress)).await {
             Ok(()) if is_complete => self.record(TransferAction::Finished(Phase::Final)),
             Ok(()) => {}
             Err(error) => failures.push(format!("the last reading failed: {error}")),

@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout};
 use crate::history::{Entry, EntryRead, Phase, Process, TransferAction};
 use crate::journal::Journal;
 use crate::payload;
+use crate::read_progress::ReadProgress;
 use crate::workload::{CONSUMER_RETRY_TIME_MAX, WorkloadConfig, poll};
 
 /// How often an idle reader compares its positions with the end offsets.
@@ -58,9 +59,10 @@ impl ReaderTask {
     }
 
     /// Reads every partition from its start to its last stable offset.
-    pub(super) async fn read_everything(&self) -> Result<(), ConsumeError> {
+    pub(super) async fn read_everything(&self, progress: &ReadProgress) -> Result<(), ConsumeError> {
         let mut consumer = self.consumer().until(Position::End).build().await?;
         while let Some(records) = poll(&mut consumer).await? {
+            records.iter().for_each(|record| progress.advance(record.partition, record.offset));
             self.record(Phase::Final, &records);
         }
         Ok(())
