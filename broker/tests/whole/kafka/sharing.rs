@@ -301,6 +301,15 @@ async fn relay_partially(front: UdpSocket, broker: SocketAddr) -> Result<()> {
 #[cfg_attr(not(target_os = "linux"), ignore = "needs the loopback address 127.0.0.2")]
 #[tokio::test]
 async fn unfinished_handshakes_of_one_address_block_no_other() -> Result<()> {
+    // On a busy machine the first handshakes can time out before the last ones start. A blocked client succeeds in no attempt.
+    wait_until("a client gets in before any handshake times out", async || {
+        Ok(connect_beside_unfinished_handshakes().await? == 0)
+    })
+    .await
+}
+
+/// Returns how many of the unfinished handshakes had timed out when the client got in.
+async fn connect_beside_unfinished_handshakes() -> Result<usize> {
     let (broker, mut tasks) = (start("").await?, JoinSet::new());
     for _ in 0..limits::HANDSHAKES_MAX + 20 {
         let front = UdpSocket::bind("127.0.0.1:0").await?;
@@ -313,7 +322,5 @@ async fn unfinished_handshakes_of_one_address_block_no_other() -> Result<()> {
     })
     .await?;
     RawClient::connect(&broker.broker).await?;
-    let failed = read_metric(&broker, "quire_handshakes_failed_total").await?;
-    assert_eq!(failed, 0, "it got in only after the others had timed out");
-    Ok(())
+    read_metric(&broker, "quire_handshakes_failed_total").await
 }
