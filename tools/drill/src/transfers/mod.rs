@@ -115,7 +115,8 @@ impl TransferWorkload {
             }
             false => self.readers.shutdown().await,
         }
-        let (reader, progress) = (self.build_reader_task(FINAL_READER_PROCESS), ReadProgress::default());
+        let reader = self.build_reader_task(FINAL_READER_PROCESS);
+        let progress = ReadProgress::default();
         match progress.run_until_stalled(reader.read_everything(&progress)).await {
             Ok(()) if is_complete => self.record(TransferAction::Finished(Phase::Final)),
             Ok(()) => {}

@@ -360,7 +360,8 @@ fn a_snapshot_from_before_a_compaction_is_rebuilt() {
 #[test]
 fn a_clean_marker_from_before_the_log_start_is_ignored() {
     for producer in [None, Some(1)] {
-        let (mut history, write) = (History::new(), Step::Write(None, vec![(1, true)]));
+        let mut history = History::new();
+        let write = Step::Write(None, vec![(1, true)]);
         history.run(&Step::Write(producer, vec![(1, true)]));
         history.run(&Step::End(1, Commit));
         history.run(&Step::Close);
