@@ -269,6 +269,15 @@ impl Scan {
         Ok(None)
     }
 
+    /// Moves the end of a damaged log up to its log start. Without a current checkpoint, only the log start shows how far it reached.
+    pub(crate) fn extend_damage_to(&mut self, log_start: Offset, corruption: &mut Corruption) {
+        if self.expected < log_start {
+            self.skip_to(log_start);
+            self.is_end_damaged = true;
+            corruption.intact_from = log_start;
+        }
+    }
+
     /// Resumes at an intact frame after damage.
     fn skip_to(&mut self, offset: Offset) {
         self.expected = offset;

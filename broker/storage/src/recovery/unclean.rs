@@ -79,6 +79,9 @@ pub(super) fn open(opening: &OpenContext<'_>, mut manifest: Manifest) -> Result<
         // The disk may return the synced records later, so the log must not end before them.
         scanned = Err(Errno::IO.into());
     }
+    if let Some(corruption) = &mut report.corruption {
+        scan.extend_damage_to(manifest.log_start, corruption);
+    }
     // No other replica can prove where this log ended.
     let may_lack_end = scan.is_end_damaged || matches!(&scanned, Ok(Some(cut)) if cut.is_loss_possible);
     report.suspicion.is_damaged |= report.corruption.is_some() && may_lack_end;

@@ -72,6 +72,31 @@ fn a_log_that_ends_before_its_start_opens_empty_and_suspect() {
     }
 }
 
+/// The log opened with its end before its start, and the broker panicked at every start.
+#[test]
+fn a_trimmed_log_without_its_segment_and_checkpoint_is_damaged_and_ends_at_its_start() {
+    for repairs_holes in [false, true] {
+        let mut harness = with_unsynced_records(|_| {});
+        harness.log.advance_log_start(Offset(4));
+        let _ = harness.log.run_jobs(SYNC);
+        let disk = harness.disk.fork(1);
+        for name in disk.list(Path::new(DIR)).expect("it is there") {
+            if name == "checkpoint" || name.ends_with(".log") {
+                disk.remove(&Path::new(DIR).join(name)).expect("it is there");
+            }
+        }
+
+        for _ in 0..2 {
+            disk.kill();
+            let (log, report) =
+                open(&disk, &LogOptions { repairs_holes, ..small_options() }).expect("it opens");
+            assert_eq!([log.start_offset(), log.high_watermark(), log.end_offset()], [Offset(4); 3]);
+            assert_eq!(report.corruption.map(|damage| damage.intact_from), Some(Offset(4)));
+            assert!(report.is_suspect && log.is_corrupt() && !log.awaits_repair());
+        }
+    }
+}
+
 /// Frames of 1 to 3 records. The log starts at offset 4, inside the third, which has the offsets 3 to 5.
 fn trimmed_inside_a_frame() -> Harness {
     let mut leader = leader_log(&[300; 8]);
