@@ -13,7 +13,7 @@ use crate::workload::{FINAL_READ_TIMEOUT, FinalReadError};
 pub(crate) struct ReadProgress(watch::Sender<BTreeMap<PartitionIndex, Offset>>);
 
 impl ReadProgress {
-    /// Notes a record. One that a retry reads again is no progress.
+    /// Notes a record. A record that a retry reads again does not count as progress.
     pub(crate) fn advance(&self, partition: PartitionIndex, offset: Offset) {
         self.0.send_if_modified(|highest| {
             let is_new = highest.get(&partition) < Some(&offset);

@@ -301,7 +301,7 @@ async fn relay_partially(front: UdpSocket, broker: SocketAddr) -> Result<()> {
 #[cfg_attr(not(target_os = "linux"), ignore = "needs the loopback address 127.0.0.2")]
 #[tokio::test]
 async fn unfinished_handshakes_of_one_address_block_no_other() -> Result<()> {
-    // On a busy machine the first handshakes can time out before the last ones start. A blocked client succeeds in no attempt.
+    // On a busy machine the first handshakes can time out before the last ones start. A blocked client fails every attempt.
     wait_until("a client gets in before any handshake times out", async || {
         Ok(connect_beside_unfinished_handshakes().await? == 0)
     })
