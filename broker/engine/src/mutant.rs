@@ -78,7 +78,7 @@ pub enum Mutant {
     PromotionSetsOffsets,
     /// A live reset writes its offsets only when no member has one of its partitions.
     RevokeBeforeReset,
-    /// A live reset waits until each classic member has received an assignment without its partitions.
+    /// A live reset waits until each classic member has applied an assignment without its partitions.
     SyncBeforeReset,
     /// A live reset waits for the transactions that have offsets of its partitions.
     StableBeforeReset,

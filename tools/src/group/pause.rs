@@ -17,8 +17,8 @@ use tokio::time::Instant;
 
 use crate::waiting::Waiting;
 
-/// Members normally respond within two heartbeats, so none is named before this time.
-const QUIET_TIME: Duration = Duration::from_secs(8);
+/// Members normally respond within three heartbeats, so none is named before this time.
+const QUIET_TIME: Duration = Duration::from_secs(12);
 
 /// A group to pause or resume.
 #[derive(Debug, Args)]

@@ -479,7 +479,7 @@ impl GroupMachine {
         now: Now,
         group: &Arc<str>,
         principal: Option<&Arc<str>>,
-        TransitionOutput { records, responses, removed, is_atomic, alive, synced }: TransitionOutput,
+        TransitionOutput { records, responses, removed, is_atomic, alive, synced, heartbeat }: TransitionOutput,
         output: &mut Output,
     ) {
         // One by one where possible, because the records of all members together may not fit into one append.
@@ -487,6 +487,9 @@ impl GroupMachine {
         if let Some(state) = self.groups.group(group).filter(|_| self.holds.is_waiting(group)) {
             let current = synced.iter().filter(|member| !state.assigns_withheld(member, &self.groups.topics));
             current.for_each(|member| self.holds.on_synced(group, member));
+        }
+        if let Some(member) = heartbeat {
+            self.holds.on_classic_heartbeat(group, &member);
         }
         if let Some(member) = alive {
             self.sessions.keep_alive(now.time, group, &member);

@@ -35,6 +35,8 @@ pub(super) struct HoldTimers {
 struct HoldProgress {
     /// The classic members and share members that have received an assignment of this phase.
     synced: BTreeSet<Arc<str>>,
+    /// The classic members that have sent a heartbeat after that assignment.
+    confirmed: BTreeSet<Arc<str>>,
     /// The time at which the last member gave up its withheld partitions.
     revoked_at: Option<Time>,
     /// The time at which the last member got its partitions back.
@@ -79,6 +81,12 @@ impl HoldTimers {
         }
     }
 
+    pub(super) fn on_classic_heartbeat(&mut self, group: &str, member: &Arc<str>) {
+        if let Some(progress) = self.groups.get_mut(group).filter(|it| it.synced.contains(member)) {
+            progress.confirmed.insert(member.clone());
+        }
+    }
+
     /// Most fetches name no member. One counts if it names a partition that is assigned; tools usually fetch all offsets.
     pub(super) fn on_fetch(&mut self, fetch: &FetchOffsets, group: &Group) {
         let Some(progress) = self.groups.get_mut(&fetch.group) else { return };
@@ -120,6 +128,7 @@ impl HoldTimers {
             progress
                 .synced
                 .retain(|it| group.classic().contains_key(it) || group.native().members.contains_key(it));
+            progress.confirmed.retain(|it| progress.synced.contains(it));
         }
         let is_awaited = progress.awaited(group, topics).next().is_some();
         if !group.is_withholding() {
@@ -135,6 +144,9 @@ impl HoldTimers {
             progress.revoked_at = None;
             return is_settled.then_some(HoldStep::Rebalance);
         }
+        if progress.unconfirmed(group).next().is_some() {
+            return None;
+        }
         let idle_for = now.since(*progress.revoked_at.get_or_insert(now));
         let is_unstable = group.has_unstable_reset() && !mutant::is_on(Mutant::StableBeforeReset);
         (!is_unstable && (!group.is_share() || idle_for >= SHARE_IDLE_TIME))
@@ -143,16 +155,25 @@ impl HoldTimers {
 
     /// Returns the members for which the hold waits.
     pub(super) fn awaited(&self, id: &str, group: &Group, topics: &Topics) -> Vec<Arc<str>> {
-        self.groups
-            .get(id)
-            .into_iter()
-            .flat_map(|progress| progress.awaited(group, topics))
-            .cloned()
-            .collect()
+        let Some(progress) = self.groups.get(id) else { return Vec::new() };
+        let awaited = Vec::from_iter(progress.awaited(group, topics).cloned());
+        if awaited.is_empty() { progress.unconfirmed(group).cloned().collect() } else { awaited }
     }
 }
 
 impl HoldProgress {
+    /// Returns the classic members that may not have applied the assignment that a pending reset has sent them.
+    ///
+    /// kafka-python 3 discards an assignment that arrives between two polls, and joins again. If it then got its partitions back, it would
+    /// keep its old positions. It sends no heartbeat until it has accepted an assignment.
+    fn unconfirmed<'a>(&'a self, group: &'a Group) -> impl Iterator<Item = &'a Arc<str>> {
+        let has_reset = group.hold.as_ref().is_some_and(|hold| hold.pending_reset().is_some());
+        let is_needed = has_reset && !mutant::is_on(Mutant::SyncBeforeReset);
+        self.synced
+            .difference(&self.confirmed)
+            .filter(move |it| is_needed && group.classic().contains_key(*it))
+    }
+
     fn awaited<'a>(
         &'a self,
         group: &'a Group,

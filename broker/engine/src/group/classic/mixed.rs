@@ -42,6 +42,7 @@ impl GroupTransition<'_> {
             ClassicRequest::Sync(request) => self.sync_mixed(&request),
             ClassicRequest::Heartbeat(request) => {
                 self.check_mixed_sender(&request.sender)?;
+                self.outcome.heartbeat = Some(request.sender.member.clone());
                 match self.change.state().must_rejoin(&request.sender.member) {
                     true => Err(self.rebalancing_error()),
                     false => Ok(ClassicResponse::Alive),

@@ -61,6 +61,8 @@ pub(super) struct TransitionOutput {
     pub(super) alive: Option<Arc<str>>,
     /// The members whose responses have their assignments.
     pub(super) synced: Vec<Arc<str>>,
+    /// The member that has sent a heartbeat in its current generation.
+    pub(super) heartbeat: Option<Arc<str>>,
 }
 
 /// The timers and parked requests of one coordinator's classic groups. They are not in the log.

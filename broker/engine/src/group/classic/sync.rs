@@ -105,6 +105,7 @@ impl GroupTransition<'_> {
 
     pub(super) fn on_heartbeat(&mut self, request: &ClassicHeartbeat) -> Result<ClassicResponse> {
         self.check_sender(&request.sender)?;
+        self.outcome.heartbeat = Some(request.sender.member.clone());
         match self.phase() {
             Phase::Joining => Err(self.rebalancing_error()),
             Phase::Syncing | Phase::Stable => Ok(ClassicResponse::Alive),

@@ -25,15 +25,18 @@ pub enum Protocol {
     Eager,
     /// An eager client that keeps its position in a partition that the next generation gives back.
     EagerKeeping,
+    /// Like `EagerKeeping`, but it discards every second assignment and joins again. kafka-python 3 does so if one arrives between polls.
+    EagerDiscarding,
     Cooperative,
 }
 
 impl Protocol {
-    pub const ALL: [Protocol; 5] = [
+    pub const ALL: [Protocol; 6] = [
         Protocol::Native,
         Protocol::Consumer,
         Protocol::Eager,
         Protocol::EagerKeeping,
+        Protocol::EagerDiscarding,
         Protocol::Cooperative,
     ];
 }
@@ -54,6 +57,7 @@ pub struct Member {
     pub waits_for: Option<u64>,
     fetching: Partitions,
     is_heartbeat_due: bool,
+    has_discarded: bool,
 }
 
 #[derive(Debug)]
@@ -79,6 +83,7 @@ impl Member {
             waits_for: None,
             fetching: Partitions::new(),
             is_heartbeat_due: true,
+            has_discarded: false,
         };
         member.lose_membership();
         member
@@ -89,7 +94,8 @@ impl Member {
     }
 
     pub fn reading(&self) -> Partitions {
-        let is_eager = matches!(self.protocol, Protocol::Eager | Protocol::EagerKeeping);
+        let is_eager =
+            matches!(self.protocol, Protocol::Eager | Protocol::EagerKeeping | Protocol::EagerDiscarding);
         let is_reading = !is_eager || matches!(self.classic, ClassicStep::Stable);
         self.positions
             .iter()
@@ -203,7 +209,14 @@ impl Member {
                 (self.id, self.epoch) = (joined.member.clone(), joined.generation);
                 self.classic = ClassicStep::Sync(joined);
             }
+            Ok(Response::Classic(ClassicResponse::Synced(_)))
+                if self.protocol == Protocol::EagerDiscarding && !self.has_discarded =>
+            {
+                self.has_discarded = true;
+                self.classic = ClassicStep::Join;
+            }
             Ok(Response::Classic(ClassicResponse::Synced(synced))) => {
+                self.has_discarded = false;
                 self.take_assignment(
                     &decode_assignment(&synced.assignment, topics).expect("it decodes").partitions,
                 );

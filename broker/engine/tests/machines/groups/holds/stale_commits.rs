@@ -48,6 +48,7 @@ impl Service {
         self.classic
             .request(ClassicRequest::Sync(sync_group(&self.member, self.generation, all)))
             .expect("it leads");
+        self.classic.heartbeat(&self.member, self.generation).expect("the group is stable");
         self.classic.wait(CHECK);
     }
 
