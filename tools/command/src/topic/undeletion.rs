@@ -15,8 +15,8 @@ use crate::time;
 
 /// Joins a topic's name and a time in the name of a topic that was set aside.
 pub const SET_ASIDE_INFIX: &str = "-set-aside-";
-/// Long enough for the two rebalances of a reset, at the default heartbeat intervals.
-const GROUP_WAIT_MAX: Duration = Duration::from_secs(15);
+/// Long enough for the three heartbeats and two rebalances of a reset, at the default intervals.
+const GROUP_WAIT_MAX: Duration = Duration::from_secs(25);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const NAMED_PARTITIONS_MAX: usize = 20;
 
