@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quire_client::{NewTopic, Offset, Record};
+#[cfg(target_os = "linux")]
 use quire_test_support::HANG_TIMEOUT;
 use quire_testing::TestBroker;
 
