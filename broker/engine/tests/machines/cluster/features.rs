@@ -116,7 +116,9 @@ fn rollback_target_follows_what_the_metadata_holds() {
     assert_eq!(target(&cluster), Some("0.1.3"));
     cluster.request(Request::RaiseLevel { level: Level(4) });
     assert_eq!(target(&cluster), Some("0.1.4"));
-    assert_eq!(Level(5).first_release(), None);
+    cluster.request(Request::RaiseLevel { level: Level(5) });
+    assert_eq!(target(&cluster), Some("0.1.5"));
+    assert_eq!(Level(6).first_release(), None);
 }
 
 #[test]
