@@ -24,7 +24,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # A seed's upper half selects the kind of run; see tests/SIMULATOR.md.
+        # A seed's upper half selects the kind of run; see tests/simulator/README.md.
         include:
           - { kind: basic, upper: 0 }
           - { kind: transactions, upper: 1 }
@@ -35,7 +35,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: cargo build --release --locked --package quire-tests --bin sweep
+      - run: cargo build --release --locked --package quire-simulator --bin sweep
       # Bits of the lower half turn on the journal, standbys and other scenarios, so many short ranges cover their combinations.
       - name: Run 4,000 new seeds
         shell: bash

@@ -98,27 +98,6 @@ pub mod mirror_source {
     pub use crate::mirror::source::*;
 }
 
-/// The internals that the simulator drives directly, without threads, network or clock.
-#[doc(hidden)]
-pub mod simulation {
-    pub use crate::archive::catalog::{CatalogError, CatalogHost, CatalogWriter};
-    pub use crate::coordinator::topic::offsets_topic_config;
-    pub use crate::handlers::produce::admit;
-    pub use crate::replication::split;
-    pub use quire_shard::ShardMetrics;
-    pub use quire_shard::clock::Now;
-    pub use quire_shard::error::RequestError;
-    pub use quire_shard::feed::{ChainLookup, ColdRead, Feed, Next, Requests};
-    pub use quire_shard::fetch_refill;
-    pub use quire_shard::{
-        Assignment, Closed, CopyContent, CopyReply, CopyRequest, Downlink, Event, FetchedFrames, ForFollower,
-        Holes, Limits, Outcome, Outgoing, PartitionHandle, PartitionRole, PartitionState, ProduceReply,
-        ProduceRequest, RefillData, RefillRequest, RepairFrames, ScrubDone, ScrubOptions, ScrubStep, Shard,
-        SharedPartition, SlotProgress, SlowDisk, Store, Task, TaskDone, Uplink, Watermarks,
-        may_remove_replica, remove_topic,
-    };
-}
-
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;

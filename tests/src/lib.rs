@@ -1,4 +1,4 @@
-//! Support for end-to-end tests: broker processes, fault injection, the simulator and repository checks.
+//! Support for end-to-end tests: broker processes, fault injection and repository checks.
 #![deny(unsafe_code)]
 
 pub mod chaos;
@@ -6,7 +6,6 @@ pub mod load;
 pub mod power_loss;
 pub mod process;
 pub mod repository;
-pub mod sim;
 
 /// Runs the Rust examples of README.md as doctests.
 #[cfg(doctest)]

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quire_engine::producer::ProducerDescription;
 use quire_engine::replication::{IsrProposal, Membership, Progress};
+use quire_protocol::frame::{FrameError, FrameHeader, FrameSeed};
 use quire_protocol::replicate::{Follow, LeaderMessage};
 use quire_protocol::topic_config::TopicConfig;
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, ProducerId, TopicPartition};
@@ -194,6 +195,21 @@ pub struct SlotProgress {
 /// Whole, fully validated frames, in order.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct FetchedFrames(pub Vec<Bytes>);
+
+impl FetchedFrames {
+    /// Splits `bytes` into frames and fully validates each.
+    ///
+    /// # Errors
+    /// If one is not a whole frame of the seed's partition.
+    pub fn split(seed: FrameSeed, mut bytes: Bytes) -> Result<FetchedFrames, FrameError> {
+        let mut frames = Vec::new();
+        while !bytes.is_empty() {
+            let header = FrameHeader::check(seed, &bytes)?;
+            frames.push(bytes.split_to(header.frame_len()));
+        }
+        Ok(FetchedFrames(frames))
+    }
+}
 
 /// The outcome of a request to change the ISR.
 #[derive(Debug, Clone, PartialEq, Eq)]

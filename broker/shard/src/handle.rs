@@ -14,8 +14,11 @@ use quire_engine::replication::ArchiveAssignment;
 use quire_engine::transaction::request::MarkerStatus;
 use quire_protocol::batch::Marker;
 use quire_protocol::frame::Chain;
+use quire_protocol::stream::{Acks, Opened, ProduceHeader};
 use quire_protocol::topic_config::TopicConfig;
-use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, Offset, ProducerId, Timestamp, TopicPartition};
+use quire_protocol::{
+    BrokerId, ErrorCode, LeaderEpoch, Offset, ProducerId, Timestamp, TopicPartition, limits,
+};
 use quire_storage::{LogReader, ReadError};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
@@ -217,6 +220,39 @@ impl PartitionHandle {
     /// Subscribes to changes of the high watermark, the log start offset, the role and the state.
     pub fn changes(&self) -> watch::Receiver<Watermarks> {
         self.0.changes()
+    }
+
+    /// Checks that a produce stream may be opened to this partition, which this broker leads. Returns the first response.
+    ///
+    /// # Errors If the client has another leader epoch, or requests `acks=all` while the ISR is too small.
+    pub fn admit_producer(&self, header: &ProduceHeader) -> Result<Opened, RequestError> {
+        let role = self.role();
+        let current = role.leader_epoch;
+        if header.leader_epoch < current {
+            let message =
+                format!("the client sent leader epoch {}, but it is {current} now", header.leader_epoch);
+            return Err(RequestError::new(ErrorCode::FencedLeaderEpoch, message));
+        }
+        if header.leader_epoch > current {
+            let message = format!(
+                "this broker leads in epoch {current} and has no metadata yet for epoch {}",
+                header.leader_epoch
+            );
+            return Err(RequestError::new(ErrorCode::NotLeader, message));
+        }
+        if header.acks == Acks::All && !role.has_enough_replicas {
+            let message = "fewer replicas are in sync than the topic's min.insync.replicas";
+            return Err(RequestError::new(ErrorCode::NotEnoughReplicas, message));
+        }
+        let reader = self.reader();
+        Ok(Opened {
+            leader_epoch: current,
+            window: limits::PRODUCE_WINDOW_BATCHES,
+            batch_bytes_max: self.config().message_bytes_max as u32,
+            next_offset: reader.end_offset(),
+            log_start: self.log_start(),
+            high_watermark: reader.high_watermark(),
+        })
     }
 
     /// Queues a batch at the shard, waiting for room. The result arrives through [`ProduceRequest::reply`].

@@ -18,10 +18,11 @@
 //! - The archive: `archived` applies its head, and `resuming` is the role of a new leader whose log does not continue it.
 //! - `assign` gives each partition its `assignment` from the metadata. `pool` starts and stops everything.
 //!
-//! The broker gives shards a [`clock`] and the [`metadata_log`], and passes each [`error`] on to its client. The crate is internal to
-//! the broker, and any release may change it.
+//! The broker gives shards a [`clock`] and the [`metadata_log`], and passes each [`error`] on to its client. The active controller
+//! runs the [`catalog_writer`]. The crate is internal to the broker, and any release may change it.
 #![forbid(unsafe_code)]
 
+pub mod catalog_writer;
 pub mod clock;
 pub mod error;
 pub mod feed;

@@ -1,6 +1,5 @@
 //! The archive: partitions' history in a bucket, and the catalog from which a cluster can be restored.
 
-pub(crate) mod catalog;
 mod catalog_task;
 mod copied;
 mod enable;
@@ -11,7 +10,6 @@ mod refill;
 pub(crate) mod restore;
 mod rewind;
 pub(crate) mod status;
-mod transaction_facts;
 mod uploader;
 mod watched;
 
@@ -23,6 +21,7 @@ use quire_base::tasks::spawn;
 use quire_protocol::ErrorCode;
 use quire_protocol::archive_job::UploadLimits;
 use quire_shard::Partitions;
+use quire_shard::catalog_writer::object_grace;
 use quire_shard::clock::SystemClock;
 use quire_shard::error::{RequestError, Result};
 
@@ -114,7 +113,7 @@ pub(crate) fn start(options: ArchiveOptions<'_>, stopping: &Stopping) -> Arc<Arc
         watched,
         uploads: uploader::Uploads::default(),
         upload_limits: UploadLimits {
-            grace: catalog::object_grace(settings.archive.restore_window),
+            grace: object_grace(settings.archive.restore_window),
             interval_min: settings.archive.interval_min,
             ..UploadLimits::default()
         },

@@ -11,12 +11,12 @@ use quire_protocol::rpc::peer::{
     ArchiveProgress, ArchiveStatusRequest, ArchiveStatusResponse, request, response,
 };
 use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, Timestamp, TopicId, TopicPartition, limits};
+use quire_shard::catalog_writer::OUTDATED;
 use quire_shard::clock::Clock;
 use quire_shard::metadata_log::Metadata;
 use tokio::time::{sleep, timeout};
 
 use super::Archive;
-use super::catalog::OUTDATED;
 use super::watched::BucketState;
 use crate::findings::{Finding, HealthCheck};
 use crate::peers::{failure, request_kind};

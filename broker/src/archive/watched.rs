@@ -20,9 +20,9 @@ use quire_archive::{
 };
 use quire_protocol::archive_job::UploadCause;
 use quire_protocol::sync::lock;
+use quire_shard::catalog_writer::{OUTDATED, is_ahead};
 use quire_shard::metadata_log::Metadata;
 
-use super::catalog::{OUTDATED, is_ahead};
 use super::copied::COPIED;
 use crate::directory_mark::DirectoryMark;
 

@@ -1,31 +1,15 @@
 //! Creates the coordinators' topics, and maps groups and transactional ids to their partitions.
 
-use std::collections::BTreeMap;
-
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::{CreateTopic, Request, Response};
+use quire_engine::coordination::offsets_topic_config;
 use quire_protocol::{ErrorCode, OFFSETS_TOPIC, PartitionIndex, TRANSACTIONS_TOPIC, limits};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::{Metadata, ProposeError};
 
-/// Each failover reads the whole log. If only the dirty ratio triggered compaction, an old log would keep
-/// more and more obsolete records.
-const COMPACTION_LAG_MS_MAX: u64 = 7 * 24 * 3600 * 1000;
-
 /// Returns the partition for a group id or transactional id. Stored data depends on this mapping, so it must never change.
 pub(crate) fn partition_of(group: &str, partitions: usize) -> PartitionIndex {
     PartitionIndex(crc32fast::hash(group.as_bytes()) % partitions.max(1) as u32)
-}
-
-/// Returns the settings that both topics are created with.
-pub fn offsets_topic_config() -> BTreeMap<String, String> {
-    let config = [
-        ("cleanup.policy", "compact".to_owned()),
-        ("segment.bytes", limits::OFFSETS_SEGMENT_BYTES.to_string()),
-        ("max.message.bytes", limits::BATCH_BYTES_MAX.to_string()),
-        ("max.compaction.lag.ms", COMPACTION_LAG_MS_MAX.to_string()),
-    ];
-    config.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
 }
 
 /// Returns the topic of groups, and creates it if it does not exist. Fails if it cannot be created at the moment.

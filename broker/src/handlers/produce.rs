@@ -21,7 +21,7 @@ use tokio::time::timeout;
 pub(crate) use super::access::StreamPermission;
 use quire_base::budget::{Upload, UploadError};
 use quire_shard::error::RequestError;
-use quire_shard::{PartitionHandle, Permit, ProduceRequest, Reply};
+use quire_shard::{Permit, ProduceRequest, Reply};
 
 use super::access::{self, Operation, Resource};
 use super::authorized::WritablePartition;
@@ -82,7 +82,7 @@ pub(crate) fn open_stream<'a>(
         }
     };
     let partition = caller.context.partitions.leader_replica(to.partition)?;
-    let mut opened = admit(&partition, to)?;
+    let mut opened = partition.admit_producer(to)?;
     if let Some(attempt) = &condition {
         // After a failover, an earlier acknowledgement could let two racing writers both succeed.
         if to.acks != Acks::All {
@@ -244,39 +244,6 @@ impl<'a> Appender<'a> {
         };
         self.partition.handle.produce(request).await.map_err(|rejected| rejected.0)
     }
-}
-
-/// Checks that a produce stream may be opened to a partition led by this broker. Returns the first response.
-///
-/// # Errors If the client has another leader epoch, or requests `acks=all` while the ISR is too small.
-pub fn admit(partition: &PartitionHandle, header: &ProduceHeader) -> Result<Opened, RequestError> {
-    let role = partition.role();
-    let current = role.leader_epoch;
-    if header.leader_epoch < current {
-        let message =
-            format!("the client sent leader epoch {}, but it is {current} now", header.leader_epoch);
-        return Err(RequestError::new(ErrorCode::FencedLeaderEpoch, message));
-    }
-    if header.leader_epoch > current {
-        let message = format!(
-            "this broker leads in epoch {current} and has no metadata yet for epoch {}",
-            header.leader_epoch
-        );
-        return Err(RequestError::new(ErrorCode::NotLeader, message));
-    }
-    if header.acks == Acks::All && !role.has_enough_replicas {
-        let message = "fewer replicas are in sync than the topic's min.insync.replicas";
-        return Err(RequestError::new(ErrorCode::NotEnoughReplicas, message));
-    }
-    let reader = partition.reader();
-    Ok(Opened {
-        leader_epoch: current,
-        window: limits::PRODUCE_WINDOW_BATCHES,
-        batch_bytes_max: partition.config().message_bytes_max as u32,
-        next_offset: reader.end_offset(),
-        log_start: partition.log_start(),
-        high_watermark: reader.high_watermark(),
-    })
 }
 
 /// Rejects a batch length that is shorter than a header or above the topic's limit.

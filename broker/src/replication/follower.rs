@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use bytes::{BufMut, Bytes, BytesMut};
 use quinn::{RecvStream, SendStream};
 use quire_protocol::backoff::ExponentialBackoff;
-use quire_protocol::frame::{FrameError, FrameHeader, FrameSeed};
+use quire_protocol::frame::{FrameError, FrameSeed};
 use quire_protocol::replicate::{FollowerMessage, LeaderMessage};
 use quire_protocol::stream::StreamError;
 use quire_protocol::stream::StreamKind;
@@ -185,9 +185,8 @@ async fn receive(
         LeaderMessage::Frames { slot, length, .. } => {
             let bytes = read_frames(recv, length as usize).await?;
             match slots.find(slot) {
-                Some((partition, seed)) => {
-                    split(seed, bytes).map_err(|error| StreamEnd::Damaged { partition, error })?
-                }
+                Some((partition, seed)) => FetchedFrames::split(seed, bytes)
+                    .map_err(|error| StreamEnd::Damaged { partition, error })?,
                 None => FetchedFrames::default(),
             }
         }
@@ -218,17 +217,4 @@ async fn read_frames(recv: &mut BufReader<RecvStream>, len: usize) -> Result<Byt
         }
     }
     Ok(bytes.into_inner().freeze())
-}
-
-/// Splits `bytes` into frames and fully validates each.
-///
-/// # Errors
-/// If one is not a whole frame of the seed's partition.
-pub fn split(seed: FrameSeed, mut bytes: Bytes) -> Result<FetchedFrames, FrameError> {
-    let mut frames = Vec::new();
-    while !bytes.is_empty() {
-        let header = FrameHeader::check(seed, &bytes)?;
-        frames.push(bytes.split_to(header.frame_len()));
-    }
-    Ok(FetchedFrames(frames))
 }

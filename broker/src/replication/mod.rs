@@ -25,8 +25,6 @@ use tokio::task::{JoinHandle, JoinSet};
 use crate::peers::{Peers, request_kind};
 use crate::replication::proposals::{propose_isr_change, report_suspect_leader};
 
-pub use follower::split;
-
 /// Starts serving followers, and carries out the shards' requests. The task ends with the shards.
 pub(crate) fn start(
     peers: Peers,

@@ -8,10 +8,10 @@ use quire_protocol::rpc::peer::{RepairRequest, RepairResponse, RepairSource, req
 use quire_protocol::{
     BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition, limits,
 };
+use quire_shard::FetchedFrames;
 use quire_shard::{Event, Partitions, RepairFrames, Router};
 use quire_storage::{CompactionBounds, SourceState};
 
-use super::split;
 use crate::peers::{Peers, failure};
 
 const PIECE_BYTES_MAX: usize = limits::PEER_MESSAGE_BYTES_MAX / 2;
@@ -61,8 +61,9 @@ async fn fetch_pieces(
         bytes.extend_from_slice(&piece);
         if bytes.len() >= length as usize {
             // The checksums also reject pieces of different frames, which a compaction between two requests can cause.
-            let frames =
-                split(FrameSeed::new(partition), bytes.freeze()).map_err(|error| error.to_string())?.0;
+            let frames = FetchedFrames::split(FrameSeed::new(partition), bytes.freeze())
+                .map_err(|error| error.to_string())?
+                .0;
             return Ok(RepairFrames {
                 frames,
                 has_damage,

@@ -139,14 +139,29 @@ const CRATE_RULES: &[CrateRules] = &[
         ],
         may_not_touch: FORBIDDEN_IN_TOOLS,
     },
+    CrateRules {
+        folder: "tests/simulator",
+        may_use: &[
+            "quire-protocol",
+            "quire-engine",
+            "quire-storage",
+            "quire-archive",
+            "quire-shard",
+            "quire-client",
+        ],
+        may_not_touch: &["quinn", "rustls", "rand", "getrandom"],
+    },
 ];
 
-/// Each of these crates, and the only published crates that may depend on it, directly or through others. An edit compiles them again.
+/// Each of these crates, and the only crates with rules that may depend on it, directly or through others. An edit compiles them again.
 const DEPENDENTS: &[(&str, &[&str])] = &[
     ("quire-broker", &["client/testing", "tools"]),
-    ("quire-engine", &["broker/kafka", "broker/shard", "broker", "client/testing", "tools"]),
+    (
+        "quire-engine",
+        &["broker/kafka", "broker/shard", "broker", "client/testing", "tools", "tests/simulator"],
+    ),
     ("quire-kafka", &["broker", "client/testing", "tools"]),
-    ("quire-shard", &["broker", "client/testing", "tools"]),
+    ("quire-shard", &["broker", "client/testing", "tools", "tests/simulator"]),
 ];
 
 fn read_manifest(folder: &str) -> Table {

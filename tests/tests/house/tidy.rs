@@ -28,6 +28,7 @@ const CRATE_FOLDERS: &[&str] = &[
     "tools/bench/",
     "benches/",
     "tests/",
+    "tests/simulator/",
     "tests/support/",
 ];
 

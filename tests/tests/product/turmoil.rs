@@ -1,7 +1,7 @@
 //! Brokers and a client on turmoil and simulated disks suffer lost and late datagrams, a network split and a
 //! power loss. Every acknowledged record must be read once and in order. `chaos.rs` compares the replicas.
 //!
-//! Runs are **not** deterministic, unlike those of `tests/sim.rs`. Brokers use their own threads and the real
+//! Runs are **not** deterministic, unlike those of the simulator. Brokers use their own threads and the real
 //! clock, so turmoil steps in real time and only carries their datagrams. A seed fixes the loss and delay of
 //! the n-th datagram, and what the disk loses.
 

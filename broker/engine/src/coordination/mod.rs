@@ -22,6 +22,7 @@ mod driver;
 mod machine;
 pub mod note;
 mod output;
+mod topic;
 
 pub use coordinator::Coordinator;
 pub use driver::{Command, Driver, Event, Leadership};
@@ -29,3 +30,4 @@ pub use machine::{
     Action, AppendSerial, Input, KeyValue, LoadId, Now, Rejection, Reply, RequestId, StateMachine,
 };
 pub use output::Output;
+pub use topic::offsets_topic_config;

@@ -3,6 +3,7 @@
 //! The engine's [`PointSchedule`] decides the points. `crate::restore_point` takes them, and `checkpoint` lets an operator ask for one.
 
 mod checkpoint;
+mod host;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -16,12 +17,12 @@ use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::cut::Cut;
 use quire_protocol::sync::lock;
 use quire_protocol::{Offset, Timestamp, TopicId, TopicPartition, limits};
+use quire_shard::catalog_writer::{CatalogError, CatalogWriter, OUTDATED, check_ready};
 use quire_shard::clock::Clock;
 use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Archive;
-use super::catalog::{CatalogError, CatalogWriter, OUTDATED, check_ready};
 use super::presence::{CONFLICT, Ownership};
 use crate::findings::{Finding, HealthCheck, RoundedDuration};
 use crate::peers::request_kind;
