@@ -25,10 +25,6 @@ const BIND_TIME_MAX: Duration = Duration::from_secs(2);
 const IDLE_THREAD_TIME: Duration = Duration::from_millis(100);
 /// The most threads of tokio's blocking pool.
 const BLOCKING_THREADS_MAX: usize = 4;
-/// Slows Raft's timer, which a standalone broker hardly needs. In a debug build its ticks take most of an idle broker's processor
-/// time, and at the default rate fifty brokers keep a slow core busy.
-/// The value exceeds the maximum of `round_trip_ms_max`, and lengthens the broker's session to 10 s.
-const ROUND_TRIP_MAX: Duration = Duration::from_millis(750);
 
 /// A running broker. Dropping this stops it, and waits for the end of its thread.
 #[derive(Debug)]
@@ -125,7 +121,6 @@ async fn start_broker(dir: &Path, listen: SocketAddr) -> Result<Broker, StartErr
     config.drain = DRAIN_TIME;
     let additions = config.additions_mut();
     additions.disk_threads = Some(NonZero::<usize>::MIN);
-    additions.round_trip_max = ROUND_TRIP_MAX;
     additions.may_export_traces = false;
     additions.kafka.group_delay = Duration::ZERO;
     let builder = Broker::builder().config(config).data_dir(dir).listen(listen).shards(1);
