@@ -2,12 +2,12 @@
 //!
 //! The program translates between spans and headers, so this crate fits every version of OpenTelemetry.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 
 use quire_protocol::batch::{Header, Record};
-use quire_protocol::{Offset, PartitionIndex};
+use quire_protocol::{CollectBTree, Offset, PartitionIndex};
 use tracing::Span;
 use tracing::field::{Empty, display};
 
@@ -42,7 +42,7 @@ impl Injector {
             let mut headers = HashMap::new();
             // The trace continues also where a filter has disabled this crate's spans.
             self.0(&span.clone().or_current(), &mut headers);
-            let filled = BTreeMap::from_iter(headers).into_iter().filter(|(_, value)| !value.is_empty());
+            let filled = headers.collect_map().into_iter().filter(|(_, value)| !value.is_empty());
             record.headers.extend(filled.map(|(key, value)| Header { key, value: Some(value.into()) }));
         }
         span

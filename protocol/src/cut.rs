@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::CollectBTree;
 use crate::batch::ProducerIdentity;
 use crate::ids::{Offset, PartitionIndex, ProducerEpoch, ProducerId, Timestamp, TopicId, TopicPartition};
 use crate::rpc::catalog as stored;
@@ -114,7 +115,7 @@ impl Cut {
 
     /// Returns the topics that have partitions in the cut.
     pub fn topics(&self) -> BTreeSet<TopicId> {
-        self.partitions.keys().map(|id| id.topic).collect()
+        self.partitions.keys().map(|id| id.topic).collect_set()
     }
 
     /// Returns when the cut of one of its topics began.
@@ -132,7 +133,7 @@ impl Cut {
         let replaced = newer.topics();
         self.retain(|id, _| !replaced.contains(&id.topic));
         let kept = self.topics().into_iter().map(|id| (id, self.time_of(id)));
-        let mut times = BTreeMap::from_iter(kept.chain(replaced.iter().map(|id| (*id, newer.time_of(*id)))));
+        let mut times = kept.chain(replaced.iter().map(|id| (*id, newer.time_of(*id)))).collect_map();
         self.time = times.values().copied().min().unwrap_or(newer.time);
         times.retain(|_, time| *time > self.time);
         (self.later, self.links) = (times, newer.links);
@@ -247,7 +248,7 @@ impl Participants {
     fn from_stored(stored: stored::Participants) -> Option<Participants> {
         Some(Participants {
             topics: stored.topic_ids.iter().map(|id| TopicId::from_slice(id)).collect::<Option<_>>()?,
-            groups: stored.groups.into_iter().map(Arc::from).collect(),
+            groups: stored.groups.into_iter().map(Arc::from).collect_set(),
         })
     }
 }
@@ -311,18 +312,18 @@ impl SourcePoint {
     /// Keeps the topics for which `rename` returns an id, under that id.
     pub fn select(&self, rename: impl Fn(TopicId) -> Option<TopicId>) -> SourcePoint {
         let partition = |id: &TopicPartition| Some(TopicPartition { topic: rename(id.topic)?, ..*id });
-        let topics = |ids: &BTreeSet<TopicId>| BTreeSet::from_iter(ids.iter().filter_map(|id| rename(*id)));
+        let topics = |ids: &BTreeSet<TopicId>| ids.iter().filter_map(|id| rename(*id)).collect_set();
         let CutNotes { cut, links, transactional } = &self.notes;
         let groups = cut.groups.iter().filter_map(|(name, group)| {
             let offsets = group.offsets.iter().filter_map(|(id, it)| Some((partition(id)?, it.clone())));
-            let group = GroupCut { owner: None, is_share: group.is_share, offsets: offsets.collect() };
+            let group = GroupCut { owner: None, is_share: group.is_share, offsets: offsets.collect_map() };
             (!group.offsets.is_empty()).then(|| (name.clone(), group))
         });
         let partitions = cut.partitions.iter().filter_map(|(id, it)| Some((partition(id)?, it.clone())));
         let cut = Cut {
             time: cut.time,
-            partitions: partitions.collect(),
-            groups: groups.collect(),
+            partitions: partitions.collect_map(),
+            groups: groups.collect_map(),
             ..Cut::default()
         };
         let links = links.iter().map(|report| {
@@ -335,7 +336,11 @@ impl SourcePoint {
         });
         SourcePoint {
             notes: CutNotes { cut, links: links.collect(), transactional: topics(transactional) },
-            missing: self.missing.iter().filter_map(|(id, why)| Some((rename(*id)?, why.clone()))).collect(),
+            missing: self
+                .missing
+                .iter()
+                .filter_map(|(id, why)| Some((rename(*id)?, why.clone())))
+                .collect_map(),
             mirrors: topics(&self.mirrors),
         }
     }

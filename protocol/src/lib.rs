@@ -5,6 +5,8 @@
 //! brokers, and [`rpc`] the control messages. `FORMAT.md` specifies every byte.
 #![forbid(unsafe_code)]
 
+mod btree;
+
 pub mod aborted;
 pub mod acl;
 pub mod archive;
@@ -50,6 +52,7 @@ pub fn is_internal_topic(name: &str) -> bool {
     matches!(name, OFFSETS_TOPIC | AUDIT_TOPIC | TRANSACTIONS_TOPIC)
 }
 
+pub use btree::CollectBTree;
 pub use error_code::ErrorCode;
 pub use ids::{
     BrokerId, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Timestamp, TopicId,

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
+use crate::CollectBTree;
 use crate::rpc::{control, metadata};
 
 /// The keys that Kafka enforces for users and client ids, and that Quire only stores.
@@ -180,12 +181,12 @@ impl QuotaChange {
 
 /// Returns values as protobuf messages hold them.
 pub fn encode_values(values: &QuotaValues) -> BTreeMap<String, f64> {
-    values.iter().map(|(key, value)| (key.clone(), value.as_f64())).collect()
+    values.iter().map(|(key, value)| (key.clone(), value.as_f64())).collect_map()
 }
 
 /// Reads the values of a protobuf message.
 pub fn decode_values(values: BTreeMap<String, f64>) -> QuotaValues {
-    values.into_iter().map(|(key, value)| (key, QuotaValue::new(value))).collect()
+    values.into_iter().map(|(key, value)| (key, QuotaValue::new(value))).collect_map()
 }
 
 /// Converts from and to the messages of one schema. Clients' messages and stored ones have the same fields.
@@ -223,7 +224,7 @@ macro_rules! conversions {
                 QuotaChange {
                     entity: change.entity.unwrap_or_default().into(),
                     set: decode_values(change.set),
-                    unset: change.unset.into_iter().collect(),
+                    unset: change.unset.into_iter().collect_set(),
                 }
             }
         }

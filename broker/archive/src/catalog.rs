@@ -8,7 +8,7 @@ use prost::Message;
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::cut::{Cut, CutNotes, Participants, TransactionLinks};
 use quire_protocol::rpc::catalog as stored;
-use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
+use quire_protocol::{CollectBTree, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
 use crate::codec::{self, Stored};
 use crate::jobs::remove_objects;
@@ -273,7 +273,7 @@ impl Stored for Catalog {
             earlier: catalog.earlier.into_iter().map(RestorePoint::from_stored).collect::<Option<_>>()?,
             users: catalog.users.into_iter().map(Arc::from).collect(),
             transactional_groups: committed.map(|participants| participants.groups.clone()),
-            torn_topics: notes.iter().flat_map(|notes| &notes.transactional).copied().collect(),
+            torn_topics: notes.iter().flat_map(|notes| &notes.transactional).copied().collect_set(),
             cut: notes.map(|notes| notes.cut),
         })
     }
@@ -318,7 +318,7 @@ impl CatalogTopic {
             replicas: topic.replicas,
             settings: topic.settings,
             inert: topic.inert,
-            inherited: topic.inherited.into_iter().collect(),
+            inherited: topic.inherited.into_iter().collect_set(),
             created_at: Timestamp(topic.created_at),
             creator: topic.creator.map(Arc::from),
             partitions: partitions.collect::<Option<_>>()?,

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use quire_protocol::CollectBTree;
+
 use crate::catalog::{self, Catalog};
 use crate::{Bucket, BucketError, BucketErrorKind};
 
@@ -10,7 +12,7 @@ pub async fn drop_erased(bucket: &dyn Bucket, point: &mut Catalog) -> Result<Vec
     let Some(newest) = catalog::load_intact(bucket, &point.cluster_id, u64::MAX).await? else {
         return Ok(Vec::new());
     };
-    let dropped = BTreeSet::from_iter(newest.dropped_topics().map(|(id, _)| *id));
+    let dropped = newest.dropped_topics().map(|(id, _)| *id).collect_set();
     let (mut erased, mut warnings) = (BTreeSet::new(), Vec::new());
     for topic in point.topics.iter().filter(|topic| point.index < newest.index && dropped.contains(&topic.id))
     {

@@ -3,11 +3,10 @@
 //! A job without transactions may write to any topic, so it would skip output if its offsets were newer than that topic. A job with
 //! transactions keeps its offsets, because its input and its output have one time.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quire_protocol::cut::CutOffset;
-use quire_protocol::{Timestamp, TopicPartition};
+use quire_protocol::{CollectBTree, Timestamp, TopicPartition};
 
 use crate::catalog::{self, Catalog};
 use crate::points::show_time;
@@ -40,9 +39,9 @@ async fn load_up_to(
 }
 
 fn rewind(point: &mut Catalog, earlier: Option<&Catalog>, oldest: Timestamp) -> Vec<String> {
-    let starts = BTreeMap::from_iter(point.heads().map(|(id, head)| (id, head.start)));
+    let starts = point.heads().map(|(id, head)| (id, head.start)).collect_map();
     let Some(cut) = &mut point.cut else { return Vec::new() };
-    let newer = BTreeSet::from_iter(cut.topics().into_iter().filter(|topic| cut.time_of(*topic) > oldest));
+    let newer = cut.topics().into_iter().filter(|topic| cut.time_of(*topic) > oldest).collect_set();
     // Without both lists, an exactly-once job could be set back.
     let earlier = earlier
         .filter(|earlier| earlier.transactional_groups.is_some() && point.transactional_groups.is_some());

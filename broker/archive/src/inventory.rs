@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use quire_protocol::Offset;
 use quire_protocol::archive::ArchiveHead;
+use quire_protocol::{CollectBTree, Offset};
 
 use crate::{
     ArchiveError, Bucket, BucketError, BucketErrorKind, Manifest, ObjectEntry, load_manifest, load_page,
@@ -23,7 +23,10 @@ impl<'a> Inventory<'a> {
     }
 
     pub(crate) fn with_folder(bucket: &'a dyn Bucket, prefix: &str, listed: &[String]) -> Inventory<'a> {
-        Inventory { bucket, folders: [(prefix.to_owned(), listed.iter().cloned().collect())].into() }
+        Inventory {
+            bucket,
+            folders: [(prefix.to_owned(), listed.iter().cloned().collect_set())].collect_map(),
+        }
     }
 
     /// Returns an error for each missing or altered manifest and page of a head, and for each missing object.
@@ -60,7 +63,7 @@ impl<'a> Inventory<'a> {
     pub(crate) async fn lacks(&mut self, entry: &ObjectEntry) -> Result<bool, BucketError> {
         let folder = &entry.name[..entry.name.rfind('/').map_or(0, |at| at + 1)];
         if !self.folders.contains_key(folder) {
-            self.folders.insert(folder.to_owned(), self.bucket.list(folder).await?.into_iter().collect());
+            self.folders.insert(folder.to_owned(), self.bucket.list(folder).await?.into_iter().collect_set());
         }
         if self.folders[folder].contains(&*entry.name) {
             return Ok(false);

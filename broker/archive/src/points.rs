@@ -3,12 +3,11 @@
 //! A point's age counts from when the next catalog replaced it, because an idle cluster's last catalog may be days old when a mistake
 //! follows it. Its objects need no list: a leader keeps the objects of a replaced manifest for longer than the window.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quire_protocol::rpc::catalog as stored;
-use quire_protocol::{Timestamp, TopicId};
+use quire_protocol::{CollectBTree, Timestamp, TopicId};
 
 use crate::catalog::{Catalog, CatalogTopic};
 
@@ -94,7 +93,7 @@ impl Catalog {
             self.time = cut_time;
             return;
         };
-        let topics = BTreeMap::from_iter(self.topics.iter().map(|topic| (topic.id, topic)));
+        let topics = self.topics.iter().map(|topic| (topic.id, topic)).collect_map();
         let mut changes =
             previous.topics.iter().filter_map(|old| describe_change(old, topics.get(&old.id).copied()));
         let next_change = match (changes.next(), changes.count()) {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use quire_protocol::archive::ArchiveHead;
-use quire_protocol::{Timestamp, TopicPartition};
+use quire_protocol::{CollectBTree, Timestamp, TopicPartition};
 
 use crate::catalog::{self, Catalog};
 use crate::clusters::load_origin;
@@ -131,7 +131,7 @@ async fn uncataloged_folders(
     cluster: &str,
     heads: &BTreeMap<TopicPartition, ArchiveHead>,
 ) -> Result<BTreeSet<String>, BucketError> {
-    let mut folders = BTreeSet::from_iter(bucket.list_folders(&format!("{cluster}/")).await?);
+    let mut folders = bucket.list_folders(&format!("{cluster}/")).await?.collect_set();
     for id in heads.keys() {
         folders.remove(&id.topic.to_string());
     }
@@ -151,9 +151,9 @@ async fn is_restored(
     let Some(mut origin) = catalog::load(bucket, lost, index).await? else { return Ok(true) };
     drop_erased(bucket, &mut origin).await?;
     let prefix = names::restored_prefix(cluster);
-    let marks = BTreeSet::from_iter(bucket.list(&prefix).await?);
-    let folders = BTreeSet::from_iter(bucket.list_folders(&format!("{cluster}/")).await?);
-    let cataloged = BTreeSet::from_iter(heads.keys().map(|id| id.topic));
+    let marks = bucket.list(&prefix).await?.collect_set();
+    let folders = bucket.list_folders(&format!("{cluster}/")).await?.collect_set();
+    let cataloged = heads.keys().map(|id| id.topic).collect_set();
     let newest = catalog::load_newest(bucket, cluster).await?.map(|catalog| catalog.time);
 
     for topic in &origin.topics {

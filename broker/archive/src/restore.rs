@@ -7,7 +7,7 @@
 //! ```
 //! A partition costs at most one object and one manifest, whatever its size. The lost cluster's objects are only read.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -19,7 +19,7 @@ use quire_protocol::topic_config::archive::{COPY_DISABLE, is_on};
 use quire_protocol::transaction::{
     AbortedTransaction, OpenTransaction, TransactionNumber, TransactionOutcome,
 };
-use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
+use quire_protocol::{CollectBTree, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
 use quire_storage::Slice;
 
 use crate::catalog::{Catalog, CatalogTopic};
@@ -236,7 +236,7 @@ pub fn list_warnings(catalog: &Catalog) -> Vec<String> {
         };
         warnings.push(format!("topic \"{}\" {why}", topic.name));
     }
-    let topics = BTreeMap::from_iter(catalog.topics.iter().map(|topic| (topic.id, topic)));
+    let topics = catalog.topics.iter().map(|topic| (topic.id, topic)).collect_map();
     warnings.extend(catalog.cut.as_ref().and_then(|cut| describe_times(cut, &topics)));
     for (name, group) in catalog.cut.iter().flat_map(|cut| &cut.groups) {
         let behind = group.offsets.iter().filter_map(|(id, committed)| {
@@ -244,7 +244,7 @@ pub fn list_warnings(catalog: &Catalog) -> Vec<String> {
             let start = topic.partitions.get(id.partition.0 as usize)?.head.as_ref()?.start;
             (committed.negative.is_none() && committed.offset < start).then_some(&topic.name)
         });
-        for topic in BTreeSet::from_iter(behind) {
+        for topic in behind.collect_set() {
             warnings.push(format!(
                 "group {name:?} misses records of \"{topic}\" that a trim or retention has deleted"
             ));
@@ -305,6 +305,8 @@ pub(crate) fn slice_of(frames: Vec<Bytes>, next_offset: Offset) -> Slice {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use std::collections::BTreeSet;
+
     use futures_util::FutureExt;
     use quire_protocol::batch::{self, BatchBuilder, Compression, ProducerIdentity, Record};
     use quire_protocol::frame::{Chain, Digest};

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, BytesMut};
 use kafka_protocol::messages::{ApiVersionsRequest, RequestHeader};
 use kafka_protocol::protocol::{Decodable, Encodable};
+use quire_protocol::CollectBTree;
 use quire_protocol::limits;
 use rustls::ClientConfig;
 use rustls_pki_types::CertificateDer;
@@ -79,8 +80,11 @@ impl Client {
                 Err(ClientError::Invalid(..)) => return Err(ClientError::NotKafka),
                 response => response?,
             };
-        client.versions =
-            response.api_keys.iter().map(|api| (api.api_key, api.min_version..=api.max_version)).collect();
+        client.versions = response
+            .api_keys
+            .iter()
+            .map(|api| (api.api_key, api.min_version..=api.max_version))
+            .collect_map();
         client.stream.stage = Stage::Anonymous;
         if let Some(login) = login {
             client.log_in(login).await?;

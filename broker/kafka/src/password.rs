@@ -5,6 +5,7 @@ use std::num::NonZeroU32;
 use aws_lc_rs::{constant_time, digest, hmac, pbkdf2};
 use quire_base::random::random;
 use quire_engine::controller::logins::{Password, ScramCredential, ScramKeys, ScramMechanism};
+use quire_protocol::CollectBTree;
 
 /// The PBKDF2 iterations, within the range that Kafka allows. Clients compute them for every connection.
 pub const ITERATIONS: NonZeroU32 = NonZeroU32::new(8192).expect("not zero");
@@ -17,7 +18,7 @@ pub fn derive(password: &[u8]) -> Password {
         let (_, keys) = derive_keys(mechanism, &salt_password(mechanism, password, &salt, ITERATIONS));
         (mechanism, ScramCredential { salt: salt.to_vec(), iterations: ITERATIONS, keys })
     };
-    Password(ScramMechanism::ALL.map(credential).into())
+    Password(ScramMechanism::ALL.map(credential).collect_map())
 }
 
 pub fn hmac_algorithm(mechanism: ScramMechanism) -> hmac::Algorithm {

@@ -1,6 +1,5 @@
 //! The metadata that a broker needs about a partition that it replicates.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quire_engine::controller::image::{BrokerState, Partition, Topic};
@@ -8,7 +7,7 @@ use quire_engine::controller::mirrors::{MirrorState, Truncation};
 use quire_engine::controller::undeletion::Undeletion;
 use quire_engine::controller::{Feature, Image};
 use quire_engine::replication::{ArchiveAssignment, Membership, Replica};
-use quire_protocol::{BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicPartition};
+use quire_protocol::{BrokerId, CollectBTree, LeaderEpoch, Offset, PartitionIndex, TopicPartition};
 
 /// A partition's metadata, from the view of one replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -137,7 +136,7 @@ impl Assignment {
                 known.is_slow && !(partition.is_reassigning() && partition.target_replicas().all(is_ready));
             Some((*id, Replica { broker_epoch: known.epoch, is_eligible, is_slow }))
         };
-        let replicas: BTreeMap<_, _> = partition.replicas.iter().filter_map(replica).collect();
+        let replicas = partition.replicas.iter().filter_map(replica).collect_map();
         let own = replicas.get(&broker).map(|replica| replica.broker_epoch);
         let is_current = own.is_some() && own == registration;
         let is_stuck = partition.awaits_witness(broker) && partition.lacks_witness(image);
@@ -149,7 +148,7 @@ impl Assignment {
             membership: Membership {
                 partition_epoch: partition.partition_epoch,
                 replicas,
-                in_sync: partition.in_sync.iter().copied().collect::<BTreeSet<_>>(),
+                in_sync: partition.in_sync.iter().copied().collect_set(),
             },
             is_counted: partition.relies_on_replica(broker),
             unclean_epoch: partition.unclean_epoch,

@@ -18,7 +18,7 @@ use quire_engine::mutant::{self, Mutant};
 use quire_engine::replication::Leader;
 use quire_protocol::batch::{Compression, Numbering};
 use quire_protocol::condition::{AppendCondition, ConditionalAttempt};
-use quire_protocol::{Offset, limits};
+use quire_protocol::{CollectBTree, Offset, limits};
 use quire_storage::{KeyLookupError, NewBatch, ReadError};
 
 use super::core::PartitionCore;
@@ -98,7 +98,7 @@ impl ConditionalQueue {
         }
         let count = self.group_len(core.append_bytes_max());
         let keys: BTreeSet<Bytes> =
-            self.waiting.range(..count).filter_map(ConditionalBatch::key).cloned().collect();
+            self.waiting.range(..count).filter_map(ConditionalBatch::key).cloned().collect_set();
         if keys.is_empty() {
             let written = vec![WrittenKeys::new(); count].into();
             self.group = Group::Deciding { offsets: Ok(KeyOffsets::new()), written };

@@ -1,6 +1,6 @@
 //! The leader's side of a mirror: turns a request into consecutive batches, and appends them as copied frames.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::BytesMut;
 use quire_engine::controller::mirrors::MirrorState;
@@ -8,7 +8,9 @@ use quire_engine::mutant::{self, Mutant};
 use quire_engine::producer::ProducerBatch;
 use quire_protocol::batch::{self, BatchHeader, Marker, ProducerIdentity};
 use quire_protocol::transaction::{TransactionNumber, TransactionOutcome};
-use quire_protocol::{ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp, frame, limits};
+use quire_protocol::{
+    CollectBTree, ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp, frame, limits,
+};
 use quire_storage::{AppendContext, AppendError, AppendErrorKind, LogReader, NewBatch};
 
 use super::core::PartitionCore;
@@ -166,9 +168,10 @@ impl Continuation {
 
     fn add_batches(&mut self, batches: Vec<NewBatch>) -> Result<()> {
         // Whether each producer has an open transaction. Only an emptied marker needs this, and those are rare.
-        let mut is_open = batches.iter().any(|batch| is_emptied_marker(&batch.header)).then(|| {
-            BTreeMap::from_iter(self.log.open_transactions().iter().map(|open| (open.producer.id, true)))
-        });
+        let mut is_open = batches
+            .iter()
+            .any(|batch| is_emptied_marker(&batch.header))
+            .then(|| self.log.open_transactions().iter().map(|open| (open.producer.id, true)).collect_map());
         for batch in batches {
             let header = batch.header;
             if header.base_offset < self.end {

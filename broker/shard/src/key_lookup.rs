@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use bytes::{Bytes, BytesMut};
-use quire_protocol::Offset;
 use quire_protocol::batch::{BatchHeader, scan_keyed_records};
+use quire_protocol::{CollectBTree, Offset};
 use quire_storage::{KeyLookupError, LogReader};
 
 use crate::error::RequestError;
@@ -47,7 +47,7 @@ impl KeyLookup {
             }
             Err(error) => Err(error),
         };
-        let offsets = keys.iter().map(find).collect();
+        let offsets = keys.iter().map(find).try_collect_map();
         let count = batches.len();
         let scan = |((header, bytes), place): ((BatchHeader, BytesMut), usize)| {
             // No condition of the group depends on its last batch.

@@ -10,7 +10,9 @@ use quire_engine::controller::Image;
 use quire_protocol::rpc::peer::{
     ArchiveProgress, ArchiveStatusRequest, ArchiveStatusResponse, request, response,
 };
-use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, Timestamp, TopicId, TopicPartition, limits};
+use quire_protocol::{
+    BrokerId, CollectBTree, ErrorCode, PartitionIndex, Timestamp, TopicId, TopicPartition, limits,
+};
 use quire_shard::catalog_writer::OUTDATED;
 use quire_shard::clock::Clock;
 use quire_shard::metadata_log::Metadata;
@@ -84,8 +86,7 @@ impl Archive {
         image: &Image,
         partitions: &[TopicPartition],
     ) -> BrokerReports {
-        let mut led =
-            BTreeMap::from_iter(image.brokers().filter(|it| it.is_active()).map(|it| (it.id, Vec::new())));
+        let mut led = image.brokers().filter(|it| it.is_active()).map(|it| (it.id, Vec::new())).collect_map();
         let mut reports = BrokerReports::default();
         reports.problems.extend(image.is_behind_archive().then(|| OUTDATED.to_owned()));
         for id in partitions {

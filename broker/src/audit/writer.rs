@@ -11,7 +11,7 @@ use quire_base::threads;
 use quire_engine::controller::{CreateTopic, Request};
 use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::batch::{BatchBuilder, Compression, ProducerIdentity, Record};
-use quire_protocol::{AUDIT_TOPIC, ErrorCode, ProducerEpoch, Sequence, limits};
+use quire_protocol::{AUDIT_TOPIC, CollectBTree, ErrorCode, ProducerEpoch, Sequence, limits};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Metadata;
 use tokio::task::JoinHandle;
@@ -134,7 +134,7 @@ async fn create_topic_if_missing(metadata: &dyn Metadata) -> Result<()> {
         let topic = CreateTopic {
             name: AUDIT_TOPIC.to_owned(),
             partitions: 1,
-            config: [("retention.ms".to_owned(), retention_ms)].into(),
+            config: [("retention.ms".to_owned(), retention_ms)].collect_map(),
             ..CreateTopic::default()
         };
         metadata.propose(Request::CreateTopic(topic)).await?;

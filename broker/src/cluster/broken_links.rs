@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quire_engine::controller::image::BrokerState;
-use quire_protocol::{BrokerId, limits};
+use quire_protocol::{BrokerId, CollectBTree, limits};
 use quire_shard::metadata_log::Metadata;
 
 use super::view::ClusterView;
@@ -35,8 +35,10 @@ struct FailureStreaks(BTreeMap<BrokerId, u64>);
 
 impl FailureStreaks {
     fn observe(&mut self, own: BrokerId, failing: &BTreeMap<BrokerId, String>) -> Vec<Finding> {
-        self.0 =
-            failing.keys().map(|other| (*other, self.0.get(other).map_or(1, |count| count + 1))).collect();
+        self.0 = failing
+            .keys()
+            .map(|other| (*other, self.0.get(other).map_or(1, |count| count + 1)))
+            .collect_map();
         let lasting = failing.iter().filter(|(other, _)| self.0[*other] >= FAILED_CHECKS_MIN);
         let finding = |(other, why): (&BrokerId, &String)| Finding {
             summary: format!("broker {own} cannot reach broker {other}"),

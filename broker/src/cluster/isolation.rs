@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use quire_base::tasks::join_all;
 use quire_engine::controller::image::{Partition, Topic};
-use quire_protocol::BrokerId;
+use quire_protocol::{BrokerId, CollectBTree};
 use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep};
 
@@ -77,7 +77,7 @@ async fn poll_peers(view: &ClusterView) {
         valid_until.extend(found.into_iter().filter_map(|(id, valid_for)| Some((id, now + valid_for?))));
         valid_until.retain(|_, until| *until > now);
         if view.has_lost_controller() {
-            let without_controller = valid_until.keys().copied().chain([view.broker]).collect();
+            let without_controller = valid_until.keys().copied().chain([view.broker]).collect_set();
             publish_isolation(view, Isolation::detect(&view.metadata.quorum().voters, without_controller));
             view.has_checked_isolation.store(true, Ordering::Release);
         }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use quire_engine::controller::slowness::{Measure, Pace, Slowness, TimesReport};
-use quire_protocol::BrokerId;
 use quire_protocol::rpc::peer;
+use quire_protocol::{BrokerId, CollectBTree};
 use quire_shard::metadata_log::Metadata;
 
 use super::view::ClusterView;
@@ -29,7 +29,7 @@ pub(super) fn encode_times(report: TimesReport) -> peer::Times {
     peer::Times {
         sync_us: report.sync.map(micros),
         load_bytes: report.load_bytes,
-        ack_us: report.acks.into_iter().map(wait).collect(),
+        ack_us: report.acks.into_iter().map(wait).collect_map(),
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use quire_protocol::BrokerId;
+use quire_protocol::{BrokerId, CollectBTree};
 use quire_shard::metadata_log::Metadata;
 use tokio::sync::watch;
 
@@ -132,7 +132,7 @@ impl ClusterView {
                 needs_action: false,
             });
             self.findings.report(HealthCheck::RoundTrips, findings.collect());
-            slow_before = slow.into_keys().collect();
+            slow_before = slow.into_keys().collect_set();
         }
     }
 }

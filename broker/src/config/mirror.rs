@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use quire_engine::controller::logins::ScramMechanism;
 use quire_kafka::SaslMechanism;
+use quire_protocol::CollectBTree;
 use quire_protocol::limits;
 use serde::{Deserialize, Serialize};
 
@@ -94,7 +95,7 @@ impl Mirror {
             })?;
             Ok((name, settings))
         });
-        checked.collect()
+        checked.try_collect_map()
     }
 }
 

@@ -2,7 +2,7 @@
 
 pub(crate) mod report;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -15,7 +15,9 @@ use quire_engine::controller::{Feature, Image, Request};
 use quire_protocol::contents::LogContents;
 use quire_protocol::rpc::peer::{SurveyRequest, SurveyResponse, request, response};
 use quire_protocol::sync::lock;
-use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, TopicId, TopicPartition, limits};
+use quire_protocol::{
+    BrokerId, CollectBTree, ErrorCode, LeaderEpoch, PartitionIndex, TopicId, TopicPartition, limits,
+};
 use quire_shard::error::RequestError;
 use quire_shard::metadata_log::Metadata;
 use quire_shard::{LatePartitions, Partitions};
@@ -104,7 +106,7 @@ pub(crate) async fn survey_replicas(peers: &Peers, image: &Image, id: TopicParti
         ReplicaSurvey::Read(contents) => Some((*broker, contents.clone())),
         ReplicaSurvey::Pending | ReplicaSurvey::Unknown(_) => None,
     };
-    let logs = BTreeMap::from_iter(replicas.iter().filter_map(read));
+    let logs = replicas.iter().filter_map(read).collect_map();
     let mut survey = Survey { partition: id, leader_epoch, replicas, plan: None };
     if !survey.is_pending() {
         survey.plan = match is_led_replicated(partition) {

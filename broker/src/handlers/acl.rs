@@ -7,7 +7,7 @@ use std::sync::Arc;
 use quire_engine::controller::acls::{Acl, AclChange, Acls};
 use quire_engine::controller::{Feature, Refusal, Request, check_acl_binding};
 use quire_protocol::acl::AclBinding;
-use quire_protocol::{ErrorCode, is_internal_topic, limits};
+use quire_protocol::{CollectBTree, ErrorCode, is_internal_topic, limits};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::ProposeError;
 
@@ -54,7 +54,7 @@ pub(crate) async fn remove_bindings(caller: &Caller, remove: BTreeSet<AclBinding
     if remove.is_empty() {
         return Ok(());
     }
-    let remove = remove.into_iter().filter(|entry| check_storable(caller, entry).is_ok()).collect();
+    let remove = remove.into_iter().filter(|entry| check_storable(caller, entry).is_ok()).collect_set();
     let has_removed = caller.context.metadata.supports(Feature::AclBindings)
         && propose(caller, AclChange { remove, ..AclChange::default() }).await?;
     if has_removed { Ok(()) } else { Err(Refusal::UnknownAcl.into()) }
@@ -72,7 +72,7 @@ pub(super) async fn remove_excess_grants(caller: &Caller, user: &str) -> Result<
 
 /// Removes entries whether they are stored or part of a role. Entries that do not exist are skipped.
 pub(crate) async fn delete_bindings(caller: &Caller, deleted: &[&AclBinding]) -> Result<()> {
-    let change = list_to_change(caller)?.plan_deletion(&deleted.iter().copied().cloned().collect());
+    let change = list_to_change(caller)?.plan_deletion(&deleted.iter().copied().cloned().collect_set());
     if !change.add.is_empty() {
         check_supported(caller)?;
     }
@@ -144,7 +144,7 @@ fn hosts_with_denials(acls: &Acls, principal: &str) -> BTreeSet<IpAddr> {
     entries
         .filter(|entry| entry.is_denial())
         .filter_map(|entry| entry.host.split(['/', '%']).next()?.parse().ok())
-        .collect()
+        .collect_set()
 }
 
 pub(crate) fn check_may_change(caller: &Caller) -> Result<()> {

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use quire_base::tasks::blocking;
 use quire_engine::controller::image::{BrokerState, KafkaAddress, Partition, Topic};
 use quire_engine::controller::{Reassign, Refusal, Request, Response, rebalance, removal};
-use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, TopicPartition, is_internal_topic, limits};
+use quire_protocol::{
+    BrokerId, CollectBTree, ErrorCode, PartitionIndex, TopicPartition, is_internal_topic, limits,
+};
 use quire_shard::error::{RequestError, Result, unexpected_response};
 use quire_shard::metadata_log::ProposeError;
 
@@ -63,7 +65,7 @@ pub(crate) async fn remove_broker(caller: &Caller, broker: BrokerId) -> Result<(
         && matches!(removal::check_removable(&metadata.image(), broker), Err(Refusal::BrokerInUse { .. }))
     {
         // The rejection recommends a rebalance. If none is possible, the plan's error lists the alternatives.
-        plan_rebalance(caller, [broker].into()).await?;
+        plan_rebalance(caller, [broker].collect_set()).await?;
     }
     removed?;
     tracing::info!(%broker, by = caller.principal, "the broker was removed from the cluster");

@@ -20,7 +20,7 @@ use quire_engine::group::topics::TopicNames;
 use quire_engine::group::{CoordinatorError, Generation};
 use quire_engine::shared_map::SharedMap;
 use quire_protocol::sync::lock;
-use quire_protocol::{ErrorCode, TopicId, is_internal_topic, limits};
+use quire_protocol::{CollectBTree, ErrorCode, TopicId, is_internal_topic, limits};
 use quire_shard::error::RequestError;
 use quire_shard::metadata_log::ProposeError;
 
@@ -164,7 +164,7 @@ pub(crate) fn denied_topics(caller: &Caller, join: &JoinGroup) -> BTreeSet<Arc<s
         .filter(|topic| {
             !access::is_allowed(&image, caller.requester(), Operation::Read, Resource::Topic(topic))
         })
-        .collect()
+        .collect_set()
 }
 
 /// Raises the feature level before the first member is stored, because older brokers cannot read its record.

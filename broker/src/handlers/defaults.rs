@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use quire_engine::controller::{Feature, Image, Request, TopicDefaults};
-use quire_protocol::ErrorCode;
 use quire_protocol::topic_config::TopicConfig;
+use quire_protocol::{CollectBTree, ErrorCode};
 use quire_shard::error::RequestError;
 
 use super::access::{self, Operation, Resource};
@@ -21,7 +21,7 @@ pub(crate) fn topic_defaults(image: &Image) -> BTreeMap<String, String> {
         (TopicDefaults::REPLICAS, replicas),
     ];
     let all = config.entries().chain(counts.map(|(name, count)| (name, count.to_string())));
-    all.map(|(name, value)| (name.to_owned(), value)).chain(defaults.archive_settings()).collect()
+    all.map(|(name, value)| (name.to_owned(), value)).chain(defaults.archive_settings()).collect_map()
 }
 
 /// Fails if the caller has no permission, an older broker could ignore the defaults, or the controller refuses.

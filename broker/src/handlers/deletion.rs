@@ -8,7 +8,7 @@ use quire_engine::controller::image::Topic;
 use quire_engine::controller::soft_deletion::{DeletionRequest, SoftDeletion};
 use quire_engine::controller::undeletion::{SetAside, Undelete};
 use quire_engine::controller::{Feature, Image, Refusal, Request, Response, deleted_replicas, removal};
-use quire_protocol::{BrokerId, ErrorCode, TopicId, is_internal_topic, limits};
+use quire_protocol::{BrokerId, CollectBTree, ErrorCode, TopicId, is_internal_topic, limits};
 use quire_shard::error::{RequestError, Result, unexpected_response};
 use quire_shard::metadata_log::ProposeError;
 use tokio::time::timeout;
@@ -106,13 +106,13 @@ pub(crate) async fn purge(caller: &Caller, name: &str) -> Result<PurgeRemains> {
         Some(topic) => topic.public_id() == **id,
         None => *copied.name == *name,
     });
-    let mut standbys = BTreeMap::from_iter(copied.flat_map(|(_, copied)| copied.standbys.clone()));
+    let mut standbys = copied.flat_map(|(_, copied)| copied.standbys.clone()).collect_map();
     if !access::is_allowed(&image, caller.requester(), Operation::Alter, Resource::Cluster) {
         standbys.values_mut().for_each(String::clear);
     }
     Ok(PurgeRemains {
         standbys,
-        absent_brokers: holders.filter(|id| !image.is_active(*id)).collect(),
+        absent_brokers: holders.filter(|id| !image.is_active(*id)).collect_set(),
         archive_clusters: folders.ok().flatten(),
     })
 }

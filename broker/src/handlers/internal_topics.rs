@@ -3,7 +3,7 @@
 use quire_protocol::topic_config::inert::{THROTTLED_FOLLOWERS, THROTTLED_LEADERS};
 use quire_protocol::topic_config::kafka::REQUESTED;
 use quire_protocol::topic_config::{TopicConfig, in_plain_numbers};
-use quire_protocol::{AUDIT_TOPIC, ErrorCode, TRANSACTIONS_TOPIC, is_internal_topic, limits};
+use quire_protocol::{AUDIT_TOPIC, CollectBTree, ErrorCode, TRANSACTIONS_TOPIC, is_internal_topic, limits};
 use quire_shard::error::{RequestError, Result};
 
 use super::audit;
@@ -97,7 +97,7 @@ fn audit_objection(change: TopicChange) -> Option<String> {
         // A shorter retention would also delete the record of this change before it can be noticed.
         TopicChange::Setting(key, value) if plain_name(key) == "retention.ms" => {
             let overrides =
-                value.map(|value| (plain_name(key).to_owned(), value.to_owned())).into_iter().collect();
+                value.map(|value| (plain_name(key).to_owned(), value.to_owned())).into_iter().collect_map();
             let config = TopicConfig::with_overrides(&in_plain_numbers(overrides));
             if config.is_ok_and(|it| it.retention.is_none_or(|time| time >= limits::AUDIT_RETENTION_MIN)) {
                 return None;

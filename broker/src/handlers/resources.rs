@@ -6,7 +6,7 @@ use std::time::Duration;
 use quire_base::tasks::blocking;
 use quire_engine::controller::Image;
 use quire_engine::controller::usage::DiskSpace;
-use quire_protocol::{BrokerId, Timestamp, limits};
+use quire_protocol::{BrokerId, CollectBTree, Timestamp, limits};
 use quire_shard::WriteBlocker;
 use quire_shard::clock::Clock;
 
@@ -56,7 +56,7 @@ pub(crate) fn update_findings(context: &Context, disk: Option<DiskSpace>) {
         }));
         findings.push(users_finding(now, user_expiries(&image)));
         let listeners = image.brokers().filter(|broker| broker.is_active()).map(|broker| {
-            (broker.id, broker.kafka.iter().map(|address| address.listener.as_str()).collect())
+            (broker.id, broker.kafka.iter().map(|address| address.listener.as_str()).collect_set())
         });
         findings.push(listeners_finding(&listeners.collect::<Vec<_>>()));
     }
@@ -125,7 +125,7 @@ fn users_finding(now: Timestamp, mut users: Vec<(Timestamp, &str)>) -> Option<Fi
 
 /// Kafka's clients reach other brokers only through a listener with the name of the one they connected to.
 fn listeners_finding(brokers: &[(BrokerId, BTreeSet<&str>)]) -> Option<Finding> {
-    let all: BTreeSet<&str> = brokers.iter().flat_map(|(_, names)| names).copied().collect();
+    let all: BTreeSet<&str> = brokers.iter().flat_map(|(_, names)| names).copied().collect_set();
     let lacking = brokers
         .iter()
         .flat_map(|(id, names)| all.difference(names).map(move |name| format!("broker {id} lacks {name:?}")));

@@ -9,7 +9,7 @@ use quire_engine::controller::mirrors::{CopyNote, HaltKind, MirrorRequest, Mirro
 use quire_engine::controller::{Feature, Image, Request};
 use quire_protocol::cut::SourcePoint;
 use quire_protocol::rpc::catalog::{PromotedPartition, Promotion, ReportedCopy, TopicReport};
-use quire_protocol::{ErrorCode, Offset, TopicId, TopicPartition, is_internal_topic};
+use quire_protocol::{CollectBTree, ErrorCode, Offset, TopicId, TopicPartition, is_internal_topic};
 use quire_shard::error::{RequestError, Result};
 use tokio::time::timeout;
 
@@ -172,13 +172,13 @@ fn with_public_ids(image: &Image, mut point: SourcePoint) -> SourcePoint {
         .flat_map(|links| links.committed.iter_mut().chain([&mut links.unsettled]));
     let linked = participants.map(|participants| &mut participants.topics).chain(&mut cut.links);
     for topics in linked.chain([&mut point.mirrors, &mut point.notes.transactional]) {
-        *topics = take(topics).into_iter().map(of_topic).collect();
+        *topics = take(topics).into_iter().map(of_topic).collect_set();
     }
     point
 }
 
 fn map_keys<K: Ord, V>(map: &mut BTreeMap<K, V>, change: impl Fn(K) -> K) {
-    *map = take(map).into_iter().map(|(key, value)| (change(key), value)).collect();
+    *map = take(map).into_iter().map(|(key, value)| (change(key), value)).collect_map();
 }
 
 fn describe_promotion(topic: &Topic) -> Option<Promotion> {
@@ -187,7 +187,7 @@ fn describe_promotion(topic: &Topic) -> Option<Promotion> {
         topic.partitions.iter().map(|it| mirror.partition(it.index)).map(|it| PromotedPartition {
             // A partition that was added after the promotion has no copied records.
             copied_end: it.copied_end().unwrap_or(Offset::ZERO).0,
-            aborted: it.aborted.iter().map(|(producer, first)| (producer.0, first.0)).collect(),
+            aborted: it.aborted.iter().map(|(producer, first)| (producer.0, first.0)).collect_map(),
         });
     Some(Promotion {
         topic_id: topic.public_id().0.to_vec(),

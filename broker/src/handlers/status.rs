@@ -1,13 +1,13 @@
 //! The cluster's status, from this broker's point of view.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use quire_engine::controller::image::Image;
 use quire_engine::controller::rolling;
 use quire_engine::controller::usage::DiskSpace;
-use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, TopicPartition};
+use quire_protocol::{BrokerId, CollectBTree, ErrorCode, PartitionIndex, TopicPartition};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Quorum;
 
@@ -141,12 +141,12 @@ pub(crate) async fn check_safe_to_stop(caller: &Caller) -> Result<(Option<String
 /// replica that is in sync again and has no error is complete, and is omitted.
 fn suspect_replicas(context: &Context, image: &Image) -> Vec<SuspectReplica> {
     let broker = context.identity.broker;
-    let own: BTreeSet<_> = context.partitions.suspects().into_iter().collect();
+    let own = context.partitions.suspects().into_iter().collect_set();
     let reported = image.topics().flat_map(|topic| {
         let suspects = topic.partitions.iter().filter(move |partition| partition.suspects.contains(&broker));
         suspects.map(|partition| TopicPartition { topic: topic.id, partition: partition.index })
     });
-    let all: BTreeSet<_> = own.iter().copied().chain(reported).collect();
+    let all = own.iter().copied().chain(reported).collect_set();
     let shown = all.into_iter().filter_map(|id| {
         let topic = image.topic(id.topic)?;
         let error = match context.partitions.find_replica(id) {

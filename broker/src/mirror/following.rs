@@ -11,7 +11,7 @@ use quire_engine::controller::mirrors::MirrorRequest;
 use quire_engine::mirror::reconcile::SourceTopics;
 use quire_engine::mirror::settings::find_differences;
 use quire_engine::mirror::{SourceIdentity, find_mismatch};
-use quire_protocol::TopicId;
+use quire_protocol::{CollectBTree, TopicId};
 use quire_shard::metadata_log::{Metadata, ProposeError};
 use tokio::time::{Instant, sleep};
 
@@ -64,9 +64,8 @@ impl MirrorAdmin {
         let image = self.mirrors.cluster.metadata.image();
         let changes = self.changes.borrow().get(source).cloned().unwrap_or_default();
         let omitted = changes.topics.iter().flat_map(|topics| omissions::find_selected(&image, topics));
-        let mut sentences = BTreeMap::from_iter(
-            omitted.map(|(name, omission)| (name.clone(), omission.describe(source, &name))),
-        );
+        let mut sentences =
+            omitted.map(|(name, omission)| (name.clone(), omission.describe(source, &name))).collect_map();
         sentences.extend(changes.failures);
         sentences.into_values().collect()
     }

@@ -23,7 +23,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quire_engine::mirror::CopyProgress;
-use quire_protocol::TopicPartition;
+use quire_protocol::{CollectBTree, TopicPartition};
 use quire_shard::Partitions;
 use quire_shard::clock::SystemClock;
 
@@ -70,7 +70,7 @@ pub(crate) fn start(
         cluster: cluster.clone(),
         partitions,
         clock,
-        sources: sources.collect(),
+        sources: sources.collect_map(),
         progress: Mutex::default(),
         points: Default::default(),
         archive,

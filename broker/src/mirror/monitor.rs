@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::controller::image::Topic;
-use quire_protocol::{BrokerId, TopicPartition};
+use quire_protocol::{BrokerId, CollectBTree, TopicPartition};
 use quire_shard::clock::Clock;
 use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep};
@@ -54,13 +54,16 @@ impl MirrorAdmin {
             sleep(INTERVAL).await;
             let sources = active_sources(&cluster.metadata.image());
             first_seen.retain(|source, _| sources.contains_key(source));
-            let summaries = BTreeMap::from_iter(sources.iter().map(|(source, topics)| {
-                if topics.is_empty() {
-                    first_seen.remove(source);
-                }
-                let known_for = first_seen.entry(source.clone()).or_insert_with(Instant::now).elapsed();
-                (source.clone(), self.summarize(source, topics, known_for))
-            }));
+            let summaries = sources
+                .iter()
+                .map(|(source, topics)| {
+                    if topics.is_empty() {
+                        first_seen.remove(source);
+                    }
+                    let known_for = first_seen.entry(source.clone()).or_insert_with(Instant::now).elapsed();
+                    (source.clone(), self.summarize(source, topics, known_for))
+                })
+                .collect_map();
             let findings =
                 summaries.iter().flat_map(|(source, summary)| summary.findings(cluster.broker, source));
             cluster.findings.report(HealthCheck::Mirrors, findings.collect());

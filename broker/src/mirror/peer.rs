@@ -1,6 +1,6 @@
 //! Collects the leaders' reports about their copies, and every broker's about its sources.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use quire_base::tasks::join_all;
 use quire_engine::controller::image::{Partition, Topic};
 use quire_engine::mirror::CopyProgress;
 use quire_engine::mirror::promotion::LocalCopy;
+use quire_protocol::CollectBTree;
 use quire_protocol::rpc::peer::{
     MirrorLeadership, MirrorPointStatus, MirrorProgress, MirrorSourceStatus, MirrorStatusRequest,
     MirrorStatusResponse, request, response,
@@ -58,8 +59,7 @@ impl MirrorAdmin {
     /// Asks every broker about its sources, and about those of the partitions that it leads.
     pub(super) async fn collect_reports(&self, partitions: &[(&Topic, &Partition)]) -> BrokerReports {
         let image = self.mirrors.cluster.metadata.image();
-        let mut led =
-            BTreeMap::from_iter(image.brokers().filter(|it| it.is_active()).map(|it| (it.id, Vec::new())));
+        let mut led = image.brokers().filter(|it| it.is_active()).map(|it| (it.id, Vec::new())).collect_map();
         for (topic, partition) in partitions {
             if let Some(led) = partition.leader.and_then(|leader| led.get_mut(&leader)) {
                 led.push((
@@ -68,7 +68,7 @@ impl MirrorAdmin {
                 ));
             }
         }
-        let topics = Vec::from_iter(BTreeSet::from_iter(partitions.iter().map(|(topic, _)| topic.id)));
+        let topics = Vec::from_iter(partitions.iter().map(|(topic, _)| topic.id).collect_set());
         let responses =
             join_all(led.iter().map(|(broker, led)| self.ask_broker(*broker, led, &topics))).await;
         let mut reports = BrokerReports::default();
@@ -160,9 +160,9 @@ impl MirrorAdmin {
             request.partitions.iter().take(ITEMS_AT_ONCE).map(|it| self.encode_copy(it).unwrap_or_default());
         MirrorStatusResponse {
             partitions: partitions.collect(),
-            sources: sources.collect(),
-            warnings: warnings.collect(),
-            points: points.collect(),
+            sources: sources.collect_map(),
+            warnings: warnings.collect_map(),
+            points: points.collect_map(),
         }
     }
 

@@ -15,7 +15,7 @@ use quire_engine::restore_point::{
     CopiedEnd, PlannedPoints, PointStatus, PointTracker, follows_points, wait_for_new_topics,
 };
 use quire_protocol::sync::lock;
-use quire_protocol::{Offset, TopicId, limits};
+use quire_protocol::{CollectBTree, Offset, TopicId, limits};
 use quire_shard::clock::Clock;
 use quire_shard::metadata_log::{Metadata, ProposeError};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -150,14 +150,17 @@ async fn store_copied(groups: &GroupCopier, source: &str, term: u64) {
         points.inspect(source, |tracker| tracker.awaited(&cluster.metadata.image())).unwrap_or_default();
     let reported = groups.reported_ends(awaited).await;
     let now = clock.now().time;
-    let copies = BTreeMap::from_iter(reported.into_iter().filter_map(|(id, it)| {
-        let unbroken_for = Duration::from_millis(it.unbroken_ms);
-        let unbroken_since = Time::after_origin(now.since(Time::ZERO).saturating_sub(unbroken_for));
-        Some((
-            id,
-            CopiedEnd { end: Offset(it.committed_end?), gap_end: Offset(it.copied_to), unbroken_since },
-        ))
-    }));
+    let copies = reported
+        .into_iter()
+        .filter_map(|(id, it)| {
+            let unbroken_for = Duration::from_millis(it.unbroken_ms);
+            let unbroken_since = Time::after_origin(now.since(Time::ZERO).saturating_sub(unbroken_for));
+            Some((
+                id,
+                CopiedEnd { end: Offset(it.committed_end?), gap_end: Offset(it.copied_to), unbroken_since },
+            ))
+        })
+        .collect_map();
     let planned = points.update(source, term, |it| it.tracker.plan(&cluster.metadata.image(), now, &copies));
     for batch in batches(planned.unwrap_or_default()) {
         let changed = Vec::from_iter(batch.iter().flat_map(|set| set.changed.clone()));

@@ -2,7 +2,7 @@
 //!
 //! Nothing is remembered between attempts, so any broker can continue a promotion that another has begun.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use quire_engine::controller::mirrors::{MirrorRequest, MirrorState};
 use quire_engine::mirror::promotion::{Obstacle, SourceLogBounds, TopicSurvey, check_promotion};
 use quire_engine::mirror::reconcile::SourceTopics;
 use quire_engine::mirror::settings::find_differences;
-use quire_protocol::{Offset, PartitionIndex, TopicId, limits};
+use quire_protocol::{CollectBTree, Offset, PartitionIndex, TopicId, limits};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -326,12 +326,12 @@ async fn consuming_groups(
     committed.extend(source.share_starts(&shared).await);
     for (group, offsets) in unknown.into_iter().chain(shared).zip(committed) {
         let offsets = offsets.or_else(|error| if is_hidden(&error) { Ok(Vec::new()) } else { Err(error) })?;
-        subscribed.push((group.name, BTreeSet::from_iter(offsets.iter().map(|it| it.topic.to_string()))));
+        subscribed.push((group.name, offsets.iter().map(|it| it.topic.to_string()).collect_set()));
     }
     Ok(subscribed
         .into_iter()
         .flat_map(|(group, topics)| topics.into_iter().map(move |topic| (topic, group.clone())))
-        .collect())
+        .collect_map())
 }
 
 /// Names the first partition of a topic whose promotion offset is missing.

@@ -8,6 +8,7 @@ use quire_base::tasks::join_all;
 use quire_engine::controller::mirrors::MirrorRequest;
 use quire_engine::controller::{Request, check_topic_name};
 use quire_engine::mirror::reconcile::{Addition, SourceTopics};
+use quire_protocol::CollectBTree;
 use quire_shard::error::Result;
 use quire_shard::metadata_log::Metadata;
 
@@ -89,7 +90,7 @@ impl MirrorAdmin {
     async fn follow_creations(&self, source: &str, metadata: &SourceMetadata, names: &[String]) -> Failures {
         let request = StartRequest {
             source: source.to_owned(),
-            topics: TopicSelection::Named(names.iter().cloned().collect()),
+            topics: TopicSelection::Named(names.iter().cloned().collect_set()),
             first_topic: String::new(),
             replicas: None,
             accepts_gaps: false,
@@ -103,7 +104,7 @@ impl MirrorAdmin {
         let creations = Vec::from_iter(names.iter().zip(plans).map(|(name, plan)| {
             self.follow_change(name, "created", plan.map(|plan| MirrorRequest::FollowCreation(plan.request)))
         }));
-        join_all(creations).await.into_iter().flatten().collect()
+        join_all(creations).await.into_iter().flatten().collect_map()
     }
 
     /// Returns the topic's entry of the [`Failures`].
@@ -135,7 +136,7 @@ pub(super) fn list_topics(source: &Source, metadata: &SourceMetadata) -> SourceT
     SourceTopics {
         source: source.name().to_owned(),
         cluster_id: metadata.cluster_id.clone(),
-        listed: listed.map(|(name, topic)| (name.clone(), topic.id)).collect(),
+        listed: listed.map(|(name, topic)| (name.clone(), topic.id)).collect_map(),
         ..SourceTopics::default()
     }
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use quire_engine::mirror::SourceLog;
 use quire_engine::mirror::settings::{CLEANUP_POLICY as POLICY, compacts};
+use quire_protocol::CollectBTree;
 use quire_protocol::topic_config::values::Values;
 use quire_protocol::topic_config::{KEY_INDEX, TopicConfig, inert, kafka};
 
@@ -115,7 +116,7 @@ impl CopiedSettings {
             _ => values.read(value).unwrap_or_else(|| value.to_owned()),
         };
         let nearest = kafka::nearest_effect(name, &wanted, 1);
-        let config = TopicConfig::with_overrides(&BTreeMap::from([(name.to_owned(), nearest.clone())]));
+        let config = TopicConfig::with_overrides(&[(name.to_owned(), nearest.clone())].collect_map());
         let Some((_, described)) =
             config.ok().and_then(|config| config.entries().find(|(key, _)| *key == name))
         else {

@@ -2,6 +2,7 @@
 
 use quire_engine::controller::CreateTopic;
 use quire_engine::controller::mirrors::{MirrorState, StartMirror};
+use quire_protocol::CollectBTree;
 use quire_protocol::is_internal_topic;
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Metadata;
@@ -112,7 +113,7 @@ impl MirrorAdmin {
         let image = self.mirrors.cluster.metadata.image();
         let report = source.topic_report(image.cluster_id().unwrap_or_default(), &[], false).await.ok()?;
         let reported = report.and_then(|(_, report)| report.has_hidden_topics);
-        source.hidden_topics(reported, &[prefix].into()).await.ok()?.warning(&request.source)
+        source.hidden_topics(reported, &[prefix].collect_set()).await.ok()?.warning(&request.source)
     }
 
     /// Plans these of the selected topics, or says for each why it cannot be mirrored.

@@ -9,7 +9,7 @@ use quire_engine::controller::Request;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::mirrors::MirrorRequest;
 use quire_engine::mirror::{SourceIdentity, find_mismatch};
-use quire_protocol::TopicId;
+use quire_protocol::{CollectBTree, TopicId};
 use quire_shard::metadata_log::{Metadata, ProposeError};
 
 use super::admin::{MirrorAdmin, copying_by_source, topic_names};
@@ -28,7 +28,7 @@ impl MirrorAdmin {
             };
             let warnings =
                 join_all(sources.iter().map(|(source, topics)| self.add_partitions(source, topics))).await;
-            self.warnings.send_replace(warnings.into_iter().flatten().collect());
+            self.warnings.send_replace(warnings.into_iter().flatten().collect_map());
         }
     }
 

@@ -11,6 +11,8 @@
 //!
 //! Every resource that a peer can hold has a limit or a deadline: a certificate proves its identity, not its health.
 
+use quire_protocol::CollectBTree;
+
 mod accept;
 pub(crate) mod append;
 pub(crate) mod certificates;
@@ -241,7 +243,9 @@ impl Peers {
     pub(crate) fn round_trips(&self) -> BTreeMap<BrokerId, Duration> {
         let links = self.shared.links();
         let control = links.links.iter().filter(|((_, lane, _), _)| *lane == Lane::Control);
-        control.filter_map(|((broker, ..), link)| Some((*broker, link.open_connection()?.rtt()))).collect()
+        control
+            .filter_map(|((broker, ..), link)| Some((*broker, link.open_connection()?.rtt())))
+            .collect_map()
     }
 
     /// The datagram size and the packet counts of the path to each broker that this one has been connected with.
@@ -266,7 +270,7 @@ impl Peers {
             .links
             .iter()
             .filter_map(|((broker, ..), link)| Some((*broker, link.recent_failure()?)))
-            .collect()
+            .collect_map()
     }
 
     /// Sets a broker's address. A working connection is kept.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quire_engine::controller::Image;
-use quire_protocol::BrokerId;
+use quire_protocol::{BrokerId, CollectBTree};
 use quire_shard::metadata_log::Metadata;
 
 use super::Peers;
@@ -18,7 +18,7 @@ pub(crate) async fn sync_with_metadata(metadata: impl Metadata, peers: Peers, re
     loop {
         let image = images.borrow_and_update().clone();
         known = update_addresses(&image, &peers, &known);
-        let serials: BTreeSet<_> = image.revoked_serials().map(|serial| serial.to_vec()).collect();
+        let serials = image.revoked_serials().map(|serial| serial.to_vec()).collect_set();
         if revoked.replace(serials) {
             peers.close_revoked(&revoked);
         }

@@ -17,7 +17,7 @@ use quire_engine::controller::proposals::RaftTerm;
 use quire_engine::controller::slowness::{Pace, SlowBrokers, SlownessLimits, TimesReport};
 use quire_engine::controller::{Image, Level, Record, Request};
 use quire_engine::machine::EventMachine;
-use quire_protocol::{BrokerId, Timestamp, limits};
+use quire_protocol::{BrokerId, CollectBTree, Timestamp, limits};
 use quire_shard::clock::sleep_or_forever;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -83,7 +83,7 @@ impl RegistrationIndexes {
 
     /// Resets the positions after a snapshot that covers `applied` entries.
     pub(super) fn reset_to_snapshot(&mut self, image: &Image, applied: u64) {
-        self.seen = image.brokers().map(|broker| (broker.id, (broker.epoch, applied))).collect();
+        self.seen = image.brokers().map(|broker| (broker.id, (broker.epoch, applied))).collect_map();
     }
 
     pub(super) fn is_applied_by(&self, heartbeat: &Heartbeat) -> bool {

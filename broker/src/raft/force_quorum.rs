@@ -5,7 +5,6 @@
 //! return: before it nothing has changed, and after it only the vote and node id are missing. A node in that
 //! state refuses to start until the recovery is finished.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -14,7 +13,7 @@ use bytes::Bytes;
 use prost::Message;
 use quire_engine::controller::Image;
 use quire_engine::controller::proposals::{Position, RaftTerm};
-use quire_protocol::BrokerId;
+use quire_protocol::{BrokerId, CollectBTree};
 use quire_storage::disk::Disk;
 use quire_storage::remove_log;
 
@@ -74,8 +73,8 @@ impl OfflineNode {
         let files = Files::new(disk, dir.to_owned());
         let term = self.term() + 1;
         let last = log_id(term, self.last.as_ref().map_or(0, |last| last.index) + 1);
-        let members = BTreeMap::from([(node, member)]);
-        let membership = Membership::new(vec![BTreeSet::from([node])], members)
+        let members = [(node, member)].collect_map();
+        let membership = Membership::new(vec![[node].collect_set()], members)
             .map_err(|error| io::Error::other(error.to_string()))?;
         let captured = SnapshotContents {
             meta: SnapshotMeta {

@@ -1,10 +1,10 @@
 //! Initializes a single-node quorum, and elects its node without delay.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{InitializeError, RaftError};
+use quire_protocol::CollectBTree;
 use quire_shard::metadata_log::ProposeError;
 
 use super::{Node, RaftMetadata};
@@ -15,7 +15,7 @@ impl RaftMetadata {
     /// # Errors
     /// If the log has failed.
     pub async fn initialize_quorum(&self) -> Result<(), ProposeError> {
-        let members = BTreeMap::from([(self.node.id, self.node.member.clone())]);
+        let members = [(self.node.id, self.node.member.clone())].collect_map();
         match self.node.raft.initialize(members).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
             Err(error) => Err(ProposeError::Failed { what: error.to_string() }),

@@ -10,6 +10,7 @@ use openraft::{ChangeMembers, RaftMetrics};
 use quire_engine::Time;
 use quire_engine::controller::Image;
 use quire_engine::controller::voters::{self, Role, Voters};
+use quire_protocol::CollectBTree;
 use quire_protocol::limits;
 
 use super::Node;
@@ -71,16 +72,16 @@ impl Node {
         let (change, is_kept) = match change {
             Change::Voters(nodes) => (ChangeMembers::ReplaceAllVoters(nodes), true),
             Change::Complete => (ChangeMembers::AddVoterIds(BTreeSet::new()), true),
-            Change::RemoveVoter(node) => (ChangeMembers::RemoveVoters(BTreeSet::from([node])), false),
-            Change::RemoveLearner(node) => (ChangeMembers::RemoveNodes(BTreeSet::from([node])), false),
-            Change::Move(node, member) => (ChangeMembers::SetNodes(BTreeMap::from([(node, member)])), true),
+            Change::RemoveVoter(node) => (ChangeMembers::RemoveVoters([node].collect_set()), false),
+            Change::RemoveLearner(node) => (ChangeMembers::RemoveNodes([node].collect_set()), false),
+            Change::Move(node, member) => (ChangeMembers::SetNodes([(node, member)].collect_map()), true),
         };
         let changed =
             self.raft.change_membership(change, is_kept).await.map_err(|error| error.to_string())?;
         if let Some(nodes) = changed.membership {
             let broker = |node| nodes.get_node(&node).map(|member| member.broker.0);
-            let voters: BTreeSet<_> = nodes.voter_ids().filter_map(broker).collect();
-            let learners: BTreeSet<_> = nodes.learner_ids().filter_map(broker).collect();
+            let voters = nodes.voter_ids().filter_map(broker).collect_set();
+            let learners = nodes.learner_ids().filter_map(broker).collect_set();
             tracing::info!(?voters, ?learners, "the brokers of the metadata quorum changed");
         }
         Ok(())
@@ -119,7 +120,7 @@ impl MembershipTimers {
         if membership.get_joint_config().len() > 1 {
             return Some(Change::Complete);
         }
-        let voters: BTreeSet<u64> = membership.voter_ids().collect();
+        let voters: BTreeSet<u64> = membership.voter_ids().collect_set();
         self.joining.retain(|node, _| membership.get_node(node).is_some());
         for (node, member) in membership.nodes().filter(|(node, _)| **node != leader.id) {
             match registration_status(*node, member, image) {

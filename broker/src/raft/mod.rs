@@ -10,6 +10,8 @@
 //! Every broker has the log, and so the image; at most three vote. The Raft leader is the active controller. It decides requests,
 //! handles heartbeats (`active`) and maintains the Raft membership (`members`).
 
+use quire_protocol::CollectBTree;
+
 mod active;
 mod driver;
 mod files;
@@ -694,8 +696,8 @@ impl Metadata for RaftMetadata {
             // A node with a failed log reports no leader, so its broker stops its heartbeats and is fenced.
             leader: metrics.current_leader.filter(|_| !has_failed).and_then(broker),
             term: metrics.current_term,
-            voters: membership.voter_ids().filter_map(broker).collect(),
-            learners: membership.learner_ids().filter_map(broker).collect(),
+            voters: membership.voter_ids().filter_map(broker).collect_map(),
+            learners: membership.learner_ids().filter_map(broker).collect_map(),
             applied: *self.node.applied.borrow(),
             has_failed,
         }

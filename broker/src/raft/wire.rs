@@ -16,9 +16,9 @@ use prost::Message;
 use quire_engine::controller::Record;
 use quire_engine::controller::proposals::{self, RaftTerm};
 use quire_engine::controller::records::DecodeError;
-use quire_protocol::BrokerId;
 use quire_protocol::limits;
 use quire_protocol::rpc::{self, raft as wire};
+use quire_protocol::{BrokerId, CollectBTree};
 
 use super::types::{
     Decision, Entry, LogId, Member, Membership, SnapshotMeta, StoredMembership, Types, Vote, log_id, term_of,
@@ -85,16 +85,15 @@ fn from_membership(membership: &Membership) -> wire::Membership {
     let set = |nodes: &BTreeSet<u64>| wire::VoterSet { nodes: nodes.iter().copied().collect() };
     wire::Membership {
         voters: membership.get_joint_config().iter().map(set).collect(),
-        members: membership.nodes().map(|(node, member)| (*node, from_member(member))).collect(),
+        members: membership.nodes().map(|(node, member)| (*node, from_member(member))).collect_map(),
     }
 }
 
 fn to_membership(membership: wire::Membership) -> Result<Membership, Malformed> {
     let voters: Vec<BTreeSet<u64>> =
-        membership.voters.into_iter().map(|set| set.nodes.into_iter().collect()).collect();
+        membership.voters.into_iter().map(|set| set.nodes.into_iter().collect_set()).collect();
     let member = |(node, member)| to_member(member).map(|member| (node, member));
-    let members: BTreeMap<u64, Member> =
-        membership.members.into_iter().map(member).collect::<Result<_, _>>()?;
+    let members: BTreeMap<u64, Member> = membership.members.into_iter().map(member).try_collect_map()?;
     if voters.is_empty() && members.is_empty() {
         return Ok(Membership::default());
     }

@@ -12,7 +12,7 @@ use quire_engine::Time;
 use quire_engine::controller::rebuild::{self, FencedSince, Plan, RebuildBlocker};
 use quire_engine::controller::usage::Usage;
 use quire_engine::controller::{Image, Request};
-use quire_protocol::{BrokerId, TopicPartition};
+use quire_protocol::{BrokerId, CollectBTree, TopicPartition};
 use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep};
 
@@ -44,7 +44,7 @@ pub(crate) async fn rebuild_lost_replicas(cluster: ClusterView, delay: Duration)
         absent.retain(|_, time| !time.is_zero());
         let is_busy = if !absent.is_empty() && cluster.is_controller() {
             let waits = absent.into_iter().map(|(broker, time)| (broker, delay.saturating_sub(time)));
-            start_due_rebuilds(&cluster, waits.collect(), &mut stalls, now).await
+            start_due_rebuilds(&cluster, waits.collect_map(), &mut stalls, now).await
         } else {
             stalls.find_stalled(now, []);
             cluster.findings.report(HealthCheck::Rebuild, Vec::new());
@@ -67,8 +67,8 @@ async fn start_due_rebuilds(
     waits.retain(|broker, _| !image.is_active(*broker));
     let planned = Arc::clone(&image);
     let (plan, copies, mut findings) = blocking(move || {
-        let lost: BTreeSet<_> = waits.keys().copied().filter(|broker| waits[broker].is_zero()).collect();
-        let outlook = rebuild::plan(&planned, &waits.keys().copied().collect(), &usage);
+        let lost = waits.keys().copied().filter(|broker| waits[broker].is_zero()).collect_set();
+        let outlook = rebuild::plan(&planned, &waits.keys().copied().collect_set(), &usage);
         let counts = planned.replica_counts();
         let held = |broker| counts.get(broker).copied().unwrap_or(0);
         let findings = waits

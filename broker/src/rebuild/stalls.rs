@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quire_engine::Time;
+use quire_protocol::CollectBTree;
 
 /// Tracks how many bytes each new replica still lacks.
 pub(super) struct StallTracker<K> {
@@ -31,7 +32,7 @@ impl<K: Ord + Copy> StallTracker<K> {
             // Measure a stalled replica from here, so it need not first make up all the ground it lost.
             earlier => (key, LastProgress { at: now, lacking, is_stalled: earlier.is_some() }),
         };
-        self.marks = copies.into_iter().map(mark).collect();
+        self.marks = copies.into_iter().map(mark).collect_map();
         self.marks.iter().filter(|(_, mark)| mark.is_stalled).map(|(key, _)| *key).collect()
     }
 }

@@ -10,7 +10,7 @@ use quire_engine::restore_point::{POINT_TIME_MAX, plan_for_standby, point_for_st
 use quire_protocol::cut::SourcePoint;
 use quire_protocol::rpc::peer::{SourcePointRequest, SourcePointResponse, request, response};
 use quire_protocol::sync::lock;
-use quire_protocol::{TopicId, limits};
+use quire_protocol::{CollectBTree, TopicId, limits};
 use quire_shard::clock::Clock;
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Metadata;
@@ -79,7 +79,7 @@ impl RestorePoints {
         let topics = {
             let mut wanted = lock(&self.served.wanted);
             wanted.retain(|_, at| now.saturating_duration_since(*at) < WANTED_FOR);
-            wanted.keys().copied().collect()
+            wanted.keys().copied().collect_set()
         };
         let metadata = &self.cluster.metadata;
         let quorum = metadata.quorum();
@@ -97,7 +97,7 @@ pub(super) async fn respond(
     points: Arc<RestorePoints>,
     request: SourcePointRequest,
 ) -> Result<response::Body> {
-    let topics = BTreeSet::from_iter(request.topic_ids.iter().filter_map(|id| TopicId::from_slice(id)));
+    let topics = request.topic_ids.iter().filter_map(|id| TopicId::from_slice(id)).collect_set();
     let now = Instant::now();
     lock(&points.served.wanted).extend(topics.iter().map(|id| (*id, now)));
     let metadata = points.cluster.metadata.clone();

@@ -13,7 +13,7 @@ use quire_engine::restore_point::{PointId, PointPlan, PointStep, binding_point};
 use quire_protocol::batch::TransactionTracker;
 use quire_protocol::cut::{Cut, CutNotes, PartitionCut};
 use quire_protocol::rpc::peer::CutResponse;
-use quire_protocol::{BrokerId, LeaderEpoch, TopicPartition, frame};
+use quire_protocol::{BrokerId, CollectBTree, LeaderEpoch, TopicPartition, frame};
 use quire_shard::clock::Clock;
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Metadata;
@@ -95,7 +95,7 @@ pub(super) async fn run_step(points: &RestorePoints, request: StepRequest) -> Re
         PointStep::Hold => points.transactions.hold_commits(id, &led, is_by_set).await?,
         PointStep::NoteOffsets => {
             let groups = points.coordinators.offsets_for_point(&led).await?;
-            let cut = Cut { groups: groups.into_iter().collect(), ..Cut::default() };
+            let cut = Cut { groups: groups.into_iter().collect_map(), ..Cut::default() };
             *lock_notes(points) =
                 Some(Notes { id, noted: CutNotes { cut, ..CutNotes::default() }, encoded: None });
         }

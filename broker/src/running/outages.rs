@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use quire_engine::controller::Image;
 use quire_engine::controller::image::{Partition, Topic};
+use quire_protocol::CollectBTree;
 
 use crate::findings::{Finding, Findings, HealthCheck};
 
@@ -22,7 +23,8 @@ impl Outages {
     /// Logs an outage once two checks in a row find it. A failover or a quick restart needs no operator.
     pub(super) fn check(&mut self, image: &Image) {
         let mut found = find_outages(image);
-        let before = std::mem::replace(&mut self.seen, found.iter().map(|it| it.summary.clone()).collect());
+        let before =
+            std::mem::replace(&mut self.seen, found.iter().map(|it| it.summary.clone()).collect_set());
         found.retain(|finding| before.contains(&finding.summary));
         self.logged.report(HealthCheck::Outages, found);
     }

@@ -8,7 +8,7 @@ use quire_engine::share::OldestRecord;
 use quire_protocol::rpc::peer::{
     LogPosition, ShareStatus, ShareStatusRequest, ShareStatusResponse, request, response,
 };
-use quire_protocol::{BrokerId, PartitionIndex, TopicId, TopicPartition, limits};
+use quire_protocol::{BrokerId, CollectBTree, PartitionIndex, TopicId, TopicPartition, limits};
 use quire_shard::clock::Clock;
 use quire_shard::metadata_log::Metadata;
 
@@ -49,7 +49,7 @@ impl Shares {
         }
         let found =
             join_all(by_leader.into_iter().map(|(leader, ids)| self.status_at(leader, group, ids))).await;
-        found.into_iter().flatten().filter(|(_, status)| status.is_loaded).collect()
+        found.into_iter().flatten().filter(|(_, status)| status.is_loaded).collect_map()
     }
 
     async fn status_at(

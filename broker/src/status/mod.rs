@@ -1,6 +1,5 @@
 //! Status requests between brokers. The metadata shows a stop or a restart only a session timeout later.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -9,7 +8,7 @@ use futures_util::FutureExt;
 use quire_base::tasks::join_all;
 use quire_engine::controller::{Image, rolling};
 use quire_protocol::rpc::peer::{StatusRequest, StatusResponse, request, response};
-use quire_protocol::{BrokerId, ErrorCode};
+use quire_protocol::{BrokerId, CollectBTree, ErrorCode};
 use quire_shard::LatePartitions;
 use quire_shard::metadata_log::Metadata;
 use tokio::sync::watch;
@@ -115,7 +114,7 @@ impl BrokerStatus {
 
     /// Asks every voter for its status, and returns those that have a controller.
     pub(crate) async fn probe_voters(&self) -> Vec<BrokerId> {
-        let voters: BTreeSet<_> = self.metadata.quorum().voters.values().copied().collect();
+        let voters = self.metadata.quorum().voters.values().copied().collect_set();
         let probe = |voter| async move {
             timeout(PROBE_TIMEOUT, self.query_peer(voter)).await.unwrap_or(PeerStatus::Silent)
         };

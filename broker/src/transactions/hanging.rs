@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use quire_engine::controller::Image;
 use quire_engine::transaction::request::Participant;
-use quire_protocol::{Offset, ProducerId, TopicPartition};
+use quire_protocol::{CollectBTree, Offset, ProducerId, TopicPartition};
 
 use crate::findings::Finding;
 
@@ -89,7 +89,7 @@ impl HangingCheck {
     /// Begins a check. Returns the producers and participants to ask the coordinators about.
     pub(crate) fn begin(&mut self, open: &BTreeSet<PartitionTransaction>) -> Vec<(ProducerId, Participant)> {
         self.0.retain(|transaction, _| open.contains(transaction));
-        BTreeSet::from_iter(self.0.keys().map(PartitionTransaction::listing)).into_iter().collect()
+        self.0.keys().map(PartitionTransaction::listing).collect_set().into_iter().collect()
     }
 
     /// Ends a check, and returns the hanging transactions. `open` is read after the responses. Unless they are complete, an unlisted
@@ -104,7 +104,7 @@ impl HangingCheck {
             Some(checks) if !listed.contains(&it.listing()) => checks.saturating_add(is_complete.into()),
             _ => 0,
         };
-        self.0 = open.iter().map(|it| (it.clone(), checks(it))).collect();
+        self.0 = open.iter().map(|it| (it.clone(), checks(it))).collect_map();
         self.0
             .iter()
             .filter(|(_, checks)| **checks >= UNLISTED_CHECKS_MIN)

@@ -9,7 +9,7 @@ use quire_engine::transaction::request::Participant;
 use quire_protocol::rpc::peer::{
     ParticipantsRequest, ParticipantsResponse, ProducerParticipant, request, response,
 };
-use quire_protocol::{BrokerId, PartitionIndex, ProducerId, TRANSACTIONS_TOPIC, limits};
+use quire_protocol::{BrokerId, CollectBTree, PartitionIndex, ProducerId, TRANSACTIONS_TOPIC, limits};
 
 use super::Transactions;
 use super::peer::{decode_participant, encode_participant};
@@ -35,13 +35,13 @@ impl Transactions {
     ) -> (BTreeSet<(ProducerId, Participant)>, bool) {
         let image = self.runners.metadata.image();
         let partitions = || image.topic_named(TRANSACTIONS_TOPIC).into_iter().flat_map(|it| &it.partitions);
-        let brokers: BTreeSet<_> = partitions().filter_map(|partition| partition.leader).collect();
+        let brokers = partitions().filter_map(|partition| partition.leader).collect_set();
         let mut found = BTreeSet::new();
         let mut is_complete = true;
         for wanted in wanted.chunks(PRODUCERS_PER_REQUEST_MAX) {
             let ask = |broker| async move {
                 if broker == self.runners.broker {
-                    return (broker, self.find_here(wanted.iter().cloned().collect()).await);
+                    return (broker, self.find_here(wanted.iter().cloned().collect_set()).await);
                 }
                 let producers = wanted.iter().map(encode).collect();
                 let request = request::Body::Participants(ParticipantsRequest { producers });
@@ -68,7 +68,7 @@ impl Transactions {
         let replies =
             self.runners.inspect_all(move |index, it| (index, it.machine().find_participants(&wanted)));
         let (coordinators, found): (_, Vec<_>) = replies.await.into_iter().unzip();
-        FoundParticipants { coordinators, found: found.into_iter().flatten().collect() }
+        FoundParticipants { coordinators, found: found.into_iter().flatten().collect_set() }
     }
 }
 
@@ -78,7 +78,7 @@ pub(super) async fn respond(
     _: BrokerId,
     request: ParticipantsRequest,
 ) -> response::Body {
-    let reply = own.find_here(request.producers.iter().filter_map(decode).collect()).await;
+    let reply = own.find_here(request.producers.iter().filter_map(decode).collect_set()).await;
     response::Body::Participants(ParticipantsResponse {
         coordinators: reply.coordinators.iter().map(|index| index.0).collect(),
         found: reply.found.iter().map(encode).collect(),
@@ -87,8 +87,8 @@ pub(super) async fn respond(
 
 fn decode_response(response: &ParticipantsResponse) -> FoundParticipants {
     FoundParticipants {
-        coordinators: response.coordinators.iter().copied().map(PartitionIndex).collect(),
-        found: response.found.iter().filter_map(decode).collect(),
+        coordinators: response.coordinators.iter().copied().map(PartitionIndex).collect_set(),
+        found: response.found.iter().filter_map(decode).collect_set(),
     }
 }
 

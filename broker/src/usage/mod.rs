@@ -2,7 +2,7 @@
 
 pub(crate) mod topic_logs;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use quire_base::tasks::{blocking, join_all};
 use quire_engine::controller::Image;
 use quire_engine::controller::usage::{DiskSpace, Usage};
 use quire_protocol::rpc::peer::{ReplicaSize, UsageRequest, UsageResponse, request, response};
-use quire_protocol::{BrokerId, PartitionIndex, TopicId, TopicPartition, limits};
+use quire_protocol::{BrokerId, CollectBTree, PartitionIndex, TopicId, TopicPartition, limits};
 use quire_shard::{LatePartitions, Partitions};
 
 use crate::peers::{Peers, request_kind};
@@ -52,8 +52,7 @@ pub(crate) fn serve(peers: &Peers, data_dir: PathBuf, partitions: LatePartitions
     peers.register(request_kind!(Usage), (data_dir, partitions), |(data_dir, partitions), _, request| {
         blocking(move || {
             let disk = process::disk_space(&data_dir).unwrap_or_default();
-            let wanted =
-                BTreeSet::from_iter(request.topic_ids.iter().filter_map(|id| TopicId::from_slice(id)));
+            let wanted = request.topic_ids.iter().filter_map(|id| TopicId::from_slice(id)).collect_set();
             let has_offsets = !wanted.is_empty();
             let handles = partitions.get().into_iter().flat_map(Partitions::open_handles);
             let replicas = handles

@@ -1,6 +1,6 @@
 //! Asks the leaders of some topics for the offsets and sizes of their logs. The topics may be soft-deleted.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use quire_engine::controller::image::Topic;
 use quire_engine::controller::soft_deletion::TopicSize;
 use quire_engine::controller::undeletion::LogOffsets;
 use quire_protocol::rpc::peer::{UsageRequest, request, response};
-use quire_protocol::{Offset, PartitionIndex, TopicId, TopicPartition};
+use quire_protocol::{CollectBTree, Offset, PartitionIndex, TopicId, TopicPartition};
 
 use crate::peers::Peers;
 
@@ -45,7 +45,7 @@ impl TopicLogs {
                     .await,
             )
         };
-        let brokers = BTreeSet::from_iter(leaders.values().copied());
+        let brokers = leaders.values().copied().collect_set();
 
         let mut logs = BTreeMap::new();
         for (broker, reply) in join_all(brokers.into_iter().map(ask)).await {
@@ -80,6 +80,6 @@ impl TopicLogs {
         topic
             .partition_ids()
             .filter_map(|id| Some((id.partition, self.0.get(&id)?.offsets.clone())))
-            .collect()
+            .collect_map()
     }
 }

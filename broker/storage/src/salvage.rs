@@ -9,12 +9,13 @@
 //! The newest generation that has an offset provides it. [`survey`] reports the result before an unclean election, and
 //! [`Log::salvage`](crate::Log::salvage) rebuilds the elected replica's log from it.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::ops::Range;
 use std::path::Path;
 
 use bytes::Bytes;
+use quire_protocol::CollectBTree;
 use quire_protocol::contents::{LogContents, Run};
 use quire_protocol::frame::{self, FrameError, FrameHeader, FrameSeed};
 use quire_protocol::ids::{Offset, TopicPartition};
@@ -102,7 +103,7 @@ pub fn survey_intact_ranges(
         let (Some(before), Some(after)) = (manifest, load_manifest(disk, dir, partition)?) else {
             return Ok(contents);
         };
-        let listed = BTreeSet::from_iter(after.segments.iter().map(|entry| entry.name));
+        let listed = after.segments.iter().map(|entry| entry.name).collect_set();
         let is_deleted =
             |entry: &SegmentEntry| entry.sealed.is_some_and(|it| it.end_offset <= after.log_start);
         if before.segments.iter().all(|entry| listed.contains(&entry.name) || is_deleted(entry)) {

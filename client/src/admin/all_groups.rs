@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use quire_protocol::rpc::control::{self, position, request, response};
-use quire_protocol::{BrokerId, ErrorCode, Offset, TopicId, TopicPartition};
+use quire_protocol::{BrokerId, CollectBTree, ErrorCode, Offset, TopicId, TopicPartition};
 use tokio::time::timeout;
 
 use super::each_broker::PER_BROKER_TIMEOUT;
@@ -191,7 +191,7 @@ fn all_partitions(
     topics: &HashMap<TopicId, &TopicDescription>,
 ) -> Vec<GroupProgress> {
     let mut progress = committed_or_assigned(group);
-    let ids: BTreeSet<_> = progress.keys().map(|id| id.topic).collect();
+    let ids = progress.keys().map(|id| id.topic).collect_set();
     for topic in ids.iter().filter_map(|id| topics.get(id)) {
         for partition in &topic.partitions {
             let id = TopicPartition { topic: topic.id, partition: partition.partition };

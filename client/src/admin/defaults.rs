@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use quire_protocol::ErrorCode;
 use quire_protocol::rpc::control::{TopicDefaultsRequest, request, response};
+use quire_protocol::{CollectBTree, ErrorCode};
 
 use super::{Admin, unexpected_response};
 use crate::error::Error;
@@ -39,7 +39,7 @@ impl Admin {
         unset: impl IntoIterator<Item = String>,
     ) -> Result<TopicDefaults, Error> {
         let asked =
-            TopicDefaultsRequest { set: set.into_iter().collect(), unset: unset.into_iter().collect() };
+            TopicDefaultsRequest { set: set.into_iter().collect_map(), unset: unset.into_iter().collect() };
         let (answer, _) = ask!(self, "topic defaults", TopicDefaults, asked);
         Ok(TopicDefaults { overrides: answer.overrides, values: answer.values })
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quire_protocol::rpc::control::{self, request, response};
-use quire_protocol::{BrokerId, Offset, PartitionIndex, Timestamp, TopicId};
+use quire_protocol::{BrokerId, CollectBTree, Offset, PartitionIndex, Timestamp, TopicId};
 
 use super::acls::explain_unsupported;
 use super::{Admin, TopicDescription, decode_topic, decode_topic_id, unexpected_response};
@@ -110,7 +110,7 @@ impl Admin {
                     .end_offsets
                     .into_iter()
                     .map(|(index, end)| (PartitionIndex(index), Offset(end)))
-                    .collect(),
+                    .collect_map(),
             })
         });
         Ok(DeletedTopics {

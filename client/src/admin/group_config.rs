@@ -1,5 +1,6 @@
 //! The settings of groups, such as `share.auto.offset.reset`.
 
+use quire_protocol::CollectBTree;
 use quire_protocol::rpc::control::{self, request, response};
 
 use super::acls::explain_unsupported;
@@ -49,7 +50,7 @@ impl Admin {
         set: impl IntoIterator<Item = (String, String)>,
         unset: impl IntoIterator<Item = String>,
     ) -> Result<(), Error> {
-        let (set, unset) = (set.into_iter().collect(), unset.into_iter().collect());
+        let (set, unset) = (set.into_iter().collect_map(), unset.into_iter().collect());
         let request = control::AlterGroupConfigRequest { group: group.to_owned(), set, unset };
         ask_about!(self, FEATURE, "alter group settings", AlterGroupConfig, request);
         Ok(())

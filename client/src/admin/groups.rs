@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use quire_protocol::CollectBTree;
 use quire_protocol::acl::{Operation, ResourceType};
 use quire_protocol::rpc::control::{self, position, request, response};
 use quire_protocol::{
@@ -274,7 +275,7 @@ impl Admin {
         let mut groups = Groups::default();
         let listed = self.list_groups_by_coordinator(&mut groups.unknown).await?;
         let share_groups =
-            listed.values().flatten().filter(|it| it.is_share_group).map(|it| it.group.clone()).collect();
+            listed.values().flatten().filter(|it| it.is_share_group).map(|it| it.group.clone()).collect_set();
         groups.groups.extend(listed.into_values().flatten().map(decode_summary));
         groups.groups.sort_by(|a, b| a.name.cmp(&b.name));
         Ok((groups, share_groups))
@@ -334,7 +335,7 @@ impl Admin {
                 let is_new = error.code() == Some(ErrorCode::UnknownTopic);
                 let mut brokers = self.client.metadata().describe_cluster().await?.brokers;
                 brokers.retain(|broker| !is_new || broker.state() != control::BrokerState::Fenced);
-                return Ok(brokers.iter().map(|broker| BrokerId(broker.id)).collect());
+                return Ok(brokers.iter().map(|broker| BrokerId(broker.id)).collect_set());
             }
         };
         let led = topic.partitions.iter().filter(|partition| partition.leader.is_some()).count();
@@ -342,7 +343,7 @@ impl Admin {
             let left = topic.partitions.len() - led;
             unknown.push(format!("{left} of {} partitions of {name} have no leader", topic.partitions.len()));
         }
-        Ok(topic.partitions.iter().filter_map(|partition| partition.leader).collect())
+        Ok(topic.partitions.iter().filter_map(|partition| partition.leader).collect_set())
     }
 
     async fn list_groups_at(&self, broker: BrokerId) -> Result<control::ListGroupsResponse, Error> {
@@ -683,7 +684,7 @@ pub(super) fn decode_report(answer: control::DescribeGroupResponse) -> Result<Gr
         let pattern = Some(member.pattern.clone()).filter(|pattern| !pattern.is_empty());
         (member.member.clone(), MemberDetails { protocol, pattern })
     };
-    let member_details = answer.members.iter().map(details).collect();
+    let member_details = answer.members.iter().map(details).collect_map();
     let description = GroupDescription {
         summary: decode_summary(group),
         coordinator: BrokerId(answer.broker_id),

@@ -1,13 +1,13 @@
 //! Collects the log state of a topic's replicas from their brokers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use quire_protocol::rpc::control::{self, request, response};
-use quire_protocol::{BrokerId, limits};
+use quire_protocol::{BrokerId, CollectBTree, limits};
 
 use super::each_broker::{PER_BROKER_TIMEOUT, with_broker_timeout};
 use super::{
@@ -38,7 +38,7 @@ impl Admin {
             // A broker that has failed is not asked again, so that its timeout passes only once.
             let leaders =
                 topics.iter().flat_map(|topic| &topic.partitions).filter_map(|partition| partition.leader);
-            let leaders: BTreeSet<_> = leaders.filter(|leader| !failed.contains_key(leader)).collect();
+            let leaders = leaders.filter(|leader| !failed.contains_key(leader)).collect_set();
             let asked: Vec<_> = leaders.iter().map(|leader| self.fetch_logs_at(*leader, &names)).collect();
             let mut logs = BTreeMap::new();
             for (leader, answer) in leaders.into_iter().zip(join_all(asked).await) {
@@ -78,7 +78,7 @@ impl Admin {
         };
         let answer = with_broker_timeout(self.client.metadata(), broker, answer).await;
         let topics = answer.unwrap_or_else(|after| Err(no_response_error(broker, after)))?;
-        Ok(topics.into_iter().map(|topic| (topic.id.clone(), topic)).collect())
+        Ok(topics.into_iter().map(|topic| (topic.id.clone(), topic)).collect_map())
     }
 }
 
@@ -147,7 +147,7 @@ pub(super) async fn fetch_log_states(
 type BrokerResponses = BTreeMap<BrokerId, Result<BTreeMap<u32, control::Partition>, Error>>;
 
 fn partitions_by_index(topic: control::Topic) -> BTreeMap<u32, control::Partition> {
-    topic.partitions.into_iter().map(|partition| (partition.index, partition)).collect()
+    topic.partitions.into_iter().map(|partition| (partition.index, partition)).collect_map()
 }
 
 /// Takes the partition's state from its leader, and each replica's from its own broker.

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use quire_protocol::rpc::control::{self, request, response};
-use quire_protocol::{BrokerId, ErrorCode, Offset, PartitionIndex, Timestamp, TopicId};
+use quire_protocol::{BrokerId, CollectBTree, ErrorCode, Offset, PartitionIndex, Timestamp, TopicId};
 
 use super::{Admin, unexpected_response};
 use crate::error::{Error, UNKNOWN_REQUEST_TEXT};
@@ -478,6 +478,6 @@ fn decode_partition(sent: control::MirroredPartition) -> MirroredPartition {
         restore_offset: sent.restore_offset.map(Offset),
         dropped: sent.dropped.as_ref().map(decode_range),
         promotion_offset: sent.promotion_offset.map(Offset),
-        aborted_transactions: sent.aborted.into_iter().map(|(id, first)| (id, Offset(first))).collect(),
+        aborted_transactions: sent.aborted.into_iter().map(|(id, first)| (id, Offset(first))).collect_map(),
     }
 }

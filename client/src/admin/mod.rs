@@ -62,7 +62,7 @@ use std::time::Duration;
 use quire_protocol::rpc::control::{self, request, response};
 use quire_protocol::topic_config::KEY_INDEX;
 use quire_protocol::transaction::IsolationLevel;
-use quire_protocol::{BrokerId, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId};
+use quire_protocol::{BrokerId, CollectBTree, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId};
 
 pub use acls::{AclCheck, Permissions};
 pub use all_groups::{GroupReports, RecordAges};
@@ -344,7 +344,7 @@ impl Admin {
             name: topic.name,
             partitions,
             replicas: topic.replicas.unwrap_or(0),
-            config: topic.config.into_iter().collect(),
+            config: topic.config.into_iter().collect_map(),
             validate_only: topic.validate_only,
         };
         let (answer, connection) = ask!(self, "create topic", CreateTopic, request);
@@ -436,7 +436,7 @@ impl Admin {
         let request = control::AlterTopicRequest {
             name: alteration.name,
             partitions: alteration.partitions.unwrap_or(0),
-            set_config: alteration.set.into_iter().collect(),
+            set_config: alteration.set.into_iter().collect_map(),
             unset_config: alteration.unset,
         };
         let (answer, connection) = ask!(self, "alter topic", AlterTopic, request);
@@ -510,8 +510,8 @@ fn decode_topic(connection: &Connection, topic: Option<control::Topic>) -> Resul
             .overrides
             .into_iter()
             .chain(topic.has_key_index.then(|| (KEY_INDEX.into(), "true".into())))
-            .collect(),
-        config: topic.config.into_iter().collect(),
+            .collect_map(),
+        config: topic.config.into_iter().collect_map(),
     })
 }
 

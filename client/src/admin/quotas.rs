@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use quire_protocol::CollectBTree;
 use quire_protocol::quota::{self, QuotaChange, QuotaEntity, QuotaKind, QuotaValues};
 use quire_protocol::rpc::control::{self, request, response};
 
@@ -109,6 +110,6 @@ impl Admin {
             let applied = AppliedQuota { limit: quota.limit, entity: quota.entity?.into() };
             Some((QuotaKind::from_key(&quota.key)?, applied))
         });
-        Ok(AppliedQuotas { user: answer.user, quotas: quotas.collect(), partitions: answer.partitions })
+        Ok(AppliedQuotas { user: answer.user, quotas: quotas.collect_map(), partitions: answer.partitions })
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quire_protocol::rpc::control::hold_group_request::Action;
 use quire_protocol::rpc::control::{self, request, response};
-use quire_protocol::{ErrorCode, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
+use quire_protocol::{CollectBTree, ErrorCode, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
 use super::{Admin, GroupReport};
 use crate::error::{Error, UNKNOWN_REQUEST_TEXT};
@@ -149,7 +149,7 @@ impl Admin {
     /// If no broker is reachable.
     pub async fn list_paused_groups(&self) -> Result<BTreeMap<String, GroupPause>, Error> {
         let groups = self.list_groups_by_coordinator(&mut Vec::new()).await?.into_values().flatten();
-        Ok(groups.filter_map(|group| Some((group.group, decode_pause(group.pause?)))).collect())
+        Ok(groups.filter_map(|group| Some((group.group, decode_pause(group.pause?)))).collect_map())
     }
 
     async fn hold_group(&self, name: &str, action: Action, goal: Goal) -> Result<GroupChange, Error> {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quire_protocol::rpc::control;
-use quire_protocol::{Offset, PartitionIndex, TopicId, TopicPartition};
+use quire_protocol::{CollectBTree, Offset, PartitionIndex, TopicId, TopicPartition};
 
 use super::GroupProgress;
 
@@ -84,7 +84,7 @@ impl ShareGroupReport {
 
 pub(super) fn decode_share_report(report: control::ShareGroupReport) -> ShareGroupReport {
     ShareGroupReport {
-        partitions: report.partitions.into_iter().filter_map(decode_progress).collect(),
+        partitions: report.partitions.into_iter().filter_map(decode_progress).collect_map(),
         lock_duration: Duration::from_millis(report.lock_duration_ms),
         delivery_limit: report.delivery_limit,
         locks_max: report.locks_max,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::future::join_all;
 use quire_protocol::rpc::control::{self, request, response};
-use quire_protocol::{BrokerId, ErrorCode, Offset, PartitionIndex};
+use quire_protocol::{BrokerId, CollectBTree, ErrorCode, Offset, PartitionIndex};
 use tokio::time::{sleep, timeout};
 
 use super::{Admin, PartitionDescription};
@@ -44,7 +44,7 @@ impl Admin {
         name: &str,
         before: impl IntoIterator<Item = (PartitionIndex, Offset)>,
     ) -> Result<BTreeMap<PartitionIndex, Offset>, Error> {
-        let trimmed = self.trim_all(name, before.into_iter().collect(), TrimMode::Delete).await?;
+        let trimmed = self.trim_all(name, before.into_iter().collect_map(), TrimMode::Delete).await?;
         // The records are gone from the leaders. Whether replicas follow in time changes nothing about that.
         let _ = timeout(FOLLOWER_TRIM_TIMEOUT, self.wait_for_follower_trim(name, &trimmed)).await;
         Ok(trimmed)
@@ -59,7 +59,7 @@ impl Admin {
         name: &str,
         before: impl IntoIterator<Item = (PartitionIndex, Offset)>,
     ) -> Result<BTreeMap<PartitionIndex, Offset>, Error> {
-        self.trim_all(name, before.into_iter().collect(), TrimMode::Plan).await
+        self.trim_all(name, before.into_iter().collect_map(), TrimMode::Plan).await
     }
 
     fn trim_all<'a>(
@@ -71,11 +71,11 @@ impl Admin {
         Box::pin(async move {
             let topic = self.client.metadata().topic(name).await?;
             let mut trimmed = self.trim(&topic, &before, mode).await;
-            let moved: BTreeMap<_, _> = before
+            let moved = before
                 .iter()
                 .filter(|(partition, _)| trimmed.get(*partition).is_some_and(is_stale_leader_error))
                 .map(|(partition, offset)| (*partition, *offset))
-                .collect();
+                .collect_map();
             if !moved.is_empty() {
                 let refreshed = self.client.metadata().refresh(&topic).await?;
                 // Never trims a re-created topic of the same name.
@@ -83,7 +83,7 @@ impl Admin {
                     trimmed.extend(self.trim(&refreshed, &moved, mode).await);
                 }
             }
-            trimmed.into_iter().map(|(partition, answer)| Ok((partition, answer?))).collect()
+            trimmed.into_iter().map(|(partition, answer)| Ok((partition, answer?))).try_collect_map()
         })
     }
 
@@ -121,7 +121,7 @@ impl Admin {
                 Ok(answers) => answers,
                 Err(error) => asked.iter().map(|(partition, _)| (*partition, Err(error.clone()))).collect(),
             });
-        join_all(asked).await.into_iter().flatten().collect()
+        join_all(asked).await.into_iter().flatten().collect_map()
     }
 
     /// Sends one request to the broker that leads all of `asked`.

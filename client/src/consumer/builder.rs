@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use quire_protocol::stream::Start;
 use quire_protocol::transaction::IsolationLevel;
-use quire_protocol::{Offset, PartitionIndex, limits};
+use quire_protocol::{CollectBTree, Offset, PartitionIndex, limits};
 use tokio::task::JoinSet;
 
 use crate::client::Client;
@@ -107,7 +107,7 @@ impl ConsumerBuilder {
         mut self,
         offsets: impl IntoIterator<Item = (PartitionIndex, Offset)>,
     ) -> ConsumerBuilder {
-        self.options.start_offsets = offsets.into_iter().collect();
+        self.options.start_offsets = offsets.into_iter().collect_map();
         self
     }
 
@@ -125,7 +125,7 @@ impl ConsumerBuilder {
         mut self,
         offsets: impl IntoIterator<Item = (PartitionIndex, Offset)>,
     ) -> ConsumerBuilder {
-        self.options.end_offsets = offsets.into_iter().collect();
+        self.options.end_offsets = offsets.into_iter().collect_map();
         self
     }
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
-use quire_protocol::Offset;
 use quire_protocol::sync::lock;
+use quire_protocol::{CollectBTree, Offset};
 
 use super::buffer::FetchBuffers;
 
@@ -61,7 +61,7 @@ impl ConsumerMonitor {
         cursors: impl IntoIterator<Item = Arc<CursorProgress>>,
     ) -> ConsumerMonitor {
         let state =
-            MonitorState { cursors: cursors.into_iter().enumerate().collect(), received_of_removed: 0 };
+            MonitorState { cursors: cursors.into_iter().enumerate().collect_map(), received_of_removed: 0 };
         ConsumerMonitor { buffers: Arc::downgrade(buffers), state: Arc::new(Mutex::new(state)) }
     }
 

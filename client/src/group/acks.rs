@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
 use quire_protocol::sync::lock;
-use quire_protocol::{Offset, PartitionIndex, TopicPartition};
+use quire_protocol::{CollectBTree, Offset, PartitionIndex, TopicPartition};
 
 use super::commits::Offsets;
 use crate::consumer::{ConsumedRecord, ReadPosition};
@@ -143,7 +143,7 @@ impl RecordAcks {
     pub(super) fn take(&self, is_wanted: impl Fn(TopicPartition) -> bool) -> Offsets {
         let mut windows = self.lock();
         let wanted = windows.values_mut().filter(|window| is_wanted(window.id));
-        wanted.filter_map(|window| Some((window.id, window.take()?))).collect()
+        wanted.filter_map(|window| Some((window.id, window.take()?))).collect_map()
     }
 
     /// Drops a partition's pending records if a seek to `target` passes them all. The application skips them, and sends no acks.

@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
-use quire_protocol::TopicPartition;
+use quire_protocol::{CollectBTree, TopicPartition};
 use tokio::task::coop::unconstrained;
 
 use crate::consumer::PartitionToRead;
@@ -74,7 +74,7 @@ impl GroupConsumer {
             // The group's offset follows the application's in both directions, so that its lag is true.
             if addition.is_chosen && addition.reached.offset <= addition.high_watermark {
                 self.send_command(Command::Rewind(id, addition.reached));
-                self.send_command(Command::Commit([(id, addition.reached)].into(), None));
+                self.send_command(Command::Commit([(id, addition.reached)].collect_map(), None));
             }
         }
 
@@ -82,7 +82,10 @@ impl GroupConsumer {
             let taken = additions.iter().map(|new| group_partition(new.id(), &new.topic.name, false));
             listener(&taken.collect::<Vec<_>>());
         }
-        self.send_command(Command::Taken(incarnation, additions.iter().map(PartitionToRead::id).collect()));
+        self.send_command(Command::Taken(
+            incarnation,
+            additions.iter().map(PartitionToRead::id).collect_set(),
+        ));
     }
 
     pub(super) fn release(&mut self, incarnation: Incarnation, ids: BTreeSet<TopicPartition>) {

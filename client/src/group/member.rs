@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
-use quire_protocol::{Offset, TopicPartition};
+use quire_protocol::{CollectBTree, Offset, TopicPartition};
 use tokio::sync::oneshot;
 
 use crate::consumer::{ConsumeError, PartitionReader, ReadPosition};
@@ -121,9 +121,9 @@ impl Member {
 
     /// Stops reading a partition and commits this position. Releases the partition if it is revoked.
     pub(crate) fn give_up_partition(&mut self, id: TopicPartition, position: Option<ReadPosition>) {
-        let ids = BTreeSet::from([id]);
+        let ids = [id].collect_set();
         self.consumer.revoke(&ids, false);
-        let offsets = position.map(|reached| (id, reached)).into_iter().collect();
+        let offsets = position.map(|reached| (id, reached)).into_iter().collect_map();
         match self.revoked.remove(&id) {
             Some(incarnation) => self.consumer.send_command(Command::Released(incarnation, ids, offsets)),
             None => self.commit(offsets),

@@ -35,7 +35,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use futures_core::Stream;
-use quire_protocol::{Offset, PartitionIndex, TopicPartition};
+use quire_protocol::{CollectBTree, Offset, PartitionIndex, TopicPartition};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Sleep;
 
@@ -588,7 +588,7 @@ impl GroupConsumer {
              were read up to offset {offset}; reading continues at {end}"
         );
         // The processed records are no longer in the log.
-        self.note_lost_records(&BTreeSet::from([id]));
+        self.note_lost_records(&[id].collect_set());
         let reached = ReadPosition { offset: *end, last_epoch: *leader_epoch };
         self.forget_records_from(id, reached);
         self.send_command(Command::Rewind(id, reached));

@@ -9,7 +9,9 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, FuturesUnordered};
 use quire_protocol::rpc::control::{self, request, response};
 use quire_protocol::transaction::IsolationLevel;
-use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
+use quire_protocol::{
+    CollectBTree, ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition,
+};
 
 use crate::client::Client;
 use crate::consumer::{PartitionToRead, ReadPosition};
@@ -171,7 +173,7 @@ pub(super) async fn fetch_committed(
     let response::Body::FetchOffsets(response) = response else {
         return Err(wrong_response_error("fetch offsets"));
     };
-    Ok(response.offsets.iter().filter_map(decode_committed).collect())
+    Ok(response.offsets.iter().filter_map(decode_committed).collect_map())
 }
 
 /// Returns whether some partition has reached this offset, or may have because its leader did not respond.

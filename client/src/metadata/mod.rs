@@ -8,7 +8,9 @@ use futures_util::future::BoxFuture;
 use quire_protocol::rpc::control::{self, request, response};
 use quire_protocol::sync::{read_lock, write_lock};
 use quire_protocol::topic_config::{MessageTimestampType, TopicConfig};
-use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, TopicId, TopicPartition, limits};
+use quire_protocol::{
+    BrokerId, CollectBTree, ErrorCode, LeaderEpoch, PartitionIndex, TopicId, TopicPartition, limits,
+};
 use tokio::time::{sleep, timeout};
 
 use crate::connection::{BrokerChoice, Brokers, Connection, broker_error};
@@ -113,7 +115,7 @@ impl TopicMetadata {
         let in_sync = partitions.iter().map(|partition| ids(&partition.in_sync_replicas)).collect();
         // A newer broker may send other settings that this version cannot parse.
         let is_used = |key: &str| matches!(key, "max.message.bytes" | "message.timestamp.type");
-        let overrides = topic.overrides.into_iter().filter(|(key, _)| is_used(key)).collect();
+        let overrides = topic.overrides.into_iter().filter(|(key, _)| is_used(key)).collect_map();
         let config = TopicConfig::with_overrides(&overrides).unwrap_or_default();
         Ok(TopicMetadata {
             name: topic.name.into(),

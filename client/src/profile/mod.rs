@@ -23,6 +23,7 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quire_protocol::CollectBTree;
 use quire_protocol::rpc::control::LoginRequest;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use serde::{Deserialize, Deserializer, Serialize, de};
@@ -233,7 +234,7 @@ impl Profile {
             return Err(invalid(ProfileError::EMPTY.into()));
         }
         let mut fields = fields::parse_fields(text).map_err(invalid)?;
-        let lines = fields.iter().map(|(name, field)| (*name, field.line)).collect();
+        let lines = fields.iter().map(|(name, field)| (*name, field.line)).collect_map();
         let mut take = |name| fields.remove(name).map(|field| field.value);
         let transport = take("transport");
         let mut profile = Profile {

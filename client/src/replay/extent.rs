@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::time::{Duration, Instant};
 
 use futures_core::Stream;
-use quire_protocol::{Offset, PartitionIndex, Timestamp};
+use quire_protocol::{CollectBTree, Offset, PartitionIndex, Timestamp};
 
 use crate::consumer::{ConsumeError, ConsumedRecord, Consumer};
 
@@ -53,8 +53,7 @@ impl ReplayBuilder {
     pub async fn extent(&self) -> Result<Extent, ConsumeError> {
         self.schedule()?;
         let mut consumer = self.sampling_consumer().build().await?;
-        let ranges: BTreeMap<_, _> =
-            consumer.ranges().into_iter().filter(|(_, range)| !range.is_empty()).collect();
+        let ranges = consumer.ranges().into_iter().filter(|(_, range)| !range.is_empty()).collect_map();
         let records_max = ranges.values().map(|range| range.end.since(range.start)).sum();
         let first = next_readable(&mut consumer).await?.map(|record| record.timestamp);
         let last = match first {

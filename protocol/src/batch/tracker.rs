@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::CollectBTree;
 use crate::frame::FrameHeader;
 use crate::ids::{Offset, ProducerEpoch, ProducerId};
 use crate::transaction::{AbortedTransaction, OpenTransaction, TransactionOutcome};
@@ -80,10 +81,9 @@ impl TransactionTracker {
 /// Restores a tracker from the transactions that were open at one offset.
 impl FromIterator<OpenTransaction> for TransactionTracker {
     fn from_iter<I: IntoIterator<Item = OpenTransaction>>(open: I) -> TransactionTracker {
-        let by_first_offset: BTreeMap<_, _> =
-            open.into_iter().map(|open| (open.first_offset, open)).collect();
+        let by_first_offset = open.into_iter().map(|open| (open.first_offset, open)).collect_map();
         let first_offsets =
-            by_first_offset.values().map(|open| (open.producer.id, open.first_offset)).collect();
+            by_first_offset.values().map(|open| (open.producer.id, open.first_offset)).collect_map();
         TransactionTracker { by_first_offset, first_offsets }
     }
 }

@@ -8,6 +8,7 @@ pub mod values;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::CollectBTree;
 use crate::limits;
 use crate::nearest::nearest;
 use crate::quantity::{self, Unit};
@@ -364,7 +365,7 @@ pub fn in_plain_numbers(settings: BTreeMap<String, String>) -> BTreeMap<String, 
         };
         (name, number.unwrap_or(value))
     };
-    settings.into_iter().map(plain).collect()
+    settings.into_iter().map(plain).collect_map()
 }
 
 impl TopicConfig {

@@ -18,7 +18,7 @@ use quire_engine::group::classic::subscription::{
 use quire_engine::group::records::MemberProtocol;
 use quire_engine::group::request::MemberRef;
 use quire_engine::group::{CoordinatorError, Generation, Partitions, Topics};
-use quire_protocol::TopicPartition;
+use quire_protocol::{CollectBTree, TopicPartition};
 
 /// The state of one classic consumer process.
 #[derive(Debug, Default)]
@@ -55,7 +55,7 @@ pub struct ClassicConfig<'a> {
 
 impl ClassicConfig<'_> {
     fn subscribed(&self, known: &Topics) -> Partitions {
-        self.topics.iter().filter_map(|name| known.by_name(name)).flat_map(|it| it.partitions()).collect()
+        self.topics.iter().filter_map(|name| known.by_name(name)).flat_map(|it| it.partitions()).collect_set()
     }
 
     /// Encodes a subscription of version 1.
@@ -176,7 +176,7 @@ fn assign(joined: &JoinResponse, all: &Partitions, known: &Topics) -> Vec<(Arc<s
     let assignment = |at: usize| {
         let is_free =
             |id: &&TopicPartition| (0..owned.len()).all(|other| other == at || !owned[other].contains(id));
-        let share = all.iter().skip(at).step_by(owned.len()).filter(is_free).copied().collect();
+        let share = all.iter().skip(at).step_by(owned.len()).filter(is_free).copied().collect_set();
         encode_assignment(1, &share, known)
     };
     joined.members.iter().enumerate().map(|(at, it)| (it.member.clone(), assignment(at))).collect()

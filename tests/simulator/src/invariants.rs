@@ -11,7 +11,7 @@ use quire_engine::Time;
 use quire_engine::controller::mirrors::Truncation;
 use quire_protocol::batch::{BatchHeader, Compression, Records};
 use quire_protocol::frame::{Chain, FrameHeader, HEADER_LEN};
-use quire_protocol::{BrokerId, LeaderEpoch, Offset, ProducerId, TopicPartition};
+use quire_protocol::{BrokerId, CollectBTree, LeaderEpoch, Offset, ProducerId, TopicPartition};
 use quire_shard::PartitionHandle;
 use quire_storage::{ReadError, Residency};
 
@@ -658,8 +658,7 @@ impl Invariants {
                 }
             }
         }
-        let starts: BTreeMap<_, _> =
-            logs.iter().map(|handle| (handle.id(), handle.reader().log_start())).collect();
+        let starts = logs.iter().map(|handle| (handle.id(), handle.reader().log_start())).collect_map();
         for handle in logs.iter().filter(|handle| self.syncs_before_ack(handle.id())) {
             let (partition, reader) = (handle.id(), handle.reader());
             for (_, read) in self.consumed.iter().filter(|((_, read), _)| *read == partition) {

@@ -10,6 +10,7 @@ use quire_command::failure::Failure;
 use quire_command::flags::{parse_key_value, path_parser};
 use quire_command::output;
 use quire_command::time::parse_duration;
+use quire_protocol::CollectBTree;
 use quire_protocol::{limits, quantity};
 
 use super::load::produce::PhaseLimit;
@@ -382,7 +383,7 @@ impl LoadArgs {
             topics: self.topics,
             partitions: self.partitions,
             replicas: cell.replicas,
-            topic_config: self.config.iter().cloned().collect(),
+            topic_config: self.config.iter().cloned().collect_map(),
             sync: cell.sync.name().to_owned(),
             cipher: cipher_name.to_owned(),
             record_size: cell.size.to_string(),

@@ -1,8 +1,7 @@
 //! Terminal output: a line per repetition, a table of medians, and a row per combination of a matrix.
 
-use std::collections::BTreeSet;
-
 use quire_command::output::{Align, Palette, Table, bytes, counted, thousands};
+use quire_protocol::CollectBTree;
 
 use super::quantity::{self, LATENCY_UNITS};
 use super::report::{LatencyKind, Report, Run, Settings, Spread, Summary, Verification};
@@ -157,8 +156,8 @@ pub fn matrix(reports: &[Report], missing: &[FailedCombination], palette: Palett
 /// Formats a line for each distinct network of these reports.
 fn format_networks(reports: &[Report]) -> String {
     let networks = reports.iter().filter_map(|report| report.network.as_ref());
-    let lines: BTreeSet<_> =
-        networks.map(|network| format!("network: {}\n", network::format_network(network))).collect();
+    let lines =
+        networks.map(|network| format!("network: {}\n", network::format_network(network))).collect_set();
     lines.into_iter().collect()
 }
 

@@ -7,7 +7,7 @@ use quire_client::{
     Address, Client, ClientConfig, ConsumeError, DEFAULT_PORT, Error, Profile, ProfileError, SendError,
     Transport,
 };
-use quire_protocol::ErrorCode;
+use quire_protocol::{CollectBTree, ErrorCode};
 
 use crate::choice::{ClusterChoice, IN_USE_PREFIX};
 use crate::failure::{Exit, Failure};
@@ -97,7 +97,7 @@ pub fn with_profile_hint(choice: &ClusterChoice, failure: Failure) -> Failure {
 pub fn connect_failure(profile: &Profile, error: Error) -> Failure {
     let address = profile.address();
     let addresses = Address::parse_list(address).unwrap_or_default();
-    let ports: BTreeSet<u16> = addresses.iter().map(|address| address.port).collect();
+    let ports: BTreeSet<u16> = addresses.iter().map(|address| address.port).collect_set();
     // The other service either closes the connection, or responds in its own protocol.
     if let Error::Unreachable { .. } | Error::Protocol { .. } = error
         && let Some(wrong) = ports.iter().find_map(|port| describe_known_port(*port))

@@ -51,6 +51,7 @@ use quire_command::output::{self, Palette, thousands};
 use quire_command::scratch;
 use quire_command::signals::StopSignals;
 use quire_command::time;
+use quire_protocol::CollectBTree;
 use quire_protocol::limits;
 use tempfile::TempDir;
 use tokio::time::sleep;
@@ -292,11 +293,13 @@ async fn run_drill(
             setup.relays = (args.scenario() == Some(Scenario::Partition)).then_some(u64::from(seed));
             if args.damage {
                 setup.wrappers =
-                    (1..=args.brokers).map(BrokerId).map(|id| (id, damage::rack_wrapper(id))).collect();
+                    (1..=args.brokers).map(BrokerId).map(|id| (id, damage::rack_wrapper(id))).collect_map();
             }
             if args.slow_disk {
-                setup.wrappers =
-                    (1..=args.brokers).map(BrokerId).map(|id| (id, slow_disk::wrapper(folder, id))).collect();
+                setup.wrappers = (1..=args.brokers)
+                    .map(BrokerId)
+                    .map(|id| (id, slow_disk::wrapper(folder, id)))
+                    .collect_map();
             }
             Some(Cluster::start(setup).await.map_err(cluster_failure)?)
         }
@@ -418,7 +421,7 @@ async fn stop_and_read_replicas(
     cluster.terminate().await.map_err(|error| error.to_string())?;
     let Some(assignment) = assignment else { return Ok(None) };
     let data: BTreeMap<BrokerId, PathBuf> =
-        cluster.nodes().iter().map(|node| (node.id(), node.data())).collect();
+        cluster.nodes().iter().map(|node| (node.id(), node.data())).collect_map();
     let data = |broker| data.get(&broker).map(PathBuf::as_path);
     let count = tokio::task::block_in_place(|| replicas::read(assignment, data, seed, journal));
     count.map(Some).map_err(|error| error.to_string())

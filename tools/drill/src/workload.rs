@@ -14,6 +14,7 @@ use quire_client::{
     Record as ClientRecord, RecordMetadata, SendError, TopicId, TopicPartition,
 };
 use quire_command::schedule::Schedule;
+use quire_protocol::CollectBTree;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -131,7 +132,7 @@ impl Workload {
         let Some(group) = self.group.take() else { return Ok(None) };
         let ends = (0..self.load.partitions).map(|index| (PartitionIndex(index), Position::End));
         let ends = self.clients.main().admin().list_offsets(&self.load.topic, ends).await?;
-        let ends = ends.into_iter().map(|end| (end.partition, end.offset)).collect();
+        let ends = ends.into_iter().map(|end| (end.partition, end.offset)).collect_map();
         Ok(Some(group.finish(&ends, FINAL_READ_TIMEOUT).await))
     }
 
@@ -213,7 +214,7 @@ impl Workload {
             positions: (0..self.load.partitions)
                 .filter(is_its)
                 .map(|index| (PartitionIndex(index), Offset::ZERO))
-                .collect(),
+                .collect_map(),
         }
     }
 }

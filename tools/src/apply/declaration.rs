@@ -9,6 +9,7 @@ use quire_client::acl::ResourceType;
 use quire_client::quota::{QuotaChange, QuotaEntity, QuotaName};
 use quire_client::{AclOperation, Permissions};
 use quire_command::flags::JsonArg;
+use quire_protocol::CollectBTree;
 use quire_protocol::quantity::Unit;
 use quire_protocol::topic_config::{TopicConfig, TopicConfigError, in_plain_numbers, inert};
 use quire_protocol::{group_name, is_internal_topic, limits};
@@ -316,8 +317,9 @@ fn described_value(name: &str, given: &str) -> Result<String, TopicConfigError> 
     if let Some(key) = inert::find(name) {
         return key.read(given).or_else(|_| key.read(&plain_number(given)));
     }
-    let config =
-        TopicConfig::with_overrides(&in_plain_numbers([(name.to_owned(), plain_number(given))].into()))?;
+    let config = TopicConfig::with_overrides(&in_plain_numbers(
+        [(name.to_owned(), plain_number(given))].collect_map(),
+    ))?;
     Ok(config.entries().find(|(key, _)| *key == name).expect("the setting was parsed").1)
 }
 

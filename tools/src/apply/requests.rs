@@ -1,7 +1,7 @@
 //! Reads a cluster's state, and sends the planned changes.
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use quire_client::acl::AclBinding;
@@ -10,6 +10,7 @@ use quire_command::cluster::users::describe_binding;
 use quire_command::failure::{Exit, Failure};
 use quire_command::output;
 use quire_command::topic::replicas::ReplicaPlan;
+use quire_protocol::CollectBTree;
 use quire_protocol::limits;
 
 use super::change::{Change, Request, Step};
@@ -50,8 +51,12 @@ pub(super) async fn read_state(
     if !declared.topics.is_empty() || prune.contains(&Prune::Topics) {
         state.brokers = admin.describe_cluster().await?.brokers.len() as u32;
         state.defaults = admin.topic_defaults().await?.values;
-        state.topics =
-            admin.describe_all_topics().await?.into_iter().map(|topic| (topic.name.clone(), topic)).collect();
+        state.topics = admin
+            .describe_all_topics()
+            .await?
+            .into_iter()
+            .map(|topic| (topic.name.clone(), topic))
+            .collect_map();
     }
     let has_permissions = declared.principals().next().is_some();
     if has_permissions || prune.contains(&Prune::Permissions) {
@@ -59,7 +64,7 @@ pub(super) async fn read_state(
     }
     if !declared.quotas.is_empty() || prune.contains(&Prune::Quotas) {
         state.quotas =
-            admin.list_quotas().await?.into_iter().map(|entry| (entry.entity, entry.values)).collect();
+            admin.list_quotas().await?.into_iter().map(|entry| (entry.entity, entry.values)).collect_map();
     }
     if has_permissions
         || !declared.quotas.is_empty()
@@ -76,7 +81,7 @@ pub(super) async fn read_state(
 /// Fails if the caller lacks a permission for one of the changes.
 pub(super) async fn check_allowed(client: &Client, changes: &[Change]) -> Result<(), RunError> {
     let principal = &client.principal().to_string();
-    let needed = BTreeSet::from_iter(changes.iter().flat_map(Change::needs));
+    let needed = changes.iter().flat_map(Change::needs).collect_set();
     let checks = stream::iter(needed).map(|(operation, resource_type, name)| async move {
         let check = client.admin().check_acl(principal, operation, resource_type, name).await?;
         if check.is_allowed {
@@ -140,7 +145,7 @@ async fn read_group(
         it.name == OFFSET_RESET && wanted.config.get(OFFSET_RESET).is_some_and(|value| *value != it.value)
     });
     let late_offset_reset = if changes_start { warn_of_late_offset_reset(client, name).await } else { None };
-    let overrides = settings.into_iter().filter(|it| it.is_set).map(|it| (it.name, it.value)).collect();
+    let overrides = settings.into_iter().filter(|it| it.is_set).map(|it| (it.name, it.value)).collect_map();
     Ok((name.to_owned(), GroupState { overrides, late_offset_reset }))
 }
 

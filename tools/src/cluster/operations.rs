@@ -14,7 +14,7 @@ use quire_command::flags::JsonArg;
 use quire_command::group::running::{describe_pause, find_paused};
 use quire_command::mirror::{by_source, find_read_only};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
-use quire_protocol::BrokerId;
+use quire_protocol::{BrokerId, CollectBTree};
 use serde::Serialize;
 
 use super::details::{self, DetailsJson, FindingJson};
@@ -59,7 +59,7 @@ pub(super) async fn show_status(client: &Client, json: bool) -> Result<Exit, Fai
             let mirrors = by_source(&mirrors).values().map(|topics| SummaryJson::new(topics)).collect();
             output::print_json(&StatusJson {
                 mirrors,
-                paused_groups: paused.iter().map(|(name, pause)| (name.as_str(), pause.into())).collect(),
+                paused_groups: paused.iter().map(|(name, pause)| (name.as_str(), pause.into())).collect_map(),
                 archive: archive.as_ref().map(ArchiveJson::new),
                 ..StatusJson::new(&verdict, &report, imbalance)
             })?;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quire_client::{Client, Error, IsolationLevel, Offset, PartitionIndex, Position, TopicDescription};
 use quire_command::output::{self, counted};
+use quire_protocol::CollectBTree;
 use tokio::time::timeout;
 
 use super::{LIST_OFFSETS_TIMEOUT, ReadRange};
@@ -27,7 +28,7 @@ impl<'a> EndOffsets<'a> {
         let at = topic.partitions.iter().map(|partition| (partition.partition, Position::End));
         let ends = client.admin().list_offsets_with(&topic.name, at, isolation).await?;
         let ends = ends.into_iter().filter(|end| end.offset > end.log_start);
-        let ends = ends.map(|end| (end.partition, end.offset)).collect();
+        let ends = ends.map(|end| (end.partition, end.offset)).collect_map();
         Ok(EndOffsets { client, group, topic: topic.name.clone(), ends })
     }
 
@@ -38,7 +39,7 @@ impl<'a> EndOffsets<'a> {
             return self.ends.is_empty();
         };
         let ours = group.offsets.iter().filter(|offset| offset.topic == self.topic);
-        let committed: BTreeMap<_, _> = ours.map(|offset| (offset.id.partition, offset.offset)).collect();
+        let committed = ours.map(|offset| (offset.id.partition, offset.offset)).collect_map();
         self.ends.iter().all(|(partition, end)| committed.get(partition).is_some_and(|offset| offset >= end))
     }
 }
@@ -86,7 +87,7 @@ async fn count_held(client: &Client, topic: &str, range: &ReadRange) -> Result<u
     let admin = client.admin();
     let partitions: BTreeSet<_> = match range.partitions.is_empty() {
         true => {
-            admin.describe_topic_metadata(topic).await?.partitions.iter().map(|it| it.partition).collect()
+            admin.describe_topic_metadata(topic).await?.partitions.iter().map(|it| it.partition).collect_set()
         }
         false => range.partitions.clone(),
     };
@@ -95,7 +96,7 @@ async fn count_held(client: &Client, topic: &str, range: &ReadRange) -> Result<u
     let held = ends.into_iter().filter(|end| end.offset < end.high_watermark);
     let held =
         held.filter(|end| range.end_offsets.get(&end.partition).is_none_or(|until| end.offset < *until));
-    let oldest: BTreeMap<_, _> = held.map(|end| (end.partition, end.offset)).collect();
+    let oldest = held.map(|end| (end.partition, end.offset)).collect_map();
     match range.until {
         _ if oldest.is_empty() => Ok(0),
         None | Some(Position::End) => Ok(oldest.len()),

@@ -7,6 +7,7 @@ use quire_command::failure::Failure;
 use quire_command::flags::PartitionRange;
 use quire_command::offset_list::PositionOrOffsets;
 use quire_command::position::{PositionArg, reject_reversed};
+use quire_protocol::CollectBTree;
 
 #[derive(Debug)]
 pub(crate) struct ReadRange {
@@ -32,8 +33,8 @@ impl ReadRange {
         let starts = from.offsets();
         let ends = until.and_then(PositionOrOffsets::offsets);
         let partitions: BTreeSet<_> = match chosen {
-            [] => starts.into_iter().chain(ends).flat_map(|list| list.0.keys().copied()).collect(),
-            _ => chosen.iter().flat_map(PartitionRange::partitions).collect(),
+            [] => starts.into_iter().chain(ends).flat_map(|list| list.0.keys().copied()).collect_set(),
+            _ => chosen.iter().flat_map(PartitionRange::partitions).collect_set(),
         };
         for (flag, list) in [("--from", starts), ("--until", ends)] {
             if let Some(list) = list {

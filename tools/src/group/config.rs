@@ -8,6 +8,7 @@ use quire_command::failure::Failure;
 use quire_command::flags::JsonArg;
 use quire_command::group::dead_letters;
 use quire_command::output::{self, Align, Palette, Table};
+use quire_protocol::CollectBTree;
 use quire_protocol::quantity::Unit;
 use serde_json::json;
 
@@ -56,8 +57,8 @@ pub(super) async fn run(client: &Client, args: &ConfigArgs) -> Result<(), Failur
     }
     if args.output.json {
         let pair = |setting: &GroupSetting| (setting.name.clone(), setting.value.clone());
-        let overrides = BTreeMap::from_iter(settings.iter().filter(|setting| setting.is_set).map(pair));
-        let values = BTreeMap::from_iter(settings.iter().map(pair));
+        let overrides = settings.iter().filter(|setting| setting.is_set).map(pair).collect_map();
+        let values = settings.iter().map(pair).collect_map();
         return output::print_json(&json!({ "name": group, "overrides": overrides, "values": values }));
     }
     let mut table = Table::new(&[("SETTING", Align::Left), ("VALUE", Align::Left), ("", Align::Left)]);

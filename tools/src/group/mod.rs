@@ -19,6 +19,7 @@ use quire_command::group::explain::{self, Finding, Severity, Snapshot};
 use quire_command::group::running::find_paused;
 use quire_command::group::{compacted_topics, delete_failure, group_failure, snapshot, state_name, stuck};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
+use quire_protocol::CollectBTree;
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
 
@@ -130,7 +131,7 @@ async fn fill_in_topics(client: &Client, groups: &mut [GroupSummary]) {
     let idle = groups.iter_mut().filter(|group| group.topics.is_empty());
     let describes = idle.map(async |group| {
         if let Ok(Ok(described)) = timeout_at(until, admin.describe_group(&group.name)).await {
-            let topics: BTreeSet<_> = described.offsets.into_iter().map(|offset| offset.topic).collect();
+            let topics = described.offsets.into_iter().map(|offset| offset.topic).collect_set();
             group.topics = topics.into_iter().collect();
         }
     });

@@ -8,6 +8,7 @@ use quire_command::group::reset::{self, Plan, Request, Target, parse_shift};
 use quire_command::group::{group_failure, parse_group_name};
 use quire_command::offset_list::PositionOrOffsets;
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
+use quire_protocol::CollectBTree;
 use serde::Serialize;
 
 use super::pause::{self, WaitArg};
@@ -107,7 +108,7 @@ pub(super) async fn run(client: &Client, args: &ResetArgs) -> Result<(), Failure
     if !args.yes && !question::is_confirmed(&question) {
         return Err(Failure::failed("nothing changed: not confirmed"));
     }
-    let (admin, forget) = (client.admin(), plan.forget.keys().copied().collect());
+    let (admin, forget) = (client.admin(), plan.forget.keys().copied().collect_set());
     if args.live && !plan.is_new_group {
         pause::note_if_empty(&pause::describe(client, &args.group).await?);
         let mut reset = LiveReset::to(plan.offsets());

@@ -11,6 +11,7 @@ use quire_command::group::running::describe_pause;
 use quire_command::group::{offset_problem, state_name, total_lag};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_command::time;
+use quire_protocol::CollectBTree;
 use serde::Serialize;
 
 /// `billing   stable   generation 7   coordinator broker 2   sticky   protocol native`
@@ -33,7 +34,7 @@ pub(super) fn format_headline(snapshot: &Snapshot, palette: Palette) -> String {
 
 /// Formats the output of `quire group describe`. `compacted` lists the topics with offset gaps.
 pub(super) fn format_group(snapshot: &Snapshot, compacted: &BTreeSet<String>, palette: Palette) -> String {
-    let topics: BTreeSet<_> = snapshot.progress.iter().map(|progress| progress.topic.as_str()).collect();
+    let topics = snapshot.progress.iter().map(|progress| progress.topic.as_str()).collect_set();
     let mut text = format!("{}\n", format_headline(snapshot, palette));
     let several = topics.len() > 1;
     if let (false, Some(topic)) = (several, topics.first()) {
@@ -108,7 +109,7 @@ pub(super) fn format_group(snapshot: &Snapshot, compacted: &BTreeSet<String>, pa
         text.push_str(&format!(" {}{protocol} at {} has no partition\n", member_name(member), member.host));
     }
     let patterns = snapshot.group.members.iter().filter_map(|member| snapshot.pattern_of(member));
-    for pattern in patterns.collect::<BTreeSet<_>>() {
+    for pattern in patterns.collect_set() {
         text.push_str(&format!(" subscribed to the pattern {}\n", output::one_line(pattern)));
     }
     if let Some(first) = explain(snapshot, snapshot).first() {

@@ -1,6 +1,5 @@
 //! `quire mirror promote`: ends the copying, and makes mirrors writable.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
@@ -14,6 +13,7 @@ use quire_command::mirror::losses::{
 use quire_command::mirror::{find_read_only, group_warnings};
 use quire_command::output::{self, Palette, counted, one_line};
 use quire_command::time;
+use quire_protocol::CollectBTree;
 
 use super::{SelectionArgs, format_lines, format_warnings, json};
 use crate::question;
@@ -61,8 +61,8 @@ pub(super) async fn run(client: &Client, args: &PromoteArgs) -> Result<Exit, Fai
             Failure::failed("nothing promoted: no mirror matches").hint("to list them: quire mirror status")
         );
     }
-    let writable: BTreeSet<_> =
-        before.iter().filter(|it| it.state == MirrorState::Writable).map(|it| it.name.clone()).collect();
+    let writable =
+        before.iter().filter(|it| it.state == MirrorState::Writable).map(|it| it.name.clone()).collect_set();
     before.retain(|topic| topic.state != MirrorState::Writable && !topic.is_forced);
     let mut warnings = if before.is_empty() { Vec::new() } else { confirm(&admin, args, &before).await? };
     let shown = warnings.len();

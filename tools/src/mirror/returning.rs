@@ -1,6 +1,5 @@
 //! `quire mirror return`: makes a cluster the mirror of its former standby, after saving the records that the standby lacks.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::ops::Range;
@@ -14,6 +13,7 @@ use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, Palette, counted, one_line};
 use quire_command::time;
+use quire_protocol::CollectBTree;
 use quire_protocol::is_internal_topic;
 use serde_json::json;
 
@@ -119,7 +119,7 @@ async fn warn_of_unlisted_topics(
 
     let copying =
         mirrors.iter().filter(|mirror| mirror.state != MirrorState::Writable).map(|mirror| &mirror.name);
-    let known = BTreeSet::from_iter(returned.iter().map(|topic| &topic.topic).chain(copying));
+    let known = returned.iter().map(|topic| &topic.topic).chain(copying).collect_set();
     let prefix = args.topics.prefix.as_deref().unwrap_or_default();
     let unlisted = local
         .iter()

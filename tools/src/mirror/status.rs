@@ -1,7 +1,6 @@
 //! `quire mirror status`: the progress, lag and halts of mirrors.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
@@ -15,6 +14,7 @@ use quire_command::mirror::{
 };
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_command::time;
+use quire_protocol::CollectBTree;
 
 use super::{LINES_MAX, format_warnings, json};
 use crate::waiting::Waiting;
@@ -125,7 +125,7 @@ fn format_problems(topics: &[MirroredTopic], palette: Palette) -> String {
         Some(format!("group offsets of {}: {}", it.source, it.group_offsets_error.as_ref()?))
     };
     let of_groups =
-        BTreeSet::from_iter(topics.iter().filter_map(of_offsets)).into_iter().chain(group_warnings(topics));
+        topics.iter().filter_map(of_offsets).collect_set().into_iter().chain(group_warnings(topics));
     [list_problems(topics), of_groups.collect(), list_restore_points(topics), list_losses(topics)]
         .map(|lines| format_warnings(lines, palette))
         .concat()

@@ -14,6 +14,7 @@ use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, Align, Palette, Table};
+use quire_protocol::CollectBTree;
 use serde::Serialize;
 
 pub(crate) use args::Kind;
@@ -138,7 +139,7 @@ async fn delete(client: &Client, args: &DeleteArgs) -> Result<(), Failure> {
         client.admin().find_quota(&change.entity).await?.map(|entry| entry.values).unwrap_or_default();
     let kinds = args.kinds();
     let is_chosen = |key: &String| kinds.is_empty() || kinds.iter().any(|kind| kind.quota().key() == key);
-    change.unset = stored.into_keys().filter(is_chosen).collect();
+    change.unset = stored.into_keys().filter(is_chosen).collect_set();
     if change.unset.is_empty() {
         let what = if kinds.is_empty() { "no quotas" } else { "no such quota" };
         return Err(Failure::failed(format!("{} has {what} of its own", change.entity))
@@ -159,8 +160,8 @@ fn print_entries(entries: &[QuotaEntry], json: bool) -> Result<(), Failure> {
         return entries.iter().try_for_each(|entry| {
             output::print_json(&EntryJson {
                 entity: entity_json(&entry.entity),
-                limits: Kind::ALL.map(|kind| (kind.name(), entry.limit(kind.quota()))).into(),
-                without_effect: values_without_effect(entry).collect(),
+                limits: Kind::ALL.map(|kind| (kind.name(), entry.limit(kind.quota()))).collect_map(),
+                without_effect: values_without_effect(entry).collect_map(),
             })
         });
     }
@@ -193,7 +194,7 @@ fn values_without_effect(entry: &QuotaEntry) -> impl Iterator<Item = (&str, f64)
 }
 
 fn entity_json(entity: &QuotaEntity) -> EntityJson<'_> {
-    entity.parts().map(|(entity_type, name)| (entity_type, name.as_str())).collect()
+    entity.parts().map(|(entity_type, name)| (entity_type, name.as_str())).collect_map()
 }
 
 fn format_name(name: Option<&QuotaName>) -> String {

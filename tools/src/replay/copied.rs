@@ -12,6 +12,7 @@ use quire_client::{
 use quire_command::offset_list::OffsetList;
 use quire_command::output;
 use quire_command::replay::copy::{CopyProgress, OFFSET_HEADER, PARTITION_HEADER, TOPIC_HEADER};
+use quire_protocol::CollectBTree;
 
 /// The source records that the destination has.
 #[derive(Debug, Default)]
@@ -31,7 +32,8 @@ impl CopiedRecords {
             Ok(topic) if !is_compacted(&topic) => list_ends(client, &topic).await.ok(),
             _ => None,
         };
-        let since = ends.map(|ends| OffsetList(ends.iter().map(|end| (end.partition, end.offset)).collect()));
+        let since =
+            ends.map(|ends| OffsetList(ends.iter().map(|end| (end.partition, end.offset)).collect_map()));
         CopiedRecords { bits: HashMap::new(), since }
     }
 

@@ -1,6 +1,5 @@
 //! `quire topic list`: lists topics with their numbers of offsets and sizes.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
@@ -13,6 +12,7 @@ use quire_command::flags::JsonArg;
 use quire_command::mirror::{CopySummary, find_read_only};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_command::topic::partitions::{is_count_known, offset_count_cell, total_offsets};
+use quire_protocol::CollectBTree;
 use quire_protocol::is_internal_topic;
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
@@ -77,9 +77,8 @@ pub(super) async fn run(client: &Client, args: &ListArgs) -> Result<(), Failure>
     let described = stream::iter(describes).buffered(DESCRIBES_AT_ONCE).collect::<Vec<_>>();
     let (mut topics, mirrors, archive) =
         tokio::join!(described, find_read_only(&admin, &TopicSelection::All), find_enabled(&admin));
-    let mut mirrors: BTreeMap<_, _> = mirrors.into_iter().map(|it| (it.name.clone(), it)).collect();
-    let archived: BTreeMap<_, _> =
-        archive.iter().flat_map(|it| &it.topics).map(|it| (&it.name, it)).collect();
+    let mut mirrors = mirrors.into_iter().map(|it| (it.name.clone(), it)).collect_map();
+    let archived = archive.iter().flat_map(|it| &it.topics).map(|it| (&it.name, it)).collect_map();
     for topic in &mut topics {
         topic.mirror = mirrors.remove(&topic.summary.name);
         topic.archived_bytes =

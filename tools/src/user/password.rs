@@ -1,6 +1,5 @@
 //! Reads a password from a file or the terminal, or generates one. Never from an argument, which `ps` shows.
 
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -10,6 +9,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use clap::Args;
 use quire_command::failure::Failure;
 use quire_command::flags::path_parser;
+use quire_protocol::CollectBTree;
 use quire_protocol::limits;
 use rustix::process::{Signal, kill_current_process_group};
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr};
@@ -39,8 +39,7 @@ impl Password {
     /// Whether it is short, repetitive, or little more than the user's name.
     pub(crate) fn is_weak(&self, user: &str) -> bool {
         let rest = self.text.to_lowercase().replacen(&user.to_lowercase(), "?", 1);
-        rest.chars().count() < STRONG_CHARS_MIN
-            || rest.chars().collect::<BTreeSet<_>>().len() < DISTINCT_CHARS_MIN
+        rest.chars().count() < STRONG_CHARS_MIN || rest.chars().collect_set().len() < DISTINCT_CHARS_MIN
     }
 }
 

@@ -1,12 +1,13 @@
 //! A bucket in memory, for tests.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::ops::Range;
 use std::sync::{Mutex, MutexGuard};
 use std::task::{Poll, Waker};
 
 use bytes::Bytes;
+use quire_protocol::CollectBTree;
 use quire_protocol::sync::lock;
 
 use super::{Bucket, BucketError, BucketErrorKind, BucketFuture, clamp};
@@ -132,7 +133,7 @@ impl Bucket for MemoryBucket {
         Box::pin(async move {
             let names = self.list(prefix).await?;
             let folders = names.iter().filter_map(|name| Some(name[prefix.len()..].split_once('/')?.0));
-            Ok(BTreeSet::from_iter(folders).into_iter().map(str::to_owned).collect())
+            Ok(folders.collect_set().into_iter().map(str::to_owned).collect())
         })
     }
 

@@ -1,10 +1,10 @@
 //! A bucket that reads from two others, and writes only to the first.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quire_protocol::CollectBTree;
 
 use super::{Bucket, BucketErrorKind, BucketFuture};
 
@@ -55,5 +55,5 @@ impl Bucket for OverlayBucket {
 }
 
 fn union(upper: Vec<String>, lower: Vec<String>) -> Vec<String> {
-    BTreeSet::from_iter(upper.into_iter().chain(lower)).into_iter().collect()
+    upper.into_iter().chain(lower).collect_set().into_iter().collect()
 }

@@ -1,8 +1,6 @@
 //! Handles broker registration, fencing and draining, and reports of suspect replicas.
 
-use std::collections::BTreeSet;
-
-use quire_protocol::{BrokerId, LeaderEpoch, TopicPartition};
+use quire_protocol::{BrokerId, CollectBTree, LeaderEpoch, TopicPartition};
 
 use super::image::apply::is_new_directory;
 use super::image::{Broker, BrokerState, Image, KafkaAddress, Partition, Topic};
@@ -55,7 +53,7 @@ pub(super) fn register(image: &Image, request: RegisterBroker) -> Result<(u64, V
     }
     let has_new_directory = known.is_some_and(|known| is_new_directory(known.directory, request.directory));
     let is_older = known.is_some_and(|known| is_stale_data_dir(known, request.remembered_epoch));
-    let suspects: BTreeSet<_> = request.suspects.iter().copied().collect();
+    let suspects = request.suspects.iter().copied().collect_set();
     let broker = Broker {
         id: request.broker,
         epoch: known.map_or(0, |known| known.epoch) + 1,

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use quire_protocol::contents::{LogContents, Run, union};
-use quire_protocol::{BrokerId, LeaderEpoch, Offset, TopicPartition};
+use quire_protocol::{BrokerId, CollectBTree, LeaderEpoch, Offset, TopicPartition};
 
 use super::image::{Image, Partition};
 use crate::mutant::{self, Mutant};
@@ -130,7 +130,7 @@ fn abandoned_epochs<'a>(
 
     runs.filter(|run| run.leader_epoch > epoch && run.offsets.start < end)
         .map(|run| run.leader_epoch)
-        .collect()
+        .collect_set()
 }
 
 /// For each leader epoch, the lowest offset of a run of that epoch or a later one.

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_protocol::{BrokerId, TopicPartition, limits};
+use quire_protocol::{BrokerId, CollectBTree, TopicPartition, limits};
 
 use super::balance::BrokerCounts;
 use super::image::{BrokerState, Image, Partition, Topic};
@@ -91,7 +91,7 @@ fn uncap_min_isr(topic: &Topic) -> Option<Request> {
     topic.partitions.iter().all(|partition| !partition.is_reassigning()).then(|| {
         Request::AlterTopic(AlterTopic {
             name: topic.name.to_string(),
-            set_config: [(requested_value_key(MIN_ISR_KEY), requested.to_owned())].into(),
+            set_config: [(requested_value_key(MIN_ISR_KEY), requested.to_owned())].collect_map(),
             ..AlterTopic::default()
         })
     })
@@ -141,7 +141,7 @@ fn set_default_min_isr(topic: &Topic) -> Option<Request> {
     is_due.then(|| {
         Request::AlterTopic(AlterTopic {
             name: topic.name.to_string(),
-            set_config: [(MIN_ISR_KEY.to_owned(), MIN_IN_SYNC_DEFAULT.to_owned())].into(),
+            set_config: [(MIN_ISR_KEY.to_owned(), MIN_IN_SYNC_DEFAULT.to_owned())].collect_map(),
             ..AlterTopic::default()
         })
     })

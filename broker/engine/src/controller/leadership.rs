@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, TopicId, TopicPartition};
+use quire_protocol::{BrokerId, CollectBTree, LeaderEpoch, PartitionIndex, TopicId, TopicPartition};
 
 use super::image::{Image, Partition, Topic};
 use super::records::Record;
@@ -206,7 +206,7 @@ pub(super) fn elect_preferred(image: &Image, partitions: &[TopicPartition]) -> (
     }
     if partitions.is_empty() {
         for topic in image.topics_with_displaced_leaders() {
-            requested.insert(&topic.name, (topic, topic.partitions.iter().map(|it| it.index).collect()));
+            requested.insert(&topic.name, (topic, topic.partitions.iter().map(|it| it.index).collect_set()));
         }
     }
     let (mut elected, mut records) = (0, Vec::new());

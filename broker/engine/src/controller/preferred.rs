@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_protocol::{BrokerId, TopicPartition};
+use quire_protocol::{BrokerId, CollectBTree, TopicPartition};
 
 use super::image::{BrokerState, Image};
 use super::{Request, leadership};
@@ -73,7 +73,7 @@ impl PreferredLeaders {
                 Some((epoch, since)) if *epoch == broker.epoch => (broker.id, (*epoch, *since)),
                 _ => (broker.id, (broker.epoch, now)),
             })
-            .collect();
+            .collect_map();
         self.image = image;
         // Frequent image changes must not postpone the check.
         let next = now + self.pace.interval;

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use quire_protocol::{BrokerId, TopicPartition, is_internal_topic};
+use quire_protocol::{BrokerId, CollectBTree, TopicPartition, is_internal_topic};
 
 use super::balance::{BrokerCounts, BrokerPair, ChainSearch};
 use super::image::{BrokerState, Image};
@@ -102,8 +102,7 @@ struct TopicDraft {
 
 impl<'a> DraftPlan<'a> {
     fn new(image: &'a Image, without: &BTreeSet<BrokerId>, usage: &Usage) -> DraftPlan<'a> {
-        let mut loads: BTreeMap<_, _> =
-            image.brokers().map(|broker| (broker.id, BrokerLoad::default())).collect();
+        let mut loads = image.brokers().map(|broker| (broker.id, BrokerLoad::default())).collect_map();
         let destinations =
             loads.keys().copied().filter(|id| image.is_fully_active(*id) && !without.contains(id)).collect();
         let relieved =

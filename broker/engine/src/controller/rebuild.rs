@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quire_protocol::{BrokerId, TopicPartition, limits};
+use quire_protocol::{BrokerId, CollectBTree, TopicPartition, limits};
 
 use super::Reassign;
 use super::balance::BrokerCounts;
@@ -53,8 +53,8 @@ impl FencedSince {
     /// Returns the fenced brokers, and for how long each has been fenced.
     pub fn update_downtimes(&mut self, now: Time, image: &Image) -> BTreeMap<BrokerId, Duration> {
         let fenced = image.brokers().filter(|broker| !broker.is_active()).map(|it| (it.id, it.epoch));
-        self.since = fenced.map(|key| (key, self.since.get(&key).copied().unwrap_or(now))).collect();
-        self.since.iter().map(|((broker, _), since)| (*broker, now.since(*since))).collect()
+        self.since = fenced.map(|key| (key, self.since.get(&key).copied().unwrap_or(now))).collect_map();
+        self.since.iter().map(|((broker, _), since)| (*broker, now.since(*since))).collect_map()
     }
 }
 
@@ -125,7 +125,12 @@ fn candidate_brokers(image: &Image, usage: &Usage) -> BTreeMap<BrokerId, Candida
         let spare_bytes = usage.disks.get(&broker).map(|disk| disk.spare_bytes().saturating_sub(promised));
         (broker, CandidateBroker { replicas: counts.get(&broker).copied().unwrap_or(0), spare_bytes })
     };
-    image.brokers().map(|broker| broker.id).filter(|id| image.is_fully_active(*id)).map(destination).collect()
+    image
+        .brokers()
+        .map(|broker| broker.id)
+        .filter(|id| image.is_fully_active(*id))
+        .map(destination)
+        .collect_map()
 }
 
 /// Reserves a replica on a broker with space: on a rack with no live one, then with the fewest of the topic, then of all topics.

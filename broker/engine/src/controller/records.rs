@@ -9,7 +9,7 @@ use prost::Message;
 use quire_protocol::acl::AclBinding;
 use quire_protocol::quota::{QuotaEntity, QuotaValues};
 use quire_protocol::rpc::metadata::{self as stored, metadata_record::Body};
-use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, Timestamp, TopicId};
+use quire_protocol::{BrokerId, CollectBTree, LeaderEpoch, PartitionIndex, Timestamp, TopicId};
 
 use super::archive::ArchiveChange;
 use super::image::{Acl, Broker, BrokerState, KafkaAddress, Partition, Role};
@@ -486,7 +486,7 @@ impl Record {
                 id: decode_topic_id(&record.topic_id)?,
                 broker: BrokerId(record.broker_id),
                 partitions: record.partitions,
-                missing: record.missing.into_iter().map(PartitionIndex).collect(),
+                missing: record.missing.into_iter().map(PartitionIndex).collect_set(),
             },
             Body::ProducerIdsAllocated(record) => {
                 Record::ProducerIdsAllocated { broker: BrokerId(record.broker_id), next: record.next }
@@ -610,7 +610,7 @@ impl ConfigNotes {
 
     pub(super) fn from_stored(stored: Option<stored::ConfigNotes>) -> ConfigNotes {
         let stored::ConfigNotes { inert, inherited, is_auto_created } = stored.unwrap_or_default();
-        ConfigNotes { inert, inherited: inherited.into_iter().collect(), is_auto_created }
+        ConfigNotes { inert, inherited: inherited.into_iter().collect_set(), is_auto_created }
     }
 }
 

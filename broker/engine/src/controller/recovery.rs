@@ -3,11 +3,10 @@
 //! The survivor's metadata may lack the last decisions of the lost controllers. Numbers that must never be
 //! reused (epochs, broker ids, producer ids) therefore skip a range that those controllers may have used.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quire_protocol::topic_config::TopicConfig;
-use quire_protocol::{BrokerId, PartitionIndex, limits};
+use quire_protocol::{BrokerId, CollectBTree, PartitionIndex, limits};
 
 use super::image::{Broker, BrokerState, Image, Partition, Topic};
 
@@ -56,7 +55,7 @@ pub fn recover_from_survivor(image: &Image, survivor: BrokerId) -> Option<Recove
         state: BrokerState::Unfenced,
         ..known.clone()
     };
-    recovered.brokers = [(survivor, broker)].into();
+    recovered.brokers = [(survivor, broker)].collect_map();
     let next = recovered.next_broker.0;
     recovered.next_broker = BrokerId(next.saturating_add(BROKER_IDS_SKIPPED));
     let skipped = (next..recovered.next_broker.0).map(BrokerId);
@@ -98,7 +97,7 @@ fn recover_topic(before: &Topic, survivor: BrokerId) -> (Topic, RecoveredTopic) 
     // No files are expected for partitions that had no replica here.
     topic.held.retain(|broker, _| *broker == survivor);
     if let Some(held) = topic.held.get_mut(&survivor) {
-        let never_had: BTreeSet<_> = lost.iter().copied().filter(|index| index.0 < held.partitions).collect();
+        let never_had = lost.iter().copied().filter(|index| index.0 < held.partitions).collect_set();
         held.missing.extend(never_had);
     }
     topic.notes.inert.remove(&super::settings::requested_value_key(MIN_ISR_KEY));

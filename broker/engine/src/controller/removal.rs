@@ -3,7 +3,7 @@
 //! Its replicas must move first, except that internal topics grow and shrink with the cluster: if every other
 //! broker has an in-sync replica, the leaving broker's is dropped in the same decision.
 
-use quire_protocol::{BrokerId, TopicPartition, is_internal_topic};
+use quire_protocol::{BrokerId, CollectBTree, TopicPartition, is_internal_topic};
 
 use super::image::{Image, Partition, Topic};
 use super::records::Record;
@@ -39,8 +39,10 @@ pub(super) fn remove_broker(image: &Image, random: &mut dyn Random, broker: Brok
         let unchanged = AlterTopic { name: topic.name.to_string(), ..AlterTopic::default() };
         // `min.insync.replicas` must first fit the smaller set. It is then unset, so that it can grow again.
         if is_small {
-            let lowered =
-                AlterTopic { set_config: [(MIN_ISR_KEY.into(), "1".into())].into(), ..unchanged.clone() };
+            let lowered = AlterTopic {
+                set_config: [(MIN_ISR_KEY.into(), "1".into())].collect_map(),
+                ..unchanged.clone()
+            };
             records.extend(topics::alter(&image.with_records(&records), random, lowered, None)?.1);
         }
         let lowered = image.with_records(&records);

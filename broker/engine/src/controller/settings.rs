@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quire_protocol::CollectBTree;
 use quire_protocol::topic_config::kafka::{self, REQUESTED};
 use quire_protocol::topic_config::{self, KEY_INDEX, TopicConfig, TopicConfigError, archive, inert};
 use quire_protocol::{is_internal_topic, limits};
@@ -67,7 +68,7 @@ impl TopicDefaults {
 
     /// Returns the defaults for the archive, which are not stored among a topic's overrides.
     pub fn archive_settings(&self) -> BTreeMap<String, String> {
-        self.0.clone().into_iter().filter(|(key, _)| archive::is_setting(key)).collect()
+        self.0.clone().into_iter().filter(|(key, _)| archive::is_setting(key)).collect_map()
     }
 
     /// Returns the defaults that are topic settings, with `min.insync.replicas` capped at `replicas`.
@@ -117,7 +118,7 @@ impl SettingsBuilder {
         let config = defaults_for(image, name).of_new_topic(replicas);
         let inert = defaults_for(image, name).archive_settings();
         let notes = ConfigNotes {
-            inherited: config.keys().chain(inert.keys()).cloned().collect(),
+            inherited: config.keys().chain(inert.keys()).cloned().collect_set(),
             inert,
             is_auto_created: false,
         };
@@ -126,7 +127,7 @@ impl SettingsBuilder {
 
     pub(super) fn of(topic: &Topic) -> SettingsBuilder {
         let notes = ConfigNotes {
-            inert: topic.ineffective_settings().collect(),
+            inert: topic.ineffective_settings().collect_map(),
             inherited: topic.notes.inherited.clone(),
             is_auto_created: topic.notes.is_auto_created,
         };
@@ -311,5 +312,5 @@ fn check_setting_name(name: &str) -> Result<(), TopicConfigError> {
     if topic_config::KEYS.iter().any(|key| key.name == name) {
         return Ok(());
     }
-    TopicConfig::with_overrides(&BTreeMap::from([(name.to_owned(), String::new())])).map(drop)
+    TopicConfig::with_overrides(&[(name.to_owned(), String::new())].collect_map()).map(drop)
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quire_protocol::rpc::metadata as stored;
 use quire_protocol::topic_config::inert::{self, THROTTLED_FOLLOWERS, THROTTLED_LEADERS};
 use quire_protocol::topic_config::{TopicConfigError, values};
-use quire_protocol::{BrokerId, PartitionIndex, TopicPartition};
+use quire_protocol::{BrokerId, CollectBTree, PartitionIndex, TopicPartition};
 
 use super::features::{self, Feature};
 use super::image::{Image, Topic};
@@ -82,7 +82,7 @@ impl Image {
             let lowest = own.map(|rate| rate / received).into_iter().chain(of_leader).min()?;
             Some((it.partition, lowest))
         };
-        all.iter().filter_map(share).collect()
+        all.iter().filter_map(share).collect_map()
     }
 
     /// Whether no rate, and no topic with throttled replicas, has changed since `earlier`.
@@ -171,7 +171,7 @@ impl ReplicaList {
         };
         match list {
             "*" => ReplicaList::All,
-            _ => ReplicaList::Only(values::items(list).filter_map(replica).collect()),
+            _ => ReplicaList::Only(values::items(list).filter_map(replica).collect_set()),
         }
     }
 

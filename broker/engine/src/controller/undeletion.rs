@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_protocol::rpc::{controller as sent, metadata as stored};
-use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId};
+use quire_protocol::{CollectBTree, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId};
 
 use super::image::{Image, Partition, Topic};
 use super::records::{DecodeError, Record, decode_topic_id};
@@ -240,12 +240,12 @@ fn encode_offsets(offsets: &LogOffsets) -> BTreeMap<u32, stored::LogOffsets> {
     offsets
         .iter()
         .map(|(index, log)| (index.0, stored::LogOffsets { start: log.start.0, end: log.end.0 }))
-        .collect()
+        .collect_map()
 }
 
 fn decode_offsets(offsets: BTreeMap<u32, stored::LogOffsets>) -> LogOffsets {
     offsets
         .into_iter()
         .map(|(index, log)| (PartitionIndex(index), Offset(log.start)..Offset(log.end)))
-        .collect()
+        .collect_map()
 }

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quire_protocol::{BrokerId, limits};
+use quire_protocol::{BrokerId, CollectBTree, limits};
 
 use super::image::{BrokerState, Image};
 use crate::Time;
@@ -56,7 +56,7 @@ impl Voters {
         let followers = || all.iter().filter(|node| node.role == Role::Voter);
         let since = |node: &Node| self.away_since.get(&node.id).copied().unwrap_or(now);
         let away = followers().filter(|node| !is_available(image, node));
-        self.away_since = away.map(|node| (node.id, since(node))).collect();
+        self.away_since = away.map(|node| (node.id, since(node))).collect_map();
         if all.len() < limits::CONTROLLERS_MAX {
             let added = pick_replacement(image, nodes, &all)?;
             return voters_if_majority_alive(all, Some(added));
@@ -109,5 +109,5 @@ fn count_on_same_rack(image: &Image, others: &[Node], node: &Node) -> usize {
 fn voters_if_majority_alive(mut voters: Vec<Node>, added: Option<Node>) -> Option<BTreeSet<u64>> {
     voters.extend(added);
     let alive = voters.iter().filter(|node| node.is_alive).count();
-    (2 * alive > voters.len()).then(|| voters.iter().map(|node| node.id).collect())
+    (2 * alive > voters.len()).then(|| voters.iter().map(|node| node.id).collect_set())
 }

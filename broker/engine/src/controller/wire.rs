@@ -3,6 +3,7 @@
 //! A rejection is reduced to its error code and message.
 
 use prost::Message;
+use quire_protocol::CollectBTree;
 use quire_protocol::rpc::controller::{self as sent, request::Body, response::Body as SentResponse};
 use quire_protocol::rpc::metadata::{BrokerLevel, KafkaAdvertised};
 use quire_protocol::topic_config::inert;
@@ -305,17 +306,17 @@ impl Request {
                 id: decode_topic_id(&sent.topic_id)?,
                 broker: BrokerId(sent.broker_id),
                 partitions: sent.partitions,
-                missing: sent.missing.into_iter().map(PartitionIndex).collect(),
+                missing: sent.missing.into_iter().map(PartitionIndex).collect_set(),
             },
             Body::ChangeAcls(sent) | Body::ChangeHostAcls(sent) => Request::ChangeAcls(AclChange {
-                add: sent.add.into_iter().map(decode_acl_binding).collect::<Result<_, _>>()?,
-                remove: sent.remove.into_iter().map(decode_acl_binding).collect::<Result<_, _>>()?,
+                add: sent.add.into_iter().map(decode_acl_binding).try_collect_set()?,
+                remove: sent.remove.into_iter().map(decode_acl_binding).try_collect_set()?,
                 remove_roles: sent
                     .remove_roles
                     .into_iter()
                     .map(Some)
                     .map(Acl::from_stored)
-                    .collect::<Result<_, _>>()?,
+                    .try_collect_set()?,
             }),
             Body::ChangeGroupConfig(sent::ChangeGroupConfig { group, set, unset, principal, host }) => {
                 let host = host.parse().ok();

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use quire_protocol::CollectBTree;
 use quire_protocol::limits;
 
 /// Each failover reads the whole log. If only the dirty ratio triggered compaction, an old log would keep
@@ -16,5 +17,5 @@ pub fn offsets_topic_config() -> BTreeMap<String, String> {
         ("max.message.bytes", limits::BATCH_BYTES_MAX.to_string()),
         ("max.compaction.lag.ms", COMPACTION_LAG_MS_MAX.to_string()),
     ];
-    config.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
+    config.into_iter().map(|(key, value)| (key.to_owned(), value)).collect_map()
 }

@@ -8,10 +8,10 @@
 //! A partition counts for its preferred leader. A failover therefore moves no partition between members.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 
-use quire_protocol::{BrokerId, TopicPartition};
+use quire_protocol::{BrokerId, CollectBTree, TopicPartition};
 
 use super::subscriber::{Members, SubscriptionGraph};
 use super::topics::{Partitions, Topics};
@@ -61,12 +61,13 @@ pub(super) fn excess_partitions(
     if by_broker.is_empty() {
         return Partitions::new();
     }
-    let had: Partitions = members.iter().filter_map(|(id, _)| previous.get(*id)).flatten().copied().collect();
+    let had: Partitions =
+        members.iter().filter_map(|(id, _)| previous.get(*id)).flatten().copied().collect_set();
     let excess = by_broker.into_values().flat_map(|mut partitions| {
         partitions.sort_by_key(|partition| (!had.contains(partition), *partition));
         partitions.split_off(capacity)
     });
-    excess.collect()
+    excess.collect_set()
 }
 
 /// Takes partitions from members that exceed their read limit, and assigns these and `excess` to members with
@@ -148,7 +149,7 @@ pub(super) fn is_capacity_optimal(
         }
     }
     let unassigned = subscribed_partitions(graph, topics).filter(|partition| !assigned.contains(partition));
-    let kinds: BTreeSet<_> = unassigned.map(|it| (graph.topics[&it.topic], topics.leader(it))).collect();
+    let kinds = unassigned.map(|it| (graph.topics[&it.topic], topics.leader(it))).collect_set();
     let subscribers = graph.subscribers();
     kinds
         .into_iter()

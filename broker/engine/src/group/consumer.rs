@@ -1,7 +1,8 @@
 //! The rules that only members of Kafka's consumer protocol (KIP-848) have. In all else they are native members.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
+
+use quire_protocol::CollectBTree;
 
 use super::error::Result;
 use super::heartbeat::validate_heartbeat;
@@ -85,7 +86,7 @@ impl Heartbeat {
     pub fn validate_join(&self) -> Result<()> {
         validate_heartbeat(self)?;
         let matches = self.pattern.iter().flat_map(|pattern| pattern.topics.iter());
-        self.kind.check_topic_count(BTreeSet::from_iter(self.topics.iter().flatten().chain(matches)).len())
+        self.kind.check_topic_count(self.topics.iter().flatten().chain(matches).collect_set().len())
     }
 
     /// Returns whether a Kafka client repeats all its fields. It does so after an error, and expects its assignment.

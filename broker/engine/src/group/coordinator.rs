@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quire_protocol::{Offset, TopicId};
+use quire_protocol::{CollectBTree, Offset, TopicId};
 
 use super::classic::{ClassicTimers, TransitionOutput};
 use super::description::{GroupDescription, GroupState, MemberState};
@@ -160,7 +160,7 @@ impl StateMachine for GroupMachine {
         self.groups.set_topics(topics);
         if self.groups.used_topics.may_include(&changes) {
             let affected = self.groups.groups.iter().filter(|(_, group)| group.is_affected_by(&changes));
-            let affected = affected.map(|(id, _)| id.clone()).collect();
+            let affected = affected.map(|(id, _)| id.clone()).collect_set();
             self.refreshes.push(now.time, changes, affected);
         }
     }

@@ -3,10 +3,10 @@
 //! A copied offset replaces only another copied one, or none, so a group that has moved here keeps its position. It may be lower than
 //! the one before, because the group may have been reset at the source.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quire_protocol::{Offset, Timestamp, TopicPartition, group_name, limits};
+use quire_protocol::{CollectBTree, Offset, Timestamp, TopicPartition, group_name, limits};
 
 use super::error::Result;
 use super::records::{CommittedOffset, Record, ShareRecord};
@@ -20,7 +20,7 @@ impl Groups {
         let groups = self.groups.iter().map(|(id, state)| {
             let topics = state.committed_topics().filter(|topic| self.topics.is_copying(*topic));
             let copied = topics.flat_map(|topic| state.topic_offsets(topic)).filter(|(_, it)| it.is_copied);
-            (id.clone(), BTreeMap::from_iter(copied.map(|(id, it)| (*id, SourceOffset::of(it)))))
+            (id.clone(), copied.map(|(id, it)| (*id, SourceOffset::of(it))).collect_map())
         });
         groups.filter(|(_, offsets)| !offsets.is_empty()).collect()
     }
@@ -32,7 +32,7 @@ impl Groups {
                 state.shares.iter().filter(|(id, it)| self.topics.is_copying(id.topic) && is_unread(it));
             let starts = unread
                 .map(|(id, it)| (*id, SourceOffset { offset: it.state.start, metadata: Arc::default() }));
-            (id.clone(), BTreeMap::from_iter(starts))
+            (id.clone(), starts.collect_map())
         });
         groups.filter(|(_, starts)| !starts.is_empty()).collect()
     }
@@ -48,7 +48,7 @@ impl Groups {
     ) -> Result<(Vec<Record>, Response)> {
         group_name::check_len(&request.group)?;
         let names = self.group(&request.group).map(|state| state.subscribed_names()).unwrap_or_default();
-        let subscribed: BTreeSet<_> = self.topics.ids(&names).collect();
+        let subscribed = self.topics.ids(&names).collect_set();
         let mut change = GroupUpdate::of(self, &request.group, now);
         let refused = request.offsets.into_iter().filter_map(|(partition, offset)| {
             let topics = &change.groups.topics;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quire_protocol::{Offset, ProducerId, Timestamp, TopicId, TopicPartition};
+use quire_protocol::{CollectBTree, Offset, ProducerId, Timestamp, TopicId, TopicPartition};
 
 use super::Groups;
 use super::assignment::Assignor;
@@ -192,7 +192,7 @@ impl Groups {
             let own = group.offsets.iter().filter(|(id, it)| !self.follows_source(id, it));
             let shares = || group.shares.iter().take(left);
             let starts = shares().map(|(id, it)| (*id, it.state.start));
-            let finished = shares().map(|(id, it)| (*id, it.state.finished_count())).collect();
+            let finished = shares().map(|(id, it)| (*id, it.state.finished_count())).collect_map();
             let mut given_up = BTreeMap::<TopicId, Option<GivenUp>>::new();
             for (id, share) in shares() {
                 let sum = given_up.entry(id.topic).or_default();

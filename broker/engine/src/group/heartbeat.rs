@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_protocol::group_name::{self, control_character};
-use quire_protocol::{Timestamp, limits};
+use quire_protocol::{CollectBTree, Timestamp, limits};
 
 use super::assignment::assign;
 use super::error::Result;
@@ -335,7 +335,7 @@ impl GroupUpdate<'_> {
         let state = self.state();
         let known = state.native().targets.keys().chain(state.native().currents.keys());
         let orphans: BTreeSet<Arc<str>> =
-            known.filter(|member| !state.native().members.contains_key(*member)).cloned().collect();
+            known.filter(|member| !state.native().members.contains_key(*member)).cloned().collect_set();
         for member in orphans {
             self.remove_member(&member);
         }
@@ -355,7 +355,7 @@ impl GroupUpdate<'_> {
             .keys()
             .chain(state.native().targets.keys())
             .chain(state.native().currents.keys());
-        let native: BTreeSet<Arc<str>> = native.filter(|_| is_classic).cloned().collect();
+        let native: BTreeSet<Arc<str>> = native.filter(|_| is_classic).cloned().collect_set();
         let classic: Vec<Arc<str>> = state
             .classic()
             .keys()

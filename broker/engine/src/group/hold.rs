@@ -17,14 +17,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quire_protocol::{Timestamp, TopicPartition};
+use quire_protocol::{CollectBTree, Timestamp, TopicPartition};
 
 use super::classic::subscription::{self, CONSUMER_PROTOCOL_TYPE, FAUST_ASSIGNOR, STREAMS_ASSIGNOR};
 use super::error::Result;
 use super::offsets::check_offset_count;
-use super::records::{
-    CommittedOffset, Hold, HoldPhase, LastReset, LiveReset, MemberKind, Pause, Positions, Record,
-};
+use super::records::{CommittedOffset, Hold, HoldPhase, LastReset, LiveReset, MemberKind, Pause, Record};
 use super::request::{HoldAction, HoldRequest, ResetOffsets};
 use super::state::{Group, positions_bytes};
 use super::undeleted::UNDELETION_PRINCIPAL;
@@ -179,7 +177,7 @@ impl Group {
         let assigning = self.hold.as_ref().filter(|hold| hold.phase == HoldPhase::Assigning);
         let Some(reset) = assigning.and_then(|hold| hold.reset.as_ref()) else { return Partitions::new() };
         let assigned = self.assigned_to_kafka_members(topics);
-        reset.positions.keys().filter(|id| !assigned.contains(id)).copied().collect()
+        reset.positions.keys().filter(|id| !assigned.contains(id)).copied().collect_set()
     }
 
     /// Returns the partitions of classic members and of those with Kafka's consumer protocol.
@@ -187,7 +185,7 @@ impl Group {
         let consumers =
             self.native().members.iter().filter(|(_, member)| member.kind == MemberKind::Consumer);
         let members = self.classic().keys().chain(consumers.map(|(id, _)| id));
-        members.flat_map(|member| self.assigned_partitions(member, topics)).collect()
+        members.flat_map(|member| self.assigned_partitions(member, topics)).collect_set()
     }
 
     fn assigned_partitions(&self, member: &str, topics: &Topics) -> Partitions {
@@ -257,7 +255,7 @@ impl GroupUpdate<'_> {
 
     fn apply_reset(&mut self, reset: &LiveReset) {
         let existing = reset.positions.iter().filter(|(id, _)| self.groups.topics.has_partition(**id));
-        let existing = Positions::from_iter(existing.map(|(id, position)| (*id, *position)));
+        let existing = existing.map(|(id, position)| (*id, *position)).collect_map();
         let previous = self.state().positions(existing.keys());
         for (partition, position) in existing {
             match position {

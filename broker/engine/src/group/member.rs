@@ -10,7 +10,7 @@
 //! A revoking member stays in its epoch, so that it can still commit those partitions. Afterwards it reaches the group's
 //! generation. Partitions that others are still revoking are added later, in the same epoch.
 
-use quire_protocol::TopicPartition;
+use quire_protocol::{CollectBTree, TopicPartition};
 
 use super::records::{CurrentAssignment, Generation};
 use super::topics::Partitions;
@@ -53,7 +53,8 @@ impl CurrentAssignment {
             self.assigned.iter().partition(|partition| target.contains(partition));
         let mut next = self.clone();
         if lost.is_empty() {
-            next.assigned = target.iter().filter(|id| kept.contains(id) || is_free(id)).copied().collect();
+            next.assigned =
+                target.iter().filter(|id| kept.contains(id) || is_free(id)).copied().collect_set();
             next.revoking = Partitions::new();
             next.epoch = generation;
         } else {
@@ -67,7 +68,7 @@ impl CurrentAssignment {
             next.revision = self.revision.wrapping_add(1);
             // A step keeps each assigned partition, or starts to revoke it.
             let held = self.assigned.iter().map(|id| (*id, self.assignment_epoch(id)));
-            next.held_since = held.filter(|(_, since)| *since < next.epoch).collect();
+            next.held_since = held.filter(|(_, since)| *since < next.epoch).collect_map();
         }
         next
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quire_protocol::CollectBTree;
 use quire_protocol::cut::{CutOffset, GroupCut};
 
 use super::Groups;
@@ -19,7 +20,7 @@ impl Groups {
                 .shares
                 .iter()
                 .map(|(id, it)| (*id, CutOffset { offset: it.state.start, ..CutOffset::default() }));
-            let offsets = offsets.chain(starts).collect();
+            let offsets = offsets.chain(starts).collect_map();
             (group.clone(), GroupCut { owner: state.owner().cloned(), is_share: state.is_share(), offsets })
         });
         groups.collect()

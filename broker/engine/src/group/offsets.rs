@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_protocol::{Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, group_name, limits};
+use quire_protocol::{
+    CollectBTree, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, group_name, limits,
+};
 
 use super::assignment::Assignor;
 use super::classic::subscription;
@@ -122,10 +124,10 @@ impl Groups {
     /// Checks the number of offsets that a reset leaves. It visits the pending offsets, but not the committed ones.
     fn check_count_after_reset(&self, request: &ResetOffsets) -> Result<()> {
         let Some(state) = self.group(&request.group) else { return Ok(()) };
-        let set: BTreeSet<_> = request.offsets.iter().map(|offset| offset.partition).collect();
-        let forgotten: BTreeSet<_> = request.forget.iter().filter(|id| !set.contains(id)).collect();
+        let set = request.offsets.iter().map(|offset| offset.partition).collect_set();
+        let forgotten = request.forget.iter().filter(|id| !set.contains(id)).collect_set();
         let pending = state.pending.iter().map(|(id, ..)| id).filter(|id| !forgotten.contains(id));
-        let added: BTreeSet<_> = pending.chain(set).filter(|id| !state.offsets.contains_key(id)).collect();
+        let added = pending.chain(set).filter(|id| !state.offsets.contains_key(id)).collect_set();
         let removed = forgotten.iter().filter(|id| state.offsets.contains_key(id)).count();
         check_offset_count(state.offsets.len() + added.len() - removed)
     }
@@ -144,8 +146,11 @@ impl Groups {
             self.existing_empty_group(&request.group)?;
         }
         let subscribed = state.subscribed_names();
-        let subscribed: BTreeSet<TopicId> =
-            subscribed.iter().filter_map(|name| self.topics.by_name(name)).map(|topic| topic.id).collect();
+        let subscribed: BTreeSet<TopicId> = subscribed
+            .iter()
+            .filter_map(|name| self.topics.by_name(name))
+            .map(|topic| topic.id)
+            .collect_set();
         let mut change = GroupUpdate::of(self, &request.group, now);
         let outcomes = request.partitions.iter().map(|partition| {
             if subscribed.contains(&partition.topic) {
@@ -347,7 +352,7 @@ impl GroupUpdate<'_> {
         let read: BTreeSet<TopicId> = subscribed
             .chain(state.committed_topics())
             .chain(state.shares.keys().map(|id| id.topic))
-            .collect();
+            .collect_set();
         let new = read.into_iter().filter_map(|topic| Some((topic, added.get(&topic)?)));
         let new = new.filter(|(_, added)| created_at <= added.at).flat_map(|(topic, added)| {
             added

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use quire_protocol::batch::{Marker, ProducerIdentity};
 use quire_protocol::transaction::{TransactionNumber, TransactionOutcome};
-use quire_protocol::{ProducerEpoch, ProducerId, Timestamp, TopicPartition, limits};
+use quire_protocol::{CollectBTree, ProducerEpoch, ProducerId, Timestamp, TopicPartition, limits};
 
 use super::error::Result;
 use super::records::{CommittedOffset, PendingOffset, Record};
@@ -184,8 +184,10 @@ impl Groups {
         };
         offsets.retain(|(partition, _)| !pending.has_partition(*partition));
         let unstable = match &request.partitions {
-            Some(partitions) => partitions.iter().copied().filter(|id| pending.has_partition(*id)).collect(),
-            None => pending.iter().map(|(partition, ..)| partition).collect(),
+            Some(partitions) => {
+                partitions.iter().copied().filter(|id| pending.has_partition(*id)).collect_set()
+            }
+            None => pending.iter().map(|(partition, ..)| partition).collect_set(),
         };
         Response::StableOffsets { offsets, unstable }
     }

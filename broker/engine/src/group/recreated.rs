@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use quire_protocol::Offset;
+use quire_protocol::{CollectBTree, Offset};
 
 use super::records::Positions;
 use super::{AddedPartitions, Groups, Partitions};
@@ -48,6 +48,6 @@ impl Groups {
 
         let partitions =
             new.into_iter().filter_map(|id| self.topics.topic(id)).flat_map(|topic| topic.partitions());
-        partitions.map(|id| (id, Some(Offset::ZERO))).collect()
+        partitions.map(|id| (id, Some(Offset::ZERO))).collect_map()
     }
 }

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use quire_protocol::{TopicId, limits};
+use quire_protocol::{CollectBTree, TopicId, limits};
 
 use super::topics::{AddedPartitions, TopicChanges, TopicGrowth};
 use crate::Time;
@@ -79,6 +79,6 @@ impl RecentGrowth {
 
     pub(super) fn at(&self, now: Time) -> AddedPartitions {
         let recent = self.topics.iter().filter(|(_, (until, _))| now < *until);
-        recent.map(|(topic, (_, growth))| (*topic, growth.clone())).collect()
+        recent.map(|(topic, (_, growth))| (*topic, growth.clone())).collect_map()
     }
 }

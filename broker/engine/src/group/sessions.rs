@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quire_protocol::CollectBTree;
+
 use super::RemovalReason;
 use super::records::Record;
 use super::state::{EMPTY_GROUP, Group};
@@ -55,7 +57,7 @@ impl Session {
 
 impl Sessions {
     pub(super) fn start(&mut self, now: Time, id: &Arc<str>, group: &Group) {
-        self.update_members(now, id, group, group.native().members.keys().cloned().collect());
+        self.update_members(now, id, group, group.native().members.keys().cloned().collect_set());
     }
 
     /// Updates the timers that these applied records affect: starts those of new members, and drops those of removed ones.
@@ -132,7 +134,7 @@ impl Sessions {
             (member.clone(), if is_silent { RemovalReason::Silent } else { slow })
         };
         let members = self.groups.get(group)?.members.iter().filter(|(_, session)| session.deadline() <= now);
-        Some((group.clone(), members.map(overdue).collect()))
+        Some((group.clone(), members.map(overdue).collect_map()))
     }
 
     pub(super) fn revocation_time_left(&self, now: Time, group: &str, member: &str) -> Option<Duration> {

@@ -4,6 +4,8 @@
 //! fatal, or repeat the commit once they have the partition back. So a stale commit is acknowledged and discarded, until the partition's
 //! new offset has been fetched. In a transaction it fails, because the transaction's records must not commit without their offsets.
 
+use quire_protocol::CollectBTree;
+
 use super::error::Result;
 use super::records::{Generation, Phase};
 use super::request::{Commit, MemberRef};
@@ -39,7 +41,7 @@ impl Groups {
         match is_overtaken {
             true if state.still_has_assignment_of(sender.epoch) => {}
             true if !stale.is_empty() => {
-                return Ok(request.offsets.iter().map(|offset| offset.partition).collect());
+                return Ok(request.offsets.iter().map(|offset| offset.partition).collect_set());
             }
             _ => sender_check?,
         }
@@ -71,7 +73,7 @@ impl Groups {
             // Old producers name no member.
             None => {
                 let members = state.classic().keys().chain(state.native().members.keys());
-                members.flat_map(|member| state.held_partitions(member, &self.topics)).collect()
+                members.flat_map(|member| state.held_partitions(member, &self.topics)).collect_set()
             }
         };
         let reset = state.hold.as_ref().and_then(|hold| hold.reset.as_ref());
@@ -80,7 +82,7 @@ impl Groups {
         named
             .filter(|id| state.withholds(id) || reset.is_some_and(|reset| reset.positions.contains_key(id)))
             .filter(|id| !held.contains(id) || (request.may_rewind && unfetched.contains(id)))
-            .collect()
+            .collect_set()
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use quire_protocol::{Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits};
+use quire_protocol::{CollectBTree, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits};
 
 use super::assignment::{Assignor, Subscriber};
 use super::capacity;
@@ -468,15 +468,14 @@ impl Group {
 
     /// Returns the members as input for an assignor.
     pub(super) fn subscribers(&self) -> BTreeMap<Arc<str>, Subscriber> {
-        let ids: BTreeMap<_, _> =
-            self.native().subscribed.iter().map(|(names, ids)| (Arc::as_ptr(names), ids)).collect();
+        let ids = self.native().subscribed.iter().map(|(names, ids)| (Arc::as_ptr(names), ids)).collect_map();
         let subscriber = |(id, member): (&Arc<str>, &MemberRecord)| {
             let order = member.instance.as_ref().unwrap_or(id).clone();
             let topics = Arc::clone(ids[&Arc::as_ptr(&member.topics)]);
             let reads_max = self.read_limit(id);
             (id.clone(), Subscriber { order, rack: member.rack.clone(), topics, reads_max })
         };
-        self.native().members.iter().map(subscriber).collect()
+        self.native().members.iter().map(subscriber).collect_map()
     }
 
     /// Returns the names of the subscribed topics, including those that do not exist.
@@ -518,7 +517,7 @@ impl Group {
             return Partitions::new();
         }
         let all = self.native().subscribed.ids().filter_map(|id| topics.topic(id));
-        let mut left: Partitions = all.flat_map(|topic| topic.partitions()).collect();
+        let mut left: Partitions = all.flat_map(|topic| topic.partitions()).collect_set();
         self.native().targets.values().flatten().for_each(|partition| _ = left.remove(partition));
         left
     }

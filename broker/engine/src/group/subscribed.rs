@@ -4,7 +4,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quire_protocol::TopicId;
+use quire_protocol::{CollectBTree, TopicId};
 
 use super::topics::{TopicNames, Topics};
 
@@ -33,7 +33,7 @@ impl SubscribedTopics {
         let subscription = entry.or_default();
         subscription.members += 1;
         if subscription.members == 1 {
-            subscription.ids = Arc::new(topics.ids(names).collect());
+            subscription.ids = Arc::new(topics.ids(names).collect_set());
             subscription.ids.iter().for_each(|id| count_up(&mut self.counts, *id));
         }
         shared
@@ -51,7 +51,7 @@ impl SubscribedTopics {
     pub(super) fn resolve(&mut self, topics: &Topics) {
         self.counts.clear();
         for (names, subscription) in &mut self.subscriptions {
-            subscription.ids = Arc::new(topics.ids(names).collect());
+            subscription.ids = Arc::new(topics.ids(names).collect_set());
             subscription.ids.iter().for_each(|id| count_up(&mut self.counts, *id));
         }
     }
@@ -89,8 +89,8 @@ impl SubscribedTopics {
             .filter(|(id, count)| **count > 1 || dropped.is_none_or(|it| !it.ids.contains(id)));
         let kept = kept.map(|(id, _)| *id);
         match self.subscriptions.get(after) {
-            Some(known) => kept.chain(known.ids.iter().copied()).collect(),
-            None => kept.chain(topics.ids(after)).collect(),
+            Some(known) => kept.chain(known.ids.iter().copied()).collect_set(),
+            None => kept.chain(topics.ids(after)).collect_set(),
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quire_protocol::TopicId;
+use quire_protocol::{CollectBTree, TopicId};
 
 /// A member, as input for an assignor.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,7 +60,7 @@ impl SubscriptionGraph {
             });
             (topic, *pool)
         });
-        graph.topics = pools.collect();
+        graph.topics = pools.collect_map();
         graph
     }
 

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use quire_protocol::{Timestamp, limits};
+use quire_protocol::{CollectBTree, Timestamp, limits};
 
 use super::error::Result;
 use super::heartbeat::{session_timeout, too_many_error};
@@ -111,8 +111,10 @@ impl MemberRecord {
         names: Option<&[Arc<str>]>,
         pattern: Option<&PatternMatches>,
     ) -> MemberRecord {
-        let named = names
-            .map_or_else(|| self.named_topics().clone(), |names| Arc::new(names.iter().cloned().collect()));
+        let named = names.map_or_else(
+            || self.named_topics().clone(),
+            |names| Arc::new(names.iter().cloned().collect_set()),
+        );
         let known = self.pattern.as_ref().filter(|_| pattern.is_none()).map(|known| PatternMatches {
             source: known.source.clone(),
             topics: Arc::new(&*self.topics - &*known.named),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use quire_protocol::{BrokerId, PartitionIndex, Timestamp, TopicId, TopicPartition};
+use quire_protocol::{BrokerId, CollectBTree, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
 use crate::controller::mirrors::MirrorState;
 use crate::controller::undeletion::Undeletion;
@@ -220,7 +220,7 @@ impl Topic {
             name: topic.name.clone(),
             partitions: topic.partitions.len() as u32,
             racks: with_racks
-                .map(|all| all.iter().filter_map(|broker| racks.get(broker).cloned()).collect())
+                .map(|all| all.iter().filter_map(|broker| racks.get(broker).cloned()).collect_set())
                 .collect(),
             leaders: replicas().filter_map(|all| all.first().copied()).collect(),
             is_copying: topic.mirror_state() == MirrorState::Copying,
@@ -234,5 +234,5 @@ impl Topic {
 
 fn broker_racks(image: &Image) -> BTreeMap<BrokerId, Arc<str>> {
     let with_racks = image.brokers().filter(|broker| !broker.rack.is_empty());
-    with_racks.map(|broker| (broker.id, broker.rack.as_str().into())).collect()
+    with_racks.map(|broker| (broker.id, broker.rack.as_str().into())).collect_map()
 }

@@ -3,10 +3,9 @@
 //! Kafka's consumers keep their positions by topic name. If another topic had the name meanwhile, they would continue at its offsets, and
 //! commit those. So the coordinator starts a live reset to the stored offsets, before it handles the group's next request.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quire_protocol::{Offset, Timestamp, TopicId, TopicPartition, limits};
+use quire_protocol::{CollectBTree, Offset, Timestamp, TopicId, TopicPartition, limits};
 
 use super::records::{CommittedOffset, Positions, Record};
 use super::request::{HoldAction, HoldRequest, OffsetChange, OffsetToCommit};
@@ -52,7 +51,7 @@ impl Groups {
     /// Returns the groups that may need offsets or a reset which the previous coordinator did not store.
     pub(super) fn missed_undeletions(&self, now: Timestamp) -> Vec<(Arc<str>, Vec<TopicId>)> {
         let missed = self.groups.iter().map(|(id, group)| {
-            let mut topics = BTreeSet::from_iter(self.topics.ids(&group.subscribed_names()));
+            let mut topics = self.topics.ids(&group.subscribed_names()).collect_set();
             topics.retain(|id| {
                 self.topics.topic(*id).is_some_and(|topic| group.has_missed_undeletion(now, topic))
             });

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quire_protocol::{Timestamp, TopicPartition};
+use quire_protocol::{CollectBTree, Timestamp, TopicPartition};
 
 use super::records::{CommittedOffset, Generation, LastReset, Positions, Record};
 use super::request::{Commit, OffsetChange, OffsetToCommit, Request, ResetOffsets};
@@ -57,7 +57,7 @@ impl Group {
             Some(share) => Some(share.state.start),
             None => self.offsets.get(id).and_then(CommittedOffset::position),
         };
-        partitions.map(|id| (*id, position(id))).collect()
+        partitions.map(|id| (*id, position(id))).collect_map()
     }
 
     /// Kafka's tools reset with an ordinary commit, as does a consumer that assigns partitions to itself. Such a consumer moves forwards,
@@ -86,6 +86,6 @@ impl GroupUpdate<'_> {
 impl ResetOffsets {
     pub(super) fn positions(&self) -> Positions {
         let set = self.offsets.iter().map(|offset| (offset.partition, Some(offset.offset)));
-        self.forget.iter().map(|id| (*id, None)).chain(set).collect()
+        self.forget.iter().map(|id| (*id, None)).chain(set).collect_map()
     }
 }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quire_protocol::{Timestamp, TopicId};
+use quire_protocol::{CollectBTree, Timestamp, TopicId};
 
 use crate::controller::image::{Image, Topic};
 use crate::controller::mirrors::{MirrorState, TopicMirror};
@@ -79,13 +79,13 @@ impl SourceTopics {
         let is_free =
             |name: &str| image.topic_named(name).is_none_or(|topic| image.followed_mirror(topic).is_some());
         let coming = self.listed.iter().filter(|(name, _)| self.is_followed(image, name) && is_free(name));
-        mirrors.chain(coming.filter_map(|(_, id)| *id)).collect()
+        mirrors.chain(coming.filter_map(|(_, id)| *id)).collect_set()
     }
 
     /// Returns the followed mirrors whose topics the source has deleted. One that an operator has undeleted here stays.
     pub fn deletions(&self, image: &Image) -> Vec<Arc<Topic>> {
         // The report may come from a broker that has not applied an undeletion yet.
-        let listed = BTreeSet::from_iter(self.listed.values().flatten());
+        let listed = self.listed.values().flatten().collect_set();
         let is_due = |mirror: &TopicMirror| {
             mirror.topic_id.is_some_and(|id| self.report.deleted.contains(&id) && !listed.contains(&id))
                 && !mirror.was_deleted_with_source()
@@ -106,7 +106,7 @@ impl SourceTopics {
             };
             can_continue.then_some((mirror.topic_id?, topic.id))
         });
-        let paused = BTreeMap::from_iter(paused);
+        let paused = paused.collect_map();
 
         let followed = self.originals().filter(|(name, id)| {
             self.is_followed(image, name) && id.is_none_or(|id| !image.was_promoted(id))
@@ -141,7 +141,7 @@ impl SourceTopics {
                 && !self.listed.contains_key(&*topic.name)
                 && (image.was_copied_by(topic, &self.cluster_id) || self.has_deleted_successor(topic))
         });
-        listed.chain(outlived.map(|topic| (topic.name.to_string(), Omission::Outlived))).collect()
+        listed.chain(outlived.map(|topic| (topic.name.to_string(), Omission::Outlived))).collect_map()
     }
 
     /// Whether the source has promoted its copy of this writable topic, and has then deleted it.
@@ -156,7 +156,7 @@ impl SourceTopics {
         let selections =
             image.followed_selections().filter(|selection| selection.is_of(&self.source, &self.cluster_id));
         let started = self.mirrors(image).filter_map(|topic| topic.started_prefix());
-        selections.map(|selection| &*selection.prefix).chain(started).collect()
+        selections.map(|selection| &*selection.prefix).chain(started).collect_set()
     }
 
     /// Whether this cluster stands in for the source: it follows it, or has returned to it. Other clusters may have topics of their own
@@ -170,7 +170,7 @@ impl SourceTopics {
     fn originals(&self) -> impl Iterator<Item = (&String, Option<TopicId>)> {
         let mirrors =
             self.report.copies.values().flatten().filter(|copy| !copy.is_writable).map(|copy| copy.id);
-        let skipped = BTreeSet::from_iter(mirrors.chain(self.report.deleted.iter().copied()));
+        let skipped = mirrors.chain(self.report.deleted.iter().copied()).collect_set();
         self.listed
             .iter()
             .map(|(name, id)| (name, *id))

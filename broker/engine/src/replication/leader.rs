@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quire_protocol::topic_config::{Sync, TopicConfig};
-use quire_protocol::{BrokerId, LeaderEpoch, Offset, limits};
+use quire_protocol::{BrokerId, CollectBTree, LeaderEpoch, Offset, limits};
 
 use super::action::{FollowRejection, FollowResponse, Handover, IsrProposal, LeaderAction, ResignReason};
 use super::epochs::{EpochEnd, FollowRequest, LogComparison, compare_logs};
@@ -288,7 +288,7 @@ impl Leader {
             // As a member of the proposal the successor holds commits back, so it lacks none when it is elected.
             self.peers.insert(successor, FollowerState::before_follow(now, log_end));
             self.propose(
-                &BTreeSet::from([self.broker, successor]),
+                &[self.broker, successor].collect_set(),
                 Some(Handover { successor, log_end }),
                 actions,
             );
@@ -455,7 +455,7 @@ impl Leader {
             let is_in_sync = self.membership.in_sync.contains(*id);
             **id == self.broker || !is_lagging(id) && (is_in_sync || self.may_join(**id))
         };
-        let mut wanted: BTreeSet<_> = self.membership.replicas.keys().filter(is_wanted).copied().collect();
+        let mut wanted = self.membership.replicas.keys().filter(is_wanted).copied().collect_set();
         // Of two slow followers, the one that is in sync stays.
         while wanted.len() > self.membership.min_in_sync(self.rule.min_insync_replicas)
             && let Some(slow) = (wanted.iter().copied())

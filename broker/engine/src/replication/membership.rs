@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quire_protocol::BrokerId;
+use quire_protocol::{BrokerId, CollectBTree};
 
 /// A partition's committed replicas and ISR.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -31,8 +31,8 @@ impl Membership {
     pub fn single_replica(broker: BrokerId, broker_epoch: u64) -> Membership {
         Membership {
             partition_epoch: 0,
-            replicas: BTreeMap::from([(broker, Replica { broker_epoch, is_eligible: true, is_slow: false })]),
-            in_sync: BTreeSet::from([broker]),
+            replicas: [(broker, Replica { broker_epoch, is_eligible: true, is_slow: false })].collect_map(),
+            in_sync: [broker].collect_set(),
         }
     }
 

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use quire_protocol::TopicId;
 use quire_protocol::cut::SourcePoint;
+use quire_protocol::{CollectBTree, TopicId};
 
 use super::follows_points;
 use crate::controller::Image;
@@ -25,7 +25,7 @@ pub fn wait_for_new_topics(
         is_new.then_some((mirror.topic_id?, &*topic.name))
     });
     let coming = linked.iter().filter(|(name, id)| gets_mirror(image, source, name, **id));
-    let awaited = BTreeMap::from_iter(coming.map(|(name, id)| (*id, name.as_str())).chain(unannounced));
+    let awaited = coming.map(|(name, id)| (*id, name.as_str())).chain(unannounced).collect_map();
 
     for link in point.notes.links.iter().flat_map(|report| &report.committed) {
         if let Some(name) = link.topics.iter().find_map(|id| awaited.get(id)) {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quire_protocol::cut::{Cut, PartitionCut};
-use quire_protocol::{LeaderEpoch, Offset, TopicId, TopicPartition};
+use quire_protocol::{CollectBTree, LeaderEpoch, Offset, TopicId, TopicPartition};
 
 use super::{Leaderships, PointError, leaderships};
 use crate::controller::Image;
@@ -24,7 +24,7 @@ impl PendingPoint {
         topics: &BTreeSet<TopicId>,
         mut cut: Cut,
     ) -> Result<PendingPoint, PointError> {
-        let awaited = BTreeMap::from_iter(uploading_leaders(image, topics)?.into_values().flatten());
+        let awaited = uploading_leaders(image, topics)?.into_values().flatten().collect_map();
         // A topic whose uploads are turned off ends with its archive, and so do the groups that read it.
         let stopped = topics.iter().filter_map(|id| image.topic(*id)).filter(|it| !is_copying(image, it));
         for id in stopped.flat_map(|topic| topic.partition_ids()) {

@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quire_protocol::CollectBTree;
 use quire_protocol::cut::{Cut, CutNotes};
 use quire_protocol::{
     BrokerId, LeaderEpoch, OFFSETS_TOPIC, TRANSACTIONS_TOPIC, Timestamp, TopicId, TopicPartition,
@@ -113,13 +114,13 @@ impl PointPlan {
         match step {
             PointStep::Hold | PointStep::Release => self.transactions.clone(),
             PointStep::NoteOffsets => {
-                self.requests(PointStep::Collect).into_iter().chain(self.groups.clone()).collect()
+                self.requests(PointStep::Collect).into_iter().chain(self.groups.clone()).collect_map()
             }
             PointStep::NoteEnds => self.partitions.clone(),
             PointStep::Collect => {
                 let brokers =
                     self.groups.keys().chain(self.partitions.keys()).chain(self.transactions.keys());
-                brokers.map(|id| (*id, Vec::new())).collect()
+                brokers.map(|id| (*id, Vec::new())).collect_map()
             }
         }
     }
@@ -155,10 +156,10 @@ impl PointPlan {
         image: &'a Image,
         notes: &CutNotes,
     ) -> impl Fn(&Topic) -> Result<(), PointError> + use<'a> {
-        let unsettled = BTreeSet::from_iter(notes.links.iter().flat_map(|it| &it.unsettled.topics).copied());
+        let unsettled = notes.links.iter().flat_map(|it| &it.unsettled.topics).copied().collect_set();
         let planned = self.partitions.values().flatten();
         let planned = planned.map(|(id, epoch)| (*id, (*epoch, notes.cut.partitions.contains_key(id))));
-        let planned = BTreeMap::from_iter(planned);
+        let planned = planned.collect_map();
         move |topic| {
             if unsettled.contains(&topic.id) {
                 return Err(PointError::Unsettled(topic.name.to_string()));

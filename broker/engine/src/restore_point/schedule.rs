@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::cut::{Cut, CutNotes, GroupCut};
-use quire_protocol::{Timestamp, TopicId};
+use quire_protocol::{CollectBTree, Timestamp, TopicId};
 
 use super::mirrored::apply_mirror_points;
 use super::pending::{PendingPoint, is_copying, is_overtaken, uploading_leaders};
@@ -161,10 +161,10 @@ impl PointSchedule {
         self.follow_topics(image);
         self.last_time = Some(time);
         if plan.is_by_set() {
-            self.links.add(self.last_number, &all, self.topics.keys().copied().collect());
+            self.links.add(self.last_number, &all, self.topics.keys().copied().collect_set());
         }
         let mut sets =
-            if plan.is_by_set() { self.sets(image) } else { vec![self.topics.keys().copied().collect()] };
+            if plan.is_by_set() { self.sets(image) } else { vec![self.topics.keys().copied().collect_set()] };
         // A new link may add topics that were not noted. That set is still due, and the next plan has all of it.
         sets.retain(|set| !set.is_empty() && set.is_subset(&plan.topics));
         let check = plan.topic_check(image, &all);
@@ -248,7 +248,7 @@ impl PointSchedule {
             self.topics.insert(topic.id, TopicState::default());
             // The topic had records at the last point, which lacks them. A topic that was created since waits for its interval.
             if Some(topic.created_at) < self.last_time {
-                self.ticks.remove(&self.interval(image, &[topic.id].into()));
+                self.ticks.remove(&self.interval(image, &[topic.id].collect_set()));
             }
         }
     }
@@ -256,7 +256,9 @@ impl PointSchedule {
     fn sets(&self, image: &Image) -> Vec<TopicSet> {
         match image.supports(Feature::TopicSets) {
             true => self.links.sets(self.topics.keys().copied()),
-            false => Vec::from_iter((!self.topics.is_empty()).then(|| self.topics.keys().copied().collect())),
+            false => {
+                Vec::from_iter((!self.topics.is_empty()).then(|| self.topics.keys().copied().collect_set()))
+            }
         }
     }
 
@@ -311,9 +313,8 @@ impl PointSchedule {
 
 /// Returns each set's partitions, and the groups' offsets for them.
 fn split(all: Cut, sets: &[TopicSet]) -> Vec<Cut> {
-    let set_of = BTreeMap::from_iter(
-        sets.iter().zip(0usize..).flat_map(|(set, at)| set.iter().map(move |id| (*id, at))),
-    );
+    let set_of =
+        sets.iter().zip(0usize..).flat_map(|(set, at)| set.iter().map(move |id| (*id, at))).collect_map();
     let mut cuts = vec![Cut { time: all.time, ..Cut::default() }; sets.len()];
     for (id, partition) in all.partitions {
         if let Some(at) = set_of.get(&id.topic) {

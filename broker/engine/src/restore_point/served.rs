@@ -1,9 +1,9 @@
 //! Makes the restore point that a source serves to its standby.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use quire_protocol::cut::{CutNotes, Participants, SourcePoint, TransactionLinks};
-use quire_protocol::{Timestamp, TopicId};
+use quire_protocol::{CollectBTree, Timestamp, TopicId};
 
 use super::topic_sets::topics_of;
 use super::{Leaderships, PointError, PointPlan, leaderships};
@@ -35,19 +35,23 @@ pub fn point_for_standby(
 ) -> Result<SourcePoint, PointError> {
     let mut notes = plan.join_notes(image, time, notes)?;
     let check = plan.topic_check(image, &notes);
-    let missing = BTreeMap::from_iter(plan.topics.iter().filter_map(|id| {
-        let why = match image.topic(*id) {
-            Some(topic) => check(topic).err()?.to_string(),
-            None => "the topic was deleted".to_owned(),
-        };
-        Some((*id, why))
-    }));
+    let missing = plan
+        .topics
+        .iter()
+        .filter_map(|id| {
+            let why = match image.topic(*id) {
+                Some(topic) => check(topic).err()?.to_string(),
+                None => "the topic was deleted".to_owned(),
+            };
+            Some((*id, why))
+        })
+        .collect_map();
     // The standby may not see every group, and still needs the links through them.
     let committed = notes.links.iter().flat_map(|report| &report.committed);
     let committed =
         committed.map(|it| Participants { topics: topics_of(it, &notes.cut), groups: it.groups.clone() });
     notes.links = vec![TransactionLinks {
-        committed: Vec::from_iter(BTreeSet::from_iter(committed)),
+        committed: Vec::from_iter(committed.collect_set()),
         unsettled: Participants::default(),
         complete_after: notes.links.iter().map(|report| report.complete_after).max().unwrap_or_default(),
     }];

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quire_protocol::cut::{Cut, CutNotes, Participants, TransactionLinks};
-use quire_protocol::{Timestamp, TopicId};
+use quire_protocol::{CollectBTree, Timestamp, TopicId};
 
 use crate::mutant::{self, Mutant};
 
@@ -26,14 +26,14 @@ pub(super) struct TopicLinks {
 impl TopicLinks {
     /// Continues from the stored point.
     pub(super) fn of(stored: &Cut) -> TopicLinks {
-        let reported_at = stored.links.iter().map(|link| (link.clone(), 0)).collect();
+        let reported_at = stored.links.iter().map(|link| (link.clone(), 0)).collect_map();
         TopicLinks { reported_at, covered_to: Some(stored.newest_time()) }
     }
 
     /// Adds the coordinators' reports for the point `number`. `copied` has all topics that have restore points.
     pub(super) fn add(&mut self, number: u64, notes: &CutNotes, copied: TopicSet) {
         let (reports, notes) = (&notes.links, &notes.cut);
-        let committed = BTreeSet::from_iter(reports.iter().flat_map(|report| &report.committed));
+        let committed = reports.iter().flat_map(|report| &report.committed).collect_set();
         for link in committed.into_iter().map(|participants| topics_of(participants, notes)) {
             if link.len() > 1 && link.iter().any(|topic| copied.contains(topic)) {
                 self.reported_at.insert(link, number);
@@ -58,11 +58,11 @@ impl TopicLinks {
 
     /// Divides `topics` into sets that no link connects.
     pub(super) fn sets(&self, topics: impl Iterator<Item = TopicId>) -> Vec<TopicSet> {
-        let mut set_of = BTreeMap::from_iter(topics.zip(0usize..));
+        let mut set_of = topics.zip(0usize..).collect_map();
         let mut sets = Vec::from_iter(set_of.keys().map(|_| TopicSet::new()));
         set_of.iter().for_each(|(topic, at)| _ = sets[*at].insert(*topic));
         for link in self.reported_at.keys().filter(|_| !mutant::is_on(Mutant::LinkedTopicsCutTogether)) {
-            let linked = BTreeSet::from_iter(link.iter().filter_map(|topic| set_of.get(topic).copied()));
+            let linked = link.iter().filter_map(|topic| set_of.get(topic).copied()).collect_set();
             // The largest set takes the others, so that each topic moves only a few times.
             let Some(largest) = linked.iter().copied().max_by_key(|at| sets[*at].len()) else { continue };
             for at in linked.into_iter().filter(|at| *at != largest) {
@@ -81,5 +81,5 @@ impl TopicLinks {
 pub(super) fn topics_of(participants: &Participants, notes: &Cut) -> TopicSet {
     let groups = participants.groups.iter().filter_map(|group| notes.groups.get(group));
     let consumed = groups.flat_map(|group| group.offsets.keys()).map(|id| id.topic);
-    consumed.chain(participants.topics.iter().copied()).collect()
+    consumed.chain(participants.topics.iter().copied()).collect_set()
 }

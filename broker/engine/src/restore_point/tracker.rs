@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_protocol::cut::{Cut, PartitionCut, SourcePoint};
-use quire_protocol::{Offset, Timestamp, TopicId, TopicPartition};
+use quire_protocol::{CollectBTree, Offset, Timestamp, TopicId, TopicPartition};
 
 use super::{TopicLinks, TopicSet};
 use crate::Time;
@@ -174,16 +174,15 @@ impl PointTracker {
     ) {
         self.follow_topics(image);
         let local = stored_points(before, &self.source);
-        let local =
-            BTreeMap::from_iter(local.filter_map(|(it, _)| Some((it.mirror.as_ref()?.topic_id?, it.id))));
+        let local = local.filter_map(|(it, _)| Some((it.mirror.as_ref()?.topic_id?, it.id))).collect_map();
         self.source_mirrors.clone_from(&point.mirrors);
         let SourcePoint { mut notes, missing, .. } = point.select(|id| local.get(&id).copied());
         notes.cut.time = time;
         self.last_number += 1;
-        self.links.add(self.last_number, &notes, self.topics.keys().copied().collect());
+        self.links.add(self.last_number, &notes, self.topics.keys().copied().collect_set());
         let links = || notes.links.iter().flat_map(|report| &report.committed);
         notes.transactional.extend(links().flat_map(|link| &link.topics));
-        let transactional_groups = links().flat_map(|link| &link.groups).cloned().collect();
+        let transactional_groups = links().flat_map(|link| &link.groups).cloned().collect_set();
         self.points.push_back(ReceivedPoint {
             number: self.last_number,
             asked_at,
@@ -273,14 +272,16 @@ impl PointTracker {
             if is_awaited && now.since(point.asked_at) < RECORDS_WAIT_MAX {
                 continue;
             }
-            let late = late.map(|(id, _)| *id).collect();
+            let late = late.map(|(id, _)| *id).collect_set();
             let due = self.topics.iter_mut().filter(|(id, it)| {
                 (it.released + 1..=it.reached).contains(&point.number) && point.has_topic(**id)
             });
-            let due = TopicSet::from_iter(due.map(|(id, state)| {
-                state.released = point.number;
-                *id
-            }));
+            let due = due
+                .map(|(id, state)| {
+                    state.released = point.number;
+                    *id
+                })
+                .collect_set();
             if !due.is_empty() {
                 let mut cut = point.cut.clone();
                 cut.retain(|id, _| due.contains(&id.topic));
@@ -309,14 +310,14 @@ impl PointTracker {
     fn sets(&self) -> Vec<TopicSet> {
         let (alone, linked): (Vec<_>, Vec<_>) = self.topics.keys().partition(|id| self.topics[id].is_alone);
         let mut sets = self.links.sets(linked.into_iter());
-        sets.extend(alone.into_iter().map(|id| TopicSet::from([id])));
+        sets.extend(alone.into_iter().map(|id| [id].collect_set()));
         sets
     }
 
     /// Starts again if another controller has stored a point, because the pending ones may be older.
     fn follow_topics(&mut self, image: &Image) {
         let stored = stored_points(image, &self.source).map(|(topic, point)| (topic.id, point.serial));
-        let stored = BTreeMap::from_iter(stored);
+        let stored = stored.collect_map();
         if self.topics.iter().any(|(id, state)| stored.get(id).is_some_and(|serial| *serial != state.serial))
         {
             *self = PointTracker::new(self.source.clone(), image);
@@ -430,7 +431,7 @@ impl ReceivedPoint {
             Some((topic.id, Some(Arc::new(point))))
         }));
         changed.retain(|_| is_changed);
-        let topics = topics.iter().map(|topic| topic.id).collect();
+        let topics = topics.iter().map(|topic| topic.id).collect_set();
         PlannedPoints { number: self.number, asked_at: self.asked_at, topics, is_complete, changed }
     }
 
@@ -440,10 +441,12 @@ impl ReceivedPoint {
         {
             let offsets =
                 group.offsets.range(TopicPartition::all_of(topic)).filter(|(_, it)| it.negative.is_none());
-            let offsets = BTreeMap::from_iter(offsets.map(|(id, it)| {
-                let offset = it.offset.min(point.partition(id.partition).end);
-                (id.partition, SourceOffset { offset, metadata: it.metadata.clone() })
-            }));
+            let offsets = offsets
+                .map(|(id, it)| {
+                    let offset = it.offset.min(point.partition(id.partition).end);
+                    (id.partition, SourceOffset { offset, metadata: it.metadata.clone() })
+                })
+                .collect_map();
             if !offsets.is_empty() {
                 point.groups.insert(name.clone(), offsets);
             }

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quire_protocol::CollectBTree;
 use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::batch::Marker;
 use quire_protocol::limits;
@@ -53,7 +54,7 @@ impl Ending {
     pub(super) fn new(marker: Marker, participants: BTreeSet<Participant>) -> Ending {
         Ending {
             marker,
-            missing: participants.into_iter().map(|participant| (participant, None)).collect(),
+            missing: participants.into_iter().map(|participant| (participant, None)).collect_map(),
             is_superseded: false,
             awaited: BTreeSet::new(),
             next_round: None,
@@ -98,7 +99,7 @@ impl Ending {
         if self.next_round.is_none_or(|at| at > now) {
             return Vec::new();
         }
-        self.awaited = self.missing.keys().cloned().collect();
+        self.awaited = self.missing.keys().cloned().collect_set();
         self.next_round = Some(now + limits::MARKER_RESULT_TIME_MAX);
         self.missing.keys().cloned().collect()
     }

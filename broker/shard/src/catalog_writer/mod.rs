@@ -19,7 +19,9 @@ use quire_engine::restore_point::{archived_start, carry_forward};
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::archive_job::UploadLimits;
 use quire_protocol::cut::Cut;
-use quire_protocol::{Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, is_internal_topic, limits};
+use quire_protocol::{
+    CollectBTree, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, is_internal_topic, limits,
+};
 
 use crate::metadata_log::ProposeError;
 pub use transaction_facts::TransactionFacts;
@@ -146,7 +148,7 @@ impl CatalogWriter {
         let cut = current.and_then(|it| it.cut.clone()).filter(|cut| Some(cut.newest_time()) >= reported);
         let currency = Currency { revision, at: stored.as_ref().map_or(host.now(), |it| it.written_at) };
         let heads = current.into_iter().flat_map(Catalog::heads);
-        let heads = heads.map(|(id, head)| (id, KeptHead { head: head.clone(), currency })).collect();
+        let heads = heads.map(|(id, head)| (id, KeptHead { head: head.clone(), currency })).collect_map();
         let is_outdated = image.is_behind_archive() || newest.is_some_and(|stored| is_ahead(stored, &image));
         if is_outdated {
             // The catalog may be that of this controller's successor.
@@ -233,13 +235,12 @@ impl CatalogWriter {
     /// Returns the dropped topics that no catalog needs. It is valid after a successful [`CatalogWriter::update`].
     pub fn removable_topics(&self) -> BTreeSet<TopicId> {
         let image = &self.topics.0;
-        let newest = BTreeSet::from_iter(self.stored.iter().flat_map(|it| &it.topics).map(|topic| topic.id));
-        let earlier =
-            BTreeSet::from_iter(self.stored.iter().flat_map(Catalog::dropped_topics).map(|(id, _)| *id));
+        let newest = self.stored.iter().flat_map(|it| &it.topics).map(|topic| topic.id).collect_set();
+        let earlier = self.stored.iter().flat_map(Catalog::dropped_topics).map(|(id, _)| *id).collect_set();
         let is_needed = |id: &TopicId| {
             newest.contains(id) || (earlier.contains(id) && image.keeps_for_restore_points(*id))
         };
-        image.archive_removals().filter(|id| !is_needed(id)).collect()
+        image.archive_removals().filter(|id| !is_needed(id)).collect_set()
     }
 
     /// Stores a catalog if anything in it has changed, and then allows the removal of the objects that only older ones needed.
@@ -469,7 +470,7 @@ fn risen_cuts(image: &Image, catalog: &Catalog) -> Vec<(TopicPartition, Offset)>
     let is_compacted =
         |id: &TopicPartition| image.topic(id.topic).is_some_and(|topic| topic.config.cleanup.compacts());
     // The point of such a head says nothing about the records that have its offsets now.
-    let rewound = BTreeMap::from_iter(catalog.heads().filter(|(id, head)| image.was_rewound(*id, head)));
+    let rewound = catalog.heads().filter(|(id, head)| image.was_rewound(*id, head)).collect_map();
     ends.filter(|(id, end)| {
         is_compacted(id) && !rewound.contains_key(id) && image.stored_cut(*id) < Some(*end)
     })

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quire_archive::catalog::Catalog;
 use quire_engine::controller::Image;
 use quire_protocol::cut::CutNotes;
-use quire_protocol::{Timestamp, TopicId};
+use quire_protocol::{CollectBTree, Timestamp, TopicId};
 
 /// The groups and mirrors that have used transactions.
 #[derive(Default)]
@@ -21,7 +21,7 @@ impl TransactionFacts {
     /// Continues from the stored catalog.
     pub(super) fn of(stored: &Catalog) -> TransactionFacts {
         let torn = stored.torn_topics.iter().filter_map(|id| Some((*id, stored.cut.as_ref()?.time_of(*id))));
-        TransactionFacts { groups: stored.transactional_groups.clone(), torn_at: torn.collect() }
+        TransactionFacts { groups: stored.transactional_groups.clone(), torn_at: torn.collect_map() }
     }
 
     /// Adds the brokers' notes of a point that began at `time`, when the metadata were `image`.

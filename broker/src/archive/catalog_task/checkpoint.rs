@@ -2,7 +2,6 @@
 //!
 //! A checkpoint is complete once the bucket has been found to hold every object that its catalog needs.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +13,7 @@ use quire_archive::inventory::Inventory;
 use quire_base::random::random;
 use quire_engine::restore_point::Leaderships;
 use quire_protocol::rpc::peer::{CheckpointRequest, CheckpointResponse, request, response};
-use quire_protocol::{BrokerId, ErrorCode, limits};
+use quire_protocol::{BrokerId, CollectBTree, ErrorCode, limits};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Metadata;
 use tokio::sync::watch;
@@ -133,7 +132,7 @@ impl Checkpoints {
             topics: cut.partitions.keys().filter(|id| id.partition.0 == 0).count() as u32,
             partitions: cut.partitions.len() as u32,
             groups: cut.groups.len() as u32,
-            open_transactions: BTreeSet::from_iter(open).len() as u32,
+            open_transactions: open.collect_set().len() as u32,
             unarchived_topics: catalog.unarchived.len() as u32,
             ..CheckpointState::default()
         };

@@ -16,7 +16,7 @@ use quire_engine::restore_point::PointSchedule;
 use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::cut::Cut;
 use quire_protocol::sync::lock;
-use quire_protocol::{Offset, Timestamp, TopicId, TopicPartition, limits};
+use quire_protocol::{CollectBTree, Offset, Timestamp, TopicId, TopicPartition, limits};
 use quire_shard::catalog_writer::{CatalogError, CatalogWriter, OUTDATED, check_ready};
 use quire_shard::clock::Clock;
 use quire_shard::metadata_log::Metadata;
@@ -306,7 +306,7 @@ impl StoredState {
     fn note_times(&mut self, writer: &CatalogWriter) {
         let Some(latest) = writer.latest_point() else { return };
         self.restore_time = writer.stored.as_ref().and_then(|it| Some(it.cut.as_ref()?.time));
-        self.times = latest.topics().into_iter().map(|topic| (topic, latest.time_of(topic))).collect();
+        self.times = latest.topics().into_iter().map(|topic| (topic, latest.time_of(topic))).collect_map();
     }
 
     /// Whether every topic that must leave the bucket at once may do so.

@@ -17,7 +17,7 @@ use quire_engine::controller::archive::ArchiveChange;
 use quire_engine::controller::restore::unplaced_partitions;
 use quire_engine::controller::{ConfigNotes, Record, Request};
 use quire_protocol::archive::ArchiveHead;
-use quire_protocol::{PartitionIndex, TopicId, TopicPartition, limits};
+use quire_protocol::{CollectBTree, PartitionIndex, TopicId, TopicPartition, limits};
 use quire_shard::clock::Clock;
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Metadata;
@@ -136,7 +136,7 @@ impl RestoreJob {
         report.errors = errors.into_iter().flatten().collect();
         report.warnings.extend(refused.into_iter().chain(list_warnings(catalog)));
         report.warnings.extend(list_lost_users(catalog, |name| image.logins().user(name).is_some()));
-        let unmarked = BTreeSet::from_iter(unmarked.iter().map(|topic| topic.id));
+        let unmarked = unmarked.iter().map(|topic| topic.id).collect_set();
         for topic in
             catalog.topics.iter().filter(|it| !unmarked.contains(&it.id) && image.topic(it.id).is_none())
         {
@@ -186,7 +186,7 @@ impl RestoreJob {
         for (id, head) in ids.into_iter().zip(stored) {
             by_topic.entry(id.topic).or_default().push(head.map(|head| (id, head)));
         }
-        Ok(by_topic.into_iter().map(|(topic, heads)| (topic, heads.into_iter().collect())).collect())
+        Ok(by_topic.into_iter().map(|(topic, heads)| (topic, heads.into_iter().collect())).collect_map())
     }
 
     /// The inner error concerns only this partition.
@@ -213,8 +213,7 @@ impl RestoreJob {
         catalog: &Catalog,
         topics: &[&CatalogTopic],
     ) -> Result<BTreeSet<String>> {
-        let topics =
-            BTreeMap::from_iter(topics.iter().map(|topic| (topic.id, topic.partitions.len() as u32)));
+        let topics = topics.iter().map(|topic| (topic.id, topic.partitions.len() as u32)).collect_map();
         let parts = catalog.cut.as_ref().map(|cut| offsets::split(cut, &topics)).unwrap_or_default();
         let mut sends = Vec::new();
         for (group, part) in &parts {
@@ -226,7 +225,7 @@ impl RestoreJob {
             .map(|((group, _), _)| {
                 format!("group {group:?} lacks offsets: they exceed the limits for groups, or a group of another type has its name")
             })
-            .collect())
+            .collect_set())
     }
 
     /// Returns the reason if this topic cannot be restored. The other topics do not depend on it.
@@ -294,7 +293,7 @@ impl RestoreJob {
         }
         if let Some(cut) = &catalog.cut {
             let open = cut.partitions.values().flat_map(|partition| &partition.open);
-            report.aborted_transactions = BTreeSet::from_iter(open.map(|it| it.producer.id)).len() as u64;
+            report.aborted_transactions = open.map(|it| it.producer.id).collect_set().len() as u64;
             (report.moment, report.groups) = (Some(cut.time), cut.groups.len() as u64);
         }
         report

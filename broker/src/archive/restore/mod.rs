@@ -18,7 +18,7 @@ use quire_archive::points::show_time;
 use quire_archive::select::{select_cluster, select_point};
 use quire_archive::{catalog, clusters, names};
 use quire_base::threads;
-use quire_protocol::{ErrorCode, Timestamp, TopicId, is_internal_topic, limits};
+use quire_protocol::{CollectBTree, ErrorCode, Timestamp, TopicId, is_internal_topic, limits};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Metadata;
 use tokio::sync::{Mutex, watch};
@@ -208,7 +208,7 @@ impl Archive {
         topics: impl Iterator<Item = &'a CatalogTopic>,
     ) -> Result<()> {
         let most = self.cluster.metadata.image().brokers().len().min(limits::REPLICAS_MAX) as u32;
-        let counts = BTreeSet::from_iter(topics.map(|topic| options.replicas.unwrap_or(topic.replicas)));
+        let counts = topics.map(|topic| options.replicas.unwrap_or(topic.replicas)).collect_set();
         match counts.into_iter().rfind(|count| !(1..=most).contains(count)) {
             Some(count) => Err(not_possible(format!(
                 "topics cannot have {count} replicas in this cluster: let more brokers join first, or add --replicas {most}"
@@ -220,7 +220,7 @@ impl Archive {
     /// Returns the topics that no earlier attempt has marked as restored.
     async fn unmarked_topics<'a>(&self, catalog: &'a Catalog) -> Result<Vec<&'a CatalogTopic>> {
         let prefix = names::restored_prefix(&self.cluster_id);
-        let marks = BTreeSet::from_iter(self.bucket()?.list(&prefix).await.map_err(not_possible)?);
+        let marks = self.bucket()?.list(&prefix).await.map_err(not_possible)?.collect_set();
         Ok(catalog.topics.iter().filter(|topic| !marks.contains(&format!("{prefix}{}", topic.id))).collect())
     }
 

@@ -1,13 +1,13 @@
 //! Both ends of the request that gives a group's coordinator the offsets of the cut.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use prost::Message;
 use quire_engine::group::{Request, Response};
 use quire_protocol::cut::{Cut, CutOffset, GroupCut};
 use quire_protocol::rpc::peer::{RestoreOffsetsRequest, RestoreOffsetsResponse, request, response};
-use quire_protocol::{ErrorCode, PartitionIndex, TopicId, TopicPartition, limits};
+use quire_protocol::{CollectBTree, ErrorCode, PartitionIndex, TopicId, TopicPartition, limits};
 use quire_shard::error::{RequestError, Result};
 
 use crate::archive::Archive;
@@ -49,7 +49,7 @@ pub(super) fn split(cut: &Cut, topics: &BTreeMap<TopicId, u32>) -> Vec<(Arc<str>
                 GroupCut {
                     owner: owner.clone(),
                     is_share: *is_share,
-                    offsets: part.iter().cloned().collect(),
+                    offsets: part.iter().cloned().collect_map(),
                 },
             ));
         }
@@ -63,7 +63,7 @@ fn fit_share_starts(
     cut: &Cut,
     topics: &BTreeMap<TopicId, u32>,
 ) {
-    for topic in BTreeSet::from_iter(starts.keys().map(|id| id.topic)) {
+    for topic in starts.keys().map(|id| id.topic).collect_set() {
         for partition in (0..topics[&topic]).map(PartitionIndex) {
             let id = TopicPartition { topic, partition };
             match cut.partitions.get(&id) {
@@ -84,7 +84,7 @@ fn fit_share_starts(
 pub(super) async fn send(archive: &Archive, group: &Arc<str>, part: &GroupCut) -> Result<u32> {
     ensure_offsets_topic(&archive.cluster.metadata).await?;
     let coordinator = archive.coordinators.locate(group)?.leader;
-    let cut = Cut { groups: [(group.clone(), part.clone())].into(), ..Cut::default() };
+    let cut = Cut { groups: [(group.clone(), part.clone())].collect_map(), ..Cut::default() };
     let request =
         request::Body::RestoreOffsets(RestoreOffsetsRequest { cut: cut.to_stored().encode_to_vec().into() });
     match archive.cluster.peers.call_for_clients(coordinator, request, limits::GROUP_RESPONSE_TIME_MAX).await

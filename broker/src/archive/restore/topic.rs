@@ -16,7 +16,7 @@ use quire_base::offload::offload;
 use quire_base::random::random;
 use quire_engine::controller::check_topic_name;
 use quire_protocol::archive::ArchiveHead;
-use quire_protocol::{ErrorCode, TopicId, TopicPartition, is_internal_topic};
+use quire_protocol::{CollectBTree, ErrorCode, TopicId, TopicPartition, is_internal_topic};
 use quire_shard::clock::Clock;
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::{Metadata, ProposeError};
@@ -159,5 +159,5 @@ impl RestoreJob {
 fn change_topic<T>(partitions: &mut BTreeMap<TopicPartition, T>, topic: TopicId) {
     let changed =
         std::mem::take(partitions).into_iter().map(|(id, value)| (TopicPartition { topic, ..id }, value));
-    *partitions = changed.collect();
+    *partitions = changed.collect_map();
 }

@@ -1,13 +1,12 @@
 //! The active controller removes the objects of topics that were deleted, or whose archive was turned off, once no catalog needs them.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quire_archive::catalog::{self, Catalog};
 use quire_archive::{Bucket, BucketError, jobs, names};
 use quire_base::log_throttle::LogThrottle;
 use quire_engine::controller::Request;
-use quire_protocol::TopicId;
+use quire_protocol::{CollectBTree, TopicId};
 use quire_shard::error::RequestError;
 use quire_shard::metadata_log::Metadata;
 
@@ -61,7 +60,7 @@ impl Archive {
     pub(crate) async fn find_retained_topics(&self, name: &str) -> Result<Vec<TopicId>, RequestError> {
         let image = self.cluster.metadata.image();
         let retained =
-            BTreeSet::from_iter(image.archive_removals().filter(|id| image.keeps_for_restore_points(*id)));
+            image.archive_removals().filter(|id| image.keeps_for_restore_points(*id)).collect_set();
         if retained.is_empty() {
             return Ok(Vec::new());
         }

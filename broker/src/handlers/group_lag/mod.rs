@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use quire_base::tasks::{blocking, spawn};
 use quire_engine::group::description::GroupOffsets;
-use quire_protocol::{Offset, Timestamp, TopicId, TopicPartition};
+use quire_protocol::{CollectBTree, Offset, Timestamp, TopicId, TopicPartition};
 use quire_shard::clock::Clock;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
@@ -96,7 +96,7 @@ pub(super) async fn fetch_high_watermarks(
     let positions =
         leaders::positions_by_leader(partitions.into_iter().map(|id| (id, Offset::MAX)), &context.image());
     let found = leaders::fetch_backlogs(&context.cluster.peers, positions).await;
-    found.into_iter().flatten().map(|((id, _), backlog)| (id, Offset(backlog.high_watermark))).collect()
+    found.into_iter().flatten().map(|((id, _), backlog)| (id, Offset(backlog.high_watermark))).collect_map()
 }
 
 fn measure(context: &Context) -> impl Future<Output = Arc<[TopicLag]>> + use<> {
@@ -113,7 +113,7 @@ fn measure(context: &Context) -> impl Future<Output = Arc<[TopicLag]>> + use<> {
         })
         .await;
         let found = leaders::fetch_backlogs(&peers, positions).await;
-        blocking(move || summarize(&groups, &found.into_iter().flatten().collect(), now).into()).await
+        blocking(move || summarize(&groups, &found.into_iter().flatten().collect_map(), now).into()).await
     }
 }
 

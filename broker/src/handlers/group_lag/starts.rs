@@ -8,11 +8,11 @@ use quire_engine::controller::Image;
 use quire_engine::group::description::GroupDescription;
 use quire_engine::group::records::Protocol;
 use quire_engine::group::request::HoldAction;
-use quire_protocol::{Offset, PartitionIndex, TopicPartition};
+use quire_protocol::{CollectBTree, Offset, PartitionIndex, TopicPartition};
 use quire_shard::clock::Clock;
 use tokio::time::timeout;
 
-use super::leaders::{Backlogs, fetch_from, positions_by_leader};
+use super::leaders::{fetch_from, positions_by_leader};
 use crate::handlers::context::Context;
 
 /// A group must be paused in an outage too, so the request continues without a silent leader after this time.
@@ -30,8 +30,7 @@ pub(crate) async fn find_starts(
     let lookups = positions.into_iter().map(|(leader, positions)| {
         timeout(LOOKUP_TIME_MAX, fetch_from(&context.cluster.peers, leader, positions))
     });
-    let backlogs =
-        Backlogs::from_iter(join_all(lookups).await.into_iter().flat_map(Result::unwrap_or_default));
+    let backlogs = join_all(lookups).await.into_iter().flat_map(Result::unwrap_or_default).collect_map();
 
     let now = context.clock.now().timestamp;
     let paused_ms =
@@ -76,15 +75,17 @@ fn subscribed_during_pause(image: &Image, group: &GroupDescription) -> Vec<Topic
 }
 
 fn committed_partitions(group: &GroupDescription) -> BTreeSet<TopicPartition> {
-    group.offsets.iter().filter(|(_, offset)| offset.position().is_some()).map(|(id, _)| *id).collect()
+    group.offsets.iter().filter(|(_, offset)| offset.position().is_some()).map(|(id, _)| *id).collect_set()
 }
 
 /// Covers the subscribed topics, or the committed ones if the group has no members.
 fn uncommitted_partitions(image: &Image, group: &GroupDescription) -> Vec<TopicPartition> {
     let committed = committed_partitions(group);
     let topics: BTreeSet<_> = match group.members.is_empty() {
-        true => committed.iter().map(|id| id.topic).collect(),
-        false => group.summary.topics.iter().filter_map(|name| Some(image.topic_named(name)?.id)).collect(),
+        true => committed.iter().map(|id| id.topic).collect_set(),
+        false => {
+            group.summary.topics.iter().filter_map(|name| Some(image.topic_named(name)?.id)).collect_set()
+        }
     };
 
     let all = topics.into_iter().filter_map(|id| image.topic(id)).flat_map(|topic| {

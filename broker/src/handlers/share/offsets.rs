@@ -7,7 +7,7 @@ use quire_engine::controller::{self, Feature};
 use quire_engine::group::description::GroupDescription;
 use quire_engine::group::records::ShareRecord;
 use quire_protocol::rpc::peer::ShareStatus;
-use quire_protocol::{LeaderEpoch, Offset, TopicPartition};
+use quire_protocol::{CollectBTree, LeaderEpoch, Offset, TopicPartition};
 use quire_shard::error::Result;
 
 use crate::handlers::access::{self, GroupAction};
@@ -23,7 +23,7 @@ pub(crate) async fn measure_lags(
     let lags = states.iter().filter_map(|(id, ShareRecord { state, .. })| {
         Some((*id, ends.get(id)?.since(state.start).saturating_sub(state.finished_count())))
     });
-    lags.collect()
+    lags.collect_map()
 }
 
 /// Asks the leaders for the locks of a group that the caller may describe.
@@ -57,5 +57,5 @@ pub(crate) fn current_epochs(
         image.topic(id.topic).filter(|topic| topic.mirror_state() != MirrorState::Copying)?;
         Some((*id, image.partition(*id)?.leader_epoch))
     });
-    epochs.collect()
+    epochs.collect_map()
 }

@@ -2,11 +2,10 @@
 //!
 //! Kafka and brokers of 0.1.3 do not record who turned the copies on, so no permission can limit them.
 
-use std::collections::BTreeSet;
-
 use quire_engine::controller::Image;
 use quire_engine::controller::acls::AclFilter;
 use quire_engine::group_config::keys;
+use quire_protocol::CollectBTree;
 
 use crate::findings::Finding;
 use crate::handlers::access::{self, Operation, Requester, Resource};
@@ -41,7 +40,7 @@ pub(in crate::handlers) fn findings(
 fn has_limited_reader(image: &Image, topic: &str) -> bool {
     let all = AclFilter::default();
     let covering = image.acls().matching(&all).filter(|entry| entry.covers(topic));
-    BTreeSet::from_iter(covering.map(|entry| entry.principal.as_str())).into_iter().any(|principal| {
+    covering.map(|entry| entry.principal.as_str()).collect_set().into_iter().any(|principal| {
         let may_read = |name: &str| {
             access::is_allowed(
                 image,

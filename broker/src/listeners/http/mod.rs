@@ -15,7 +15,7 @@ use axum::routing::get;
 use axum::{Json, Router};
 use quire_base::tasks::{blocking, spawn};
 use quire_engine::controller::image::Partition;
-use quire_protocol::{TopicId, TopicPartition};
+use quire_protocol::{CollectBTree, TopicId, TopicPartition};
 use serde::Serialize;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
@@ -217,7 +217,7 @@ fn topic_views(context: &Context) -> Vec<TopicView> {
             name: topic.name.to_string(),
             id: topic.id.to_string(),
             replicas: topic.replicas,
-            config: topic.config.entries().map(|(key, value)| (key.to_owned(), value)).collect(),
+            config: topic.config.entries().map(|(key, value)| (key.to_owned(), value)).collect_map(),
             partitions: topic.partitions.iter().map(view).collect(),
         }
     });

@@ -1,6 +1,6 @@
 //! DescribeAcls, CreateAcls and DeleteAcls. A role of `quire acl` is shown as the entries that it stands for.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::create_acls_response::AclCreationResult;
@@ -13,6 +13,7 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 use quire_engine::controller::acls::AclFilter;
+use quire_protocol::CollectBTree;
 use quire_protocol::acl::{AclBinding, Operation, PatternType, PermissionType, ResourceType};
 use quire_protocol::limits;
 
@@ -70,7 +71,7 @@ pub(super) fn describe(client: &Client, request: DescribeAclsRequest) -> Describ
 /// Stores the valid entries, and returns one result for each entry.
 pub(super) async fn create(client: &Client, request: CreateAclsRequest) -> CreateAclsResponse {
     let parsed: Vec<_> = request.creations.iter().map(|creation| parse_creation(client, creation)).collect();
-    let valid: BTreeSet<_> = parsed.iter().flatten().cloned().collect();
+    let valid = parsed.iter().flatten().cloned().collect_set();
     let failure = acl::add_bindings(&client.caller, valid).await.err().map(Failure::of_cluster);
     let is_denied = failure.as_ref().is_some_and(|it| it.error_code == errors::CLUSTER_AUTHORIZATION_FAILED);
     // Earlier slices of a large request stay stored.

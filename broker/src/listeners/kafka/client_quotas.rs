@@ -11,6 +11,7 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 use quire_engine::controller::quotas::{Quotas, check_change};
+use quire_protocol::CollectBTree;
 use quire_protocol::limits;
 use quire_protocol::quota::{QuotaChange, QuotaEntity, QuotaName, QuotaValue, QuotaValues};
 
@@ -156,7 +157,7 @@ async fn alter_entries(
 
 /// As in Kafka, the last name counts if a type occurs twice.
 fn requested_entity(entry: &EntryData) -> RequestedEntity {
-    entry.entity.iter().map(|part| (part.entity_type.clone(), part.entity_name.clone())).collect()
+    entry.entity.iter().map(|part| (part.entity_type.clone(), part.entity_name.clone())).collect_map()
 }
 
 fn parse_change(entity: &RequestedEntity, operations: Vec<OpData>) -> Result<QuotaChange, Failure> {

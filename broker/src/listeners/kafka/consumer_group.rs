@@ -19,7 +19,7 @@ use quire_engine::group::records::{MemberKind, Protocol};
 use quire_engine::group::request::{Heartbeat, HeartbeatResponse, PatternMatches};
 use quire_engine::group::{Assignor, CoordinatorError, Generation, Partitions};
 use quire_engine::group_config::MemberTiming;
-use quire_protocol::{TopicId, limits};
+use quire_protocol::{CollectBTree, TopicId, limits};
 
 use super::client::Client;
 use super::concurrently::concurrently;
@@ -159,7 +159,7 @@ fn decode_partitions(image: &Image, topics: &[requested::TopicPartitions]) -> Pa
         let id = image.stored_id(TopicId(topic.topic_id.into_bytes()));
         topic.partitions.iter().map(move |index| topic_partition(id, *index))
     });
-    ids.collect()
+    ids.collect_set()
 }
 
 fn encode_response(
@@ -253,7 +253,7 @@ pub(super) async fn describe(
 pub(super) fn may_describe_assignments(client: &Client, group: &GroupDescription) -> bool {
     let image = client.caller.image();
     let partitions = group.members.iter().flat_map(|member| &held_partitions(member) | &member.target);
-    let topics: BTreeSet<_> = partitions.map(|id| id.topic).collect();
+    let topics = partitions.map(|id| id.topic).collect_set();
     topics
         .into_iter()
         .filter_map(|id| image.topic(id))

@@ -1,7 +1,7 @@
 //! ListGroups, DescribeGroups, DeleteGroups and OffsetDelete. DescribeGroups shows groups of type `consumer` as classic
 //! ones, so that older tools and monitors see them too.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
 use kafka_protocol::messages::describe_groups_response::{DescribedGroup, DescribedGroupMember};
@@ -20,7 +20,7 @@ use quire_engine::group::classic::subscription::CONSUMER_PROTOCOL_TYPE;
 use quire_engine::group::description::{GroupDescription, GroupState, GroupSummary};
 use quire_engine::group::records::{Generation, Phase, Protocol};
 use quire_engine::group::request::{DeleteOffsets, DeleteOutcome, Request, Response};
-use quire_protocol::ErrorCode;
+use quire_protocol::{CollectBTree, ErrorCode};
 use quire_shard::error::RequestError;
 
 use super::classic_group::{GroupError, send_to_group};
@@ -41,8 +41,7 @@ const GROUP_SUBSCRIBED_TO_TOPIC: i16 = 86;
 /// Lists the groups that this broker coordinates.
 pub(super) async fn list(client: &Client, request: &ListGroupsRequest, version: i16) -> ListGroupsResponse {
     let (groups, loading) = groups::list(&client.caller).await;
-    let lowered =
-        |filter: &[StrBytes]| filter.iter().map(|word| word.to_ascii_lowercase()).collect::<BTreeSet<_>>();
+    let lowered = |filter: &[StrBytes]| filter.iter().map(|word| word.to_ascii_lowercase()).collect_set();
     let states = lowered(&request.states_filter);
     let types = lowered(&request.types_filter);
     let passes = |filter: &BTreeSet<String>, word: &str| {
@@ -165,7 +164,7 @@ fn protocol_type(group: &GroupSummary) -> &str {
 
 /// Handles DeleteGroups, with one result for each distinct group.
 pub(super) async fn delete(client: &Client, request: DeleteGroupsRequest) -> DeleteGroupsResponse {
-    let groups = Vec::from_iter(BTreeSet::from_iter(request.groups_names));
+    let groups = Vec::from_iter(request.groups_names.collect_set());
     let results = concurrently(groups, |group| async move {
         let deleting = async {
             client.check_coordinator_known(&group)?;
@@ -199,7 +198,7 @@ pub(super) async fn delete_offsets(client: &Client, message: OffsetDeleteRequest
         Request::DeleteOffsets(DeleteOffsets { group: message.group_id.as_str().into(), partitions });
     let failed = |error_code| OffsetDeleteResponse::default().with_error_code(error_code);
     let outcomes = match send_to_group(client, &message.group_id, request).await {
-        Ok(Response::OffsetsDeleted(outcomes)) => BTreeMap::from_iter(outcomes),
+        Ok(Response::OffsetsDeleted(outcomes)) => outcomes.collect_map(),
         Ok(_) => return failed(errors::UNKNOWN_SERVER_ERROR),
         Err(GroupError::Rejected(CoordinatorError::GroupNotEmpty { .. })) => {
             return failed(errors::NON_EMPTY_GROUP);

@@ -80,6 +80,7 @@ use quire_base::budget::Budget;
 use quire_base::log_throttle::LogThrottle;
 use quire_base::threads;
 use quire_engine::controller::image::KafkaAddress;
+use quire_protocol::CollectBTree;
 use quire_protocol::limits;
 use quire_storage::disk::Disk;
 use tokio::net::{TcpListener, TcpSocket};
@@ -149,7 +150,8 @@ pub(crate) fn serve(
         descriptors::connections_max(context.settings.kafka.connections_max, listeners.len());
     let memory = || Budget::new(context.memory.budgets.rpc_bytes, limits::RPC_BYTES_MAX);
     for KafkaListener { listener: socket, listen, advertised } in listeners {
-        let metrics = api::served_apis().map(|api| (api.key, context.metrics.kafka_api(api.name))).collect();
+        let metrics =
+            api::served_apis().map(|api| (api.key, context.metrics.kafka_api(api.name))).collect_map();
         let is_mutual = listen.security == KafkaSecurity::Mtls;
         let tls = listen
             .security

@@ -26,7 +26,7 @@ use quire_engine::group::records::CommittedOffset;
 use quire_engine::group::request::{
     Commit, CommitOutcome, FetchOffsets, OffsetChange, OffsetToCommit, Request, Response,
 };
-use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
+use quire_protocol::{CollectBTree, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
 use uuid::Uuid;
 
 use super::classic_group::{GroupError, member_identity, send_to_group};
@@ -292,12 +292,10 @@ async fn fetch_group_offsets(
         if require_stable { Request::FetchStableOffsets(fetch) } else { Request::FetchOffsets(fetch) };
     let stable = |(id, committed)| (id, Some(committed));
     let (committed, error) = match send_to_group(client, &group, fetch).await {
-        Ok(Response::Offsets(offsets)) => {
-            (offsets.into_iter().map(stable).collect::<FetchedOffsets>(), errors::NONE)
-        }
+        Ok(Response::Offsets(offsets)) => (offsets.into_iter().map(stable).collect_map(), errors::NONE),
         Ok(Response::StableOffsets { offsets, unstable }) => {
             let unstable = unstable.into_iter().map(|id| (id, None));
-            (offsets.into_iter().map(stable).chain(unstable).collect(), errors::NONE)
+            (offsets.into_iter().map(stable).chain(unstable).collect_map(), errors::NONE)
         }
         Ok(_) => (BTreeMap::new(), errors::UNKNOWN_SERVER_ERROR),
         Err(rejected) => (BTreeMap::new(), rejected.error_code()),

@@ -1,12 +1,10 @@
 //! DescribeQuorum: the metadata log, under the name of Kafka's. Offsets count its entries, and learners are observers.
 
-use std::collections::BTreeMap;
-
 use kafka_protocol::messages::describe_quorum_response::{
     Listener, Node, PartitionData, ReplicaState, TopicData,
 };
 use kafka_protocol::messages::{DescribeQuorumRequest, DescribeQuorumResponse, TopicName};
-use quire_protocol::ErrorCode;
+use quire_protocol::{CollectBTree, ErrorCode};
 use quire_shard::clock::Clock;
 use uuid::Uuid;
 
@@ -98,7 +96,7 @@ fn replica_state(
 /// Lists each broker once, although one that has lost its disk briefly has two nodes.
 fn voter_addresses(progress: &QuorumProgress) -> Vec<Node> {
     let voters = progress.nodes.iter().filter(|node| node.is_voter);
-    let members: BTreeMap<_, _> = voters.map(|node| (node.member.broker, &node.member)).collect();
+    let members = voters.map(|node| (node.member.broker, &node.member)).collect_map();
     let nodes = members.into_values().map(|member| {
         let listener = Listener::default()
             .with_name(PEER_LISTENER.into())

@@ -1,13 +1,13 @@
 //! AlterPartitionReassignments: starts, redirects and cancels reassignments.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use kafka_protocol::messages::alter_partition_reassignments_request::ReassignablePartition;
 use kafka_protocol::messages::alter_partition_reassignments_response::{
     ReassignablePartitionResponse, ReassignableTopicResponse,
 };
 use kafka_protocol::messages::{AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse};
-use quire_protocol::{BrokerId, ErrorCode};
+use quire_protocol::{BrokerId, CollectBTree, ErrorCode};
 
 use super::client::Client;
 use super::concurrently::concurrently;
@@ -67,7 +67,7 @@ async fn reassign(
         }
         Some(replicas) if !may_resize && replicas.len() != count => {
             let known = replicas.iter().filter(|id| image.broker(BrokerId(id.0 as u32)).is_some());
-            if BTreeSet::from_iter(known).len() < replicas.len().max(1) {
+            if known.collect_set().len() < replicas.len().max(1) {
                 let why = "list at least one broker of the cluster, and none twice";
                 return Err(Failure::new(errors::INVALID_REPLICA_ASSIGNMENT, why));
             }

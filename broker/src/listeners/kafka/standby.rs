@@ -6,7 +6,7 @@ use prost::Message;
 use quire_kafka::standby::StandbyMessage;
 use quire_protocol::rpc::catalog::standby_request::Body;
 use quire_protocol::rpc::catalog::{StandbyRequest, StandbyResponse, TopicIds};
-use quire_protocol::{TopicId, limits};
+use quire_protocol::{CollectBTree, TopicId, limits};
 use quire_shard::error::{RequestError, Result};
 
 use super::client::Client;
@@ -39,7 +39,7 @@ async fn dispatch(client: &Client, StandbyMessage(bytes): StandbyMessage) -> Res
             response.restore_point = Some(point.to_stored());
             response.has_hidden_groups = Some(has_hidden_groups);
             response.linked_topics =
-                linked_topics.into_iter().map(|(name, id)| (name, id.0.to_vec())).collect();
+                linked_topics.into_iter().map(|(name, id)| (name, id.0.to_vec())).collect_map();
         }
         Body::TopicReport(request) => {
             let copied = decode_ids(&request.copied.unwrap_or_default());
@@ -55,7 +55,7 @@ async fn dispatch(client: &Client, StandbyMessage(bytes): StandbyMessage) -> Res
 }
 
 fn decode_ids(topics: &TopicIds) -> BTreeSet<TopicId> {
-    topics.ids.iter().filter_map(|id| TopicId::from_slice(id)).collect()
+    topics.ids.iter().filter_map(|id| TopicId::from_slice(id)).collect_set()
 }
 
 /// Its errors have Quire's codes, which the metrics of Kafka's do not count.

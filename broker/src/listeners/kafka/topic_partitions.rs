@@ -11,7 +11,7 @@ use kafka_protocol::messages::{
 };
 use quire_engine::controller::check_topic_name;
 use quire_engine::controller::image::{Image, Partition, Topic};
-use quire_protocol::{TopicPartition, is_internal_topic, limits};
+use quire_protocol::{CollectBTree, TopicPartition, is_internal_topic, limits};
 
 use super::client::Client;
 use super::metadata::{self, node_ids, public_uuid, str_bytes};
@@ -24,7 +24,7 @@ pub(super) fn describe(
     request: &DescribeTopicPartitionsRequest,
 ) -> DescribeTopicPartitionsResponse {
     let (caller, image) = (&client.caller, client.caller.image());
-    let names: BTreeSet<&str> = request.topics.iter().map(|topic| topic.name.as_str()).collect();
+    let names: BTreeSet<&str> = request.topics.iter().map(|topic| topic.name.as_str()).collect_set();
     let cursor = request.cursor.as_ref().map(|cursor| (cursor.topic_name.as_str(), cursor.partition_index));
     if cursor.is_some_and(|(name, index)| index < 0 || !(names.is_empty() || names.contains(name))) {
         let topics = names.iter().map(|name| failed_topic(name, errors::INVALID_REQUEST));

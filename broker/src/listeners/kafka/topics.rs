@@ -19,7 +19,7 @@ use quire_engine::controller::acls::Resource;
 use quire_engine::controller::image::Topic;
 use quire_protocol::acl::Operation;
 use quire_protocol::topic_config::kafka;
-use quire_protocol::{BrokerId, ErrorCode, limits};
+use quire_protocol::{BrokerId, CollectBTree, ErrorCode, limits};
 use quire_shard::error::RequestError;
 use tokio::time::timeout;
 use uuid::Uuid;
@@ -88,7 +88,7 @@ async fn create_one(
     }
     let image = client.caller.image();
     let count = replicas.unwrap_or_else(|| image.topic_defaults().replicas(image.brokers().len()));
-    let config = config.into_iter().map(|(key, value)| kafka::to_request(key, value, count)).collect();
+    let config = config.into_iter().map(|(key, value)| kafka::to_request(key, value, count)).collect_map();
     let create = CreateTopic {
         name: request.name.to_string(),
         partitions,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use quire_engine::Time;
 use quire_engine::mirror::{CopyStep, SourceAnswer};
-use quire_protocol::{Timestamp, TopicPartition};
+use quire_protocol::{CollectBTree, Timestamp, TopicPartition};
 use quire_shard::Permit;
 use quire_shard::clock::{Clock, Now};
 
@@ -106,7 +106,7 @@ impl Copier {
             let context = partition.finish(step).then(|| partition.local.context(now))?;
             Some((id, partition.copy.on_answer(&context, asked_at, answer?)?))
         }));
-        link.writes = writes.iter().map(|(id, _)| *id).collect();
+        link.writes = writes.iter().map(|(id, _)| *id).collect_set();
         writes.into_iter().for_each(|(id, write)| self.start_write(id, write, permit.clone()));
         self.start_round(now, link_id);
     }

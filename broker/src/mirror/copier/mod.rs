@@ -21,7 +21,7 @@ use quire_engine::mirror::{CopyStep, CopyWrite, SourceLog};
 use quire_engine::token_bucket::TokenBucket;
 use quire_protocol::batch::BatchHeader;
 use quire_protocol::sync::lock;
-use quire_protocol::{ErrorCode, Offset, TopicPartition, limits};
+use quire_protocol::{CollectBTree, ErrorCode, Offset, TopicPartition, limits};
 use quire_shard::Permit;
 use quire_shard::clock::{Clock, Now};
 use quire_shard::error::RequestError;
@@ -215,7 +215,7 @@ impl Copier {
             ));
         };
         let copying = self.partitions.values().filter(|partition| partition.local.is_copying());
-        let names = BTreeSet::from_iter(copying.map(|partition| &*partition.local.topic.name));
+        let names = copying.map(|partition| &*partition.local.topic.name).collect_set();
         let names = Vec::from_iter(names.into_iter().map(str::to_owned));
         if !names.is_empty() {
             self.awaits_metadata = true;
@@ -227,7 +227,7 @@ impl Copier {
     fn request_source_logs(&mut self) {
         let needing =
             self.partitions.values().filter(|it| it.local.is_copying() && it.copy.needs_source_log());
-        let names = Vec::from_iter(BTreeSet::from_iter(needing.map(|it| it.local.topic.name.to_string())));
+        let names = Vec::from_iter(needing.map(|it| it.local.topic.name.to_string()).collect_set());
         let Some(source) = self.source.clone().filter(|_| !names.is_empty() && !self.awaits_source_logs)
         else {
             return;
@@ -238,7 +238,7 @@ impl Copier {
             let described = source.topic_settings(&names).await.unwrap_or_default();
             let logs =
                 described.into_iter().filter_map(|(name, it)| Some((name, describe_source_log(&it.ok()?))));
-            Event::SourceLogs(logs.collect())
+            Event::SourceLogs(logs.collect_map())
         };
         self.tasks.spawn(request.boxed());
     }

@@ -1,6 +1,5 @@
 //! Gives the groups the offsets of restore points: those that the controller has released, and at a forced promotion the stored ones.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +9,9 @@ use quire_engine::group::Groups;
 use quire_engine::group::request::SourceOffset;
 use quire_protocol::cut::Cut;
 use quire_protocol::rpc::peer::{PointOffsetsRequest, PointOffsetsResponse, request, response};
-use quire_protocol::{BrokerId, OFFSETS_TOPIC, Offset, TopicId, TopicPartition, group_name, limits};
+use quire_protocol::{
+    BrokerId, CollectBTree, OFFSETS_TOPIC, Offset, TopicId, TopicPartition, group_name, limits,
+};
 use quire_shard::clock::Clock;
 use quire_shard::metadata_log::Metadata;
 
@@ -59,10 +60,15 @@ impl GroupCopier {
             .and_then(Cut::from_stored)
             .ok_or(PointOffsetsError::Malformed)?;
         cut.retain(|id, _| snapshot.topics.contains_key(&id.topic));
-        let taken_at = BTreeMap::from_iter(cut.topics().into_iter().filter_map(|topic| {
-            let age = Duration::from_millis(response.now.saturating_sub(cut.time_of(topic).0).max(0) as u64);
-            Some((topic, snapshot.read_at.checked_sub(age)?))
-        }));
+        let taken_at = cut
+            .topics()
+            .into_iter()
+            .filter_map(|topic| {
+                let age =
+                    Duration::from_millis(response.now.saturating_sub(cut.time_of(topic).0).max(0) as u64);
+                Some((topic, snapshot.read_at.checked_sub(age)?))
+            })
+            .collect_map();
         let complete_at =
             taken_at.values().copied().min().filter(|_| taken_at.len() == snapshot.topics.len());
 
@@ -70,10 +76,7 @@ impl GroupCopier {
         if snapshot.led != self.led_partitions(&metadata.image()) {
             return Err(PointOffsetsError::CoordinatorMoved);
         }
-        snapshot.add_point(
-            &cut,
-            OffsetsByGroup::from_iter(self.coordinators.inspect_all(Groups::copied_offsets).await),
-        );
+        snapshot.add_point(&cut, self.coordinators.inspect_all(Groups::copied_offsets).await.collect_map());
         let limit = |id: TopicPartition| {
             // A planned promotion has read newer offsets from the source.
             taken_at.get(&id.topic).filter(|at| written.get(&id.topic) <= Some(at))?;
@@ -84,7 +87,7 @@ impl GroupCopier {
         drop(written);
 
         let late = response.late_topic_ids.iter().filter_map(|id| TopicId::from_slice(id));
-        let late = BTreeSet::from_iter(late.filter(|id| snapshot.topics.contains_key(id)));
+        let late = late.filter(|id| snapshot.topics.contains_key(id)).collect_set();
         if !late.is_empty() {
             let warning = format!(
                 "group offsets may be ahead of the records copied to {}",
@@ -128,7 +131,7 @@ impl GroupCopier {
         })?;
         cut.groups.retain(|group, _| request.coordinators.contains(&partition_of(group, count).0));
         // One partition is enough to name a topic without offsets.
-        let used = BTreeSet::from_iter(cut.groups.values().flat_map(|group| group.offsets.keys()).copied());
+        let used = cut.groups.values().flat_map(|group| group.offsets.keys()).copied().collect_set();
         cut.partitions.retain(|id, _| id.partition.0 == 0 || used.contains(id));
         let now = self.mirrors.clock.now().timestamp.0;
         Some(PointOffsetsResponse { cut: cut.to_stored().encode_to_vec().into(), now, late_topic_ids: late })
@@ -157,7 +160,7 @@ impl Snapshot {
         let topics = cut.topics();
         for (group, offsets) in stored {
             let removed = offsets.into_keys().filter(|id| topics.contains(&id.topic)).map(|id| (id, None));
-            self.groups.insert(group, removed.collect());
+            self.groups.insert(group, removed.collect_map());
         }
         for (name, group) in cut.groups.iter().filter(|(name, _)| group_name::check_len(name).is_ok()) {
             let offsets = group.offsets.iter().filter(|(_, it)| it.negative.is_none());

@@ -21,7 +21,7 @@ use quire_engine::controller::mirrors::MirrorState;
 use quire_engine::group::request::{CopyOffsets, NotCopied};
 use quire_engine::group::{Groups, Request, Response};
 use quire_protocol::sync::lock;
-use quire_protocol::{ErrorCode, Offset, TopicId, TopicPartition};
+use quire_protocol::{CollectBTree, ErrorCode, Offset, TopicId, TopicPartition};
 use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -195,7 +195,7 @@ impl GroupCopier {
             self.write(&mut snapshot).await;
         }
         if !missing.is_empty() {
-            let topics = snapshot.name_topics(&missing.keys().map(|id| id.topic).collect());
+            let topics = snapshot.name_topics(&missing.keys().map(|id| id.topic).collect_set());
             snapshot
                 .warnings
                 .insert(0, format!("group offsets may be ahead of the records copied to {topics}"));
@@ -235,7 +235,7 @@ impl GroupCopier {
     async fn remove_reached(&self, source: &Source, snapshot: &Snapshot, ends: &mut SourceEnds) {
         let name = |id: &TopicPartition| &*snapshot.topics[&id.topic].name;
         let unknown = ends.iter().filter(|(id, end)| end.is_none() && snapshot.partitions.contains(id));
-        let unknown = Vec::from_iter(BTreeSet::from_iter(unknown.map(|(id, _)| name(id).to_owned())));
+        let unknown = Vec::from_iter(unknown.map(|(id, _)| name(id).to_owned()).collect_set());
         if !unknown.is_empty()
             && let Ok(metadata) = source.metadata(Some(&unknown)).await
         {
@@ -254,7 +254,7 @@ impl GroupCopier {
 
     /// Writes the offsets that have changed, and adds the failures to the snapshot.
     async fn write(&self, snapshot: &mut Snapshot) {
-        let used: BTreeSet<_> = snapshot.groups.values().flat_map(BTreeMap::keys).copied().collect();
+        let used = snapshot.groups.values().flat_map(BTreeMap::keys).copied().collect_set();
         let ends = self.copy_ends(used.iter().copied().collect()).await;
         if let Some(id) = used.iter().find(|id| !ends.contains_key(id)) {
             let topic = &snapshot.topics[&id.topic].name;
@@ -357,7 +357,7 @@ impl GroupCopier {
 
     async fn copied_offsets(&self) -> OffsetsByGroup {
         let read = |groups: &Groups| [groups.copied_offsets(), groups.copied_share_starts()].concat();
-        self.coordinators.inspect_all(read).await.into_iter().collect()
+        self.coordinators.inspect_all(read).await.into_iter().collect_map()
     }
 }
 

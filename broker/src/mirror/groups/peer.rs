@@ -1,6 +1,6 @@
 //! The requests between brokers: for the ends of copies, for the offsets of restore points, and for the last round of a promotion.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +13,9 @@ use quire_protocol::rpc::peer::{
     response,
 };
 use quire_protocol::sync::lock;
-use quire_protocol::{BrokerId, ErrorCode, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPartition, limits};
+use quire_protocol::{
+    BrokerId, CollectBTree, ErrorCode, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPartition, limits,
+};
 use quire_shard::clock::Clock;
 use quire_shard::metadata_log::Metadata;
 use tokio::time::timeout;
@@ -97,7 +99,7 @@ impl GroupCopier {
     async fn sync(&self, request: CopyGroupsRequest) -> Result<Vec<String>, String> {
         let broker = self.mirrors.cluster.broker;
         let name = &request.source;
-        let ids: BTreeSet<_> = request.topic_ids.iter().filter_map(|id| TopicId::from_slice(id)).collect();
+        let ids = request.topic_ids.iter().filter_map(|id| TopicId::from_slice(id)).collect_set();
         let image = self.mirrors.cluster.metadata.image();
         let topics = ids.iter().filter_map(|id| image.topic(*id)).cloned();
         let (promoting, mut copying): (Vec<_>, Vec<_>) =
@@ -135,7 +137,7 @@ impl GroupCopier {
         &self,
         partitions: Vec<TopicPartition>,
     ) -> BTreeMap<TopicPartition, CopyEnd> {
-        self.reported_ends(partitions).await.into_iter().filter(|(_, end)| end.is_known).collect()
+        self.reported_ends(partitions).await.into_iter().filter(|(_, end)| end.is_known).collect_map()
     }
 
     /// Asks the partitions' leaders how far they have copied.
@@ -151,7 +153,7 @@ impl GroupCopier {
             }
         }
         let found = join_all(by_leader.into_iter().map(|(leader, ids)| self.copy_ends_at(leader, ids))).await;
-        found.into_iter().flatten().collect()
+        found.into_iter().flatten().collect_map()
     }
 
     async fn copy_ends_at(

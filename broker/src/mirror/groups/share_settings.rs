@@ -1,6 +1,6 @@
 //! Copies the settings of the share groups whose start offsets follow the source.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quire_engine::controller::image::Topic;
@@ -8,6 +8,7 @@ use quire_engine::controller::mirrors::MirrorRequest;
 use quire_engine::controller::{ChangeGroupConfig, Feature, Request};
 use quire_engine::group::Groups;
 use quire_engine::group_config::keys;
+use quire_protocol::CollectBTree;
 use quire_shard::metadata_log::{Metadata, ProposeError};
 
 use super::GroupCopier;
@@ -20,7 +21,7 @@ impl GroupCopier {
         source: &Source,
         topics: &[Arc<Topic>],
     ) -> Result<Vec<String>, String> {
-        let ids = BTreeSet::from_iter(topics.iter().map(|topic| topic.id));
+        let ids = topics.iter().map(|topic| topic.id).collect_set();
         let starts = self.coordinators.inspect_all(Groups::copied_share_starts).await;
         let groups = starts.iter().filter(|(_, starts)| starts.keys().any(|id| ids.contains(&id.topic)));
         let groups = Vec::from_iter(groups.map(|(group, _)| group.to_string()));

@@ -9,7 +9,9 @@ use quire_engine::controller::mirrors::HaltKind;
 use quire_engine::group::Groups;
 use quire_engine::group::request::SourceOffset;
 use quire_engine::mirror::{SourceIdentity, find_mismatch};
-use quire_protocol::{LeaderEpoch, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPartition, group_name};
+use quire_protocol::{
+    CollectBTree, LeaderEpoch, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPartition, group_name,
+};
 use quire_shard::metadata_log::Metadata;
 use tokio::time::Instant;
 
@@ -74,8 +76,7 @@ impl GroupCopier {
         let before = source.metadata(Some(&names)).await.map_err(|error| error.to_string())?;
         let mut partitions = matching_partitions(&topics, &before);
         // An operator may have set a share group's start offsets, so none of them is removed.
-        let mut stored =
-            OffsetsByGroup::from_iter(self.coordinators.inspect_all(Groups::copied_offsets).await);
+        let mut stored = self.coordinators.inspect_all(Groups::copied_offsets).await.collect_map();
         stored.retain(|_, offsets| offsets.keys().any(|id| partitions.contains(id)));
 
         let listed = source.groups(&before).await;
@@ -100,7 +101,7 @@ impl GroupCopier {
         let mut snapshot = Snapshot { read_at, led, partitions, error, ..Snapshot::new(purpose, topics) };
         snapshot.check_topics();
         snapshot.add_groups(best_responses(groups, fetched), &stored);
-        snapshot.share_groups = share_groups.iter().map(|group| group.name.as_str().into()).collect();
+        snapshot.share_groups = share_groups.iter().map(|group| group.name.as_str().into()).collect_set();
         snapshot.add_groups(best_responses(share_groups, starts), &OffsetsByGroup::new());
         Ok(snapshot)
     }
@@ -111,7 +112,7 @@ impl GroupCopier {
         partitions
             .filter(|it| it.leader == Some(self.mirrors.cluster.broker))
             .map(|it| (it.index, it.leader_epoch))
-            .collect()
+            .collect_map()
     }
 }
 
@@ -122,7 +123,7 @@ impl Snapshot {
             purpose,
             read_at: Instant::now(),
             led: BTreeMap::new(),
-            topics: topics.into_iter().map(|topic| (topic.id, topic)).collect(),
+            topics: topics.into_iter().map(|topic| (topic.id, topic)).collect_map(),
             partitions: BTreeSet::new(),
             groups: OffsetsByGroup::new(),
             share_groups: BTreeSet::new(),
@@ -163,7 +164,7 @@ impl Snapshot {
     }
 
     fn add_groups(&mut self, fetched: BTreeMap<String, FetchedOffsets>, stored: &OffsetsByGroup) {
-        let ids: BTreeMap<_, _> = self.topics.values().map(|topic| (topic.name.clone(), topic.id)).collect();
+        let ids = self.topics.values().map(|topic| (topic.name.clone(), topic.id)).collect_map();
         for (group, fetched) in fetched {
             let fetched = match fetched {
                 Ok(offsets) => offsets,
@@ -181,8 +182,8 @@ impl Snapshot {
                 }
             };
             let known = stored.get(&*group).into_iter().flat_map(BTreeMap::keys);
-            let mut offsets: BTreeMap<_, _> =
-                known.filter(|id| self.partitions.contains(id)).map(|id| (*id, None)).collect();
+            let mut offsets =
+                known.filter(|id| self.partitions.contains(id)).map(|id| (*id, None)).collect_map();
             for GroupOffset { topic, index, offset, metadata } in fetched {
                 let id =
                     ids.get(&topic).map(|id| TopicPartition { topic: *id, partition: PartitionIndex(index) });
@@ -250,7 +251,7 @@ fn with_unlisted(
     stored: &OffsetsByGroup,
     source: &SourceMetadata,
 ) -> Vec<SourceGroup> {
-    let listed: BTreeSet<_> = groups.iter().map(|group| group.name.clone()).collect();
+    let listed = groups.iter().map(|group| group.name.clone()).collect_set();
     for name in stored.keys().filter(|name| !listed.contains(&***name)) {
         groups.extend(source.brokers.values().map(|broker| SourceGroup {
             name: name.to_string(),

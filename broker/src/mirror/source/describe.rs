@@ -1,6 +1,6 @@
 //! A source's topic settings, permissions, users and quotas.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::describe_configs_response::DescribeConfigsResult;
@@ -11,6 +11,7 @@ use kafka_protocol::messages::{
 use quire_engine::controller::logins::ScramMechanism;
 use quire_kafka::Call;
 use quire_kafka::SaslMechanism;
+use quire_protocol::CollectBTree;
 use quire_protocol::limits;
 
 use super::{NO_VALID_RESULT, ResponseError, Source, SourceError, check_code, wire_name};
@@ -68,8 +69,7 @@ impl Source {
     }
 
     async fn settings_of(&self, kind: i8, names: &[String]) -> Result<SettingsByName, SourceError> {
-        let mut results: BTreeMap<_, _> =
-            names.iter().map(|name| (name.clone(), Err(NO_VALID_RESULT))).collect();
+        let mut results = names.iter().map(|name| (name.clone(), Err(NO_VALID_RESULT))).collect_map();
         let resource =
             DescribeConfigsResource::default().with_resource_type(kind).with_configuration_keys(None);
         for chunk in names.chunks(TOPICS_AT_ONCE) {
@@ -117,7 +117,7 @@ impl Source {
                 permission_type: acl.permission_type,
             })
         });
-        Ok(BTreeSet::from_iter(acls).into_iter().collect())
+        Ok(acls.collect_set().into_iter().collect())
     }
 
     /// Returns the users that have SCRAM credentials, with their mechanisms. It needs Kafka 2.7.
@@ -132,7 +132,7 @@ impl Source {
                 .filter_map(|info| ScramMechanism::from_number(info.mechanism.into()));
             (user.user.to_string(), hashes.map(|hash| SaslMechanism::Scram(hash).name()).collect())
         });
-        Ok(users.collect())
+        Ok(users.collect_map())
     }
 
     /// Returns the quotas of users and clients. It needs Kafka 2.6.
@@ -171,5 +171,5 @@ fn parse_settings(described: &DescribeConfigsResult) -> Result<BTreeMap<String, 
         .configs
         .iter()
         .filter_map(|config| Some((config.name.to_string(), config.value.as_ref()?.to_string())));
-    Ok(settings.collect())
+    Ok(settings.collect_map())
 }

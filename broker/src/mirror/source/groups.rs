@@ -13,7 +13,7 @@ use kafka_protocol::messages::{
     TopicName,
 };
 use quire_kafka::printable;
-use quire_protocol::{Offset, limits};
+use quire_protocol::{CollectBTree, Offset, limits};
 
 use super::offsets::group_by_topic;
 use super::{
@@ -156,7 +156,7 @@ impl Source {
             }
             results
         });
-        let results: BTreeMap<_, _> = join_all(Vec::from_iter(calls)).await.into_iter().flatten().collect();
+        let results = join_all(Vec::from_iter(calls)).await.into_iter().flatten().collect_map();
         results.into_values().collect()
     }
 
@@ -206,7 +206,7 @@ impl Source {
                 check_code(group.error_code).and_then(|()| sort_commits(starts.collect())),
             )
         });
-        Ok(results.collect())
+        Ok(results.collect_map())
     }
 
     async fn fetch_offsets(
@@ -280,12 +280,12 @@ fn parse_offsets(
             .groups
             .iter()
             .map(|group| (group.group_id.to_string(), parse_commits!(group)))
-            .collect(),
+            .collect_map(),
         false => groups
             .iter()
             .zip(responses)
             .map(|(group, response)| (group.name.clone(), parse_commits!(response)))
-            .collect(),
+            .collect_map(),
     }
 }
 

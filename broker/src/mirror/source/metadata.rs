@@ -7,7 +7,7 @@ use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use kafka_protocol::messages::{FetchRequest, ListOffsetsRequest, MetadataRequest, MetadataResponse};
 use quire_kafka::{BrokerAddress, ClientError, broker_addresses, printable};
-use quire_protocol::TopicId;
+use quire_protocol::{CollectBTree, TopicId};
 
 use super::{NO_VALID_RESULT, Source, SourceError, wire_name};
 use crate::config::HostPort;
@@ -117,11 +117,10 @@ impl SourceMetadata {
         response: MetadataResponse,
         requested: Option<&[String]>,
     ) -> Result<SourceMetadata, ClientError> {
-        let brokers = BTreeMap::from_iter(
-            broker_addresses(&response)?
-                .into_iter()
-                .map(|BrokerAddress { id, host, port }| (id, HostPort { host, port })),
-        );
+        let brokers = broker_addresses(&response)?
+            .into_iter()
+            .map(|BrokerAddress { id, host, port }| (id, HostPort { host, port }))
+            .collect_map();
         // Such a broker also reports every topic as unknown.
         if brokers.is_empty() {
             return Err(ClientError::Invalid(
@@ -137,7 +136,7 @@ impl SourceMetadata {
         let result_of =
             |name: &String| listed.get(&printable(name)).cloned().unwrap_or_else(SourceTopic::invalid);
         let topics = match requested {
-            Some(names) => names.iter().map(|name| (name.clone(), result_of(name))).collect(),
+            Some(names) => names.iter().map(|name| (name.clone(), result_of(name))).collect_map(),
             None => listed,
         };
         Ok(SourceMetadata {

@@ -10,7 +10,7 @@ use kafka_protocol::messages::{
     BrokerId, ListOffsetsRequest, ListOffsetsResponse, OffsetForLeaderEpochRequest, TopicName,
 };
 use quire_base::tasks::join_all;
-use quire_protocol::Offset;
+use quire_protocol::{CollectBTree, Offset};
 
 use super::{
     Connection, NO_VALID_RESULT, ResponseError, Source, SourceError, SourceMetadata, SourcePartition,
@@ -42,7 +42,7 @@ impl Source {
     ) -> BTreeMap<String, Vec<Result<Offset, SourceError>>> {
         let no_leader =
             self.error(&explain(ResponseError::LeaderNotAvailable), Some(ResponseError::LeaderNotAvailable));
-        let mut results: BTreeMap<_, _> = topics.iter().map(|topic| (topic.clone(), Vec::new())).collect();
+        let mut results = topics.iter().map(|topic| (topic.clone(), Vec::new())).collect_map();
         let mut by_leader = BTreeMap::<_, Vec<_>>::new();
         for (topic, results) in &mut results {
             for (partition, leader) in (0..).map_while(|index| metadata.partition(topic, index)) {

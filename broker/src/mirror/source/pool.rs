@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use quire_kafka::{Call, ClientError};
+use quire_protocol::CollectBTree;
 use quire_protocol::sync::lock;
 use tokio::time::timeout;
 
@@ -108,7 +109,7 @@ impl Source {
         if pool.cluster_id.replace(metadata.cluster_id.clone()).is_some_and(|id| id != metadata.cluster_id) {
             pool.idle.clear();
         }
-        pool.advertised = metadata.brokers.values().cloned().collect();
+        pool.advertised = metadata.brokers.values().cloned().collect_set();
         pool.idle.retain(|address, _| {
             pool.advertised.contains(address) || self.settings.bootstrap.contains(address)
         });

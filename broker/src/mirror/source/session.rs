@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic, ForgottenTopic};
 use kafka_protocol::messages::{FetchRequest, FetchResponse, TopicName};
-use quire_protocol::Offset;
+use quire_protocol::{CollectBTree, Offset};
 use uuid::Uuid;
 
 use super::{FetchResult, Fetched, NO_VALID_RESULT, ResponseError, SourcePartition, check_code, wire_name};
@@ -160,7 +160,7 @@ impl FetchSession {
             }
         });
         self.entries = entries.collect();
-        let positions = self.entries.iter().map(|entry| entry.key.clone()).zip(0..).collect();
+        let positions = self.entries.iter().map(|entry| entry.key.clone()).zip(0..).collect_map();
         std::mem::replace(&mut self.positions, positions).into_keys().collect()
     }
 }

@@ -12,7 +12,7 @@ use quire_protocol::rpc::catalog::{
     Promotion, StandbyRequest, StandbyResponse, TopicIds, TopicReportRequest,
 };
 use quire_protocol::sync::lock;
-use quire_protocol::{ErrorCode, Timestamp, TopicId};
+use quire_protocol::{CollectBTree, ErrorCode, Timestamp, TopicId};
 
 use super::{ResponseError, Source, SourceError};
 
@@ -37,7 +37,7 @@ impl Source {
         point.missing.values_mut().for_each(|why| *why = printable(why));
         let linked = response.linked_topics.iter();
         let linked = linked.filter_map(|(name, id)| Some((printable(name), TopicId::from_slice(id)?)));
-        Ok(PointResponse { point, linked_topics: linked.collect(), bytes })
+        Ok(PointResponse { point, linked_topics: linked.collect_map(), bytes })
     }
 
     /// Has the source note the topics that this cluster copies. Returns its cluster id and its report; `None` if it lacks the request.
@@ -63,7 +63,7 @@ impl Source {
         let decode =
             |id: &Vec<u8>| TopicId::from_slice(id).ok_or_else(|| self.error("a topic id is malformed", None));
         let mut report = TopicReport {
-            deleted: sent.deleted_ids.iter().map(decode).collect::<Result<_, _>>()?,
+            deleted: sent.deleted_ids.iter().map(decode).try_collect_set()?,
             promoted_prefixes: sent.promoted_prefixes.iter().map(|prefix| printable(prefix)).collect(),
             has_hidden_topics: Some(sent.has_hidden_topics),
             ..TopicReport::default()

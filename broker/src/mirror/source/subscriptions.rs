@@ -8,6 +8,7 @@ use kafka_protocol::messages::{
     describe_groups_response,
 };
 use quire_kafka::printable;
+use quire_protocol::CollectBTree;
 
 use super::groups::{GROUPS_AT_ONCE, GroupResults};
 use super::{ResponseError, Source, SourceError, SourceGroup, check_code, wire_name};
@@ -90,7 +91,7 @@ fn parse_consumer(
     });
     Ok(Subscription {
         members: group.members.len(),
-        topics: Some(topics.map(|name| printable(name)).collect()),
+        topics: Some(topics.map(|name| printable(name)).collect_set()),
     })
 }
 

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use quire_protocol::CollectBTree;
 use quire_protocol::batch::{EndedTransaction, TransactionTracker};
 use quire_protocol::frame::FrameHeader;
 use quire_protocol::ids::{Offset, ProducerId};
@@ -35,7 +36,7 @@ impl IndexComparison {
             log_start: manifest.log_start,
             covers: snapshot.covers,
             stored_open: snapshot.open,
-            stored_aborted: by_marker.collect(),
+            stored_aborted: by_marker.collect_map(),
             tracker: TransactionTracker::default(),
             difference: None,
         })

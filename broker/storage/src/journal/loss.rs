@@ -1,8 +1,9 @@
 //! Compares the ring that a start finds with its marker, and records which logs may have lost records.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
+
+use quire_protocol::CollectBTree;
 
 use super::marker::{self, Marker};
 use super::ring::{Ring, RingName};
@@ -70,7 +71,7 @@ impl<'a> JournalFiles<'a> {
             listed => listed,
         };
         let topics_dir = self.data_dir.join("topics");
-        let spared: BTreeSet<_> = damage.spared.iter().map(|id| log_dir(&topics_dir, *id)).collect();
+        let spared = damage.spared.iter().map(|id| log_dir(&topics_dir, *id)).collect_set();
 
         let mut affected = Vec::new();
         for topic in list(&topics_dir)? {

@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, RwLock};
 
+use quire_protocol::CollectBTree;
 use quire_protocol::sync::{read_lock, write_lock};
 
 use super::replay::{Patch, Replay};
@@ -30,7 +31,7 @@ impl Overlay {
     pub(crate) fn new(disk: Arc<dyn Disk>, replays: impl IntoIterator<Item = Replay>) -> Overlay {
         let patches = replays.into_iter().flat_map(|replay| replay.patches);
         let patches = patches.map(|(path, patches)| (path, Arc::new(RwLock::new(patches))));
-        Overlay { disk, patches: patches.collect() }
+        Overlay { disk, patches: patches.collect_map() }
     }
 
     /// Shows the segments as they are from now on, also in files that are open.

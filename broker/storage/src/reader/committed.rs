@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
+use quire_protocol::CollectBTree;
 use quire_protocol::batch::{self, BatchHeader, Marker, ProducerIdentity};
 use quire_protocol::cut::PartitionCut;
 use quire_protocol::frame;
@@ -156,7 +157,7 @@ impl LogReader {
                 }
                 Some((ProducerId(header.producer_id.try_into().ok()?), frame.base_offset))
             })
-            .collect();
+            .collect_set();
         aborted.retain(|range| {
             let own = (range.producer, range.first_offset)..=(range.producer, range.marker_offset);
             batches.range(own).next().is_some()

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use quire_protocol::backoff::ExponentialBackoff;
-use quire_protocol::{ErrorCode, TopicPartition};
+use quire_protocol::{CollectBTree, ErrorCode, TopicPartition};
 use tokio::sync::oneshot;
 
 use super::membership::{Incarnation, Membership};
@@ -158,7 +158,7 @@ impl CommitQueue {
         };
         let mut refused = match response {
             Ok(refused) => refused,
-            Err(error) => offsets.keys().chain(rewinds.keys()).map(|id| (*id, error.clone())).collect(),
+            Err(error) => offsets.keys().chain(rewinds.keys()).map(|id| (*id, error.clone())).collect_map(),
         };
         // Partitions that the member has lost are not retried.
         let is_own = |id| incarnation == membership.incarnation() && membership.owns(id);
@@ -217,7 +217,7 @@ impl CommitQueue {
 
     /// Fails the pending offsets of partitions that the member lost when it was fenced.
     pub(super) fn fail_lost_partitions(&mut self, partitions: &BTreeSet<TopicPartition>) {
-        let lost = self.wanted.extract_if(.., |id, _| partitions.contains(id)).collect();
+        let lost = self.wanted.extract_if(.., |id, _| partitions.contains(id)).collect_map();
         self.reject_offsets(lost);
         self.rewinds.retain(|id, _| !partitions.contains(id));
         if self.wanted.is_empty() {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::rpc::control::{GroupHeartbeatRequest, GroupHeartbeatResponse, TopicPartitions};
-use quire_protocol::{ErrorCode, PartitionIndex, TopicId, TopicPartition, limits};
+use quire_protocol::{CollectBTree, ErrorCode, PartitionIndex, TopicId, TopicPartition, limits};
 
 use crate::error::Error;
 
@@ -421,7 +421,7 @@ impl Membership {
     /// Drops all partitions without committing, and starts the next incarnation.
     fn end_session(&mut self, actions: &mut Vec<Action>) {
         if let Some(session) = self.state.session().filter(|session| !session.owned.is_empty()) {
-            actions.push(Action::Lose(session.owned.keys().copied().collect()));
+            actions.push(Action::Lose(session.owned.keys().copied().collect_set()));
         }
         self.incarnation += 1;
         self.state = match self.state {

@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, FuturesUnordered, SelectAll};
 use quire_protocol::rpc::control::{self, GroupHeartbeatRequest, GroupHeartbeatResponse, request, response};
 use quire_protocol::transaction::IsolationLevel;
-use quire_protocol::{ErrorCode, TopicPartition};
+use quire_protocol::{CollectBTree, ErrorCode, TopicPartition};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep_until, timeout_at};
 
@@ -240,7 +240,7 @@ impl Task {
         }
         match found {
             Ok(additions) => {
-                let mut missing: BTreeSet<_> = partitions.keys().copied().collect();
+                let mut missing = partitions.keys().copied().collect_set();
                 for addition in &additions {
                     missing.remove(&addition.id());
                 }
@@ -257,7 +257,7 @@ impl Task {
                     group = self.coordinator.group(), %error,
                     "the offsets to read the assigned partitions from are not known; trying again"
                 );
-                self.handle(Input::NotTaken(incarnation, partitions.keys().copied().collect()));
+                self.handle(Input::NotTaken(incarnation, partitions.keys().copied().collect_set()));
             }
         }
     }
@@ -270,7 +270,7 @@ impl Task {
             self.emit(Event::Take(incarnation, known));
         }
         if !new.is_empty() {
-            let begins = new.iter().map(|addition| (addition.id(), addition.reached)).collect();
+            let begins = new.iter().map(|addition| (addition.id(), addition.reached)).collect_map();
             let until = Instant::now() + self.options.retry_timeout;
             self.commits.enqueue(begins, Some(CommitWaiter::Take { incarnation, additions: new, until }));
         }
@@ -495,7 +495,7 @@ async fn send_commits(
     let is_refusal =
         |error: &control::Error| error.code != 0 && error.error_code() != ErrorCode::OffsetGoesBack;
     let errors = ids.into_iter().zip(&response.errors).filter(|(_, error)| is_refusal(error));
-    Ok(errors.map(|(id, error)| (id, broker_error(error, ""))).collect())
+    Ok(errors.map(|(id, error)| (id, broker_error(error, ""))).collect_map())
 }
 
 pub(crate) fn encode_offset(id: TopicPartition, reached: ReadPosition) -> control::CommittedOffset {

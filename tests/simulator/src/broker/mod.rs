@@ -24,6 +24,7 @@ use quire_engine::group::coordinator::GroupMachine;
 use quire_engine::replication::Progress;
 use quire_engine::wall_clock::WallClock;
 use quire_engine::{SplitMix64, Time};
+use quire_protocol::CollectBTree;
 use quire_protocol::frame::FrameSeed;
 use quire_protocol::stream::ProduceHeader;
 use quire_protocol::topic_config::TopicConfig;
@@ -287,7 +288,7 @@ impl Broker {
         };
         let end = |held: &TopicPartition, running: &RunningBroker| Some((*held, running.log_ends(*held)?));
         let ends =
-            |running: &RunningBroker| running.held.keys().filter_map(|held| end(held, running)).collect();
+            |running: &RunningBroker| running.held.keys().filter_map(|held| end(held, running)).collect_map();
         DiskSnapshot {
             disk: self.disk.fork(seed),
             stored,
@@ -392,7 +393,7 @@ impl Broker {
             // Suspect logs are reported at registration, so only a registered process counts.
             let is_known = running.registration.is_some();
             let trusted = running.held.keys().filter(|id| is_known && !running.is_suspect(**id));
-            self.left = trusted.filter_map(|id| Some((*id, running.shard.ends(*id)?))).collect();
+            self.left = trusted.filter_map(|id| Some((*id, running.shard.ends(*id)?))).collect_map();
             self.incarnation += 1;
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quire_engine::replication::Progress;
 use quire_protocol::contents::LogContents;
-use quire_protocol::{LeaderEpoch, Offset, TopicPartition};
+use quire_protocol::{CollectBTree, LeaderEpoch, Offset, TopicPartition};
 use quire_shard::{PartitionHandle, PartitionRole, Store};
 use quire_storage::disk::Operation;
 
@@ -82,6 +82,6 @@ impl RunningBroker {
             Some(ends.as_ref()?.durable_end.min(*high_watermark))
         };
         let trusted = self.held.iter().filter(|(_, held)| !held.shared.is_suspect());
-        trusted.filter_map(|(id, held)| Some((*id, safe_end(held)?))).collect()
+        trusted.filter_map(|(id, held)| Some((*id, safe_end(held)?))).collect_map()
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quire_engine::producer::ProducerDescription;
 use quire_protocol::transaction::TransactionNumber;
-use quire_protocol::{LeaderEpoch, Offset, ProducerId};
+use quire_protocol::{CollectBTree, LeaderEpoch, Offset, ProducerId};
 use quire_shard::PartitionHandle;
 use quire_storage::{LogReader, ReadError};
 
@@ -66,7 +66,7 @@ impl Replay {
         let tracked =
             reader.open_transactions().into_iter().map(|open| (open.producer.id, open.first_offset));
         let admitted = producers.iter().filter_map(|producer| Some((producer.id, producer.open_since?)));
-        for (name, open) in [("log", BTreeMap::from_iter(tracked)), ("producer state", admitted.collect())] {
+        for (name, open) in [("log", tracked.collect_map()), ("producer state", admitted.collect_map())] {
             if open != self.open {
                 return differs(format!("its {name} has {open:?} open, and a replay {:?}", self.open));
             }

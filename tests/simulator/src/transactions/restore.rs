@@ -1,10 +1,10 @@
 //! After a restore every transaction is whole or absent, so a bank's accounts add up, and the loop repeats and skips no input.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use quire_protocol::transaction::TransactionOutcome;
-use quire_protocol::{Offset, TopicPartition};
+use quire_protocol::{CollectBTree, Offset, TopicPartition};
 
 use super::super::invariants::Violation;
 use super::batches::Payload;
@@ -34,7 +34,7 @@ impl Ledger {
         let records = logs
             .values()
             .flat_map(|log| log.records.iter().filter(|(offset, _)| *offset >= log.offsets.start));
-        let mut restored = BTreeSet::from_iter(records.filter_map(|(_, payload)| payload.attempt));
+        let mut restored = records.filter_map(|(_, payload)| payload.attempt).collect_set();
         for (id, attempt) in (0..).map(AttemptId).zip(&self.attempts) {
             let is_committed = matches!(attempt.outcome, Some((TransactionOutcome::Commit, _)));
             let has_offset = attempt.input.as_ref().map(|(input, _)| input.end <= position);
@@ -44,9 +44,9 @@ impl Ledger {
             restored.extend((is_committed && has_offset == Some(true)).then_some(id));
         }
         for (partition, log) in logs {
-            let read = BTreeMap::from_iter(log.records.iter().copied());
+            let read = log.records.iter().copied().collect_map();
             let last_of_key =
-                BTreeMap::from_iter(log.records.iter().map(|(offset, payload)| (payload.key, *offset)));
+                log.records.iter().map(|(offset, payload)| (payload.key, *offset)).collect_map();
             for (offset, payload) in
                 self.histories.get(partition).into_iter().flat_map(|it| it.records_from(log.offsets.start))
             {

@@ -13,7 +13,7 @@ use quire_engine::controller::proposals::{Action, Input, ProposalError, Proposal
 use quire_engine::controller::slowness::{Pace, SlowBrokers, TimesReport};
 use quire_engine::controller::{Image, Record, Request, Response};
 use quire_engine::machine::EventMachine;
-use quire_protocol::{BrokerId, Timestamp, TopicPartition, limits};
+use quire_protocol::{BrokerId, CollectBTree, Timestamp, TopicPartition, limits};
 
 use super::super::broker::CallResult;
 use super::super::invariants::Violation;
@@ -515,7 +515,7 @@ impl World {
         let controller = self.controllers.get_mut(&at).expect("it exists");
         controller.applied = index;
         let registered = image.brokers().map(|broker| (broker.id, (broker.epoch, index)));
-        controller.registered = registered.collect();
+        controller.registered = registered.collect_map();
         self.coverage.snapshots += 1;
         self.log(format_args!("controller {}: gets a snapshot of {index} entries", at.0));
         self.feed_controller(at, Input::Installed { position, image })

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use quire_protocol::batch::{self, BatchBuilder, Compression, Record};
 use quire_protocol::frame::{self, FrameHeader, FrameSeed};
-use quire_protocol::{BrokerId, Offset, Timestamp, TopicPartition};
+use quire_protocol::{BrokerId, CollectBTree, Offset, Timestamp, TopicPartition};
 use quire_shard::{Event, Task};
 use quire_storage::disk::{Disk, OpenMode};
 use quire_storage::{JobKind, ReadError, inspect};
@@ -211,7 +211,7 @@ impl World {
         let files = names.iter().filter(|name| name.ends_with(".log") || name.ends_with(".aside"));
         let frames = files.flat_map(|name| frames_in(disk, &dir.join(name), FrameSeed::new(partition)));
         let committed = frames.filter(|found| self.invariants.is_committed(partition, &found.header));
-        committed.map(|found| (found.header.next_offset(), found)).collect()
+        committed.map(|found| (found.header.next_offset(), found)).collect_map()
     }
 }
 

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use quire_engine::controller::{Request, election};
 use quire_protocol::contents::LogContents;
-use quire_protocol::{BrokerId, LeaderEpoch, Offset, TopicPartition};
+use quire_protocol::{BrokerId, CollectBTree, LeaderEpoch, Offset, TopicPartition};
 use quire_shard::Event;
 use quire_storage::disk::Disk;
 
@@ -44,8 +44,7 @@ impl World {
         };
         let Some(plan) = plan else { return Ok(()) };
         let start = logs.values().map(|log| log.start).max().expect("one leads");
-        let held =
-            BTreeMap::from_iter(logs.keys().map(|id| (*id, self.committed_offsets(*id, partition, start))));
+        let held = logs.keys().map(|id| (*id, self.committed_offsets(*id, partition, start))).collect_map();
         self.log(format_args!("operator: elects in {partition} by {logs:?}: {plan:?}"));
         self.invariants.accept_data_loss(partition);
         self.coverage.unclean_elections += 1;

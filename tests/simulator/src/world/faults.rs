@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quire_protocol::BrokerId;
+use quire_protocol::{BrokerId, CollectBTree};
 use quire_storage::disk::{CrashOptions, Disk, Fault, OpenMode, SimDisk, Survival};
 
 use super::super::broker::{Broker, DATA_DIR, RunningBroker};
@@ -318,7 +318,8 @@ impl World {
         let partitions = image.topics().flat_map(|topic| &topic.partitions);
         let stuck =
             partitions.filter(|partition| !partition.in_sync.iter().any(|id| image.is_fully_active(*id)));
-        let ids: BTreeSet<BrokerId> = stuck.filter_map(|partition| partition.leader).filter(drains).collect();
+        let ids: BTreeSet<BrokerId> =
+            stuck.filter_map(|partition| partition.leader).filter(drains).collect_set();
         ids.into_iter().try_for_each(|id| self.with_broker(id, RunningBroker::start_shutdown))
     }
 }

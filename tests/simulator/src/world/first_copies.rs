@@ -3,7 +3,6 @@
 //! Its records have tombstones and transactions, and are written under all faults. Those rarely leave a leader the time to remove a
 //! tombstone, so an operator moves the partition a few more times after the cluster has recovered.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,7 +10,9 @@ use quire_engine::controller::image::Partition;
 use quire_engine::controller::{AlterTopic, CreateTopic, Reassign, Request};
 use quire_protocol::batch::{self, BatchBuilder, Compression, Marker, ProducerIdentity, Record};
 use quire_protocol::transaction::{TransactionNumber, TransactionOutcome};
-use quire_protocol::{BrokerId, ProducerEpoch, ProducerId, Sequence, Timestamp, TopicPartition, limits};
+use quire_protocol::{
+    BrokerId, CollectBTree, ProducerEpoch, ProducerId, Sequence, Timestamp, TopicPartition, limits,
+};
 
 use super::super::broker::{PROFILES_TOPIC, RunningBroker};
 use super::super::invariants::Violation;
@@ -329,7 +330,7 @@ impl World {
             name: PROFILES_TOPIC.to_owned(),
             partitions: 1,
             replicas: Some(3),
-            config: settings.into_iter().map(|(name, value)| (name.to_owned(), value)).collect(),
+            config: settings.into_iter().map(|(name, value)| (name.to_owned(), value)).collect_map(),
             ..CreateTopic::default()
         }));
     }
@@ -344,6 +345,6 @@ impl World {
 }
 
 fn alter_profiles(setting: &str, value: String) -> Request {
-    let set_config = BTreeMap::from([(setting.to_owned(), value)]);
+    let set_config = [(setting.to_owned(), value)].collect_map();
     Request::AlterTopic(AlterTopic { name: PROFILES_TOPIC.to_owned(), set_config, ..AlterTopic::default() })
 }

@@ -11,7 +11,7 @@ use quire_engine::controller::rebuild::{self, FencedSince};
 use quire_engine::controller::usage::{DiskSpace, Usage};
 use quire_engine::controller::voters::{self, Role, Voters};
 use quire_engine::controller::{Request, removal};
-use quire_protocol::{BrokerId, limits};
+use quire_protocol::{BrokerId, CollectBTree, limits};
 
 use super::super::invariants::Violation;
 use super::super::network::Node;
@@ -40,7 +40,7 @@ impl HostedQuorum {
     /// Creates a quorum whose only voter is the broker that founds the cluster.
     pub(super) fn new(founder: BrokerId) -> HostedQuorum {
         HostedQuorum {
-            voters: [founder].into(),
+            voters: [founder].collect_set(),
             predecessor: None,
             leaving: None,
             watch: voter_tracker(),
@@ -103,14 +103,14 @@ impl World {
             self.change_voters(&voters);
         }
         absent.retain(|_, time| *time >= limits::REBUILD_AFTER_DEFAULT);
-        for reassign in rebuild::plan(&image, &absent.into_keys().collect(), &self.disk_usage()).start {
+        for reassign in rebuild::plan(&image, &absent.into_keys().collect_set(), &self.disk_usage()).start {
             self.coverage.reassignments += 1;
             self.submit(Request::Reassign(reassign));
         }
     }
 
     pub(super) fn disk_usage(&self) -> Usage {
-        Usage { disks: self.brokers.keys().map(|id| (*id, DISK_SPACE)).collect(), ..Usage::default() }
+        Usage { disks: self.brokers.keys().map(|id| (*id, DISK_SPACE)).collect_map(), ..Usage::default() }
     }
 
     /// Moves leadership or the vote off a leaving broker. Returns `false` if the request must be retried.
@@ -152,7 +152,7 @@ impl World {
     fn change_voters(&mut self, voters: &BTreeSet<u64>) -> bool {
         let has_majority = !self.electable_controllers().is_empty();
         let Some(hosting) = self.hosting.as_mut().filter(|_| has_majority) else { return false };
-        hosting.voters = voters.iter().map(|id| BrokerId(*id as u32)).collect();
+        hosting.voters = voters.iter().map(|id| BrokerId(*id as u32)).collect_set();
         self.commits_from = self.schedule.now() + VOTER_CHANGE_TIME;
         self.log(format_args!("the voters are {voters:?}"));
         true

@@ -15,6 +15,7 @@ use quire_engine::group::{
     CoordinatorError, Generation, GroupSettings, Heartbeat, Partitions, Request, Response, Topics,
 };
 use quire_engine::machine::ReplicatedMachine;
+use quire_protocol::CollectBTree;
 use quire_protocol::{
     BrokerId, ErrorCode, LeaderEpoch, OFFSETS_TOPIC, Offset, Timestamp, TopicPartition, is_internal_topic,
 };
@@ -374,7 +375,7 @@ impl World {
             }
             (Ok(Response::Offsets(offsets)), _) => {
                 let read = offsets.iter().map(|(partition, committed)| (*partition, committed.offset.0));
-                self.check_offsets(&group, &asked, &read.collect())?;
+                self.check_offsets(&group, &asked, &read.collect_map())?;
             }
             (Err(refusal), Request::Commit(_)) => {
                 let codes = [ErrorCode::StaleMemberEpoch, ErrorCode::UnknownMember];
@@ -395,7 +396,7 @@ impl World {
             (Ok(Response::Offsets(offsets)), _) if member.fetching.is_some_and(|(fetch, _)| fetch == id) => {
                 self.start_reading(
                     asked.member,
-                    &offsets.into_iter().map(|(id, at)| (id, at.offset)).collect(),
+                    &offsets.into_iter().map(|(id, at)| (id, at.offset)).collect_map(),
                 );
                 Ok(())
             }
@@ -668,7 +669,7 @@ impl World {
     pub(super) fn why_groups_are_not_healed(&self) -> Option<String> {
         let now = self.schedule.now();
         let groups: std::collections::BTreeSet<&Arc<str>> =
-            self.members.iter().map(|member| &member.group).collect();
+            self.members.iter().map(|member| &member.group).collect_set();
         for group in groups {
             let Some(place) = self.offsets_partition(group) else {
                 return Some("there are no groups".to_owned());
@@ -676,7 +677,7 @@ impl World {
             if self.needs_unclean_election(place) {
                 continue;
             }
-            let mut free: Partitions = self.consumable_partitions().into_iter().collect();
+            let mut free: Partitions = self.consumable_partitions().into_iter().collect_set();
             let own = self.members.iter().filter(|member| member.group == *group);
             let known = match self.options.mixes_protocols {
                 true => match self.assignments_of_mixed_group(group, &mut free) {
@@ -733,7 +734,7 @@ impl World {
         let settled = classic.filter(|it| it.stage == Stage::Beats && Some(it.generation) == generation);
         let current =
             |it: &ClassicState| CurrentAssignment { assigned: it.assigned.clone(), ..Default::default() };
-        Ok(settled.map(|it| (it.id.clone(), current(it))).collect())
+        Ok(settled.map(|it| (it.id.clone(), current(it))).collect_map())
     }
 
     /// Whether a member has read a partition to its end, and that commit is acknowledged.
@@ -770,7 +771,8 @@ impl World {
             let Ok(Response::Offsets(offsets)) = fetched.map(|decision| decision.response) else {
                 return Err(Violation::Group { what: "offsets can not be had".to_owned() });
             };
-            let kept: Offsets = offsets.into_iter().map(|(id, committed)| (id, committed.offset.0)).collect();
+            let kept: Offsets =
+                offsets.into_iter().map(|(id, committed)| (id, committed.offset.0)).collect_map();
             for (partition, reported) in self.group_log.acked_offsets(&member.group) {
                 if self.partition_exists(partition)
                     && kept.get(&partition).is_none_or(|kept| *kept < reported)

@@ -1,10 +1,9 @@
 //! Brokers join and leave while a producer writes, a consumer reads, and a group commits.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quire_engine::controller::{Reassign, Request, rebalance};
-use quire_protocol::{BrokerId, limits};
+use quire_protocol::{BrokerId, CollectBTree, limits};
 
 use super::super::invariants::Violation;
 use super::{Coverage, SimEvent, World, members};
@@ -118,7 +117,7 @@ impl World {
 
     /// Moves replicas between brokers as `quire cluster rebalance` does.
     fn rebalance(&mut self, without: Option<BrokerId>) -> Result<(), Violation> {
-        let plan = rebalance::plan(self.image(), &BTreeSet::from_iter(without), &self.disk_usage());
+        let plan = rebalance::plan(self.image(), &without.collect_set(), &self.disk_usage());
         for rebalance::Move { partition, to, .. } in plan.moves {
             self.coverage.reassignments += 1;
             let request = Request::Reassign(Reassign { partition, replicas: Some(to.clone()) });

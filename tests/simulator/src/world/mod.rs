@@ -41,7 +41,7 @@ use quire_engine::Time;
 use quire_engine::controller::Request;
 use quire_engine::controller::clocks::ClockStatus;
 use quire_engine::controller::proposals::{Entry, Proposals};
-use quire_protocol::{BrokerId, LeaderEpoch, Timestamp, TopicPartition};
+use quire_protocol::{BrokerId, CollectBTree, LeaderEpoch, Timestamp, TopicPartition};
 use quire_shard::{RepairFrames, ScrubStep, Task};
 
 use super::broker::{Broker, CallPurpose, DiskSnapshot, Message, RunningBroker};
@@ -523,9 +523,9 @@ impl World {
         let seed = options.seed;
         let mut rng = Rng::new(seed);
         let ids = (1..=options.brokers).map(BrokerId);
-        let brokers = ids.map(|id| (id, Broker::new(id, rng.split().below(u64::MAX)))).collect();
+        let brokers = ids.map(|id| (id, Broker::new(id, rng.split().below(u64::MAX)))).collect_map();
         let controllers =
-            (101..101 + CONTROLLER_COUNT).map(|id| (Node(id), Controller::new(rng.split()))).collect();
+            (101..101 + CONTROLLER_COUNT).map(|id| (Node(id), Controller::new(rng.split()))).collect_map();
         let clients = (0..options.clients).map(Client::new).collect();
         let operator = Operator::new(&options.topics);
         let members = match options.mixes_protocols {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quire_engine::controller::{AlterTopic, CreateTopic, Reassign, Request};
 use quire_engine::coordination::offsets_topic_config;
+use quire_protocol::CollectBTree;
 use quire_protocol::{
     BrokerId, LeaderEpoch, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPartition, is_internal_topic,
 };
@@ -150,7 +151,7 @@ impl World {
                 let retention = self.rng.between(1500, 6000).to_string();
                 let is_grown = topic.partitions.len() < 3 && self.rng.chance(200);
                 let partitions = is_grown.then(|| topic.partitions.len() as u32 + 1);
-                let set_config = BTreeMap::from([("retention.ms".to_owned(), retention)]);
+                let set_config = [("retention.ms".to_owned(), retention)].collect_map();
                 self.submit(Request::AlterTopic(AlterTopic {
                     name,
                     partitions,

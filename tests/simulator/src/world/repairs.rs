@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quire_protocol::frame::FrameSeed;
-use quire_protocol::{BrokerId, Offset, TopicPartition};
+use quire_protocol::{BrokerId, CollectBTree, Offset, TopicPartition};
 use quire_shard::{Event, RepairFrames, Task};
 use quire_storage::disk::{Disk, OpenMode, SimDisk};
 use quire_storage::{JobKind, inspect};
@@ -250,7 +250,7 @@ impl World {
         let replicas = &self.image().partition(partition).expect("it has holes").replicas;
         let copies = replicas.iter().flat_map(|id| self.live_frames(*id, partition));
         let copies = copies.filter(|frame| self.invariants.is_committed(partition, &frame.header));
-        let intact = BTreeMap::from_iter(copies.map(|frame| (frame.offsets().start, frame.offsets().end)));
+        let intact = copies.map(|frame| (frame.offsets().start, frame.offsets().end)).collect_map();
         for (broker, handle) in
             replicas.iter().filter_map(|id| Some((*id, self.partition_handle(*id, partition)?)))
         {

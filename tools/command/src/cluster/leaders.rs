@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quire_client::acl::{Operation, ResourceType};
 use quire_client::{Admin, BrokerId, BrokerState, ClusterStatus, PartitionMove};
+use quire_protocol::CollectBTree;
 
 use crate::output::{counted, thousands};
 
@@ -38,7 +39,7 @@ impl Leaderships {
             && status.unasked.is_empty()
             && status.under_replicated + status.offline + status.reassigning == 0;
         let serving = status.brokers.iter().filter(|it| it.state == BrokerState::Unfenced);
-        let leaderships = Leaderships(serving.map(|it| (it.broker.id, it.leads)).collect());
+        let leaderships = Leaderships(serving.map(|it| (it.broker.id, it.leads)).collect_map());
         let (most, difference) = (*leaderships.0.values().max()?, leaderships.difference());
         (is_settled && difference >= DIFFERENCE_MIN && difference > most / 4).then_some(leaderships)
     }
@@ -65,7 +66,7 @@ impl Leaderships {
     /// A rebalancing ends with an election of all preferred leaders.
     fn after(&self, status: &ClusterStatus, plan: &[PartitionMove]) -> Leaderships {
         let serving = status.brokers.iter().filter(|it| self.0.contains_key(&it.broker.id));
-        let mut counts: BTreeMap<_, _> = serving.map(|it| (it.broker.id, it.preferred)).collect();
+        let mut counts = serving.map(|it| (it.broker.id, it.preferred)).collect_map();
         for (from, to) in plan.iter().filter_map(|planned| planned.from.first().zip(planned.to.first())) {
             counts.entry(*from).and_modify(|count| *count = count.saturating_sub(1));
             counts.entry(*to).and_modify(|count| *count += 1);

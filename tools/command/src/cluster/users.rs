@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use quire_client::acl::{AclBinding, Operation, PatternType, PermissionType, ResourceType};
 use quire_client::{Acl, AclOperation, Client, Error, Permissions, Timestamp, User};
+use quire_protocol::CollectBTree;
 use quire_protocol::acl::Subnet;
 
 use crate::time;
@@ -82,7 +83,7 @@ pub fn summarize_permissions(permissions: &Permissions) -> BTreeMap<&str, String
     {
         by_user.entry(user).or_default().push(permission);
     }
-    by_user.into_iter().map(|(user, all)| (user, all.join(" "))).collect()
+    by_user.into_iter().map(|(user, all)| (user, all.join(" "))).collect_map()
 }
 
 fn format_entry(entry: &AclBinding) -> String {

@@ -8,6 +8,7 @@ use quire_client::{
     Admin, Error, GroupProgress, IsolationLevel, Offset, OpenTransaction, Position, ProgressLog,
     TopicPartition, TransactionDescription, TransactionFilter,
 };
+use quire_protocol::CollectBTree;
 use tokio::time::timeout;
 
 use super::explain::{BlockingTransaction, Snapshot, TRANSACTION_AGE_MIN, TransactionOwner, position};
@@ -42,7 +43,7 @@ pub async fn add_transactions(admin: &Admin, snapshots: &mut [Snapshot]) {
     let filter = TransactionFilter::default().producer_ids(producer_ids);
     let listed = timeout(LOOKUP_TIMEOUT, admin.list_transactions(&filter)).await.ok().and_then(Result::ok);
     let listed = listed.into_iter().flat_map(|listed| listed.transactions);
-    let owners: BTreeMap<_, _> = listed.map(|described| (described.producer_id, described)).collect();
+    let owners = listed.map(|described| (described.producer_id, described)).collect_map();
     for snapshot in snapshots {
         add_owners(&mut snapshot.transactions, &owners);
     }
@@ -124,7 +125,7 @@ async fn look_up_ends(admin: &Admin, snapshots: &[Snapshot]) -> CommittedEnds {
     let lookups: Vec<_> = topics.into_iter().map(|(topic, ids)| look_up_topic(admin, topic, ids)).collect();
     let lookups = stream::iter(lookups).buffer_unordered(CONCURRENT_TOPICS);
     let found: Vec<_> = lookups.take_until(tokio::time::sleep(LOOKUP_TIMEOUT)).collect().await;
-    found.into_iter().flatten().flatten().collect()
+    found.into_iter().flatten().flatten().collect_map()
 }
 
 async fn look_up_topic(
@@ -147,7 +148,7 @@ async fn look_up_topic(
         let oldest_open = oldest.remove(&id.partition);
         (id, CommittedEnd { last_record: last.offset, last_stable_offset: end.offset, oldest_open })
     });
-    Ok(ends.collect())
+    Ok(ends.collect_map())
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quire_client::{Client, Error, ErrorCode, GroupProgress, GroupState};
+use quire_protocol::CollectBTree;
 use quire_protocol::nearest::nearest;
 
 use crate::failure::Failure;
@@ -54,7 +55,8 @@ pub async fn snapshot(client: &Client, name: &str) -> Result<Snapshot, Failure> 
 
 /// Returns the group's compacted topics, in which offsets can have gaps.
 pub async fn compacted_topics(client: &Client, snapshot: &Snapshot) -> BTreeSet<String> {
-    let topics: BTreeSet<&str> = snapshot.progress.iter().map(|progress| progress.topic.as_str()).collect();
+    let topics: BTreeSet<&str> =
+        snapshot.progress.iter().map(|progress| progress.topic.as_str()).collect_set();
     let mut compacted = BTreeSet::new();
     for topic in topics {
         // On an error, assume that the topic is not compacted.

@@ -6,6 +6,7 @@ use quire_client::{
     Client, ErrorCode, GroupDescription, IsolationLevel, LastReset, Offset, PartitionIndex, PartitionOffset,
     Position, ShareGroupReport, Timestamp, TopicPartition,
 };
+use quire_protocol::CollectBTree;
 
 use super::{away, group_failure, group_failure_with_nearest, snapshot, warnings};
 use crate::connect;
@@ -122,7 +123,7 @@ impl Plan {
 
     /// Returns the new offsets.
     pub fn offsets(&self) -> BTreeMap<TopicPartition, Offset> {
-        self.changes.iter().map(|change| (change.id, change.to)).collect()
+        self.changes.iter().map(|change| (change.id, change.to)).collect_map()
     }
 
     /// Returns `reads 5 records again and skips 2 records`, or `None` if no committed offset moves.
@@ -235,7 +236,7 @@ pub async fn plan(client: &Client, request: &Request) -> Result<Plan, Failure> {
     }
 
     let committed: BTreeMap<TopicPartition, Offset> =
-        group.iter().flat_map(|group| &group.offsets).map(|offset| (offset.id, offset.offset)).collect();
+        group.iter().flat_map(|group| &group.offsets).map(|offset| (offset.id, offset.offset)).collect_map();
     if request.target == Target::Undo {
         plan_undo(client, request, last_reset, &committed, &mut plan).await?;
     } else {
@@ -313,13 +314,13 @@ pub async fn commit(
 
 fn select_topics(request: &Request, group: Option<&GroupDescription>) -> Result<BTreeSet<String>, Failure> {
     if !request.topics.is_empty() {
-        return Ok(request.topics.iter().cloned().collect());
+        return Ok(request.topics.iter().cloned().collect_set());
     }
     let Some(group) = group else {
         return Err(Failure::usage(format!("no group \"{}\" (UNKNOWN_GROUP, not retriable)", request.group))
             .hint("see what there is: quire group list   or create it: --topic TOPIC"));
     };
-    let mut topics = BTreeSet::from_iter(group.offsets.iter().map(|offset| offset.topic.clone()));
+    let mut topics = group.offsets.iter().map(|offset| offset.topic.clone()).collect_set();
     if let Target::To(_) | Target::Listed = request.target {
         topics.extend(group.members.iter().flat_map(|member| &member.assigned).map(|it| it.topic.clone()));
     }

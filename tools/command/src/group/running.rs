@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quire_client::{Admin, GroupDescription, GroupMember, GroupPause, PendingGroupChange};
+use quire_protocol::CollectBTree;
 
 use super::away::session_remaining;
 use super::explain::{is_heartbeat_overdue, member_label};
@@ -19,7 +20,7 @@ pub async fn find_paused(admin: &Admin) -> BTreeMap<String, GroupPause> {
         .into_iter()
         .flatten()
         .flatten()
-        .collect()
+        .collect_map()
 }
 
 /// Returns `paused by ada since 2013-06-13T08:00:00Z`.
@@ -29,7 +30,7 @@ pub fn describe_pause(pause: &GroupPause) -> String {
 
 /// Says what the change waits for, and what happens to a member that does not respond.
 pub fn describe_wait(group: &GroupDescription, change: &PendingGroupChange, has_transaction: bool) -> String {
-    let by_id = BTreeMap::from_iter(group.members.iter().map(|member| (&member.id, member)));
+    let by_id = group.members.iter().map(|member| (&member.id, member)).collect_map();
     let awaited = change.awaited.iter().filter_map(|id| by_id.get(id).copied());
     let Some(member) = awaited.max_by_key(|member| (member.is_away, member.silent_for)) else {
         return match change.is_revoking && has_transaction {

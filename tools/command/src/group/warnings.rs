@@ -1,8 +1,9 @@
 //! Says what a pause or a live reset can do to a group besides its purpose. Does no I/O.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use quire_client::{GroupDescription, GroupPause, GroupProgress, Offset, TopicPartition};
+use quire_protocol::CollectBTree;
 
 use super::explain::{Snapshot, format_partitions};
 use crate::output::{one_line, shell_command, shell_option};
@@ -34,7 +35,7 @@ pub fn before_pause(group: &Snapshot) -> Vec<String> {
 pub fn after_pause(before: &Snapshot, paused: &Snapshot) -> Vec<String> {
     let Some(pause) = &paused.pause else { return Vec::new() };
     let first = paused.progress.iter().filter(|progress| progress.committed_at == Some(pause.at));
-    let first = BTreeSet::from_iter(first.map(|progress| progress.id));
+    let first = first.map(|progress| progress.id).collect_set();
     let repeated = uncommitted(before).filter(|progress| {
         first.contains(&progress.id) && progress.log.is_ok() && may_have_records(progress)
     });
@@ -60,7 +61,7 @@ pub fn before_resume(group: &GroupDescription, pause: Option<&GroupPause>) -> Ve
         return Vec::new();
     }
 
-    let committed = BTreeSet::from_iter(group.offsets.iter().map(|offset| &offset.topic));
+    let committed = group.offsets.iter().map(|offset| &offset.topic).collect_set();
     let new = group.summary.topics.iter().filter(|topic| !committed.contains(topic));
     let warnings = new.map(|topic| {
         format!(

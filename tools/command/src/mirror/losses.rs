@@ -1,10 +1,11 @@
 //! Says which records a mirror lacks, before and after a forced promotion.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use quire_client::mirror::{MirrorState, MirroredPartition, MirroredTopic};
 use quire_client::{Admin, Offset, Timestamp};
+use quire_protocol::CollectBTree;
 use tokio::time::{Instant, timeout_at};
 
 use super::{
@@ -109,8 +110,8 @@ pub fn list_restore_points(topics: &[MirroredTopic]) -> Vec<String> {
 pub fn describe_split_sets(selected: &[MirroredTopic], all: &[MirroredTopic]) -> Option<String> {
     let set_of =
         |topic: &MirroredTopic| topic.restore_point.as_ref().filter(|it| it.time.is_some()).map(|it| it.set);
-    let sets = BTreeSet::from_iter(selected.iter().filter_map(set_of));
-    let names = BTreeSet::from_iter(selected.iter().map(|topic| &topic.name));
+    let sets = selected.iter().filter_map(set_of).collect_set();
+    let names = selected.iter().map(|topic| &topic.name).collect_set();
     let left = all.iter().filter(|it| it.state == MirrorState::Copying && !names.contains(&it.name));
     let left = Vec::from_iter(left.filter(|it| set_of(it).is_some_and(|set| sets.contains(&set))));
     (!left.is_empty())

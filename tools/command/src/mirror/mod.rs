@@ -1,5 +1,7 @@
 //! Summarizes mirrors, in the words that the command line and the console share.
 
+use quire_protocol::CollectBTree;
+
 pub mod losses;
 #[cfg(test)]
 mod tests;
@@ -222,7 +224,7 @@ pub fn list_problems(topics: &[MirroredTopic]) -> Vec<String> {
         };
         (rank, places[0], format!("{topic} partition {index}{more}: {text}"))
     });
-    let lines = BTreeSet::from_iter(lines).into_iter().map(|(.., line)| line);
+    let lines = lines.collect_set().into_iter().map(|(.., line)| line);
     lines.chain(topic_warnings(topics)).collect()
 }
 
@@ -230,20 +232,20 @@ pub fn list_problems(topics: &[MirroredTopic]) -> Vec<String> {
 fn topic_warnings(topics: &[MirroredTopic]) -> Vec<String> {
     let copying = topics.iter().filter(|topic| topic.state != MirrorState::Writable);
     let own = copying.filter_map(|it| Some(format!("{}: {}", it.name, it.warning.as_ref()?)));
-    let of_sources = BTreeSet::from_iter(topics.iter().flat_map(|topic| &topic.source_warnings));
+    let of_sources = topics.iter().flat_map(|topic| &topic.source_warnings).collect_set();
     let delays = topics.iter().filter_map(|topic| {
         let point = topic.restore_point.as_ref().filter(|point| point.has_transactions)?;
         Some((point.delay.as_ref()?, &topic.name))
     });
     // The topics of a set have the same cause, and so have all while the source is down.
-    let delays = BTreeMap::from_iter(delays.rev()).into_iter();
+    let delays = delays.rev().collect_map().into_iter();
     let delays = delays.map(|(why, topic)| format!("the restore point of {topic} does not advance: {why}"));
     own.chain(delays).chain(of_sources.into_iter().cloned()).collect()
 }
 
 /// Lists the warnings about groups, each once.
 pub fn group_warnings(topics: &[MirroredTopic]) -> BTreeSet<String> {
-    topics.iter().flat_map(|topic| &topic.group_offsets_warnings).cloned().collect()
+    topics.iter().flat_map(|topic| &topic.group_offsets_warnings).cloned().collect_set()
 }
 
 /// Formats a duration without parts of a second.

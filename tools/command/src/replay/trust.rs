@@ -8,6 +8,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use quire_client::acl::{AclBinding, Operation, ResourceType};
 use quire_client::{AclOperation, Client, DeadLetter, Error, GroupProgress, Permissions};
+use quire_protocol::CollectBTree;
 
 /// Headers name the groups, so their number has no other bound.
 const GROUPS_MAX: usize = 64;
@@ -111,7 +112,7 @@ fn possible_writers(permissions: &Permissions, topic: &str) -> BTreeSet<String> 
             && matches!(entry.operation, Operation::Write | Operation::All)
     });
     let (denials, grants): (Vec<_>, Vec<_>) = on_writes.partition(|entry| entry.is_denial());
-    let mut writers = BTreeSet::from_iter(roles.map(|acl| acl.principal.clone()));
+    let mut writers = roles.map(|acl| acl.principal.clone()).collect_set();
     writers.extend(grants.iter().filter(|entry| entry.covers(topic)).map(|entry| entry.principal.clone()));
     if writers.contains(AclBinding::WILDCARD) {
         writers.extend(denials.iter().map(|entry| entry.principal.clone()));

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quire_client::{Admin, GroupReport, Offset, TopicDescription};
+use quire_protocol::CollectBTree;
 use quire_protocol::{is_internal_topic, topic_config};
 
 use super::partitions::{is_count_known, record_count};
@@ -90,7 +91,7 @@ async fn find_new_starts(admin: &Admin, topic: &TopicDescription, new: &NewSetti
     if let Ok(limit) = effective(topic, new, RETENTION_BYTES)?.parse::<u64>() {
         let archive = archive::find_topic(admin, topic).await;
         let archived = archive.iter().flat_map(|status| &status.topics).flat_map(|topic| &topic.partitions);
-        let archived = BTreeMap::from_iter(archived.map(|it| (it.partition, it.bytes)));
+        let archived = archived.map(|it| (it.partition, it.bytes)).collect_map();
         for (partition, start) in topic.partitions.iter().zip(&mut starts) {
             let size = archived
                 .get(&partition.partition)
@@ -121,7 +122,7 @@ fn describe_unread(topic: &TopicDescription, starts: &[Offset], groups: &[GroupR
     let mut unread = Vec::new();
     for group in groups.iter().map(|report| &report.description) {
         let offsets = group.offsets.iter().filter(|it| it.id.topic == topic.id);
-        let offsets = BTreeMap::from_iter(offsets.map(|it| (it.id.partition.0, it.offset)));
+        let offsets = offsets.map(|it| (it.id.partition.0, it.offset)).collect_map();
         let count = count_below(topic, starts, |partition| offsets.get(&partition).copied());
         if count > 0 && !offsets.is_empty() {
             unread.push((count, &group.summary.name));

@@ -7,6 +7,7 @@ use quire_client::{
     BrokerId, BrokerState, BrokerStatus, Client, Error, PartitionDescription, PartitionIndex,
     TopicAlteration, TopicDescription,
 };
+use quire_protocol::CollectBTree;
 
 use super::partitions::is_moving;
 use super::settings::{MIN_IN_SYNC, setting_of};
@@ -142,7 +143,7 @@ impl ReplicaChange {
 fn spread_leaders(partitions: &mut [ReplicaChange], brokers: &[BrokerStatus]) {
     let serving = brokers.iter().filter(|status| status.state == BrokerState::Unfenced);
     let mut led: BTreeMap<_, (i64, i64)> =
-        serving.map(|status| (status.broker.id, (0, status.preferred.into()))).collect();
+        serving.map(|status| (status.broker.id, (0, status.preferred.into()))).collect_map();
     for leader in partitions.iter().filter_map(|change| change.after.first()) {
         led.entry(*leader).and_modify(|(of_topic, _)| *of_topic += 1);
     }
@@ -195,7 +196,7 @@ struct Placement<'a> {
 
 impl<'a> Placement<'a> {
     fn new(brokers: &'a [BrokerStatus]) -> Placement<'a> {
-        let loads = brokers.iter().map(|status| (status.broker.id, status.replicas)).collect();
+        let loads = brokers.iter().map(|status| (status.broker.id, status.replicas)).collect_map();
         Placement { brokers, loads }
     }
 

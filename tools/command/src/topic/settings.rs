@@ -1,9 +1,9 @@
 //! Reads a topic's settings, and describes them.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quire_client::TopicDescription;
+use quire_protocol::CollectBTree;
 use quire_protocol::dead_letter;
 use quire_protocol::quantity::Unit;
 use quire_protocol::topic_config::kafka::REQUESTED;
@@ -111,7 +111,7 @@ pub fn value_after_reset(key: &str, cluster_default: Option<String>, replicas: u
     if archive::is_setting(key) {
         return cluster_default;
     }
-    let overrides = BTreeMap::from_iter(cluster_default.map(|value| (key.to_owned(), value)));
+    let overrides = cluster_default.map(|value| (key.to_owned(), value)).collect_map();
     let mut config = TopicConfig::with_overrides(&overrides).ok()?;
     config.min_insync_replicas = config.min_insync_replicas.min(replicas);
     value_in(&config, key)
@@ -153,6 +153,8 @@ fn value_in(config: &TopicConfig, key: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use quire_protocol::TopicId;
 
     use super::*;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quire_client::{
     Client, IsolationLevel, Offset, PartitionIndex, PartitionOffset, Position, TopicDescription,
 };
+use quire_protocol::CollectBTree;
 
 use crate::connect;
 use crate::failure::Failure;
@@ -151,8 +152,8 @@ async fn resolve_offsets(
     ranges: &[PartitionRange],
 ) -> Result<Vec<PartitionOffset>, Failure> {
     let partitions: BTreeSet<PartitionIndex> = match ranges.is_empty() {
-        true => topic.partitions.iter().map(|partition| partition.partition).collect(),
-        false => ranges.iter().flat_map(PartitionRange::partitions).collect(),
+        true => topic.partitions.iter().map(|partition| partition.partition).collect_set(),
+        false => ranges.iter().flat_map(PartitionRange::partitions).collect_set(),
     };
     let (requested, position) = match before {
         Position::Offset(offset) => (Some(offset), Position::End),

@@ -1,9 +1,10 @@
 //! The names, commands and warnings around a deleted topic and its undeletion.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quire_client::{Admin, DeletedTopic, GroupReport, GroupState, TopicDescription, UndeletedTopic};
+use quire_protocol::CollectBTree;
 use quire_protocol::limits;
 use tokio::time::{Instant, sleep};
 
@@ -134,7 +135,7 @@ fn is_moving(report: &GroupReport) -> bool {
 fn describe_first_offsets(report: &GroupReport, topic: &TopicDescription) -> Option<String> {
     let group = &report.description;
     let offsets = group.offsets.iter().filter(|offset| offset.id.topic == topic.id);
-    let committed = BTreeMap::from_iter(offsets.map(|offset| (offset.id.partition, offset.offset)));
+    let committed = offsets.map(|offset| (offset.id.partition, offset.offset)).collect_map();
     let at_start = topic.partitions.iter().filter(|partition| {
         partition.log_start < partition.high_watermark
             && committed.get(&partition.partition) == Some(&partition.log_start)
@@ -158,7 +159,7 @@ fn describe_first_offsets(report: &GroupReport, topic: &TopicDescription) -> Opt
 fn describe_unusable_offsets(report: &GroupReport, topic: &TopicDescription) -> Option<String> {
     let group = &report.description;
     let offsets = group.offsets.iter().filter(|offset| offset.id.topic == topic.id);
-    let committed = BTreeMap::from_iter(offsets.map(|offset| (offset.id.partition, offset.offset)));
+    let committed = offsets.map(|offset| (offset.id.partition, offset.offset)).collect_map();
     let unusable = topic.partitions.iter().filter(|partition| {
         committed.get(&partition.partition).is_none_or(|offset| {
             *offset < partition.log_start || (offset.0 == 0 && partition.leader.is_none())

@@ -1,10 +1,10 @@
 //! Compares a topic's open transactions with their coordinators, and aborts one that hangs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use quire_client::acl::{Operation, ResourceType};
 use quire_client::{Client, OpenTransaction, PartitionIndex, TransactionDescription, TransactionFilter};
-use quire_protocol::ProducerEpoch;
+use quire_protocol::{CollectBTree, ProducerEpoch};
 
 use super::list_transactions;
 use crate::failure::Failure;
@@ -106,7 +106,7 @@ pub async fn check(
     if before.is_empty() {
         return Ok(Vec::new());
     }
-    let producer_ids: BTreeSet<_> = before.iter().map(|open| open.producer_id).collect();
+    let producer_ids = before.iter().map(|open| open.producer_id).collect_set();
     let listed = list_transactions(client, &TransactionFilter::default().producer_ids(producer_ids)).await?;
     // The list is complete only if the user may describe all ids. Only a permission for all ids matches the empty name.
     let on_all =
@@ -118,7 +118,7 @@ pub async fn check(
     }
     let after = admin.open_transactions(topic).await?;
     let key = |open: &OpenTransaction| (open.partition, open.first_offset);
-    let after: BTreeSet<_> = after.iter().map(key).collect();
+    let after = after.iter().map(key).collect_set();
     let still_open = before.into_iter().filter(|open| after.contains(&key(open)));
     let checked = still_open.map(|open| {
         let owner = owners.get(&open.producer_id);

@@ -7,6 +7,7 @@ use quire_client::{GroupDescription, GroupProgress, GroupState, Offset, Progress
 use quire_command::group::explain::{
     Finding, Severity, Snapshot, explain, is_beyond_end, retention_findings, waits_for_transaction,
 };
+use quire_protocol::CollectBTree;
 
 use super::elapsed;
 use super::history::{Step, Timeline, Track};
@@ -96,7 +97,7 @@ pub fn findings_of(earlier: &Snapshot, now: &Snapshot) -> Vec<Finding> {
 
 /// Returns the topics that a group reads or has committed.
 pub fn topics_of(group: &GroupDescription) -> BTreeSet<&String> {
-    group.summary.topics.iter().chain(group.offsets.iter().map(|offset| &offset.topic)).collect()
+    group.summary.topics.iter().chain(group.offsets.iter().map(|offset| &offset.topic)).collect_set()
 }
 
 impl GroupHistory {

@@ -1,6 +1,6 @@
 //! Samples all topics and groups.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 
 use quire_base::tasks::spawn_blocking;
 use quire_client::mirror::{MirroredTopic, TopicSelection};
@@ -12,6 +12,7 @@ use quire_command::group::mirrored;
 use quire_command::mirror::find_read_only;
 use quire_command::time;
 use quire_command::topic::settings::is_compacted;
+use quire_protocol::CollectBTree;
 use quire_protocol::is_internal_topic;
 
 use super::groups::{GroupHistory, GroupRow, topics_of};
@@ -122,8 +123,7 @@ impl History {
             topics.push(history.update(step, topic));
             self.topics.insert(topic.id, (name, history));
         }
-        let compacted: BTreeSet<_> =
-            round.topics.iter().filter(|it| is_compacted(it)).map(|it| &it.name).collect();
+        let compacted = round.topics.iter().filter(|it| is_compacted(it)).map(|it| &it.name).collect_set();
         let mut before = std::mem::take(&mut self.groups);
         let mut groups = Vec::new();
         let measured_groups = round.measured.len();

@@ -15,6 +15,7 @@ use futures_util::future::try_join_all;
 use quire_client::{
     ConsumeError, Error, IsolationLevel, PartitionIndex, Position, TransactionFilter, TransactionState,
 };
+use quire_protocol::CollectBTree;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -162,7 +163,7 @@ impl TransferWorkload {
         let in_partitions = ends.iter().filter(|end| end.offset < end.high_watermark).map(|end| {
             format!("partition {} has an open transaction at offset {}", end.partition, end.offset)
         });
-        let high_watermarks = ends.iter().map(|end| (end.partition, end.high_watermark)).collect();
+        let high_watermarks = ends.iter().map(|end| (end.partition, end.high_watermark)).collect_map();
         Ok((at_coordinators.chain(in_partitions).collect(), high_watermarks))
     }
 

@@ -1,10 +1,11 @@
 //! Plans the changes of users and permissions.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use quire_client::Acl;
 use quire_client::acl::AclBinding;
 use quire_command::cluster::users::{operation_name, principal_of};
+use quire_protocol::CollectBTree;
 use quire_protocol::acl::Subnet;
 
 use super::{Planner, Prune, UserState};
@@ -17,8 +18,7 @@ impl Planner<'_> {
         let (declared, cluster) = (self.declared, self.cluster);
         self.set_users();
         self.add_permissions();
-        let named: BTreeSet<_> =
-            declared.users.keys().map(String::as_str).chain(declared.principals()).collect();
+        let named = declared.users.keys().map(String::as_str).chain(declared.principals()).collect_set();
         if self.prune.contains(&Prune::Permissions) {
             self.prune_permissions(&named);
         }
@@ -91,7 +91,7 @@ impl Planner<'_> {
         let (declared, stored) = (&self.declared.permissions, &self.cluster.permissions);
         let roles = difference(&stored.acls, &declared.acls, role_key)
             .map(|acl| Change::new(&acl.principal, Request::RemoveRole(acl.clone()), Vec::new()));
-        let wanted = BTreeSet::from_iter(declared.bindings.iter().map(entry_key));
+        let wanted = declared.bindings.iter().map(entry_key).collect_set();
         let entries = stored
             .bindings
             .iter()
@@ -108,7 +108,7 @@ fn difference<'a, T, K: Ord>(
     others: &'a [T],
     key: fn(&'a T) -> K,
 ) -> impl Iterator<Item = &'a T> {
-    let mut rest = BTreeMap::from_iter(items.iter().map(|item| (key(item), item)));
+    let mut rest = items.iter().map(|item| (key(item), item)).collect_map();
     for other in others {
         rest.remove(&key(other));
     }

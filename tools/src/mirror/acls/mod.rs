@@ -2,7 +2,7 @@
 
 pub(super) mod plan;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use clap::Args;
 use quire_broker::mirror_source::{ResponseError, Source, SourceAcl};
@@ -15,6 +15,7 @@ use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, one_line};
+use quire_protocol::CollectBTree;
 use serde_json::json;
 
 use super::sources::ConfigArg;
@@ -59,12 +60,12 @@ pub(super) async fn run(choice: &ClusterChoice, args: &AclsArgs) -> Result<Exit,
 async fn copy(client: &Client, source: &Source, acls: &[SourceAcl], args: &AclsArgs) -> Result<(), Failure> {
     // Kafka lists its users since 2.7. Every renamed principal gets a note in any case.
     let users = source.scram_users().await.unwrap_or_default();
-    let mut plan = plan_acls(acls, &users.into_keys().collect());
+    let mut plan = plan_acls(acls, &users.into_keys().collect_set());
     note_other_topics(client, source, &mut plan).await?;
-    let stored = BTreeSet::from_iter(client.admin().list_permissions().await?.bindings);
+    let stored = client.admin().list_permissions().await?.bindings.collect_set();
     let copied =
         plan.iter().filter(|planned| !planned.is_left_out).filter_map(|planned| planned.entry.clone());
-    let missing: BTreeSet<_> = copied.filter(|entry| !stored.contains(entry)).collect();
+    let missing = copied.filter(|entry| !stored.contains(entry)).collect_set();
     if args.execute {
         client.admin().add_acl_bindings(&Vec::from_iter(missing.iter().cloned())).await?;
     }
@@ -98,8 +99,7 @@ async fn copy(client: &Client, source: &Source, acls: &[SourceAcl], args: &AclsA
 
 /// Notes the entries that also cover topics of this cluster that are not mirrors of the source.
 async fn note_other_topics(client: &Client, source: &Source, plan: &mut [PlannedAcl]) -> Result<(), Failure> {
-    let mut others =
-        BTreeSet::from_iter(client.admin().list_topics().await?.into_iter().map(|topic| topic.name));
+    let mut others = client.admin().list_topics().await?.into_iter().map(|topic| topic.name).collect_set();
     let mirrors = client.admin().describe_mirrors(&TopicSelection::All).await?;
     for mirror in mirrors.iter().filter(|mirror| mirror.source == source.name()) {
         others.remove(&mirror.name);

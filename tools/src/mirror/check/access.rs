@@ -7,6 +7,7 @@ use quire_broker::checks::Acl;
 use quire_broker::mirror_source::{ResponseError, Source, SourceError, SourceMetadata};
 use quire_client::acl::{AclBinding, Operation, ResourceType};
 use quire_command::cluster::users::{describe_binding, principal_of};
+use quire_protocol::CollectBTree;
 use quire_protocol::group_name;
 
 use super::findings::{Findings, Level, Subject};
@@ -69,7 +70,7 @@ pub(super) async fn check_groups(source: &Source, metadata: &SourceMetadata, fin
 pub(super) async fn check_permissions(source: &Source, findings: &mut Findings) -> BTreeSet<String> {
     let users =
         source.scram_users().await.map_err(|error| add_unknown(findings, Subject::Users, "Describe", &error));
-    let mut users = BTreeSet::from_iter(users.unwrap_or_default().into_keys());
+    let mut users = users.unwrap_or_default().into_keys().collect_set();
     let acls =
         source.acls().await.map_err(|error| add_unknown(findings, Subject::Permissions, "Describe", &error));
     let (own, mut copied) = (source.settings().user(), 0);

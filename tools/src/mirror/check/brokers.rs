@@ -8,6 +8,7 @@ use quire_broker::config::HostPort;
 use quire_broker::mirror_source::{
     Connection, FetchLimits, OffsetSpec, ResponseError, Source, SourceError, SourceMetadata, SourcePartition,
 };
+use quire_protocol::CollectBTree;
 
 use super::findings::{Findings, Level, Subject};
 use super::topics::explain_refusal;
@@ -32,7 +33,7 @@ pub(super) async fn check_brokers(
     findings: &mut Findings,
 ) -> BTreeSet<i32> {
     let addresses = metadata.brokers.values().chain(&source.settings().bootstrap);
-    let mut led: BTreeMap<_, _> = addresses.map(|address| (address, Vec::new())).collect();
+    let mut led = addresses.map(|address| (address, Vec::new())).collect_map();
     for (name, topic) in &metadata.topics {
         for index in 0..topic.partitions.len() as u32 {
             match metadata.partition(name, index) {
@@ -114,8 +115,7 @@ async fn read_oldest_batches(
         if unread.is_empty() {
             break;
         }
-        let mut results =
-            BTreeMap::from_iter(connection.fetch_committed(&unread, FETCH_LIMITS).await?.partitions);
+        let mut results = connection.fetch_committed(&unread, FETCH_LIMITS).await?.partitions.collect_map();
         for (index, (partition, start)) in std::mem::take(&mut unread).into_iter().enumerate() {
             match results.remove(&index) {
                 Some(Ok(fetched)) if !fetched.records.is_empty() || fetched.last_stable <= start => {

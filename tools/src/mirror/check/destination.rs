@@ -1,6 +1,6 @@
 //! Checks the cluster that would hold the mirrors, if one is running.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use quire_broker::mirror_source::{Source, SourceMetadata};
 use quire_client::Client;
@@ -8,6 +8,7 @@ use quire_client::mirror::{MirrorState, TopicSelection};
 use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::Failure;
+use quire_protocol::CollectBTree;
 
 use super::findings::{Findings, Level, Subject};
 
@@ -25,7 +26,7 @@ pub(super) async fn check_destination(
             return Ok(());
         }
         let mirrors = client.admin().describe_mirrors(&TopicSelection::All).await?;
-        let mirrors = BTreeMap::from_iter(mirrors.iter().map(|mirror| (&mirror.name, mirror)));
+        let mirrors = mirrors.iter().map(|mirror| (&mirror.name, mirror)).collect_map();
         let mut free = metadata.topics.len();
         for topic in client.admin().list_topics().await? {
             let Some(original) = metadata.topics.get(&topic.name) else { continue };

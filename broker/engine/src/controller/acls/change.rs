@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use quire_protocol::CollectBTree;
 use quire_protocol::acl::AclBinding;
 
 use super::{Acl, Acls};
@@ -51,10 +52,14 @@ impl Acls {
     /// Returns the change that removes exactly these entries. A role that loses some of its entries is replaced by the others.
     pub fn plan_deletion(&self, deleted: &BTreeSet<AclBinding>) -> AclChange {
         let roles = deleted.iter().filter_map(|entry| self.entries.get(entry)?.role.as_deref());
-        let remove_roles: BTreeSet<Acl> = roles.cloned().collect();
+        let remove_roles: BTreeSet<Acl> = roles.cloned().collect_set();
         AclChange {
-            add: remove_roles.iter().flat_map(Acl::bindings).filter(|kept| !deleted.contains(kept)).collect(),
-            remove: deleted.iter().filter(|entry| self.has_binding(entry)).cloned().collect(),
+            add: remove_roles
+                .iter()
+                .flat_map(Acl::bindings)
+                .filter(|kept| !deleted.contains(kept))
+                .collect_set(),
+            remove: deleted.iter().filter(|entry| self.has_binding(entry)).cloned().collect_set(),
             remove_roles,
         }
     }
@@ -66,8 +71,8 @@ impl Acls {
             self.bindings_from(Some(user), None).filter(|entry| entry.is_of_user(user) && !entry.is_denial());
         AclChange {
             add: BTreeSet::new(),
-            remove: grants.cloned().collect(),
-            remove_roles: self.roles_from(Some(user), None).cloned().collect(),
+            remove: grants.cloned().collect_set(),
+            remove_roles: self.roles_from(Some(user), None).cloned().collect_set(),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quire_protocol::CollectBTree;
 use quire_protocol::acl::{AclBinding, Operation, PatternType, PermissionType, ResourceType};
 use quire_protocol::limits;
 
@@ -106,11 +107,11 @@ impl AclFilter {
     /// Returns the names that matching entries can have.
     fn entry_names<'a>(&self, name: &'a str) -> BTreeSet<&'a str> {
         if !self.is_by_coverage {
-            return [name].into();
+            return [name].collect_set();
         }
         (1..=limits::ACL_NAME_BYTES_MAX)
             .filter_map(|end| name.get(..end))
             .chain([AclBinding::WILDCARD])
-            .collect()
+            .collect_set()
     }
 }

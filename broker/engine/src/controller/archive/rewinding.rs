@@ -2,11 +2,10 @@
 //!
 //! The heads change in the same decision as the logs' truncation, because the archive overrules a shorter log.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 use quire_protocol::archive::ArchiveHead;
-use quire_protocol::{Offset, TopicPartition, limits};
+use quire_protocol::{CollectBTree, Offset, TopicPartition, limits};
 
 use super::{ArchiveChange, HeadProposal};
 use crate::controller::image::{Image, Topic};
@@ -36,8 +35,7 @@ pub(in crate::controller) fn rewind(
     dropped: &[Range<Offset>],
     proposals: Vec<HeadProposal>,
 ) -> Result<Option<Vec<Record>>> {
-    let mut proposals =
-        BTreeMap::from_iter(proposals.into_iter().map(|proposal| (proposal.partition, proposal)));
+    let mut proposals = proposals.into_iter().map(|proposal| (proposal.partition, proposal)).collect_map();
     let mut records = Vec::new();
     let mut heads = Vec::new();
     for (id, dropped) in topic.partition_ids().zip(dropped) {

@@ -3,7 +3,7 @@
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::rpc::controller as sent;
 use quire_protocol::rpc::metadata::{self as stored, archive_changed::Change};
-use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicPartition};
+use quire_protocol::{CollectBTree, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicPartition};
 
 use super::{ArchiveChange, ArchiveState, HeadProposal};
 use crate::controller::records::{DecodeError, decode_topic_id};
@@ -64,7 +64,7 @@ impl ArchiveState {
             catalog: Some(encode_catalog(self.catalog_index, &cuts, self.cut_time)),
             heads: heads.collect(),
             adopting: self.adopting.keys().map(|id| encode_head(*id, None)).collect(),
-            removals: self.removals.iter().map(|(id, revision)| (*revision, id.0.to_vec())).collect(),
+            removals: self.removals.iter().map(|(id, revision)| (*revision, id.0.to_vec())).collect_map(),
             purged: self.purged.keys().map(|id| id.0.to_vec()).collect(),
         }
     }

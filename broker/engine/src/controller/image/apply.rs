@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quire_protocol::topic_config::TopicConfig;
-use quire_protocol::{BrokerId, PartitionIndex, Timestamp, TopicId, TopicPartition};
+use quire_protocol::{BrokerId, CollectBTree, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
 use super::{Broker, BrokerState, Conflict, DeletedTopic, Image, Partition, PartitionList, Token, Topic};
 use crate::controller::archive::ArchiveChange;
@@ -261,7 +261,7 @@ impl Image {
         }
         let topic = self.topics.remove(id).ok_or(Conflict::NoSuchTopic(id))?;
         let holders = topic.partitions.iter().flat_map(|p| &p.replicas).chain(topic.held.keys());
-        let unconfirmed: BTreeSet<_> = holders.copied().filter(|id| self.brokers.contains_key(id)).collect();
+        let unconfirmed = holders.copied().filter(|id| self.brokers.contains_key(id)).collect_set();
         let partitions = topic.partitions.len() as u32;
         let name = topic.name.clone();
         if !unconfirmed.is_empty() {

@@ -11,7 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quire_protocol::topic_config::{TopicConfig, TopicConfigError};
-use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, Timestamp, TopicId, TopicPartition};
+use quire_protocol::{
+    BrokerId, CollectBTree, LeaderEpoch, PartitionIndex, Timestamp, TopicId, TopicPartition,
+};
 
 use super::acls::Acls;
 pub use super::acls::{Acl, Role};
@@ -395,7 +397,7 @@ impl LogsOnDisk {
         let not_covered = self.missing.iter().filter(|index| index.0 >= partitions);
         LogsOnDisk {
             partitions: self.partitions.max(partitions),
-            missing: reported.chain(not_covered).copied().collect(),
+            missing: reported.chain(not_covered).copied().collect_set(),
         }
     }
 }

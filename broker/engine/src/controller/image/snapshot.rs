@@ -8,7 +8,7 @@ use std::sync::Arc;
 use prost::Message;
 use quire_protocol::rpc::metadata as stored;
 use quire_protocol::topic_config::{TopicConfig, TopicConfigError};
-use quire_protocol::{BrokerId, PartitionIndex, Timestamp, TopicId, limits};
+use quire_protocol::{BrokerId, CollectBTree, PartitionIndex, Timestamp, TopicId, limits};
 
 use super::{Acl, Broker, DeletedTopic, Image, LogsOnDisk, Partition, PartitionList, Token, Topic};
 use crate::controller::archive::ArchiveState;
@@ -107,12 +107,12 @@ impl Image {
         }
         let mut image = Image {
             cluster_id: Some(snapshot.cluster_id).filter(|id| !id.is_empty()).map(Into::into),
-            removed_brokers: snapshot.removed_brokers.into_iter().map(BrokerId).collect(),
+            removed_brokers: snapshot.removed_brokers.into_iter().map(BrokerId).collect_set(),
             next_broker: BrokerId(snapshot.next_broker_id),
             next_producer_id: snapshot.next_producer_id,
             authority: Some(snapshot.authority).filter(|sealed| !sealed.is_empty()).map(Into::into),
             logins: Arc::new(Logins::from_stored(snapshot.logins)?),
-            revoked: snapshot.revoked_certificates.into_iter().map(Into::into).collect(),
+            revoked: snapshot.revoked_certificates.into_iter().map(Into::into).collect_set(),
             topic_defaults: TopicDefaults(snapshot.topic_defaults),
             level: Level(if snapshot.version > VERSION_MIN { snapshot.version } else { 0 }),
             archive: snapshot.archive.map(ArchiveState::from_stored).transpose()?.unwrap_or_default(),
@@ -204,7 +204,7 @@ impl Topic {
         }
         let config: BTreeMap<String, String> = stored.config;
         let held = |held: stored::Held| {
-            let missing = held.missing.into_iter().map(PartitionIndex).collect();
+            let missing = held.missing.into_iter().map(PartitionIndex).collect_set();
             (BrokerId(held.broker_id), LogsOnDisk { partitions: held.partitions, missing })
         };
         Ok(Topic {
@@ -217,7 +217,7 @@ impl Topic {
             notes: ConfigNotes::from_stored(stored.notes),
             created_at: Timestamp(stored.created_at),
             creator: decode_creator(stored.creator),
-            held: stored.held.into_iter().map(held).collect(),
+            held: stored.held.into_iter().map(held).collect_map(),
             mirror: stored.mirror.map(TopicMirror::from_stored).transpose()?.map(Arc::new),
             soft_deletion: stored.soft_deletion.map(SoftDeletion::from_stored),
             renamed_id: stored.public_id.as_deref().map(decode_topic_id).transpose()?,
@@ -244,7 +244,7 @@ impl DeletedTopic {
             name: stored.name.into(),
             deleted_at: Timestamp(stored.deleted_at),
             partitions: stored.partitions,
-            unconfirmed: stored.unconfirmed.into_iter().map(BrokerId).collect(),
+            unconfirmed: stored.unconfirmed.into_iter().map(BrokerId).collect_set(),
         })
     }
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quire_protocol::nearest::nearest;
-use quire_protocol::{BrokerId, TopicId, is_internal_topic};
+use quire_protocol::{BrokerId, CollectBTree, TopicId, is_internal_topic};
 
 use super::{Image, Partition, PartitionList, Topic};
 use crate::shared_map::{Difference, SharedMap};
@@ -164,7 +164,7 @@ impl Image {
 
     /// How many replicas each registered broker holds.
     pub fn replica_counts(&self) -> BTreeMap<BrokerId, u32> {
-        self.brokers.keys().map(|id| (*id, self.broker_totals(*id).replicas)).collect()
+        self.brokers.keys().map(|id| (*id, self.broker_totals(*id).replicas)).collect_map()
     }
 
     /// Counts the partitions of the topics that a user has created.

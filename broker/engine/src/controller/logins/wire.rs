@@ -3,9 +3,9 @@
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use quire_protocol::Timestamp;
 use quire_protocol::rpc::controller::{self as sent, login_request::Body as Asked};
 use quire_protocol::rpc::metadata::{self as stored, login_record::Body};
+use quire_protocol::{CollectBTree, Timestamp};
 
 use super::{
     IssuedCertificate, LoginRecord, LoginRequest, Logins, Password, Rotation, ScramCredential, ScramKeys,
@@ -172,7 +172,7 @@ fn decode_password(password: stored::Password) -> Result<Arc<Password>, DecodeEr
         ],
         false => password.credentials,
     };
-    Ok(Arc::new(Password(credentials.into_iter().map(decode_credential).collect::<Result<_, _>>()?)))
+    Ok(Arc::new(Password(credentials.into_iter().map(decode_credential).try_collect_map()?)))
 }
 
 fn encode_credential(

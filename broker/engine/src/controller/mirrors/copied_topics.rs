@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quire_protocol::rpc::metadata as stored;
-use quire_protocol::{Timestamp, TopicId};
+use quire_protocol::{CollectBTree, Timestamp, TopicId};
 
 use super::MirrorChange;
 use super::decide::check_count;
@@ -93,7 +93,7 @@ impl Image {
 
         let deleted =
             self.copied_topics().filter(|(id, _)| self.replicated_topic(self.translate_id(**id)).is_none());
-        let by_age = BTreeSet::from_iter(deleted.map(|(id, copied)| (copied.created_at, *id)));
+        let by_age = deleted.map(|(id, copied)| (copied.created_at, *id)).collect_set();
         for (_, id) in by_age.iter().rev().skip(DELETED_MAX) {
             self.copied_topics.remove(id);
         }
@@ -109,7 +109,7 @@ impl CopyNote {
         let is_new = |id: &TopicId| {
             image.topic(image.translate_id(*id)).is_some() && image.copied_topics.get(id).is_none_or(has_room)
         };
-        let topics = BTreeSet::from_iter(self.topics.iter().copied().filter(is_new).take(TOPICS_AT_ONCE));
+        let topics = self.topics.iter().copied().filter(is_new).take(TOPICS_AT_ONCE).collect_set();
         (!topics.is_empty()).then_some(CopyNote { topics, ..self })
     }
 
@@ -119,7 +119,7 @@ impl CopyNote {
     }
 
     pub(in crate::controller) fn from_stored(stored: stored::CopiesNoted) -> Result<CopyNote, DecodeError> {
-        let topics = stored.topic_ids.iter().map(|id| decode_topic_id(id)).collect::<Result<_, _>>()?;
+        let topics = stored.topic_ids.iter().map(|id| decode_topic_id(id)).try_collect_set()?;
         Ok(CopyNote { standby_id: stored.standby_id, client: stored.client, topics })
     }
 }

@@ -1,9 +1,11 @@
 //! Decides requests and reports about mirrors. Each can be repeated, and then changes nothing.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use quire_protocol::topic_config::{Sync, TopicConfig};
-use quire_protocol::{BrokerId, Offset, PartitionIndex, Timestamp, TopicId, is_internal_topic, limits};
+use quire_protocol::{
+    BrokerId, CollectBTree, Offset, PartitionIndex, Timestamp, TopicId, is_internal_topic, limits,
+};
 
 use super::{
     DISTANT_PRODUCER_IDS, MirrorChange, MirrorEvent, MirrorReport, MirrorRequest, MirrorState, StartMirror,
@@ -57,7 +59,7 @@ pub(in crate::controller) fn decide(
         }
         MirrorRequest::Promote { topics, is_forced, keeps_all } => {
             let (mut records, mut partitions) = (Vec::new(), 0);
-            for (id, ends) in BTreeMap::from_iter(topics) {
+            for (id, ends) in topics.collect_map() {
                 let (topic, mirror) = find_mirror(image, id)?;
                 partitions += topic.partitions.len();
                 check_count(
@@ -69,7 +71,7 @@ pub(in crate::controller) fn decide(
                 if mirror.state == MirrorState::Copying && mirror.point.is_some() && !goes_back {
                     records.push(Record::MirrorChanged { id, change: MirrorChange::Point(None) });
                 }
-                records.extend(promote(topic, mirror, ends.into_iter().collect(), is_forced)?);
+                records.extend(promote(topic, mirror, ends.into_iter().collect_map(), is_forced)?);
             }
             records.extend(selection::end_promoted(image, &image.with_records(&records)));
             Ok(records)
@@ -101,8 +103,7 @@ pub(in crate::controller) fn report(image: &Image, reports: Vec<MirrorReport>) -
             continue;
         }
         let truncated = events.iter().filter(|(_, event)| matches!(event, MirrorEvent::Truncated(_)));
-        let fence =
-            raise_leader_epochs(topic, BTreeSet::from_iter(truncated.map(|(index, _)| *index)).into_iter());
+        let fence = raise_leader_epochs(topic, truncated.map(|(index, _)| *index).collect_set().into_iter());
         records.push(Record::MirrorChanged { id, change: MirrorChange::Reported(events) });
         records.extend(fence);
         let awaits_offsets = mirror.awaits_offsets() && !mutant::is_on(Mutant::PromotionSetsOffsets);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quire_protocol::rpc::metadata as stored;
 use quire_protocol::topic_config::DELETION_PROTECTION;
-use quire_protocol::{Timestamp, TopicId};
+use quire_protocol::{CollectBTree, Timestamp, TopicId};
 
 use super::decide::{self, check_count, refusal};
 use super::{Halt, HaltKind, MirrorChange, MirrorEvent, MirrorState, StartMirror, TopicMirror, tracking};
@@ -109,7 +109,7 @@ impl Selection {
                 .promoted_topic_ids
                 .iter()
                 .filter_map(|id| TopicId::from_slice(id))
-                .collect(),
+                .collect_set(),
         }
     }
 }

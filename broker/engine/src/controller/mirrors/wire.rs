@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use quire_protocol::rpc::controller::{self as sent, mirror_request::Body as SentBody};
 use quire_protocol::rpc::metadata::{self as stored, mirror_changed::Change, mirror_event::Event};
-use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, ProducerId, Timestamp, TopicId, TopicPartition};
+use quire_protocol::{
+    CollectBTree, LeaderEpoch, Offset, PartitionIndex, ProducerId, Timestamp, TopicId, TopicPartition,
+};
 
 use super::{
     CopyNote, Gap, Halt, HaltKind, MirrorChange, MirrorEvent, MirrorPoint, MirrorReport, MirrorRequest,
@@ -34,7 +36,7 @@ impl TopicMirror {
             state: state.into(),
             is_forced: self.is_forced,
             started_at: self.started_at.0,
-            partitions: self.partitions.iter().map(|(index, it)| (index.0, it.to_stored())).collect(),
+            partitions: self.partitions.iter().map(|(index, it)| (index.0, it.to_stored())).collect_map(),
             tracking: self.tracking.as_deref().map(SourceTracking::to_stored),
             point: self.point.as_deref().map(MirrorPoint::to_stored),
             has_returned: self.has_returned,
@@ -104,7 +106,7 @@ impl MirrorPoint {
             let offsets = it.offsets.into_iter().zip(it.metadata);
             let offsets = offsets
                 .map(|(offset, metadata)| SourceOffset { offset: Offset(offset), metadata: metadata.into() });
-            (it.group.into(), it.partitions.into_iter().map(PartitionIndex).zip(offsets).collect())
+            (it.group.into(), it.partitions.into_iter().map(PartitionIndex).zip(offsets).collect_map())
         });
         Ok(Arc::new(MirrorPoint {
             serial: stored.serial,
@@ -112,7 +114,7 @@ impl MirrorPoint {
             set: decode_topic_id(&stored.set)?,
             has_transactions: stored.has_transactions,
             ends: ends.collect(),
-            groups: groups.collect(),
+            groups: groups.collect_map(),
         }))
     }
 }
@@ -232,7 +234,7 @@ impl MirrorRequest {
             MirrorRequest::Promote { topics, is_forced, keeps_all } => {
                 let topics = topics.iter().map(|(id, ends)| sent::PromotedTopic {
                     topic_id: id.0.to_vec(),
-                    source_ends: ends.iter().map(|(index, end)| (index.0, end.0)).collect(),
+                    source_ends: ends.iter().map(|(index, end)| (index.0, end.0)).collect_map(),
                 });
                 SentBody::Promote(sent::PromoteMirrors { topics: topics.collect(), is_forced, keeps_all })
             }

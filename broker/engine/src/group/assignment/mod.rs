@@ -17,7 +17,7 @@ mod tiers;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quire_protocol::{TopicId, TopicPartition};
+use quire_protocol::{CollectBTree, TopicId, TopicPartition};
 
 use super::capacity;
 pub use super::subscriber::Subscriber;
@@ -82,7 +82,7 @@ pub fn assign(
     if may_exceed_limits {
         assigned = capacity::fit_to_read_limits(&members, &graph, topics, previous, assigned, excess);
     }
-    members.into_iter().map(|(id, _)| id.clone()).zip(assigned).collect()
+    members.into_iter().map(|(id, _)| id.clone()).zip(assigned).collect_map()
 }
 
 #[derive(Clone, Copy)]

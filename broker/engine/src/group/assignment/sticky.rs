@@ -9,10 +9,10 @@
 //! ```
 //! The network counts partitions, so its size depends on the subscriptions alone. Racks then decide which partitions move.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use quire_protocol::{TopicId, TopicPartition};
+use quire_protocol::{CollectBTree, TopicId, TopicPartition};
 
 use super::flow::{Network, UNLIMITED};
 use super::tiers::{Tier, split_into_tiers};
@@ -70,7 +70,7 @@ impl<'a> StickyAssignor<'a> {
             let partitions = self.topics.topic(*id)?.partitions();
             Some((*id, (*pool, Vec::from_iter(partitions.map(|it| (!excess.contains(&it)).then_some(it))))))
         };
-        let mut unowned: BTreeMap<_, _> = self.graph.topics.iter().filter_map(of_topic).collect();
+        let mut unowned = self.graph.topics.iter().filter_map(of_topic).collect_map();
         for (member, (id, _)) in self.members.iter().enumerate() {
             let had = Vec::from_iter(previous.get(*id).into_iter().flatten());
             for had in had.chunk_by(|one, next| one.topic == next.topic) {
@@ -92,7 +92,8 @@ impl<'a> StickyAssignor<'a> {
     fn plan_moves(&self, tier: &Tier, partitions: usize) -> Vec<Moves> {
         let classes = tier.classes.iter().map(|class| &self.graph.classes[*class]);
         let (first_class, first_member) = (tier.pools.len(), tier.pools.len() + tier.classes.len());
-        let nodes: BTreeMap<usize, usize> = classes.clone().flatten().copied().zip(first_member..).collect();
+        let nodes: BTreeMap<usize, usize> =
+            classes.clone().flatten().copied().zip(first_member..).collect_map();
         let remainder = first_member + nodes.len();
         let mut network = Network::new(remainder + 1);
         network.add_demand(remainder, partitions % nodes.len());
@@ -147,7 +148,7 @@ impl<'a> StickyAssignor<'a> {
 
     /// Assigns the partitions that stay, and returns the others. Owners prefer to release those that are nearer to a receiver.
     fn release(&mut self, pool: usize, moves: &Moves) -> Vec<TopicPartition> {
-        let receiving: BTreeSet<_> = moves.receivers.iter().filter_map(|member| self.rack(*member)).collect();
+        let receiving = moves.receivers.iter().filter_map(|member| self.rack(*member)).collect_set();
         let mut released = Vec::new();
         for (owner, mut had) in std::mem::take(&mut self.pools[pool]) {
             if let Some((&owner, &kept)) = owner.and_then(|owner| moves.kept.get_key_value(&owner)) {

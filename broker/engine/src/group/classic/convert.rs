@@ -15,6 +15,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use quire_protocol::CollectBTree;
 use quire_protocol::limits;
 
 use super::GroupTransition;
@@ -144,9 +145,9 @@ impl GroupTransition<'_> {
         if count > groups.settings.members_max {
             return Err(too_many_error("members", count, groups.settings.members_max));
         }
-        let distinct: BTreeSet<_> = members.iter().map(|member| &member.record.topics).collect();
+        let distinct = members.iter().map(|member| &member.record.topics).collect_set();
         let names = distinct.into_iter().flat_map(|names| names.iter());
-        let names: BTreeSet<&Arc<str>> = names.chain(joining.topics.iter()).collect();
+        let names: BTreeSet<&Arc<str>> = names.chain(joining.topics.iter()).collect_set();
         let subscribed = names.into_iter().filter_map(|name| groups.topics.by_name(name));
         let subscribed: usize = subscribed.map(|topic| topic.partitions as usize).sum();
         let held = members.iter().map(|member| member.current.held_partitions().count()).sum();

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quire_protocol::CollectBTree;
 use quire_protocol::{group_name, limits};
 
 use super::request::{ClassicResponse, JoinGroup, JoinResponse, JoinedMember};
@@ -163,7 +164,7 @@ impl GroupTransition<'_> {
             return Ok(());
         }
         let theirs = others().flat_map(|other| &other.protocols).map(|protocol| &*protocol.name);
-        let theirs: BTreeSet<&str> = theirs.collect();
+        let theirs: BTreeSet<&str> = theirs.collect_set();
         let have = theirs.into_iter().take(limits::GROUP_PROTOCOLS_MAX).collect::<Vec<_>>().join(", ").into();
         Err(CoordinatorError::OtherProtocol { group: request.group.clone(), have })
     }
@@ -299,7 +300,7 @@ pub(super) fn select_protocol<'a>(members: impl Iterator<Item = &'a ClassicMembe
     let members: Vec<&ClassicMember> = members.collect();
     let is_common = |name: &str| members.iter().all(|member| member.metadata(name).is_some());
     let names = |member: &'a ClassicMember| member.protocols.iter().map(|protocol| &protocol.name);
-    let common: BTreeSet<_> = names(members.first().copied()?).filter(|name| is_common(name)).collect();
+    let common = names(members.first().copied()?).filter(|name| is_common(name)).collect_set();
     let votes =
         Vec::from_iter(members.iter().filter_map(|&member| names(member).find(|name| common.contains(name))));
     let mut counts = BTreeMap::<_, usize>::new();

@@ -34,6 +34,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quire_protocol::CollectBTree;
 use quire_protocol::limits;
 
 use super::member_ref::MemberRef;
@@ -401,7 +402,7 @@ impl<'a> GroupTransition<'a> {
         let phase = self.phase();
         let overdue = self.timers.overdue_members(now, self.members(), phase);
         self.outcome.removed.extend(overdue.iter().map(|(member, why)| (member.clone(), *why)));
-        let gone: BTreeSet<Arc<str>> = overdue.into_keys().collect();
+        let gone: BTreeSet<Arc<str>> = overdue.into_keys().collect_set();
         if gone.is_empty() {
             self.end_joining_if_complete();
         } else {
@@ -417,7 +418,7 @@ impl<'a> GroupTransition<'a> {
             phase == Phase::Joining && member.assignment.is_none()
         };
         let new: BTreeSet<Arc<str>> =
-            self.members().iter().filter(is_new).map(|(member, _)| member.clone()).collect();
+            self.members().iter().filter(is_new).map(|(member, _)| member.clone()).collect_set();
         let lacks_time = self.members().is_empty()
             && self.change.state().record.as_ref().is_some_and(|record| record.empty_since.is_none());
         if !new.is_empty() || lacks_time {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quire_protocol::CollectBTree;
 use quire_protocol::limits;
 
 use super::request::{ClassicHeartbeat, ClassicResponse, LeaveGroup, LeavingMember, SyncGroup, SyncResponse};
@@ -57,7 +58,7 @@ impl GroupTransition<'_> {
         if let Some(given) = assignments.iter().map(|(_, bytes)| bytes.len()).find(|given| *given > max) {
             return Err(CoordinatorError::TooLong { what, given, max });
         }
-        let mut assignments: BTreeMap<Arc<str>, Bytes> = assignments.into_iter().collect();
+        let mut assignments: BTreeMap<Arc<str>, Bytes> = assignments.into_iter().collect_map();
         let assigned: Vec<(Arc<str>, ClassicMember)> = self
             .members()
             .iter()

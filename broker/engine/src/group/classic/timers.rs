@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quire_protocol::CollectBTree;
 use quire_protocol::limits;
 
 use crate::Time;
@@ -71,7 +72,7 @@ impl GroupTimers {
     ) -> GroupTimers {
         let syncs_since = (phase == Phase::Syncing).then_some(now);
         let timers = || MemberTimers { syncs_since, ..MemberTimers::of(now) };
-        let members = members.map(|member| (member.clone(), timers())).collect();
+        let members = members.map(|member| (member.clone(), timers())).collect_map();
         GroupTimers { members, since: now, joins_since: now, joins_until: now, due: None }
     }
 
@@ -168,7 +169,7 @@ impl GroupTimers {
                 timers.removal_deadline(members.get(member)?, phase, self.joins_since, longest)?;
             (due <= now).then(|| (member.clone(), why))
         };
-        self.members.iter().filter_map(overdue).collect()
+        self.members.iter().filter_map(overdue).collect_map()
     }
 
     pub(super) fn next_deadline(&self, now: Time, members: &ClassicMembers, phase: Phase) -> Option<Time> {

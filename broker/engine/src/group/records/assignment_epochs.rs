@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use quire_protocol::TopicPartition;
+use quire_protocol::{CollectBTree, TopicPartition};
 
 use super::{CurrentAssignment, FieldReader, Generation, VERSION, Writer};
 
@@ -33,5 +33,5 @@ pub(super) fn decode(current: &CurrentAssignment, note: &[u8]) -> BTreeMap<Topic
     let mut fields = FieldReader { rest: note, what: "note", version: VERSION };
     let runs = std::iter::from_fn(|| fields.read_u32().ok().zip(fields.read_generation().ok()));
     let epochs = runs.flat_map(|(count, epoch)| std::iter::repeat_n(epoch, count as usize));
-    current.held_partitions().copied().zip(epochs).filter(|(_, epoch)| *epoch < current.epoch).collect()
+    current.held_partitions().copied().zip(epochs).filter(|(_, epoch)| *epoch < current.epoch).collect_map()
 }

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quire_protocol::{Offset, Timestamp, TopicPartition, limits};
+use quire_protocol::{CollectBTree, Offset, Timestamp, TopicPartition, limits};
 
 use super::{DecodeError, FieldReader, VERSION, Writer};
 
@@ -133,7 +133,7 @@ pub(super) fn decode_last_reset(fields: &mut FieldReader<'_>) -> Result<LastRese
 }
 
 fn put_positions<'a>(out: &'a mut Writer, positions: &Positions) -> &'a mut Writer {
-    out.put_partitions(&positions.keys().copied().collect());
+    out.put_partitions(&positions.keys().copied().collect_set());
     for position in positions.values() {
         out.put_option(*position, |out, offset| out.put_bytes(&offset.0.to_le_bytes()));
     }
@@ -144,7 +144,11 @@ fn read_positions(fields: &mut FieldReader<'_>) -> Result<Positions, DecodeError
     let read_offset = |fields: &mut FieldReader<'_>| {
         u64::try_from(fields.read_i64()?).map(Offset).map_err(|_| DecodeError::Field("offset"))
     };
-    fields.read_partitions()?.into_iter().map(|id| Ok((id, fields.read_option(read_offset)?))).collect()
+    fields
+        .read_partitions()?
+        .into_iter()
+        .map(|id| Ok((id, fields.read_option(read_offset)?)))
+        .try_collect_map()
 }
 
 fn read_flag(fields: &mut FieldReader<'_>) -> Result<bool, DecodeError> {

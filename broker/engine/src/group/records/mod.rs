@@ -33,6 +33,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quire_protocol::CollectBTree;
 use quire_protocol::{
     LeaderEpoch, Offset, PartitionIndex, ProducerId, Timestamp, TopicId, TopicPartition, limits,
 };
@@ -752,7 +753,7 @@ impl Writer {
     }
 
     fn put_partitions(&mut self, partitions: &Partitions) -> &mut Writer {
-        let topics: BTreeSet<TopicId> = partitions.iter().map(|partition| partition.topic).collect();
+        let topics: BTreeSet<TopicId> = partitions.iter().map(|partition| partition.topic).collect_set();
         self.put_u32(topics.len() as u32);
         let mut rest = partitions.iter().peekable();
         for topic in topics {

@@ -9,7 +9,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
 
-use quire_protocol::{TopicId, TopicPartition};
+use quire_protocol::{CollectBTree, TopicId, TopicPartition};
 
 use crate::group::assignment::Subscriber;
 use crate::group::topics::{Partitions, Topic, Topics};
@@ -64,7 +64,7 @@ pub(in crate::group) fn assign(
         spread.fill(id, topics);
     }
     subscriptions.iter().for_each(|subscription| spread.serve_idle(subscription));
-    members.keys().cloned().zip(spread.assigned).collect()
+    members.keys().cloned().zip(spread.assigned).collect_map()
 }
 
 impl SharedTopic<'_> {

@@ -12,7 +12,9 @@ pub(super) mod request;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quire_protocol::{LeaderEpoch, Offset, Timestamp, TopicId, TopicPartition, group_name, limits};
+use quire_protocol::{
+    CollectBTree, LeaderEpoch, Offset, Timestamp, TopicId, TopicPartition, group_name, limits,
+};
 
 use super::classic::request::ClassicRequest;
 use super::error::Result;
@@ -55,7 +57,7 @@ impl Groups {
             }
             ShareRequest::DeleteOffsets { group, topics } => {
                 change.groups.existing_empty_group(&group)?;
-                let topics = BTreeSet::from_iter(topics);
+                let topics = topics.collect_set();
                 ShareResponse::Deleted(change.remove_shares_where(|id, _| topics.contains(&id.topic)))
             }
         };
@@ -133,7 +135,7 @@ impl GroupUpdate<'_> {
         let removed: Vec<_> =
             self.state().shares.iter().filter(|(id, it)| which(id, it)).map(|(id, _)| *id).collect();
         removed.iter().for_each(|partition| self.put_share(*partition, None));
-        removed.iter().map(|partition| partition.topic).collect()
+        removed.iter().map(|partition| partition.topic).collect_set()
     }
 
     fn load_share(
@@ -225,9 +227,9 @@ impl GroupUpdate<'_> {
             }
             check_start(*start)?;
         }
-        let (shares, forget) = (&self.state().shares, BTreeSet::from_iter(forget));
+        let (shares, forget) = (&self.state().shares, forget.collect_set());
         let kept = shares.keys().filter(|id| !forget.contains(id));
-        let count = BTreeSet::from_iter(kept.chain(starts.iter().map(|(id, _)| id))).len();
+        let count = kept.chain(starts.iter().map(|(id, _)| id)).collect_set().len();
         check_offset_count(count)?;
         self.groups.check_quota(&self.id, principal, count.saturating_sub(shares.len()) * STATE_BYTES_MIN)?;
         self.remove_shares_where(|id, _| forget.contains(id));

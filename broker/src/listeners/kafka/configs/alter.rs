@@ -9,9 +9,9 @@ use kafka_protocol::messages::{
 };
 use quire_engine::controller::{AlterTopic, ChangeGroupConfig, check_topic_name, throttles};
 use quire_engine::group_config::{describe, keys};
-use quire_protocol::BrokerId;
 use quire_protocol::acl::Operation;
 use quire_protocol::topic_config::{DELETION_PROTECTION, kafka, values};
+use quire_protocol::{BrokerId, CollectBTree};
 
 use super::entry::{self, BROKER, ConfigEntry, ConfigType, SOURCE_TOPIC, TOPIC};
 use super::{brokers, groups};
@@ -190,7 +190,7 @@ async fn alter_topic(
         .set_config
         .into_iter()
         .map(|(key, value)| kafka::to_request(key, value, topic.replicas))
-        .collect();
+        .collect_map();
     match mode.validate_only {
         true => topics::preview_alter(&client.caller, alter)?,
         false => topics::alter(&client.caller, alter).await?,
@@ -227,10 +227,10 @@ fn altered_value(entries: &[ConfigEntry], change: &AlterableConfig) -> Result<Op
     })?;
     let mut all: Vec<&str> = split_list(&list.value).collect();
     if change.config_operation == APPEND {
-        let mut seen: BTreeSet<&str> = all.iter().copied().collect();
+        let mut seen: BTreeSet<&str> = all.iter().copied().collect_set();
         all.extend(split_list(value).filter(|item| seen.insert(item)));
     } else {
-        let named: BTreeSet<&str> = split_list(value).collect();
+        let named: BTreeSet<&str> = split_list(value).collect_set();
         all.retain(|item| !named.contains(item));
     }
     Ok(Some(all.join(",")))

@@ -1,6 +1,5 @@
 //! One partition of a fetch: checks that this broker can serve it, and reads its batches.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -10,7 +9,7 @@ use quire_protocol::aborted::AbortedTransactions;
 use quire_protocol::batch::{BatchHeader, narrow_bridge};
 use quire_protocol::frame::{self, FrameHeader};
 use quire_protocol::transaction::IsolationLevel;
-use quire_protocol::{BrokerId, Offset, TopicPartition, limits};
+use quire_protocol::{BrokerId, CollectBTree, Offset, TopicPartition, limits};
 use quire_shard::error::RequestError;
 
 use super::offsets_view::OffsetsView;
@@ -348,7 +347,7 @@ impl<'a> PartitionRead<'a> {
 /// until it sees that marker, so it would drop later commits.
 fn add_aborted(listed: &mut AbortedTransactions, read: &AbortedTransactions, offsets: Range<Offset>) -> bool {
     let read = read.sorted();
-    let markers: BTreeSet<_> = read.iter().map(|aborted| aborted.marker_offset).collect();
+    let markers = read.iter().map(|aborted| aborted.marker_offset).collect_set();
     let is_gone = |marker: Offset| offsets.contains(&marker) && !markers.contains(&marker);
     if listed.sorted().iter().any(|aborted| is_gone(aborted.marker_offset)) {
         return false;

@@ -1,6 +1,6 @@
 //! DescribeShareGroupOffsets, AlterShareGroupOffsets and DeleteShareGroupOffsets.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use kafka_protocol::messages::alter_share_group_offsets_response::{
     AlterShareGroupOffsetsResponsePartition, AlterShareGroupOffsetsResponseTopic,
@@ -18,7 +18,7 @@ use kafka_protocol::messages::{
 };
 use quire_engine::group::request::{Request, Response};
 use quire_engine::group::{CoordinatorError, ShareRequest, ShareResponse};
-use quire_protocol::{ErrorCode, Offset, TopicId};
+use quire_protocol::{CollectBTree, ErrorCode, Offset, TopicId};
 use uuid::Uuid;
 
 use crate::handlers::share::offsets;
@@ -76,7 +76,7 @@ async fn describe_group(
             })
             .collect(),
     };
-    let states = BTreeMap::from_iter(states);
+    let states = states.collect_map();
     let measured = offsets::measure_lags(&client.caller, &states).await;
     let (mut topics, mut lags) = (Vec::new(), Vec::new());
     for (name, indexes) in wanted {

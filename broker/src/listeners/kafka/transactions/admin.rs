@@ -16,7 +16,7 @@ use quire_engine::transaction::request::{
     Participant, TransactionDescription, TransactionFilter, TransactionState,
 };
 use quire_protocol::acl::Operation;
-use quire_protocol::{ProducerId, limits};
+use quire_protocol::{CollectBTree, ProducerId, limits};
 use quire_shard::error::RequestError;
 
 use crate::handlers::describe::is_permitted;
@@ -72,7 +72,7 @@ pub(in crate::listeners::kafka) async fn list(
     client: &Client,
     request: ListTransactionsRequest,
 ) -> ListTransactionsResponse {
-    let mut names = BTreeSet::from_iter(&request.state_filters);
+    let mut names = request.state_filters.iter().collect_set();
     let mut states = Vec::new();
     names.retain(|name| {
         let known = STATES.iter().find(|(known, _)| *known == name.as_str());
@@ -86,7 +86,7 @@ pub(in crate::listeners::kafka) async fn list(
     }
     let filter = TransactionFilter {
         states,
-        producers: request.producer_id_filters.iter().map(|id| ProducerId(id.0 as u64)).collect(),
+        producers: request.producer_id_filters.iter().map(|id| ProducerId(id.0 as u64)).collect_set(),
         older_than: request.duration_filter.try_into().ok().map(Duration::from_millis),
     };
     match list_matching(client, filter, request.transactional_id_pattern.as_deref().unwrap_or_default()).await

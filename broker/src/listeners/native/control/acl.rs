@@ -7,7 +7,7 @@ use quire_protocol::rpc::control::{
     self, AclCursor, AclOperation, ChangeAclBindingsRequest, ChangeAclRequest, ChangeAclResponse,
     CheckAclRequest, CheckAclResponse, ListAclsRequest, ListAclsResponse,
 };
-use quire_protocol::{ErrorCode, limits};
+use quire_protocol::{CollectBTree, ErrorCode, limits};
 use quire_shard::error::{RequestError, Result};
 
 use super::page::{old_client_error, take_page};
@@ -61,7 +61,7 @@ pub(super) async fn change_bindings(
     request: ChangeAclBindingsRequest,
 ) -> Result<ChangeAclResponse> {
     let bindings = request.bindings.into_iter().map(AclBinding::try_from);
-    let bindings = bindings.collect::<Result<_, _>>().map_err(unknown_code_error)?;
+    let bindings = bindings.try_collect_set().map_err(unknown_code_error)?;
     match request.remove {
         true => acl::remove_bindings(caller, bindings).await?,
         false => acl::add_bindings(caller, bindings).await?,

@@ -1,7 +1,7 @@
 //! Translates the requests that enable and describe the archive.
 
 use quire_protocol::rpc::control as sent;
-use quire_protocol::{PartitionIndex, TopicPartition};
+use quire_protocol::{CollectBTree, PartitionIndex, TopicPartition};
 use quire_shard::error::Result;
 
 use crate::handlers::archive::{self, ArchivePage};
@@ -34,7 +34,7 @@ pub(super) async fn describe(
     request: sent::DescribeArchiveRequest,
 ) -> Result<sent::DescribeArchiveResponse> {
     let first = (request.first_topic.as_str(), PartitionIndex(request.first_partition));
-    let page = archive::describe(caller, request.topics.into_iter().collect(), first).await?;
+    let page = archive::describe(caller, request.topics.into_iter().collect_set(), first).await?;
     let topics =
         page.partitions.chunk_by(|a, b| a.topic == b.topic).filter_map(|ids| encode_topic(&page, ids));
     Ok(sent::DescribeArchiveResponse {

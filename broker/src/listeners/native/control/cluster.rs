@@ -1,6 +1,6 @@
 //! Messages about brokers, and the placement of replicas and leaders.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quire_engine::controller::image::{self, BrokerState};
@@ -11,7 +11,7 @@ use quire_protocol::rpc::control::{
     PlanRebalanceResponse, ReassignRequest, ReassignResponse, RemoveBrokerRequest, RemoveBrokerResponse,
     SuspectReplica,
 };
-use quire_protocol::{BrokerId, PartitionIndex};
+use quire_protocol::{BrokerId, CollectBTree, PartitionIndex};
 use quire_shard::clock::Clock;
 use quire_shard::error::Result;
 
@@ -53,7 +53,7 @@ pub(super) async fn status(
         findings,
     } = status::status(caller).await?;
     let brokers_of = |nodes: &BTreeMap<u64, BrokerId>| {
-        let brokers: BTreeSet<_> = nodes.values().map(|broker| broker.0).collect();
+        let brokers = nodes.values().map(|broker| broker.0).collect_set();
         brokers.into_iter().collect()
     };
     let brokers = image
@@ -133,7 +133,7 @@ pub(super) async fn plan_rebalance(
     request: &PlanRebalanceRequest,
 ) -> Result<PlanRebalanceResponse> {
     let planned =
-        cluster::plan_rebalance(caller, request.without.iter().copied().map(BrokerId).collect()).await?;
+        cluster::plan_rebalance(caller, request.without.iter().copied().map(BrokerId).collect_set()).await?;
     let image = caller.image();
     let moves = planned.moves.into_iter().filter_map(|planned| {
         Some(PartitionMove {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quire_engine::controller::mirrors::{MirrorState, TopicMirror};
 use quire_protocol::rpc::control as sent;
-use quire_protocol::{Offset, PartitionIndex};
+use quire_protocol::{CollectBTree, Offset, PartitionIndex};
 use quire_shard::error::Result;
 
 use crate::handlers::caller::Caller;
@@ -84,11 +84,11 @@ pub(super) async fn describe(
     Ok(sent::DescribeMirrorsResponse {
         source_warnings: source_warnings
             .map(|(source, sentences)| (source.to_string(), sent::SourceWarnings { sentences }))
-            .collect(),
+            .collect_map(),
         topics: page.topics.into_iter().map(encode_topic).collect(),
         next_partition: page.next.as_ref().map_or(0, |(_, index)| index.0),
         next_topic: page.next.map(|(name, _)| name.to_string()),
-        group_offsets: group_offsets.collect(),
+        group_offsets: group_offsets.collect_map(),
     })
 }
 
@@ -109,7 +109,7 @@ fn selection(names: Vec<String>, prefix: String) -> TopicSelection {
     if names.is_empty() {
         TopicSelection::Prefix(prefix)
     } else {
-        TopicSelection::Named(names.into_iter().collect())
+        TopicSelection::Named(names.into_iter().collect_set())
     }
 }
 
@@ -167,7 +167,7 @@ fn encode_partition(mirror: &TopicMirror, status: PartitionStatus) -> sent::Mirr
         restore_offset: mirror.copied_point().map(|point| point.partition(status.index).end.0),
         dropped: mirror.dropped_by_promotion(status.index).map(encode_range),
         promotion_offset: stored.promotion_offset.map(|offset| offset.0),
-        aborted: stored.aborted.iter().map(|(producer, first)| (producer.0, first.0)).collect(),
+        aborted: stored.aborted.iter().map(|(producer, first)| (producer.0, first.0)).collect_map(),
     }
 }
 

@@ -8,7 +8,7 @@ use quire_protocol::rpc::control::{
     TopicDefaultsRequest, TopicDefaultsResponse, TopicSummary,
 };
 use quire_protocol::topic_config::KEY_INDEX;
-use quire_protocol::{TopicId, TopicPartition};
+use quire_protocol::{CollectBTree, TopicId, TopicPartition};
 use quire_shard::error::{RequestError, Result};
 
 use super::values::encode_partition;
@@ -44,7 +44,7 @@ pub(super) async fn create(caller: &Caller, request: CreateTopicRequest) -> Resu
         name: request.name,
         partitions: request.partitions,
         replicas: Some(request.replicas).filter(|replicas| *replicas != 0),
-        config: request.config.into_iter().collect(),
+        config: request.config.into_iter().collect_map(),
         validate_only: request.validate_only,
         creator: None,
         is_automatic: false,
@@ -57,7 +57,7 @@ pub(super) async fn alter(caller: &Caller, request: AlterTopicRequest) -> Result
     let wanted = AlterTopic {
         name: request.name,
         partitions: Some(request.partitions).filter(|partitions| *partitions != 0),
-        set_config: request.set_config.into_iter().collect(),
+        set_config: request.set_config.into_iter().collect_map(),
         unset_config: request.unset_config,
     };
     let topic = topics::alter(caller, wanted).await?;
@@ -134,7 +134,7 @@ fn encode_undeleted(image: &image::Image, topic: &image::Topic) -> Option<contro
         retention_delay_ms: undeletion.retention_delay.as_millis() as u64,
         replicas: undeletion.replicas,
         set_aside: set_aside.map(|newcomer| newcomer.name.to_string()),
-        end_offsets: offsets.map(|(index, log)| (index.0, log.end.0)).collect(),
+        end_offsets: offsets.map(|(index, log)| (index.0, log.end.0)).collect_map(),
     })
 }
 
@@ -167,7 +167,7 @@ fn encode_topic(topic: &image::Topic, logs: Option<&Context>) -> control::Topic 
         id: topic.id.as_bytes().to_vec(),
         replicas: topic.replicas,
         partitions: described.collect(),
-        overrides: topic.overrides.clone().into_iter().filter(|(key, _)| key != KEY_INDEX).collect(),
+        overrides: topic.overrides.clone().into_iter().filter(|(key, _)| key != KEY_INDEX).collect_map(),
         has_key_index: topic.config.has_key_index,
         created_at_ms: topic.mirror.is_none().then_some(topic.created_at.0),
         config: topic
@@ -175,7 +175,7 @@ fn encode_topic(topic: &image::Topic, logs: Option<&Context>) -> control::Topic 
             .entries()
             .map(|(key, value)| (key.to_owned(), value))
             .chain(topic.ineffective_settings())
-            .collect(),
+            .collect_map(),
         suggestion: String::new(),
     }
 }

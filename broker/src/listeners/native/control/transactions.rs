@@ -12,7 +12,9 @@ use quire_engine::transaction::request::{
 use quire_protocol::batch::ProducerIdentity;
 use quire_protocol::rpc::control;
 use quire_protocol::transaction::TransactionOutcome;
-use quire_protocol::{ErrorCode, PartitionIndex, ProducerEpoch, ProducerId, TopicId, TopicPartition, limits};
+use quire_protocol::{
+    CollectBTree, ErrorCode, PartitionIndex, ProducerEpoch, ProducerId, TopicId, TopicPartition, limits,
+};
 use quire_shard::clock::Clock;
 use quire_shard::error::{RequestError, Result};
 
@@ -81,7 +83,7 @@ pub(super) async fn list(
 ) -> Result<control::ListTransactionsResponse> {
     let filter = TransactionFilter {
         states: request.states.into_iter().map(decode_state).collect::<Result<_>>()?,
-        producers: request.producer_ids.into_iter().map(ProducerId).collect(),
+        producers: request.producer_ids.into_iter().map(ProducerId).collect_set(),
         older_than: request.older_than_ms.map(Duration::from_millis),
     };
     let listed = transactions::list(caller, filter).await?;

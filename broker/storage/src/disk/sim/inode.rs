@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use quire_protocol::CollectBTree;
 use quire_protocol::rng::SplitMix64;
 
 use super::Survival;
@@ -119,7 +120,7 @@ impl Inode {
         let dirty: Vec<u64> = self.dirty.iter().map(|version| version.number).collect();
         self.persist_dirty_sectors(|versions| versions.last().filter(|_| rng.coin()).cloned());
         self.misplaced
-            .append(&mut dirty.into_iter().filter(|number| self.stored.get(*number).is_none()).collect());
+            .append(&mut dirty.into_iter().filter(|number| self.stored.get(*number).is_none()).collect_set());
     }
 
     /// A new handle's initial failure count: all failures, except a last one that no handle has received.

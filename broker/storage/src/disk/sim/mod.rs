@@ -9,6 +9,8 @@
 //! the handles of the dead process return [`ProcessStopped`]. Everything random comes from one seed; a run that uses one
 //! thread can be repeated exactly. Files are never mapped.
 
+use quire_protocol::CollectBTree;
+
 mod fault;
 mod inode;
 mod names;
@@ -445,7 +447,7 @@ impl State {
     }
 
     fn collect_inodes(&mut self) {
-        let reachable: BTreeSet<_> = self.names.reachable_inodes().collect();
+        let reachable = self.names.reachable_inodes().collect_set();
         self.inodes.retain(|inode, _| reachable.contains(inode) || self.open.contains_key(inode));
     }
 }

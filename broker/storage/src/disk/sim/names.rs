@@ -1,9 +1,10 @@
 //! The simulated disk's directory entries, both visible and durable.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use quire_protocol::CollectBTree;
 use quire_protocol::rng::SplitMix64;
 
 use super::Survival;
@@ -144,7 +145,7 @@ impl Namespace {
             }
         }
         // A lost directory loses its contents, even synced ones. Parents sort before children.
-        for (path, entry) in BTreeMap::from_iter(std::mem::take(&mut self.stored)) {
+        for (path, entry) in std::mem::take(&mut self.stored).collect_map() {
             let dir = parent(&path);
             if is_root(dir) || self.stored.get(dir) == Some(&Entry::Dir) {
                 self.stored.insert(path, entry);

@@ -1,6 +1,5 @@
 //! A bucket in virtual time: requests are slow, fail before or after their effect, and take effect after their sender has gone.
 
-use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::ops::Range;
 use std::pin::{Pin, pin};
@@ -11,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quire_archive::{Bucket, BucketError, BucketErrorKind, BucketFuture, MemoryBucket};
 use quire_engine::Time;
+use quire_protocol::CollectBTree;
 
 use crate::rng::Rng;
 
@@ -114,7 +114,7 @@ impl Bucket for SimBucket {
         Box::pin(async move {
             self.request(None).await?;
             let names = self.contents.list(prefix).await?;
-            let mut is_listed = BTreeMap::from_iter(names.into_iter().map(|name| (name, true)));
+            let mut is_listed = names.into_iter().map(|name| (name, true)).collect_map();
             let mut state = self.lock();
             if state.service == Service::Faulty && state.rng.chance(200) {
                 let missed = state.recent.iter().rev().filter(|change| change.name.starts_with(prefix));

@@ -13,7 +13,7 @@ use quire_engine::restore_point::{Leaderships, PointId, PointPlan, PointSchedule
 use quire_engine::transaction::request::{Request as TransactionRequest, Response};
 use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::cut::{Cut, CutNotes, TransactionLinks};
-use quire_protocol::{BrokerId, LeaderEpoch, Offset, Timestamp, TopicPartition};
+use quire_protocol::{BrokerId, CollectBTree, LeaderEpoch, Offset, Timestamp, TopicPartition};
 use quire_shard::catalog_writer::{CatalogError, CatalogHost, CatalogWriter};
 
 use super::super::clocks::START_TIMESTAMP;
@@ -222,7 +222,7 @@ impl World {
     fn begin_point(&mut self, cuts: &mut PointSchedule, image: &Arc<Image>) -> Option<Attempt> {
         let plan = self.archive.rng.chance(300).then(|| cuts.plan(image, self.schedule.now()))??;
         let durable = self.archived_partitions().into_iter().filter(|id| self.has_one_history(*id));
-        let committed = durable.map(|id| (id, Offset(self.invariants.max_high_watermark(id)))).collect();
+        let committed = durable.map(|id| (id, Offset(self.invariants.max_high_watermark(id)))).collect_map();
         Some(Attempt {
             id: PointId(self.archive.rng.below(u64::MAX)),
             notes: Cut { time: self.true_time(), ..Cut::default() },

@@ -15,7 +15,7 @@ use quire_protocol::archive::ArchiveHead;
 use quire_protocol::batch::RecordView;
 use quire_protocol::frame::Chain;
 use quire_protocol::transaction::IsolationLevel;
-use quire_protocol::{BrokerId, Offset, TopicPartition};
+use quire_protocol::{BrokerId, CollectBTree, Offset, TopicPartition};
 use quire_shard::{PartitionHandle, Task};
 use quire_storage::{Residency, Slice};
 
@@ -223,7 +223,7 @@ impl World {
         let (bucket, root) =
             (&self.archive.bucket.contents, head.manifest.as_ref().expect("it has a new one"));
         let manifest = at_once(load_manifest(bucket, root, head.start..head.end))?;
-        let (mut names, mut objects) = (BTreeSet::from([root.name.clone()]), Vec::new());
+        let (mut names, mut objects) = ([root.name.clone()].collect_set(), Vec::new());
         for entry in &manifest.pages {
             names.insert(entry.page.name.clone());
             objects.extend(at_once(load_page(bucket, entry))?.objects);
@@ -328,8 +328,11 @@ fn visible_offsets<'a>(
     is_compacted: bool,
 ) -> BTreeMap<Offset, &'a RecordView> {
     if !is_compacted {
-        return records.map(|record| (record.offset, record)).collect();
+        return records.map(|record| (record.offset, record)).collect_map();
     }
-    let last: BTreeMap<&Option<Bytes>, _> = records.map(|record| (&record.key, record)).collect();
-    last.into_values().filter(|record| record.value.is_some()).map(|record| (record.offset, record)).collect()
+    let last: BTreeMap<&Option<Bytes>, _> = records.map(|record| (&record.key, record)).collect_map();
+    last.into_values()
+        .filter(|record| record.value.is_some())
+        .map(|record| (record.offset, record))
+        .collect_map()
 }

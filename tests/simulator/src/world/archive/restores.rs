@@ -8,7 +8,7 @@ use quire_archive::{ArchiveError, names};
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::cut::{Cut, PartitionCut};
 use quire_protocol::transaction::IsolationLevel;
-use quire_protocol::{Offset, TopicPartition};
+use quire_protocol::{CollectBTree, Offset, TopicPartition};
 
 use super::bucket::{Change, at_once};
 use super::{World, violation};
@@ -59,9 +59,8 @@ impl World {
         }
         // Later heads change a restore too, but rarely.
         let has_new_cut = self.archive.catalog.as_ref().is_none_or(|before| before.cut != catalog.cut);
-        let earlier = BTreeMap::from_iter(
-            self.archive.catalog.iter().filter(|_| !has_new_cut).flat_map(Catalog::heads),
-        );
+        let earlier =
+            self.archive.catalog.iter().filter(|_| !has_new_cut).flat_map(Catalog::heads).collect_map();
         for (id, head) in catalog.heads() {
             let end = catalog
                 .cut

@@ -9,7 +9,7 @@ use quire_engine::controller::mirrors::{Halt, HaltKind, MirrorState, PartitionMi
 use quire_protocol::batch::{BatchHeader, CRC_AT, Marker};
 use quire_protocol::frame::FrameHeader;
 use quire_protocol::transaction::TransactionOutcome;
-use quire_protocol::{LeaderEpoch, Offset};
+use quire_protocol::{CollectBTree, LeaderEpoch, Offset};
 use quire_shard::PartitionHandle;
 
 use super::source::{SourceBatch, SourceLog, decode_records, last_offsets};
@@ -131,7 +131,7 @@ impl CopyHistory {
         let decided = reader.decided_end();
         // Damage is detected and repaired elsewhere.
         let Ok(view) = CommittedView::read(reader, reader.log_start()) else { return Ok(()) };
-        let mut read = BTreeMap::from_iter(view.records.iter().map(|it| (it.offset, it)));
+        let mut read = view.records.iter().map(|it| (it.offset, it)).collect_map();
         for (at, value) in self.acknowledged.range(reader.log_start()..).filter(|(at, _)| **at < stable) {
             ensure!(
                 read.get(at).is_some_and(|it| it.value.as_ref() == Some(value)),

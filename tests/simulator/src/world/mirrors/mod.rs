@@ -18,7 +18,7 @@ use quire_engine::mirror::promotion::{Obstacle, SourceLogBounds, TopicSurvey, ch
 use quire_engine::producer::UnknownProducerPolicy;
 use quire_protocol::batch::{BatchHeader, Record};
 use quire_protocol::stream::Acks;
-use quire_protocol::{BrokerId, Offset, PartitionIndex, Timestamp, TopicPartition};
+use quire_protocol::{BrokerId, CollectBTree, Offset, PartitionIndex, Timestamp, TopicPartition};
 use quire_shard::{Event, PartitionHandle, ProduceReply, ProduceRequest, Task};
 use tokio::sync::mpsc;
 
@@ -178,7 +178,10 @@ impl Mirror {
             name: TOPIC.to_owned(),
             partitions: self.partitions.len() as u32,
             replicas: Some(3),
-            config: settings.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
+            config: settings
+                .into_iter()
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .collect_map(),
             ..CreateTopic::default()
         };
         MirrorRequest::Start(StartMirror {
@@ -423,7 +426,7 @@ impl World {
         let (mut survey, mut copies) =
             (TopicSurvey { cluster_id: SOURCE.to_owned(), ..TopicSurvey::default() }, Vec::new());
         survey.settings =
-            topic.mirror.iter().flat_map(|it| &it.tracking).flat_map(|it| it.settings.clone()).collect();
+            topic.mirror.iter().flat_map(|it| &it.tracking).flat_map(|it| it.settings.clone()).collect_map();
         for known in &topic.partitions {
             let leader =
                 known.leader.filter(|id| self.running_broker(*id).is_some_and(|running| !running.is_paused));

@@ -11,7 +11,7 @@ use quire_protocol::batch::{
 };
 use quire_protocol::cut::PartitionCut;
 use quire_protocol::transaction::{OpenTransaction, TransactionNumber, TransactionOutcome};
-use quire_protocol::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
+use quire_protocol::{CollectBTree, LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 
 use crate::rng::Rng;
 
@@ -288,7 +288,7 @@ pub(super) fn last_offsets(batches: &[SourceBatch]) -> BTreeSet<Offset> {
             .flat_map(|it| &it.records)
             .map(|it| (&it.key, it.offset)),
     );
-    last.into_values().collect()
+    last.into_values().collect_set()
 }
 
 /// `numbering` is a producer id and a sequence.

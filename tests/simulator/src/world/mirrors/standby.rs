@@ -12,7 +12,7 @@ use quire_engine::controller::{Image, Request};
 use quire_engine::restore_point::{CopiedEnd, PlannedPoints, PointTracker};
 use quire_protocol::cut::{CutOffset, GroupCut, Participants, SourcePoint, TransactionLinks};
 use quire_protocol::transaction::TransactionOutcome;
-use quire_protocol::{BrokerId, Offset, Timestamp, TopicId, TopicPartition};
+use quire_protocol::{BrokerId, CollectBTree, Offset, Timestamp, TopicId, TopicPartition};
 use quire_shard::PartitionHandle;
 
 use super::source::{JOB_PRODUCER, SourceBatch, SourceLog, last_offsets};
@@ -70,9 +70,10 @@ impl Mirror {
         // Like Kafka Streams, the job has processed the records that the source has deleted.
         let offset = self.partitions[0].source.start;
         let position = CutOffset { offset, metadata: job.committed.to_string().into(), negative: None };
-        let offsets = [(World::partition_id(SOURCE_TOPIC, 0), position)].into();
+        let offsets = [(World::partition_id(SOURCE_TOPIC, 0), position)].collect_map();
         point.notes.cut.groups.insert(GROUP.into(), GroupCut { offsets, ..GroupCut::default() });
-        let link = Participants { topics: [SOURCE_TOPIC].into(), groups: [GROUP.into()].into() };
+        let link =
+            Participants { topics: [SOURCE_TOPIC].collect_set(), groups: [GROUP.into()].collect_set() };
         point.notes.links.push(TransactionLinks { committed: vec![link], ..TransactionLinks::default() });
         (job.steps <= self.partitions.len()).then_some(point)
     }
@@ -120,11 +121,13 @@ impl Standby {
             .iter()
             .map(|gap| gap.offsets.end)
             .fold(reader.log_start().max(source.start), Offset::max);
-        let newest = BTreeMap::from_iter(view.records.iter().map(|it| (&it.key, it.offset)));
+        let newest = view.records.iter().map(|it| (&it.key, it.offset)).collect_map();
         let kept = source.batches.iter().filter(|it| Some(it.offsets().end) <= stored.copied_end());
-        let deleted = BTreeMap::from_iter(
-            kept.flat_map(|it| &it.records).filter(|it| it.value.is_none()).map(|it| (&it.key, it.offset)),
-        );
+        let deleted = kept
+            .flat_map(|it| &it.records)
+            .filter(|it| it.value.is_none())
+            .map(|it| (&it.key, it.offset))
+            .collect_map();
         let mut needed = at_point
             .iter()
             .flat_map(|it| &it.records)
@@ -227,9 +230,11 @@ impl World {
                 tracker.on_stored(&planned);
             }
         } else if standby.proposed.is_none() {
-            let copies = BTreeMap::from_iter(
-                tracker.awaited(&image).into_iter().filter_map(|id| Some((id, self.copied_end(topic, id)?))),
-            );
+            let copies = tracker
+                .awaited(&image)
+                .into_iter()
+                .filter_map(|id| Some((id, self.copied_end(topic, id)?)))
+                .collect_map();
             standby.proposed =
                 tracker.plan(&image, now, &copies).pop().map(|planned| (now + PROPOSAL_TIME_MAX, planned));
             let changed = standby.proposed.as_ref().map(|(_, planned)| planned.changed.clone());

@@ -17,6 +17,7 @@ use quire_engine::controller::{CreateTopic, Feature, Request};
 use quire_engine::coordination::offsets_topic_config;
 use quire_engine::transaction::TransactionSettings;
 use quire_engine::transaction::request::Participant;
+use quire_protocol::CollectBTree;
 use quire_protocol::transaction::TransactionNumber;
 use quire_protocol::{
     BrokerId, LeaderEpoch, OFFSETS_TOPIC, ProducerEpoch, ProducerId, TRANSACTIONS_TOPIC, TopicPartition,
@@ -125,7 +126,7 @@ impl TransactionOptions {
         let setting = |name: &str, value: u64| (name.to_owned(), value.to_string());
         let mut common = || {
             let min_isr = setting("min.insync.replicas", if rng.chance(250) { 1 } else { 2 });
-            BTreeMap::from([min_isr, setting("segment.bytes", 64 * 1024), setting("segment.ms", 1000)])
+            [min_isr, setting("segment.bytes", 64 * 1024), setting("segment.ms", 1000)].collect_map()
         };
         let (mut transfers, mut balances) = (common(), common());
         if rng.chance(500) {

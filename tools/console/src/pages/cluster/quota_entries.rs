@@ -1,10 +1,9 @@
 //! The table of all quotas that are set, whether clients use them or not.
 
-use std::collections::BTreeSet;
-
 use maud::{Markup, html};
 use quire_client::quota::{QuotaEntity, QuotaEntry, QuotaKind, QuotaUsage};
 use quire_command::cluster::quotas;
+use quire_protocol::CollectBTree;
 use serde::{Deserialize, Serialize};
 
 use crate::address;
@@ -29,9 +28,8 @@ pub fn render(entries: &[QuotaEntry], usage: &QuotaUsage, query: &Query) -> Mark
     let enforced = values
         .iter()
         .filter_map(|&(entity, key, _)| Some((entity.clone(), QuotaKind::from_key(key)?)))
-        .collect();
-    let used: BTreeSet<_> =
-        usage.meters.iter().filter_map(|meter| quotas::quota_of(meter, &enforced)).collect();
+        .collect_set();
+    let used = usage.meters.iter().filter_map(|meter| quotas::quota_of(meter, &enforced)).collect_set();
     let state = |entity: &QuotaEntity, kind| match kind {
         QuotaKind::Partitions => view::absent("not metered"),
         _ if used.contains(&(entity.clone(), kind)) => view::badge(Tone::Good, "in use"),

@@ -1,12 +1,12 @@
 //! Deletes a group and its committed offsets.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use maud::html;
 use quire_command::failure::Failure;
 use quire_command::group::{away, delete_failure, group_failure};
 use quire_command::output::counted;
+use quire_protocol::CollectBTree;
 use serde::{Deserialize, Serialize};
 
 use crate::change::{Change, Confirmation, Outcome, Preview};
@@ -28,7 +28,7 @@ impl Change for DeleteGroup {
         if !group.members.is_empty() {
             return Err(away::not_empty_failure(&group, "delete it"));
         }
-        let topics: BTreeSet<_> = group.offsets.iter().map(|offset| &offset.topic).collect();
+        let topics = group.offsets.iter().map(|offset| &offset.topic).collect_set();
         Ok(Preview {
             title: format!("Delete group {}?", self.name),
             effect: html! {

@@ -1,6 +1,5 @@
 //! Resets a group's offsets. The confirmation carries the offsets of the dry run, because the end of a log keeps moving.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use maud::{Markup, html};
@@ -13,6 +12,7 @@ use quire_command::group::{away, group_failure};
 use quire_command::output::{counted, thousands};
 use quire_command::position::PositionError;
 use quire_command::time;
+use quire_protocol::CollectBTree;
 use serde::{Deserialize, Serialize};
 
 use super::pause::wait_for_members;
@@ -312,7 +312,7 @@ fn confirmed_offsets(planned: &str, group: &GroupDescription, is_live: bool) -> 
     if !group.members.is_empty() && !is_live {
         return Err(away::not_empty_failure(group, "reset it"));
     }
-    let committed: BTreeMap<_, _> = group.offsets.iter().map(|offset| (offset.id, offset.offset)).collect();
+    let committed = group.offsets.iter().map(|offset| (offset.id, offset.offset)).collect_map();
     let mut reset = LiveReset::default();
     for text in planned.split('*') {
         match decode_change(text).ok_or_else(|| changed_failure("the confirmation has no valid dry run"))? {
@@ -332,6 +332,8 @@ fn changed_failure(cause: &str) -> Failure {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use quire_client::GroupOffset;
     use quire_command::group::sample;
 

@@ -9,6 +9,7 @@ use quire_command::group::explain::{Finding, Snapshot};
 use quire_command::group::{self, TotalLag};
 use quire_command::time;
 use quire_command::topic::settings::is_compacted;
+use quire_protocol::CollectBTree;
 
 use super::history::{History, Outlook};
 use crate::context::Context;
@@ -67,12 +68,12 @@ impl Watch {
         let report = admin.group_report(name).await.map_err(|error| group::group_failure(name, error))?;
         let (description, at) = (&report.description, time::now());
         let committed = description.offsets.iter().map(|offset| &offset.topic);
-        let topics: BTreeSet<_> = committed.chain(&description.summary.topics).cloned().collect();
+        let topics = committed.chain(&description.summary.topics).cloned().collect_set();
         let is_changed = std::mem::replace(&mut self.topics, topics) != self.topics;
         if self.topics.len() > SEPARATE_TOPICS_MAX {
             let all = admin.describe_all_topics().await?;
             self.compacted =
-                all.iter().filter(|topic| is_compacted(topic)).map(|topic| topic.name.clone()).collect();
+                all.iter().filter(|topic| is_compacted(topic)).map(|topic| topic.name.clone()).collect_set();
             let progress =
                 admin.progress_of_groups(std::slice::from_ref(&report), &all, &mut self.ages).await;
             return Ok(Snapshot::new(report, progress.concat(), at));

@@ -19,6 +19,7 @@ use quire_command::failure::Failure;
 use quire_command::record::filter::FilterArgs;
 use quire_command::schema::{DecodedRecord, Decoding};
 use quire_command::topic::partitions::has_known_offsets;
+use quire_protocol::CollectBTree;
 use tokio::sync::mpsc::{self, Sender};
 use tokio::time::timeout;
 
@@ -148,7 +149,7 @@ impl Download {
     }
 
     async fn send(&self, source: &TopicSource<'_>, lines: Vec<((u32, u64), String)>) -> Result<(), Failure> {
-        let records = lines.iter().map(|line| line.0).collect();
+        let records = lines.iter().map(|line| line.0).collect_set();
         let hidden = find_hidden(source, records).await?;
         let chunk = lines
             .into_iter()

@@ -13,6 +13,7 @@ use quire_command::output::{bytes, counted, thousands};
 use quire_command::record::filter::FilterArgs;
 use quire_command::schema::{DecodedRecord, Decoding};
 use quire_command::time;
+use quire_protocol::CollectBTree;
 
 use super::content::Content;
 use super::matches::Order;
@@ -55,7 +56,7 @@ pub async fn page(
     let (decoded, hidden) = match &found.record {
         Some(record) => (
             source.decoder.decode(record).await,
-            find_hidden(&source, [(partition, offset)].into()).await?.into_values().next(),
+            find_hidden(&source, [(partition, offset)].collect_set()).await?.into_values().next(),
         ),
         None => Default::default(),
     };

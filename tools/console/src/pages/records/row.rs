@@ -6,6 +6,7 @@ use quire_command::failure::Failure;
 use quire_command::output::{bytes, thousands};
 use quire_command::replay::has_copy;
 use quire_command::schema::{DecodedRecord, Decoding, SchemaId};
+use quire_protocol::CollectBTree;
 
 use super::reading::Reading;
 use super::source::TopicSource;
@@ -50,7 +51,7 @@ struct Cell {
 
 /// Renders rows that were read from `source`, and marks those that committed readers do not receive.
 pub async fn render_rows(source: &TopicSource<'_>, rows: Vec<&Row>) -> Result<Markup, Failure> {
-    let places = rows.iter().map(|row| row.place).collect();
+    let places = rows.iter().map(|row| row.place).collect_set();
     let hidden = find_hidden(source, places).await?;
     Ok(html! { @for row in rows { (row.render(source.reading, hidden.get(&row.place).copied())) } })
 }

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use quire_client::{IsolationLevel, PartitionIndex, Position};
 use quire_command::failure::Failure;
+use quire_protocol::CollectBTree;
 
 use super::source::{CONCURRENT_READS, OffsetRange, TopicSource};
 
@@ -42,14 +43,14 @@ pub async fn find_hidden(
     let mut partitions: Vec<_> = records.iter().map(|it| PartitionIndex(it.0)).collect();
     partitions.dedup();
     let ends = source.look_up(partitions, Position::End, IsolationLevel::ReadCommitted).await?;
-    let ends: BTreeMap<_, _> = ends.iter().map(|end| (end.partition.0, end.offset.0)).collect();
+    let ends = ends.iter().map(|end| (end.partition.0, end.offset.0)).collect_map();
     let (stable, held): (BTreeSet<_>, _) = records
         .into_iter()
         .partition(|(partition, offset)| ends.get(partition).is_some_and(|end| offset < end));
     let skipped = &stable - &returned(source, &stable, IsolationLevel::ReadCommitted).await?;
     let aborted = returned(source, &skipped, IsolationLevel::ReadUncommitted).await?;
     let aborted = aborted.into_iter().map(|record| (record, Hidden::Aborted));
-    Ok(held.into_iter().map(|record| (record, Hidden::HeldBack)).chain(aborted).collect())
+    Ok(held.into_iter().map(|record| (record, Hidden::HeldBack)).chain(aborted).collect_map())
 }
 
 /// Returns those of `records` that a read with this isolation level returns.

@@ -8,6 +8,7 @@ use quire_command::connect;
 use quire_command::failure::Failure;
 use quire_command::topic::record_loss;
 use quire_command::topic::settings::{self, key_index_warning, may_delete_records, meaning, setting_of};
+use quire_protocol::CollectBTree;
 use serde::{Deserialize, Serialize};
 
 use super::lookup;
@@ -55,7 +56,8 @@ impl Change for ChangeSetting {
             ),
         };
         let is_destructive = may_delete_records(key, old, new.as_deref());
-        let loss = record_loss::describe(&admin, &topic, &[(key.to_owned(), new.clone())].into()).await;
+        let loss =
+            record_loss::describe(&admin, &topic, &[(key.to_owned(), new.clone())].collect_map()).await;
         let effect = html! {
             p {
                 "From " (value_with_unit(key, old)) " to "

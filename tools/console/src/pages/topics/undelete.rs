@@ -1,6 +1,5 @@
 //! Lists the deleted topics, and brings one back.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +11,7 @@ use quire_command::output::{bytes, counted, thousands};
 use quire_command::time;
 use quire_command::topic::partitions::record_count;
 use quire_command::topic::undeletion;
+use quire_protocol::CollectBTree;
 use serde::{Deserialize, Serialize};
 
 use super::purge::PurgeTopic;
@@ -49,9 +49,8 @@ pub struct UndeleteTopic {
 pub async fn page(State(context): State<Arc<Context>>) -> Result<Page, PageError> {
     let admin = context.client.admin();
     let deleted = admin.list_deleted_topics().await.map_err(Failure::from)?;
-    let taken = BTreeSet::from_iter(
-        admin.list_topics().await.map_err(Failure::from)?.into_iter().map(|topic| topic.name),
-    );
+    let taken =
+        admin.list_topics().await.map_err(Failure::from)?.into_iter().map(|topic| topic.name).collect_set();
 
     let columns = &COLUMNS[..COLUMNS.len() - usize::from(!context.allows_changes())];
     let rows = html! { @for topic in deleted.topics.iter().rev() { (render_row(&context, topic, taken.contains(&topic.name))) } };

@@ -11,6 +11,7 @@ use quire_client::{PartitionIndex, TransactionDescription, TransactionFilter, Tr
 use quire_command::failure::Failure;
 use quire_command::time::format_duration;
 use quire_command::transaction::{OPEN_STATES, id_failure, list_transactions, marker_delay, open_for};
+use quire_protocol::CollectBTree;
 use serde::Deserialize;
 
 use super::Query;
@@ -113,7 +114,7 @@ pub fn render_participants(partitions: &[(String, PartitionIndex)], groups: &[St
                 li {
                     "topic " a href=(address::topic(&of_topic[0].0)) { (view::text(&of_topic[0].0)) }
                     (if of_topic.len() == 1 { ", partition " } else { ", partitions " })
-                    (ranges::format(&of_topic.iter().map(|(_, index)| index.0).collect(), RANGES_MAX))
+                    (ranges::format(&of_topic.iter().map(|(_, index)| index.0).collect_set(), RANGES_MAX))
                 }
             }
             @for group in groups { li { "offsets of group " a href=(address::group(group)) { (view::name(group)) } } }
