@@ -9,11 +9,12 @@ use quire_command::audit::{AuditFilter, AuditRecord, missing_log_failure, quote_
 use quire_command::choice::ClusterChoice;
 use quire_command::failure::{Exit, Failure};
 use quire_command::output::{self, counted, one_line};
+use quire_command::retry::FOLLOW_RETRY_TIMEOUT;
 use quire_command::signals::StopSignals;
 use quire_command::{connect, position, time};
 use quire_protocol::AUDIT_TOPIC;
 
-use crate::consume::{RECORDS_PER_STOP_CHECK, RETRY_TIMEOUT, SkippedBatches, consume_failure};
+use crate::consume::{RECORDS_PER_STOP_CHECK, SkippedBatches, consume_failure};
 
 /// The columns' titles and widths. The widths are fixed, because lines are printed as they arrive.
 const COLUMNS: [(&str, usize); 7] =
@@ -99,8 +100,11 @@ async fn print_records(client: &Client, args: &AuditArgs) -> Result<Exit, Failur
 
 async fn start_consumer(client: &Client, args: &AuditArgs) -> Result<Consumer, Failure> {
     let consumer = client.consumer().topic(AUDIT_TOPIC).from(args.filter.from.0).follow(args.follow);
-    let consumer =
-        if args.follow { consumer.retry_timeout(RETRY_TIMEOUT) } else { consumer.until(args.filter.end()) };
+    let consumer = if args.follow {
+        consumer.retry_timeout(FOLLOW_RETRY_TIMEOUT)
+    } else {
+        consumer.until(args.filter.end())
+    };
     consumer.build().await.map_err(|error| match error {
         ConsumeError::Broker(error) if error.code() == Some(ErrorCode::UnknownTopic) => missing_log_failure(),
         other => consume_failure("consume", AUDIT_TOPIC, other),

@@ -12,6 +12,7 @@ use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, Align, Palette, Table, thousands, thousands_signed};
+use quire_command::progress::{self, Progress};
 use quire_command::sample::{self, PARTITIONS, TOPIC};
 use quire_command::signals::StopSignals;
 use quire_command::time;
@@ -19,7 +20,6 @@ use serde::Serialize;
 
 use crate::embedded;
 use crate::flights::{self, CarrierTotals, Tally};
-use crate::progress::{self, Progress};
 
 const RECORDS_PER_STEP: u64 = 256;
 

@@ -11,10 +11,7 @@ use quire_command::output::{self, counted};
 use quire_command::signals::StopSignals;
 use quire_command::time;
 
-pub use quire_command::local::{ADMIN_PORT, CLIENT_PROFILE, temporary_folder};
-
-/// A subdirectory of every broker's data directory.
-const METADATA_DIR: &str = "metadata";
+pub use quire_command::local::{ADMIN_PORT, CLIENT_PROFILE, is_new_data_dir, temporary_folder};
 
 /// Starts a broker. Returns `None` if a stop signal comes first; log recovery is then left to the next start.
 ///
@@ -93,11 +90,6 @@ pub fn start_failure(error: &StartError) -> Failure {
         _ => "for details, start it again with -v",
     };
     Failure::failed(what).hint(next)
-}
-
-/// Whether no broker has ever run in this directory, which may mean a mistyped path.
-pub fn is_new_data_dir(data: &Path) -> bool {
-    !data.join(METADATA_DIR).exists()
 }
 
 /// `stopping: 2 clients told, 8 partitions synced, clean (41 ms)`

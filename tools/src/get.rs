@@ -12,10 +12,10 @@ use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
 use quire_command::output::{self, counted};
 use quire_command::record::filter::FilterArgs;
+use quire_command::record_format::Template;
 use quire_command::schema::{RecordPart, SchemaArgs};
 
 use crate::consume::{OutputFormat, RecordSelection, RecordWriter, held_partition_notice};
-use crate::record_format::Template;
 
 /// Read the last record of one key, or its history.
 #[derive(Debug, Args)]

@@ -10,8 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use quire_command::failure::Failure;
-
-use crate::input_kind::{Invocation, NonTextFormat};
+use quire_command::input_kind::{Invocation, NonTextFormat};
 
 const BUFFER_BYTES: usize = 256 * 1024;
 const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b];

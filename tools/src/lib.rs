@@ -4,56 +4,43 @@
 //! everything else to standard error ([`output`]). [`failure`] defines errors and exit codes.
 #![forbid(unsafe_code)]
 
-pub mod archive;
 pub mod args;
 mod bench_broker;
-mod election;
 pub mod embedded;
 pub mod flights;
 pub mod help;
-pub mod input_kind;
 pub mod input_source;
-pub mod progress;
-pub mod record_format;
 pub mod record_input;
 pub mod secret_file;
 
-pub mod acl;
-pub mod apply;
 pub mod audit;
 pub mod broker;
-pub mod cluster;
 pub mod completions;
 pub mod console;
 pub mod consume;
 pub mod demo;
 pub mod dev;
 pub mod get;
-pub mod group;
 pub mod health;
-pub mod kafka;
 pub mod kubernetes;
 pub mod log;
 pub mod man_pages;
-pub mod mirror;
 pub mod ping;
 pub mod produce;
-pub mod profile;
-pub mod quota;
 pub mod replay;
-pub mod topic;
-pub mod transaction;
-pub mod user;
-mod waiting;
 
 mod logging;
 mod obstacles;
-mod question;
-mod retry;
 mod stdout_buffer;
 
+pub use quire_admin::{
+    acl, apply, archive, cluster, group, kafka, mirror, profile, quota, topic, transaction, user,
+};
 pub use quire_bench as bench;
-pub use quire_command::{choice, failure, flags, output, position, random, schedule, signals, time};
+pub use quire_command::{
+    choice, failure, flags, input_kind, output, position, progress, random, record_format, schedule, signals,
+    time,
+};
 pub use quire_drill as drill;
 
 use args::{Cli, Command};

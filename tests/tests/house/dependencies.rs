@@ -124,8 +124,22 @@ const CRATE_RULES: &[CrateRules] = &[
         may_not_touch: FORBIDDEN_IN_TOOLS,
     },
     CrateRules {
+        folder: "tools/admin",
+        may_use: &[
+            "quire-protocol",
+            "quire-storage",
+            "quire-archive",
+            "quire-base",
+            "quire-broker",
+            "quire-client",
+            "quire-command",
+        ],
+        may_not_touch: FORBIDDEN_IN_TOOLS,
+    },
+    CrateRules {
         folder: "tools",
         may_use: &[
+            "quire-admin",
             "quire-protocol",
             "quire-storage",
             "quire-base",
@@ -155,13 +169,21 @@ const CRATE_RULES: &[CrateRules] = &[
 
 /// Each of these crates, and the only crates with rules that may depend on it, directly or through others. An edit compiles them again.
 const DEPENDENTS: &[(&str, &[&str])] = &[
-    ("quire-broker", &["client/testing", "tools"]),
+    ("quire-broker", &["client/testing", "tools/admin", "tools"]),
     (
         "quire-engine",
-        &["broker/kafka", "broker/shard", "broker", "client/testing", "tools", "tests/simulator"],
+        &[
+            "broker/kafka",
+            "broker/shard",
+            "broker",
+            "client/testing",
+            "tools/admin",
+            "tools",
+            "tests/simulator",
+        ],
     ),
-    ("quire-kafka", &["broker", "client/testing", "tools"]),
-    ("quire-shard", &["broker", "client/testing", "tools", "tests/simulator"]),
+    ("quire-kafka", &["broker", "client/testing", "tools/admin", "tools"]),
+    ("quire-shard", &["broker", "client/testing", "tools/admin", "tools", "tests/simulator"]),
 ];
 
 fn read_manifest(folder: &str) -> Table {

@@ -21,6 +21,7 @@ const CRATE_FOLDERS: &[&str] = &[
     "client/",
     "client/testing/",
     "tools/",
+    "tools/admin/",
     "tools/command/",
     "tools/schema/",
     "tools/console/",

@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use quire_client::{Acks, Cipher, Compression};
 use quire_command::failure::Failure;
+use quire_command::flags::parse_bytes;
 use quire_command::flags::{parse_key_value, path_parser};
 use quire_command::output;
 use quire_command::time::parse_duration;
@@ -17,7 +18,7 @@ use super::load::produce::PhaseLimit;
 use super::payload::{ContentSettings, STAMP_LEN};
 use super::probe::AdminUrl;
 use super::report::{Scenario, Settings};
-use super::size::{self, RecordSize, RecordSizes};
+use super::size::{RecordSize, RecordSizes};
 use super::warm_up;
 
 /// Limit on producers and on consumers, because each has its own socket.
@@ -57,7 +58,7 @@ pub struct LoadArgs {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), help_heading = "Load")]
     in_flight: Option<u32>,
     /// Largest batch
-    #[arg(long, value_name = "SIZE", default_value = "256KiB", value_parser = size::parse_bytes, help_heading = "Load")]
+    #[arg(long, value_name = "SIZE", default_value = "256KiB", value_parser = parse_bytes, help_heading = "Load")]
     batch_bytes: u64,
     /// How long a batch waits for more records: 0, 5ms
     #[arg(long, value_name = "TIME", default_value = "0", value_parser = parse_duration, help_heading = "Load")]
@@ -121,7 +122,7 @@ pub struct LoadArgs {
     warm_up: Option<Duration>,
     /// Memory made ready for the page cache before each repetition [default: 4GiB, or a quarter of what is available;
     /// none for a --rate that writes less than 128 MiB/s to all replicas together]
-    #[arg(long, value_name = "SIZE", value_parser = size::parse_bytes, help_heading = "Measurement")]
+    #[arg(long, value_name = "SIZE", value_parser = parse_bytes, help_heading = "Measurement")]
     page_cache_warm_up: Option<u64>,
     /// Make no memory ready: on a virtual machine the first gigabytes may then be several times slower
     #[arg(long, conflicts_with = "page_cache_warm_up", help_heading = "Measurement")]

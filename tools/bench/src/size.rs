@@ -3,7 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-use quire_protocol::{limits, quantity};
+use quire_command::flags::parse_bytes;
+use quire_protocol::limits;
 
 /// Largest generated record (bytes). A batch of one such record stays within the broker's limit.
 const SIZE_MAX: u64 = (limits::BATCH_BYTES_MAX - 64 * 1024) as u64;
@@ -146,11 +147,6 @@ fn parse_size(text: &str) -> Result<usize, String> {
         bytes if bytes > SIZE_MAX => Err(format!("{bytes} bytes, a record has at most {SIZE_MAX}")),
         bytes => Ok(bytes as usize),
     }
-}
-
-/// Parses `100`, `64KiB` or `2GB` into bytes.
-pub fn parse_bytes(text: &str) -> Result<u64, String> {
-    quantity::bytes(text).ok_or_else(|| format!("\"{text}\" is not a size: write 100, 64KiB or 2GB"))
 }
 
 /// A matrix's record sizes: `100,1KiB,64KiB`. Weighted distributions contain commas, so they are not allowed.

@@ -78,3 +78,12 @@ impl FromStr for HeaderArg {
         }
     }
 }
+
+/// Parses `100`, `64KiB` or `2GB` into bytes.
+///
+/// # Errors
+/// If the text is not a size.
+pub fn parse_bytes(text: &str) -> Result<u64, String> {
+    quire_protocol::quantity::bytes(text)
+        .ok_or_else(|| format!("\"{text}\" is not a size: write 100, 64KiB or 2GB"))
+}

@@ -14,14 +14,17 @@ pub mod connect;
 pub mod failure;
 pub mod flags;
 pub mod group;
+pub mod input_kind;
 pub mod local;
 pub mod mirror;
 pub mod offset_list;
 pub mod output;
 pub mod position;
 pub mod printable;
+pub mod progress;
 pub mod random;
 pub mod record;
+pub mod record_format;
 pub mod replay;
 pub mod retry;
 pub mod sample;
@@ -32,3 +35,8 @@ pub mod signals;
 pub mod time;
 pub mod topic;
 pub mod transaction;
+
+use futures_util::future::LocalBoxFuture;
+
+/// The work of a subcommand. It is boxed, because the compiler generates an `async fn` in the crate that awaits it.
+pub type CommandFuture<'a> = LocalBoxFuture<'a, Result<failure::Exit, failure::Failure>>;

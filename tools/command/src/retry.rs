@@ -1,9 +1,12 @@
-//! Repeats a listing while its coordinators load.
+//! How long commands retry.
 
 use std::time::Duration;
 
 use quire_client::Error;
 use tokio::time::{Instant, sleep};
+
+/// The retry timeout of a consumer that follows its topic: one year, so in effect forever.
+pub const FOLLOW_RETRY_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Short, because a listing stays incomplete for as long as a coordinator is down or lacks replicas.
 const RETRY_TIME_MAX: Duration = Duration::from_millis(1500);

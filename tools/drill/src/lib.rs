@@ -43,6 +43,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
 use quire_client::BrokerId;
+use quire_command::CommandFuture;
 use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure, describe_io};
@@ -204,7 +205,11 @@ impl DrillArgs {
 ///
 /// # Errors
 /// If the cluster cannot be started or reached.
-pub async fn run(choice: &ClusterChoice, args: &DrillArgs) -> Result<Exit, Failure> {
+pub fn run<'a>(choice: &'a ClusterChoice, args: &'a DrillArgs) -> CommandFuture<'a> {
+    Box::pin(execute(choice, args))
+}
+
+async fn execute(choice: &ClusterChoice, args: &DrillArgs) -> Result<Exit, Failure> {
     if args.transactions && args.cluster {
         let why = "--transactions cannot be used with --cluster: a cluster cannot roll back after its first transaction";
         return Err(

@@ -78,7 +78,41 @@ impl Availability {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
+    use quire_client::{BrokerId, PartitionDescription};
+    use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, TopicId};
+
     use super::*;
+
+    fn topic_with_leaders(leaders: [Option<BrokerId>; 2]) -> TopicDescription {
+        let partitions = (0..).zip(leaders).map(|(index, leader)| PartitionDescription {
+            partition: PartitionIndex(index),
+            leader,
+            leader_epoch: LeaderEpoch(0),
+            replicas: vec![BrokerId(1)],
+            in_sync_replicas: Vec::from_iter(leader),
+            eligible_leader_replicas: Vec::new(),
+            partition_epoch: 0,
+            adding_replicas: Vec::new(),
+            removing_replicas: Vec::new(),
+            is_recovering: false,
+            log_start: Offset(0),
+            high_watermark: Offset(0),
+            log_end: Offset(0),
+            size_bytes: 0,
+            error: None,
+            logs: Vec::new(),
+        });
+        TopicDescription {
+            name: "t".into(),
+            id: TopicId([7; 16]),
+            replicas: 1,
+            partitions: partitions.collect(),
+            overrides: BTreeMap::new(),
+            config: BTreeMap::new(),
+        }
+    }
 
     #[test]
     fn availability_change_is_reported_once() {
@@ -89,7 +123,7 @@ mod tests {
         assert!(text.starts_with("waiting: ") && text.contains("a:1"), "{text}");
         assert_eq!(reported.update("t", &gone()), None);
         assert_eq!(reported.update("t", &Err(None)), None, "it is the same to the user");
-        let there = crate::topic::tests::topic();
+        let there = topic_with_leaders([Some(BrokerId(1)), None]);
         let text = reported.update("t", &Ok(there)).expect("a change");
         assert_eq!(text, "waiting: 1 partition of t without a leader");
     }

@@ -24,13 +24,14 @@ use quire_command::flags::PartitionRange;
 use quire_command::output::{self, counted};
 use quire_command::printable;
 use quire_command::record::filter::FilterArgs;
+use quire_command::record_format::{self, RecordView, Template};
+use quire_command::retry::FOLLOW_RETRY_TIMEOUT;
 use quire_command::schema::{DecodedRecord, SchemaArgs};
 use quire_command::signals::StopSignals;
 use quire_command::time;
 use quire_protocol::limits;
 use tokio::time::timeout;
 
-use crate::record_format::{self, RecordView, Template};
 pub(crate) use ends::{HeldPartitions, held_partition_notice};
 use quire_command::offset_list::PositionOrOffsets;
 
@@ -38,7 +39,6 @@ use at_end::CaughtUpNotice;
 pub(crate) use range::ReadRange;
 pub(crate) use selection::RecordSelection;
 pub(crate) use skipped::SkippedBatches;
-pub(crate) use sources::RETRY_TIMEOUT;
 use sources::RecordSource;
 
 /// How long to wait for log start offsets, which are only used for a notice.
@@ -240,7 +240,7 @@ async fn start_consumer(
         consumer = consumer.rack(rack);
     }
     consumer = match follows {
-        true => consumer.retry_timeout(RETRY_TIMEOUT),
+        true => consumer.retry_timeout(FOLLOW_RETRY_TIMEOUT),
         false => consumer.until(range.until.unwrap_or(Position::End)),
     };
     consumer.build().await

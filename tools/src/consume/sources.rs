@@ -1,16 +1,12 @@
 //! Consumes without a group. When following, also reports added partitions and broker outages.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use quire_client::{Client, ConsumeError, ConsumedRecord, Consumer, PartitionIndex};
 use quire_command::output::{self, counted};
 use tokio::task::JoinSet;
 
 use super::availability::Availability;
-
-/// The retry timeout: one year, so in effect forever.
-pub(crate) const RETRY_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 
 pub(super) struct RecordSource {
     consumer: Consumer,

@@ -8,6 +8,7 @@ use clap::Args;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::{PartitionRange, path_parser};
 use quire_command::output::{self, counted};
+use quire_command::record_format::Template;
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{Offset, PartitionIndex, TopicId};
 use quire_storage::disk::{Disk, OsDisk};
@@ -15,7 +16,6 @@ use quire_storage::disk::{Disk, OsDisk};
 use super::directory::{self, FoundLog, Logs};
 use super::records::LogRecords;
 use crate::consume::{OutputFormat, RecordWriter};
-use crate::record_format::Template;
 use quire_command::position::{PositionArg, reject_reversed, reject_time_as_offset};
 
 /// Which records to write.

@@ -8,6 +8,7 @@ use quire_broker::catalog;
 use quire_client::{ConsumeError, Position};
 use quire_command::failure::{Exit, Failure};
 use quire_command::output::{self, Palette, counted, thousands};
+use quire_command::record_format::RecordView;
 use quire_protocol::batch::{BatchHeader, Records, RecordsError};
 use quire_protocol::frame::FrameHeader;
 use quire_protocol::transaction::{IsolationLevel, TransactionOutcome};
@@ -21,7 +22,6 @@ use quire_storage::inspect::{
 use super::directory::FoundLog;
 use super::{describe_missing_log, is_absent, verify};
 use crate::consume::{OutputFormat, RecordWriter};
-use crate::record_format::RecordView;
 
 /// Writes the records of each log, or those in one segment. Exit code 1 if a log is damaged or missing, or a batch is unreadable.
 pub(super) fn run(disk: &dyn Disk, logs: &[FoundLog], segment: Option<&str>) -> Result<Exit, Failure> {

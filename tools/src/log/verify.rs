@@ -2,6 +2,7 @@
 
 use quire_command::failure::{Exit, Failure};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
+use quire_command::progress::Progress;
 use quire_storage::disk::Disk;
 use quire_storage::inspect::{Finding, FindingKind, InspectError, TransactionSummary, VerifyReport, verify};
 use quire_storage::is_aside_file;
@@ -9,7 +10,6 @@ use serde::Serialize;
 
 use super::directory::FoundLog;
 use super::{describe_missing_log, describe_orphan_log, hex, is_absent, never_written_note, short_hex};
-use crate::progress::Progress;
 
 /// Reads each log whole. Exit code 1 if any is damaged.
 pub(super) fn run(disk: &dyn Disk, logs: &[FoundLog], json: bool) -> Result<Exit, Failure> {

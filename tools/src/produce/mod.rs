@@ -26,7 +26,9 @@ use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::{JsonArg, path_parser};
+use quire_command::input_kind::Invocation;
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
+use quire_command::progress::Progress;
 use quire_command::schema::SchemaArgs;
 use quire_command::signals::StopSignals;
 use quire_command::time;
@@ -34,10 +36,8 @@ use quire_protocol::limits;
 use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-use crate::input_kind::Invocation;
 use crate::input_source::InputSource;
 use crate::obstacles;
-use crate::progress::Progress;
 use crate::record_input::{CsvArgs, CsvInput, InputError, InputRecord, LineFormat, RecordInput};
 
 use conditional::ConditionArgs;

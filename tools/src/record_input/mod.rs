@@ -10,6 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use quire_client::moment;
+use quire_command::input_kind::Invocation;
 use quire_command::output::{one_line, thousands};
 use quire_command::schema::RecordPart;
 use quire_protocol::Timestamp;
@@ -18,7 +19,6 @@ use quire_protocol::limits;
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
-use crate::input_kind::Invocation;
 pub use csv::{CsvArgs, CsvInput};
 use outline::JsonOutline;
 

@@ -29,6 +29,7 @@ use quire_command::flags::PartitionRange;
 use quire_command::offset_list::{OffsetList, PositionOrOffsets};
 use quire_command::output::{self, counted};
 use quire_command::record::filter::FilterArgs;
+use quire_command::record_format::Template;
 use quire_command::replay::copy::{self, Copy};
 use quire_command::replay::dry_run::DryRun;
 use quire_command::replay::speed::{parse_speed, speed_factor};
@@ -41,7 +42,6 @@ use serde::Serialize;
 use crate::consume::{
     self, HeldPartitions, OutputFormat, RECORDS_PER_STOP_CHECK, ReadRange, RecordSelection, RecordWriter,
 };
-use crate::record_format::Template;
 
 use continuation::Continuation;
 use copied::CopiedRecords;

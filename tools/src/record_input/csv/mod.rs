@@ -1,6 +1,8 @@
 //! Turns CSV with a header into records. A row becomes a JSON object of strings, because guessed types would change `007` or `1.10`.
 
 mod rows;
+use quire_command::input_kind::{Invocation, SAVE_AS_CSV_HINT};
+
 #[cfg(test)]
 mod tests;
 
@@ -14,7 +16,6 @@ use quire_protocol::batch::Record;
 use serde::Serializer;
 
 use super::{InputError, InputRecord, LineError, Remedy, shorten};
-use crate::input_kind::{Invocation, SAVE_AS_CSV_HINT};
 use rows::{DELIMITERS, RowReader};
 
 const HEADER_ADVICE: &str = "the first row must name every column; delete titles and comments above it";

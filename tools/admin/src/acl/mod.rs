@@ -1,0 +1,193 @@
+//! `quire acl`: grants, denies, lists, checks and revokes permissions.
+
+mod check;
+mod operation;
+mod permission;
+pub mod spelling;
+
+use clap::{Args, Subcommand};
+use quire_client::acl::{AclBinding, PermissionType, ResourceType};
+use quire_client::{Acl, AclOperation, Client};
+use quire_command::CommandFuture;
+use quire_command::choice::ClusterChoice;
+use quire_command::cluster::users::{operation_name, permission_rows, permissions_for, permissions_naming};
+use quire_command::connect;
+use quire_command::failure::{Exit, Failure};
+use quire_command::flags::JsonArg;
+use quire_command::output::{self, Align, Palette, Table};
+use serde::Serialize;
+
+pub use check::CheckArgs;
+pub use operation::PermissionOperation;
+pub use permission::{Permission, PermissionArgs};
+
+/// What to do with permissions.
+#[derive(Debug, Subcommand)]
+pub enum AclCommand {
+    /// Grant a permission, or deny it
+    Add(PermissionArgs),
+    /// List all permissions
+    List(ListArgs),
+    /// Show why a user is allowed or refused an operation
+    Check(CheckArgs),
+    /// Revoke a permission, or lift a denial
+    Remove(PermissionArgs),
+}
+
+/// The permissions to list.
+#[derive(Debug, Args)]
+pub struct ListArgs {
+    /// Only the permissions that apply to this principal: its own, and those of '*'
+    #[arg(long, value_name = "NAME")]
+    principal: Option<String>,
+    #[command(flatten)]
+    output: JsonArg,
+}
+
+/// Runs an `acl` subcommand.
+///
+/// # Errors
+/// If the flags do not fit the operation, a request fails, or the output cannot be written.
+pub fn run<'a>(choice: &'a ClusterChoice, command: &'a AclCommand) -> CommandFuture<'a> {
+    Box::pin(execute(choice, command))
+}
+
+async fn execute(choice: &ClusterChoice, command: &AclCommand) -> Result<Exit, Failure> {
+    let done = match command {
+        AclCommand::Add(args) => {
+            let permission = args.permission()?;
+            let work = async |client: &Client| add(client, &permission, args.output.json).await;
+            connect::with_client(choice, work).await
+        }
+        AclCommand::List(args) => {
+            connect::with_client(choice, async |client: &Client| list(client, args).await).await
+        }
+        AclCommand::Check(args) => {
+            let operations = args.operations()?;
+            let work = async |client: &Client| check::run(client, args, &operations).await;
+            return connect::with_client(choice, work).await;
+        }
+        AclCommand::Remove(args) => {
+            args.check_flags()?;
+            connect::with_client(choice, async |client: &Client| remove(client, args).await).await
+        }
+    };
+    done.map(|()| Exit::Done)
+}
+
+async fn add(client: &Client, permission: &Permission, json: bool) -> Result<(), Failure> {
+    permission.grant(client).await?;
+    print_permission(permission, "", json)
+}
+
+async fn remove(client: &Client, args: &PermissionArgs) -> Result<(), Failure> {
+    let permission = args.find_existing(&permissions_naming(client, &args.principal).await?)?;
+    let (on_groups, only_denials) = match &permission {
+        Permission::Role(acl) => {
+            client.admin().remove_acl(acl.clone()).await?;
+            (acl.operation == AclOperation::Join, false)
+        }
+        Permission::Entries(entries) => {
+            client.admin().remove_acl_bindings(entries).await?;
+            (
+                entries.iter().all(|entry| entry.resource_type == ResourceType::Group),
+                entries.iter().all(|entry| entry.permission == PermissionType::Deny),
+            )
+        }
+    };
+    print_permission(&permission, if only_denials { "lifted: " } else { "revoked: " }, args.output.json)?;
+    if !args.output.json && !only_denials {
+        output::note(match on_groups {
+            true => "members are refused at their next heartbeat, unless another permission allows it",
+            false => "open streams end now, unless another permission allows them",
+        });
+    }
+    Ok(())
+}
+
+fn print_permission(permission: &Permission, label: &str, json: bool) -> Result<(), Failure> {
+    match permission {
+        _ if !json => permission
+            .sentences()
+            .iter()
+            .try_for_each(|sentence| output::print(&format!("{label}{sentence}\n"))),
+        Permission::Role(acl) => output::print_json(&AclJson::from(acl)),
+        Permission::Entries(entries) => {
+            entries.iter().try_for_each(|entry| output::print_json(&EntryJson::from(entry)))
+        }
+    }
+}
+
+async fn list(client: &Client, args: &ListArgs) -> Result<(), Failure> {
+    let permissions = permissions_for(client, args.principal.as_deref()).await?;
+    if args.output.json {
+        permissions.acls.iter().try_for_each(|acl| output::print_json(&AclJson::from(acl)))?;
+        return permissions.bindings.iter().try_for_each(|entry| output::print_json(&EntryJson::from(entry)));
+    }
+    let rows = permission_rows(&permissions);
+    if rows.is_empty() {
+        output::note(match args.principal {
+            Some(_) => "no permission names this principal or '*'   next: quire acl add",
+            None => {
+                "no permissions granted: only the administrator's profile may do anything   next: quire acl add"
+            }
+        });
+        return Ok(());
+    }
+    let mut table = Table::new(&[("PRINCIPAL", Align::Left), ("MAY", Align::Left), ("WITH", Align::Left)]);
+    for row in rows {
+        table.row(vec![row.principal, row.may, row.with]);
+    }
+    output::print(&table.render(Palette::stdout()))
+}
+
+/// An entry in Kafka's form. It has no `topic_prefix` or `group_prefix`, so that no script mistakes it for an allowed prefix.
+#[derive(Serialize)]
+pub(crate) struct EntryJson<'a> {
+    principal: &'a str,
+    principal_type: &'a str,
+    permission: &'static str,
+    operation: &'static str,
+    resource_type: &'static str,
+    pattern_type: &'static str,
+    name: &'a str,
+    host: &'a str,
+}
+
+impl<'a> From<&'a AclBinding> for EntryJson<'a> {
+    fn from(entry: &'a AclBinding) -> EntryJson<'a> {
+        EntryJson {
+            principal: &entry.principal,
+            principal_type: &entry.principal_type,
+            permission: entry.permission.name(),
+            operation: entry.operation.name(),
+            resource_type: entry.resource_type.name(),
+            pattern_type: entry.pattern_type.name(),
+            name: &entry.name,
+            host: &entry.host,
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct AclJson<'a> {
+    principal: &'a str,
+    operation: &'static str,
+    /// The topic name prefix that the permission covers; null for `join`.
+    topic_prefix: Option<&'a str>,
+    /// The group name prefix that the permission covers; null except for `join`.
+    group_prefix: Option<&'a str>,
+}
+
+impl<'a> From<&'a Acl> for AclJson<'a> {
+    fn from(acl: &'a Acl) -> AclJson<'a> {
+        let of = |is_of: bool| is_of.then_some(acl.prefix.as_str());
+        let is_join = acl.operation == AclOperation::Join;
+        AclJson {
+            principal: &acl.principal,
+            operation: operation_name(acl.operation),
+            topic_prefix: of(!is_join),
+            group_prefix: of(is_join),
+        }
+    }
+}

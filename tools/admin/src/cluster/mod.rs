@@ -1,0 +1,286 @@
+//! `quire cluster`: cluster administration.
+
+pub mod authority;
+pub mod defaults;
+mod details;
+pub mod elect;
+pub mod operations;
+pub mod ready;
+pub mod rebalance;
+pub mod recover;
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use clap::{Args, Subcommand};
+use quire_broker::ClientCredentials;
+use quire_client::{Client, Profile};
+use quire_command::CommandFuture;
+use quire_command::choice::{ClusterChoice, with_stored_transport};
+use quire_command::connect;
+use quire_command::failure::{Exit, Failure};
+use quire_command::flags::{JsonArg, path_parser};
+use quire_command::local::{self, CLIENT_PROFILE};
+use quire_command::output;
+use quire_protocol::limits;
+use serde::Serialize;
+use tokio::time::timeout;
+
+/// The default name of the profile that `quire cluster profile` writes.
+const DEFAULT_PROFILE_NAME: &str = "cluster";
+
+/// How long to wait for the broker list when writing a profile.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What to do with the cluster.
+#[derive(Debug, Subcommand)]
+pub enum ClusterCommand {
+    /// Show brokers and partitions; exit code 1 unless the cluster is healthy
+    Status(JsonArg),
+    /// Say whether the next broker of a rolling restart may stop; exit code 1 if not
+    Ready(ready::ReadyArgs),
+    /// Make a token with which one broker can join
+    Token(TokenArgs),
+    /// Write a profile that reaches the cluster through any of its brokers
+    Profile(ProfileArgs),
+    /// Show or replace the authority that signs certificates
+    #[command(subcommand)]
+    Authority(authority::AuthorityCommand),
+    /// Show or change what new topics get: partitions, replicas, retention and other settings
+    Defaults(defaults::DefaultsArgs),
+    /// Move leaderships away from a broker
+    Drain(operations::DrainArgs),
+    /// Remove a broker that holds nothing, for good
+    Remove(operations::RemoveArgs),
+    /// Even out replicas and leaderships; shows the plan, and --execute runs it
+    Rebalance(rebalance::RebalanceArgs),
+    /// Elect leaders for all partitions without one, after damage or a restore from copies
+    Elect(elect::ElectArgs),
+    /// Make one broker the whole cluster, after the others were lost for good
+    Recover(recover::RecoverArgs),
+}
+
+/// A new token.
+#[derive(Debug, Args)]
+pub struct TokenArgs {
+    /// How many hours it is valid [default: 24]
+    #[arg(long, value_name = "HOURS", value_parser = clap::value_parser!(u64).range(1..=720))]
+    hours: Option<u64>,
+    #[command(flatten)]
+    output: JsonArg,
+}
+
+/// A profile from a data directory, or one that there is.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+With --data it is named \"cluster\", or as --profile says, and used by default from then on. Its key has all permissions: on other
+machines keep the profile as you keep a password.
+
+Without --data the profile in use is brought up to date: it names the brokers that the cluster has now. Do that when
+brokers have joined or left; with only one of them in the profile nothing is reached while that one is down.
+
+Examples:
+  quire cluster profile --data /var/lib/quire
+  quire cluster profile")]
+pub struct ProfileArgs {
+    /// The data directory of a broker on this machine, standalone or of a cluster [default: the profile in use]
+    #[arg(long, value_name = "DIR", value_parser = path_parser())]
+    data: Option<PathBuf>,
+    /// Where clients reach a broker of the cluster, if not where that broker says
+    #[arg(long, value_name = "HOST:PORT", requires = "data")]
+    address: Option<String>,
+}
+
+/// Runs a `cluster` subcommand.
+///
+/// # Errors
+/// If a request fails, or a file cannot be read or written.
+pub fn run<'a>(choice: &'a ClusterChoice, command: &'a ClusterCommand) -> CommandFuture<'a> {
+    Box::pin(execute(choice, command))
+}
+
+async fn execute(choice: &ClusterChoice, command: &ClusterCommand) -> Result<Exit, Failure> {
+    let work = async |client: &Client| match command {
+        ClusterCommand::Token(args) => create_join_token(client, args).await,
+        ClusterCommand::Profile(_) | ClusterCommand::Recover(_) => Ok(()),
+        ClusterCommand::Status(_) | ClusterCommand::Ready(_) => Ok(()),
+        ClusterCommand::Authority(command) => authority::run(client, command).await,
+        ClusterCommand::Defaults(args) => defaults::run(client, args).await,
+        ClusterCommand::Drain(args) => operations::drain(client, args).await,
+        ClusterCommand::Remove(args) => operations::remove(client, args).await,
+        ClusterCommand::Rebalance(args) => rebalance::run(client, args).await,
+        ClusterCommand::Elect(args) => elect::run(client, args).await,
+    };
+    if let ClusterCommand::Recover(args) = command {
+        return recover::run(args).await.map(|()| Exit::Done);
+    }
+    if let ClusterCommand::Status(args) = command {
+        return connect::with_client(choice, async |client| operations::show_status(client, args.json).await)
+            .await;
+    }
+    if let ClusterCommand::Ready(args) = command {
+        return ready::run(choice, args).await;
+    }
+    if let ClusterCommand::Profile(args) = command {
+        let written = match &args.data {
+            Some(data) => write_profile(choice, data, args).await,
+            None => refresh_profile(choice).await,
+        };
+        return written.map(|()| Exit::Done);
+    }
+    connect::with_client(choice, work).await.map(|()| Exit::Done)
+}
+
+#[derive(Serialize)]
+struct TokenJson {
+    token: String,
+    expires_in_seconds: u64,
+}
+
+async fn create_join_token(client: &Client, args: &TokenArgs) -> Result<(), Failure> {
+    let age = args.hours.map_or(limits::TOKEN_AGE_DEFAULT, |hours| Duration::from_secs(hours * 3600));
+    let token = client.admin().create_join_token(age).await?;
+    match args.output.json {
+        true => output::print_json(&TokenJson { token, expires_in_seconds: age.as_secs() })?,
+        false => output::print(&format!("{token}\n"))?,
+    }
+    output::note("once the broker has joined: quire cluster profile   (the profile then names it too)");
+    Ok(())
+}
+
+async fn write_profile(choice: &ClusterChoice, data: &Path, args: &ProfileArgs) -> Result<(), Failure> {
+    let profile = with_new_certificate(read_profile(data).await?, data);
+    let profile = match args.address.as_ref().or(choice.broker_address.as_ref()) {
+        Some(address) => profile.at(format!("quire://{}", address.trim_start_matches("quire://"))),
+        None => profile,
+    };
+    let profile = match timeout(
+        RESPONSE_TIMEOUT,
+        fetch_broker_addresses(&choice.with_transport(profile.clone())),
+    )
+    .await
+    {
+        Ok(Ok(brokers)) => {
+            let address = bootstrap_list(profile.address(), brokers);
+            profile.at(address)
+        }
+        _ => {
+            output::note("the cluster does not answer: the profile names the brokers that were known");
+            profile
+        }
+    };
+    let name = &choice.explicit_profile().unwrap_or_else(|| DEFAULT_PROFILE_NAME.to_owned());
+    let path = with_stored_transport(profile.clone(), &Profile::path(name)?).save_as(name)?;
+    Profile::make_default(name)?;
+    output::note(&format!("profile {} reaches {} and is used by default", path.display(), profile.address()));
+    Ok(())
+}
+
+/// Updates the broker addresses in the current profile.
+async fn refresh_profile(choice: &ClusterChoice) -> Result<(), Failure> {
+    let profile = choice.load()?;
+    let brokers = fetch_broker_addresses(&profile)
+        .await
+        .map_err(|error| connect::connect_failure(&profile, error).hint(choice.profile_hint()))?;
+    let address = refreshed_address(profile.address(), &brokers);
+    let profile = profile.at(address);
+    let path = profile.file().expect("it was loaded");
+    with_stored_transport(profile.clone(), path).save(path)?;
+    output::note(&format!("profile {} reaches {}", path.display(), profile.address()));
+    Ok(())
+}
+
+async fn fetch_broker_addresses(profile: &Profile) -> Result<Vec<String>, quire_client::Error> {
+    let client = Client::connect_with(profile.clone()).await?;
+    let described = client.admin().describe_cluster().await;
+    client.close().await;
+    let address = |broker: quire_client::Broker| {
+        let host = if broker.host.contains(':') { format!("[{}]", broker.host) } else { broker.host };
+        format!("{host}:{}", broker.port)
+    };
+    Ok(described?.brokers.into_iter().map(address).collect())
+}
+
+/// Returns a bootstrap list of `brokers`, known ones first. Stale addresses are dropped, unless none matches:
+/// the profile may then use external names.
+fn refreshed_address(known: &str, brokers: &[String]) -> String {
+    let is_there = |address: &&str| brokers.iter().any(|broker| broker == address);
+    let kept: Vec<_> = split_addresses(known).filter(is_there).collect();
+    let known = if kept.is_empty() { known.to_owned() } else { kept.join(",") };
+    bootstrap_list(&known, brokers.iter().cloned())
+}
+
+/// Joins `known` and `others` into one comma-separated bootstrap list without duplicates.
+pub fn bootstrap_list(known: &str, others: impl IntoIterator<Item = String>) -> String {
+    let mut all: Vec<String> = Vec::new();
+    for address in split_addresses(known).map(str::to_owned).chain(others) {
+        if !all.contains(&address) {
+            all.push(address);
+        }
+    }
+    format!("quire://{}", all.join(","))
+}
+
+fn split_addresses(address: &str) -> impl Iterator<Item = &str> {
+    address.trim_start_matches("quire://").split(',').map(str::trim)
+}
+
+/// Gives the profile a new certificate, because the stored one may have expired or been revoked.
+fn with_new_certificate(profile: Profile, data: &Path) -> Profile {
+    let passphrase = std::env::var("QUIRE_CA_PASSPHRASE").ok().filter(|text| !text.is_empty());
+    match ClientCredentials::sign_in(data, passphrase.as_deref()) {
+        Ok(new) => {
+            profile.cluster_authority_pem(&new.authority_pem).identity_pem(new.certificate_pem, new.key_pem)
+        }
+        Err(error) => {
+            output::note(&format!(
+                "no new certificate was signed, so the profile has the one from the data directory: {error}"
+            ));
+            profile
+        }
+    }
+}
+
+async fn read_profile(data: &Path) -> Result<Profile, Failure> {
+    let file = data.join(CLIENT_PROFILE);
+    // A new broker reports that it is ready a moment before it writes the file.
+    let deadline = Instant::now() + Duration::from_secs(3);
+    while !file.exists() && !local::is_new_data_dir(data) && Instant::now() < deadline {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    if file.exists() {
+        return Ok(Profile::load_file(&file)?);
+    }
+    if local::is_new_data_dir(data) {
+        return Err(Failure::failed(format!("{} holds no broker", data.display()))
+            .hint("name the data directory of a broker that was started on this machine"));
+    }
+    // Older versions did not write this file for standalone brokers.
+    Err(Failure::failed(format!("{} is not there", file.display()))
+        .hint(format!("start the broker once more, which writes it: quire broker --data {}", data.display())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn brokers(all: &[&str]) -> Vec<String> {
+        all.iter().map(|address| (*address).to_owned()).collect()
+    }
+
+    #[test]
+    fn an_address_has_every_broker_once() {
+        let all = bootstrap_list("quire://a:1, b:1", brokers(&["b:1", "c:1"]));
+        assert_eq!(all, "quire://a:1,b:1,c:1");
+    }
+
+    #[test]
+    fn refreshed_profile_lists_current_brokers() {
+        assert_eq!(
+            refreshed_address("quire://b:1,gone:1", &brokers(&["a:1", "b:1", "c:1"])),
+            "quire://b:1,a:1,c:1"
+        );
+        // If no address matches, the profile may use external names, so they are kept.
+        assert_eq!(refreshed_address("quire://outside:1", &brokers(&["a:1"])), "quire://outside:1,a:1");
+    }
+}

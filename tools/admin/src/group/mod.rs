@@ -1,0 +1,343 @@
+//! `quire group`: list, describe, explain, config, reset, pause, resume, delete.
+
+pub(crate) mod config;
+mod pause;
+mod reset;
+mod table;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use futures_util::{StreamExt, stream};
+use quire_client::{Client, GroupPause, GroupSummary, Groups};
+use quire_command::CommandFuture;
+use quire_command::choice::ClusterChoice;
+use quire_command::connect;
+use quire_command::failure::{Exit, Failure};
+use quire_command::flags::JsonArg;
+use quire_command::group::explain::{self, Finding, Severity, Snapshot};
+use quire_command::group::running::find_paused;
+use quire_command::group::{compacted_topics, delete_failure, group_failure, snapshot, state_name, stuck};
+use quire_command::output::{self, Align, Palette, Table, counted, thousands};
+use quire_protocol::CollectBTree;
+use serde::Serialize;
+use tokio::time::{Instant, timeout_at};
+
+use crate::question;
+use crate::retry::retry_until_complete;
+
+/// The time between the two snapshots that `explain` compares.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// How many groups `list` describes at once; `LIST_TIMEOUT` limits the total time.
+const DESCRIBES_AT_ONCE: usize = 32;
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What to do with groups.
+#[derive(Debug, Subcommand)]
+pub enum GroupCommand {
+    /// List groups
+    List(JsonArg),
+    /// Show a group's members, their partitions, and their lag
+    Describe(DescribeArgs),
+    /// Say why a group is stuck or slow, and what to do
+    Explain(ExplainArgs),
+    /// Show or change a group's settings
+    Config(config::ConfigArgs),
+    /// Move a group to another position, or undo its last reset
+    Reset(reset::ResetArgs),
+    /// Take all partitions from a group's members, which keep running
+    Pause(pause::PauseArgs),
+    /// End a group's pause, or cancel its unfinished reset
+    Resume(pause::PauseArgs),
+    /// Delete groups that have no members, and their committed offsets
+    Delete(DeleteArgs),
+}
+
+/// Groups to describe.
+#[derive(Debug, Args)]
+pub struct DescribeArgs {
+    /// Their names
+    #[arg(required = true)]
+    groups: Vec<String>,
+    #[command(flatten)]
+    output: JsonArg,
+}
+
+/// A group to explain.
+#[derive(Debug, Args)]
+pub struct ExplainArgs {
+    /// Its name
+    group: String,
+    #[command(flatten)]
+    output: JsonArg,
+}
+
+/// Groups to delete.
+#[derive(Debug, Args)]
+pub struct DeleteArgs {
+    /// Their names
+    #[arg(required = true)]
+    groups: Vec<String>,
+    /// Do not ask (there is no question without a terminal)
+    #[arg(short, long)]
+    yes: bool,
+    #[command(flatten)]
+    output: JsonArg,
+}
+
+/// Runs a `group` subcommand.
+///
+/// # Errors
+/// If a request to any coordinator fails, the group does not exist, or the output cannot be written.
+pub fn run<'a>(choice: &'a ClusterChoice, command: &'a GroupCommand) -> CommandFuture<'a> {
+    Box::pin(execute(choice, command))
+}
+
+async fn execute(choice: &ClusterChoice, command: &GroupCommand) -> Result<Exit, Failure> {
+    let work = async |client: &Client| match command {
+        GroupCommand::List(args) => list(client, args.json).await,
+        GroupCommand::Describe(args) => describe(client, args).await,
+        GroupCommand::Explain(args) => explain_group(client, args).await,
+        GroupCommand::Config(args) => config::run(client, args).await,
+        GroupCommand::Reset(args) => reset::run(client, args).await,
+        GroupCommand::Pause(args) => pause::pause(client, args).await,
+        GroupCommand::Resume(args) => pause::resume(client, args).await,
+        GroupCommand::Delete(args) => delete(client, args).await,
+    };
+    connect::with_client(choice, work).await.map(|()| Exit::Done)
+}
+
+async fn list(client: &Client, json: bool) -> Result<(), Failure> {
+    let admin = client.admin();
+    let (mut groups, share_groups) =
+        retry_until_complete(|| admin.list_groups_with_types(), |(listed, _)| listed.unknown.is_empty())
+            .await?;
+    let (paused, ()) = tokio::join!(find_paused(&admin), fill_in_topics(client, &mut groups.groups));
+    match json {
+        true => groups.groups.iter().try_for_each(|group| {
+            output::print_json(&SummaryJson::new(group, &share_groups, paused.get(&group.name)))
+        })?,
+        false => print_list(&groups, &share_groups, &paused)?,
+    }
+    if groups.unknown.is_empty() {
+        return Ok(());
+    }
+    let missing = Failure::failed("groups may be missing: not every broker listed its groups");
+    let missing = groups.unknown.iter().fold(missing, |missing, why| missing.hint(why));
+    Err(missing.hint("see which brokers are there: quire cluster status"))
+}
+
+/// Fills in the topics of empty groups from their committed offsets.
+async fn fill_in_topics(client: &Client, groups: &mut [GroupSummary]) {
+    let admin = client.admin();
+    let until = Instant::now() + LIST_TIMEOUT;
+    let idle = groups.iter_mut().filter(|group| group.topics.is_empty());
+    let describes = idle.map(async |group| {
+        if let Ok(Ok(described)) = timeout_at(until, admin.describe_group(&group.name)).await {
+            let topics = described.offsets.into_iter().map(|offset| offset.topic).collect_set();
+            group.topics = topics.into_iter().collect();
+        }
+    });
+    stream::iter(describes).buffer_unordered(DESCRIBES_AT_ONCE).collect::<()>().await;
+}
+
+fn print_list(
+    groups: &Groups,
+    share_groups: &BTreeSet<String>,
+    paused: &BTreeMap<String, GroupPause>,
+) -> Result<(), Failure> {
+    if groups.groups.is_empty() {
+        if groups.unknown.is_empty() {
+            output::note("no groups yet, or none that you may join   next: quire consume TOPIC --group NAME");
+        }
+        return Ok(());
+    }
+    let mut columns = vec![
+        ("GROUP", Align::Left),
+        ("STATE", Align::Left),
+        ("MEMBERS", Align::Right),
+        ("GENERATION", Align::Right),
+        ("TOPICS", Align::Left),
+    ];
+    if !share_groups.is_empty() {
+        columns.insert(1, ("TYPE", Align::Left));
+    }
+    let mut table = Table::new(&columns).optional_columns(&["GENERATION", "MEMBERS", "STATE"]);
+    for group in &groups.groups {
+        let mut cells = vec![
+            output::one_line(&group.name),
+            match paused.get(&group.name) {
+                Some(pause) => format!("paused by {}", output::one_line(&pause.by)),
+                None => state_name(group.state).to_owned(),
+            },
+            thousands(group.members.into()),
+            group.generation.to_string(),
+            output::list(&group.topics),
+        ];
+        if !share_groups.is_empty() {
+            cells.insert(1, type_name(group, share_groups).to_owned());
+        }
+        table.row(cells);
+    }
+    output::print(&table.render(Palette::stdout()))
+}
+
+fn type_name(group: &GroupSummary, share_groups: &BTreeSet<String>) -> &'static str {
+    if share_groups.contains(&group.name) { "share" } else { "consumer" }
+}
+
+async fn describe(client: &Client, args: &DescribeArgs) -> Result<(), Failure> {
+    for (index, name) in args.groups.iter().enumerate() {
+        let snapshot = snapshot(client, name).await?;
+        if args.output.json {
+            output::print_json(&table::to_json(&snapshot))?;
+            continue;
+        }
+        let compacted = compacted_topics(client, &snapshot).await;
+        let gap = if index == 0 { "" } else { "\n" };
+        output::print(&format!("{gap}{}", table::format_group(&snapshot, &compacted, Palette::stdout())))?;
+    }
+    Ok(())
+}
+
+async fn explain_group(client: &Client, args: &ExplainArgs) -> Result<(), Failure> {
+    let earlier = snapshot(client, &args.group).await?;
+    // Rates need a second snapshot, and matter only if there is lag.
+    let has_lag = earlier.progress.iter().any(|progress| progress.log.as_ref().is_ok_and(|log| log.lag > 0));
+    let now = match has_lag && !earlier.group.members.is_empty() {
+        true => {
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
+            snapshot(client, &args.group).await?
+        }
+        false => earlier.clone(),
+    };
+    let mut findings = explain::explain(&earlier, &now);
+    findings.extend(stuck::find_records(client, &now).await);
+    if args.output.json {
+        return output::print_json(&ExplanationJson::new(&now, &findings));
+    }
+    output::print(&format_findings(&now, &findings, Palette::stdout()))
+}
+
+async fn delete(client: &Client, args: &DeleteArgs) -> Result<(), Failure> {
+    if !args.yes && question::is_interactive() {
+        let mut committed = 0;
+        for name in &args.groups {
+            let group =
+                client.admin().describe_group(name).await.map_err(|error| group_failure(name, error))?;
+            committed += group.offsets.len() as u64;
+        }
+        let groups: Vec<_> = args.groups.iter().map(|group| output::one_line(group)).collect();
+        let noun = if groups.len() == 1 { "group" } else { "groups" };
+        let committed = counted(committed, "partition");
+        let prompt = format!("delete {noun} {} and the offsets of {committed}?", groups.join(", "));
+        if !question::ask_yes_no(&prompt) {
+            return Err(Failure::failed("nothing deleted: not confirmed"));
+        }
+    }
+    for name in &args.groups {
+        if let Err(error) = client.admin().delete_group(name).await {
+            return Err(delete_failure(client, name, error).await);
+        }
+        match args.output.json {
+            true => output::print_json(&DeletedJson { name, deleted: true })?,
+            false => output::print(&format!("deleted group {}\n", output::one_line(name)))?,
+        }
+    }
+    Ok(())
+}
+
+fn format_findings(snapshot: &Snapshot, findings: &[Finding], palette: Palette) -> String {
+    let mut text = format!("{}\n", table::format_headline(snapshot, palette));
+    if findings.is_empty() {
+        text.push_str(&format!("{}\n", palette.good("nothing is wrong")));
+        return text;
+    }
+    for finding in findings {
+        let mark = match finding.weight {
+            Severity::Stuck => palette.bad("✗"),
+            Severity::Slow => palette.warning("!"),
+            Severity::Note => palette.dim("·"),
+        };
+        text.push_str(&format!("{mark} {}\n    → {}\n", finding.what, finding.todo));
+    }
+    text
+}
+
+#[derive(Serialize)]
+struct SummaryJson<'a> {
+    name: &'a str,
+    state: &'static str,
+    generation: u32,
+    members: u32,
+    topics: &'a [String],
+    r#type: &'static str,
+    paused: Option<PauseJson>,
+}
+
+#[derive(Serialize)]
+pub(crate) struct PauseJson {
+    by: String,
+    at_ms: i64,
+}
+
+impl From<&GroupPause> for PauseJson {
+    fn from(pause: &GroupPause) -> PauseJson {
+        PauseJson { by: pause.by.clone(), at_ms: pause.at.0 }
+    }
+}
+
+impl<'a> SummaryJson<'a> {
+    fn new(
+        group: &'a GroupSummary,
+        share_groups: &BTreeSet<String>,
+        pause: Option<&GroupPause>,
+    ) -> SummaryJson<'a> {
+        SummaryJson {
+            name: &group.name,
+            state: state_name(group.state),
+            generation: group.generation,
+            members: group.members,
+            topics: &group.topics,
+            r#type: type_name(group, share_groups),
+            paused: pause.map(PauseJson::from),
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct ExplanationJson<'a> {
+    name: &'a str,
+    state: &'static str,
+    findings: Vec<FindingJson<'a>>,
+}
+
+#[derive(Serialize)]
+struct FindingJson<'a> {
+    weight: &'static str,
+    what: &'a str,
+    todo: &'a str,
+}
+
+impl<'a> ExplanationJson<'a> {
+    fn new(snapshot: &'a Snapshot, findings: &'a [Finding]) -> ExplanationJson<'a> {
+        let finding = |finding: &'a Finding| FindingJson {
+            weight: finding.weight.name(),
+            what: &finding.what,
+            todo: &finding.todo,
+        };
+        ExplanationJson {
+            name: &snapshot.group.summary.name,
+            state: state_name(snapshot.group.summary.state),
+            findings: findings.iter().map(finding).collect(),
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct DeletedJson<'a> {
+    name: &'a str,
+    deleted: bool,
+}
