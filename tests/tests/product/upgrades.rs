@@ -8,7 +8,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use quire::drill::cluster::{Cluster, ClusterSetup};
-use quire_client::{BrokerId, Client, NewTopic, Offset, PartitionIndex, Position, TopicAlteration};
+use quire_client::{BrokerId, Client, NewTopic, Offset, PartitionIndex, Position, Record, TopicAlteration};
 use quire_tests::chaos::lock_cluster;
 use quire_tests::load::{self, Producers, TOPIC};
 use quire_tests::process::quire_binary;
@@ -107,6 +107,25 @@ async fn check_pauses_and_deletions(client: &Client, step: usize) -> Result<()> 
         .await
 }
 
+/// Uses feature level 5: undeletes a topic under another name, and checks that the earlier steps' renamed topics have their record.
+async fn check_renames(client: &Client, step: usize) -> Result<()> {
+    let admin = client.admin();
+    let renamed = |step| format!("renamed-{step}");
+    let topic = admin.create_topic(NewTopic::new("misnamed").partitions(1)).await?;
+    let producer = client.producer().build();
+    producer.send("misnamed", Record::from_value(renamed(step))).await?;
+    producer.close().await?;
+    admin.delete_topic("misnamed").await?;
+    admin.undelete_topic(topic.id, &renamed(step)).await?;
+
+    for name in (0..=step).map(renamed) {
+        let mut consumer = client.consumer().topic(&name).from(Position::Beginning).build().await?;
+        let record = consumer.try_next().await?.context("the consumer has no end")?;
+        ensure!(record.value_str() == Some(&name), "{name} has {record:?}");
+    }
+    Ok(())
+}
+
 fn has_soft_deletion(binary: &Path) -> Result<bool> {
     Ok(Command::new(binary).args(["topic", "undelete", "--help"]).output()?.status.success())
 }
@@ -150,6 +169,9 @@ async fn brokers_are_upgraded_one_by_one_while_they_serve() -> Result<()> {
         }
         if level >= 4 {
             check_pauses_and_deletions(&client, step).await.context(name.clone())?;
+        }
+        if level >= 5 {
+            check_renames(&client, step).await.context(name.clone())?;
         }
         wait_in_sync(&client, &name).await?;
         producers.wait_for_acks(ACKS_PER_STEP).await.context(name)?;

@@ -14,6 +14,7 @@ mod compacted;
 mod key_index;
 mod level_3;
 mod level_4;
+mod level_5;
 mod levels;
 mod transactions;
 
@@ -32,8 +33,9 @@ use quire_tests::repository::repo_root;
 
 use crate::support::wait_in_sync;
 
-/// Versions that must stay readable. The release 338ecd8 wrote `v3`, 00572dba wrote `v4`, 0ddab03c wrote `v5`, and c8524c78 wrote `v6`.
-const VERSIONS: RangeInclusive<u32> = 1..=6;
+/// Versions that must stay readable. The release 338ecd8 wrote `v3`, 00572dba wrote `v4`, 0ddab03c wrote `v5`, c8524c78 wrote `v6`,
+/// and 25c8bece wrote `v7`.
+const VERSIONS: RangeInclusive<u32> = 1..=7;
 /// Topics with records, named after their sync policy.
 const TOPICS: &[&str] = &["always", "interval"];
 /// An empty topic, whose logs are only markers; since `v2`.
