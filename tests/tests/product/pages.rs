@@ -342,6 +342,23 @@ fn ci_runs_the_first_readme_commands() -> Result<()> {
 }
 
 #[test]
+fn the_readme_puts_the_demos_binary_on_the_path() -> Result<()> {
+    let readme = fs::read_to_string(repo_root().join("README.md"))?;
+    let Some(Step::Run { script, .. }) = parse_steps(&readme).into_iter().nth(1) else {
+        bail!("no second sh block")
+    };
+    let sandbox = PageSandbox::new("README.md")?;
+    fs::create_dir_all(sandbox.path("checkout/target/debug"))?;
+    symlink(quire_binary()?, sandbox.path("checkout/target/debug/quire"))?;
+
+    // The reader has installed no `quire`, and may leave the clone.
+    let script = format!("PATH=$HOME\n{script}\ncd\nquire --version");
+    let output = sandbox.command(&["bash", "-euc", &script]).output()?;
+    assert!(output.status.success() && output.stdout.starts_with(b"quire "), "{output:?}");
+    Ok(())
+}
+
+#[test]
 fn code_blocks_parse_into_steps() {
     let page = "a\n```sh\none\ntwo\n```\n```text\nout\n```\n\n```sh\nquire dev\n```\n```text\nx\n```\n<!-- test: stop -->\n";
     let run = Step::Run { line: 3, script: "one\ntwo".into(), prints: Some("out\n".into()) };
