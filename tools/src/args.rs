@@ -3,14 +3,14 @@
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use quire_admin::{
+    acl, apply, archive, cluster, group, kafka, mirror, profile, quota, topic, transaction, user,
+};
 use quire_bench as bench;
 use quire_command::choice::{ClusterChoice, GLOBAL_HEADING, TransportChoice};
 use quire_drill as drill;
 
-use crate::{
-    acl, broker, cluster, completions, consume, demo, dev, group, help, log, ping, produce, profile, replay,
-    topic,
-};
+use crate::{broker, completions, consume, demo, dev, help, log, ping, produce, replay};
 
 /// Quire: an event log whose acknowledgements are on disk.
 #[derive(Debug, Parser)]
@@ -61,7 +61,7 @@ pub enum Command {
     Group(group::GroupCommand),
     /// list, describe, abort
     #[command(subcommand)]
-    Transaction(crate::transaction::TransactionCommand),
+    Transaction(transaction::TransactionCommand),
     /// run a broker; found or join a cluster
     Broker(broker::BrokerArgs),
     /// kill leaders under load, then account for every record
@@ -78,26 +78,26 @@ pub enum Command {
     Health(crate::health::HealthArgs),
     /// who may log in
     #[command(subcommand)]
-    User(crate::user::UserCommand),
+    User(user::UserCommand),
     /// who may do what
     #[command(subcommand)]
     Acl(acl::AclCommand),
     /// set, list, show, usage, delete: limit users and client ids
     #[command(subcommand)]
-    Quota(crate::quota::QuotaCommand),
+    Quota(quota::QuotaCommand),
     /// set up topics, users, permissions, quotas and groups from a file
-    Apply(crate::apply::ApplyArgs),
+    Apply(apply::ApplyArgs),
     /// who did what: changes, logins and refusals
     Audit(crate::audit::AuditArgs),
     /// client-config, check: connect Kafka's clients
     #[command(subcommand)]
-    Kafka(crate::kafka::KafkaCommand),
+    Kafka(kafka::KafkaCommand),
     /// move in from Kafka with the same offsets, or keep a standby
     #[command(subcommand)]
-    Mirror(crate::mirror::MirrorCommand),
+    Mirror(mirror::MirrorCommand),
     /// keep history in object storage, and restore from it
     #[command(subcommand)]
-    Archive(crate::archive::ArchiveCommand),
+    Archive(archive::ArchiveCommand),
     /// run a step of the Helm chart
     #[command(subcommand, hide = true)]
     Kubernetes(crate::kubernetes::KubernetesCommand),

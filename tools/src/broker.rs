@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use quire_admin::cluster;
 use quire_broker::config::{FirstStart, HostPort, listen_address};
 use quire_broker::{Broker, ClientAddresses, Config, InvalidToken, JoinToken, StartProgress};
 use quire_client::Profile;
@@ -17,7 +18,6 @@ use quire_command::signals::{self, StopSignals};
 use quire_protocol::limits;
 use sd_notify::NotifyState;
 
-use crate::cluster;
 use crate::embedded::{self, CLIENT_PROFILE};
 use crate::secret_file;
 

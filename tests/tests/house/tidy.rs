@@ -142,6 +142,23 @@ fn unsafe_code_is_only_in_allowed_files() {
     assert_none("these crates do not forbid unsafe code", open.map(|file| file.path).collect());
 }
 
+/// This finds the calls that name their type. Others show only in the size of the binary, which `.ci/dist` prints.
+#[test]
+fn b_trees_are_built_without_a_sort() {
+    let mut files = shipped_sources();
+    // That crate does not depend on the protocol's, which has the methods.
+    files.retain(|file| !file.path.starts_with("tools/schema/"));
+    let sorts = |line: &str| {
+        let is_collected = line.contains(": BTree") && line.contains("let ") && line.ends_with(".collect();");
+        is_collected
+            || ["collect::<BTree", "BTreeMap::from", "BTreeSet::from"].iter().any(|call| line.contains(call))
+    };
+    assert_none(
+        "use collect_map or collect_set of quire_protocol::CollectBTree",
+        violating_lines(&files, sorts),
+    );
+}
+
 #[test]
 fn file_access_goes_through_the_disk_trait() {
     let is_file_access = |line: &str| {
