@@ -2,12 +2,14 @@
 //!
 //! `collect`, `from_iter` and `from` sort the items first. The compiler generates that sort again for each call that builds a map, and
 //! for each type of set. These methods insert the items one by one, with code that the map or the set needs anyway.
+//!
+//! Insertion of sorted items takes O(n log n) instead of O(n), and leaves the nodes about half full.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Replaces `collect` where the result is a `BTreeMap` or a `BTreeSet`.
 pub trait CollectBTree: IntoIterator + Sized {
-    /// Collects the entries. If a key repeats, its last value stays.
+    /// Collects the entries. If a key repeats, the map keeps the first key and the last value.
     fn collect_map<K: Ord, V>(self) -> BTreeMap<K, V>
     where
         Self: IntoIterator<Item = (K, V)>,
@@ -17,7 +19,7 @@ pub trait CollectBTree: IntoIterator + Sized {
         map
     }
 
-    /// Collects the distinct items.
+    /// Collects the items. Of equal items, the set keeps the first.
     fn collect_set(self) -> BTreeSet<Self::Item>
     where
         Self::Item: Ord,

@@ -224,7 +224,8 @@ impl PartitionHandle {
 
     /// Checks that a produce stream may be opened to this partition, which this broker leads. Returns the first response.
     ///
-    /// # Errors If the client has another leader epoch, or requests `acks=all` while the ISR is too small.
+    /// # Errors
+    /// If the client has another leader epoch, or requests `acks=all` while the ISR is too small.
     pub fn admit_producer(&self, header: &ProduceHeader) -> Result<Opened, RequestError> {
         let role = self.role();
         let current = role.leader_epoch;

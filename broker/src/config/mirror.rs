@@ -5,8 +5,7 @@ use std::path::{Path, PathBuf};
 
 use quire_engine::controller::logins::ScramMechanism;
 use quire_kafka::SaslMechanism;
-use quire_protocol::CollectBTree;
-use quire_protocol::limits;
+use quire_protocol::{CollectBTree, limits};
 use serde::{Deserialize, Serialize};
 
 use super::HostPort;

@@ -8,14 +8,13 @@ use quire_base::tasks::join_all;
 use quire_engine::controller::image::{Partition, Topic};
 use quire_engine::mirror::CopyProgress;
 use quire_engine::mirror::promotion::LocalCopy;
-use quire_protocol::CollectBTree;
 use quire_protocol::rpc::peer::{
     MirrorLeadership, MirrorPointStatus, MirrorProgress, MirrorSourceStatus, MirrorStatusRequest,
     MirrorStatusResponse, request, response,
 };
 use quire_protocol::sync::lock;
 use quire_protocol::{
-    BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition, limits,
+    BrokerId, CollectBTree, ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition, limits,
 };
 use quire_shard::clock::Clock;
 use quire_shard::metadata_log::Metadata;

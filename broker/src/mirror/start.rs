@@ -2,8 +2,7 @@
 
 use quire_engine::controller::CreateTopic;
 use quire_engine::controller::mirrors::{MirrorState, StartMirror};
-use quire_protocol::CollectBTree;
-use quire_protocol::is_internal_topic;
+use quire_protocol::{CollectBTree, is_internal_topic};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Metadata;
 

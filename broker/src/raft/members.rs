@@ -10,8 +10,7 @@ use openraft::{ChangeMembers, RaftMetrics};
 use quire_engine::Time;
 use quire_engine::controller::Image;
 use quire_engine::controller::voters::{self, Role, Voters};
-use quire_protocol::CollectBTree;
-use quire_protocol::limits;
+use quire_protocol::{CollectBTree, limits};
 
 use super::Node;
 use super::types::{Member, Types};

@@ -8,8 +8,7 @@ use quire_protocol::rpc::peer::{RepairRequest, RepairResponse, RepairSource, req
 use quire_protocol::{
     BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition, limits,
 };
-use quire_shard::FetchedFrames;
-use quire_shard::{Event, Partitions, RepairFrames, Router};
+use quire_shard::{Event, FetchedFrames, Partitions, RepairFrames, Router};
 use quire_storage::{CompactionBounds, SourceState};
 
 use crate::peers::{Peers, failure};
@@ -61,9 +60,8 @@ async fn fetch_pieces(
         bytes.extend_from_slice(&piece);
         if bytes.len() >= length as usize {
             // The checksums also reject pieces of different frames, which a compaction between two requests can cause.
-            let frames = FetchedFrames::split(FrameSeed::new(partition), bytes.freeze())
-                .map_err(|error| error.to_string())?
-                .0;
+            let FetchedFrames(frames) = FetchedFrames::split(FrameSeed::new(partition), bytes.freeze())
+                .map_err(|error| error.to_string())?;
             return Ok(RepairFrames {
                 frames,
                 has_damage,

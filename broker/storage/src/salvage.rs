@@ -15,11 +15,10 @@ use std::ops::Range;
 use std::path::Path;
 
 use bytes::Bytes;
-use quire_protocol::CollectBTree;
 use quire_protocol::contents::{LogContents, Run};
 use quire_protocol::frame::{self, FrameError, FrameHeader, FrameSeed};
 use quire_protocol::ids::{Offset, TopicPartition};
-use quire_protocol::limits;
+use quire_protocol::{CollectBTree, limits};
 use rustix::io::Errno;
 
 use crate::aside::{self, FrameFile, SetAsideFiles, UNKNOWN_END_OFFSET};

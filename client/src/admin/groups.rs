@@ -7,12 +7,11 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use quire_protocol::CollectBTree;
 use quire_protocol::acl::{Operation, ResourceType};
 use quire_protocol::rpc::control::{self, position, request, response};
 use quire_protocol::{
-    BrokerId, ErrorCode, OFFSETS_TOPIC, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition,
-    group_name,
+    BrokerId, CollectBTree, ErrorCode, OFFSETS_TOPIC, Offset, PartitionIndex, Timestamp, TopicId,
+    TopicPartition, group_name,
 };
 use tokio::time::timeout;
 

@@ -142,11 +142,11 @@ fn unsafe_code_is_only_in_allowed_files() {
     assert_none("these crates do not forbid unsafe code", open.map(|file| file.path).collect());
 }
 
-/// This finds the calls that name their type. Others show only in the size of the binary, which `.ci/dist` prints.
+/// This finds only the calls that name the B-tree on the same line. `.ci/dist` prints the size of the binary, which shows the rest.
 #[test]
 fn b_trees_are_built_without_a_sort() {
     let mut files = shipped_sources();
-    // That crate does not depend on the protocol's, which has the methods.
+    // quire-schema does not depend on quire-protocol, which has the methods.
     files.retain(|file| !file.path.starts_with("tools/schema/"));
     let sorts = |line: &str| {
         let is_collected = line.contains(": BTree") && line.contains("let ") && line.ends_with(".collect();");

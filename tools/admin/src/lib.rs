@@ -1,7 +1,7 @@
 //! The subcommands of `quire` that administer a cluster. Each has its own module.
 //!
 //! They are a crate of their own, because the release profile optimizes them for size. The crate `quire` cannot be optimized for size:
-//! its level also applies to the link-time optimization of the whole program.
+//! its optimization level also applies to the link-time optimization of the whole program.
 #![forbid(unsafe_code)]
 
 pub mod acl;

@@ -7,12 +7,10 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use quire_client::{Acks, Cipher, Compression};
 use quire_command::failure::Failure;
-use quire_command::flags::parse_bytes;
-use quire_command::flags::{parse_key_value, path_parser};
+use quire_command::flags::{parse_bytes, parse_key_value, path_parser};
 use quire_command::output;
 use quire_command::time::parse_duration;
-use quire_protocol::CollectBTree;
-use quire_protocol::{limits, quantity};
+use quire_protocol::{CollectBTree, limits, quantity};
 
 use super::load::produce::PhaseLimit;
 use super::payload::{ContentSettings, STAMP_LEN};

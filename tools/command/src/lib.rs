@@ -38,5 +38,6 @@ pub mod transaction;
 
 use futures_util::future::LocalBoxFuture;
 
-/// The work of a subcommand. It is boxed, because the compiler generates an `async fn` in the crate that awaits it.
+/// The work of a subcommand that is optimized for size. Without the box, the crate that awaits the future would compile its code, with
+/// that crate's optimization level.
 pub type CommandFuture<'a> = LocalBoxFuture<'a, Result<failure::Exit, failure::Failure>>;

@@ -52,8 +52,7 @@ use quire_command::output::{self, Palette, thousands};
 use quire_command::scratch;
 use quire_command::signals::StopSignals;
 use quire_command::time;
-use quire_protocol::CollectBTree;
-use quire_protocol::limits;
+use quire_protocol::{CollectBTree, limits};
 use tempfile::TempDir;
 use tokio::time::sleep;
 

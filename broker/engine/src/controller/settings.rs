@@ -8,10 +8,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quire_protocol::CollectBTree;
 use quire_protocol::topic_config::kafka::{self, REQUESTED};
 use quire_protocol::topic_config::{self, KEY_INDEX, TopicConfig, TopicConfigError, archive, inert};
-use quire_protocol::{is_internal_topic, limits};
+use quire_protocol::{CollectBTree, is_internal_topic, limits};
 
 use super::Refusal;
 use super::features::{self, Feature};

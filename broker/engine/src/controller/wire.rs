@@ -3,12 +3,11 @@
 //! A rejection is reduced to its error code and message.
 
 use prost::Message;
-use quire_protocol::CollectBTree;
 use quire_protocol::rpc::controller::{self as sent, request::Body, response::Body as SentResponse};
 use quire_protocol::rpc::metadata::{BrokerLevel, KafkaAdvertised};
 use quire_protocol::topic_config::inert;
 use quire_protocol::{
-    BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicPartition, limits,
+    BrokerId, CollectBTree, ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicPartition, limits,
 };
 use std::sync::Arc;
 

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quire_protocol::CollectBTree;
-use quire_protocol::limits;
+use quire_protocol::{CollectBTree, limits};
 
 /// Each failover reads the whole log. If only the dirty ratio triggered compaction, an old log would keep
 /// more and more obsolete records.

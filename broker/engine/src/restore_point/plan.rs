@@ -10,10 +10,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quire_protocol::CollectBTree;
 use quire_protocol::cut::{Cut, CutNotes};
 use quire_protocol::{
-    BrokerId, LeaderEpoch, OFFSETS_TOPIC, TRANSACTIONS_TOPIC, Timestamp, TopicId, TopicPartition,
+    BrokerId, CollectBTree, LeaderEpoch, OFFSETS_TOPIC, TRANSACTIONS_TOPIC, Timestamp, TopicId,
+    TopicPartition,
 };
 
 use crate::controller::image::Topic;

@@ -6,10 +6,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_protocol::CollectBTree;
 use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::batch::Marker;
-use quire_protocol::limits;
+use quire_protocol::{CollectBTree, limits};
 
 use super::request::{MarkerOutcome, MarkerStatus, Participant, Request, Response};
 use crate::Time;

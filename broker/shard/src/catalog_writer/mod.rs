@@ -30,6 +30,9 @@ pub use transaction_facts::TransactionFacts;
 pub const OUTDATED: &str = "this cluster runs on older copies of its data directories, or a copy has taken its archive over; \
     stop it, and run 'quire archive restore' in a new cluster, or 'quire cluster recover' to go on with this one";
 
+/// Operators select the archive's log messages by the broker's module.
+const LOG_TARGET: &str = "quire_broker::archive::catalog";
+
 /// A catalog whose heads were outdated for longer than this holds back the removal of all objects while it is kept.
 const CATALOG_LAG_MAX: Duration = Duration::from_secs(30 * 60);
 
@@ -133,7 +136,7 @@ impl CatalogWriter {
             Ok(newest) => (newest.as_ref().map_or(0, |it| it.index), newest),
             Err(ArchiveError::Bucket(error)) => return Err(error.into()),
             Err(ArchiveError::Damaged { name, why, .. }) => {
-                tracing::warn!(%name, why, "the archive's catalog is damaged; the next cut replaces it");
+                tracing::warn!(target: LOG_TARGET, %name, why, "the archive's catalog is damaged; the next cut replaces it");
                 let index = names::catalog_index(&name).unwrap_or_default();
                 (index, catalog::load_intact(bucket, cluster, index).await?)
             }
@@ -350,7 +353,7 @@ impl CatalogWriter {
         let Some(next) = &self.unconfirmed else { return Ok(()) };
         catalog::store(host.bucket()?, next).await?;
         if let Err(error) = catalog::remove_others(host.bucket()?, next).await {
-            tracing::debug!(%error, "old catalogs stay until the next one is stored");
+            tracing::debug!(target: LOG_TARGET, %error, "old catalogs stay until the next one is stored");
         }
         self.stored = self.unconfirmed.take();
         Ok(())

@@ -13,9 +13,8 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 use quire_engine::controller::acls::AclFilter;
-use quire_protocol::CollectBTree;
 use quire_protocol::acl::{AclBinding, Operation, PatternType, PermissionType, ResourceType};
-use quire_protocol::limits;
+use quire_protocol::{CollectBTree, limits};
 
 use super::client::Client;
 use super::errors::{self, Failure, SharedFailure};

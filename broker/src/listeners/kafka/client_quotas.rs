@@ -11,9 +11,8 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 use quire_engine::controller::quotas::{Quotas, check_change};
-use quire_protocol::CollectBTree;
-use quire_protocol::limits;
 use quire_protocol::quota::{QuotaChange, QuotaEntity, QuotaName, QuotaValue, QuotaValues};
+use quire_protocol::{CollectBTree, limits};
 
 use super::client::Client;
 use super::errors::{self, Failure, SharedFailure};

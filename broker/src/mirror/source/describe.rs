@@ -11,8 +11,7 @@ use kafka_protocol::messages::{
 use quire_engine::controller::logins::ScramMechanism;
 use quire_kafka::Call;
 use quire_kafka::SaslMechanism;
-use quire_protocol::CollectBTree;
-use quire_protocol::limits;
+use quire_protocol::{CollectBTree, limits};
 
 use super::{NO_VALID_RESULT, ResponseError, Source, SourceError, check_code, wire_name};
 

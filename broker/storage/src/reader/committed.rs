@@ -4,12 +4,11 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use quire_protocol::CollectBTree;
 use quire_protocol::batch::{self, BatchHeader, Marker, ProducerIdentity};
 use quire_protocol::cut::PartitionCut;
-use quire_protocol::frame;
 use quire_protocol::ids::{Offset, ProducerId};
 use quire_protocol::transaction::{AbortedTransaction, OpenTransaction};
+use quire_protocol::{CollectBTree, frame};
 
 use super::{LogReader, Residency, Result, Slice};
 use crate::error::ReadError;

@@ -15,9 +15,9 @@ use quire_engine::group::{
     CoordinatorError, Generation, GroupSettings, Heartbeat, Partitions, Request, Response, Topics,
 };
 use quire_engine::machine::ReplicatedMachine;
-use quire_protocol::CollectBTree;
 use quire_protocol::{
-    BrokerId, ErrorCode, LeaderEpoch, OFFSETS_TOPIC, Offset, Timestamp, TopicPartition, is_internal_topic,
+    BrokerId, CollectBTree, ErrorCode, LeaderEpoch, OFFSETS_TOPIC, Offset, Timestamp, TopicPartition,
+    is_internal_topic,
 };
 
 use super::super::classic_member::{ClassicState, Stage};

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use quire_engine::controller::{AlterTopic, CreateTopic, Reassign, Request};
 use quire_engine::coordination::offsets_topic_config;
-use quire_protocol::CollectBTree;
 use quire_protocol::{
-    BrokerId, LeaderEpoch, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPartition, is_internal_topic,
+    BrokerId, CollectBTree, LeaderEpoch, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPartition,
+    is_internal_topic,
 };
 
 use super::super::invariants::Violation;

@@ -9,10 +9,9 @@ use quire_client::acl::ResourceType;
 use quire_client::quota::{QuotaChange, QuotaEntity, QuotaName};
 use quire_client::{AclOperation, Permissions};
 use quire_command::flags::JsonArg;
-use quire_protocol::CollectBTree;
 use quire_protocol::quantity::Unit;
 use quire_protocol::topic_config::{TopicConfig, TopicConfigError, in_plain_numbers, inert};
-use quire_protocol::{group_name, is_internal_topic, limits};
+use quire_protocol::{CollectBTree, group_name, is_internal_topic, limits};
 
 use super::document::{self, Node, Problem, Value};
 use super::fields::{Fields, plain_number};

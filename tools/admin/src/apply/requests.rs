@@ -10,8 +10,7 @@ use quire_command::cluster::users::describe_binding;
 use quire_command::failure::{Exit, Failure};
 use quire_command::output;
 use quire_command::topic::replicas::ReplicaPlan;
-use quire_protocol::CollectBTree;
-use quire_protocol::limits;
+use quire_protocol::{CollectBTree, limits};
 
 use super::change::{Change, Request, Step};
 use super::declaration::{Declaration, DeclaredGroup};

@@ -6,8 +6,7 @@ use clap::Args;
 use quire_client::{BrokerId, BrokerLoad, Client, PartitionMove, RebalancePlan};
 use quire_command::cluster::rebalance::{self, Execution};
 use quire_command::failure::Failure;
-use quire_command::flags::JsonArg;
-use quire_command::flags::parse_bytes;
+use quire_command::flags::{JsonArg, parse_bytes};
 use quire_command::output::{self, Align, Palette, Table, thousands};
 use serde::Serialize;
 

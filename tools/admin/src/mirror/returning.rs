@@ -15,8 +15,7 @@ use quire_command::output::{self, Palette, counted, one_line};
 use quire_command::record_format::{self, RecordView};
 use quire_command::retry::FOLLOW_RETRY_TIMEOUT;
 use quire_command::time;
-use quire_protocol::CollectBTree;
-use quire_protocol::is_internal_topic;
+use quire_protocol::{CollectBTree, is_internal_topic};
 use serde_json::json;
 
 use super::{SelectionArgs, format_lines, format_warnings};

@@ -12,8 +12,7 @@ use quire_command::flags::JsonArg;
 use quire_command::mirror::{CopySummary, find_read_only};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_command::topic::partitions::{is_count_known, offset_count_cell, total_offsets};
-use quire_protocol::CollectBTree;
-use quire_protocol::is_internal_topic;
+use quire_protocol::{CollectBTree, is_internal_topic};
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
 

@@ -9,8 +9,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use clap::Args;
 use quire_command::failure::Failure;
 use quire_command::flags::path_parser;
-use quire_protocol::CollectBTree;
-use quire_protocol::limits;
+use quire_protocol::{CollectBTree, limits};
 use rustix::process::{Signal, kill_current_process_group};
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr};
 

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quire_client::{Admin, GroupReport, Offset, TopicDescription};
-use quire_protocol::CollectBTree;
-use quire_protocol::{is_internal_topic, topic_config};
+use quire_protocol::{CollectBTree, is_internal_topic, topic_config};
 
 use super::partitions::{is_count_known, record_count};
 use super::settings::{self, CLEANUP_POLICY_KEY, may_delete_records, setting_of};

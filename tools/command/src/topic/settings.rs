@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use quire_client::TopicDescription;
-use quire_protocol::CollectBTree;
-use quire_protocol::dead_letter;
 use quire_protocol::quantity::Unit;
 use quire_protocol::topic_config::kafka::REQUESTED;
 use quire_protocol::topic_config::{
     DELETION_PROTECTION, KEY_INDEX, KEYS, TopicConfig, TopicConfigError, archive, in_plain_numbers, inert,
 };
+use quire_protocol::{CollectBTree, dead_letter};
 
 use crate::failure::Failure;
 use crate::{output, time};

@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quire_client::{Admin, DeletedTopic, GroupReport, GroupState, TopicDescription, UndeletedTopic};
-use quire_protocol::CollectBTree;
-use quire_protocol::limits;
+use quire_protocol::{CollectBTree, limits};
 use tokio::time::{Instant, sleep};
 
 use super::readers::is_unmovable;

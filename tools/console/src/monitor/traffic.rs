@@ -12,8 +12,7 @@ use quire_command::group::mirrored;
 use quire_command::mirror::find_read_only;
 use quire_command::time;
 use quire_command::topic::settings::is_compacted;
-use quire_protocol::CollectBTree;
-use quire_protocol::is_internal_topic;
+use quire_protocol::{CollectBTree, is_internal_topic};
 
 use super::groups::{GroupHistory, GroupRow, topics_of};
 use super::history::{Timeline, Track};

@@ -2,9 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quire_protocol::CollectBTree;
 use quire_protocol::acl::{AclBinding, Operation, PatternType, PermissionType, ResourceType};
-use quire_protocol::limits;
+use quire_protocol::{CollectBTree, limits};
 
 use super::{Acls, lowest_binding};
 

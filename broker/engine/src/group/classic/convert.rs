@@ -15,8 +15,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quire_protocol::CollectBTree;
-use quire_protocol::limits;
+use quire_protocol::{CollectBTree, limits};
 
 use super::GroupTransition;
 use super::join::select_protocol;

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_protocol::CollectBTree;
-use quire_protocol::{group_name, limits};
+use quire_protocol::{CollectBTree, group_name, limits};
 
 use super::request::{ClassicResponse, JoinGroup, JoinResponse, JoinedMember};
 use super::subscription::{self, CONSUMER_PROTOCOL_TYPE, FAUST_ASSIGNOR, STREAMS_ASSIGNOR};

@@ -34,8 +34,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quire_protocol::CollectBTree;
-use quire_protocol::limits;
+use quire_protocol::{CollectBTree, limits};
 
 use super::member_ref::MemberRef;
 use super::records::{ClassicMember, ClassicProtocol, Generation, GroupRecord, Phase, Protocol, Record};

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quire_protocol::CollectBTree;
-use quire_protocol::limits;
+use quire_protocol::{CollectBTree, limits};
 
 use super::request::{ClassicHeartbeat, ClassicResponse, LeaveGroup, LeavingMember, SyncGroup, SyncResponse};
 use super::{GroupTransition, copy_bytes, subscription};

@@ -33,9 +33,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quire_protocol::CollectBTree;
 use quire_protocol::{
-    LeaderEpoch, Offset, PartitionIndex, ProducerId, Timestamp, TopicId, TopicPartition, limits,
+    CollectBTree, LeaderEpoch, Offset, PartitionIndex, ProducerId, Timestamp, TopicId, TopicPartition, limits,
 };
 
 use super::assignment::Assignor;

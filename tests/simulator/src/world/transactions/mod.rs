@@ -17,10 +17,10 @@ use quire_engine::controller::{CreateTopic, Feature, Request};
 use quire_engine::coordination::offsets_topic_config;
 use quire_engine::transaction::TransactionSettings;
 use quire_engine::transaction::request::Participant;
-use quire_protocol::CollectBTree;
 use quire_protocol::transaction::TransactionNumber;
 use quire_protocol::{
-    BrokerId, LeaderEpoch, OFFSETS_TOPIC, ProducerEpoch, ProducerId, TRANSACTIONS_TOPIC, TopicPartition,
+    BrokerId, CollectBTree, LeaderEpoch, OFFSETS_TOPIC, ProducerEpoch, ProducerId, TRANSACTIONS_TOPIC,
+    TopicPartition,
 };
 
 use super::super::invariants::Violation;

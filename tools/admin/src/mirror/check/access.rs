@@ -7,8 +7,7 @@ use quire_broker::checks::Acl;
 use quire_broker::mirror_source::{ResponseError, Source, SourceError, SourceMetadata};
 use quire_client::acl::{AclBinding, Operation, ResourceType};
 use quire_command::cluster::users::{describe_binding, principal_of};
-use quire_protocol::CollectBTree;
-use quire_protocol::group_name;
+use quire_protocol::{CollectBTree, group_name};
 
 use super::findings::{Findings, Level, Subject};
 use crate::mirror::acls::NO_AUTHORIZER;

@@ -204,7 +204,7 @@ pub(super) fn member_label(member: &GroupMember) -> String {
 
 /// Formats `partition 3` or `partitions 1, 2, 3, 4 and 12 more`, with topic names if there are several.
 pub(super) fn format_partitions(partitions: &[(&str, u32)]) -> String {
-    let topics: std::collections::BTreeSet<_> = partitions.iter().map(|(topic, _)| *topic).collect_set();
+    let topics = partitions.iter().map(|(topic, _)| *topic).collect_set();
     let one = |(topic, partition): &(&str, u32)| match topics.len() {
         1 => partition.to_string(),
         _ => format!("{topic}/{partition}"),
@@ -394,8 +394,7 @@ fn check_unassigned(now: &Snapshot, findings: &mut Vec<Finding>) {
     if partitions.is_empty() {
         return;
     }
-    let topics: std::collections::BTreeSet<_> =
-        partitions.iter().map(|partition| partition.topic.as_str()).collect_set();
+    let topics = partitions.iter().map(|partition| partition.topic.as_str()).collect_set();
     add_finding(
         findings,
         Severity::Stuck,
