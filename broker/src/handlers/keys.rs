@@ -1,6 +1,7 @@
 //! Reads the committed records of one key, through the partition's key index.
 
 use std::num::NonZeroU32;
+use std::time::Duration;
 
 use quire_base::tasks::spawn_blocking;
 use quire_protocol::batch::{Header, RecordView};
@@ -9,6 +10,7 @@ use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition, limits};
 use quire_shard::PartitionHandle;
 use quire_shard::error::RequestError;
 use quire_storage::{KeyLookupError, KeyRecords};
+use tokio::time::timeout;
 
 use super::access::{self, Operation};
 use super::authorized::ReadablePartition;
@@ -18,6 +20,10 @@ use super::reading::readable_end;
 
 /// An upper bound of the bytes that a response adds to a record, and to a header.
 const FRAMING_BYTES: usize = 48;
+
+/// How long a read waits for a transaction before it fails with a retriable error. Clients log a warning after 2 s, which then names
+/// the cause.
+const TRANSACTION_WAIT_MAX: Duration = Duration::from_millis(1500);
 
 /// A request for records of one key.
 pub(crate) struct KeyQuery {
@@ -90,25 +96,65 @@ impl ReadablePartition<'_> {
         check_index_enabled(self.caller, &self.handle)?;
         check_partition_count(self.caller, self.id(), query.partition_count)?;
         leadership::wait_for_planned_changes(self.caller, &self.handle).await?;
-        let permit = self.caller.key_reads.reserve(1).await;
-        self.check_current_leader(query.leader_epoch)?;
-        let handle = self.handle.clone();
-        let look_up = move || {
-            // The lookup holds the permit, because it continues if the client disconnects.
-            let _permit = permit;
+        self.wait_until_stable(&query).await?;
+
+        let KeyQuery { key, from, leader_epoch, .. } = query;
+        let look_up = move |handle: &PartitionHandle| {
             let reader = handle.reader();
-            let look_up_below = |end: Offset| match query.from {
-                Some(from) => {
-                    reader.records_of_key(&query.key, from.min(end)..end, limits::KEY_PAGE_BYTES_MAX)
-                }
+            let look_up_below = |end: Offset| match from {
+                Some(from) => reader.records_of_key(&key, from.min(end)..end, limits::KEY_PAGE_BYTES_MAX),
                 None => reader
-                    .last_record_of_key(&query.key, end)
+                    .last_record_of_key(&key, end)
                     .map(|last| KeyRecords { records: last.into_iter().collect(), next: None }),
             };
-            look_up_to_current_end(|| readable_end(&handle, IsolationLevel::ReadCommitted), look_up_below)
+            look_up_to_current_end(|| readable_end(handle, IsolationLevel::ReadCommitted), look_up_below)
         };
-        match spawn_blocking(look_up).await {
-            Ok(Ok(found)) => Ok(cut_page(found, limits::KEY_PAGE_BYTES_MAX)),
+        let found = self.run_lookup(leader_epoch, look_up).await?;
+        Ok(cut_page(found, limits::KEY_PAGE_BYTES_MAX))
+    }
+
+    /// Waits until the key's acknowledged records are below the last stable offset. A read that ended before one of them would return
+    /// an outdated state. Later records are not awaited, so that a series of transactions cannot starve the read.
+    async fn wait_until_stable(&self, query: &KeyQuery) -> Result<(), RequestError> {
+        let stable_end = || readable_end(&self.handle, IsolationLevel::ReadCommitted);
+        let mut changes = self.handle.changes();
+        let acknowledged_end = readable_end(&self.handle, IsolationLevel::ReadUncommitted);
+        if stable_end() >= acknowledged_end {
+            return Ok(());
+        }
+
+        let key = query.key.clone();
+        let find_last = move |handle: &PartitionHandle| match handle
+            .reader()
+            .last_record_of_key(&key, acknowledged_end)
+        {
+            Err(KeyLookupError::Unstable { offset }) => Ok(Some(offset)),
+            found => found.map(|last| last.map(|record| record.offset)),
+        };
+        let Some(offset) = self.run_lookup(query.leader_epoch, find_last).await? else { return Ok(()) };
+
+        let waiting = async { while stable_end() <= offset && changes.changed().await.is_ok() {} };
+        let _ = timeout(TRANSACTION_WAIT_MAX, waiting).await;
+        if stable_end() > offset { Ok(()) } else { Err(KeyLookupError::Unstable { offset }.into()) }
+    }
+
+    /// Runs a lookup on a blocking thread, within the caller's limit of concurrent lookups.
+    async fn run_lookup<T: Send + 'static>(
+        &self,
+        client_epoch: LeaderEpoch,
+        look_up: impl FnOnce(&PartitionHandle) -> Result<T, KeyLookupError> + Send + 'static,
+    ) -> Result<T, RequestError> {
+        let permit = self.caller.key_reads.reserve(1).await;
+        self.check_current_leader(client_epoch)?;
+
+        let handle = self.handle.clone();
+        let running = spawn_blocking(move || {
+            // The lookup holds the permit, because it continues if the client disconnects.
+            let _permit = permit;
+            look_up(&handle)
+        });
+        match running.await {
+            Ok(Ok(found)) => Ok(found),
             Ok(Err(KeyLookupError::Read(error))) => Err(self.handle.read_failed(error).await),
             Ok(Err(KeyLookupError::Disabled)) => Err(index_starting_error()),
             Ok(Err(error)) => Err(error.into()),
