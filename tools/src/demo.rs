@@ -1,6 +1,8 @@
 //! `quire demo`: produces, consumes and replays sample data on a temporary broker, and checks the totals.
 
+use std::env;
 use std::ops::Range;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -105,10 +107,26 @@ async fn run_steps(choice: &ClusterChoice, args: &DemoArgs, broker: &Broker) -> 
         .hint("this is a defect in quire; please report it with the lines above"));
     }
     if !args.output.json {
+        if let Some(folder) = folder_missing_from_path() {
+            output::note("\nThis binary is not on your PATH. To use it, run this once in each terminal:");
+            output::note(&format!(
+                "       export PATH=\"$PATH\":{}",
+                output::shell_quote(&folder.to_string_lossy())
+            ));
+        }
         output::note("\nNext:  quire dev                                    a broker that stays");
         output::note("       quire topic create flights --partitions 8    in a second terminal");
     }
     Ok(Exit::Done)
+}
+
+/// Returns the folder of this binary if the shell finds no `quire`, as after `cargo run`.
+fn folder_missing_from_path() -> Option<PathBuf> {
+    let path = env::var_os("PATH").unwrap_or_default();
+    if env::split_paths(&path).any(|folder| folder.join("quire").is_file()) {
+        return None;
+    }
+    Some(env::current_exe().ok()?.parent()?.to_owned())
 }
 
 fn print_step(name: &str, text: &str) {

@@ -163,7 +163,7 @@ impl Partition {
                 log_epoch = %partition.core.log.leader_epoch(),
                 metadata_epoch = %partition.assignment.leader_epoch,
                 "the partition accepts no records until the metadata has caught up with its log; \
-                 a short wait is normal after a crash, and a lasting one means that the metadata directory is outdated"
+                 a short wait is normal after a restart, and a lasting one means that the metadata directory is outdated"
             );
         }
         partition.core.shared.publish_state(state);

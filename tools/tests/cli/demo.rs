@@ -11,7 +11,7 @@ fn the_demo_succeeds_with_the_samples_totals_and_leaves_nothing_behind() {
     let home = Home::new();
     let temporary = home.path().join("tmp");
     fs::create_dir(&temporary).expect("a new folder");
-    let ran = home.quire(&["demo"]).env("TMPDIR", path(&temporary)).assert().success();
+    let ran = home.quire(&["demo"]).env("TMPDIR", path(&temporary)).env("PATH", "").assert().success();
     let (out, err) = (text(&ran.get_output().stdout), text(&ran.get_output().stderr));
     assert!(out.contains("\n UA            1,918     7.3 min\n"), "{out}");
     assert!(out.contains("11,045     6.6      72,532 minutes in total   ✓ as expected\n"), "{out}");
@@ -20,6 +20,7 @@ fn the_demo_succeeds_with_the_samples_totals_and_leaves_nothing_behind() {
         "{out}"
     );
     assert!(err.contains("11,045 / 11,045") && err.contains("all on disk"), "{err}");
+    assert!(err.contains("export PATH=\"$PATH\":/"), "{err}");
     assert!(err.contains("\nNext:  quire dev"), "{err}");
     assert_eq!(fs::read_dir(&temporary).expect("it is there").count(), 0);
     assert!(!home.path().join("config").exists(), "a throwaway broker writes no profile");
