@@ -1,4 +1,4 @@
-//! Heartbeats of Kafka's consumer protocol (KIP-848) and share protocol (KIP-932): permissions, patterns and the feature level.
+//! Heartbeats of Kafka's consumer protocol (KIP-848) and of share groups (KIP-932): permissions, patterns and the feature level.
 //!
 //! A pattern is matched at its member's first heartbeat after each change of topics or permissions, against the topics that the member
 //! may consume. New topics and changed permissions therefore take effect within one heartbeat interval, also after a change of
@@ -113,6 +113,20 @@ pub(crate) enum HeartbeatError {
     Rejected(#[from] CoordinatorError),
 }
 
+impl From<HeartbeatError> for RequestError {
+    fn from(error: HeartbeatError) -> RequestError {
+        match error {
+            HeartbeatError::GroupDenied(error) | HeartbeatError::TopicDenied(error) => error,
+            HeartbeatError::Rejected(error) => error.into(),
+            HeartbeatError::Pattern(_) => RequestError::invalid(error.to_string()),
+            HeartbeatError::OlderBroker(_) | HeartbeatError::NoShareGroups(_) => {
+                RequestError::new(ErrorCode::NotPossible, error.to_string())
+            }
+            HeartbeatError::LevelNotRaised(_) => RequestError::unavailable(&error.to_string()),
+        }
+    }
+}
+
 /// Handles a heartbeat, whose `pattern` has no matches yet. Returns `None` if the member left.
 pub(crate) async fn heartbeat(
     caller: &Caller,
@@ -185,8 +199,11 @@ pub(super) async fn enable_feature(caller: &Caller, feature: Feature) -> Result<
     }
 }
 
-/// Matches on a blocking thread, because a complex pattern takes milliseconds.
-async fn match_pattern(caller: &Caller, source: &Arc<str>) -> Result<PatternMatches, HeartbeatError> {
+/// Returns the matching topics that the caller may consume. Matches on a blocking thread, because a complex pattern takes milliseconds.
+pub(crate) async fn match_pattern(
+    caller: &Caller,
+    source: &Arc<str>,
+) -> Result<PatternMatches, HeartbeatError> {
     let image = caller.image();
     if let Some(state) =
         caller.matches.get(&image, source).filter(|state| state.tried == *image.topic_names())

@@ -58,13 +58,15 @@ pub fn check_items(mut request: &[u8], items_max: usize) -> Result<(), InvalidRe
 }
 
 const NUMBER_LIST_PATHS: &[&[u64]] = &[
-    &[23, 1],     // plan_rebalance.without
-    &[24, 3],     // reassign.replicas
-    &[31, 13, 2], // group_heartbeat.owned.partitions
-    &[33, 2, 2],  // fetch_offsets.partitions.partitions
-    &[36, 3, 2],  // reset_offsets.forget.partitions
-    &[104, 1],    // list_transactions.states
-    &[104, 2],    // list_transactions.producer_ids
+    &[23, 1],      // plan_rebalance.without
+    &[24, 3],      // reassign.replicas
+    &[31, 13, 2],  // group_heartbeat.owned.partitions
+    &[33, 2, 2],   // fetch_offsets.partitions.partitions
+    &[36, 3, 2],   // reset_offsets.forget.partitions
+    &[104, 1],     // list_transactions.states
+    &[104, 2],     // list_transactions.producer_ids
+    &[191, 13, 2], // share_heartbeat.owned.partitions
+    &[193, 3, 2],  // share_session.partitions.partitions
 ];
 
 /// Counts the numbers in a request's lists, packed or not.

@@ -18,7 +18,7 @@ pub struct Acknowledgement {
     pub kind: AcknowledgeKind,
 }
 
-/// Kafka's acknowledge types.
+/// Kafka's acknowledge types, and one of the native protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AcknowledgeKind {
     /// The offset has no record.
@@ -31,6 +31,8 @@ pub enum AcknowledgeKind {
     Reject,
     /// The member needs more time.
     Renew,
+    /// The record should be delivered again, and this delivery does not count, because the member has not tried it to the end.
+    Return,
 }
 
 /// Why none of a request's acknowledgements for a partition were applied.
@@ -88,6 +90,7 @@ impl<M: Clone + PartialEq> SharePartition<M> {
                 let next = match kind {
                     AcknowledgeKind::Gap | AcknowledgeKind::Accept => Phase::Finished,
                     AcknowledgeKind::Release => self.released(deliveries),
+                    AcknowledgeKind::Return => Phase::Available { deliveries: deliveries - 1 },
                     AcknowledgeKind::Reject => self.rejected(deliveries, RejectCause::Member),
                     AcknowledgeKind::Renew if !self.config.can_renew => {
                         return Err(AcknowledgeError::RenewalDisabled);

@@ -2,9 +2,11 @@
 
 mod fetch;
 mod last_delivery;
+mod members;
 pub(crate) mod offsets;
 mod session;
 pub(super) mod unchecked_copies;
 
-pub(crate) use fetch::FetchLimits;
+pub(crate) use fetch::{FetchLimits, Fetched, FetchedPartition};
+pub(crate) use members::{heartbeat, new_heartbeat};
 pub(crate) use session::{PendingCommit, ShareError, ShareSession, check_group, open_session};

@@ -10,14 +10,15 @@ use quire_base::budget::Reservation;
 use quire_engine::group_config::OffsetReset;
 use quire_engine::share::{AcknowledgeError, Acknowledgement, Claim};
 use quire_protocol::transaction::IsolationLevel;
-use quire_protocol::{Timestamp, TopicId, TopicPartition, group_name, limits};
+use quire_protocol::{ErrorCode, Timestamp, TopicId, TopicPartition, group_name, limits};
 use quire_shard::clock::Clock;
 use quire_shard::error::{RequestError, Result};
 use tokio::sync::oneshot;
 
-use crate::handlers::access::{self, GroupAction};
+use crate::handlers::access::{self, GroupAction, Operation};
 use crate::handlers::authorized::{AuthorizedTopic, ReadablePartition, ToConsume, TopicDenial, TopicRef};
 use crate::handlers::caller::Caller;
+use crate::handlers::leadership;
 use crate::handlers::offsets::find_by_timestamp;
 use crate::handlers::reading::ReadAheadState;
 use crate::share::{Attachment, GroupAccount, Holder, InitialOffset, is_temporary};
@@ -100,6 +101,14 @@ impl ShareSession {
     /// Returns the partitions that it fetches, in order.
     pub(crate) fn partitions(&self) -> impl Iterator<Item = TopicPartition> {
         self.partitions.iter().filter(|(_, partition)| partition.is_fetched).map(|(id, _)| *id)
+    }
+
+    /// Returns the partitions that it fetches and that may have another leader, because this broker is cut off from the cluster.
+    pub(crate) fn cut_off_partitions(&self, caller: &Caller) -> Vec<TopicPartition> {
+        match caller.context.cluster.isolation() {
+            Some(_) => self.partitions().filter(|id| leadership::is_cut_off(caller, *id)).collect(),
+            None => Vec::new(),
+        }
     }
 
     /// Adds a partition to later fetches. Fails only for lack of memory: each fetch reports the other errors.
@@ -188,6 +197,30 @@ impl PendingCommit {
     /// After an error, the acknowledgements may or may not be stored.
     pub(crate) async fn wait(self) -> Result<(), ShareError> {
         self.0.await.unwrap_or_else(|_| Err(RequestError::shutting_down())).map_err(ShareError::State)
+    }
+}
+
+impl ShareError {
+    /// Returns the error of this partition with a native error code.
+    pub(crate) fn into_request_error(self, caller: &Caller, id: TopicPartition) -> RequestError {
+        match self {
+            // The check's message names the missing permission.
+            ShareError::Topic(denial) => match (access::check_partition(caller, Operation::Read, id), denial)
+            {
+                (Err(error), _) => error,
+                (Ok(()), TopicDenial::NotAuthorized | TopicDenial::Internal) => {
+                    RequestError::new(ErrorCode::NotAuthorized, "a share group may not read this topic")
+                }
+                (Ok(()), TopicDenial::UnknownId | TopicDenial::UnknownName) => {
+                    RequestError::new(ErrorCode::UnknownTopic, format!("no topic has the id {}", id.topic))
+                }
+            },
+            ShareError::Partition(error) | ShareError::State(error) => error,
+            ShareError::NotHeld => {
+                RequestError::new(ErrorCode::NotPossible, "the member's locks in this partition have ended")
+            }
+            ShareError::Acknowledge(error) => RequestError::new(ErrorCode::NotPossible, error.to_string()),
+        }
     }
 }
 

@@ -12,6 +12,7 @@ mod produce;
 mod quic;
 mod rpc;
 mod session;
+mod share;
 mod tcp;
 mod throttle;
 

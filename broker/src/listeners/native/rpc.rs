@@ -20,26 +20,27 @@ use tokio::time::timeout;
 
 use super::message::{self, StreamEnd};
 use super::session::Session;
-use super::{control, hello};
+use super::{control, hello, share};
 use crate::net::endpoint::close_code;
 
 pub(super) async fn serve(session: &Arc<Session>, send: &mut SendStream, recv: &mut RecvStream) {
     // One connection must not fill the queues of the coordinators and the controller.
-    let _permit = session.requests.acquire().await;
+    let permit = session.requests.acquire().await;
     let (kind, outcome) = match read_request(session, recv).await {
         Err(StreamEnd::Gone) => return,
+        Ok((Request { body: Some(request::Body::OpenShareSession(open)) }, memory))
+            if session.has_hello() =>
+        {
+            // A share session lasts as long as its member, so it must not count as a running request.
+            drop((permit, memory));
+            return Box::pin(share::serve(session, open, send, recv)).await;
+        }
         Ok((request, _memory)) => {
             (control::request_label(request.body.as_ref()), respond(session, request).await)
         }
         Err(StreamEnd::Rejected(error)) => (control::request_label(None), Err(error)),
     };
-    let metrics = &session.caller.context.metrics;
-    metrics.requests.increment(1);
-    let code = outcome.as_ref().map_or_else(|error| error.code.name(), |_| "OK");
-    metrics.responses.for_key(&(kind, code)).increment(1);
-    if outcome.is_err() {
-        metrics.requests_failed.increment(1);
-    }
+    count_request(session, kind, outcome.as_ref().err());
     let body = outcome.unwrap_or_else(|error| response::Body::Error(error.into()));
     let response = limit_response_size(body);
     let memory =
@@ -49,13 +50,30 @@ pub(super) async fn serve(session: &Arc<Session>, send: &mut SendStream, recv: &
     let _ = message::write_or_evict(send, &mut [encode(&response).into()], account.as_slice()).await;
 }
 
+pub(super) fn count_request(session: &Session, kind: &'static str, error: Option<&RequestError>) {
+    let metrics = &session.caller.context.metrics;
+    metrics.requests.increment(1);
+    metrics.responses.for_key(&(kind, error.map_or("OK", |error| error.code.name()))).increment(1);
+    if error.is_some() {
+        metrics.requests_failed.increment(1);
+    }
+}
+
 async fn read_request<'a>(
     session: &'a Session,
     recv: &mut RecvStream,
 ) -> Result<(Request, Option<MessageMemory<'a>>), StreamEnd> {
     let mut length = [0; 4];
     message::read_short(recv, &mut length, "the request").await?;
-    let length = u32::from_le_bytes(length) as usize;
+    read_request_body(session, recv, u32::from_le_bytes(length) as usize).await
+}
+
+/// Reads a request whose length has arrived.
+pub(super) async fn read_request_body<'a>(
+    session: &'a Session,
+    recv: &mut RecvStream,
+    length: usize,
+) -> Result<(Request, Option<MessageMemory<'a>>), StreamEnd> {
     let limit = if session.has_hello() { limits::RPC_BYTES_MAX } else { limits::HELLO_BYTES_MAX };
     if length > limit {
         let message = format!("a request of {length} bytes exceeds the limit of {limit}");
@@ -109,7 +127,7 @@ async fn respond(session: &Session, request: Request) -> Result<response::Body, 
 
 /// The memory of one message, released on drop. Messages up to `HELLO_BYTES_MAX` take none, so heartbeats
 /// never wait for memory; the limit on a connection's requests bounds them.
-struct MessageMemory<'a> {
+pub(super) struct MessageMemory<'a> {
     _of_broker: Reservation,
     _of_connection: SemaphorePermit<'a>,
 }

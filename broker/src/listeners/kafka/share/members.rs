@@ -10,11 +10,11 @@ use kafka_protocol::messages::{
 use quire_engine::controller::Image;
 use quire_engine::group::Generation;
 use quire_engine::group::description::MemberDescription;
-use quire_engine::group::records::{MemberKind, Protocol};
+use quire_engine::group::records::Protocol;
 use quire_engine::group::request::{Heartbeat, HeartbeatResponse};
 use quire_shard::error::RequestError;
 
-use crate::handlers::groups;
+use crate::handlers::{groups, share};
 use crate::listeners::kafka::client::Client;
 use crate::listeners::kafka::concurrently::concurrently;
 use crate::listeners::kafka::consumer_group::{
@@ -66,21 +66,17 @@ fn check_required_fields(request: &ShareGroupHeartbeatRequest) -> Result<(), Fai
 }
 
 fn decode_heartbeat(client: &Client, client_id: &str, request: &ShareGroupHeartbeatRequest) -> Heartbeat {
-    let timing = client.caller.image().group_config(&request.group_id).share_timing;
     let names = request.subscribed_topic_names.as_ref();
     Heartbeat {
-        group: request.group_id.as_str().into(),
-        member: request.member_id.as_str().into(),
-        epoch: Generation(request.member_epoch),
-        principal: client.caller.principal.as_str().into(),
         rack: request.rack_id.as_deref().map(Into::into),
         client: client_id.into(),
-        host: client.address.ip().to_string().into(),
-        session: Some(timing.session),
-        interval: Some(timing.heartbeat),
         topics: names.map(|names| names.iter().map(|name| name.as_str().into()).collect()),
-        kind: MemberKind::Share,
-        ..Heartbeat::default()
+        ..share::new_heartbeat(
+            &client.caller,
+            &request.group_id,
+            &request.member_id,
+            Generation(request.member_epoch),
+        )
     }
 }
 

@@ -9,8 +9,8 @@ use quire_engine::group::description::{
 };
 use quire_engine::group::records::{CommittedOffset, Hold, HoldPhase, LastReset, MemberKind, Protocol};
 use quire_engine::group::request::{
-    Commit, CommitOutcome, FetchOffsets, Heartbeat, HoldAction, MemberRef, OffsetChange, OffsetToCommit,
-    ResetOffsets,
+    Commit, CommitOutcome, FetchOffsets, Heartbeat, HeartbeatResponse, HoldAction, MemberRef, OffsetChange,
+    OffsetToCommit, ResetOffsets,
 };
 use quire_engine::group::{Assignor, Generation, Partitions, RemovalReason};
 use quire_engine::group_config::OffsetReset;
@@ -29,7 +29,7 @@ use super::values::decode_topic_id;
 use crate::coordinator::{CoordinatorLocation, MemberTimeout, OffsetRewind};
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
-use crate::handlers::{groups, share};
+use crate::handlers::{consumer_group, groups, share};
 
 pub(super) async fn find_coordinator(
     caller: &Caller,
@@ -55,18 +55,53 @@ pub(super) async fn heartbeat(
 ) -> Result<control::GroupHeartbeatResponse> {
     let member_epoch = request.member_epoch;
     let image = caller.image();
-    let Some(reply) = groups::heartbeat(caller, decode_heartbeat(caller, request)?).await? else {
-        return Ok(control::GroupHeartbeatResponse { member_epoch, ..Default::default() });
+    let reply = groups::heartbeat(caller, decode_heartbeat(caller, request)?).await?;
+    Ok(encode_heartbeat_response(&image, member_epoch, reply))
+}
+
+pub(super) async fn share_heartbeat(
+    caller: &Caller,
+    request: control::GroupHeartbeatRequest,
+) -> Result<control::GroupHeartbeatResponse> {
+    let heartbeat = Heartbeat {
+        client: request.client_name.as_str().into(),
+        topics: decode_subscription(&request),
+        ..share::new_heartbeat(caller, &request.group, &request.member, Generation(request.member_epoch))
     };
-    Ok(control::GroupHeartbeatResponse {
+    let reply = share::heartbeat(caller, heartbeat).await?;
+    Ok(encode_heartbeat_response(&caller.image(), request.member_epoch, reply))
+}
+
+pub(super) async fn match_topics(
+    caller: &Caller,
+    request: control::MatchTopicsRequest,
+) -> Result<control::MatchTopicsResponse> {
+    let matches = consumer_group::match_pattern(caller, &request.pattern.into()).await?;
+    Ok(control::MatchTopicsResponse { topics: matches.topics.iter().map(ToString::to_string).collect() })
+}
+
+fn decode_subscription(request: &control::GroupHeartbeatRequest) -> Option<Vec<Arc<str>>> {
+    request.has_subscription.then(|| request.topics.iter().map(|topic| topic.as_str().into()).collect())
+}
+
+/// `reply` is `None` if the member has left.
+fn encode_heartbeat_response(
+    image: &Image,
+    member_epoch: i32,
+    reply: Option<HeartbeatResponse>,
+) -> control::GroupHeartbeatResponse {
+    let Some(reply) = reply else {
+        return control::GroupHeartbeatResponse { member_epoch, ..Default::default() };
+    };
+    control::GroupHeartbeatResponse {
         member_epoch: reply.epoch.0,
         heartbeat_interval_ms: to_millis(reply.interval),
         has_assignment: reply.assignment.is_some(),
-        assignment: reply.assignment.iter().flat_map(|it| encode_partitions(&image, it)).collect(),
+        assignment: reply.assignment.iter().flat_map(|it| encode_partitions(image, it)).collect(),
         revision: reply.revision,
         revoke_within_ms: reply.revoke_within.map(to_millis),
         session_timeout_ms: to_millis(reply.session),
-    })
+    }
 }
 
 pub(super) async fn commit(
@@ -235,6 +270,7 @@ fn decode_heartbeat(caller: &Caller, request: control::GroupHeartbeatRequest) ->
             RequestError::invalid(format!("no assignor is called \"{name}\"; there are {known}"))
         })?),
     };
+    let topics = decode_subscription(&request);
     Ok(Heartbeat {
         group: request.group.as_str().into(),
         member: request.member.into(),
@@ -246,9 +282,7 @@ fn decode_heartbeat(caller: &Caller, request: control::GroupHeartbeatRequest) ->
         host: caller.host.to_string().into(),
         session: time(request.session_timeout_ms),
         rebalance: time(request.rebalance_timeout_ms),
-        topics: request
-            .has_subscription
-            .then(|| request.topics.iter().map(|topic| topic.as_str().into()).collect()),
+        topics,
         assignor,
         owned: request.has_owned.then(|| decode_partitions(&request.owned)).transpose()?,
         seen: request.seen_revision,
@@ -259,7 +293,9 @@ fn decode_heartbeat(caller: &Caller, request: control::GroupHeartbeatRequest) ->
     })
 }
 
-fn decode_partitions(entry: &[control::TopicPartitions]) -> Result<Partitions> {
+pub(in crate::listeners::native) fn decode_partitions(
+    entry: &[control::TopicPartitions],
+) -> Result<Partitions> {
     let count = entry.iter().map(|entry| entry.partitions.len()).sum::<usize>();
     let max = limits::GROUP_PARTITIONS_MAX;
     if count > max {

@@ -24,6 +24,9 @@ use quire_protocol::rpc::control::request::Body as Request;
 use quire_protocol::rpc::control::response::Body as Response;
 use quire_shard::error::RequestError;
 
+pub(super) use groups::decode_partitions;
+pub(super) use values::decode_topic_id;
+
 use super::session::Session;
 use crate::handlers::producer_ids;
 
@@ -112,6 +115,13 @@ pub(super) async fn respond(session: &Session, request: Request) -> Result<Respo
         Request::GroupHeartbeat(request) => {
             Response::GroupHeartbeat(groups::heartbeat(caller, request).await?)
         }
+        Request::ShareHeartbeat(request) => {
+            Response::ShareHeartbeat(groups::share_heartbeat(caller, request).await?)
+        }
+        Request::MatchTopics(request) => Response::MatchTopics(groups::match_topics(caller, request).await?),
+        Request::OpenShareSession(_) | Request::ShareSession(_) => {
+            return Err(RequestError::invalid("this request belongs on the stream of a share session"));
+        }
         Request::CommitOffsets(request) => Response::CommitOffsets(groups::commit(caller, request).await?),
         Request::FetchOffsets(request) => {
             Response::FetchOffsets(groups::fetch_offsets(caller, request).await?)
@@ -162,6 +172,7 @@ pub(super) fn may_compute_long(request: &Request) -> bool {
             | Request::ReadKey(_)
             | Request::FindCoordinator(_)
             | Request::GroupHeartbeat(_)
+            | Request::ShareHeartbeat(_)
             | Request::CommitOffsets(_)
             | Request::InitProducer(_)
             | Request::CommitTransactionOffsets(_)
@@ -221,6 +232,10 @@ pub(super) fn request_label(request: Option<&Request>) -> &'static str {
         Request::ResolveQuotas(_) => "resolve_quotas",
         Request::FindCoordinator(_) => "find_coordinator",
         Request::GroupHeartbeat(_) => "group_heartbeat",
+        Request::ShareHeartbeat(_) => "share_heartbeat",
+        Request::MatchTopics(_) => "match_topics",
+        Request::OpenShareSession(_) => "open_share_session",
+        Request::ShareSession(_) => "share_session",
         Request::CommitOffsets(_) => "commit_offsets",
         Request::FetchOffsets(_) => "fetch_offsets",
         Request::ListGroups(_) => "list_groups",

@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use quire_engine::group_config::ShareConfig;
-use quire_engine::share::AcknowledgeKind::{Accept, Gap, Reject, Release, Renew};
+use quire_engine::share::AcknowledgeKind::{Accept, Gap, Reject, Release, Renew, Return};
 use quire_engine::share::{
     AcknowledgeError, AcknowledgeKind, Acknowledgement, BatchKind, DueLetters, LogBatch, MalformedState,
     OldestRecord, RecordLimit, RecordState, RejectCause, Revision, SPAN_MAX, SharePartition, ShareState,
@@ -111,6 +111,18 @@ fn each_end_of_a_last_delivery_counts_as_given_up() {
         queue.partition.expire(second(60));
         assert_eq!([(); 2].map(|()| queue.partition.take_given_up()), [7, 0]);
     }
+}
+
+#[test]
+fn returned_records_never_reach_the_delivery_limit() {
+    let mut queue = Queue::new(ShareConfig::default(), 10);
+    queue.fetch('a', exactly(3));
+    queue.acknowledge('a', &[(0..1, Release), (1..2, Return), (2..3, Accept)]);
+    for _ in 0..2 * ShareConfig::default().delivery_limit {
+        assert_eq!(queue.fetch('b', exactly(3)), [(0..1, 2), (1..2, 1), (3..4, 1)]);
+        queue.acknowledge('b', &[(0..2, Return), (3..4, Return)]);
+    }
+    assert_eq!(queue.partition.take_given_up(), 0);
 }
 
 #[test]

@@ -1,0 +1,97 @@
+//! Applies the acknowledgements of one request, and reports each one that has failed.
+
+use std::ops::Range;
+
+use quire_engine::share::{AcknowledgeKind, Acknowledgement};
+use quire_protocol::rpc::control::share_acknowledgement::Kind;
+use quire_protocol::rpc::control::{
+    FailedShareAcknowledgement, ShareAcknowledgeResponse, ShareAcknowledgement,
+};
+use quire_protocol::{Offset, PartitionIndex, TopicPartition};
+use quire_shard::error::RequestError;
+
+use crate::handlers::caller::Caller;
+use crate::handlers::share::{PendingCommit, ShareError, ShareSession};
+use crate::listeners::native::control::decode_topic_id;
+
+/// A response names at most this many errors, so that it stays small. Further failures get the last of them.
+const ERRORS_MAX: usize = 16;
+
+/// The acknowledgements of one request, whose commits may be pending.
+pub(super) struct AppliedAcknowledgements(Vec<AppliedPart>);
+
+/// Consecutive acknowledgements of one partition that share their result.
+struct AppliedPart {
+    partition: TopicPartition,
+    /// Their positions in the request.
+    indexes: Range<u32>,
+    commit: Result<PendingCommit, ShareError>,
+}
+
+/// Fails only if the request is malformed.
+pub(super) fn apply(
+    caller: &Caller,
+    session: &mut ShareSession,
+    requested: &[ShareAcknowledgement],
+) -> Result<AppliedAcknowledgements, RequestError> {
+    let decoded = requested.iter().map(decode_acknowledgement).collect::<Result<Vec<_>, _>>()?;
+    let (mut parts, mut first) = (Vec::new(), 0);
+    for of_partition in decoded.chunk_by(|(one, _), (other, _)| one == other) {
+        let partition = of_partition[0].0;
+        let ranges: Vec<_> = of_partition.iter().map(|(_, range)| *range).collect();
+        let indexes = first..first + ranges.len() as u32;
+        first = indexes.end;
+
+        match session.acknowledge(caller, partition, &ranges) {
+            // One expired lock must not fail the other records, whose jobs would run again.
+            Err(ShareError::Acknowledge(_)) if ranges.len() > 1 => {
+                for (index, range) in indexes.zip(ranges) {
+                    let commit = session.acknowledge(caller, partition, &[range]);
+                    parts.push(AppliedPart { partition, indexes: index..index + 1, commit });
+                }
+            }
+            commit => parts.push(AppliedPart { partition, indexes, commit }),
+        }
+    }
+    Ok(AppliedAcknowledgements(parts))
+}
+
+impl AppliedAcknowledgements {
+    pub(super) async fn wait_for_commits(self, caller: &Caller) -> ShareAcknowledgeResponse {
+        let mut response = ShareAcknowledgeResponse::default();
+        let mut last_failed = None;
+        for AppliedPart { partition, indexes, commit } in self.0 {
+            let outcome = match commit {
+                Ok(commit) => commit.wait().await,
+                Err(error) => Err(error),
+            };
+            let Err(error) = outcome else { continue };
+
+            if last_failed.replace(partition) != Some(partition) && response.errors.len() < ERRORS_MAX {
+                response.errors.push(error.into_request_error(caller, partition).into());
+            }
+            let error = response.errors.len() as u32 - 1;
+            response.failed.extend(indexes.map(|index| FailedShareAcknowledgement { index, error }));
+        }
+        response
+    }
+}
+
+fn decode_acknowledgement(
+    sent: &ShareAcknowledgement,
+) -> Result<(TopicPartition, Acknowledgement), RequestError> {
+    let kind = match Kind::try_from(sent.kind) {
+        Ok(Kind::Gap) => AcknowledgeKind::Gap,
+        Ok(Kind::Accept) => AcknowledgeKind::Accept,
+        Ok(Kind::Release) => AcknowledgeKind::Release,
+        Ok(Kind::Reject) => AcknowledgeKind::Reject,
+        Ok(Kind::Renew) => AcknowledgeKind::Renew,
+        Ok(Kind::Return) => AcknowledgeKind::Return,
+        Err(_) => {
+            return Err(RequestError::invalid(format!("no acknowledgement has the kind {}", sent.kind)));
+        }
+    };
+    let id =
+        TopicPartition { topic: decode_topic_id(&sent.topic_id)?, partition: PartitionIndex(sent.partition) };
+    Ok((id, Acknowledgement { first: Offset(sent.first), end: Offset(sent.end), kind }))
+}
