@@ -2,11 +2,16 @@
 //!
 //! Each of them adds the method that creates it (`Client::producer`, …) in its own module.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Instant;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, OptionFuture, join};
 use quire_protocol::BrokerId;
+use quire_protocol::sync::lock;
+use tokio::runtime::Handle;
 
+use crate::background::HeartbeatThread;
 use crate::config::{ClientConfig, Transport};
 use crate::connection::Brokers;
 use crate::connection::health::HealthMonitor;
@@ -14,7 +19,9 @@ use crate::connector::{ConnectionInfo, Connector};
 use crate::error::Error;
 use crate::metadata::Metadata;
 use crate::profile::Profile;
+use crate::retry::Backoff;
 use crate::slow_warning::{self, LastError};
+use crate::warning_limit::ClientWarnings;
 
 /// A client of one cluster. Cheap to clone; clones share their connections.
 #[derive(Debug, Clone)]
@@ -29,6 +36,30 @@ struct ClientInner {
     /// The connection that connecting has chosen among several. A lazy client has none.
     chosen: OnceLock<ConnectionInfo>,
     health: HealthMonitor,
+    /// Started with the first member of a group.
+    background: Mutex<Option<Arc<Background>>>,
+    warnings: ClientWarnings,
+    discarded_records: AtomicU64,
+}
+
+/// The client's heartbeat thread. Its tasks hold the program's client, which owns this.
+#[derive(Debug)]
+pub(crate) struct Background {
+    pub thread: HeartbeatThread,
+    /// A client with the same profile and its own connections. Only the thread may use it.
+    pub client: Client,
+}
+
+impl Background {
+    fn start(brokers: &Arc<Brokers>) -> Result<Background, Error> {
+        let client = Client::of_brokers(Arc::new(brokers.with_own_connections(Handle::current())));
+        Ok(Background { thread: HeartbeatThread::start()?, client })
+    }
+
+    async fn close_connections(&self) {
+        let client = self.client.clone();
+        let _ = self.thread.runtime.spawn(async move { client.brokers().close().await }).await;
+    }
 }
 
 impl Client {
@@ -119,7 +150,45 @@ impl Client {
     /// first: otherwise they fail or reconnect.
     pub async fn close(&self) {
         self.shared.health.stop();
-        self.shared.brokers.close().await;
+        let background = lock(&self.shared.background).clone();
+        let closing = OptionFuture::from(background.as_deref().map(Background::close_connections));
+        join(self.shared.brokers.close(), closing).await;
+    }
+
+    /// Returns how many records were not acknowledged yet when the last clone of their producer was dropped, over all producers of this
+    /// client. Such records are discarded, unless they had been sent already.
+    pub fn discarded_records(&self) -> u64 {
+        self.shared.discarded_records.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn report_discarded_records(&self, records: u64) {
+        self.shared.discarded_records.fetch_add(records, Ordering::Relaxed);
+        if let Some(suppressed) = self.warnings().discarded_records.allow(Instant::now()) {
+            tracing::warn!(
+                records,
+                suppressed,
+                "a producer was dropped with unacknowledged records, which may be lost; await its flush or close first"
+            );
+        }
+    }
+
+    /// Returns the thread for heartbeats, and starts it the first time.
+    ///
+    /// # Panics
+    /// If it is not called on a tokio runtime.
+    pub(crate) fn background(&self) -> Result<Arc<Background>, Error> {
+        match &mut *lock(&self.shared.background) {
+            Some(background) => Ok(Arc::clone(background)),
+            none => Ok(Arc::clone(none.insert(Arc::new(Background::start(&self.shared.brokers)?)))),
+        }
+    }
+
+    pub(crate) fn backoff(&self) -> Backoff {
+        self.brokers().config().backoff
+    }
+
+    pub(crate) fn warnings(&self) -> &ClientWarnings {
+        &self.shared.warnings
     }
 
     /// Creates a client that has never connected.
@@ -134,8 +203,15 @@ impl Client {
     /// Creates a client on these connections.
     pub(crate) fn of_brokers(brokers: Arc<Brokers>) -> Client {
         let metadata = Metadata::new(Arc::clone(&brokers));
-        let shared =
-            ClientInner { brokers, metadata, chosen: OnceLock::new(), health: HealthMonitor::default() };
+        let shared = ClientInner {
+            brokers,
+            metadata,
+            chosen: OnceLock::new(),
+            health: HealthMonitor::default(),
+            background: Mutex::default(),
+            warnings: ClientWarnings::default(),
+            discarded_records: AtomicU64::new(0),
+        };
         Client { shared: Arc::new(shared) }
     }
 

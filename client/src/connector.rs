@@ -27,16 +27,22 @@ use crate::profile::Profile;
 /// One UDP socket for each family, made when it is first needed, and the settings for every connection.
 #[derive(Debug)]
 pub(crate) struct Connector {
-    /// Replaced when the certificate is renewed, or the profile's file changes.
-    credentials: ArcSwap<Credentials>,
+    identity: Arc<ClientIdentity>,
     idle_timeout: Duration,
-    /// Whether a changed file has replaced the profile that the client was built with.
-    is_reloaded: AtomicBool,
-    first_connection: OnceLock<ConnectionInfo>,
     sockets: Sockets,
     v4: Mutex<Option<Endpoint>>,
     v6: Mutex<Option<Endpoint>>,
     tcp: Mutex<tcp::Endpoint>,
+}
+
+/// A client's credentials and its cluster. The connections of its heartbeat thread share them.
+#[derive(Debug)]
+struct ClientIdentity {
+    /// Replaced when the certificate is renewed, or the profile's file changes.
+    credentials: ArcSwap<Credentials>,
+    /// Whether a changed file has replaced the profile that the client was built with.
+    is_reloaded: AtomicBool,
+    first_connection: OnceLock<ConnectionInfo>,
 }
 
 /// The two ends of a connection, and its transport.
@@ -66,26 +72,38 @@ impl Credentials {
 
 impl Connector {
     pub(crate) fn new(profile: &Profile, config: &ClientConfig) -> Result<Connector, Error> {
-        Ok(Connector {
+        let identity = ClientIdentity {
             credentials: ArcSwap::from_pointee(Credentials::new(profile, config)?),
-            idle_timeout: config.idle_timeout.clamp(IDLE_TIMEOUT_MIN, limits::IDLE_TIME_MAX),
             is_reloaded: AtomicBool::new(false),
             first_connection: OnceLock::new(),
+        };
+        Ok(Connector::of_identity(Arc::new(identity), config))
+    }
+
+    /// Returns a connector for another runtime.
+    pub(crate) fn with_own_sockets(&self, config: &ClientConfig) -> Connector {
+        Connector::of_identity(Arc::clone(&self.identity), config)
+    }
+
+    fn of_identity(identity: Arc<ClientIdentity>, config: &ClientConfig) -> Connector {
+        Connector {
+            identity,
+            idle_timeout: config.idle_timeout.clamp(IDLE_TIMEOUT_MIN, limits::IDLE_TIME_MAX),
             sockets: config.sockets.clone(),
             v4: Mutex::new(None),
             v6: Mutex::new(None),
             tcp: Mutex::default(),
-        })
+        }
     }
 
     /// Returns the profile with the newest certificate.
     pub(crate) fn profile(&self) -> Profile {
-        self.credentials.load().profile.clone()
+        self.identity.credentials.load().profile.clone()
     }
 
     /// Connects with this profile's certificates from now on.
     pub(crate) fn replace(&self, profile: &Profile, config: &ClientConfig) -> Result<(), Error> {
-        self.credentials.store(Arc::new(Credentials::new(profile, config)?));
+        self.identity.credentials.store(Arc::new(Credentials::new(profile, config)?));
         Ok(())
     }
 
@@ -101,11 +119,11 @@ impl Connector {
         match read.map_err(Error::from).and_then(|profile| Credentials::new(&profile, config)) {
             Ok(new) => {
                 // The client's own renewal changes the file too.
-                if new.profile != self.credentials.load().profile {
+                if new.profile != self.identity.credentials.load().profile {
                     tracing::info!("the profile's file has changed, and new connections use it");
-                    self.is_reloaded.store(true, Ordering::Release);
+                    self.identity.is_reloaded.store(true, Ordering::Release);
                 }
-                self.credentials.store(Arc::new(new));
+                self.identity.credentials.store(Arc::new(new));
             }
             Err(error) => {
                 tracing::warn!(%error, "the profile's file is not usable; the previous profile stays in use")
@@ -115,21 +133,21 @@ impl Connector {
 
     /// Returns the profile's addresses if a changed file has replaced it.
     pub(crate) fn reloaded_addresses(&self) -> Option<Vec<Address>> {
-        if !self.is_reloaded.load(Ordering::Acquire) {
+        if !self.identity.is_reloaded.load(Ordering::Acquire) {
             return None;
         }
-        self.credentials.load().profile.parsed_addresses().ok()
+        self.identity.credentials.load().profile.parsed_addresses().ok()
     }
 
     pub(crate) fn first_connection(&self) -> Option<&ConnectionInfo> {
-        self.first_connection.get()
+        self.identity.first_connection.get()
     }
 
     /// Records the first connection, and rejects a later one that a replaced profile has led to another cluster. The client's producer
     /// ids and offsets would be wrong there.
     pub(crate) fn check_cluster(&self, address: &Address, new: &ConnectionInfo) -> Result<(), Error> {
-        let first = self.first_connection.get_or_init(|| new.clone());
-        if first.cluster_id == new.cluster_id || !self.is_reloaded.load(Ordering::Acquire) {
+        let first = self.identity.first_connection.get_or_init(|| new.clone());
+        if first.cluster_id == new.cluster_id || !self.identity.is_reloaded.load(Ordering::Acquire) {
             return Ok(());
         }
         let why = format!(
@@ -141,7 +159,7 @@ impl Connector {
 
     /// Returns the transports to try, in order.
     pub(crate) fn transports(&self) -> &'static [Transport] {
-        match self.credentials.load().profile.required_transport() {
+        match self.identity.credentials.load().profile.required_transport() {
             // A test's network carries only datagrams.
             None if !self.sockets.are_of_system() => &[Transport::Quic],
             None => &[Transport::Tcp, Transport::Quic],
@@ -160,7 +178,7 @@ impl Connector {
         address: &Address,
         remote: SocketAddr,
     ) -> BoxFuture<'_, Result<Connection, ConnectError>> {
-        let credentials = self.credentials.load();
+        let credentials = self.identity.credentials.load();
         let name = credentials
             .profile
             .expected_server_name()
@@ -189,7 +207,7 @@ impl Connector {
             connection_window_bytes: limits::CONNECTION_WINDOW_BYTES,
             idle_timeout: self.idle_timeout,
         };
-        let tls = Arc::clone(&self.credentials.load().tcp);
+        let tls = Arc::clone(&self.identity.credentials.load().tcp);
         endpoint.connect(stream, tls, name, settings).await.map_err(|error| match error {
             // A tunnel accepts the connection, and closes it if nothing listens at its other end.
             ConnectionError::Reset => {
@@ -201,7 +219,7 @@ impl Connector {
 
     async fn connect_quic(&self, name: &str, remote: SocketAddr) -> Result<quinn::Connection, ConnectError> {
         let endpoint = self.find_or_open_endpoint(remote).map_err(ConnectError::Socket)?;
-        let mut settings = self.credentials.load().quic.clone();
+        let mut settings = self.identity.credentials.load().quic.clone();
         settings.transport_config(Arc::new(transport_config(remote, self.idle_timeout)));
         let connecting = endpoint
             .connect_with(settings, remote, name)

@@ -45,10 +45,11 @@ struct Page {
 
 impl Client {
     /// Returns the last record of a key, without scanning the topic; `None` if it has none. The result includes every record that
-    /// was acknowledged with [`Acks::All`](crate::Acks::All) before the call, up to the partition's oldest open transaction.
+    /// was acknowledged with [`Acks::All`](crate::Acks::All) before the call. So the call waits while the key has a record in or
+    /// after an open transaction.
     ///
     /// # Errors
-    /// If the topic has no key index, the client may not consume it, or its leader stays unavailable for 30 s.
+    /// If the topic has no key index, the client may not consume it, or its leader or such a transaction delays the call for 30 s.
     pub async fn latest(&self, topic: &str, key: impl AsRef<[u8]>) -> Result<Option<ConsumedRecord>, Error> {
         self.key_reader(topic, key).latest().await
     }

@@ -17,16 +17,18 @@
 //! # }
 //! ```
 //! [`Producer::send`] waits for the acknowledgement: by default, that the record is on disk. [`Producer::enqueue`]
-//! waits only for room in the producer's memory, which is how to send many:
+//! waits only for room in the producer's memory, which is how to send many. A [`ProducerScope`] then waits for exactly its own records,
+//! also if other tasks share the producer:
 //! ```no_run
 //! # async fn run(producer: quire_client::Producer) -> Result<(), Box<dyn std::error::Error>> {
 //! # use quire_client::Record;
+//! let mut scope = producer.scope();
 //! for number in 0..1_000_000 {
 //!     let record = Record::from_value(format!("event {number}")).with_header("source", "radar");
-//!     let _delivery = producer.enqueue("flights", record).await?;
+//!     scope.enqueue("flights", record).await?;
 //! }
-//! // Returns the first failure, if any.
-//! producer.flush().await?;
+//! // Fails if one of these records has failed.
+//! scope.flush().await?;
 //! # Ok(())
 //! # }
 //! ```
@@ -75,6 +77,10 @@
 //! A [`WorkerPool`] processes many records at once, in order for each key, with retries and dead letters. Do not use
 //! `for_each_concurrent` for that without reading [Stream adapters](GroupConsumer#stream-adapters): it commits unfinished records.
 //!
+//! # Job queues
+//! [`Client::share_group`] runs the same handlers as a member of a share group. Its members share partitions, and each record is
+//! acknowledged by itself, so it suits long jobs and more processes than partitions.
+//!
 //! # Replay
 //! A [`Replay`] is a stream as well, of records that come when they are due: as recorded, faster or slower.
 //! ```no_run
@@ -117,8 +123,8 @@
 //! # Errors
 //! Every error says whether a retry can help ([`Error::is_retriable`]) and what to do ([`Error::advice`]). The client
 //! itself retries what can be retried: a producer until its delivery timeout, a consumer until its retry timeout. Meanwhile
-//! [`Producer::obstacles`] reports what delays records. A connection or consumer that has waited for two seconds
-//! logs the reason as a `tracing` warning.
+//! [`Producer::obstacles`] reports what delays records. A connection, producer or consumer that has waited for two
+//! seconds logs the reason as a `tracing` warning.
 //!
 //! # Metadata
 //! Topics are created and changed with [`Client::admin`].
@@ -127,6 +133,7 @@
 mod admin;
 mod alarm;
 mod answers;
+mod background;
 mod client;
 mod client_builder;
 mod clock;
@@ -152,10 +159,13 @@ mod producer;
 mod profile;
 mod replay;
 mod retry;
+mod share;
 mod slow_warning;
 mod streams;
+mod topic_ids;
 mod traces;
 mod transaction;
+mod warning_limit;
 
 /// Access control entries in Kafka's model, for [`Admin::add_acl_bindings`].
 pub mod acl {
@@ -209,7 +219,7 @@ pub use config::{Address, Cipher, ClientConfig, DEFAULT_PORT, Transport};
 pub use consumer::JsonError;
 pub use consumer::{
     ConsumeError, ConsumedRecord, Consumer, ConsumerBuilder, ConsumerMonitor, ConsumerStats, PartitionChain,
-    PartitionLag,
+    PartitionLag, RecordPosition,
 };
 pub use error::{Error, ProfileError};
 pub use group::{Assignor, GroupConsumer, GroupConsumerBuilder, GroupLag, GroupPartition, RecordAcks};
@@ -222,8 +232,8 @@ pub use position::{InvalidPosition, Position};
 #[doc(hidden)]
 pub use producer::simulated as simulation;
 pub use producer::{
-    Condition, Delivery, Obstacle, PartitionFunction, Partitioner, Producer, ProducerBuilder, ProducerStats,
-    RecordMetadata, SendError, SendIfError,
+    Condition, Delivery, Obstacle, PartitionFunction, Partitioner, Producer, ProducerBuilder, ProducerScope,
+    ProducerStats, RecordMetadata, SendError, SendIfError,
 };
 pub use profile::{PROFILE_VARIABLE, Profile};
 #[doc(hidden)]
@@ -232,6 +242,7 @@ pub use replay::{
     Extent, InvalidSpeed, Rehearsal, Replay, ReplayBuilder, ReplayControl, ReplayPosition, Speed,
 };
 pub use retry::Backoff;
+pub use share::ShareGroupBuilder;
 pub use transaction::{
     Transaction, TransactionError, TransactionalProducer, TransactionalProducerBuilder, TransformError,
 };

@@ -1,4 +1,4 @@
-//! Exponential backoff with jitter, and a circuit breaker. Time and randomness are passed in.
+//! Exponential backoff with jitter, and a loop that retries with it.
 
 use std::hash::{BuildHasher, Hasher};
 use std::time::{Duration, Instant};
@@ -7,6 +7,8 @@ use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::rng::{Random, SplitMix64};
 
 use crate::clock::bounded;
+use crate::error::Error;
+use crate::slow_warning::{self, LastError};
 
 /// Pauses between attempts.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -94,6 +96,31 @@ impl Retry {
     pub(crate) fn pause_until(&self, now: Instant) -> Option<Instant> {
         self.due.filter(|due| *due > now)
     }
+}
+
+/// Repeats a request after retriable errors, for up to `time_max`. After two seconds it logs `what` with the cause.
+pub(crate) async fn with_retries<T, F>(
+    backoff: Backoff,
+    what: &str,
+    time_max: Duration,
+    request: impl Fn() -> F,
+) -> Result<T, Error>
+where
+    F: Future<Output = Result<T, Error>>,
+{
+    let last_error = LastError::default();
+    let retrying = async {
+        let started = Instant::now();
+        let mut retry = Retry::new(backoff, Jitter::from_entropy());
+        loop {
+            match request().await {
+                Err(error) if error.is_retriable() && started.elapsed() < time_max => last_error.set(&error),
+                result => return result,
+            }
+            tokio::time::sleep_until(retry.failed(Instant::now()).into()).await;
+        }
+    };
+    slow_warning::with_warnings(what, &last_error, retrying).await
 }
 
 #[cfg(test)]

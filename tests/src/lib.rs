@@ -22,6 +22,11 @@ pub struct EventSourcingDoctests;
 #[doc = include_str!("../../docs/rust.md")]
 pub struct RustGuideDoctests;
 
+/// Runs the examples of docs/share-groups.md as doctests.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/share-groups.md")]
+pub struct ShareGroupsPage;
+
 /// Runs the examples of docs/transactions.md as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/transactions.md")]

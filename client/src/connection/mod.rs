@@ -3,6 +3,7 @@
 //! Each [`BrokerLink`] has a circuit breaker: during the backoff after a failed attempt, callers get the last error
 //! at once.
 
+mod borrowed;
 mod fallback;
 pub(crate) mod health;
 mod renewal;
@@ -23,6 +24,7 @@ use quire_protocol::stream::{PASSWORD_REVOKED, StreamKind};
 use quire_protocol::sync::lock;
 use quire_protocol::{BrokerId, ErrorCode, limits};
 use quire_transport::{RecvStream, SendStream};
+use tokio::runtime::Handle;
 use tokio::time::timeout;
 
 use crate::config::{Address, ClientConfig, Transport};
@@ -31,6 +33,7 @@ use crate::error::Error;
 use crate::profile::Profile;
 use crate::retry::{Jitter, Retry};
 use crate::streams::{StreamPermit, StreamPool};
+use borrowed::ProgramConnections;
 use throttle::{HeldUntil, InFlightLimit};
 
 /// How long a new client looks for another broker if the first one has lost the controller.
@@ -96,10 +99,12 @@ impl Connection {
 
     /// Returns the error for a stream that ended without its last message.
     pub(crate) fn stream_lost_error(&self, why: impl ToString) -> Error {
-        match self.wire.close_reason() {
-            Some(reason) => self.lost_error(&reason),
-            None => Error::ConnectionLost { address: self.address.to_string(), why: why.to_string() },
-        }
+        stream_lost_error(&self.wire, &self.address, why.to_string())
+    }
+
+    /// Reads the next response of a stream that carries several.
+    pub(crate) async fn read_response(&self, receive: &mut RecvStream) -> Result<response::Body, Error> {
+        read_response(&self.wire, &self.address, receive).await
     }
 
     pub(crate) fn broker_id(&self) -> BrokerId {
@@ -139,6 +144,8 @@ pub(crate) struct BrokerLink {
     config: Arc<ClientConfig>,
     current: Mutex<Option<Arc<Connection>>>,
     circuit: tokio::sync::Mutex<CircuitBreaker>,
+    /// Set for the links of the heartbeat thread.
+    program: Option<Arc<ProgramConnections>>,
 }
 
 #[derive(Debug)]
@@ -149,10 +156,15 @@ struct CircuitBreaker {
 }
 
 impl BrokerLink {
-    fn new(address: Address, connector: Arc<Connector>, config: Arc<ClientConfig>) -> BrokerLink {
+    fn new(
+        address: Address,
+        connector: Arc<Connector>,
+        config: Arc<ClientConfig>,
+        program: Option<Arc<ProgramConnections>>,
+    ) -> BrokerLink {
         let retry = Retry::new(config.backoff, Jitter::from_entropy());
         let circuit = tokio::sync::Mutex::new(CircuitBreaker { retry, last_failure: None });
-        BrokerLink { address, connector, config, current: Mutex::new(None), circuit }
+        BrokerLink { address, connector, config, current: Mutex::new(None), circuit, program }
     }
 
     /// Whether the last connection of this link reached `broker`.
@@ -180,14 +192,21 @@ impl BrokerLink {
             {
                 return Err(failure.clone());
             }
-            match self.establish().await {
+            let (connected, is_own) = match (self.establish().await, &self.program) {
+                (Err(refusal), Some(program)) if refusal.code() == Some(ErrorCode::LimitExceeded) => {
+                    (program.borrow(&self.address, refusal).await, false)
+                }
+                (established, _) => (established.map(Arc::new), true),
+            };
+            match connected {
                 Ok(connection) => {
                     circuit.retry.succeeded();
-                    let connection = Arc::new(connection);
                     *lock(&self.current) = Some(Arc::clone(&connection));
                     // Release the lock first, because an application's callback may use this link.
                     drop(circuit);
-                    renewal::start_renewal(&connection, &self.connector).await;
+                    if is_own {
+                        renewal::start_renewal(&connection, &self.connector).await;
+                    }
                     Ok(connection)
                 }
                 Err(error) => {
@@ -301,9 +320,12 @@ pub(crate) struct Brokers {
     /// The brokers of the profile that the client was built with; never empty.
     bootstrap: Vec<Arc<BrokerLink>>,
     links: Mutex<HashMap<Address, Arc<BrokerLink>>>,
-    addresses: Mutex<HashMap<BrokerId, Address>>,
+    /// Shared with the heartbeat thread, which may start after the profile's brokers have failed.
+    addresses: Arc<Mutex<HashMap<BrokerId, Address>>>,
     /// The link that last served a request for any broker.
     answered: Mutex<Option<Arc<BrokerLink>>>,
+    /// Set for the connections of the heartbeat thread.
+    program: Option<Arc<ProgramConnections>>,
 }
 
 impl Brokers {
@@ -311,21 +333,35 @@ impl Brokers {
     /// If there is no address: the caller has read at least one.
     pub(crate) fn new(bootstrap: Vec<Address>, connector: Connector, config: ClientConfig) -> Brokers {
         assert!(!bootstrap.is_empty(), "a profile names a broker");
-        let connector = Arc::new(connector);
-        let config = Arc::new(config.clamped());
-        let link = |address: &Address| {
-            Arc::new(BrokerLink::new(address.clone(), Arc::clone(&connector), Arc::clone(&config)))
-        };
-        let links: Vec<_> = bootstrap.iter().map(link).collect();
-        let by_address = bootstrap.into_iter().zip(links.iter().cloned()).collect();
-        Brokers {
-            connector,
+        Brokers::with_links(bootstrap, connector, Arc::new(config.clamped()), None)
+    }
+
+    /// Returns the same brokers without any connection, for the heartbeat thread. `runtime` drives the connections of `self`.
+    pub(crate) fn with_own_connections(self: &Arc<Self>, runtime: Handle) -> Brokers {
+        let bootstrap = self.bootstrap.iter().map(|link| link.address.clone()).collect();
+        let connector = self.connector.with_own_sockets(&self.config);
+        let program = Some(Arc::new(ProgramConnections::new(self, runtime)));
+        let brokers = Brokers::with_links(bootstrap, connector, Arc::clone(&self.config), program);
+        Brokers { addresses: Arc::clone(&self.addresses), ..brokers }
+    }
+
+    fn with_links(
+        bootstrap: Vec<Address>,
+        connector: Connector,
+        config: Arc<ClientConfig>,
+        program: Option<Arc<ProgramConnections>>,
+    ) -> Brokers {
+        let mut brokers = Brokers {
+            connector: Arc::new(connector),
             config,
-            bootstrap: links,
-            links: Mutex::new(by_address),
-            addresses: Mutex::default(),
+            bootstrap: Vec::new(),
+            links: Mutex::default(),
+            addresses: Arc::default(),
             answered: Mutex::default(),
-        }
+            program,
+        };
+        brokers.bootstrap = bootstrap.into_iter().map(|address| brokers.find_or_add_link(address)).collect();
+        brokers
     }
 
     /// Returns the profile with the newest certificate.
@@ -457,7 +493,12 @@ impl Brokers {
 
     fn find_or_add_link(&self, address: Address) -> Arc<BrokerLink> {
         let new = |address: Address| {
-            Arc::new(BrokerLink::new(address, Arc::clone(&self.connector), Arc::clone(&self.config)))
+            Arc::new(BrokerLink::new(
+                address,
+                Arc::clone(&self.connector),
+                Arc::clone(&self.config),
+                self.program.clone(),
+            ))
         };
         Arc::clone(lock(&self.links).entry(address.clone()).or_insert_with(|| new(address)))
     }
@@ -505,11 +546,16 @@ async fn send_request(
     address: &str,
     body: request::Body,
 ) -> Result<response::Body, Error> {
-    let lost = |why: String| match wire.close_reason() {
-        Some(reason) => connection_error(address, &reason),
-        None => Error::ConnectionLost { address: address.to_owned(), why },
-    };
-    let protocol = |why: String| Error::Protocol { address: address.to_owned(), why };
+    let bytes = encode_request(&StreamKind::Rpc.prefix(), body)?;
+
+    let (mut send, mut receive) = wire.open_stream().await.map_err(|e| connection_error(address, &e))?;
+    send.write_all(&bytes).await.map_err(|e| stream_lost_error(wire, address, e.to_string()))?;
+    send.finish();
+    read_response(wire, address, &mut receive).await
+}
+
+/// Returns `prefix`, followed by the request with its length.
+pub(crate) fn encode_request(prefix: &[u8], body: request::Body) -> Result<Vec<u8>, Error> {
     let request = control::Request { body: Some(body) };
     let length = request.encoded_len();
     if length > limits::RPC_BYTES_MAX {
@@ -518,14 +564,22 @@ async fn send_request(
             limits::RPC_BYTES_MAX
         )));
     }
-    let mut bytes = Vec::with_capacity(6 + length);
-    bytes.extend_from_slice(&StreamKind::Rpc.prefix());
+
+    let mut bytes = Vec::with_capacity(prefix.len() + 4 + length);
+    bytes.extend_from_slice(prefix);
     bytes.extend_from_slice(&(length as u32).to_le_bytes());
     bytes.extend_from_slice(&request.encode_to_vec());
+    Ok(bytes)
+}
 
-    let (mut send, mut receive) = wire.open_stream().await.map_err(|e| connection_error(address, &e))?;
-    send.write_all(&bytes).await.map_err(|e| lost(e.to_string()))?;
-    send.finish();
+async fn read_response(
+    wire: &quire_transport::Connection,
+    address: &str,
+    receive: &mut RecvStream,
+) -> Result<response::Body, Error> {
+    let lost = |why: String| stream_lost_error(wire, address, why);
+    let protocol = |why: String| Error::Protocol { address: address.to_owned(), why };
+
     let mut length = [0; 4];
     receive.read_exact(&mut length).await.map_err(|e| lost(e.to_string()))?;
     let length = u32::from_le_bytes(length) as usize;
@@ -538,6 +592,13 @@ async fn send_request(
         Some(response::Body::Error(error)) => Err(broker_error(&error, "")),
         Some(body) => Ok(body),
         None => Err(protocol("its answer is empty".into())),
+    }
+}
+
+fn stream_lost_error(wire: &quire_transport::Connection, address: &str, why: String) -> Error {
+    match wire.close_reason() {
+        Some(reason) => connection_error(address, &reason),
+        None => Error::ConnectionLost { address: address.to_owned(), why },
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use quire_protocol::limits;
 use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::control::{self, HelloResponse, request, response};
+use tokio::sync::oneshot;
 
 use super::Connection;
 use crate::clock;
@@ -38,8 +39,17 @@ pub(super) fn hello(config: &ClientConfig) -> control::HelloRequest {
 pub(super) async fn start_renewal(connection: &Arc<Connection>, connector: &Arc<Connector>) {
     if connection.greeting.certificate_expires_at.is_some() {
         let mut renewal = CertificateRenewer { connector: Arc::downgrade(connector), warned_days_left: None };
-        renewal.apply_renewal(connection, &connection.greeting).await;
-        tokio::spawn(renewal.repeat_hello(Arc::downgrade(connection)));
+        let connection = Arc::clone(connection);
+        let (applied, is_applied) = oneshot::channel();
+        // A task does both, because the caller may be cancelled after the connection is stored.
+        tokio::spawn(async move {
+            renewal.apply_renewal(&connection, &connection.greeting).await;
+            let weak = Arc::downgrade(&connection);
+            drop(connection);
+            let _ = applied.send(());
+            renewal.repeat_hello(weak).await;
+        });
+        let _ = is_applied.await;
     }
 }
 

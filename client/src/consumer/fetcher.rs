@@ -19,8 +19,9 @@ use crate::error::Error;
 use crate::leadership;
 use crate::metadata::{Racks, TopicMetadata};
 use crate::retry::{Jitter, Retry};
-use crate::slow_warning::Outage;
+use crate::slow_warning::{Outage, WARNING_INTERVAL};
 use crate::streams::StreamPermit;
+use crate::warning_limit::RETRIES_TARGET;
 
 use super::ConsumeError;
 use super::buffer::{FetchBuffers, FetchStatus, Generation};
@@ -207,6 +208,9 @@ impl Fetcher {
                     // Even a timeout of zero allows one retry. Only a retry backs off and looks for a new leader, so a partition that
                     // is restarted after each error would otherwise spin.
                     let is_first_failure = lost_since.is_none();
+                    if !is_refused && lost_for(&mut lost_since) >= WARNING_INTERVAL {
+                        self.warn_of_retries(&error);
+                    }
                     (error.into(), lost_for(&mut lost_since) < self.retry_timeout || is_first_failure)
                 }
                 StopReason::BeyondEnd(error) => {
@@ -227,6 +231,13 @@ impl Fetcher {
             if !self.back_off_until(retry.failed(Instant::now()), generation).await {
                 return;
             }
+        }
+    }
+
+    fn warn_of_retries(&self, error: &Error) {
+        if self.client.warnings().delayed_reads.allow(Instant::now()).is_some() {
+            let (topic, partition) = (&self.topic.name, self.partition);
+            tracing::warn!(target: RETRIES_TARGET, %topic, %partition, %error, "a partition cannot be read; retrying");
         }
     }
 

@@ -41,7 +41,7 @@ pub use error::ConsumeError;
 pub(crate) use history::ReadPosition;
 #[cfg(feature = "json")]
 pub use json::JsonError;
-pub use record::ConsumedRecord;
+pub use record::{ConsumedRecord, RecordPosition};
 pub use stats::{ConsumerMonitor, ConsumerStats};
 
 use std::collections::VecDeque;

@@ -1,13 +1,15 @@
 //! A consumed record: its fields by name, and its conversion into a new record.
 
 use std::collections::HashMap;
+use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quire_protocol::batch::{Header, Record};
-use quire_protocol::{Offset, PartitionIndex, Timestamp};
+use quire_protocol::{Offset, PartitionIndex, Timestamp, TopicId};
 use tracing::Span;
 
+use crate::topic_ids::find_id;
 use crate::traces;
 
 /// A record as it was read, sharing the memory it was received into.
@@ -29,7 +31,35 @@ pub struct ConsumedRecord {
     pub headers: Vec<Header>,
 }
 
+/// Where a record is in its topic.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RecordPosition {
+    /// The topic.
+    pub topic: Arc<str>,
+    /// The partition.
+    pub partition: PartitionIndex,
+    /// The record's offset.
+    pub offset: Offset,
+}
+
+impl fmt::Display for RecordPosition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "offset {} of partition {} of \"{}\"", self.offset, self.partition, self.topic)
+    }
+}
+
 impl ConsumedRecord {
+    /// Returns the id of the topic that the record was read from. A topic that is created again has the same name and offsets, but
+    /// another id. `None` if the program has built the record, or has replaced its `topic`.
+    pub fn topic_id(&self) -> Option<TopicId> {
+        find_id(&self.topic)
+    }
+
+    pub(crate) fn position(&self) -> RecordPosition {
+        RecordPosition { topic: Arc::clone(&self.topic), partition: self.partition, offset: self.offset }
+    }
+
     /// Returns the value of the last header with this name; `None` if there is no such header, or it has no value.
     pub fn header(&self, name: &str) -> Option<&[u8]> {
         Header::last_value(&self.headers, name)

@@ -18,6 +18,10 @@ pub struct ConsumerStats {
     /// Offsets between the consumer's positions and the high watermarks, over the partitions that it has now. A high watermark
     /// may be as old as the last records fetched.
     pub lag: u64,
+    /// How often the group has changed this member's assignment, including the first time. 0 without a group.
+    pub rebalances: u64,
+    /// Commits that have failed, including those that were repeated afterwards. 0 without a group.
+    pub failed_commits: u64,
 }
 
 /// Reads a consumer's counters from any task. Cheap to clone, and does not keep the consumer alive.
@@ -33,6 +37,8 @@ struct MonitorState {
     cursors: BTreeMap<usize, Arc<CursorProgress>>,
     /// Records of the partitions that were removed.
     received_of_removed: u64,
+    rebalances: u64,
+    failed_commits: u64,
 }
 
 /// The figures that one cursor has published.
@@ -46,7 +52,12 @@ impl ConsumerMonitor {
     /// Returns the counters. After the consumer is dropped, `received` stays and `lag` is 0.
     pub fn stats(&self) -> ConsumerStats {
         let (state, buffers) = (lock(&self.state), self.buffers.upgrade());
-        let mut stats = ConsumerStats { received: state.received_of_removed, lag: 0 };
+        let mut stats = ConsumerStats {
+            received: state.received_of_removed,
+            lag: 0,
+            rebalances: state.rebalances,
+            failed_commits: state.failed_commits,
+        };
         for (slot, cursor) in &state.cursors {
             let high_watermark = buffers.as_ref().map_or(0, |buffers| buffers.high_watermark(*slot).0);
             stats.lag += high_watermark.saturating_sub(cursor.position.load(Ordering::Relaxed));
@@ -60,9 +71,16 @@ impl ConsumerMonitor {
         buffers: &Arc<FetchBuffers>,
         cursors: impl IntoIterator<Item = Arc<CursorProgress>>,
     ) -> ConsumerMonitor {
-        let state =
-            MonitorState { cursors: cursors.into_iter().enumerate().collect_map(), received_of_removed: 0 };
+        let state = MonitorState {
+            cursors: cursors.into_iter().enumerate().collect_map(),
+            ..MonitorState::default()
+        };
         ConsumerMonitor { buffers: Arc::downgrade(buffers), state: Arc::new(Mutex::new(state)) }
+    }
+
+    pub(crate) fn publish_group_counters(&self, rebalances: u64, failed_commits: u64) {
+        let mut state = lock(&self.state);
+        (state.rebalances, state.failed_commits) = (rebalances, failed_commits);
     }
 
     pub(super) fn add_partition(&self, slot: usize, cursor: Arc<CursorProgress>) {

@@ -126,6 +126,19 @@ impl Error {
         Error::Broker { code, message: message.into(), suggestion: None }
     }
 
+    /// Replaces the error with which a broker that predates `feature` rejects its requests.
+    pub(crate) fn explain_unknown_request(self, feature: &str) -> Error {
+        match &self {
+            Error::Broker { code: ErrorCode::InvalidRequest, message, .. }
+                if message.contains(UNKNOWN_REQUEST_TEXT) =>
+            {
+                let message = format!("a broker runs a version that has no {feature}: upgrade all brokers");
+                Error::broker(ErrorCode::UnsupportedVersion, message)
+            }
+            _ => self,
+        }
+    }
+
     /// Returns the broker's error code, where a broker responded with one.
     pub fn code(&self) -> Option<ErrorCode> {
         match self {

@@ -4,25 +4,29 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures_util::TryFutureExt;
-use quire_protocol::group_name::{self, control_character};
+use futures_util::{StreamExt, TryFutureExt, stream};
 use quire_protocol::limits;
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{Offset, TopicPartition};
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
+use crate::background::watch_runtime;
 use crate::client::Client;
 use crate::consumer::{AssignedPartitions, ConsumeError, ConsumerBuilder, ConsumerOptions, ReadOptions};
 use crate::cooperation::TimeSlice;
 use crate::position::Position;
-use crate::retry::Jitter;
+use crate::retry::{Jitter, with_retries};
 use crate::streams::consume_streams_max;
 
 use super::coordinator::Coordinator;
 use super::membership::{Membership, Settings};
+use super::pattern::TopicPattern;
 use super::polls::PollTracker;
+use super::preparing::StartOffsetLookup;
+use super::session::LatestSession;
 use super::stored_offsets::{OffsetSource, StoredOffsets};
-use super::task::{Options, Task};
+use super::task::{ConsumerLink, Options, Task};
 use super::transactional::TransactionalState;
 use super::{GroupConsumer, GroupPartition, Interval, RecordAcks};
 
@@ -66,6 +70,7 @@ pub(super) type RebalanceListener = Arc<dyn Fn(&[GroupPartition]) + Send + Sync>
 pub struct GroupConsumerBuilder {
     client: Client,
     settings: Settings,
+    pattern: Option<TopicPattern>,
     options: Options,
     reading: ReadOptions,
     commit_interval: Option<Duration>,
@@ -127,6 +132,7 @@ impl GroupConsumerBuilder {
                 rebalance_timeout: Duration::from_secs(60),
                 reads_max,
             },
+            pattern: None,
             options: Options {
                 from: Position::Beginning,
                 isolation: IsolationLevel::ReadCommitted,
@@ -149,12 +155,23 @@ impl GroupConsumerBuilder {
         }
     }
 
-    /// The topics to consume; at least one. A topic that does not exist yet is consumed as soon as it does.
+    /// The topics to consume; at least one, unless there is a pattern. A topic that does not exist yet is consumed as soon as it does.
     #[must_use]
     pub fn topics<T: Into<String>>(mut self, topics: impl IntoIterator<Item = T>) -> GroupConsumerBuilder {
         self.settings.topics = topics.into_iter().map(Into::into).collect();
         self.settings.topics.sort();
         self.settings.topics.dedup();
+        self
+    }
+
+    /// Also consumes the topics whose whole name matches this regular expression, in RE2's syntax as with Kafka's clients. Internal
+    /// topics, topics that the user may not consume, and a pool's own dead-letter topic never match. A member has at most 256 topics.
+    ///
+    /// A new topic is found within seconds, and starts at [`GroupConsumerBuilder::from`]. With [`Position::End`], the group therefore
+    /// skips the records of those seconds.
+    #[must_use]
+    pub fn topic_pattern(mut self, pattern: impl Into<String>) -> GroupConsumerBuilder {
+        self.pattern = Some(TopicPattern { source: pattern.into(), excluded: None });
         self
     }
 
@@ -346,24 +363,38 @@ impl GroupConsumerBuilder {
     /// Like [`GroupConsumerBuilder::build`], but first checks that every topic exists.
     ///
     /// # Errors
-    /// As [`GroupConsumerBuilder::build`]; if a topic does not exist, with the nearest name; or if no broker
-    /// can be reached.
+    /// As [`GroupConsumerBuilder::build`]; if a topic does not exist, with the nearest name; if the pattern is invalid; or if no
+    /// broker responds within the retry timeout.
     ///
     /// # Panics
     /// If it is not called on a tokio runtime.
     pub async fn start(self) -> Result<GroupConsumer, ConsumeError> {
-        for topic in &self.settings.topics {
-            self.client.metadata().topic(topic).await?;
-        }
+        self.check_settings()?;
+        self.check_topics(self.options.retry_timeout).await?;
         self.build()
+    }
+
+    /// Checks that the topics exist and that the pattern is valid. Waits for a broker for up to `time_max`.
+    pub(crate) async fn check_topics(&self, time_max: Duration) -> Result<(), ConsumeError> {
+        let check = || async {
+            for topic in &self.settings.topics {
+                self.client.metadata().topic(topic).await?;
+            }
+            if let Some(pattern) = &self.pattern {
+                pattern.matching_topics(&self.client).await?;
+            }
+            Ok(())
+        };
+        let what = format!("the member of group \"{}\" cannot start yet", self.settings.group);
+        Ok(Box::pin(with_retries(self.client.backoff(), &what, time_max, check)).await?)
     }
 
     /// Starts joining the group, also for topics that do not exist yet. Records follow once partitions are
     /// assigned. If the coordinator rejects the member, the next record is an error.
     ///
     /// # Errors
-    /// If the group name is invalid, no topic is given, a string has control characters, or a duration is
-    /// zero.
+    /// If the group name is invalid, no topic is given, a string has control characters, a duration is
+    /// zero, or the system refuses the thread for heartbeats.
     ///
     /// # Panics
     /// If it is not called on a tokio runtime.
@@ -381,27 +412,52 @@ impl GroupConsumerBuilder {
         let poll_timer = Interval::new((options.poll_interval / 3).max(Duration::from_millis(1)));
         let (now, retry_timeout) = (Instant::now(), options.retry_timeout);
         let coordinator = Arc::new(Coordinator::new(client.clone(), settings.group.clone()));
-        let membership = Membership::new(now, settings, random_member_id());
-        let member: Arc<str> = membership.member().into();
+        let assigned = AssignedPartitions::new(client.clone(), reading);
         let polls = Arc::new(PollTracker::new(now));
+        let session = Arc::<LatestSession>::default();
         let (events, event_receiver) = mpsc::unbounded_channel();
         let (commands, commanded) = mpsc::unbounded_channel();
-        let task = Task::new(
-            client.clone(),
-            Arc::clone(&coordinator),
-            membership,
-            options,
+
+        let background = client.background()?;
+        let matched = match self.pattern {
+            Some(pattern) => pattern.watch(background.client.clone(), settings.topics.clone()),
+            None => stream::pending().boxed(),
+        };
+        let lookup = StartOffsetLookup {
+            runtime: Handle::current(),
+            client,
+            coordinator: Arc::clone(&coordinator),
+            from: options.from,
+            isolation: options.isolation,
+            time_max: retry_timeout,
+        };
+        let link = ConsumerLink {
             events,
-            Arc::clone(&polls),
+            polls: Arc::clone(&polls),
+            session: Arc::clone(&session),
+            monitor: assigned.monitor(),
+            lookup,
+        };
+        let member = random_member_id();
+        let task = Task::new(
+            Coordinator::new(background.client.clone(), settings.group.clone()),
+            Membership::new(now, settings, member.clone()),
+            options,
+            link,
         );
-        tokio::spawn(task.run(commanded));
+        background.thread.runtime.spawn(task.run(commanded, matched, watch_runtime()));
+
         Ok(GroupConsumer {
-            member,
+            member: member.into(),
             coordinator,
-            assigned: AssignedPartitions::new(client, reading),
+            assigned,
             events: event_receiver,
             commands: Some(commands),
             session_deadline: None,
+            session,
+            deferred_event: None,
+            commit_result: None,
+            is_paused: false,
             stored_offsets: self.start_offsets.map(|source| StoredOffsets::new(source, retry_timeout)),
             time_slice: TimeSlice::default(),
             polls,
@@ -424,16 +480,8 @@ impl GroupConsumerBuilder {
     pub(crate) fn check_settings(&self) -> Result<(), ConsumeError> {
         let GroupConsumerBuilder { settings, options, commit_interval, .. } = self;
         let invalid = |why: &str| Err(ConsumeError::InvalidSettings(why.to_owned()));
-        if let Err(error) = group_name::check(&settings.group) {
-            return invalid(&error.to_string());
-        }
-        for (what, text) in settings.named_strings() {
-            if let Some(control) = control_character(text) {
-                let rule = "all characters are allowed but control characters";
-                return invalid(&format!("the {what} has {control:?}; {rule}"));
-            }
-        }
-        if settings.topics.is_empty() {
+        settings.check_names().map_err(ConsumeError::InvalidSettings)?;
+        if settings.topics.is_empty() && self.pattern.is_none() {
             return invalid("no topic was given for the group to consume");
         }
         if self.has_fixed_offsets {
@@ -466,6 +514,12 @@ impl GroupConsumerBuilder {
         &self.settings.topics
     }
 
+    pub(crate) fn exclude_from_pattern(&mut self, topic: &str) {
+        if let Some(pattern) = &mut self.pattern {
+            pattern.excluded = Some(topic.to_owned());
+        }
+    }
+
     pub(crate) fn configured_poll_interval(&self) -> Duration {
         self.options.poll_interval
     }
@@ -490,7 +544,7 @@ impl GroupConsumerBuilder {
 }
 
 /// Returns 16 random bytes in hexadecimal.
-fn random_member_id() -> String {
+pub(crate) fn random_member_id() -> String {
     let mut random = Jitter::from_entropy();
     format!("{:016x}{:016x}", random.next_u64(), Jitter::from_entropy().next_u64())
 }

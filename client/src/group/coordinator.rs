@@ -12,7 +12,7 @@ use tokio::time::sleep_until;
 
 use crate::client::Client;
 use crate::deadline::Deadline;
-use crate::error::{Error, UNKNOWN_REQUEST_TEXT};
+use crate::error::Error;
 use crate::retry::{Jitter, Retry};
 use crate::slow_warning;
 
@@ -47,6 +47,10 @@ impl Coordinator {
             key: id,
             known: Mutex::new(None),
         }
+    }
+
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
     }
 
     pub(crate) fn group(&self) -> &str {
@@ -201,13 +205,5 @@ pub(crate) fn wrong_response_error(what: &str) -> Error {
 
 /// Replaces the error with which a broker that predates transactions rejects their requests.
 pub(crate) fn explain_missing_transactions(error: Error) -> Error {
-    match &error {
-        Error::Broker { code: ErrorCode::InvalidRequest, message, .. }
-            if message.contains(UNKNOWN_REQUEST_TEXT) =>
-        {
-            let message = "a broker runs a version that has no transactions: upgrade all brokers";
-            Error::broker(ErrorCode::UnsupportedVersion, message)
-        }
-        _ => error,
-    }
+    error.explain_unknown_request("transactions")
 }

@@ -13,12 +13,17 @@ use crate::error::Error;
 
 use super::GroupConsumer;
 use super::builder::group_partition;
+use super::commits::Offsets;
 use super::membership::Incarnation;
 use super::task::{Command, Event};
 
 impl GroupConsumer {
     /// Returns the next event. An assignment is held back until the application has named its start offsets.
     pub(super) fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Event> {
+        if let Some(event) = self.deferred_event.take() {
+            return Poll::Ready(event);
+        }
+
         // A task that has used up tokio's budget must still see that the member was fenced.
         while let Poll::Ready(event) = { pin!(unconstrained(self.events.recv())).poll(context) } {
             match (event, &mut self.stored_offsets) {
@@ -28,8 +33,11 @@ impl GroupConsumer {
                 (Some(event), _) => return Poll::Ready(event),
                 (None, _) if self.failure.is_some() || self.commands.is_none() => break,
                 (None, _) => {
-                    let why = "the runtime on which this consumer was built has shut down";
-                    return Poll::Ready(Event::Fail(Error::InvalidRequest(why.into())));
+                    let why = "it has panicked".into();
+                    return Poll::Ready(Event::Fail(Error::System {
+                        what: "the member's background task",
+                        why,
+                    }));
                 }
             }
         }
@@ -89,14 +97,16 @@ impl GroupConsumer {
     }
 
     pub(super) fn release(&mut self, incarnation: Incarnation, ids: BTreeSet<TopicPartition>) {
-        let mut offsets = self.skip_gaps();
-        self.revoke(&ids, false);
+        // The member may have been fenced while the application was busy.
+        let is_lost = self.session.has_ended(incarnation, Instant::now());
+        let mut offsets = if is_lost { Offsets::new() } else { self.skip_gaps() };
+        self.revoke(&ids, is_lost);
         // The `on_revoked` listener may have acknowledged more records.
         self.take_acked(&ids);
         ids.iter().for_each(|id| self.forget_acks(*id));
         self.note_lost_records(&ids);
         let processed = self.processed.extract_if(.., |id, _| ids.contains(id));
-        match self.is_manual {
+        match self.is_manual || is_lost {
             true => processed.for_each(drop),
             false => offsets.extend(processed),
         }

@@ -8,7 +8,7 @@ use std::time::Instant;
 use quire_protocol::{CollectBTree, Offset, TopicPartition};
 use tokio::sync::oneshot;
 
-use crate::consumer::{ConsumeError, PartitionReader, ReadPosition};
+use crate::consumer::{ConsumeError, ConsumerStats, PartitionReader, ReadPosition};
 use crate::error::Error;
 
 use super::GroupConsumer;
@@ -47,6 +47,10 @@ impl Member {
 
     pub(crate) fn group(&self) -> &str {
         self.consumer.group()
+    }
+
+    pub(crate) fn stats(&self) -> ConsumerStats {
+        self.consumer.monitor().stats()
     }
 
     /// Returns the next change. Counts as a poll of the application, and wakes the caller within the poll interval.
@@ -122,7 +126,8 @@ impl Member {
     /// Stops reading a partition and commits this position. Releases the partition if it is revoked.
     pub(crate) fn give_up_partition(&mut self, id: TopicPartition, position: Option<ReadPosition>) {
         let ids = [id].collect_set();
-        self.consumer.revoke(&ids, false);
+        let incarnation = self.consumer.transactional.incarnation;
+        self.consumer.revoke(&ids, self.consumer.session.has_ended(incarnation, Instant::now()));
         let offsets = position.map(|reached| (id, reached)).into_iter().collect_map();
         match self.revoked.remove(&id) {
             Some(incarnation) => self.consumer.send_command(Command::Released(incarnation, ids, offsets)),

@@ -6,8 +6,10 @@
 //!                                              ▲                                            │
 //!                                              └──────── released, taken, commit ◄──────────┘
 //! ```
+//! The task runs on the client's [heartbeat thread](crate::background). Records do not pass it.
 
 mod acks;
+mod batch;
 mod builder;
 mod commits;
 pub(crate) mod coordinator;
@@ -16,16 +18,19 @@ mod events;
 mod member;
 pub(crate) mod membership;
 mod monitor;
+mod pattern;
 mod polls;
 mod preparing;
+mod session;
 mod stored_offsets;
 mod task;
 mod transactional;
 
 pub use acks::RecordAcks;
+pub(crate) use builder::random_member_id;
 pub use builder::{Assignor, GroupConsumerBuilder};
 pub(crate) use member::{Member, MemberEvent};
-pub(crate) use task::encode_offset;
+pub(crate) use task::{LEAVE_TIMEOUT, encode_offset};
 pub(crate) use transactional::{Revocation, TransformEvent};
 
 use std::collections::BTreeSet;
@@ -48,6 +53,7 @@ use commits::Offsets;
 use coordinator::Coordinator;
 use drain::Drain;
 use polls::PollTracker;
+use session::LatestSession;
 use stored_offsets::StoredOffsets;
 use task::{Command, Event};
 use transactional::TransactionalState;
@@ -127,9 +133,9 @@ pub struct GroupLag {
 /// ```
 ///
 /// # Synchronous work
-/// The consumer yields to the runtime every few milliseconds, so a loop need not await anything else. Heartbeats run on the same
-/// runtime: if one record can block its thread for many seconds, use [`tokio::task::spawn_blocking`]. A member whose session has
-/// expired delivers nothing until it has rejoined.
+/// Heartbeats run on a thread of their own, so a record may block the runtime for up to the poll interval. During a rebalance the limit
+/// is the rebalance timeout. The consumer yields to the runtime every few milliseconds, so a loop need not await anything else. A member
+/// whose session has expired delivers nothing until it has rejoined.
 ///
 /// # Errors
 /// A partition that cannot be read returns an error; the others continue. A partition without a leader returns one after each retry
@@ -148,6 +154,13 @@ pub struct GroupConsumer {
     commands: Option<mpsc::UnboundedSender<Command>>,
     /// When the member is fenced unless the session is extended; `None` without a session.
     session_deadline: Option<Instant>,
+    session: Arc<LatestSession>,
+    /// The event that ended the last batch. The next request handles it.
+    deferred_event: Option<Event>,
+    /// The result of a commit whose caller was cancelled. The next commit that waits reports it.
+    commit_result: Option<oneshot::Receiver<Result<(), Error>>>,
+    /// Whether the whole member is paused.
+    is_paused: bool,
     stored_offsets: Option<StoredOffsets>,
     time_slice: TimeSlice,
     polls: Arc<PollTracker>,
@@ -203,17 +216,6 @@ impl GroupConsumer {
         self.next().await.map(Some)
     }
 
-    /// Waits for a record, and returns it with those that have arrived behind it: at least one, and at most `records_max`. They can
-    /// be from several partitions. The whole batch is the current record: it counts as processed at the next request.
-    ///
-    /// Cancel-safe: no record is lost when the future is dropped.
-    ///
-    /// # Errors
-    /// See [`GroupConsumer`]. An error behind the first record ends the batch, and is returned by the next request.
-    pub async fn next_batch(&mut self, records_max: usize) -> Result<Vec<ConsumedRecord>, ConsumeError> {
-        std::future::poll_fn(|context| self.poll_batch(context, records_max)).await
-    }
-
     /// Returns the group's name.
     pub fn group(&self) -> &str {
         self.coordinator.group()
@@ -240,7 +242,7 @@ impl GroupConsumer {
                 position: standing.position,
                 high_watermark: standing.high_watermark,
                 records: standing.high_watermark.since(standing.position),
-                is_paused: standing.is_paused,
+                is_paused: standing.is_paused || self.is_paused,
             })
             .collect()
     }
@@ -330,7 +332,18 @@ impl GroupConsumer {
     async fn commit_and_wait(&mut self, offsets: Offsets) -> Result<(), Error> {
         let (reply, replied) = oneshot::channel();
         self.send_command(Command::Commit(offsets, Some(reply)));
-        replied.await.unwrap_or_else(|_| Err(self.failure.clone().unwrap_or_else(left_group_error)))
+
+        // The task reports an error once, so it may be in the result of a cancelled call.
+        let earlier = match &mut self.commit_result {
+            Some(earlier) => earlier.await.unwrap_or(Ok(())),
+            None => Ok(()),
+        };
+        let replied = self.commit_result.insert(replied);
+        earlier?;
+
+        let result = replied.await;
+        self.commit_result = None;
+        result.unwrap_or_else(|_| Err(self.failure.clone().unwrap_or_else(left_group_error)))
     }
 
     /// Stops returning records of this partition until it is resumed. The partition stays assigned. Returns
@@ -344,6 +357,19 @@ impl GroupConsumer {
         self.assigned
             .find_partition(topic, partition)
             .is_some_and(|id| !self.is_draining(id) && self.assigned.resume(id))
+    }
+
+    /// Stops returning records until [`GroupConsumer::resume_all`], also from partitions that are assigned later.
+    ///
+    /// Keep awaiting [`GroupConsumer::next`] meanwhile, as in a `select!`. It follows rebalances, commits, and keeps the member in
+    /// its group.
+    pub fn pause_all(&mut self) {
+        self.is_paused = true;
+    }
+
+    /// Continues after [`GroupConsumer::pause_all`]. Partitions that were paused one by one stay paused.
+    pub fn resume_all(&mut self) {
+        self.is_paused = false;
     }
 
     /// Continues at this offset. `false` if the partition is not assigned to this member. Records from this offset on no longer count
@@ -416,26 +442,6 @@ impl GroupConsumer {
         self.poll_timer.poll(context);
     }
 
-    /// Handles no event after the first record, because a revocation would release records that are not processed yet.
-    fn poll_batch(
-        &mut self,
-        context: &mut Context<'_>,
-        records_max: usize,
-    ) -> Poll<Result<Vec<ConsumedRecord>, ConsumeError>> {
-        let mut batch = vec![std::task::ready!(self.poll_record(context))?];
-        while batch.len() < records_max && self.deferred_error.is_none() {
-            match self.assigned.poll_next(context) {
-                Poll::Ready(Ok((id, reached, record))) => {
-                    self.track_delivery(id, reached, &record);
-                    batch.push(record);
-                }
-                Poll::Ready(Err(error)) => self.deferred_error = Some(error),
-                Poll::Pending => break,
-            }
-        }
-        Poll::Ready(Ok(batch))
-    }
-
     fn poll_assigned(
         &mut self,
         context: &mut Context<'_>,
@@ -460,7 +466,7 @@ impl GroupConsumer {
         }
 
         self.poll_commit(context);
-        self.poll_fetched(context)
+        if self.is_paused { Poll::Pending } else { self.poll_fetched(context) }
     }
 
     fn poll_fetched(&mut self, context: &mut Context<'_>) -> Poll<Result<ConsumedRecord, ConsumeError>> {
@@ -617,7 +623,7 @@ impl GroupConsumer {
 }
 
 impl Drop for GroupConsumer {
-    /// Leaves the group in the background, as long as the runtime keeps running.
+    /// Leaves the group in the background, as long as the process keeps running.
     fn drop(&mut self) {
         let offsets = self.take_auto_commit();
         let (reply, _) = oneshot::channel();

@@ -1,6 +1,7 @@
 //! Looks up where newly assigned partitions start: at the committed offset, or else the configured position.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +13,9 @@ use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{
     CollectBTree, ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition,
 };
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 
 use crate::client::Client;
 use crate::consumer::{PartitionToRead, ReadPosition};
@@ -52,6 +56,8 @@ impl From<Error> for LookupError {
 
 #[derive(Debug, Clone)]
 pub(super) struct StartOffsetLookup {
+    /// The program's runtime. Lookups run there with the program's client, so that the heartbeat thread connects to no partition leader.
+    pub runtime: Handle,
     pub client: Client,
     pub coordinator: Arc<Coordinator>,
     /// Where the group starts in partitions without a committed offset.
@@ -89,6 +95,7 @@ impl StartOffsetLookup {
         incarnation: Incarnation,
         partitions: Partitions,
     ) -> BoxStream<'static, StartOffsets> {
+        let runtime = self.runtime.clone();
         let found = async move {
             tokio::time::sleep(pause).await;
             match self.committed_offsets(&partitions).await {
@@ -107,7 +114,22 @@ impl StartOffsetLookup {
                 }
             }
         };
-        stream::once(found).flatten().boxed()
+
+        let (sender, mut receiver) = mpsc::unbounded_channel();
+        let mut task = JoinSet::new();
+        let forward = async move {
+            let mut results = pin!(found.await);
+            while let Some(result) = results.next().await {
+                let _ = sender.send(result);
+            }
+        };
+        task.spawn_on(forward, &runtime);
+        let results = stream::poll_fn(move |context| {
+            // Dropping the stream cancels the lookup.
+            let _task = &task;
+            receiver.poll_recv(context)
+        });
+        results.boxed()
     }
 
     async fn committed_offsets(&self, partitions: &Partitions) -> Result<CommittedOffsets, Error> {

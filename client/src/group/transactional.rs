@@ -15,6 +15,7 @@ use crate::connection::broker_error;
 use crate::consumer::{ConsumeError, ConsumedRecord};
 use crate::error::Error;
 use crate::retry::{Jitter, Retry};
+use crate::slow_warning::Outage;
 
 use super::commits::Offsets;
 use super::coordinator::wrong_response_error;
@@ -34,6 +35,8 @@ pub(super) struct TransactionalState {
     has_lost_records: bool,
     /// Whether the last transaction that took offsets has committed. `None` if none has taken any since the last seek.
     is_committed: Option<Arc<AtomicBool>>,
+    /// Whether the current record belongs to the next transaction.
+    pub excludes_current: bool,
     retry_timeout: Duration,
 }
 
@@ -59,6 +62,7 @@ impl TransactionalState {
             incarnation: 0,
             has_lost_records: false,
             is_committed: None,
+            excludes_current: false,
             retry_timeout,
         }
     }
@@ -73,12 +77,17 @@ impl GroupConsumer {
     pub async fn seek_to_committed(&mut self) -> Result<(), Error> {
         let ids: Vec<_> = self.assigned.ids().collect();
         let mut positions = Vec::with_capacity(ids.len());
+        let mut deleted = BTreeSet::new();
         // An empty list would fetch the whole group's offsets.
         if !ids.is_empty() {
             let time_max = self.transactional.retry_timeout;
             let committed = fetch_committed(&self.coordinator, time_max, ids.clone()).await?;
             for id in ids {
                 let Some(stored) = committed.get(&id) else {
+                    if self.is_deleted(id).await? {
+                        deleted.insert(id);
+                        continue;
+                    }
                     let message = format!(
                         "group \"{}\" has no committed offset to go back to in partition {}: start a new consumer",
                         self.group(),
@@ -93,6 +102,11 @@ impl GroupConsumer {
             self.forget_acks(id);
             self.assigned.rewind_to_divergence(id, reached);
         }
+        // If the topic is undeleted before the group revokes these partitions, they must start at their committed offsets.
+        if !deleted.is_empty() {
+            self.revoke(&deleted, false);
+            self.send_command(Command::TakeAgain(self.transactional.incarnation, deleted));
+        }
         self.current.clear();
         self.processed.clear();
         self.deferred_error = None;
@@ -100,9 +114,23 @@ impl GroupConsumer {
         Ok(())
     }
 
+    /// Returns whether the topic of an assigned partition was deleted. The group reports no offsets of such a topic.
+    async fn is_deleted(&mut self, id: TopicPartition) -> Result<bool, Error> {
+        let known = self.assigned.topic_of(id).expect("the partition is assigned");
+        match self.coordinator.client().metadata().topic_since(&known.name, Instant::now()).await {
+            Err(error) if error.code() == Some(ErrorCode::UnknownTopic) => Ok(true),
+            current => Ok(current?.id != id.topic),
+        }
+    }
+
     /// Leaves all commits to transactions from now on. The commit timer keeps its interval.
     pub(crate) fn commit_by_transactions(&mut self) {
         (self.is_manual, self.transactional.is_used) = (true, true);
+    }
+
+    /// Sets whether transactions commit only the records before the current one.
+    pub(crate) fn exclude_current_record(&mut self, is_excluded: bool) {
+        self.transactional.excludes_current = is_excluded;
     }
 
     /// Takes the positions after all returned records, and after the gaps that follow them, for the transaction that has this flag.
@@ -125,7 +153,9 @@ impl GroupConsumer {
         if self.transactional.has_lost_records {
             return Err(self.lost_records_error());
         }
-        self.mark_processed();
+        if !self.transactional.excludes_current {
+            self.mark_processed();
+        }
         let mut offsets = self.take_gaps();
         offsets.append(&mut self.processed);
         if !offsets.is_empty() {
@@ -143,6 +173,7 @@ impl GroupConsumer {
         offsets: Offsets,
     ) -> Result<(), Error> {
         let started = Instant::now();
+        let mut outage = Outage::default();
         let mut retry = Retry::new(client.brokers().config().backoff, Jitter::from_entropy());
         loop {
             let request = control::CommitTransactionOffsetsRequest {
@@ -160,6 +191,10 @@ impl GroupConsumer {
                 // An offset that goes back fails too: another member has processed these records.
                 Ok(response::Body::CommitTransactionOffsets(response)) => {
                     match response.errors.iter().find(|error| error.code != 0) {
+                        // The topic was deleted. The member continues with its other topics after the abort.
+                        Some(error) if error.error_code() == ErrorCode::UnknownPartition => {
+                            self.lost_records_error()
+                        }
                         Some(error) => broker_error(error, ""),
                         // A member that rejoins keeps its epoch, and may have looked up its start before these offsets arrived.
                         None => return self.member_epoch().await.map(drop),
@@ -171,6 +206,9 @@ impl GroupConsumer {
             let due = retry.failed(Instant::now());
             if !error.is_retriable() || due.duration_since(started) > self.transactional.retry_timeout {
                 return Err(fenced_if_ended(error));
+            }
+            if outage.on_failure(Instant::now()) {
+                tracing::warn!(group = self.group(), %error, "offsets cannot be added to the transaction; retrying");
             }
             tokio::time::sleep_until(due.into()).await;
         }
@@ -224,7 +262,7 @@ impl GroupConsumer {
 
     fn lost_records_error(&self) -> Error {
         let message = format!(
-            "the transaction has input from a partition that this member of group \"{}\" has lost, or whose log was truncated",
+            "the transaction has input from a partition that this member of group \"{}\" has lost, or that was truncated or deleted",
             self.group()
         );
         Error::broker(ErrorCode::FencedMemberEpoch, message)

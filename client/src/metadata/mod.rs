@@ -15,6 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::connection::{BrokerChoice, Brokers, Connection, broker_error};
 use crate::error::Error;
+use crate::topic_ids::register_name;
 
 /// How long a second broker may take to confirm that a topic was deleted or re-created.
 const DELETION_CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
@@ -118,7 +119,7 @@ impl TopicMetadata {
         let overrides = topic.overrides.into_iter().filter(|(key, _)| is_used(key)).collect_map();
         let config = TopicConfig::with_overrides(&overrides).unwrap_or_default();
         Ok(TopicMetadata {
-            name: topic.name.into(),
+            name: register_name(&topic.name, id),
             id,
             leaders,
             replicas,

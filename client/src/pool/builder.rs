@@ -1,13 +1,12 @@
 //! The settings of a worker pool, and its start.
 
-use std::pin::pin;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crate::client::Client;
+use quire_protocol::ErrorCode;
+
 use crate::consumer::ConsumeError;
-use crate::error::Error;
 use crate::group::{GroupConsumerBuilder, Member};
-use crate::retry::{Backoff, Jitter, Retry};
+use crate::retry::{Backoff, Jitter, with_retries};
 
 use super::dead_letter_topic::{self, DeadLetterWriter};
 use super::driver::Driver;
@@ -105,20 +104,17 @@ impl WorkerPoolBuilder {
     }
 
     /// Starts the pool, and runs it until `shutdown` completes. Then drains it, leaves the group, and returns the final statistics.
+    /// If the cluster is down at the start, it waits and logs warnings.
     ///
     /// # Errors
-    /// As [`WorkerPoolBuilder::start`] and [`WorkerPool::run_until`].
+    /// As [`WorkerPoolBuilder::start`], except for an outage, and as [`WorkerPool::run_until`].
     pub async fn run<H, F>(self, handler: H, shutdown: impl Future) -> Result<PoolStats, PoolError>
     where
         H: FnOnce(Attempt) -> F + Clone + Send + 'static,
         F: Future<Output = Result<(), HandlerError>> + Send + 'static,
     {
-        let mut shutdown = pin!(async { _ = shutdown.await });
-        let pool = tokio::select! {
-            started = self.start(handler) => started?,
-            () = &mut shutdown => return Ok(PoolStats::default()),
-        };
-        pool.run_until(shutdown).await
+        let job_factory = job_factory(handler, self.attempt_timeout);
+        WorkerPool::start_and_run(self.start_within(Duration::MAX, job_factory), shutdown).await
     }
 
     /// Checks the topics, creates the dead-letter topic if it is missing, and starts the pool in the background.
@@ -135,12 +131,62 @@ impl WorkerPoolBuilder {
         F: Future<Output = Result<(), HandlerError>> + Send + 'static,
     {
         let job_factory = job_factory(handler, self.attempt_timeout);
-        self.start_driver(job_factory).await
+        let time_max = self.group.request_retry_timeout();
+        self.start_within(time_max, job_factory).await
     }
 
-    async fn start_driver(self, job_factory: JobFactory) -> Result<WorkerPool, PoolError> {
+    /// Starts the pool in the background without waiting for a broker, so that a service can start while its cluster is down. Topics
+    /// that do not exist yet are consumed as soon as they do. [`WorkerPool::run_until`] returns the errors of the start.
+    ///
+    /// # Errors
+    /// If a setting is invalid.
+    ///
+    /// # Panics
+    /// If it is not called on a tokio runtime.
+    pub fn build<H, F>(self, handler: H) -> Result<WorkerPool, PoolError>
+    where
+        H: FnOnce(Attempt) -> F + Clone + Send + 'static,
+        F: Future<Output = Result<(), HandlerError>> + Send + 'static,
+    {
+        let job_factory = job_factory(handler, self.attempt_timeout);
+        self.start_in_background(job_factory)
+    }
+
+    async fn start_within(
+        self,
+        time_max: Duration,
+        job_factory: JobFactory,
+    ) -> Result<WorkerPool, PoolError> {
         self.check_settings()?;
-        self.prepare_topics().await?;
+        self.group.check_topics(time_max).await?;
+        Box::pin(self.prepare_dead_letter_topic(time_max)).await?;
+
+        let handle = PoolHandle::new();
+        let driver = self.into_driver(job_factory, handle.clone())?;
+        Ok(WorkerPool::new(handle, tokio::spawn(driver.run())))
+    }
+
+    fn start_in_background(self, job_factory: JobFactory) -> Result<WorkerPool, PoolError> {
+        self.check_settings()?;
+        let handle = PoolHandle::new();
+        let of_task = handle.clone();
+        let task = tokio::spawn(async move {
+            let prepared = tokio::select! {
+                prepared = self.prepare_dead_letter_topic(Duration::MAX) => prepared,
+                () = of_task.wait_for_stop() => return Ok(PoolStats::default()),
+            };
+            let group = self.group.group_name().to_owned();
+            let driver = prepared.and_then(|()| self.into_driver(job_factory, of_task));
+            driver
+                .inspect_err(|error| tracing::error!(group, %error, "the worker pool cannot start"))?
+                .run()
+                .await
+        });
+        Ok(WorkerPool::new(handle, task))
+    }
+
+    fn into_driver(mut self, job_factory: JobFactory, handle: PoolHandle) -> Result<Driver, PoolError> {
+        self.group.exclude_from_pattern(&self.dead_letter_topic);
         let group = self.group.drain_timeout(self.limits.drain_timeout);
         let limits = Limits {
             records: self.limits.records.min(RECORDS_IN_HAND_MAX),
@@ -150,10 +196,7 @@ impl WorkerPoolBuilder {
         let dead_letters = DeadLetterWriter::new(group.client(), &self.dead_letter_topic);
         let (member, scheduler) =
             (Member::new(group.build()?), Scheduler::new(limits, Jitter::from_entropy()));
-        let handle = PoolHandle::new();
-        let task =
-            tokio::spawn(Driver::new(member, scheduler, job_factory, dead_letters, handle.clone()).run());
-        Ok(WorkerPool { handle, task })
+        Ok(Driver::new(member, scheduler, job_factory, dead_letters, handle))
     }
 
     fn check_settings(&self) -> Result<(), ConsumeError> {
@@ -174,35 +217,27 @@ impl WorkerPoolBuilder {
         Err(ConsumeError::InvalidSettings(why.into()))
     }
 
-    async fn prepare_topics(&self) -> Result<(), PoolError> {
-        let (client, timeout) = (self.group.client(), self.group.request_retry_timeout());
-        let mut source_bytes_max = 0;
-        for name in self.group.topic_names() {
-            let topic = with_retries(client, timeout, || client.metadata().topic(name)).await;
-            source_bytes_max = source_bytes_max.max(topic.map_err(ConsumeError::from)?.message_bytes_max);
-        }
-        let topic = &self.dead_letter_topic;
-        let unusable = |cause| PoolError::DeadLetterTopic { topic: topic.clone(), cause };
-        let create = || dead_letter_topic::create_or_check(client, topic, source_bytes_max);
-        with_retries(client, timeout, create).await.map_err(unusable)?;
-        dead_letter_topic::check_permission(client, topic).await.map_err(unusable)
-    }
-}
-
-/// Repeats a request after retriable errors, for up to `timeout`.
-async fn with_retries<T, F>(client: &Client, timeout: Duration, request: impl Fn() -> F) -> Result<T, Error>
-where
-    F: Future<Output = Result<T, Error>>,
-{
-    let started = Instant::now();
-    let mut retry = Retry::new(client.brokers().config().backoff, Jitter::from_entropy());
-    loop {
-        match request().await {
-            Err(error) if error.is_retriable() && started.elapsed() < timeout => {
-                tracing::warn!(%error, "the worker pool cannot start yet");
+    async fn prepare_dead_letter_topic(&self, time_max: Duration) -> Result<(), PoolError> {
+        let (client, topic) = (self.group.client(), &self.dead_letter_topic);
+        let prepare = || async {
+            let mut source_bytes_max = 0;
+            for name in self.group.topic_names() {
+                match client.metadata().topic(name).await {
+                    Ok(source) => source_bytes_max = source_bytes_max.max(source.message_bytes_max),
+                    // The member reports a topic that it may not read, and waits for one that is missing.
+                    Err(error)
+                        if matches!(
+                            error.code(),
+                            Some(ErrorCode::UnknownTopic | ErrorCode::NotAuthorized)
+                        ) => {}
+                    Err(error) => return Err(error),
+                }
             }
-            result => return result,
-        }
-        tokio::time::sleep_until(retry.failed(Instant::now()).into()).await;
+            dead_letter_topic::create_or_check(client, topic, source_bytes_max).await?;
+            dead_letter_topic::check_permission(client, topic).await
+        };
+        let prepared =
+            with_retries(client.backoff(), "the worker pool cannot start yet", time_max, prepare).await;
+        prepared.map_err(|cause| PoolError::DeadLetterTopic { topic: topic.clone(), cause })
     }
 }

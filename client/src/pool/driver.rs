@@ -7,9 +7,9 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use futures_util::future::BoxFuture;
-use quire_protocol::{Offset, TopicPartition};
+use quire_protocol::{CollectBTree, Offset, TopicPartition};
 use tokio::task::{self, AbortHandle, JoinError, JoinSet};
-use tokio::time::Sleep;
+use tokio::time::{Interval, MissedTickBehavior, Sleep};
 
 use crate::consumer::{ConsumeError, ReadPosition};
 use crate::group::{Member, MemberEvent};
@@ -17,7 +17,8 @@ use crate::producer::SendError;
 
 use super::dead_letter::build_dead_letter;
 use super::dead_letter_topic::DeadLetterWriter;
-use super::scheduler::{Action, AssignmentId, DeadRecord, Job, Scheduler};
+use super::idle_workers::{CHECK_INTERVAL, IdleWorkers};
+use super::scheduler::{Action, AssignmentId, Counts, DeadRecord, Job, Scheduler};
 use super::worker::{JobEnd, JobFactory};
 use super::{PoolError, PoolHandle, PoolStats};
 
@@ -35,6 +36,8 @@ pub(super) struct Driver {
     jobs: Tasks<Job, JobEnd>,
     dead_letter_writes: Tasks<Box<DeadRecord>, Result<(), SendError>>,
     timer: Pin<Box<Sleep>>,
+    idle_checks: Interval,
+    idle_workers: IdleWorkers,
     is_stopping: bool,
     /// The first error that ends the pool.
     failure: Option<PoolError>,
@@ -54,6 +57,8 @@ impl Driver {
         dead_letters: DeadLetterWriter,
         handle: PoolHandle,
     ) -> Driver {
+        let mut idle_checks = tokio::time::interval(CHECK_INTERVAL);
+        idle_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Driver {
             member,
             scheduler,
@@ -66,6 +71,8 @@ impl Driver {
             jobs: Tasks::new(),
             dead_letter_writes: Tasks::new(),
             timer: Box::pin(tokio::time::sleep_until(tokio::time::Instant::now())),
+            idle_checks,
+            idle_workers: IdleWorkers::default(),
             is_stopping: false,
             failure: None,
         }
@@ -74,7 +81,7 @@ impl Driver {
     /// Runs until the pool is stopped or fails. Then drains all partitions, and leaves the group.
     pub(super) async fn run(mut self) -> Result<PoolStats, PoolError> {
         let handle = self.handle.clone();
-        let mut stop_requested = pin!(handle.shared.stop.notified());
+        let mut stop_requested = pin!(handle.wait_for_stop());
         std::future::poll_fn(|context| {
             if !self.is_stopping && stop_requested.as_mut().poll(context).is_ready() {
                 self.start_shutdown(Instant::now());
@@ -84,6 +91,7 @@ impl Driver {
         .await;
         self.publish_lag();
         let left = self.member.leave().await.map_err(PoolError::Leave);
+        self.publish_group_counters();
         self.failure.map_or(left, Err).map(|()| handle.stats())
     }
 
@@ -105,6 +113,7 @@ impl Driver {
         while let Some((dead, result)) = self.dead_letter_writes.try_join_next() {
             self.on_dead_letter_end(now, &dead, result);
         }
+        self.scheduler.set_paused(self.handle.poll_paused(context));
         self.scheduler.on_time(now);
         if self.member.poll_commit_timer(context) {
             self.commit_positions();
@@ -121,6 +130,10 @@ impl Driver {
             self.execute_actions();
         }
         self.publish_counts();
+        while self.idle_checks.poll_tick(context).is_ready() {
+            self.check_idle_workers(now);
+            self.publish_group_counters();
+        }
         if self.is_stopping && self.scheduler.is_empty() {
             return Poll::Ready(());
         }
@@ -183,11 +196,7 @@ impl Driver {
         match end {
             Some(JobEnd::Ended(report)) => {
                 if let Some(error) = &report.error {
-                    let (record, attempt) = &job.records[report.done];
-                    tracing::debug!(
-                        group = self.member.group(), topic = %record.topic, partition = %record.partition,
-                        offset = %record.offset, attempt, error = error.message(), "an attempt failed"
-                    );
+                    self.handle.report_failure(self.member.group(), &job.records[report.done], error);
                 }
                 self.scheduler.on_job_ended(now, &job, report);
             }
@@ -322,6 +331,38 @@ impl Driver {
     fn start_shutdown(&mut self, now: Instant) {
         self.is_stopping = true;
         self.assignments.keys().for_each(|assignment| self.scheduler.drain_partition(now, *assignment));
+    }
+
+    fn check_idle_workers(&mut self, now: Instant) {
+        let is_behind = |(id, end): &(TopicPartition, Offset)| {
+            self.member.reached(*id).is_some_and(|at| at.offset < *end)
+        };
+        let behind = self.member.high_watermarks().filter(is_behind).map(|(id, _)| id).collect_set();
+        let has_backlog =
+            |assignment| self.assignments.get(&assignment).is_some_and(|id| behind.contains(id));
+        let limit = self.scheduler.limit_behind_idle_workers(has_backlog);
+        if limit.is_some() {
+            self.handle.update_stats(|stats| stats.limited_time += CHECK_INTERVAL);
+        }
+
+        if let Some(limit) = self.idle_workers.on_check(now, limit) {
+            let Counts { jobs: running, records: in_hand, .. } = self.scheduler.counts();
+            tracing::warn!(
+                group = self.member.group(),
+                running,
+                in_hand,
+                "workers are idle beside a backlog: the records in hand wait for their keys or for retries, and the pool may \
+                 read no more; raise {}",
+                limit.setting_to_raise()
+            );
+        }
+    }
+
+    fn publish_group_counters(&self) {
+        let member = self.member.stats();
+        self.handle.update_stats(|stats| {
+            (stats.rebalances, stats.failed_commits) = (member.rebalances, member.failed_commits)
+        });
     }
 
     fn publish_counts(&self) {

@@ -14,7 +14,7 @@ use crate::consumer::ConsumedRecord;
 type BoxError = Box<dyn StdError + Send + Sync>;
 
 /// The records of one job, each with the number of its attempt. One allocation serves them all.
-pub(super) type JobRecords = Arc<Vec<(ConsumedRecord, u32)>>;
+pub(crate) type JobRecords = Arc<Vec<(ConsumedRecord, u32)>>;
 
 /// One attempt to process a record. Dereferences to the [`ConsumedRecord`].
 #[derive(Clone)]
@@ -70,7 +70,8 @@ impl Attempt {
         &self.records[self.index].0
     }
 
-    /// Returns the number of this attempt, from 1. The count starts again when the partition is assigned again.
+    /// Returns the number of this attempt, from 1. In a pool, the count starts again when the partition is assigned again. In a
+    /// share group it is the record's delivery count, over all members.
     pub fn number(&self) -> u32 {
         self.records[self.index].1
     }
@@ -103,14 +104,16 @@ impl fmt::Debug for Attempt {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HandlerError {
     pub(super) message: String,
-    pub(super) next_step: NextStep,
+    pub(crate) next_step: NextStep,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum NextStep {
+pub(crate) enum NextStep {
     Retry,
     RetryAfter(Duration),
     DeadLetter,
+    /// A share group takes the record back without counting its delivery. For a pool it is a retry.
+    Return,
 }
 
 impl HandlerError {
@@ -127,6 +130,12 @@ impl HandlerError {
     /// The record goes to the dead-letter topic without another attempt.
     pub fn dead(error: impl Into<BoxError>) -> HandlerError {
         HandlerError::new(&*error.into(), NextStep::DeadLetter)
+    }
+
+    /// For the command line, which stops after a number of records: a share group gets the record back as it was.
+    #[doc(hidden)]
+    pub fn not_started() -> HandlerError {
+        HandlerError { message: "the handler did not start".into(), next_step: NextStep::Return }
     }
 
     /// Returns the text of the error and of its sources.

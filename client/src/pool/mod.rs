@@ -15,6 +15,7 @@ mod dead_letter_topic;
 mod driver;
 mod error;
 mod handler;
+mod idle_workers;
 mod read_ahead;
 mod scheduler;
 mod unfinished;
@@ -24,19 +25,28 @@ pub use builder::WorkerPoolBuilder;
 pub use dead_letter::DeadLetter;
 pub use error::PoolError;
 pub use handler::{Attempt, HandlerError};
+pub(crate) use handler::{JobRecords, NextStep};
+pub(crate) use unfinished::record_bytes;
+pub(crate) use worker::{JOB_RECORDS_MAX, JOB_TIME_TARGET, JobEnd, JobFactory, JobReport, job_factory};
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::task::Context;
+use std::time::{Duration, Instant};
 
+use futures_util::task::AtomicWaker;
 use quire_protocol::sync::lock;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
-use crate::consumer::ConsumeError;
+use crate::consumer::{ConsumeError, ConsumedRecord};
 use crate::error::Error;
 use crate::producer::SendError;
+use crate::warning_limit::WarningLimit;
 
 /// A member of a group that runs a handler for each record. Created by
-/// [`GroupConsumerBuilder::workers`](crate::GroupConsumerBuilder::workers).
+/// [`GroupConsumerBuilder::workers`](crate::GroupConsumerBuilder::workers), which this page describes, or by a
+/// [`ShareGroupBuilder`](crate::ShareGroupBuilder).
 ///
 /// ```no_run
 /// # async fn bill(_: &quire_client::ConsumedRecord) -> std::io::Result<()> { Ok(()) }
@@ -64,7 +74,7 @@ pub struct WorkerPool {
     task: JoinHandle<Result<PoolStats, PoolError>>,
 }
 
-/// Reads the statistics of a [`WorkerPool`] or stops it, from any task. Cheap to clone.
+/// Reads the statistics of a [`WorkerPool`], pauses it or stops it, from any task. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct PoolHandle {
     shared: Arc<PoolShared>,
@@ -74,17 +84,21 @@ pub struct PoolHandle {
 struct PoolShared {
     stats: Mutex<PoolStats>,
     stop: Notify,
+    is_paused: AtomicBool,
+    /// Woken when the pool is paused or resumed.
+    driver: AtomicWaker,
+    retry_warnings: WarningLimit,
 }
 
 /// The statistics of a [`WorkerPool`]. Counters start at 0 with the pool.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PoolStats {
-    /// Records that the handler has finished.
+    /// Records that the handler has finished. In a share group they count once the broker has confirmed that.
     pub processed: u64,
     /// Failed attempts for which a retry was scheduled.
     pub retried: u64,
-    /// Records whose dead letter was acknowledged.
+    /// Records whose dead letter was acknowledged. In a share group: records that were rejected, or failed at their last delivery.
     pub dead: u64,
     /// Unfinished records: those that run, or wait for a worker, their key, a retry or their dead letter.
     pub in_hand: usize,
@@ -95,7 +109,7 @@ pub struct PoolStats {
     /// Partitions that the member processes.
     pub partitions: usize,
     /// Offsets from the oldest unfinished record to the last known high watermark, over those partitions. Updated every commit
-    /// interval.
+    /// interval. A member of a share group does not know its lag, and reports 0.
     pub lag: u64,
     /// Partitions that were given up with a started record unfinished, so that their next member repeats records.
     pub incomplete_drains: u64,
@@ -107,9 +121,36 @@ pub struct PoolStats {
     pub last_read_error: Option<ConsumeError>,
     /// The error of the last attempt to write a dead letter, if it failed.
     pub dead_letter_error: Option<SendError>,
+    /// The text of the handler's last error.
+    pub last_handler_error: Option<String>,
+    /// How long workers were idle beside a backlog, because a limit kept the pool from reading more. A warning names the limit.
+    pub limited_time: Duration,
+    /// How often the group has changed this member's assignment, including the first time.
+    pub rebalances: u64,
+    /// Commits that have failed, including those that were repeated afterwards.
+    pub failed_commits: u64,
+    /// Records whose lock a member of a share group lost before its acknowledgement was confirmed. They may be delivered again.
+    pub lost_records: u64,
 }
 
 impl WorkerPool {
+    pub(crate) fn new(handle: PoolHandle, task: JoinHandle<Result<PoolStats, PoolError>>) -> WorkerPool {
+        WorkerPool { handle, task }
+    }
+
+    /// Starts a pool, and runs it until `shutdown` completes, which also ends the wait for its start.
+    pub(crate) async fn start_and_run(
+        start: impl Future<Output = Result<WorkerPool, PoolError>>,
+        shutdown: impl Future,
+    ) -> Result<PoolStats, PoolError> {
+        let mut shutdown = std::pin::pin!(async { _ = shutdown.await });
+        let pool = tokio::select! {
+            started = start => started?,
+            () = &mut shutdown => return Ok(PoolStats::default()),
+        };
+        pool.run_until(shutdown).await
+    }
+
     /// Returns a handle for other tasks.
     pub fn handle(&self) -> PoolHandle {
         self.handle.clone()
@@ -155,7 +196,7 @@ impl Drop for WorkerPool {
 }
 
 impl PoolHandle {
-    fn new() -> PoolHandle {
+    pub(crate) fn new() -> PoolHandle {
         PoolHandle { shared: Arc::default() }
     }
 
@@ -169,7 +210,55 @@ impl PoolHandle {
         self.shared.stop.notify_one();
     }
 
-    fn update_stats(&self, update: impl FnOnce(&mut PoolStats)) {
+    /// Starts no further attempt until [`PoolHandle::resume`], also in partitions that are assigned later. Running handlers finish. The
+    /// member stays in its group, so its partitions wait too.
+    pub fn pause(&self) {
+        self.set_paused(true);
+    }
+
+    /// Continues after [`PoolHandle::pause`].
+    pub fn resume(&self) {
+        self.set_paused(false);
+    }
+
+    fn set_paused(&self, is_paused: bool) {
+        self.shared.is_paused.store(is_paused, Ordering::Release);
+        self.shared.driver.wake();
+    }
+
+    /// Returns whether the pool is paused, and wakes the caller when that changes.
+    pub(crate) fn poll_paused(&self, context: &Context<'_>) -> bool {
+        self.shared.driver.register(context.waker());
+        self.shared.is_paused.load(Ordering::Acquire)
+    }
+
+    pub(crate) async fn wait_for_stop(&self) {
+        self.shared.stop.notified().await;
+    }
+
+    /// Reports a failed attempt in the log and in the statistics.
+    pub(crate) fn report_failure(
+        &self,
+        group: &str,
+        (record, attempt): &(ConsumedRecord, u32),
+        error: &HandlerError,
+    ) {
+        let (topic, partition, offset) = (&record.topic, record.partition, record.offset);
+        let message = error.message();
+        // A dead letter has a warning of its own.
+        let allowed = if error.is_dead() { None } else { self.shared.retry_warnings.allow(Instant::now()) };
+        match allowed {
+            Some(suppressed) => {
+                tracing::warn!(group, %topic, %partition, %offset, attempt, suppressed, error = message, "an attempt failed")
+            }
+            None => {
+                tracing::debug!(group, %topic, %partition, %offset, attempt, error = message, "an attempt failed")
+            }
+        }
+        self.update_stats(|stats| stats.last_handler_error = Some(message.to_owned()));
+    }
+
+    pub(crate) fn update_stats(&self, update: impl FnOnce(&mut PoolStats)) {
         update(&mut lock(&self.shared.stats));
     }
 }

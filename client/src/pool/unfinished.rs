@@ -262,7 +262,7 @@ impl UnfinishedRecords {
 }
 
 /// Returns the memory that a record takes while it is unfinished.
-pub(super) fn record_bytes(record: &ConsumedRecord) -> usize {
+pub(crate) fn record_bytes(record: &ConsumedRecord) -> usize {
     let len = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
     let header_bytes = |header: &Header| size_of::<Header>() + header.key.len() + len(&header.value);
     size_of::<Entry>()

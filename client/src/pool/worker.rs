@@ -9,13 +9,27 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
 use super::handler::{Attempt, HandlerError, JobRecords};
-use super::scheduler::{JOB_TIME_TARGET, JobReport};
+use crate::producer::Caller;
+
+/// A job takes several records if the handler finishes them all in this time, so that quick handlers share the cost of a task.
+pub(crate) const JOB_TIME_TARGET: Duration = Duration::from_micros(500);
+pub(crate) const JOB_RECORDS_MAX: usize = 256;
 
 /// A job reads the clock once for this many records.
 const CLOCK_INTERVAL_RECORDS: usize = 8;
 
+/// The result of a job. The records behind `done` and a failed one were not started.
+#[derive(Debug)]
+pub(crate) struct JobReport {
+    /// The number of records, from the first on, that the handler finished.
+    pub done: usize,
+    /// The error of the record after those.
+    pub error: Option<HandlerError>,
+    pub elapsed: Duration,
+}
+
 /// The result of a worker's task.
-pub(super) enum JobEnd {
+pub(crate) enum JobEnd {
     Ended(JobReport),
     /// The handler waits for something after `done` records. The task ends, so that the records behind that one need not wait.
     Suspended {
@@ -25,9 +39,9 @@ pub(super) enum JobEnd {
 }
 
 /// Creates the future of a job. It hides the handler's type, so that the rest of the pool is compiled once.
-pub(super) type JobFactory = Box<dyn Fn(JobRecords) -> BoxFuture<'static, JobEnd> + Send>;
+pub(crate) type JobFactory = Box<dyn Fn(JobRecords) -> BoxFuture<'static, JobEnd> + Send>;
 
-pub(super) fn job_factory<H, F>(handler: H, timeout: Duration) -> JobFactory
+pub(crate) fn job_factory<H, F>(handler: H, timeout: Duration) -> JobFactory
 where
     H: FnOnce(Attempt) -> F + Clone + Send + 'static,
     F: Future<Output = Result<(), HandlerError>> + Send + 'static,
@@ -53,7 +67,9 @@ where
             Poll::Ready(Ok(())) => done += 1,
             Poll::Ready(Err(error)) => return report(done, Some(error)),
             Poll::Pending => {
-                return JobEnd::Suspended { done, attempt: Box::pin(finish_attempt(attempt, timeout)) };
+                // A flush in the next task must report the records that the attempt has enqueued in this one.
+                let attempt = Box::pin(Caller::keep_for(finish_attempt(attempt, timeout)));
+                return JobEnd::Suspended { done, attempt };
             }
         }
         if done == records.len()

@@ -16,6 +16,7 @@ use quire_protocol::{PartitionIndex, Timestamp, limits};
 use tokio::sync::oneshot;
 
 use super::SendError;
+use super::caller::Caller;
 use super::delivery::{BatchCompletion, Completer, Delivery};
 use super::linger::SharedLinger;
 
@@ -181,6 +182,7 @@ impl Accumulator {
             return Err(error.into());
         }
         batch.memory += memory;
+        batch.completer.callers.add(Caller::current());
         self.accepted_records += 1;
         let timestamp = record.timestamp.unwrap_or(timestamp);
         let delivery = Delivery::new(Arc::clone(batch.completer.completion()), index, timestamp);

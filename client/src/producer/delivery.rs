@@ -13,6 +13,7 @@ use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp};
 use tracing::Span;
 
 use super::SendError;
+use super::caller::Callers;
 use crate::traces;
 
 /// Where a record was appended, and how safe it is.
@@ -59,6 +60,10 @@ impl Delivery {
             State::Done(outcome) => outcome.clone(),
         };
         self.completion.record_in_span(&span, self.index, &outcome);
+    }
+
+    pub(super) fn into_batch(self) -> Arc<BatchCompletion> {
+        self.completion
     }
 
     /// Returns the partition that the record goes to.
@@ -116,6 +121,14 @@ impl BatchCompletion {
 
     pub(super) fn is_done(&self) -> bool {
         matches!(*lock(&self.state), State::Done(_))
+    }
+
+    /// Returns whether the batch was delivered; `None` until it has ended.
+    pub(super) fn result(&self) -> Option<Result<(), SendError>> {
+        match &*lock(&self.state) {
+            State::Pending { .. } => None,
+            State::Done(outcome) => Some(outcome.clone().map(drop)),
+        }
     }
 
     /// Ends the batch. Only the first outcome counts.
@@ -182,25 +195,28 @@ impl BatchCompletion {
 
 /// The only handle that completes a batch. Dropping it, as in a panic, fails the batch as closed.
 #[derive(Debug)]
-pub(super) struct Completer(Arc<BatchCompletion>);
+pub(super) struct Completer {
+    completion: Arc<BatchCompletion>,
+    pub callers: Callers,
+}
 
 impl Completer {
     pub(super) fn new(completion: BatchCompletion) -> Completer {
-        Completer(Arc::new(completion))
+        Completer { completion: Arc::new(completion), callers: Callers::default() }
     }
 
     pub(super) fn completion(&self) -> &Arc<BatchCompletion> {
-        &self.0
+        &self.completion
     }
 
     pub(super) fn complete(self, outcome: BatchOutcome) {
-        self.0.complete(outcome);
+        self.completion.complete(outcome);
     }
 }
 
 impl Drop for Completer {
     fn drop(&mut self) {
-        self.0.complete(Err(SendError::Closed));
+        self.completion.complete(Err(SendError::Closed));
     }
 }
 

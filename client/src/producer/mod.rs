@@ -8,16 +8,20 @@
 
 mod accumulator;
 mod admission;
+mod caller;
 mod conditional;
 mod deleted;
 mod delivery;
 mod error;
+mod failures;
+mod flush;
 mod ids;
 mod linger;
 mod load;
 mod obstacle;
 mod partitioner;
 mod pipeline;
+mod scope;
 mod send_if;
 mod sequences;
 #[doc(hidden)]
@@ -26,12 +30,14 @@ mod stats;
 mod transactional;
 mod worker;
 
+pub(crate) use caller::Caller;
 pub use conditional::{Condition, SendIfError};
 pub use delivery::{Delivery, RecordMetadata};
 pub use error::SendError;
 pub use obstacle::Obstacle;
 pub(crate) use partitioner::partition_of_key;
 pub use partitioner::{PartitionFunction, Partitioner};
+pub use scope::ProducerScope;
 pub use stats::ProducerStats;
 pub(crate) use transactional::TransactionalIdentity;
 
@@ -59,6 +65,8 @@ use crate::traces::{self, Injector};
 use accumulator::{Accumulator, BatchPolicy, OpenBatch};
 use admission::{Backpressure, look_up_topic};
 use conditional::ConditionalAppends;
+use delivery::BatchCompletion;
+use failures::Failures;
 use ids::ProducerIds;
 use linger::SharedLinger;
 use load::{HealthCheck, PartitionLoad, SendDelay};
@@ -206,7 +214,7 @@ impl ProducerBuilder {
         options.memory_bytes = options.memory_bytes.clamp(1, Semaphore::MAX_PERMITS.min(u32::MAX as usize));
         let delivered = DeliveryState {
             memory: Semaphore::new(self.options.memory_bytes),
-            first_failure: Mutex::new(None),
+            failures: Failures::default(),
             counters: ProducerCounters::default(),
             held_until: HeldUntil::default(),
         };
@@ -223,8 +231,9 @@ impl ProducerBuilder {
             linger: Arc::default(),
             conditional: ConditionalAppends::default(),
             is_closed: AtomicBool::new(false),
+            removed_batches: Mutex::default(),
         };
-        Producer { shared: Arc::new(shared) }
+        Producer { shared: Arc::new(shared), seen_failures: AtomicU64::new(0) }
     }
 }
 
@@ -234,11 +243,22 @@ impl ProducerBuilder {
 /// delivery timeout, across leader changes, without duplicates ([`ProducerBuilder::idempotent`]). A record
 /// that timed out was appended once or not at all.
 ///
-/// Dropping the last clone fails unacknowledged records with [`SendError::Closed`]. Await [`Producer::flush`]
-/// or [`Producer::close`] first.
-#[derive(Debug, Clone)]
+/// Dropping the last clone fails unacknowledged records with [`SendError::Closed`], logs a warning, and counts them in
+/// [`Client::discarded_records`]. Await [`Producer::flush`] or [`Producer::close`] first.
+#[derive(Debug)]
 pub struct Producer {
     shared: Arc<ProducerInner>,
+    /// The count of failures when this clone was made or last flushed.
+    seen_failures: AtomicU64,
+}
+
+impl Clone for Producer {
+    fn clone(&self) -> Producer {
+        Producer {
+            shared: Arc::clone(&self.shared),
+            seen_failures: AtomicU64::new(self.shared.delivered.failures.count()),
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -260,6 +280,8 @@ struct ProducerInner {
     linger: Arc<SharedLinger>,
     conditional: ConditionalAppends,
     is_closed: AtomicBool,
+    /// The last batches of partitions that a re-created topic no longer has. A flush must wait until they have failed.
+    removed_batches: Mutex<Vec<Arc<BatchCompletion>>>,
 }
 
 /// A topic's partitions, as this producer knows them.
@@ -390,32 +412,6 @@ impl Producer {
         let queues = topics.iter().flat_map(|topic| &topic.queues);
         queues.filter_map(|queue| lock(&queue.obstacle).clone()).collect()
     }
-
-    /// Sends all enqueued records, and waits until each is acknowledged or has failed.
-    ///
-    /// # Errors
-    /// The first failure of any record since the last flush, even if its [`Delivery`] was dropped.
-    pub async fn flush(&self) -> Result<(), SendError> {
-        for last in self.shared.seal_all() {
-            last.wait_until_done().await;
-        }
-        self.shared.conditional.wait_for_started().await;
-        match lock(&self.shared.delivered.first_failure).take() {
-            Some(failure) => Err(failure),
-            None => Ok(()),
-        }
-    }
-
-    /// Flushes and takes no more records; clones are closed too.
-    ///
-    /// # Errors
-    /// As [`Producer::flush`].
-    pub async fn close(&self) -> Result<(), SendError> {
-        self.shared.is_closed.store(true, Ordering::Release);
-        let flushed = self.flush().await;
-        self.shared.abort_workers();
-        flushed
-    }
 }
 
 impl ProducerInner {
@@ -520,7 +516,7 @@ impl ProducerInner {
         let mut queues: Vec<_> = known.map(|known| known.queues.clone()).unwrap_or_default();
         // A topic created again under the same name may have fewer partitions.
         let superfluous = queues.split_off(queues.len().min(metadata.leaders.len()));
-        superfluous.iter().for_each(|queue| queue.abort());
+        superfluous.iter().for_each(|queue| self.remove_partition(queue));
         if !superfluous.is_empty() {
             // An undeletion can bring these partitions back. Their new workers start at sequence 0, so they need a new producer id.
             self.ids.store(Arc::default());
@@ -663,18 +659,6 @@ impl ProducerInner {
         Ok(())
     }
 
-    /// Seals every open batch, and returns the last batch of each partition.
-    fn seal_all(&self) -> Vec<Arc<delivery::BatchCompletion>> {
-        let topics = self.topics.load();
-        let queues = topics.iter().flat_map(|topic| &topic.queues);
-        let sealed = queues.filter_map(|queue| {
-            let last = lock(&queue.accumulator).flush();
-            queue.changed.notify_one();
-            last
-        });
-        sealed.collect()
-    }
-
     fn abort_workers(&self) {
         if let Some(sweeper) = self.sweeper.get() {
             sweeper.abort();
@@ -686,6 +670,12 @@ impl ProducerInner {
 
 impl Drop for ProducerInner {
     fn drop(&mut self) {
+        // The records of a transaction are discarded by its abort.
+        if self.options.transactional.is_none()
+            && let records @ 1.. = self.buffered_records()
+        {
+            self.client.report_discarded_records(records);
+        }
         self.abort_workers();
     }
 }

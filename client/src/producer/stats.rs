@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use quire_protocol::sync::lock;
 
-use super::Producer;
 use super::worker::PartitionQueue;
+use super::{Producer, ProducerInner};
 
 /// A snapshot of a producer's counters, since it was built. Its clones share them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -37,19 +37,23 @@ impl Producer {
     /// few times a second.
     pub fn stats(&self) -> ProducerStats {
         let delivered = &self.shared.delivered;
-        let topics = self.shared.topics.load();
-        let queues = topics.iter().flat_map(|topic| &topic.queues);
         ProducerStats {
             sent: delivered.counters.sent.load(Ordering::Relaxed),
             retried: delivered.counters.retried.load(Ordering::Relaxed),
             failed: delivered.counters.failed.load(Ordering::Relaxed),
-            buffered: queues.map(|queue| buffered_records(queue)).sum(),
+            buffered: self.shared.buffered_records(),
             buffered_bytes: self
                 .shared
                 .options
                 .memory_bytes
                 .saturating_sub(delivered.memory.available_permits()),
         }
+    }
+}
+
+impl ProducerInner {
+    pub(super) fn buffered_records(&self) -> u64 {
+        self.topics.load().iter().flat_map(|topic| &topic.queues).map(|queue| buffered_records(queue)).sum()
     }
 }
 

@@ -53,9 +53,15 @@ impl ProducerBuilder {
 }
 
 impl Producer {
-    /// Returns the failure that the next flush will report.
+    /// Waits for the transaction's records. A failure stays until [`Producer::discard`].
+    pub(crate) async fn flush_transaction(&self) -> Result<(), SendError> {
+        self.shared.wait_for_all_records().await;
+        self.first_failure().map_or(Ok(()), Err)
+    }
+
+    /// Returns the transaction's first failure.
     pub(crate) fn first_failure(&self) -> Option<SendError> {
-        lock(&self.shared.delivered.first_failure).clone()
+        self.shared.delivered.failures.first_unreported()
     }
 
     /// Fails every pending record, waits until no worker has a batch, and forgets all failures.
@@ -70,6 +76,6 @@ impl Producer {
             // A worker that ends has failed its batches too.
             let _ = discarded.await;
         }
-        *lock(&self.shared.delivered.first_failure) = None;
+        self.shared.delivered.failures.clear();
     }
 }

@@ -19,7 +19,9 @@ use tokio::time::timeout;
 
 use super::SendError;
 use super::accumulator::{Accumulator, SealedBatch};
+use super::caller::Callers;
 use super::delivery::{BatchOutcome, Completer};
+use super::failures::Failures;
 use super::ids::ProducerIds;
 use super::load::{HealthCheck, PartitionLoad, WorkerState};
 use super::obstacle::Obstacle;
@@ -35,7 +37,9 @@ use crate::connection::throttle::HeldUntil;
 use crate::error::Error;
 use crate::leadership;
 use crate::metadata::TopicMetadata;
+use crate::slow_warning::WARNING_INTERVAL;
 use crate::streams::{PendingRelease, StreamPermit};
+use crate::warning_limit::RETRIES_TARGET;
 
 /// How long to wait for the broker to close its side of a finished stream.
 const STREAM_FINISH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -65,13 +69,12 @@ impl PartitionQueue {
     }
 }
 
-/// The memory budget, first failure and counters, shared by all of a producer's workers.
+/// The memory budget, failures and counters, shared by all of a producer's workers.
 #[derive(Debug)]
 pub(super) struct DeliveryState {
     /// Free bytes for new records.
     pub memory: Semaphore,
-    /// The first failure that no flush has reported yet.
-    pub first_failure: Mutex<Option<SendError>>,
+    pub failures: Failures,
     pub counters: ProducerCounters,
     /// The latest hold by any broker's quota.
     pub held_until: HeldUntil,
@@ -252,6 +255,15 @@ impl Worker {
             since: obstacle.as_ref().map_or_else(Instant::now, |known| known.since),
         });
         self.is_obstructed = obstacle.is_some();
+
+        let lasting =
+            obstacle.as_ref().filter(|obstacle| obstacle.since.elapsed() >= WARNING_INTERVAL).cloned();
+        drop(obstacle);
+        if let Some(Obstacle { topic, partition, error, .. }) = lasting
+            && self.client.warnings().delayed_records.allow(Instant::now()).is_some()
+        {
+            tracing::warn!(target: RETRIES_TARGET, %topic, %partition, %error, "records cannot be sent; retrying");
+        }
     }
 
     fn apply(&mut self, event: Event, io: &mut WorkerIo) {
@@ -497,15 +509,31 @@ impl Worker {
         let delivered = &self.delivered;
         let records = u64::from(records);
         match &outcome {
-            Ok(_) => delivered.counters.add_sent(records),
+            Ok(_) => {
+                delivered.counters.add_sent(records);
+                delivered.failures.on_delivered(&completer.callers);
+            }
             Err(error) => {
                 delivered.counters.add_failed(records);
-                lock(&delivered.first_failure).get_or_insert_with(|| error.clone());
+                delivered.failures.on_failed(error, &completer.callers);
+                self.warn_of_failure(records, error);
             }
         }
         self.queue.completed_records.fetch_add(records, Ordering::Relaxed);
         delivered.memory.add_permits(memory);
         completer.complete(outcome);
+    }
+
+    /// The program may have dropped the records' deliveries, and may never flush.
+    fn warn_of_failure(&self, records: u64, error: &SendError) {
+        // A dropped producer has its own warning, and a transaction's commit reports its failures.
+        if *error == SendError::Closed || self.transactional.is_some() {
+            return;
+        }
+        if let Some(suppressed) = self.client.warnings().failed_records.allow(Instant::now()) {
+            let (topic, partition) = (&self.topic, self.partition);
+            tracing::warn!(target: RETRIES_TARGET, %topic, %partition, records, suppressed, %error, "records were not delivered");
+        }
     }
 
     fn fail_batches(&self, batches: Vec<SealedBatch>, error: &SendError) {
@@ -543,7 +571,7 @@ impl Drop for Worker {
     fn drop(&mut self) {
         if std::thread::panicking() {
             // A batch that was being processed is in no queue, and must not look delivered to a flush.
-            lock(&self.delivered.first_failure).get_or_insert(SendError::Closed);
+            self.delivered.failures.on_failed(&SendError::Closed, &Callers::default());
         }
         let mut actions = Vec::new();
         self.pipeline.abort(&SendError::Closed, &mut actions);

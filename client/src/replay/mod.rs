@@ -246,6 +246,14 @@ impl Replay {
         std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }
 
+    /// Continues after an error that this replay has returned, as [`Consumer::recover`] does. Otherwise the error's partition has ended.
+    ///
+    /// # Errors
+    /// Returns the error itself if it is [fatal](ConsumeError::is_fatal).
+    pub fn recover(&mut self, error: ConsumeError) -> Result<(), ConsumeError> {
+        self.player.source_mut().recover(error)
+    }
+
     /// Returns a handle that pauses, resumes, steps and changes the speed from any task.
     pub fn control(&self) -> ReplayControl {
         self.player.control()

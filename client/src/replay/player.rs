@@ -93,6 +93,10 @@ impl<S> Player<S> {
         &self.source
     }
 
+    pub(super) fn source_mut(&mut self) -> &mut S {
+        &mut self.source
+    }
+
     /// Resolves when the pending record is due, and counts it as returned.
     fn poll_due(&mut self, timestamp: Timestamp, context: &mut Context<'_>) -> Poll<()> {
         loop {

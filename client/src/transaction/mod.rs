@@ -8,10 +8,13 @@
 //!     └── confirmed ──── Aborting ◄──────────────────┘
 //!                            └── fenced ──► Fenced
 //! ```
+//! A task continues an abort or a commit whose future was dropped, and the next transaction waits for it.
 //! Every end raises the producer's epoch, so a delayed request of one transaction has no effect on the next.
 
 mod error;
+mod pace;
 mod session;
+mod stop;
 mod transform;
 
 pub use error::TransactionError;
@@ -28,10 +31,11 @@ use quire_protocol::sync::lock;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
+use crate::consumer::RecordPosition;
 use crate::error::Error;
 use crate::group::GroupConsumer;
 use crate::producer::{Delivery, ProducerBuilder, ProducerStats, RecordMetadata, SendError};
-use session::{Session, is_fencing};
+use session::{CommitFailure, Session, is_fencing};
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
 
@@ -63,8 +67,9 @@ pub struct TransactionalProducer {
     timeout: Duration,
     /// Set once the current transaction has committed. A consumer whose offsets it has taken shares the flag.
     is_committed: Arc<AtomicBool>,
-    /// Runs the abort of a dropped transaction.
+    /// Runs the abort or the commit of a dropped transaction.
     runtime: Handle,
+    failed_record: Option<RecordPosition>,
 }
 
 /// An open transaction. Dropping it aborts it in the background.
@@ -88,12 +93,16 @@ struct UnfinishedCall<'a>(&'a AtomicUsize);
 
 #[derive(Debug)]
 enum State {
+    /// The producer has not taken over its transactional id yet.
+    Unstarted,
     Ready,
     /// A transaction is open, or its abort was not confirmed.
     Open,
     Aborting(JoinHandle<Result<(), Error>>),
-    /// A commit request may have reached the coordinator. The error says why it is not confirmed.
-    Committing(Error),
+    /// A commit request may have reached the coordinator, and no caller has its result. The task repeats it after a cancelled call.
+    Committing(Option<JoinHandle<Result<(), CommitFailure>>>),
+    /// A commit has returned an unknown outcome, because of this error.
+    InDoubt(Error),
     Fenced(TransactionError),
 }
 
@@ -121,6 +130,20 @@ impl TransactionalProducerBuilder {
     /// # Errors
     /// If the id or the timeout is invalid, the user may not use the id, a broker has no transactions, or the coordinator does not respond.
     pub async fn start(self) -> Result<TransactionalProducer, Error> {
+        let mut producer = self.build()?;
+        producer.take_over_id().await?;
+        Ok(producer)
+    }
+
+    /// Returns the producer without contacting a broker, so that a service can start while its cluster is down. Its first transaction or
+    /// [`transform`](TransactionalProducer::transform) takes over the transactional id.
+    ///
+    /// # Errors
+    /// If the id is invalid.
+    ///
+    /// # Panics
+    /// If it is not called on a tokio runtime.
+    pub fn build(self) -> Result<TransactionalProducer, Error> {
         let length = self.id.len();
         let limit = TransactionHeader::ID_BYTES_MAX;
         if !(1..=limit).contains(&length) {
@@ -128,10 +151,10 @@ impl TransactionalProducerBuilder {
                 "a transactional id has 1 to {limit} bytes, not {length}"
             )));
         }
-        let session = Arc::new(Box::pin(Session::start(self.producer, self.id, self.timeout)).await?);
         Ok(TransactionalProducer {
-            session,
-            state: State::Ready,
+            session: Arc::new(Session::new(self.producer, self.id)),
+            state: State::Unstarted,
+            failed_record: None,
             timeout: self.timeout,
             is_committed: Arc::default(),
             runtime: Handle::current(),
@@ -140,12 +163,15 @@ impl TransactionalProducerBuilder {
 }
 
 impl TransactionalProducer {
-    /// Begins a transaction, which needs no request. First waits for the abort of the previous one, if that was dropped.
+    /// Begins a transaction, which needs no request. First completes the previous one, if that was dropped or its commit was cancelled.
     ///
     /// # Errors
-    /// If the producer is fenced, the last commit's outcome is unknown, or the last abort is not confirmed.
+    /// If the producer is fenced, the last commit has returned an unknown outcome, or the coordinator does not confirm the end of the
+    /// previous transaction.
     pub async fn transaction(&mut self) -> Result<Transaction<'_>, TransactionError> {
-        self.finish_abort().await?;
+        if !matches!(self.state, State::Ready) {
+            Box::pin(self.prepare_transaction()).await?;
+        }
         (self.state, self.is_committed) = (State::Open, Arc::default());
         Ok(Transaction {
             owner: self,
@@ -155,15 +181,16 @@ impl TransactionalProducer {
         })
     }
 
-    /// Repeats a commit that returned [`TransactionError::OutcomeUnknown`] or was cancelled while it waited for the coordinator.
+    /// Repeats a commit that returned [`TransactionError::OutcomeUnknown`]. Also returns the outcome of a commit that was cancelled while
+    /// it waited for the coordinator, until the next transaction begins.
     ///
     /// # Errors
     /// As [`Transaction::commit`], and [`TransactionError::Coordinator`] if no commit is in doubt.
     pub async fn retry_commit(&mut self) -> Result<(), TransactionError> {
         match &self.state {
-            State::Committing(_) => self.commit(true).await,
+            State::Committing(_) | State::InDoubt(_) => self.commit(true).await,
             State::Fenced(error) => Err(error.clone()),
-            State::Ready | State::Open | State::Aborting(_) => {
+            State::Unstarted | State::Ready | State::Open | State::Aborting(_) => {
                 let why = "retry_commit needs a commit whose outcome is unknown";
                 Err(TransactionError::Coordinator(Error::InvalidRequest(why.into())))
             }
@@ -180,17 +207,57 @@ impl TransactionalProducer {
         self.session.producer.stats()
     }
 
-    /// Waits for the abort of a dropped transaction, and stops the producer.
+    /// Completes a dropped transaction or a cancelled commit, and stops the producer.
     ///
     /// # Errors
     /// As [`TransactionalProducer::transaction`].
     pub async fn close(mut self) -> Result<(), TransactionError> {
+        self.finish_cancelled_commit().await?;
         self.finish_abort().await
     }
 
+    async fn prepare_transaction(&mut self) -> Result<(), TransactionError> {
+        self.take_over_id().await.map_err(TransactionError::Coordinator)?;
+        self.finish_cancelled_commit().await?;
+        self.finish_abort().await
+    }
+
+    async fn take_over_id(&mut self) -> Result<(), Error> {
+        if let State::Unstarted = self.state {
+            Box::pin(self.session.start(self.timeout)).await?;
+            self.state = State::Ready;
+        }
+        Ok(())
+    }
+
+    /// Finds the outcome of a commit whose caller is gone. An abort is only logged, because it does not concern the next transaction.
+    async fn finish_cancelled_commit(&mut self) -> Result<(), TransactionError> {
+        if !matches!(self.state, State::Committing(_)) {
+            return Ok(());
+        }
+        match self.commit(true).await {
+            Err(error @ TransactionError::Aborted(_)) => {
+                tracing::warn!(transactional_id = self.transactional_id(), %error, "a cancelled commit has failed");
+                Ok(())
+            }
+            Err(error @ TransactionError::OutcomeUnknown(_)) => {
+                // This caller has not started the commit, so it need not call `retry_commit`.
+                self.state = State::Committing(None);
+                Err(error)
+            }
+            result => result,
+        }
+    }
+
     async fn commit(&mut self, is_repeated: bool) -> Result<(), TransactionError> {
-        self.state = State::Committing(Error::InvalidRequest("the commit was cancelled".into()));
-        let Err(failure) = self.session.commit().await else {
+        let is_confirmed = match &mut self.state {
+            State::Committing(Some(task)) => matches!(task.await, Ok(Ok(()))),
+            _ => false,
+        };
+        self.state = State::Committing(None);
+        let committed = if is_confirmed { Ok(()) } else { self.session.commit().await };
+
+        let Err(failure) = committed else {
             self.state = State::Ready;
             self.is_committed.store(true, Ordering::Relaxed);
             return Ok(());
@@ -230,9 +297,14 @@ impl TransactionalProducer {
     async fn finish_abort(&mut self) -> Result<(), TransactionError> {
         self.start_abort();
         let aborted = match &mut self.state {
-            State::Ready | State::Open => return Ok(()),
+            State::Unstarted | State::Ready | State::Open => return Ok(()),
             State::Aborting(task) => task.await,
-            State::Committing(error) => return Err(TransactionError::OutcomeUnknown(error.clone())),
+            State::Committing(_) => {
+                return Err(TransactionError::OutcomeUnknown(Error::InvalidRequest(
+                    "the commit was cancelled".into(),
+                )));
+            }
+            State::InDoubt(error) => return Err(TransactionError::OutcomeUnknown(error.clone())),
             State::Fenced(error) => return Err(error.clone()),
         };
         let error = match aborted {
@@ -254,8 +326,16 @@ impl TransactionalProducer {
         }
     }
 
+    /// Continues a cancelled commit in a task, because readers of its partitions wait until the transaction ends.
+    fn continue_commit(&mut self) {
+        if let State::Committing(task @ None) = &mut self.state {
+            let session = Arc::clone(&self.session);
+            *task = Some(self.runtime.spawn(async move { session.commit().await }));
+        }
+    }
+
     fn leave_in_doubt(&mut self, error: Error) -> TransactionError {
-        self.state = State::Committing(error.clone());
+        self.state = State::InDoubt(error.clone());
         TransactionError::OutcomeUnknown(error)
     }
 
@@ -331,7 +411,8 @@ impl Transaction<'_> {
     /// Waits until all records are acknowledged, and commits. Readers normally see the records when it returns.
     ///
     /// If the call is cancelled before all records are acknowledged, the transaction aborts. If it is cancelled later, the
-    /// outcome is unknown: call [`TransactionalProducer::retry_commit`].
+    /// commit continues in the background, and the next transaction waits for it. [`TransactionalProducer::retry_commit`] returns
+    /// its outcome.
     ///
     /// # Errors
     /// [`TransactionError::Aborted`], [`TransactionError::OutcomeUnknown`] or [`TransactionError::Fenced`].
@@ -343,7 +424,7 @@ impl Transaction<'_> {
                 Err(Error::InvalidRequest(why.into()).into())
             }
             None if !self.is_used.load(Ordering::Relaxed) => return Ok(()),
-            None => self.owner.session.producer.flush().await,
+            None => self.owner.session.producer.flush_transaction().await,
         };
         // The drop must not forget an abort that is not confirmed.
         self.is_used.store(true, Ordering::Relaxed);
@@ -444,6 +525,7 @@ impl Drop for Transaction<'_> {
     fn drop(&mut self) {
         if *self.is_used.get_mut() {
             self.owner.start_abort();
+            self.owner.continue_commit();
         } else {
             self.owner.state = State::Ready;
         }

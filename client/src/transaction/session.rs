@@ -13,6 +13,7 @@ use crate::error::Error;
 use crate::group::coordinator::{Coordinator, wrong_response_error};
 use crate::producer::{Producer, ProducerBuilder, TransactionalIdentity};
 use crate::retry::{Jitter, Retry};
+use crate::slow_warning::Outage;
 
 /// A producer that holds its transactional id. A background abort shares it.
 #[derive(Debug)]
@@ -34,31 +35,33 @@ pub(super) struct CommitFailure {
 }
 
 impl Session {
-    /// Takes over the transactional id, which aborts its open transaction and fences its earlier producer.
-    pub(super) async fn start(
-        builder: ProducerBuilder,
-        id: String,
-        timeout: Duration,
-    ) -> Result<Session, Error> {
+    /// Creates a session that can send no record before [`Session::start`].
+    pub(super) fn new(builder: ProducerBuilder, id: String) -> Session {
         let (client, retry_timeout) = (builder.client().clone(), builder.configured_delivery_timeout());
         let coordinator = Coordinator::of_transactional_id(client.clone(), id.clone(), true);
-        let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
-        let body = request::Body::InitTransactions(control::InitTransactionsRequest {
-            transactional_id: id.clone(),
-            timeout_ms,
-        });
-        let first = decode_next_producer(
-            coordinator.send_with_retries(retry_timeout, "init transactions", body).await?,
-        )?;
-        let identity = Arc::new(TransactionalIdentity::new(id, first));
+        let unassigned = ProducerIdentity { id: ProducerId(0), epoch: ProducerEpoch(0) };
+        let identity = Arc::new(TransactionalIdentity::new(id, unassigned));
         let producer = builder.build_transactional(Arc::clone(&identity));
-        Ok(Session { client, producer, identity, coordinator, retry_timeout })
+        Session { client, producer, identity, coordinator, retry_timeout }
+    }
+
+    /// Takes over the transactional id, which aborts its open transaction and fences its earlier producer.
+    pub(super) async fn start(&self, timeout: Duration) -> Result<(), Error> {
+        let body = request::Body::InitTransactions(control::InitTransactionsRequest {
+            transactional_id: self.identity.id().to_owned(),
+            timeout_ms: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX),
+        });
+        let response =
+            self.coordinator.send_with_retries(self.retry_timeout, "init transactions", body).await?;
+        self.identity.advance(decode_next_producer(response)?);
+        Ok(())
     }
 
     /// Commits the transaction, whose records must all be acknowledged.
     pub(super) async fn commit(&self) -> Result<(), CommitFailure> {
         let deadline = Deadline::after(self.retry_timeout);
         let mut was_repeated = false;
+        let mut outage = Outage::default();
         let mut retry = Retry::new(self.client.brokers().config().backoff, Jitter::from_entropy());
         loop {
             let response =
@@ -73,6 +76,9 @@ impl Session {
             let due = retry.failed(Instant::now());
             if !error.is_retriable() || deadline.is_over_at(due) {
                 return Err(CommitFailure { error, was_repeated });
+            }
+            if outage.on_failure(Instant::now()) {
+                tracing::warn!(transactional_id = self.identity.id(), %error, "the transaction cannot be committed; retrying");
             }
             was_repeated = true;
             tokio::time::sleep_until(due.into()).await;

@@ -1,17 +1,16 @@
 //! Loops that do synchronous work for each record of a backlog, and await nothing else.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
-use quire_client::{Client, GroupConsumerBuilder, Speed};
+use quire_client::{Client, GroupConsumer, GroupConsumerBuilder, Speed};
 use quire_testing::TestBroker;
 use tokio::time::timeout;
 
 use crate::support::TIMEOUT;
-use crate::workers::{group, produce_keys};
+use crate::workers::{committed_records, group, produce_keys};
 
 /// With [`WORK`] for each record, the backlog lasts for a minute.
 const BACKLOG: usize = 12_000;
@@ -63,20 +62,55 @@ async fn busy_member_rebalances_in_a_task() {
     tokio::spawn(busy_member_hands_a_partition_over(rig.client().clone())).await.expect("it passes");
 }
 
-#[tokio::test]
-async fn member_that_blocked_for_a_session_delivers_nothing_from_its_buffer() {
-    let rig = start_with_backlog().await;
-    let losses = Arc::new(AtomicUsize::new(0));
-    let counted = Arc::clone(&losses);
-    let member = group(rig.client()).on_revoked(move |revoked| {
-        counted.fetch_add(revoked.iter().filter(|partition| partition.is_lost).count(), Ordering::SeqCst);
+/// Returns a member of group `g`, and the `is_lost` of each partition that its listener receives.
+fn with_listener(member: GroupConsumerBuilder) -> (GroupConsumer, Arc<Mutex<Vec<bool>>>) {
+    let losses = Arc::new(Mutex::new(Vec::new()));
+    let of_listener = Arc::clone(&losses);
+    let member = member.on_revoked(move |revoked| {
+        of_listener.lock().expect("no panic").extend(revoked.iter().map(|partition| partition.is_lost));
     });
-    let mut member = member.start().await.expect("it starts");
+    (member.build().expect("it starts"), losses)
+}
+
+#[tokio::test]
+async fn member_that_blocks_its_runtime_for_longer_than_a_session_stays_in_its_group() {
+    let rig = start_with_backlog().await;
+    let (mut member, losses) = with_listener(group(rig.client()));
+    let first = member.next().await.expect("a record");
+
+    member.commit();
+    std::thread::sleep(Duration::from_millis(4500));
+    assert_eq!(committed_records(rig.client()).await, first.offset.0 + 1);
+    timeout(TIMEOUT, member.next()).await.expect("in time").expect("a record");
+    assert_eq!((losses.lock().expect("no panic").len(), member.monitor().stats().rebalances), (0, 1));
+}
+
+#[tokio::test]
+async fn member_that_blocked_for_its_poll_interval_delivers_nothing_from_its_buffer() {
+    let rig = start_with_backlog().await;
+    let (mut member, losses) = with_listener(group(rig.client()).poll_interval(Duration::from_secs(1)));
     member.next().await.expect("a record");
 
-    std::thread::sleep(Duration::from_millis(3500));
+    std::thread::sleep(Duration::from_millis(2500));
     timeout(TIMEOUT, member.next()).await.expect("in time").expect("a record");
-    assert!(losses.load(Ordering::SeqCst) >= 2, "the record is from the expired session");
+    assert_eq!(losses.lock().expect("no panic")[..2], [true, true], "the record is from the expired session");
+}
+
+/// The revocation waits among the member's events, in front of the loss.
+#[tokio::test]
+async fn member_that_is_fenced_during_a_rebalance_has_lost_all_its_partitions() {
+    let rig = start_with_backlog().await;
+    let members = group(rig.client()).rebalance_timeout(Duration::from_secs(3));
+    let (mut busy, losses) = with_listener(members.clone());
+    while busy.assignment().len() < 2 {
+        busy.next().await.expect("a record");
+    }
+
+    let mut other = members.build().expect("it starts");
+    timeout(TIMEOUT, other.next()).await.expect("the busy member is fenced").expect("a record");
+    drop(other);
+    timeout(TIMEOUT, busy.next()).await.expect("in time").expect("a record");
+    assert_eq!(losses.lock().expect("no panic")[..2], [true, true]);
 }
 
 async fn assert_other_tasks_run(mut records: impl Stream + Unpin) {

@@ -384,3 +384,28 @@ async fn a_counter_stays_exact_through_a_failover() {
         (0..4 * INCREMENTS).map(|count| count.to_string()).collect::<Vec<_>>()
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn read_waits_only_if_its_key_has_a_record_behind_an_open_transaction() {
+    let (rig, producer) = start_with(indexed_topic(1)).await;
+    for key in ["quiet", "behind", "inside"] {
+        producer.send("t", Record::new(key, "old")).await.expect("acknowledged");
+    }
+    let mut transactional = crate::transactions::start_producer(&rig.client, "bank").await;
+    let transaction = transactional.transaction().await.expect("it begins");
+    transaction.send("t", Record::new("inside", "new")).await.expect("acknowledged");
+    producer.send("t", Record::new("behind", "new")).await.expect("acknowledged");
+
+    assert_eq!(record_values(&rig.client.history("t", "quiet").await.expect("it does not wait")), ["old"]);
+    let once = |key| rig.client.key_reader("t", key).retry_timeout(Duration::ZERO);
+    let (behind, inside) = (once("behind"), once("inside"));
+    for refused in <[_; 2]>::from(tokio::join!(behind.latest(), inside.latest())) {
+        let error = refused.expect_err("the old record is outdated");
+        assert!(error.is_retriable() && error.to_string().contains("still open"), "{error}");
+    }
+
+    let (history, aborted) = tokio::join!(rig.client.history("t", "behind"), transaction.abort());
+    aborted.expect("aborted");
+    assert_eq!(record_values(&history.expect("read")), ["old", "new"]);
+    assert_eq!(record_values(&rig.client.history("t", "inside").await.expect("read")), ["old"]);
+}

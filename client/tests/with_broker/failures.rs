@@ -126,8 +126,14 @@ async fn delivery_timeout_reports_its_cause() {
     let failed = timeout(Duration::from_secs(20), delivery).await.expect("in time").expect_err("no broker");
     let SendError::DeliveryTimeout { cause: Some(cause), .. } = &failed else { panic!("{failed:?}") };
     assert!(cause.is_retriable(), "{cause}");
-    assert_eq!(producer.flush().await, Err(failed), "a flush reports unawaited failures");
-    assert_eq!(producer.flush().await, Ok(()), "and tells it once");
+    assert_eq!(producer.flush().await, Err(failed.clone()), "a flush reports unawaited failures");
+    assert_eq!(
+        producer.flush().await,
+        Err(failed),
+        "another future of this task may have enqueued the record"
+    );
+    let of_other_task = producer.clone();
+    assert_eq!(tokio::spawn(async move { of_other_task.flush().await }).await.expect("no panic"), Ok(()));
     let [sent, _, failed, buffered] = producer_counts(&producer);
     assert_eq!((sent, failed, buffered), (1, 1, 0));
     let ended = timeout(Duration::from_secs(20), consumer.next()).await.expect("in time");

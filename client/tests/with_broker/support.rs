@@ -1,5 +1,7 @@
 //! A broker in a temporary folder, and a client of it.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::path::Path;
@@ -164,7 +166,7 @@ pub fn record_values(records: &[ConsumedRecord]) -> Vec<String> {
     records.iter().map(value).collect()
 }
 
-/// A UDP relay between one client and a broker, which can be cut.
+/// A UDP relay between clients and a broker, which can be cut.
 pub struct Relay {
     pub address: SocketAddr,
     is_cut: Arc<AtomicBool>,
@@ -177,11 +179,14 @@ impl Relay {
 
     pub async fn start(broker: SocketAddr) -> Relay {
         let front = UdpSocket::bind("127.0.0.1:0").await.expect("a free port");
-        let back = UdpSocket::bind("127.0.0.1:0").await.expect("a free port");
-        back.connect(broker).await.expect("a local address");
         let address = front.local_addr().expect("bound");
         let (is_cut, awaits_mark) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
-        tokio::spawn(Relay::relay_datagrams(front, back, Arc::clone(&is_cut), Arc::clone(&awaits_mark)));
+        tokio::spawn(Relay::relay_datagrams(
+            Arc::new(front),
+            broker,
+            Arc::clone(&is_cut),
+            Arc::clone(&awaits_mark),
+        ));
         Relay { address, is_cut, awaits_mark }
     }
 
@@ -196,33 +201,50 @@ impl Relay {
         Relay::MARKED_BYTES.start
     }
 
+    /// Each client socket gets its own socket to the broker. A member of a group has a second one for its heartbeats.
     async fn relay_datagrams(
-        front: UdpSocket,
-        back: UdpSocket,
+        front: Arc<UdpSocket>,
+        broker: SocketAddr,
         is_cut: Arc<AtomicBool>,
         awaits_mark: Arc<AtomicBool>,
     ) {
-        let (mut from_client, mut from_broker) = (vec![0; 65_536], vec![0; 65_536]);
-        let mut client = None;
+        let (mut datagram, mut backs) = (vec![0; 65_536], BTreeMap::new());
         loop {
-            tokio::select! {
-                Ok((length, sender)) = front.recv_from(&mut from_client) => {
-                    // The client's closed-port probe comes from another socket and is not a QUIC packet.
-                    if length > 1 {
-                        client = Some(sender);
-                        if !is_cut.load(Ordering::Relaxed) {
-                            let _ = back.send(&from_client[..length]).await;
-                        }
-                        if Relay::MARKED_BYTES.contains(&length) && awaits_mark.swap(false, Ordering::Relaxed) {
-                            is_cut.store(true, Ordering::Relaxed);
-                        }
-                    }
-                }
-                Ok(length) = back.recv(&mut from_broker) => {
-                    if let Some(client) = client.filter(|_| !is_cut.load(Ordering::Relaxed)) {
-                        let _ = front.send_to(&from_broker[..length], client).await;
-                    }
-                }
+            // The client's closed-port probe is not a QUIC packet.
+            let Ok((length @ 2.., client)) = front.recv_from(&mut datagram).await else { continue };
+            if let Entry::Vacant(new) = backs.entry(client) {
+                let back = Arc::new(UdpSocket::bind("127.0.0.1:0").await.expect("a free port"));
+                back.connect(broker).await.expect("a local address");
+                tokio::spawn(Relay::relay_responses(
+                    Arc::clone(&back),
+                    Arc::clone(&front),
+                    client,
+                    Arc::clone(&is_cut),
+                ));
+                new.insert(back);
+            }
+
+            if !is_cut.load(Ordering::Relaxed) {
+                let _ = backs[&client].send(&datagram[..length]).await;
+            }
+            if Relay::MARKED_BYTES.contains(&length) && awaits_mark.swap(false, Ordering::Relaxed) {
+                is_cut.store(true, Ordering::Relaxed);
+            }
+        }
+    }
+
+    async fn relay_responses(
+        back: Arc<UdpSocket>,
+        front: Arc<UdpSocket>,
+        client: SocketAddr,
+        is_cut: Arc<AtomicBool>,
+    ) {
+        let mut datagram = vec![0; 65_536];
+        loop {
+            if let Ok(length) = back.recv(&mut datagram).await
+                && !is_cut.load(Ordering::Relaxed)
+            {
+                let _ = front.send_to(&datagram[..length], client).await;
             }
         }
     }

@@ -169,3 +169,23 @@ async fn connections_beyond_the_quota_are_refused_except_for_administrators() {
     admin.admin().add_acl(acl).await.expect("granted");
     guest("app").await.expect("an administrator is never refused");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn member_works_with_a_quota_of_one_connection() {
+    let broker = quire_testing::TestBroker::with_topic("t", 1).await;
+    let admin = broker.client().admin();
+    let profile = admin.create_user("app").await.expect("created");
+    for (operation, prefix) in [(AclOperation::Consume, "t"), (AclOperation::Join, "g")] {
+        admin
+            .add_acl(Acl { principal: "app".into(), operation, prefix: prefix.into() })
+            .await
+            .expect("granted");
+    }
+    set_quota(broker.client(), QuotaKind::Connections, Some(1)).await;
+    crate::workers::produce_keys(broker.client(), [1]).await;
+
+    let app = connect_as(profile, "app").await.expect("its first connection");
+    let mut member = crate::workers::group(&app).start().await.expect("it starts");
+    timeout(TIMEOUT, member.next()).await.expect("in time").expect("a record");
+    member.commit_sync().await.expect("committed");
+}

@@ -8,6 +8,7 @@ use quire_client::{
     TransactionFilter, TransactionState, TransactionalProducer,
 };
 use quire_test_support::wait_within;
+use quire_testing::TestBroker;
 use tokio::time::timeout;
 
 use crate::support::{KillableBroker, TIMEOUT, partition, read_to_end, record, record_values};
@@ -173,18 +174,22 @@ async fn a_transaction_that_times_out_aborts_and_its_producer_continues() {
 /// redpanda#3616: a repeated commit was reported as failed, though it had committed.
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_commit_without_a_response_only_another_commit_is_possible() {
-    let rig = KillableBroker::with_topic(1).await;
-    let mut producer = start_producer(&rig.client, "bank").await;
+    let mut rig = TestBroker::with_topic("t", 1).await;
+    let producer = rig.client().producer().delivery_timeout(Duration::from_secs(3)).transactional("bank");
+    let mut producer = wait_within(TIMEOUT, "it starts", async || producer.clone().start().await.ok()).await;
     let transaction = producer.transaction().await.expect("it begins");
     transaction.send("t", record("once")).await.expect("acknowledged");
-    // One poll flushes, and sends the request.
-    assert!(transaction.commit().now_or_never().is_none());
+    rig.stop().await;
+    let error = transaction.commit().await.expect_err("no broker responds");
+    assert!(matches!(error, TransactionError::OutcomeUnknown(_)), "{error}");
+
+    rig.restart().await;
     let error = producer.transaction().await.expect_err("the commit is in doubt");
     assert!(matches!(error, TransactionError::OutcomeUnknown(_)), "{error}");
-    producer.retry_commit().await.expect("committed");
+    wait_within(TIMEOUT, "it is committed", async || producer.retry_commit().await.is_ok()).await;
     assert!(producer.retry_commit().await.is_err(), "no commit is in doubt");
     commit_one(&mut producer, "twice").await;
-    assert_eq!(committed_values(&rig.client, "t").await, ["once", "twice"]);
+    assert_eq!(committed_values(rig.client(), "t").await, ["once", "twice"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -308,4 +313,61 @@ async fn operators_list_and_describe_transactions() {
     assert_eq!(list(TransactionFilter::default().states([TransactionState::Empty])).await, ["idle"]);
     assert_eq!(list(TransactionFilter::default().producer_ids([open.producer_id])).await, ["open"]);
     assert!(list(TransactionFilter::default().older_than(Duration::from_secs(3600))).await.is_empty());
+}
+
+/// A web server drops a handler's future when its caller hangs up, and runs no code of the service after that.
+#[tokio::test(flavor = "multi_thread")]
+async fn cancelled_commit_completes_and_the_producer_continues() {
+    let rig = KillableBroker::with_topic(1).await;
+    let mut producer = start_producer(&rig.client, "bank").await;
+    let mut expected = Vec::new();
+    for (value, waits_for_reader) in [("a", false), ("b", true), ("c", false)] {
+        let transaction = producer.transaction().await.expect("it begins");
+        transaction.send("t", record(value)).await.expect("acknowledged");
+        assert!(transaction.commit().now_or_never().is_none());
+        expected.push(value);
+
+        // Readers need not wait for the next transaction.
+        if waits_for_reader {
+            wait_within(TIMEOUT, "it is committed", async || {
+                committed_values(&rig.client, "t").await == expected
+            })
+            .await;
+            producer.retry_commit().await.expect("it reports the outcome");
+        }
+    }
+    producer.close().await.expect("closed");
+    assert_eq!(committed_values(&rig.client, "t").await, expected);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transaction_that_is_dropped_at_any_await_stays_atomic() {
+    let rig = KillableBroker::with_topic(2).await;
+    let mut producer = rig.client.producer().transactional("bank").build().expect("a valid id");
+    let transfer = async |producer: &mut TransactionalProducer, value: String| {
+        let transaction = producer.transaction().await.expect("it begins");
+        for index in 0..2 {
+            transaction.enqueue_to("t", partition(index), record(value.clone())).await.expect("room");
+        }
+        transaction.commit().await.expect("committed");
+    };
+
+    for polls_max in (1..8).cycle().take(28) {
+        let mut polls = 0;
+        let mut running = Box::pin(transfer(&mut producer, polls_max.to_string()));
+        std::future::poll_fn(|context| {
+            polls += 1;
+            let polled = running.poll_unpin(context);
+            if polls == polls_max { std::task::Poll::Ready(()) } else { polled }
+        })
+        .await;
+    }
+    transfer(&mut producer, "last".into()).await;
+
+    let values = committed_values(&rig.client, "t").await;
+    assert!(
+        values.chunks(2).all(|pair| pair.len() == 2 && pair[0] == pair[1])
+            && values.ends_with(&["last".into()]),
+        "{values:?}"
+    );
 }

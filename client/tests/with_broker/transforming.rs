@@ -4,12 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use futures_util::StreamExt;
 use quire_client::{
-    Client, GroupConsumerBuilder, NewTopic, Offset, SendError, TransactionError, TransformError,
+    Client, ConsumedRecord, GroupConsumerBuilder, NewTopic, Offset, SendError, Transaction, TransactionError,
+    TransformError,
 };
 use quire_test_support::wait_within;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
+use tokio::time::timeout;
 
 use crate::support::{KillableBroker, TIMEOUT, ThreeBrokers, create_when_ready, partition, record};
 use crate::transactions::{committed_values, start_producer};
@@ -209,4 +212,69 @@ async fn open_transactions_commit_after_their_coordinator_and_a_leader_are_kille
             trio.restart(victim.0 as usize - 1);
         }
     }
+}
+
+/// Copies the values 000 to 004. The handler takes longer than the transaction timeout for 003, before or after its output.
+async fn copy_with_a_slow_record(
+    client: &Client,
+    is_slow_after_output: bool,
+) -> Result<(), TransformError<SendError>> {
+    const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(2);
+    let source = client.producer().build();
+    for value in numbers(0..5) {
+        source.send_to("t", partition(0), record(value)).await.expect("acknowledged");
+    }
+
+    let mut producer = client
+        .producer()
+        .transactional("slow")
+        .timeout(TRANSACTION_TIMEOUT)
+        .start()
+        .await
+        .expect("it starts");
+    let handler = async |read: ConsumedRecord, transaction: &Transaction<'_>| {
+        let delay = if read.offset == Offset(3) { 2 * TRANSACTION_TIMEOUT } else { Duration::ZERO };
+        tokio::time::sleep(if is_slow_after_output { Duration::ZERO } else { delay }).await;
+        transaction.send("out", record(read.value.unwrap_or_default())).await?;
+        tokio::time::sleep(if is_slow_after_output { delay } else { Duration::ZERO }).await;
+        Ok(())
+    };
+    let output = client.consumer().topic("out").follow(true).build().await.expect("it starts");
+    let copied = output.take(5).for_each(|_| async {});
+    timeout(2 * TIMEOUT, producer.transform(input(client), copied, handler)).await.expect("it ends")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn slow_record_gets_a_transaction_of_its_own() {
+    let rig = start_with_topics().await;
+    copy_with_a_slow_record(&rig.client, false).await.expect("it gets past the record");
+    wait_for_output(&rig.client, 5).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn record_that_is_too_slow_alone_ends_the_transform() {
+    let rig = start_with_topics().await;
+    let error = copy_with_a_slow_record(&rig.client, true).await.expect_err("no transaction can commit it");
+    let text = error.to_string();
+    assert!(
+        text.contains("offset 3 of partition 0 of \"t\"") && text.ends_with("transaction timeout"),
+        "{text}"
+    );
+    assert_eq!(committed_values(&rig.client, "out").await, numbers(0..3));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn producer_names_the_record_for_which_the_handler_failed() {
+    let rig = start_with_topics().await;
+    write_input(&rig.client, 0..4).await;
+    let mut producer = start_producer(&rig.client, "failing").await;
+    let handler = async |read: ConsumedRecord, _: &Transaction<'_>| {
+        if read.value_str() == Some("003") { Err("odd") } else { Ok(()) }
+    };
+    let ended = producer.transform(input(&rig.client), std::future::pending(), handler).await;
+    assert!(matches!(ended, Err(TransformError::Handler("odd"))), "{ended:?}");
+    assert_eq!(
+        producer.failed_record().map(|record| (record.partition, record.offset)),
+        Some((partition(1), Offset(1)))
+    );
 }

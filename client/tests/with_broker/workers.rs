@@ -335,3 +335,17 @@ async fn pool_continues_behind_a_retention_gap() {
     assert_eq!(pool.shutdown().await.expect("it leaves").read_errors, 1);
     assert_eq!(committed_records(rig.client()).await, 5);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn statistics_show_the_handlers_error_and_idle_workers() {
+    let rig = TestBroker::with_topic("t", 1).await;
+    produce_keys(rig.client(), (0..100).map(|_| "one key")).await;
+    let pool = group(rig.client()).workers(8).attempts(u32::MAX).records_in_hand(10);
+    let pool = pool.start(async |_| Err("column cents is missing".into())).await.expect("it starts");
+
+    let stats = until_stats(&pool, "the limit is counted", |stats| {
+        stats.retried > 0 && !stats.limited_time.is_zero()
+    })
+    .await;
+    assert_eq!((stats.last_handler_error.as_deref(), stats.rebalances), (Some("column cents is missing"), 1));
+}

@@ -10,9 +10,13 @@ use tokio::sync::oneshot;
 use super::membership::{Incarnation, Membership};
 use crate::consumer::{PartitionToRead, ReadPosition};
 use crate::error::Error;
+use crate::warning_limit::{RETRIES_TARGET, WarningLimit};
 
 const BACKOFF: ExponentialBackoff =
     ExponentialBackoff { first: Duration::from_millis(50), longest: Duration::from_millis(1600) };
+
+/// With this backoff, the first failures take about two seconds.
+const FAILURES_BEFORE_WARNING: u32 = 4;
 
 pub(crate) type Offsets = BTreeMap<TopicPartition, ReadPosition>;
 
@@ -51,6 +55,9 @@ pub(super) struct CommitQueue {
     failures: u32,
     /// Each failed partition's error, kept until a caller gets it or the partition commits a later offset.
     refused: Refused,
+    /// Counts the commits in which an offset has failed.
+    failed_commits: u64,
+    warnings: WarningLimit,
 }
 
 #[derive(Debug)]
@@ -81,6 +88,8 @@ impl CommitQueue {
             retry_at: None,
             failures: 0,
             refused: Refused::new(),
+            failed_commits: 0,
+            warnings: WarningLimit::default(),
         }
     }
 
@@ -160,6 +169,14 @@ impl CommitQueue {
             Ok(refused) => refused,
             Err(error) => offsets.keys().chain(rewinds.keys()).map(|id| (*id, error.clone())).collect_map(),
         };
+        self.failed_commits += u64::from(!refused.is_empty());
+        if let Some(error) = refused.values().find(|error| error.is_retriable())
+            && self.failures >= FAILURES_BEFORE_WARNING
+            && self.warnings.allow(now).is_some()
+        {
+            tracing::warn!(target: RETRIES_TARGET, group = self.group, %error, "offsets cannot be committed; retrying");
+        }
+
         // Partitions that the member has lost are not retried.
         let is_own = |id| incarnation == membership.incarnation() && membership.owns(id);
         let mut is_rewind_left = false;
@@ -235,7 +252,12 @@ impl CommitQueue {
         self.refused.values().next().map_or(Ok(()), |error| Err(error.clone()))
     }
 
+    pub(super) fn failed_commits(&self) -> u64 {
+        self.failed_commits
+    }
+
     fn reject_offsets(&mut self, offsets: Offsets) {
+        self.failed_commits += u64::from(!offsets.is_empty());
         for id in offsets.into_keys() {
             self.refused.insert(id, not_a_member_error(&self.group));
         }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::rpc::control::{GroupHeartbeatRequest, GroupHeartbeatResponse, TopicPartitions};
-use quire_protocol::{CollectBTree, ErrorCode, PartitionIndex, TopicId, TopicPartition, limits};
+use quire_protocol::{CollectBTree, ErrorCode, PartitionIndex, TopicId, TopicPartition, group_name, limits};
 
 use crate::error::Error;
 
@@ -20,8 +20,8 @@ const STATIC_LEAVE_EPOCH: i32 = -2;
 /// A join whose instance id is in use is retried for one session timeout plus this margin.
 const INSTANCE_WAIT_MARGIN: Duration = Duration::from_secs(2);
 
-#[derive(Debug, Clone)]
-pub(super) struct Settings {
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Settings {
     pub group: String,
     pub topics: Vec<String>,
     pub assignor: String,
@@ -37,9 +37,19 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    /// Returns the free-form strings that the member sends, with their names.
-    pub(super) fn named_strings(&self) -> [(&'static str, &str); 3] {
-        [("instance id", &self.instance_id), ("rack", &self.rack), ("client name", &self.client_name)]
+    /// Checks the free-form strings that the member sends. The error says which one is invalid.
+    pub(crate) fn check_names(&self) -> Result<(), String> {
+        group_name::check(&self.group).map_err(|error| error.to_string())?;
+        for (what, text) in
+            [("instance id", &self.instance_id), ("rack", &self.rack), ("client name", &self.client_name)]
+        {
+            if let Some(control) = group_name::control_character(text) {
+                return Err(format!(
+                    "the {what} has {control:?}; all characters are allowed but control characters"
+                ));
+            }
+        }
+        Ok(())
     }
 }
 
@@ -47,10 +57,10 @@ impl Settings {
 pub(crate) type Partitions = BTreeMap<TopicPartition, Arc<str>>;
 
 /// Counts how often the member has lost its session. Results of work from an earlier incarnation are ignored.
-pub(super) type Incarnation = u64;
+pub(crate) type Incarnation = u64;
 
 #[derive(Debug)]
-pub(super) enum Input {
+pub(crate) enum Input {
     Response(Result<GroupHeartbeatResponse, Error>),
     /// These partitions are no longer read, and their processed records are committed.
     Released(Incarnation, BTreeSet<TopicPartition>),
@@ -58,6 +68,8 @@ pub(super) enum Input {
     Taken(Incarnation, BTreeSet<TopicPartition>),
     /// These partitions could not be taken. They are tried again.
     NotTaken(Incarnation, BTreeSet<TopicPartition>),
+    /// The member's pattern has these topics now.
+    Subscribed(Vec<String>),
     TimePassed,
     /// The application did not poll within the poll interval. The member has left.
     PollTimedOut,
@@ -65,7 +77,7 @@ pub(super) enum Input {
 }
 
 #[derive(Debug, PartialEq)]
-pub(super) enum Action {
+pub(crate) enum Action {
     /// Send a heartbeat. At most one is in flight.
     Heartbeat(Box<GroupHeartbeatRequest>),
     /// Stop reading these partitions, and commit their processed records.
@@ -87,7 +99,7 @@ pub(super) enum Action {
 ///  not polled, in either state; an error that no retry fixes leads to Failed
 /// ```
 #[derive(Debug)]
-pub(super) struct Membership {
+pub(crate) struct Membership {
     settings: Settings,
     member: String,
     incarnation: Incarnation,
@@ -95,6 +107,10 @@ pub(super) struct Membership {
     heartbeats: HeartbeatSchedule,
     /// Whether the coordinator may have it as a member. A join may have succeeded although no response arrived.
     may_be_member: bool,
+    /// Whether the topics have changed since the last heartbeat.
+    has_new_topics: bool,
+    /// Counts the changes of the assignment.
+    rebalances: u64,
 }
 
 #[derive(Debug)]
@@ -199,7 +215,7 @@ impl Session {
 
 impl Membership {
     /// Creates a member that is about to join. The member id must be unused.
-    pub(super) fn new(now: Instant, settings: Settings, member: String) -> Membership {
+    pub(crate) fn new(now: Instant, settings: Settings, member: String) -> Membership {
         let interval = Duration::from_secs(3);
         let heartbeats = HeartbeatSchedule {
             interval,
@@ -215,55 +231,63 @@ impl Membership {
             state: State::Joining,
             heartbeats,
             may_be_member: false,
+            has_new_topics: false,
+            rebalances: 0,
         }
     }
 
-    pub(super) fn member(&self) -> &str {
+    pub(crate) fn member(&self) -> &str {
         &self.member
     }
 
-    pub(super) fn incarnation(&self) -> Incarnation {
+    pub(crate) fn incarnation(&self) -> Incarnation {
         self.incarnation
     }
 
     /// Returns the member epoch for commits; `None` while it is not a member.
-    pub(super) fn epoch(&self) -> Option<i32> {
+    pub(crate) fn epoch(&self) -> Option<i32> {
         self.state.session().map(|session| session.epoch)
     }
 
     /// Returns when the member must consider itself fenced; `None` while it is not a member.
-    pub(super) fn session_deadline(&self) -> Option<Instant> {
+    pub(crate) fn session_deadline(&self) -> Option<Instant> {
         self.state.session().map(Session::deadline)
     }
 
-    pub(super) fn is_joining(&self) -> bool {
-        matches!(self.state, State::Joining)
+    pub(crate) fn rebalances(&self) -> u64 {
+        self.rebalances
+    }
+
+    /// A member whose pattern has no topic yet does not join, because the coordinator requires one.
+    pub(crate) fn is_joining(&self) -> bool {
+        matches!(self.state, State::Joining) && !self.settings.topics.is_empty()
     }
 
     /// Returns whether it is a member and reads exactly its assigned partitions.
     #[cfg(test)]
-    pub(super) fn is_settled(&self) -> bool {
+    pub(crate) fn is_settled(&self) -> bool {
         self.state.session().is_some_and(|Session { owned, assigned, .. }| {
             owned.keys().eq(assigned.keys()) && owned.values().all(|it| *it == PartitionOwnership::Reading)
         })
     }
 
     /// Returns whether the member may commit offsets of this partition.
-    pub(super) fn owns(&self, id: TopicPartition) -> bool {
+    pub(crate) fn owns(&self, id: TopicPartition) -> bool {
         self.state.session().is_some_and(|session| session.owned.contains_key(&id))
     }
 
     /// Returns when to send [`Input::TimePassed`], unless another input comes first.
-    pub(super) fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         let due = self.heartbeats.in_flight.is_none().then_some(self.heartbeats.due);
         match &self.state {
+            State::Joining if self.settings.topics.is_empty() => None,
             State::Joining => due,
             State::Member(session) => due.into_iter().chain([session.deadline()]).min(),
             State::Away | State::Failed(_) => None,
         }
     }
 
-    pub(super) fn handle(&mut self, now: Instant, input: Input) -> Vec<Action> {
+    pub(crate) fn handle(&mut self, now: Instant, input: Input) -> Vec<Action> {
         let mut actions = Vec::new();
         match (input, self.state.session_mut()) {
             (Input::Response(result), _) => {
@@ -296,11 +320,15 @@ impl Membership {
                 session.reconcile(incarnation, &mut actions);
             }
             (Input::Released(..) | Input::Taken(..) | Input::NotTaken(..) | Input::TimePassed, _) => {}
+            (Input::Subscribed(topics), _) => {
+                self.has_new_topics |= topics != self.settings.topics;
+                self.settings.topics = topics;
+            }
             (Input::PollTimedOut, _) => {
                 self.end_session(&mut actions);
                 self.heartbeats.in_flight = None;
                 self.may_be_member = false;
-                if self.is_joining() {
+                if let State::Joining = self.state {
                     self.state = State::Away;
                 }
             }
@@ -323,7 +351,7 @@ impl Membership {
     }
 
     /// Returns the request to leave the group; `None` if the coordinator cannot have it as a member.
-    pub(super) fn leave_request(&self) -> Option<GroupHeartbeatRequest> {
+    pub(crate) fn leave_request(&self) -> Option<GroupHeartbeatRequest> {
         let epoch = if self.settings.instance_id.is_empty() { LEAVE_EPOCH } else { STATIC_LEAVE_EPOCH };
         self.may_be_member.then(|| GroupHeartbeatRequest { member_epoch: epoch, ..self.heartbeat_request() })
     }
@@ -368,7 +396,10 @@ impl Membership {
         };
         if response.has_assignment {
             match decode_partitions(&response.assignment) {
-                Ok(assigned) => session.assigned = assigned,
+                Ok(assigned) => {
+                    self.rebalances += u64::from(!assigned.keys().eq(session.assigned.keys()));
+                    session.assigned = assigned;
+                }
                 Err(error) => {
                     self.state = State::Failed(Some(session));
                     return actions.push(Action::Fail(error));
@@ -434,12 +465,15 @@ impl Membership {
     fn heartbeat_if_due(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let session = self.state.session();
         let has_changed = session.is_some_and(|session| session.has_changed);
-        let is_due = self.heartbeats.due <= now || has_changed && self.heartbeats.failures == 0;
-        if !self.state.sends_heartbeats() || self.heartbeats.in_flight.is_some() || !is_due {
+        let is_due = self.heartbeats.due <= now
+            || (has_changed || self.has_new_topics) && self.heartbeats.failures == 0;
+        let can_send = self.state.sends_heartbeats() && !self.settings.topics.is_empty();
+        if !can_send || self.heartbeats.in_flight.is_some() || !is_due {
             return;
         }
         let mut request = self.heartbeat_request();
-        let is_full = session.is_none_or(|session| session.must_resend);
+        let is_full =
+            std::mem::take(&mut self.has_new_topics) || session.is_none_or(|session| session.must_resend);
         if is_full {
             request.has_subscription = true;
             request.topics = self.settings.topics.clone();

@@ -7,27 +7,29 @@ use std::time::{Duration, Instant};
 
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
-use futures_util::stream::{BoxStream, FuturesUnordered, SelectAll};
+use futures_util::stream::{self, BoxStream, FuturesUnordered, SelectAll};
 use quire_protocol::rpc::control::{self, GroupHeartbeatRequest, GroupHeartbeatResponse, request, response};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{CollectBTree, ErrorCode, TopicPartition};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep_until, timeout_at};
 
-use crate::client::Client;
+use crate::background::runtime_ended_error;
 use crate::connection::broker_error;
-use crate::consumer::{PartitionToRead, ReadPosition};
+use crate::consumer::{ConsumerMonitor, PartitionToRead, ReadPosition};
 use crate::error::Error;
 use crate::position::Position;
 use crate::slow_warning::{self, LastError};
+use crate::warning_limit::RETRIES_TARGET;
 
 use super::commits::{CommitQueue, CommitWaiter, CompletedWaiter, Offsets, Refused};
 use super::coordinator::{Coordinator, wrong_response_error};
 use super::membership::{Action, Incarnation, Input, Membership, Partitions};
 use super::polls::PollTracker;
 use super::preparing::{LookupError, StartOffsetLookup, StartOffsets, fetch_committed};
+use super::session::LatestSession;
 
-pub(super) const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pause before a failed lookup of start offsets is retried.
 const LOOKUP_RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -39,6 +41,8 @@ pub(super) enum Command {
     Released(Incarnation, BTreeSet<TopicPartition>, Offsets),
     /// These partitions are read from now on.
     Taken(Incarnation, BTreeSet<TopicPartition>),
+    /// These partitions are no longer read. Look up their start again, if they are still assigned.
+    TakeAgain(Incarnation, BTreeSet<TopicPartition>),
     /// Commit these offsets, and send the result.
     Commit(Offsets, Option<oneshot::Sender<Result<(), Error>>>),
     /// The records after this position are no longer in the log: move a higher committed offset back to it.
@@ -74,13 +78,24 @@ pub(super) struct Options {
     pub poll_interval: Duration,
 }
 
-pub(super) struct Task {
-    pub client: Client,
-    pub coordinator: Arc<Coordinator>,
-    pub membership: Membership,
-    pub options: Options,
+/// The task's connections to its consumer, on the program's runtime.
+pub(super) struct ConsumerLink {
     pub events: mpsc::UnboundedSender<Event>,
     pub polls: Arc<PollTracker>,
+    pub session: Arc<LatestSession>,
+    pub monitor: ConsumerMonitor,
+    pub lookup: StartOffsetLookup,
+}
+
+/// The topics of a subscription by pattern, whenever they were matched.
+pub(super) type MatchedTopics = BoxStream<'static, Result<Vec<String>, Error>>;
+
+pub(super) struct Task {
+    /// Uses the connections of the heartbeat thread.
+    coordinator: Arc<Coordinator>,
+    membership: Membership,
+    options: Options,
+    consumer: ConsumerLink,
     heartbeats: FuturesUnordered<BoxFuture<'static, Result<GroupHeartbeatResponse, Error>>>,
     preparing: SelectAll<BoxStream<'static, StartOffsets>>,
     /// The pause before the next lookup of start offsets.
@@ -99,21 +114,17 @@ pub(super) struct Task {
 
 impl Task {
     pub(super) fn new(
-        client: Client,
-        coordinator: Arc<Coordinator>,
+        coordinator: Coordinator,
         membership: Membership,
         options: Options,
-        events: mpsc::UnboundedSender<Event>,
-        polls: Arc<PollTracker>,
+        consumer: ConsumerLink,
     ) -> Task {
         let commits = CommitQueue::new(coordinator.group());
         Task {
-            client,
-            coordinator,
+            coordinator: Arc::new(coordinator),
             membership,
             options,
-            events,
-            polls,
+            consumer,
             heartbeats: FuturesUnordered::new(),
             preparing: SelectAll::new(),
             prepare_after: Duration::ZERO,
@@ -126,16 +137,22 @@ impl Task {
         }
     }
 
-    /// Runs until the consumer leaves or is dropped.
-    pub(super) async fn run(mut self, mut commands: mpsc::UnboundedReceiver<Command>) {
+    /// Runs until the consumer leaves or is dropped. `runtime_ended` completes when the consumer's runtime shuts down.
+    pub(super) async fn run(
+        mut self,
+        mut commands: mpsc::UnboundedReceiver<Command>,
+        mut matched: MatchedTopics,
+        mut runtime_ended: oneshot::Receiver<()>,
+    ) {
         self.handle(Input::TimePassed);
         loop {
             self.publish_session_deadline(self.membership.session_deadline());
             self.start_commit();
+            self.publish_counters();
             self.warn_while_joining();
             let idle_at = match self.away_since {
                 Some(_) => None,
-                None => Some(self.polls.polled_at() + self.options.poll_interval),
+                None => Some(self.consumer.polls.polled_at() + self.options.poll_interval),
             };
             let deadline = [self.membership.deadline(), self.commits.deadline(), idle_at];
             let deadline = deadline.into_iter().flatten().min();
@@ -148,7 +165,15 @@ impl Task {
                     Some(Command::Leave(offsets, reply)) => return self.leave(offsets, Some(reply)).await,
                     Some(command) => self.on_command(command),
                 },
-                () = wait_for_poll(&self.polls, self.away_since) => {
+                Some(topics) = matched.next() => match topics {
+                    Ok(topics) => self.handle(Input::Subscribed(topics)),
+                    Err(error) => {
+                        matched = stream::pending().boxed();
+                        self.emit(Event::Fail(error));
+                    }
+                },
+                _ = &mut runtime_ended, if !runtime_ended.is_terminated() => self.emit(Event::Fail(runtime_ended_error())),
+                () = wait_for_poll(&self.consumer.polls, self.away_since) => {
                     self.away_since = None;
                     self.handle(Input::Polled);
                 }
@@ -168,6 +193,10 @@ impl Task {
                 self.commits.enqueue(offsets, Some(CommitWaiter::Release { incarnation, partitions, until }));
             }
             Command::Taken(incarnation, partitions) => self.handle(Input::Taken(incarnation, partitions)),
+            Command::TakeAgain(incarnation, partitions) => {
+                self.handle(Input::Released(incarnation, partitions.clone()));
+                self.handle(Input::NotTaken(incarnation, partitions));
+            }
             Command::Commit(offsets, reply) => self.commits.enqueue(offsets, reply.map(CommitWaiter::Reply)),
             Command::Rewind(id, to) => self.commits.rewind(id, to),
             Command::Epoch(incarnation, reply) => {
@@ -196,7 +225,8 @@ impl Task {
                 }
                 Action::Take(incarnation, partitions) => self.look_up_start_offsets(incarnation, partitions),
                 Action::Lose(partitions) => {
-                    tracing::info!(
+                    tracing::warn!(
+                        target: RETRIES_TARGET,
                         group = self.coordinator.group(),
                         partitions = partitions.len(),
                         "the member was fenced; others get its partitions"
@@ -210,7 +240,14 @@ impl Task {
         }
     }
 
+    fn publish_counters(&self) {
+        self.consumer
+            .monitor
+            .publish_group_counters(self.membership.rebalances(), self.commits.failed_commits());
+    }
+
     fn publish_session_deadline(&mut self, deadline: Option<Instant>) {
+        self.consumer.session.publish(self.membership.incarnation(), deadline);
         if std::mem::replace(&mut self.session_deadline, deadline) != deadline {
             self.emit(Event::SessionDeadline(deadline));
         }
@@ -218,18 +255,11 @@ impl Task {
 
     fn emit(&self, event: Event) {
         // A dropped consumer has closed the other channel as well.
-        let _ = self.events.send(event);
+        let _ = self.consumer.events.send(event);
     }
 
     fn look_up_start_offsets(&mut self, incarnation: Incarnation, partitions: Partitions) {
-        let preparation = StartOffsetLookup {
-            client: self.client.clone(),
-            coordinator: Arc::clone(&self.coordinator),
-            from: self.options.from,
-            isolation: self.options.isolation,
-            time_max: self.options.retry_timeout,
-        };
-        self.preparing.push(preparation.start(self.prepare_after, incarnation, partitions));
+        self.preparing.push(self.consumer.lookup.clone().start(self.prepare_after, incarnation, partitions));
     }
 
     fn on_start_offsets(&mut self, prepared: StartOffsets) {
@@ -329,7 +359,7 @@ impl Task {
 
     /// Leaves the group if the application does not poll, so that others get the partitions until it does.
     async fn leave_if_idle(&mut self) {
-        let polled_at = self.polls.polled_at();
+        let polled_at = self.consumer.polls.polled_at();
         if self.away_since.is_some() || polled_at.elapsed() < self.options.poll_interval {
             return;
         }
@@ -350,6 +380,7 @@ impl Task {
         let started = Instant::now();
         let committed = self.commit_before_leaving(started + LEAVE_TIMEOUT / 2, offsets).await;
         let left = self.send_leave(started + LEAVE_TIMEOUT).await;
+        self.publish_counters();
         if let Some(reply) = reply {
             let _ = reply.send(left.and(committed));
         }

@@ -1,4 +1,5 @@
 use super::*;
+use crate::client::Client;
 use crate::fixtures::{partition_to_read, test_partition};
 use crate::group::membership;
 use crate::group::membership::Settings;
@@ -53,14 +54,22 @@ impl TaskFixture {
             poll_interval: Duration::from_secs(300),
         };
         let (events, emitted) = mpsc::unbounded_channel();
-        let mut task = Task::new(
-            client.clone(),
-            Arc::new(Coordinator::new(client, "g".into())),
-            Membership::new(now, settings, "m".into()),
-            options,
+        let coordinator = Coordinator::new(client.clone(), "g".into());
+        let consumer = ConsumerLink {
             events,
-            Arc::new(PollTracker::new(now)),
-        );
+            polls: Arc::new(PollTracker::new(now)),
+            session: Arc::default(),
+            monitor: crate::group::tests::test_consumer(false).monitor(),
+            lookup: StartOffsetLookup {
+                runtime: tokio::runtime::Handle::current(),
+                coordinator: Arc::new(Coordinator::new(client.clone(), "g".into())),
+                client,
+                from: options.from,
+                isolation: options.isolation,
+                time_max: options.retry_timeout,
+            },
+        };
+        let mut task = Task::new(coordinator, Membership::new(now, settings, "m".into()), options, consumer);
         task.handle(Input::TimePassed);
         TaskFixture { task, events: emitted }
     }
@@ -81,8 +90,8 @@ impl TaskFixture {
 }
 
 /// A start offset lookup may finish after the member was fenced. Two members would then read one partition.
-#[test]
-fn partitions_prepared_before_fencing_are_not_read() {
+#[tokio::test]
+async fn partitions_prepared_before_fencing_are_not_read() {
     let mut rig = TaskFixture::new();
     rig.task.handle(assignment_response(&[0, 1]));
     assert_eq!(rig.task.preparing.len(), 1);
@@ -101,8 +110,8 @@ fn partitions_prepared_before_fencing_are_not_read() {
 }
 
 /// Otherwise a group that starts at the log end and restarts before its first commit would skip records.
-#[test]
-fn start_offset_is_committed_before_reading() {
+#[tokio::test]
+async fn start_offset_is_committed_before_reading() {
     let new = |partitions: &[u32]| {
         let new = partitions_to_read(partitions)
             .into_iter()

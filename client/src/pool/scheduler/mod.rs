@@ -19,12 +19,13 @@ use crate::consumer::{ConsumedRecord, ReadPosition};
 use crate::retry::{Backoff, Jitter};
 
 use super::handler::{HandlerError, JobRecords, NextStep};
+use super::idle_workers::ReadLimit;
 use super::read_ahead::ReadAhead;
 use super::unfinished::{BytePosition, Slot, UnfinishedRecords};
+use super::worker::{JOB_RECORDS_MAX, JOB_TIME_TARGET, JobReport};
 
-/// A job takes several records if the handler finishes them all in this time, so that quick handlers share the cost of a task.
-pub(super) const JOB_TIME_TARGET: Duration = Duration::from_micros(500);
-const JOB_RECORDS_MAX: usize = 256;
+/// Idle workers beside a quicker handler are no fault, because a few workers then keep up with the reading.
+const SLOW_RECORD_TIME: Duration = Duration::from_millis(1);
 
 /// A year. A longer pause makes no difference, and could overflow a clock.
 const PAUSE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -50,16 +51,6 @@ pub(super) struct Job {
     pub assignment: AssignmentId,
     pub records: JobRecords,
     slots: Vec<Slot>,
-}
-
-/// The result of a job. The records behind `done` and a failed one were not started.
-#[derive(Debug)]
-pub(super) struct JobReport {
-    /// The number of records, from the first on, that the handler finished.
-    pub done: usize,
-    /// The error of the record after those.
-    pub error: Option<HandlerError>,
-    pub elapsed: Duration,
 }
 
 /// A record that stays unfinished until its dead letter is acknowledged.
@@ -110,6 +101,7 @@ pub(super) struct Scheduler {
     drains: VecDeque<(Instant, AssignmentId)>,
     actions: VecDeque<Action>,
     counts: Counts,
+    is_paused: bool,
 }
 
 #[derive(Debug)]
@@ -127,6 +119,9 @@ struct Partition {
     job_records: usize,
     /// The moving average of the handler's time per record.
     record_time: Option<Duration>,
+    is_paused: bool,
+    /// The limit that ended the last read, if one did.
+    limited_by: Option<ReadLimit>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -148,6 +143,7 @@ impl Scheduler {
             drains: VecDeque::new(),
             actions: VecDeque::new(),
             counts: Counts::default(),
+            is_paused: false,
         }
     }
 
@@ -175,6 +171,36 @@ impl Scheduler {
         retry.into_iter().chain(self.drains.front().map(|(deadline, _)| *deadline)).min()
     }
 
+    /// While the pool is paused, no record starts, and a drain waits only for those that run.
+    pub(super) fn set_paused(&mut self, is_paused: bool) {
+        if std::mem::replace(&mut self.is_paused, is_paused) == is_paused {
+            return;
+        }
+        self.partitions.values_mut().for_each(|partition| partition.is_paused = is_paused);
+        for assignment in self.partitions.keys().copied().collect::<Vec<_>>() {
+            if self.partitions.contains_key(&assignment) {
+                self.update_partition(assignment);
+            }
+        }
+    }
+
+    /// Returns the limit that leaves workers idle, although a partition with slow records has a backlog.
+    pub(super) fn limit_behind_idle_workers(
+        &self,
+        has_backlog: impl Fn(AssignmentId) -> bool,
+    ) -> Option<ReadLimit> {
+        if self.is_paused || self.counts.jobs >= self.partition_jobs_max() {
+            return None;
+        }
+        let mut waiting = self.partitions.iter().filter(|(assignment, partition)| {
+            // A record that waits for a retry is slow too, however quickly its attempts fail.
+            let is_slow =
+                partition.record_time.is_none_or(|time| time >= SLOW_RECORD_TIME) || !self.retries.is_empty();
+            partition.state == State::Reading && is_slow && has_backlog(**assignment)
+        });
+        waiting.find_map(|(_, partition)| partition.limited_by)
+    }
+
     pub(super) fn add_partition(&mut self, start: ReadPosition) -> AssignmentId {
         let assignment = AssignmentId(self.next_assignment);
         self.next_assignment += 1;
@@ -188,6 +214,8 @@ impl Scheduler {
             abandoned: BytePosition::MAX,
             job_records: 1,
             record_time: None,
+            is_paused: self.is_paused,
+            limited_by: None,
         };
         self.partitions.insert(assignment, partition);
         assignment
@@ -210,19 +238,25 @@ impl Scheduler {
         let other_records = self.counts.records - unfinished.records();
         let other_bytes = self.counts.bytes - unfinished.bytes();
         // Other partitions may still hold the larger shares of an earlier assignment.
-        let records_max = (limits.records / shares)
-            .min(limits.records.saturating_sub(other_records))
-            .min(read_ahead.records_max(limits.workers, shares));
+        let records_max = (limits.records / shares).min(limits.records.saturating_sub(other_records));
         let bytes_max = (limits.bytes / shares).min(limits.bytes.saturating_sub(other_bytes));
-        let has_room = |unfinished: &UnfinishedRecords| {
-            unfinished.records() < records_max
-                && unfinished.bytes() < bytes_max
-                && !unfinished.last_key_queue().is_some_and(|queue| read_ahead.is_key_full(queue))
+        let drained_max = read_ahead.records_max(limits.workers, shares);
+        let reached_limit = |unfinished: &UnfinishedRecords| match unfinished.records() {
+            0 => None,
+            records if records >= records_max => Some(ReadLimit::RecordsInHand),
+            _ if unfinished.bytes() >= bytes_max => Some(ReadLimit::BytesInHand),
+            records if records >= drained_max => Some(ReadLimit::DrainTimeout),
+            _ if unfinished.last_key_queue().is_some_and(|queue| read_ahead.is_key_full(queue)) => {
+                Some(ReadLimit::DrainTimeout)
+            }
+            _ => None,
         };
-        while unfinished.records() == 0 || has_room(unfinished) {
+
+        while reached_limit(unfinished).is_none() {
             let Some((reached, record)) = next_record() else { break };
             unfinished.push(reached, record, bytes_max);
         }
+        partition.limited_by = reached_limit(unfinished);
         self.counts.records = other_records + unfinished.records();
         self.counts.bytes = other_bytes + unfinished.bytes();
         self.update_partition(assignment);
@@ -320,12 +354,15 @@ impl Scheduler {
         self.actions.pop_front().or_else(|| self.next_job().map(Action::Run))
     }
 
-    fn next_job(&mut self) -> Option<Job> {
+    /// One partition leaves a quarter of the workers to the others, in case its handlers hang.
+    fn partition_jobs_max(&self) -> usize {
         let workers = self.limits.workers;
-        // One partition leaves a quarter of the workers to the others, in case its handlers hang.
-        let jobs_max =
-            if self.partitions.len() > 1 { (workers - workers.div_ceil(4)).max(1) } else { workers };
-        while self.counts.jobs < workers {
+        if self.partitions.len() > 1 { (workers - workers.div_ceil(4)).max(1) } else { workers }
+    }
+
+    fn next_job(&mut self) -> Option<Job> {
+        let jobs_max = self.partition_jobs_max();
+        while self.counts.jobs < self.limits.workers {
             let assignment = self.turns.pop_front()?;
             let Some(partition) = self.partitions.get_mut(&assignment) else { continue };
             partition.has_turn = false;
@@ -369,7 +406,7 @@ impl Scheduler {
         let (assignment, slot, (record, attempts)) =
             (job.assignment, job.slots[index], job.records[index].clone());
         let pause = match error.next_step {
-            NextStep::Retry if attempts < self.limits.attempts => {
+            NextStep::Retry | NextStep::Return if attempts < self.limits.attempts => {
                 let Backoff { first, longest } = self.limits.backoff;
                 Backoff { first, longest: longest.min(PAUSE_MAX) }.pause(attempts, &mut self.jitter)
             }
@@ -439,6 +476,7 @@ impl Partition {
     /// Returns the byte position below which records may start.
     fn start_limit(&self) -> BytePosition {
         match self.state {
+            _ if self.is_paused => 0,
             State::Reading => self.abandoned,
             State::Draining { .. } => self.started_end.min(self.abandoned),
             State::Cancelled => 0,

@@ -1,0 +1,25 @@
+//! The background task's latest view of the member's session.
+
+use std::sync::Mutex;
+use std::time::Instant;
+
+use quire_protocol::sync::lock;
+
+use super::membership::Incarnation;
+
+/// A busy program handles the task's events late. This tells it whether the session of an event has ended since.
+#[derive(Debug, Default)]
+pub(super) struct LatestSession(Mutex<(Incarnation, Option<Instant>)>);
+
+impl LatestSession {
+    /// `deadline` is when the member must consider itself fenced.
+    pub(super) fn publish(&self, incarnation: Incarnation, deadline: Option<Instant>) {
+        *lock(&self.0) = (incarnation, deadline);
+    }
+
+    /// Returns whether other members may have the partitions of this incarnation.
+    pub(super) fn has_ended(&self, incarnation: Incarnation, now: Instant) -> bool {
+        let (latest, deadline) = *lock(&self.0);
+        latest > incarnation || deadline.is_some_and(|deadline| deadline <= now)
+    }
+}

@@ -1,0 +1,206 @@
+//! The settings of a share group's member, and its start.
+
+use std::time::{Duration, Instant};
+
+use tokio::runtime::Handle;
+
+use crate::background::watch_runtime;
+use crate::client::Client;
+use crate::clock::bounded;
+use crate::consumer::ConsumeError;
+use crate::group::membership::{Membership, Settings};
+use crate::group::random_member_id;
+use crate::pool::{
+    Attempt, HandlerError, JobFactory, PoolError, PoolHandle, PoolStats, WorkerPool, job_factory,
+};
+use crate::retry::{Backoff, Jitter, with_retries};
+
+use super::driver::{Driver, Workers};
+use super::member::Member;
+use super::scheduler::{Limits, Scheduler};
+
+/// How long [`ShareGroupBuilder::start`] waits for a broker.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The settings of a share group's member. Created by [`Client::share_group`].
+///
+/// A share group is a queue of jobs: its members share partitions, and each record is locked and acknowledged by itself. Kafka's share
+/// consumers can be members of the same group.
+///
+/// ```no_run
+/// # async fn send_mail(_: &quire_client::ConsumedRecord) -> std::io::Result<()> { Ok(()) }
+/// # async fn run(client: quire_client::Client) -> Result<(), quire_client::PoolError> {
+/// let mailers = client.share_group("mailers").topics(["mails"]).workers(32);
+/// mailers.run(async move |mail| Ok(send_mail(&mail).await?), tokio::signal::ctrl_c()).await?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// - `Ok` accepts the record. An error releases it after the back-off, and any member can get it next. [`HandlerError::dead`] rejects it.
+/// - The group's settings decide where it starts, how often a record is delivered, and whether there are dead letters. **By default a new
+///   group starts at the end of its topics, and skips a rejected record without a dead letter.**
+/// - The member renews a record's lock while the handler runs. If it loses the lock, as when the partition's leader changes, it cancels
+///   the handler, and the record is delivered again.
+/// - The member takes one record for each free worker. For quick handlers it also takes those that it can start within 10 ms.
+/// - Records have no order.
+#[derive(Debug, Clone)]
+#[must_use = "a builder does nothing until it is started"]
+pub struct ShareGroupBuilder {
+    client: Client,
+    settings: Settings,
+    limits: Limits,
+}
+
+impl Client {
+    /// Returns a builder for a member of this share group.
+    pub fn share_group(&self, name: impl Into<String>) -> ShareGroupBuilder {
+        let settings = Settings {
+            group: name.into(),
+            client_name: format!("quire-client/{}", env!("CARGO_PKG_VERSION")),
+            ..Settings::default()
+        };
+        let limits = Limits {
+            workers: 1,
+            backoff: Backoff { first: Duration::from_secs(1), longest: Duration::from_secs(30) },
+            attempt_timeout: Duration::from_secs(3600),
+            drain_timeout: Duration::from_secs(25),
+            request_timeout: self.brokers().config().request_timeout,
+        };
+        ShareGroupBuilder { client: self.clone(), settings, limits }
+    }
+}
+
+impl ShareGroupBuilder {
+    /// The topics to consume; at least one.
+    pub fn topics<T: Into<String>>(mut self, topics: impl IntoIterator<Item = T>) -> ShareGroupBuilder {
+        self.settings.topics = topics.into_iter().map(Into::into).collect();
+        self.settings.topics.sort();
+        self.settings.topics.dedup();
+        self
+    }
+
+    /// How many records the handler processes at once. Default 1.
+    pub fn workers(mut self, workers: usize) -> ShareGroupBuilder {
+        self.limits.workers = workers;
+        self
+    }
+
+    /// How long the member keeps a failed record before it releases it. The pause doubles with each delivery, and occupies no worker.
+    /// Default 1 s, doubling up to 30 s.
+    pub fn backoff(mut self, backoff: Backoff) -> ShareGroupBuilder {
+        self.limits.backoff = backoff;
+        self
+    }
+
+    /// After this time the handler's future is dropped, and the attempt has failed. Default 1 h.
+    pub fn attempt_timeout(mut self, timeout: Duration) -> ShareGroupBuilder {
+        self.limits.attempt_timeout = bounded(timeout);
+        self
+    }
+
+    /// How long a shutdown waits for running handlers. After that they are cancelled, and their deliveries do not count towards the
+    /// group's limit. Default 25 s.
+    pub fn drain_timeout(mut self, timeout: Duration) -> ShareGroupBuilder {
+        self.limits.drain_timeout = bounded(timeout);
+        self
+    }
+
+    /// A name for descriptions of the group. Default the client's name and version.
+    pub fn client_name(mut self, name: impl Into<String>) -> ShareGroupBuilder {
+        self.settings.client_name = name.into();
+        self
+    }
+
+    /// Starts the member, and runs it until `shutdown` completes. Then waits for its handlers, and returns the final statistics. If the
+    /// cluster is down at the start, it waits and logs warnings.
+    ///
+    /// # Errors
+    /// As [`ShareGroupBuilder::start`], except for an outage, and as [`WorkerPool::run_until`].
+    pub async fn run<H, F>(self, handler: H, shutdown: impl Future) -> Result<PoolStats, PoolError>
+    where
+        H: FnOnce(Attempt) -> F + Clone + Send + 'static,
+        F: Future<Output = Result<(), HandlerError>> + Send + 'static,
+    {
+        let job_factory = job_factory(handler, self.limits.attempt_timeout);
+        WorkerPool::start_and_run(self.start_within(Duration::MAX, job_factory), shutdown).await
+    }
+
+    /// Like [`ShareGroupBuilder::build`], but first checks that every topic exists.
+    ///
+    /// # Errors
+    /// As [`ShareGroupBuilder::build`]; if a topic does not exist; or if no broker responds within a minute.
+    pub async fn start<H, F>(self, handler: H) -> Result<WorkerPool, PoolError>
+    where
+        H: FnOnce(Attempt) -> F + Clone + Send + 'static,
+        F: Future<Output = Result<(), HandlerError>> + Send + 'static,
+    {
+        let job_factory = job_factory(handler, self.limits.attempt_timeout);
+        self.start_within(START_TIMEOUT, job_factory).await
+    }
+
+    /// Starts the member in the background without waiting for a broker. Topics that do not exist yet are consumed as soon as they do.
+    /// If the group rejects the member, [`WorkerPool::run_until`] returns the error.
+    ///
+    /// The handler is cloned for each attempt, so keep shared state in an [`Arc`](std::sync::Arc).
+    ///
+    /// # Errors
+    /// If a setting is invalid, or the system refuses the thread for heartbeats.
+    ///
+    /// # Panics
+    /// If it is not called on a tokio runtime.
+    pub fn build<H, F>(self, handler: H) -> Result<WorkerPool, PoolError>
+    where
+        H: FnOnce(Attempt) -> F + Clone + Send + 'static,
+        F: Future<Output = Result<(), HandlerError>> + Send + 'static,
+    {
+        let job_factory = job_factory(handler, self.limits.attempt_timeout);
+        self.start_driver(job_factory)
+    }
+
+    async fn start_within(
+        self,
+        time_max: Duration,
+        job_factory: JobFactory,
+    ) -> Result<WorkerPool, PoolError> {
+        self.check_settings()?;
+        let what = format!("the member of share group \"{}\" cannot start yet", self.settings.group);
+        for topic in &self.settings.topics {
+            let look_up = || self.client.metadata().topic(topic);
+            Box::pin(with_retries(self.client.backoff(), &what, time_max, look_up))
+                .await
+                .map_err(ConsumeError::from)?;
+        }
+        self.start_driver(job_factory)
+    }
+
+    fn start_driver(self, job_factory: JobFactory) -> Result<WorkerPool, PoolError> {
+        self.check_settings()?;
+        let background = self.client.background().map_err(ConsumeError::from)?;
+        let workers = Workers { job_factory, runtime: Handle::current(), runtime_ended: watch_runtime() };
+        let scheduler = Scheduler::new(Instant::now(), self.limits, Jitter::from_entropy());
+        let handle = PoolHandle::new();
+
+        let (client, of_driver) = (background.client.clone(), handle.clone());
+        let task = background.thread.runtime.spawn(async move {
+            // The program's client keeps the thread alive.
+            let _owner = self.client;
+            let group = self.settings.group.clone();
+            let membership = Membership::new(Instant::now(), self.settings, random_member_id());
+            let member = Member::start(&client, group, membership, of_driver.clone());
+            Driver::new(client, member, scheduler, workers, of_driver).run().await
+        });
+        Ok(WorkerPool::new(handle, task))
+    }
+
+    fn check_settings(&self) -> Result<(), ConsumeError> {
+        self.settings.check_names().map_err(ConsumeError::InvalidSettings)?;
+        let why = if self.settings.topics.is_empty() {
+            "no topic was given for the share group to consume"
+        } else if self.limits.workers == 0 || self.limits.attempt_timeout.is_zero() {
+            "the workers and the attempt timeout of a share group's member must be more than 0"
+        } else {
+            return Ok(());
+        };
+        Err(ConsumeError::InvalidSettings(why.into()))
+    }
+}

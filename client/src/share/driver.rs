@@ -1,0 +1,426 @@
+//! The task of a share group's member. It passes the brokers' responses and the handlers' results to the scheduler, and executes the
+//! scheduler's actions.
+
+use std::collections::{BTreeMap, HashMap};
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use quire_protocol::rpc::control::{OpenShareSessionRequest, ShareAcknowledgeResponse, ShareFetchResponse};
+use quire_protocol::{BrokerId, CollectBTree, ErrorCode, PartitionIndex, TopicId, TopicPartition};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use tokio::task::{self, AbortHandle, JoinError, JoinSet};
+use tokio::time::Sleep;
+
+use crate::background::runtime_ended_error;
+use crate::client::Client;
+use crate::connection::broker_error;
+use crate::consumer::ConsumeError;
+use crate::error::Error;
+use crate::group::membership::Partitions;
+use crate::pool::{JobEnd, JobFactory, JobRecords, NextStep, PoolError, PoolHandle, PoolStats};
+use crate::slow_warning::WARNING_INTERVAL;
+use crate::warning_limit::WarningLimit;
+
+use super::decoder::Decoder;
+use super::leaders::{Leaders, find_leaders};
+use super::link::{Link, LinkEvent};
+use super::member::Member;
+use super::scheduler::{Action, JobId, Scheduler};
+
+/// The pause before the leaders are looked up again after an error.
+const LOOKUP_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The program's side of the member.
+pub(super) struct Workers {
+    pub job_factory: JobFactory,
+    pub runtime: Handle,
+    pub runtime_ended: oneshot::Receiver<()>,
+}
+
+pub(super) struct Driver {
+    client: Client,
+    member: Member,
+    scheduler: Scheduler,
+    workers: Workers,
+    handle: PoolHandle,
+    assigned: Partitions,
+    /// The name of every topic that was assigned. A fetch in flight can return records of an earlier assignment.
+    names: BTreeMap<TopicId, Arc<str>>,
+    lookup: Option<BoxFuture<'static, Leaders>>,
+    links: BTreeMap<BrokerId, (Link, Decoder)>,
+    tasks: JoinSet<JobEnd>,
+    jobs: HashMap<task::Id, (JobId, JobRecords)>,
+    aborts: BTreeMap<JobId, AbortHandle>,
+    timer: Pin<Box<Sleep>>,
+    /// When the current series of errors began, and when its last one happened.
+    errors: Option<(Instant, Instant)>,
+    error_warnings: WarningLimit,
+    loss_warnings: WarningLimit,
+    /// The count of lost records when the shutdown began.
+    lost_before_shutdown: Option<u64>,
+    /// The first error that ends the member.
+    failure: Option<PoolError>,
+}
+
+impl Driver {
+    pub(super) fn new(
+        client: Client,
+        member: Member,
+        scheduler: Scheduler,
+        workers: Workers,
+        handle: PoolHandle,
+    ) -> Driver {
+        Driver {
+            client,
+            member,
+            scheduler,
+            workers,
+            handle,
+            assigned: Partitions::new(),
+            names: BTreeMap::new(),
+            lookup: None,
+            links: BTreeMap::new(),
+            tasks: JoinSet::new(),
+            jobs: HashMap::new(),
+            aborts: BTreeMap::new(),
+            timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
+            errors: None,
+            error_warnings: WarningLimit::default(),
+            loss_warnings: WarningLimit::default(),
+            lost_before_shutdown: None,
+            failure: None,
+        }
+    }
+
+    /// Runs until the member is stopped or fails, and has finished its records.
+    pub(super) async fn run(mut self) -> Result<PoolStats, PoolError> {
+        let handle = self.handle.clone();
+        let mut stop_requested = pin!(handle.wait_for_stop().fuse());
+        std::future::poll_fn(|context| {
+            if stop_requested.poll_unpin(context).is_ready() {
+                self.start_shutdown(Instant::now());
+            }
+            self.poll_round(context)
+        })
+        .await;
+
+        self.links.clear();
+        let unconfirmed =
+            self.scheduler.counts().lost - self.lost_before_shutdown.expect("the member has shut down");
+        let left = self.member.wait_until_left().await;
+        if let Some(failure) = self.failure {
+            return Err(failure);
+        }
+        if unconfirmed > 0 {
+            let message = format!(
+                "the brokers did not confirm the last {unconfirmed} records, which may be delivered again"
+            );
+            return Err(PoolError::Leave(Error::broker(ErrorCode::Unavailable, message)));
+        }
+        left.map(|()| handle.stats()).map_err(PoolError::Leave)
+    }
+
+    /// Handles everything that is ready.
+    fn poll_round(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let now = Instant::now();
+        self.scheduler.set_paused(self.handle.poll_paused(context));
+        let runtime_ended = &mut self.workers.runtime_ended;
+        if !runtime_ended.is_terminated() && runtime_ended.poll_unpin(context).is_ready() {
+            self.stop_with_error(now, runtime_ended_error());
+        }
+
+        self.poll_assignment(context, now);
+        // A handler's result is sent before a lost lock could cancel it.
+        while let Poll::Ready(Some(ended)) = self.tasks.poll_join_next_with_id(context) {
+            self.on_task_end(now, ended);
+        }
+        let had_lookup = self.lookup.is_some();
+        for broker in self.links.keys().copied().collect::<Vec<_>>() {
+            while let Some((link, _)) = self.links.get_mut(&broker)
+                && let Poll::Ready(Some(event)) = link.events.poll_recv(context)
+            {
+                self.on_link_event(now, broker, event);
+            }
+        }
+
+        let (actions, deadline) = self.scheduler.take_actions(now);
+        // New tasks, links and lookups register the waker in the next round.
+        let has_more = !actions.is_empty() || self.lookup.is_some() != had_lookup;
+        actions.into_iter().for_each(|action| self.execute(now, action));
+        self.publish_counts();
+        if self.scheduler.has_ended() {
+            return Poll::Ready(());
+        }
+        if has_more || self.poll_timer(context, deadline) {
+            context.waker().wake_by_ref();
+        }
+        Poll::Pending
+    }
+
+    /// Returns whether the deadline has passed. The timer may fire early, because moving it back at each round would cost more.
+    fn poll_timer(&mut self, context: &mut Context<'_>, deadline: Option<Instant>) -> bool {
+        let Some(deadline) = deadline else { return false };
+        if self.timer.is_elapsed() || self.timer.deadline() > deadline.into() {
+            self.timer.as_mut().reset(deadline.into());
+        }
+        self.timer.as_mut().poll(context).is_ready()
+    }
+
+    fn poll_assignment(&mut self, context: &mut Context<'_>, now: Instant) {
+        while let Poll::Ready(Some(assignment)) = self.member.assignments.poll_recv(context) {
+            match assignment {
+                Ok(assigned) => {
+                    self.lookup = Some(Box::pin(find_leaders(self.client.clone(), assigned.clone(), None)));
+                    self.assigned = assigned;
+                }
+                Err(error) => self.stop_with_error(now, error),
+            }
+        }
+
+        while let Some(Poll::Ready(leaders)) = self.lookup.as_mut().map(|lookup| lookup.poll_unpin(context)) {
+            self.lookup = None;
+            self.names.extend(leaders.names);
+            self.scheduler.set_partitions(now, leaders.partitions);
+            if let Some(error) = leaders.error {
+                self.on_error(now, None, error);
+            }
+        }
+    }
+
+    fn on_link_event(&mut self, now: Instant, broker: BrokerId, event: LinkEvent) {
+        match event {
+            LinkEvent::Opened(settings) => self.scheduler.on_opened(now, broker, settings),
+            LinkEvent::Fetched(response, batches) => {
+                if let Err(why) = self.on_fetched(now, broker, response, batches) {
+                    self.on_link_failed(
+                        now,
+                        broker,
+                        Error::Protocol { address: format!("broker {broker}"), why },
+                    );
+                }
+            }
+            LinkEvent::Acknowledged(response) => self.on_acknowledged(now, broker, &response),
+            LinkEvent::Failed(error) => self.on_link_failed(now, broker, error),
+        }
+    }
+
+    fn on_fetched(
+        &mut self,
+        now: Instant,
+        broker: BrokerId,
+        response: ShareFetchResponse,
+        mut batches: Bytes,
+    ) -> Result<(), String> {
+        let settings = response.settings.ok_or("its response to a fetch has no settings")?;
+        let (_, decoder) = self.links.get_mut(&broker).expect("the link has sent the response");
+        if response.drops_kept_batches {
+            decoder.drop_kept_batches();
+        }
+
+        let (mut acquired, mut errors) = (Vec::new(), Vec::new());
+        for fetched in &response.partitions {
+            let topic = TopicId::from_slice(&fetched.topic_id).and_then(|id| self.names.get_key_value(&id));
+            let (&topic, name) = topic.ok_or("it returned records of a topic that was not fetched")?;
+            let id = TopicPartition { topic, partition: PartitionIndex(fetched.partition) };
+            match &fetched.error {
+                Some(error) => errors.push((id, broker_error(error, ""))),
+                None => acquired.push(decoder.decode(id, name, fetched, &mut batches)?),
+            }
+        }
+
+        for (_, error) in acquired.iter().flat_map(|partition| &partition.unreadable) {
+            tracing::warn!(group = self.member.group, %error, "malformed records are rejected");
+            self.count_read_error(error.clone());
+        }
+        self.scheduler.on_fetched(now, broker, settings, acquired, !errors.is_empty());
+        for (id, error) in errors {
+            if error.code() == Some(ErrorCode::NotLeader) {
+                self.report_losses(now, &error, |scheduler| scheduler.on_partition_moved(broker, id));
+            }
+            self.on_error(now, Some(broker), error);
+        }
+        Ok(())
+    }
+
+    fn on_acknowledged(&mut self, now: Instant, broker: BrokerId, response: &ShareAcknowledgeResponse) {
+        let failed = response.failed.iter().map(|failed| failed.index as usize).collect_set();
+        match response.errors.first() {
+            Some(error) => self.report_losses(now, &broker_error(error, ""), |scheduler| {
+                scheduler.on_acknowledged(now, broker, &failed)
+            }),
+            None => self.scheduler.on_acknowledged(now, broker, &failed),
+        }
+    }
+
+    fn on_link_failed(&mut self, now: Instant, broker: BrokerId, error: Error) {
+        self.links.remove(&broker);
+        self.report_losses(now, &error, |scheduler| scheduler.on_session_failed(now, broker));
+        self.on_error(now, Some(broker), error);
+    }
+
+    /// Changes the scheduler, and warns if the member loses records by it.
+    fn report_losses(&mut self, now: Instant, cause: &Error, change: impl FnOnce(&mut Scheduler)) {
+        let before = self.scheduler.counts().lost;
+        change(&mut self.scheduler);
+
+        let records = self.scheduler.counts().lost - before;
+        if records > 0
+            && let Some(suppressed) = self.loss_warnings.allow(now)
+        {
+            tracing::warn!(
+                group = self.member.group, records, suppressed, %cause,
+                "the member lost the locks of records: their handlers are cancelled, and the group delivers them again"
+            );
+        }
+    }
+
+    /// Ends the member, or looks for the leaders again. `suspect` is the broker that has failed.
+    fn on_error(&mut self, now: Instant, suspect: Option<BrokerId>, error: Error) {
+        if !may_end_by_itself(&error) {
+            return self.stop_with_error(now, error);
+        }
+
+        // A change of leader causes a few errors, which need no warning.
+        let since =
+            self.errors.filter(|(_, last)| now < *last + WARNING_INTERVAL).map_or(now, |(since, _)| since);
+        self.errors = Some((since, now));
+        let is_lasting = now >= since + WARNING_INTERVAL
+            || matches!(error, Error::TimedOut { .. } | Error::Unreachable { .. });
+        if is_lasting && self.error_warnings.allow(now).is_some() {
+            tracing::warn!(group = self.member.group, %error, "partitions of the share group cannot be read; retrying");
+            self.count_read_error(error.into());
+        }
+
+        if self.lookup.is_none() && self.lost_before_shutdown.is_none() {
+            let find = find_leaders(self.client.clone(), self.assigned.clone(), suspect);
+            self.lookup = Some(Box::pin(tokio::time::sleep(LOOKUP_RETRY_INTERVAL).then(|()| find)));
+        }
+    }
+
+    fn on_task_end(&mut self, now: Instant, ended: Result<(task::Id, JobEnd), JoinError>) {
+        let (task, end) = match ended {
+            Ok((task, end)) => (task, Some(end)),
+            // Panics of attempts are caught, so this one is from a handler's `Clone` or `Drop`.
+            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+            Err(error) => (error.id(), None),
+        };
+        let (job, records) = self.jobs.remove(&task).expect("every task is listed");
+        self.aborts.remove(&job);
+
+        match end {
+            Some(JobEnd::Ended(report)) => {
+                if let Some(error) = report.error.as_ref().filter(|error| error.next_step != NextStep::Return)
+                {
+                    self.handle.report_failure(&self.member.group, &records[report.done], error);
+                }
+                self.scheduler.on_job_ended(now, job, report);
+            }
+            Some(JobEnd::Suspended { done, attempt }) => {
+                match self.scheduler.on_job_suspended(now, job, done) {
+                    Some(records) => self.spawn(job, records, attempt),
+                    // The handler's destructors are the program's code, and may block.
+                    None => _ = self.workers.runtime.spawn(async move { drop(attempt) }),
+                }
+            }
+            None => self.scheduler.on_job_cancelled(job),
+        }
+    }
+
+    fn execute(&mut self, now: Instant, action: Action) {
+        match action {
+            Action::Open(broker) => {
+                let open = OpenShareSessionRequest {
+                    group: self.member.group.clone(),
+                    member: self.member.id.clone(),
+                };
+                self.links
+                    .insert(broker, (Link::open(self.client.clone(), broker, open), Decoder::default()));
+            }
+            Action::Send(broker, request) => self.links[&broker].0.send(request),
+            Action::Close(broker) => _ = self.links.remove(&broker),
+            Action::TimeOut(broker) => {
+                let after = self.client.brokers().config().request_timeout;
+                let error =
+                    Error::TimedOut { address: format!("broker {broker}"), what: "a share session", after };
+                self.on_link_failed(now, broker, error);
+            }
+            Action::Run(job, records) => {
+                let future = (self.workers.job_factory)(Arc::clone(&records));
+                self.spawn(job, records, future);
+            }
+            Action::Cancel(job) => self.aborts.get(&job).into_iter().for_each(AbortHandle::abort),
+            Action::ReportDead { record, error, has_dead_letter } => {
+                let outcome = match has_dead_letter {
+                    true => "goes to the dead-letter topic",
+                    false => "is skipped, because the group has no dead-letter topic",
+                };
+                tracing::warn!(
+                    group = self.member.group,
+                    error = error.message(),
+                    "the record at {record} {outcome}"
+                );
+            }
+        }
+    }
+
+    fn spawn(&mut self, job: JobId, records: JobRecords, future: BoxFuture<'static, JobEnd>) {
+        let task = self.tasks.spawn_on(future, &self.workers.runtime);
+        self.jobs.insert(task.id(), (job, records));
+        self.aborts.insert(job, task);
+    }
+
+    fn stop_with_error(&mut self, now: Instant, error: Error) {
+        if self.failure.is_none() {
+            tracing::error!(group = self.member.group, %error, "the share group's member stops");
+            self.failure = Some(ConsumeError::from(error).into());
+        }
+        self.start_shutdown(now);
+    }
+
+    fn start_shutdown(&mut self, now: Instant) {
+        self.lost_before_shutdown.get_or_insert(self.scheduler.counts().lost);
+        self.scheduler.start_shutdown(now);
+        self.member.start_leaving();
+    }
+
+    fn count_read_error(&self, error: ConsumeError) {
+        self.handle.update_stats(|stats| {
+            stats.read_errors += 1;
+            stats.last_read_error = Some(error);
+        });
+    }
+
+    fn publish_counts(&self) {
+        let counts = self.scheduler.counts();
+        self.handle.update_stats(|stats| {
+            (stats.processed, stats.retried, stats.dead) = (counts.processed, counts.retried, counts.dead);
+            (stats.in_hand, stats.in_hand_bytes) = (counts.records, counts.bytes);
+            (stats.running, stats.partitions, stats.lost_records) =
+                (counts.jobs, counts.partitions, counts.lost);
+        });
+    }
+}
+
+/// Besides retriable errors, these are a deleted topic, a changed group and a broker without memory for the group.
+fn may_end_by_itself(error: &Error) -> bool {
+    use ErrorCode::{
+        FencedLeaderEpoch, LimitExceeded, NotPossible, UnknownBroker, UnknownGroup, UnknownPartition,
+        UnknownTopic,
+    };
+    let codes = [
+        UnknownTopic,
+        UnknownPartition,
+        UnknownBroker,
+        UnknownGroup,
+        FencedLeaderEpoch,
+        NotPossible,
+        LimitExceeded,
+    ];
+    error.is_retriable() || error.code().is_some_and(|code| codes.contains(&code))
+}

@@ -1,0 +1,194 @@
+//! The scheduler's state of the session at one partition leader.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
+use std::time::Instant;
+
+use quire_protocol::rpc::control::share_acknowledgement::Kind;
+use quire_protocol::rpc::control::{ShareAcknowledgement, ShareSessionRequest};
+use quire_protocol::{Offset, TopicPartition};
+
+use crate::group::membership::encode_partitions;
+
+/// A broker rejects a request with more than 16,384 items.
+const ACKNOWLEDGEMENTS_PER_REQUEST: usize = 4096;
+/// While this many requests wait for their commits, further acknowledgements are collected. A broker stops reading at twice as many.
+const UNCONFIRMED_REQUESTS_MAX: usize = 16;
+
+/// The member's decision about a record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Decision {
+    Accept,
+    Retry,
+    /// The record's last delivery has failed.
+    GiveUp,
+    Reject,
+    /// The record was not tried to the end.
+    Return,
+    Renew,
+    /// The offset has no record.
+    Gap,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Acknowledgement {
+    pub partition: TopicPartition,
+    pub offsets: Range<Offset>,
+    pub decision: Decision,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SessionState {
+    Closed,
+    Opening,
+    Open,
+}
+
+#[derive(Debug)]
+pub(super) struct Session {
+    pub state: SessionState,
+    /// The partitions to fetch.
+    partitions: BTreeSet<TopicPartition>,
+    /// Whether the broker has other partitions than these.
+    has_new_partitions: bool,
+    pub unsent: Vec<Acknowledgement>,
+    /// The acknowledgements of each request that awaits its response, oldest first.
+    pub unconfirmed: VecDeque<Vec<Acknowledgement>>,
+    /// The records that the fetch in flight has asked for; 0 without one.
+    pub requested: usize,
+    /// Whether the last fetch returned records.
+    pub has_backlog: bool,
+    pub fetched_at: Instant,
+    /// After an error, the session is not opened or fetched from before this time.
+    pub retry_at: Instant,
+    pub failures: u32,
+    /// When the session's locks are renewed next.
+    pub renew_at: Option<Instant>,
+    /// When the broker last responded, or was sent a request while none was waiting.
+    pub active_at: Instant,
+}
+
+impl Session {
+    pub(super) fn new(now: Instant) -> Session {
+        Session {
+            state: SessionState::Closed,
+            partitions: BTreeSet::new(),
+            has_new_partitions: false,
+            unsent: Vec::new(),
+            unconfirmed: VecDeque::new(),
+            requested: 0,
+            has_backlog: false,
+            fetched_at: now,
+            retry_at: now,
+            failures: 0,
+            renew_at: None,
+            active_at: now,
+        }
+    }
+
+    pub(super) fn partition_count(&self) -> usize {
+        self.partitions.len()
+    }
+
+    pub(super) fn set_partitions(&mut self, partitions: BTreeSet<TopicPartition>) {
+        self.has_new_partitions |= partitions != self.partitions;
+        self.partitions = partitions;
+    }
+
+    pub(super) fn can_fetch(&self) -> bool {
+        self.state == SessionState::Open && !self.partitions.is_empty()
+    }
+
+    pub(super) fn awaits_response(&self) -> bool {
+        self.state == SessionState::Opening || self.requested > 0 || !self.unconfirmed.is_empty()
+    }
+
+    /// Forgets the stream, and returns the acknowledgements that were not confirmed.
+    pub(super) fn close(&mut self, now: Instant) -> Vec<Acknowledgement> {
+        let partitions = std::mem::take(&mut self.partitions);
+        let closed =
+            Session { has_new_partitions: true, partitions, failures: self.failures, ..Session::new(now) };
+        let Session { unsent, unconfirmed, .. } = std::mem::replace(self, closed);
+        unconfirmed.into_iter().flatten().chain(unsent).collect()
+    }
+
+    pub(super) fn acknowledge(
+        &mut self,
+        partition: TopicPartition,
+        offsets: Range<Offset>,
+        decision: Decision,
+    ) {
+        assert_eq!(self.state, SessionState::Open, "a closed session has no locks");
+        let next = Acknowledgement { partition, offsets, decision };
+        if !self.unsent.last_mut().is_some_and(|last| last.try_extend(&next)) {
+            self.unsent.push(next);
+        }
+    }
+
+    /// Returns a request with the changed partitions and the acknowledgements that are due, if there are any. With `is_urgent` they do
+    /// not wait for earlier commits.
+    pub(super) fn take_request(&mut self, now: Instant, is_urgent: bool) -> Option<ShareSessionRequest> {
+        let may_acknowledge =
+            !self.unsent.is_empty() && (is_urgent || self.unconfirmed.len() < UNCONFIRMED_REQUESTS_MAX);
+        if self.state != SessionState::Open || !(may_acknowledge || self.has_new_partitions) {
+            return None;
+        }
+
+        let mut request = ShareSessionRequest::default();
+        if std::mem::take(&mut self.has_new_partitions) {
+            request.has_partitions = true;
+            request.partitions = encode_partitions(self.partitions.iter().copied());
+        }
+        if may_acknowledge {
+            self.on_request(now);
+            self.unsent
+                .sort_by_key(|acknowledgement| (acknowledgement.partition, acknowledgement.offsets.start));
+            self.unsent.dedup_by(|next, last| last.try_extend(next));
+            let sent: Vec<_> =
+                self.unsent.drain(..self.unsent.len().min(ACKNOWLEDGEMENTS_PER_REQUEST)).collect();
+            request.acknowledgements = sent.iter().map(Acknowledgement::encode).collect();
+            self.unconfirmed.push_back(sent);
+        }
+        Some(request)
+    }
+
+    /// Starts the time for a response, unless it runs.
+    pub(super) fn on_request(&mut self, now: Instant) {
+        if !self.awaits_response() {
+            self.active_at = now;
+        }
+    }
+}
+
+impl Acknowledgement {
+    pub(super) fn records(&self) -> u64 {
+        self.offsets.end.since(self.offsets.start)
+    }
+
+    fn try_extend(&mut self, next: &Acknowledgement) -> bool {
+        let follows = (self.partition, self.offsets.end, self.decision)
+            == (next.partition, next.offsets.start, next.decision);
+        if follows {
+            self.offsets.end = next.offsets.end;
+        }
+        follows
+    }
+
+    fn encode(&self) -> ShareAcknowledgement {
+        let kind = match self.decision {
+            Decision::Accept => Kind::Accept,
+            Decision::Retry | Decision::GiveUp => Kind::Release,
+            Decision::Reject => Kind::Reject,
+            Decision::Return => Kind::Return,
+            Decision::Renew => Kind::Renew,
+            Decision::Gap => Kind::Gap,
+        };
+        ShareAcknowledgement {
+            topic_id: self.partition.topic.as_bytes().to_vec(),
+            partition: self.partition.partition.0,
+            first: self.offsets.start.0,
+            end: self.offsets.end.0,
+            kind: kind.into(),
+        }
+    }
+}
