@@ -33,7 +33,8 @@ fn default_level(cli: &Cli) -> &'static str {
         0 if is_broker => "info,openraft=off,object_store=warn",
         // Also log when a warning or an error is resolved.
         0 if matches!(cli.command, Command::Dev(_)) => "warn,openraft=off,quire_broker::findings=info",
-        0 => "warn,openraft=off",
+        // Commands report retries and failures themselves.
+        0 => "warn,openraft=off,quire_client::retries=off",
         1 if is_broker => "debug,quinn=info,h2=info,rustls=info,openraft=warn",
         1 => "info,openraft=off",
         2 => "debug,quinn=info,h2=info,rustls=info,openraft=info",

@@ -30,7 +30,7 @@ const BLOCKED_COMMIT_INTERVAL: Duration = Duration::from_millis(100);
 /// How often `--no-follow` checks whether the group has reached the end.
 const END_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a member may take to leave after a second Ctrl-C.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Consumes until stopped or `--count` is reached, and commits the records written to standard output.
 pub(super) async fn consume(

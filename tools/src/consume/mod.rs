@@ -6,6 +6,7 @@ mod ends;
 mod group;
 mod range;
 mod selection;
+mod share;
 mod skipped;
 mod sources;
 
@@ -67,7 +68,8 @@ Examples:
   quire consume flights -n 2 --format '%T %p:%o %k %s\\n'
   quire consume flights --from -10 --no-follow --json
   quire consume orders --schema-registry http://localhost:8081
-  quire consume flights --group billing  # in several terminals, too")]
+  quire consume flights --group billing  # in several terminals, too
+  quire consume mails --share-group mailers")]
 pub struct ConsumeArgs {
     /// The topic to read
     topic: String,
@@ -90,6 +92,13 @@ pub struct ConsumeArgs {
         conflicts_with_all = ["partition", "until", "merge_by_time"]
     )]
     group: Option<String>,
+    /// Read as a member of this share group, whose members share partitions. A record is accepted once it is written. A new group
+    /// starts at the end, unless its setting share.auto.offset.reset is 'earliest'
+    #[arg(
+        long, value_name = "GROUP", value_parser = quire_command::group::parse_group_name,
+        conflicts_with_all = ["group", "from", "_from_beginning", "partition", "until", "merge_by_time", "no_follow", "uncommitted", "rack"]
+    )]
+    share_group: Option<String>,
     /// With --group: the member's name across restarts, under which it gets its partitions back; after a crash once the
     /// session from before is over
     #[arg(long, value_name = "NAME", requires = "group")]
@@ -103,7 +112,7 @@ pub struct ConsumeArgs {
     #[arg(short = 'n', long, alias = "max-messages", value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
     /// Wait for records to come, for partitions that are added, and for brokers that are gone [default: on a terminal without
-    /// --until and -n; with --group always]
+    /// --until and -n; with --group and --share-group always]
     #[arg(short = 'F', long, conflicts_with_all = ["no_follow", "until"])]
     follow: bool,
     /// Stop at the end as it was at the start; with --group once the group has processed everything up to there
@@ -195,6 +204,9 @@ async fn consume(
 ) -> Result<Exit, Failure> {
     if let Some(group) = &args.group {
         return group::consume(client, args, range, selection, group).await;
+    }
+    if let Some(group) = &args.share_group {
+        return share::consume(client, args, range, selection, group).await;
     }
     let follows = args.should_follow(io::stdout().is_terminal());
     let started = start_consumer(client, args, range, follows).await;
@@ -485,6 +497,8 @@ mod tests {
             "consume t --follow --until end",
             "consume t --follow --no-follow",
             "consume t --group g --until end",
+            "consume t --share-group g --group g",
+            "consume t --share-group g --from beginning",
             "consume t --json --format %s",
             "consume t --parse-json",
             "consume t -n 0",

@@ -5,7 +5,7 @@ use std::time::Instant;
 use quire_test_support::HANG_TIMEOUT;
 use rustix::process::Signal;
 
-use crate::support::{ChildProcess, Dev, ignores_signal, text, words};
+use crate::support::{ChildProcess, Dev, ignores_signal, numbered, text, words};
 
 fn fill_topic(dev: &Dev) {
     dev.create_topic("flights", "2");
@@ -36,6 +36,28 @@ fn settings_are_set_listed_and_unset() {
     assert!(warning("dlq.a").contains("next: quire topic alter dlq.a"));
     home.stdout(&words("topic alter dlq.a --config errors.deadletterqueue.group.enable=true"));
     assert_eq!(warning("dlq.a") + &warning(""), "");
+}
+
+#[test]
+fn members_of_a_share_group_print_each_record_once() {
+    let dev = Dev::with_topic("mails");
+    let home = &dev.home;
+    home.stdout(&words("group config mailers --set share.auto.offset.reset=earliest"));
+    home.run_with_stdin(&["produce", "mails"], numbered(0..300).as_str());
+
+    // Each member has locked more records than it prints, and gives those back.
+    let consume = |count| home.stdout(&words(&format!("consume mails --share-group mailers -n {count}")));
+    let mut printed: Vec<u32> = [70, 70, 70, 70, 20]
+        .map(consume)
+        .concat()
+        .lines()
+        .map(|line| line.parse().expect("a number"))
+        .collect();
+    printed.sort_unstable();
+    assert_eq!(printed, Vec::from_iter(0..300));
+
+    let error = home.expect_failure(&words("consume mails --group mailers"), 1);
+    assert!(error.contains("share group"), "{error}");
 }
 
 #[test]
