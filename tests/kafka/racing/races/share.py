@@ -1,6 +1,10 @@
-"""Measures a share group on one partition, with the same Java client against Quire and Apache Kafka in turn."""
+"""Measures a share group on one partition, with the same Java client against Quire and Apache Kafka in turn.
+
+With --rust-worker it measures the Rust and the Java client on Quire instead.
+"""
 import argparse
 import contextlib
+import functools
 import itertools
 import os
 import subprocess
@@ -41,6 +45,12 @@ class Case(NamedTuple):
         return f"{self.polls} polls, {self.workers} worker{'s' * (self.workers > 1)}"
 
 
+class RustWorker(NamedTuple):
+    program: Path
+    # It has the home folder with the profile.
+    env: dict[str, str]
+
+
 def main(parser: argparse.ArgumentParser, arguments: list[str]) -> None:
     add_options(parser)
     options = parser.parse_args(arguments)
@@ -51,14 +61,20 @@ def main(parser: argparse.ArgumentParser, arguments: list[str]) -> None:
     rounds = Rounds()
     with scratch() as folder, contextlib.ExitStack() as stack:
         load = Load(folder, stack)
-        backlogs = {"Quire": Backlog(QuireSide(folder / "quire", setup, stack).brokers, row, load)}
-        if not options.quire_only:
+        quire = QuireSide(folder / "quire", setup, stack)
+        backlogs = {"Quire": Backlog(quire.brokers, row, load)}
+        if not options.quire_only and not options.rust_worker:
             backlogs["Kafka"] = Backlog(KafkaSide(folder / "kafka", setup, stack).brokers, row, load)
         for side, backlog in backlogs.items():
             backlog.warm_up(side, cases, options)
         for _ in range(options.rounds):
             for case in cases:
-                rounds.take(case.name(), backlogs, lambda side: backlogs[side].measure(case, options.seconds))
+                if options.rust_worker:
+                    rust = RustWorker(options.rust_worker, quire.quire.env)
+                    clients = functools.partial(backlogs["Quire"].measure_client, rust, case, options.seconds)
+                    rounds.take(case.name(), ["Rust", "Java"], clients)
+                else:
+                    rounds.take(case.name(), backlogs, lambda side: backlogs[side].measure(case, options.seconds))
         rounds.print_tables()
 
 
@@ -72,6 +88,8 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     add_option(parser, "--seconds", float, 2, "the length of a measurement")
     add_option(parser, "--warm-up", float, 75, "seconds for Kafka; Quire gets a sixth, for the client's JVM")
     parser.add_argument("--quire-only", action="store_true", help="leave Kafka out, as for profiling")
+    rust = "compare this build of benches/benches/share_worker.rs with Java's client, both on Quire"
+    parser.add_argument("--rust-worker", type=Path, metavar="PATH", help=rust)
 
 
 class Load:
@@ -125,6 +143,15 @@ class Backlog:
             "brokers' processor, µs a record": (processor - compiling) / accepted * 1e6,
             "JVM compilers, % of the brokers' time": 100 * compiling / processor if processor else 0,
         }
+
+    def measure_client(self, rust: RustWorker, case: Case, seconds: float, client: str) -> Figures:
+        """Java has a consumer for each worker, and Rust has one member with all workers."""
+        if client == "Java":
+            return {"accepted records/s": self.measure(case, seconds)["accepted records/s"]}
+        os.sync()
+        configure(self.address, group := next(GROUPS), FROM_THE_START)
+        arguments = [rust.program, group, self.settings["topic"], self.settings["records"], case.workers, int(seconds * 1000)]
+        return {"accepted records/s": float(subprocess.check_output(list(map(str, arguments)), env=rust.env))}
 
     def warm_up(self, side: str, cases: list[Case], options: argparse.Namespace) -> None:
         end = time.monotonic() + options.warm_up / (1 if side == "Kafka" else 6)
