@@ -165,6 +165,7 @@ impl Client {
         self.shared.discarded_records.fetch_add(records, Ordering::Relaxed);
         if let Some(suppressed) = self.warnings().discarded_records.allow(Instant::now()) {
             tracing::warn!(
+                target: crate::warning_limit::RETRIES_TARGET,
                 records,
                 suppressed,
                 "a producer was dropped with unacknowledged records, which may be lost; await its flush or close first"

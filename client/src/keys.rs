@@ -158,6 +158,7 @@ impl KeyReader {
         let deadline = Deadline::after(self.retry_timeout);
         let mut retry = Retry::new(self.client.brokers().config().backoff, Jitter::from_entropy());
         let mut failed_with = None;
+        let mut refusal = None;
         loop {
             let attempt = async {
                 let request = Box::pin(self.read_once(from, &mut failed_with));
@@ -169,9 +170,14 @@ impl KeyReader {
                 Ok::<_, Error>(page)
             };
             let error = match attempt.await {
+                // The leader holds a request while it waits for a transaction, so the deadline usually ends an attempt.
+                Err(error @ Error::TimedOut { .. }) if deadline.is_over_at(Instant::now()) => {
+                    return Err(refusal.unwrap_or(error));
+                }
                 Err(error) if error.is_retriable() => error,
                 result => return result,
             };
+            refusal = error.code().map(|_| error.clone());
             last_error.set(&error);
             let due = retry.failed(Instant::now());
             if deadline.is_over_at(due) {

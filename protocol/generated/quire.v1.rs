@@ -1668,6 +1668,8 @@ pub mod share_acknowledgement {
         Renew = 4,
         /// Releases records without counting their delivery.
         Return = 5,
+        /// The member has made the records' remaining attempts itself, and they have failed. They count as having reached the delivery limit.
+        GiveUp = 6,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -1682,6 +1684,7 @@ pub mod share_acknowledgement {
                 Self::Reject => "REJECT",
                 Self::Renew => "RENEW",
                 Self::Return => "RETURN",
+                Self::GiveUp => "GIVE_UP",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1693,6 +1696,7 @@ pub mod share_acknowledgement {
                 "REJECT" => Some(Self::Reject),
                 "RENEW" => Some(Self::Renew),
                 "RETURN" => Some(Self::Return),
+                "GIVE_UP" => Some(Self::GiveUp),
                 _ => None,
             }
         }
@@ -1728,6 +1732,9 @@ pub struct ShareFetchResponse {
     /// Whether the client must first drop the batches that it keeps, as after a change of the session's partitions.
     #[prost(bool, tag = "3")]
     pub drops_kept_batches: bool,
+    /// Whether the broker withholds records because of a last delivery, until the member has acknowledged all that it holds.
+    #[prost(bool, tag = "4")]
+    pub awaits_acknowledgement: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShareFetchPartition {

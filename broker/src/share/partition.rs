@@ -319,7 +319,9 @@ impl Attachment {
         for Acknowledgement { first, end, kind } in acknowledgements {
             let counter = match kind {
                 AcknowledgeKind::Accept => &metrics.accepted,
-                AcknowledgeKind::Release | AcknowledgeKind::Return => &metrics.released,
+                AcknowledgeKind::Release | AcknowledgeKind::Return | AcknowledgeKind::GiveUp => {
+                    &metrics.released
+                }
                 AcknowledgeKind::Reject => &metrics.rejected,
                 AcknowledgeKind::Gap | AcknowledgeKind::Renew => continue,
             };

@@ -420,7 +420,11 @@ impl GroupConsumer {
         let (reply, replied) = oneshot::channel();
         self.send_command(Command::Leave(offsets, reply));
         self.commands = None;
-        replied.await.unwrap_or(Ok(()))
+        let left = replied.await.unwrap_or(Ok(()));
+
+        // The task has reported the error of a cancelled commit there, and does not repeat it.
+        let cancelled = self.commit_result.take().and_then(|mut result| result.try_recv().ok());
+        left.and(cancelled.unwrap_or(Ok(())))
     }
 
     /// Polls for a record, and handles the task's events and the timers.

@@ -182,3 +182,26 @@ async fn transaction_commits_no_offset_past_a_seek() {
     assert!(consumer.seek("t", PartitionIndex(0), Offset(2)));
     assert_eq!(consumer.take_transaction_offsets(&Arc::default()), Ok(test_offsets(&[(0, 2)])));
 }
+
+#[tokio::test]
+async fn error_of_a_cancelled_commit_is_returned_by_the_next_commit_or_by_leave() {
+    use futures_util::FutureExt;
+
+    for leaves in [false, true] {
+        let (commands, mut commanded) = mpsc::unbounded_channel();
+        let mut consumer = test_consumer(true);
+        consumer.commands = Some(commands);
+        assert!(consumer.commit_sync().now_or_never().is_none());
+
+        tokio::spawn(async move {
+            let mut result = Err(left_group_error());
+            while let Some(Command::Commit(_, Some(reply)) | Command::Leave(_, reply)) =
+                commanded.recv().await
+            {
+                let _ = reply.send(std::mem::replace(&mut result, Ok(())));
+            }
+        });
+        let result = if leaves { consumer.leave().await } else { consumer.commit_sync().await };
+        assert_eq!(result, Err(left_group_error()), "leaves: {leaves}");
+    }
+}

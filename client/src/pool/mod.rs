@@ -111,7 +111,8 @@ pub struct PoolStats {
     /// Offsets from the oldest unfinished record to the last known high watermark, over those partitions. Updated every commit
     /// interval. A member of a share group does not know its lag, and reports 0.
     pub lag: u64,
-    /// Partitions that were given up with a started record unfinished, so that their next member repeats records.
+    /// Partitions that were given up with a started record unfinished, so that their next member repeats records. A member of a share
+    /// group counts the handlers that its shutdown cancelled.
     pub incomplete_drains: u64,
     /// Partitions that were lost without a drain, because the member was fenced. Their next member may repeat records.
     pub lost_partitions: u64,

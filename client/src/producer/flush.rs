@@ -22,11 +22,14 @@ impl Producer {
     /// - Any record has failed since this clone was made or last flushed, or no flush has reported it yet.
     /// - A record of the calling task has failed, and the task has delivered no record since a flush reported that.
     ///
-    /// Futures that run in one task and share one clone, as in `join!`, count as one caller. Give each a clone or a scope.
+    /// Futures that run in one task and share one clone, as in `join!`, count as one caller. A task is not the caller of the
+    /// records that its child tasks enqueue through a shared clone. In both cases, give each request a clone or a scope.
     pub async fn flush(&self) -> Result<(), SendError> {
         // Concurrent flushes of this clone must each report a failure that happens during their wait.
         let seen = self.seen_failures.load(Ordering::Acquire);
         self.shared.wait_for_all_records().await;
+        // A loop that repeats a failed flush must not block the runtime.
+        tokio::task::coop::consume_budget().await;
 
         let (result, count) = self.shared.delivered.failures.report_to_flush(Caller::current(), seen);
         self.seen_failures.fetch_max(count, Ordering::AcqRel);
@@ -37,7 +40,8 @@ impl Producer {
     ///
     /// # Errors
     /// If a record has failed during the call. Also if no flush has reported an earlier failure, or one of the calling task's own
-    /// records to that task.
+    /// records to that task. The flush of a [scope](Producer::scope) does not count here, because a batch can mix the records of
+    /// several callers.
     pub async fn close(&self) -> Result<(), SendError> {
         let failures = &self.shared.delivered.failures;
         let seen = failures.count();

@@ -2,8 +2,9 @@
 //! scheduler's actions.
 
 use std::collections::{BTreeMap, HashMap};
+use std::fmt::Display;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -56,16 +57,32 @@ pub(super) struct Driver {
     links: BTreeMap<BrokerId, (Link, Decoder)>,
     tasks: JoinSet<JobEnd>,
     jobs: HashMap<task::Id, (JobId, JobRecords)>,
-    aborts: BTreeMap<JobId, AbortHandle>,
+    /// Each job's task, and when the program's runtime began to run it.
+    running: BTreeMap<JobId, (AbortHandle, Arc<OnceLock<Instant>>)>,
     timer: Pin<Box<Sleep>>,
-    /// When the current series of errors began, and when its last one happened.
-    errors: Option<(Instant, Instant)>,
+    errors: Series,
+    /// The fetches in which a broker has withheld records.
+    withheld: Series,
+    withheld_warnings: WarningLimit,
     error_warnings: WarningLimit,
     loss_warnings: WarningLimit,
     /// The count of lost records when the shutdown began.
     lost_before_shutdown: Option<u64>,
     /// The first error that ends the member.
     failure: Option<PoolError>,
+}
+
+/// The times of the first and the last of some events that follow each other closely.
+#[derive(Default)]
+struct Series(Option<(Instant, Instant)>);
+
+impl Series {
+    /// Adds an event, and returns the time since the series began and since its previous event.
+    fn extend(&mut self, now: Instant) -> (Duration, Duration) {
+        let (first, last) = self.0.filter(|(_, last)| now < *last + WARNING_INTERVAL).unwrap_or((now, now));
+        self.0 = Some((first, now));
+        (now - first, now - last)
+    }
 }
 
 impl Driver {
@@ -88,9 +105,11 @@ impl Driver {
             links: BTreeMap::new(),
             tasks: JoinSet::new(),
             jobs: HashMap::new(),
-            aborts: BTreeMap::new(),
+            running: BTreeMap::new(),
             timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
-            errors: None,
+            errors: Series::default(),
+            withheld: Series::default(),
+            withheld_warnings: WarningLimit::default(),
             error_warnings: WarningLimit::default(),
             loss_warnings: WarningLimit::default(),
             lost_before_shutdown: None,
@@ -111,15 +130,24 @@ impl Driver {
         .await;
 
         self.links.clear();
-        let unconfirmed =
-            self.scheduler.counts().lost - self.lost_before_shutdown.expect("the member has shut down");
+        let counts = self.scheduler.counts();
+        if counts.cancelled_jobs > 0 {
+            tracing::warn!(
+                group = self.member.group,
+                handlers = counts.cancelled_jobs,
+                "the shutdown cancelled handlers that outlasted drain_timeout: the group delivers their records again"
+            );
+        }
+
+        let unconfirmed = counts.lost - self.lost_before_shutdown.expect("the member has shut down");
         let left = self.member.wait_until_left().await;
         if let Some(failure) = self.failure {
             return Err(failure);
         }
         if unconfirmed > 0 {
             let message = format!(
-                "the brokers did not confirm the last {unconfirmed} records, which may be delivered again"
+                "the brokers did not confirm that the member finished or released its last records ({unconfirmed}), so the group may \
+                 deliver them again"
             );
             return Err(PoolError::Leave(Error::broker(ErrorCode::Unavailable, message)));
         }
@@ -238,7 +266,13 @@ impl Driver {
             tracing::warn!(group = self.member.group, %error, "malformed records are rejected");
             self.count_read_error(error.clone());
         }
-        self.scheduler.on_fetched(now, broker, settings, acquired, !errors.is_empty());
+        if response.awaits_acknowledgement {
+            self.report_withheld_records(now);
+        }
+        let expired = "the locks expired before they were renewed; check share.renew.acknowledge.enable";
+        self.report_losses(now, &expired, |scheduler| {
+            scheduler.on_fetched(now, broker, settings, acquired, !errors.is_empty())
+        });
         for (id, error) in errors {
             if error.code() == Some(ErrorCode::NotLeader) {
                 self.report_losses(now, &error, |scheduler| scheduler.on_partition_moved(broker, id));
@@ -265,7 +299,7 @@ impl Driver {
     }
 
     /// Changes the scheduler, and warns if the member loses records by it.
-    fn report_losses(&mut self, now: Instant, cause: &Error, change: impl FnOnce(&mut Scheduler)) {
+    fn report_losses(&mut self, now: Instant, cause: &dyn Display, change: impl FnOnce(&mut Scheduler)) {
         let before = self.scheduler.counts().lost;
         change(&mut self.scheduler);
 
@@ -280,6 +314,19 @@ impl Driver {
         }
     }
 
+    /// Counts the time in which a broker withholds records from free workers, and warns if that lasts.
+    fn report_withheld_records(&mut self, now: Instant) {
+        let (lasted, since_last) = self.withheld.extend(now);
+        self.handle.update_stats(|stats| stats.limited_time += since_last);
+        if lasted >= WARNING_INTERVAL && self.withheld_warnings.allow(now).is_some() {
+            tracing::warn!(
+                group = self.member.group,
+                "workers are idle because of a record whose earlier workers have crashed or lost it: its last delivery runs alone, on \
+                 the first member that has finished all its other records"
+            );
+        }
+    }
+
     /// Ends the member, or looks for the leaders again. `suspect` is the broker that has failed.
     fn on_error(&mut self, now: Instant, suspect: Option<BrokerId>, error: Error) {
         if !may_end_by_itself(&error) {
@@ -287,11 +334,9 @@ impl Driver {
         }
 
         // A change of leader causes a few errors, which need no warning.
-        let since =
-            self.errors.filter(|(_, last)| now < *last + WARNING_INTERVAL).map_or(now, |(since, _)| since);
-        self.errors = Some((since, now));
-        let is_lasting = now >= since + WARNING_INTERVAL
-            || matches!(error, Error::TimedOut { .. } | Error::Unreachable { .. });
+        let (lasted, _) = self.errors.extend(now);
+        let is_lasting =
+            lasted >= WARNING_INTERVAL || matches!(error, Error::TimedOut { .. } | Error::Unreachable { .. });
         if is_lasting && self.error_warnings.allow(now).is_some() {
             tracing::warn!(group = self.member.group, %error, "partitions of the share group cannot be read; retrying");
             self.count_read_error(error.into());
@@ -311,7 +356,7 @@ impl Driver {
             Err(error) => (error.id(), None),
         };
         let (job, records) = self.jobs.remove(&task).expect("every task is listed");
-        self.aborts.remove(&job);
+        self.running.remove(&job);
 
         match end {
             Some(JobEnd::Ended(report)) => {
@@ -354,7 +399,11 @@ impl Driver {
                 let future = (self.workers.job_factory)(Arc::clone(&records));
                 self.spawn(job, records, future);
             }
-            Action::Cancel(job) => self.aborts.get(&job).into_iter().for_each(AbortHandle::abort),
+            Action::Cancel(job) => self.running.get(&job).into_iter().for_each(|(task, _)| task.abort()),
+            Action::CheckJob(job) => {
+                let polled_at = self.running.get(&job).and_then(|(_, polled_at)| polled_at.get().copied());
+                self.scheduler.on_job_overdue(now, job, polled_at);
+            }
             Action::ReportDead { record, error, has_dead_letter } => {
                 let outcome = match has_dead_letter {
                     true => "goes to the dead-letter topic",
@@ -370,9 +419,15 @@ impl Driver {
     }
 
     fn spawn(&mut self, job: JobId, records: JobRecords, future: BoxFuture<'static, JobEnd>) {
-        let task = self.tasks.spawn_on(future, &self.workers.runtime);
+        let polled_at = Arc::new(OnceLock::new());
+        let of_task = Arc::clone(&polled_at);
+        let run = async move {
+            of_task.get_or_init(Instant::now);
+            future.await
+        };
+        let task = self.tasks.spawn_on(run, &self.workers.runtime);
         self.jobs.insert(task.id(), (job, records));
-        self.aborts.insert(job, task);
+        self.running.insert(job, (task, polled_at));
     }
 
     fn stop_with_error(&mut self, now: Instant, error: Error) {
@@ -403,6 +458,7 @@ impl Driver {
             (stats.in_hand, stats.in_hand_bytes) = (counts.records, counts.bytes);
             (stats.running, stats.partitions, stats.lost_records) =
                 (counts.jobs, counts.partitions, counts.lost);
+            stats.incomplete_drains = counts.cancelled_jobs;
         });
     }
 }

@@ -13,7 +13,8 @@ pub(super) struct Pace {
     transaction_timeout: Duration,
     poll_interval: Duration,
     records_max: u64,
-    slow_record: Option<RecordPosition>,
+    /// The suspects that have not committed yet; at most one in each partition.
+    slow_records: Vec<RecordPosition>,
 }
 
 /// A transaction that was aborted.
@@ -38,7 +39,7 @@ pub(super) struct ExceededSetting {
 
 impl Pace {
     pub(super) fn new(transaction_timeout: Duration, poll_interval: Duration) -> Pace {
-        Pace { transaction_timeout, poll_interval, records_max: u64::MAX, slow_record: None }
+        Pace { transaction_timeout, poll_interval, records_max: u64::MAX, slow_records: Vec::new() }
     }
 
     pub(super) fn is_full(&self, records: u64) -> bool {
@@ -46,12 +47,11 @@ impl Pace {
     }
 
     pub(super) fn needs_own_transaction(&self, record: &ConsumedRecord) -> bool {
-        self.slow_record
-            .as_ref()
-            .is_some_and(|slow| slow.offset == record.offset && *slow == record.position())
+        self.slow_records.iter().any(|slow| slow.offset == record.offset && *slow == record.position())
     }
 
-    pub(super) fn on_commit(&mut self, records: u64) {
+    pub(super) fn on_commit(&mut self, records: u64, last: Option<&RecordPosition>) {
+        self.slow_records.retain(|slow| Some(slow) != last);
         if self.is_full(records) {
             self.records_max = self.records_max.saturating_mul(2);
         }
@@ -62,7 +62,10 @@ impl Pace {
         if self.exceeded_setting(aborted.total_time).is_none() {
             return Ok(());
         }
-        let is_repeated = self.slow_record.replace(aborted.last.clone()).as_ref() == Some(&aborted.last);
+        let last = &aborted.last;
+        let is_repeated = self.slow_records.contains(last);
+        self.slow_records.retain(|slow| (&slow.topic, slow.partition) != (&last.topic, last.partition));
+        self.slow_records.push(last.clone());
         self.records_max = (aborted.count / 2).max(1);
 
         match self.exceeded_setting(aborted.handler_time) {
@@ -114,7 +117,7 @@ mod tests {
         let mut pace = Pace::new(60 * SECOND, 300 * SECOND);
         assert_eq!(pace.on_abort(&aborted(1000, 999, 1, 70)), Ok(()));
         assert_eq!([499, 500].map(|records| pace.is_full(records)), [false, true]);
-        pace.on_commit(500);
+        pace.on_commit(500, None);
         assert_eq!([999, 1000].map(|records| pace.is_full(records)), [false, true]);
     }
 
@@ -128,6 +131,8 @@ mod tests {
 
         assert_eq!(pace.on_abort(&aborted(1, 7, 1, 70)), Ok(()), "the commit was slow");
         assert_eq!(pace.on_abort(&AbortedRecords { is_by_outage: true, ..aborted(1, 7, 70, 70) }), Ok(()));
+        let other = AbortedRecords { last: test_record(1, 3).position(), ..aborted(1, 3, 70, 70) };
+        assert_eq!(pace.on_abort(&other), Ok(()), "another partition has a slow record too");
         let exceeded = pace.on_abort(&aborted(1, 7, 70, 70)).expect_err("it is too slow");
         assert_eq!((exceeded.name, exceeded.limit), ("the producer's transaction timeout", 60 * SECOND));
     }

@@ -1,5 +1,6 @@
 //! The consume-transform-produce loop: each transaction holds the output of some records and the offsets after them.
 
+use std::ops::ControlFlow;
 use std::pin::pin;
 use std::task::Poll;
 use std::time::{Duration, Instant};
@@ -144,13 +145,19 @@ impl TransactionalProducer {
         input.check_topics(Duration::MAX).await?;
         loop {
             match self.prepare_transaction().await {
-                Err(error) if error.is_retriable() => {
+                Err(error) if error.is_retriable() || self.waits_for_cancelled_commit(&error) => {
                     tracing::warn!(transactional_id = self.transactional_id(), %error, "the transform cannot start yet");
                 }
                 prepared => return Ok(prepared?),
             }
             tokio::time::sleep(START_RETRY_INTERVAL).await;
         }
+    }
+
+    /// Returns whether `error` is from an outage that keeps a cancelled commit from completing.
+    fn waits_for_cancelled_commit(&self, error: &TransactionError) -> bool {
+        matches!(self.state, State::Committing(_))
+            && matches!(error, TransactionError::OutcomeUnknown(cause) if cause.is_retriable())
     }
 
     fn check_input(&self, input: &GroupConsumerBuilder) -> Result<(), ConsumeError> {
@@ -219,7 +226,7 @@ impl TransactionalProducer {
                 _ => {}
             }
             let Err(error) = committed else {
-                pace.on_commit(handled.count);
+                pace.on_commit(handled.count, handled.last.as_ref());
                 continue;
             };
             if error.is_retriable() {
@@ -287,8 +294,8 @@ impl<S: Future<Output = ()>> TransformInput<'_, S> {
             let record = match first.take() {
                 Some(record) => record,
                 None => match self.next_record().await? {
-                    Ok(record) => record,
-                    Err(boundary) => return Ok(boundary),
+                    ControlFlow::Continue(record) => record,
+                    ControlFlow::Break(boundary) => return Ok(boundary),
                 },
             };
             let is_alone = self.pace.needs_own_transaction(&record);
@@ -311,22 +318,24 @@ impl<S: Future<Output = ()>> TransformInput<'_, S> {
     }
 
     /// Returns the next record, or the reason to end the transaction before it.
-    async fn next_record(&mut self) -> Result<Result<ConsumedRecord, Boundary>, ConsumeError> {
+    async fn next_record(&mut self) -> Result<ControlFlow<Boundary, ConsumedRecord>, ConsumeError> {
         loop {
             let event = std::future::poll_fn(|context| match self.stop.poll(context) {
                 Poll::Ready(_) => Poll::Ready(None),
                 Poll::Pending => self.consumer.poll_transform_event(context).map(Some),
             });
             return Ok(match event.await {
-                None => Err(Boundary::Stop),
-                Some(TransformEvent::CommitDue) => Err(Boundary::CommitDue),
-                Some(TransformEvent::Revoking(revocation)) => Err(Boundary::Revoking(revocation)),
+                None => ControlFlow::Break(Boundary::Stop),
+                Some(TransformEvent::CommitDue) => ControlFlow::Break(Boundary::CommitDue),
+                Some(TransformEvent::Revoking(revocation)) => {
+                    ControlFlow::Break(Boundary::Revoking(revocation))
+                }
                 Some(TransformEvent::Error(error)) if error.is_fatal() => return Err(error),
                 Some(TransformEvent::Error(error)) => {
                     tracing::warn!(group = self.consumer.group(), %error, "reading continues after an error");
                     continue;
                 }
-                Some(TransformEvent::Record(record)) => Ok(record),
+                Some(TransformEvent::Record(record)) => ControlFlow::Continue(record),
             });
         }
     }

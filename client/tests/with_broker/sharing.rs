@@ -172,8 +172,29 @@ async fn busy_member_holds_one_record_for_each_worker_and_returns_them_uncounted
     assert_eq!(receive(&mut attempts, 7).await, (3..10).map(|offset| (offset, 1)).collect());
     wait_within(TIMEOUT, "three locks remain", async || locked_records(broker.client()).await == 3).await;
 
-    assert_eq!(busy.shutdown().await.expect("it stops").processed, 0);
+    let stats = busy.shutdown().await.expect("it stops");
+    assert_eq!((stats.processed, stats.incomplete_drains), (0, 3));
     assert_eq!(receive(&mut attempts, 3).await, (0..3).map(|offset| (offset, 1)).collect());
+}
+
+/// A broker would withhold the failing record's last delivery, and all records behind it, until the long job has ended.
+#[tokio::test(flavor = "multi_thread")]
+async fn failing_record_is_given_up_beside_a_long_job() {
+    let broker = start_with_jobs(2, &[]).await;
+    let handler = async |job: Attempt| match job.offset.0 {
+        0 => pending().await,
+        1 => Err("the address is unknown".into()),
+        _ => Ok(()),
+    };
+    let pool =
+        member(broker.client(), 2).drain_timeout(Duration::ZERO).start(handler).await.expect("it starts");
+    until_stats(&pool, "it is given up", |stats| stats.dead == 1).await;
+    produce_keys(broker.client(), [2]).await;
+    until_stats(&pool, "the next job is accepted", |stats| stats.processed == 1).await;
+
+    let share =
+        broker.client().admin().group_report("g").await.expect("described").share.expect("a share group");
+    assert_eq!(share.partitions.values().map(|partition| partition.given_up).sum::<u64>(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -74,7 +74,9 @@ async fn pause_of_a_member_lasts_across_rebalances() {
     paused.pause_all();
     other.pause_all();
     let has_one = |member: &GroupConsumer| member.assignment().len() == 1;
+    let started = Instant::now();
     while !(has_one(&paused) && has_one(&other)) {
+        assert!(started.elapsed() < TIMEOUT);
         assert!(
             timeout(MOMENT, futures_util::future::select(Box::pin(paused.next()), Box::pin(other.next())))
                 .await
@@ -137,7 +139,9 @@ async fn cancelled_batch_is_neither_committed_nor_skipped() {
     let broker = TestBroker::with_topic("t", 2).await;
     produce_keys(broker.client(), 0..10).await;
     let mut member = group(broker.client()).start().await.expect("it starts");
+    let started = Instant::now();
     while member.monitor().stats().received < 10 {
+        assert!(started.elapsed() < TIMEOUT);
         assert!(timeout(4 * MOMENT, member.next_batch_within(11, HOUR)).await.is_err());
     }
     member.commit_sync().await.expect("committed");

@@ -96,7 +96,10 @@ pub struct ConsumeArgs {
     /// starts at the end, unless its setting share.auto.offset.reset is 'earliest'
     #[arg(
         long, value_name = "GROUP", value_parser = quire_command::group::parse_group_name,
-        conflicts_with_all = ["group", "from", "_from_beginning", "partition", "until", "merge_by_time", "no_follow", "uncommitted", "rack"]
+        conflicts_with_all = ["group", "from", "_from_beginning", "partition", "until", "merge_by_time"],
+        conflicts_with_all = ["no_follow", "uncommitted", "rack"],
+        // A filter would accept the jobs that it does not print, and no other member would get them.
+        conflicts_with_all = ["key", "header", "contains", "field"]
     )]
     share_group: Option<String>,
     /// With --group: the member's name across restarts, under which it gets its partitions back; after a crash once the
@@ -498,6 +501,7 @@ mod tests {
             "consume t --follow --no-follow",
             "consume t --group g --until end",
             "consume t --share-group g --group g",
+            "consume t --share-group g --contains bob",
             "consume t --share-group g --from beginning",
             "consume t --json --format %s",
             "consume t --parse-json",

@@ -66,9 +66,16 @@ fn readers_stop_at_an_open_transaction_and_name_it() {
         );
     }
     assert_eq!(run("consume t --until 4").1, "1 record, stopped by --until\n");
-    for notes in [run("get t k").1, dev.home.expect_failure(&words("get t z"), 7)] {
-        assert!(notes.contains("quire consume t --partition 0 --from 4 --uncommitted"), "{notes}");
-    }
+    let notes = dev.home.expect_failure(&words("get t z"), 7);
+    assert!(notes.contains("quire consume t --partition 0 --from 4 --uncommitted"), "{notes}");
+    let warning = dev.home.spawn(&words("get t k")).error_line();
+    assert!(
+        warning.contains("a record at offset 4 whose transaction, or an earlier one, is still open"),
+        "{warning}"
+    );
+    let reader = client.key_reader("t", "k").retry_timeout(std::time::Duration::from_secs(2));
+    let error = runtime.block_on(reader.latest()).expect_err("the transaction stays open");
+    assert!(error.to_string().contains("is still open"), "{error}");
     assert!(run("group reset g --to end --dry-run").1.contains("the start of an open transaction"));
     let mut conditional = dev.home.spawn(&words("produce t --key k --if-key-offset 0 later"));
     for command in [

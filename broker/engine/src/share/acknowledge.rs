@@ -18,7 +18,7 @@ pub struct Acknowledgement {
     pub kind: AcknowledgeKind,
 }
 
-/// Kafka's acknowledge types, and one of the native protocol.
+/// Kafka's acknowledge types, and two of the native protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AcknowledgeKind {
     /// The offset has no record.
@@ -33,6 +33,8 @@ pub enum AcknowledgeKind {
     Renew,
     /// The record should be delivered again, and this delivery does not count, because the member has not tried it to the end.
     Return,
+    /// The member has made the record's remaining attempts under its lock, and they have failed.
+    GiveUp,
 }
 
 /// Why none of a request's acknowledgements for a partition were applied.
@@ -91,6 +93,7 @@ impl<M: Clone + PartialEq> SharePartition<M> {
                     AcknowledgeKind::Gap | AcknowledgeKind::Accept => Phase::Finished,
                     AcknowledgeKind::Release => self.released(deliveries),
                     AcknowledgeKind::Return => Phase::Available { deliveries: deliveries - 1 },
+                    AcknowledgeKind::GiveUp => self.released(deliveries.max(self.config.delivery_limit)),
                     AcknowledgeKind::Reject => self.rejected(deliveries, RejectCause::Member),
                     AcknowledgeKind::Renew if !self.config.can_renew => {
                         return Err(AcknowledgeError::RenewalDisabled);
@@ -102,7 +105,9 @@ impl<M: Clone + PartialEq> SharePartition<M> {
                         until: now + self.config.lock_duration,
                     },
                 };
-                if kind == AcknowledgeKind::Release && self.is_at_delivery_limit(deliveries) {
+                if kind == AcknowledgeKind::GiveUp
+                    || (kind == AcknowledgeKind::Release && self.is_at_delivery_limit(deliveries))
+                {
                     given_up += part.end.since(part.start);
                 }
                 changes.push((part, next));

@@ -53,7 +53,7 @@ pub(crate) struct Fetched<'a> {
     /// It must be held until the batches are sent.
     pub(crate) memory: Option<ColdRead<'a>>,
     /// Whether a partition withheld records until the member acknowledges.
-    awaits_acknowledgement: bool,
+    pub(crate) awaits_acknowledgement: bool,
 }
 
 pub(crate) struct FetchedPartition {

@@ -94,6 +94,11 @@ impl ShareSession {
         &self.account.group
     }
 
+    /// Takes memory from the budget that the user's sessions of this group share.
+    pub(crate) fn reserve(&self, bytes: usize) -> Result<Reservation> {
+        self.account.reserve(bytes)
+    }
+
     pub(crate) fn lock_duration(&self, caller: &Caller) -> Duration {
         caller.image().group_config(self.group()).share.lock_duration
     }

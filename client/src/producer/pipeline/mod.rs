@@ -526,11 +526,19 @@ impl Pipeline {
             self.requeue_in_flight();
             self.back_off(now);
         }
+
+        let claim = self.claim();
         while self.unsent.front().is_some_and(is_over)
             && let Some(batch) = self.unsent.pop_front()
         {
             actions.push(complete_action(batch, Err(error.clone())));
             self.on_abandoned();
+        }
+
+        // The stream that is being opened names the old epoch, so the broker would reject the batches of the new one.
+        if self.is_opening() && self.claim() != claim {
+            actions.push(Action::Abandon);
+            self.stream = StreamState::Closed;
         }
     }
 

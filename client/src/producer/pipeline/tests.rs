@@ -283,6 +283,18 @@ fn abandoning_the_last_batch_bumps_the_epoch() {
     assert_eq!(written_sequences(&mut script, batch), ["7.1:0"]);
 }
 
+/// A broker was paused for longer than the delivery timeout. It then accepted a stream of the old epoch, and rejected the next records.
+#[test]
+fn stream_that_is_opened_for_an_abandoned_epoch_is_given_up() {
+    let mut script = with_three_batches_sent();
+    script.lose_stream();
+    assert!(script.pipeline.is_opening());
+
+    assert_eq!(script.wait_for_deadline().last().map(String::as_str), Some("abandon"));
+    assert_eq!(claimed_epoch(&script), 1);
+    assert_eq!(script.step(Input::Records), ["open"]);
+}
+
 #[test]
 fn unknown_producer_id_fails_resent_batches() {
     let mut script = with_three_batches_sent();

@@ -7,6 +7,9 @@
 //! ```
 //! The member holds the lock of a record in the upper row, and renews it. Only the broker decides that a lock is lost: it fails an
 //! acknowledgement, delivers the record again, or ends the session.
+//!
+//! The member makes a failed record's last attempt itself, without releasing it first. A broker gives a last delivery only to a member
+//! that holds no other record, in case that record crashes its worker. With long jobs, that would stop the partition for minutes.
 
 mod fetches;
 mod session;
@@ -64,6 +67,8 @@ pub(super) enum Action {
     Run(JobId, JobRecords),
     /// Cancel the job, and report its end.
     Cancel(JobId),
+    /// The job has outlasted the attempt timeout. Call [`Scheduler::on_job_overdue`].
+    CheckJob(JobId),
     /// Log that the record is not delivered again.
     ReportDead {
         record: RecordPosition,
@@ -74,11 +79,14 @@ pub(super) enum Action {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Counts {
-    /// The first and the third count confirmed acknowledgements.
+    /// Counted when the broker has confirmed them.
     pub processed: u64,
     pub retried: u64,
+    /// Counted when the broker has confirmed them.
     pub dead: u64,
     pub lost: u64,
+    /// Jobs that were still running at the end of the drain timeout.
+    pub cancelled_jobs: u64,
     pub records: usize,
     pub bytes: usize,
     pub jobs: usize,
@@ -100,6 +108,13 @@ struct QueuedRecord {
     /// The record, with its delivery count.
     delivery: (ConsumedRecord, u32),
     fetched_at: Instant,
+}
+
+#[derive(Debug)]
+struct FailedRecord {
+    lock: Lock,
+    /// The record with the number of its next attempt, if that is the last one.
+    last_attempt: Option<(ConsumedRecord, u32)>,
 }
 
 #[derive(Debug)]
@@ -142,7 +157,9 @@ pub(super) struct Scheduler {
     /// The size of the next job.
     job_records: usize,
     /// Failed records, by the end of their back-off and a number that makes the key unique.
-    backing_off: BTreeMap<(Instant, u64), Lock>,
+    backing_off: BTreeMap<(Instant, u64), FailedRecord>,
+    /// Records whose last attempt is due, and waits for a worker.
+    last_attempts: VecDeque<(Lock, (ConsumedRecord, u32))>,
     recent: RecentRecords,
     counts: Counts,
     actions: Vec<Action>,
@@ -164,6 +181,7 @@ impl Scheduler {
             next_job: 0,
             job_records: 1,
             backing_off: BTreeMap::new(),
+            last_attempts: VecDeque::new(),
             recent: RecentRecords::new(now),
             counts: Counts::default(),
             actions: Vec::new(),
@@ -317,21 +335,39 @@ impl Scheduler {
         }
     }
 
+    /// Takes the records from a job that cannot time out by itself, because a handler blocks the thread. The job keeps its worker until
+    /// it ends. `polled_at` is when the program's runtime began to run it.
+    pub(super) fn on_job_overdue(&mut self, now: Instant, id: JobId, polled_at: Option<Instant>) {
+        if polled_at.is_some_and(|at| now < at + self.job_time_max()) {
+            return;
+        }
+        let Some(job) = self.jobs.get_mut(&id) else { return };
+        let locks: Vec<_> = job.locks.iter_mut().filter_map(Option::take).collect();
+        let records = Arc::clone(&job.records);
+        self.actions.push(Action::Cancel(id));
+
+        // In a job of several records, the one that blocks is not known. It runs alone next time.
+        self.job_records = 1;
+        for lock in locks {
+            if polled_at.is_some() && records.len() == 1 {
+                let why = format!("the handler blocked its thread for {:?}", self.limits.attempt_timeout);
+                self.on_attempt_failed(now, lock, &records[0], HandlerError::retry(why));
+            } else {
+                self.acknowledge(lock, Decision::Return);
+            }
+        }
+    }
+
     /// Returns everything that is due, and when to call again although nothing has happened.
     pub(super) fn take_actions(&mut self, now: Instant) -> (Vec<Action>, Option<Instant>) {
-        self.start_jobs(now);
         let is_stopping = self.phase != Phase::Running;
+        self.end_back_offs(now, is_stopping);
+        self.start_jobs(now);
         if is_stopping
             || self.is_paused
             || self.queue.front().is_some_and(|first| now >= first.fetched_at + QUEUE_TIME_MAX)
         {
             self.return_queued_records(now);
-        }
-        while let Some(first) =
-            self.backing_off.first_entry().filter(|first| is_stopping || first.key().0 <= now)
-        {
-            let lock = first.remove();
-            self.acknowledge(lock, Decision::Retry);
         }
 
         let (fetches, decide_at) = self.plan_fetches(now);
@@ -379,16 +415,36 @@ impl Scheduler {
         }
     }
 
-    fn start_jobs(&mut self, now: Instant) {
-        while self.phase == Phase::Running
-            && !self.is_paused
-            && !self.queue.is_empty()
-            && self.jobs.len() < self.limits.workers
+    fn end_back_offs(&mut self, now: Instant, is_stopping: bool) {
+        while let Some(first) = self.backing_off.first_entry()
+            && (is_stopping || first.key().0 <= now)
         {
-            let taken = self.queue.drain(..self.job_records.min(self.queue.len()));
-            let (locks, records): (Vec<_>, Vec<_>) =
-                taken.map(|queued| (Some(queued.lock), queued.delivery)).unzip();
-            self.queued_bytes -= locks.iter().flatten().map(|lock| lock.bytes).sum::<usize>();
+            match first.remove() {
+                FailedRecord { lock, last_attempt: Some(delivery) } => {
+                    self.last_attempts.push_back((lock, delivery))
+                }
+                FailedRecord { lock, last_attempt: None } => self.acknowledge(lock, Decision::Retry),
+            }
+        }
+        if is_stopping || self.is_paused {
+            for (lock, _) in std::mem::take(&mut self.last_attempts) {
+                self.acknowledge(lock, Decision::Retry);
+            }
+        }
+    }
+
+    fn start_jobs(&mut self, now: Instant) {
+        while self.phase == Phase::Running && !self.is_paused && self.jobs.len() < self.limits.workers {
+            let (locks, records): (Vec<_>, Vec<_>) = match self.last_attempts.pop_front() {
+                Some((lock, delivery)) => (vec![Some(lock)], vec![delivery]),
+                None if self.queue.is_empty() => return,
+                None => {
+                    let count = self.job_records.min(self.queue.len());
+                    self.queued_bytes -=
+                        self.queue.range(..count).map(|queued| queued.lock.bytes).sum::<usize>();
+                    self.queue.drain(..count).map(|queued| (Some(queued.lock), queued.delivery)).unzip()
+                }
+            };
             self.records_in_jobs += locks.len();
 
             let (id, records) = (JobId(self.next_job), Arc::new(records));
@@ -444,10 +500,12 @@ impl Scheduler {
             NextStep::Return => return self.acknowledge(lock, Decision::Return),
             NextStep::DeadLetter => Decision::Reject,
             _ if *deliveries >= self.settings.delivery_limit => Decision::GiveUp,
-            NextStep::RetryAfter(pause) => return self.back_off(now + bounded(pause), lock),
+            NextStep::RetryAfter(pause) => {
+                return self.back_off(now + bounded(pause), lock, record, *deliveries);
+            }
             NextStep::Retry => {
                 let pause = self.limits.backoff.pause(*deliveries, &mut self.jitter);
-                return self.back_off(now + pause, lock);
+                return self.back_off(now + pause, lock, record, *deliveries);
             }
         };
         let has_dead_letter = self.settings.has_dead_letter_topic;
@@ -455,9 +513,12 @@ impl Scheduler {
         self.acknowledge(lock, decision);
     }
 
-    fn back_off(&mut self, until: Instant, lock: Lock) {
+    fn back_off(&mut self, until: Instant, lock: Lock, record: &ConsumedRecord, deliveries: u32) {
+        // A second delivery is never withheld, so another member can have it.
+        let is_next_last = deliveries > 1 && deliveries + 1 == self.settings.delivery_limit;
+        let last_attempt = is_next_last.then(|| (record.clone(), deliveries + 1));
         self.counts.retried += 1;
-        self.backing_off.insert((until, self.counts.retried), lock);
+        self.backing_off.insert((until, self.counts.retried), FailedRecord { lock, last_attempt });
     }
 
     /// Ends the member's hold on a record.
@@ -481,13 +542,15 @@ impl Scheduler {
 
     /// Forgets the selected records, and cancels the jobs that have no other.
     fn lose_locks(&mut self, is_lost: impl Fn(&Lock) -> bool) {
-        let mut lost = Vec::new();
-        self.queue.retain(|queued| {
-            lost.extend(is_lost(&queued.lock).then_some(queued.lock));
-            !is_lost(&queued.lock)
-        });
+        let mut lost: Vec<_> = self.queue.iter().map(|queued| queued.lock).filter(&is_lost).collect();
+        self.queue.retain(|queued| !is_lost(&queued.lock));
         self.queued_bytes -= lost.iter().map(|lock| lock.bytes).sum::<usize>();
-        lost.extend(self.backing_off.extract_if(.., |_, lock| is_lost(lock)).map(|(_, lock)| lock));
+
+        lost.extend(
+            self.backing_off.extract_if(.., |_, failed| is_lost(&failed.lock)).map(|(_, failed)| failed.lock),
+        );
+        lost.extend(self.last_attempts.iter().map(|(lock, _)| *lock).filter(&is_lost));
+        self.last_attempts.retain(|(lock, _)| !is_lost(lock));
 
         for (id, job) in &mut self.jobs {
             let before = lost.len();
@@ -505,7 +568,12 @@ impl Scheduler {
     fn locks_at(&self, broker: BrokerId) -> impl Iterator<Item = &Lock> {
         let queued = self.queue.iter().map(|queued| &queued.lock);
         let running = self.jobs.values().flat_map(|job| job.locks.iter().flatten());
-        queued.chain(running).chain(self.backing_off.values()).filter(move |lock| lock.broker == broker)
+        let failed = self
+            .backing_off
+            .values()
+            .map(|failed| &failed.lock)
+            .chain(self.last_attempts.iter().map(|(lock, _)| lock));
+        queued.chain(running).chain(failed).filter(move |lock| lock.broker == broker)
     }
 
     /// Opens, renews or closes a session, and sends its requests. `fetch` has the records and the wait of a fetch to start.
@@ -544,7 +612,13 @@ impl Scheduler {
     }
 
     fn renew_locks(&mut self, now: Instant, broker: BrokerId) {
-        self.fail_blocked_attempts(now);
+        let time_max = self.job_time_max();
+        let overdue = self
+            .jobs
+            .iter()
+            .filter(|(_, job)| now >= job.started_at + time_max && job.locks.iter().any(Option::is_some));
+        self.actions.extend(overdue.map(|(id, _)| Action::CheckJob(*id)));
+
         let locks: Vec<_> = self.locks_at(broker).copied().collect();
         let renew_at = (!locks.is_empty()).then_some(now + self.renewal_interval());
         let can_renew = self.settings.can_renew;
@@ -558,29 +632,10 @@ impl Scheduler {
         }
     }
 
-    /// A handler that blocks its thread cannot time out by itself, and must not keep its record forever. It keeps its worker.
-    fn fail_blocked_attempts(&mut self, now: Instant) {
-        let time_max = self.limits.attempt_timeout + self.renewal_interval();
-        let mut blocked = Vec::new();
-        for (id, job) in &mut self.jobs {
-            if now >= job.started_at + time_max && job.locks.iter().any(Option::is_some) {
-                let held = job.locks.iter_mut().zip(job.records.iter());
-                blocked.extend(held.filter_map(|(lock, delivery)| Some((lock.take()?, delivery.clone()))));
-                self.actions.push(Action::Cancel(*id));
-            }
-        }
-        for (lock, delivery) in blocked {
-            let error = HandlerError::retry(format!(
-                "the handler blocked its thread for {:?}",
-                self.limits.attempt_timeout
-            ));
-            self.on_attempt_failed(now, lock, &delivery, error);
-        }
-    }
-
     fn advance_shutdown(&mut self, now: Instant) {
         if matches!(self.phase, Phase::Draining { deadline } if deadline <= now) {
             self.phase = Phase::Cancelling;
+            self.counts.cancelled_jobs = self.jobs.len() as u64;
             self.actions.extend(self.jobs.keys().map(|id| Action::Cancel(*id)));
         }
         if matches!(self.phase, Phase::Draining { .. } | Phase::Cancelling) && self.jobs.is_empty() {
@@ -597,6 +652,11 @@ impl Scheduler {
                 .for_each(|broker| self.on_session_failed(now, broker));
             self.phase = Phase::Ended;
         }
+    }
+
+    /// The margin lets a handler that does not block time out by itself.
+    fn job_time_max(&self) -> Duration {
+        self.limits.attempt_timeout + self.renewal_interval()
     }
 
     fn renewal_interval(&self) -> Duration {

@@ -20,7 +20,7 @@ const UNCONFIRMED_REQUESTS_MAX: usize = 16;
 pub(super) enum Decision {
     Accept,
     Retry,
-    /// The record's last delivery has failed.
+    /// The record's last attempt has failed.
     GiveUp,
     Reject,
     /// The record was not tried to the end.
@@ -177,7 +177,8 @@ impl Acknowledgement {
     fn encode(&self) -> ShareAcknowledgement {
         let kind = match self.decision {
             Decision::Accept => Kind::Accept,
-            Decision::Retry | Decision::GiveUp => Kind::Release,
+            Decision::Retry => Kind::Release,
+            Decision::GiveUp => Kind::GiveUp,
             Decision::Reject => Kind::Reject,
             Decision::Return => Kind::Return,
             Decision::Renew => Kind::Renew,

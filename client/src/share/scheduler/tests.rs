@@ -25,6 +25,10 @@ struct Fixture {
     running: Vec<(JobId, JobRecords)>,
     cancelled: BTreeSet<JobId>,
     next_offset: u64,
+    /// The delivery count of fetched records.
+    deliveries: u32,
+    /// When the jobs began to run.
+    polled_at: Option<Instant>,
 }
 
 impl Fixture {
@@ -51,6 +55,8 @@ impl Fixture {
             running: Vec::new(),
             cancelled: BTreeSet::new(),
             next_offset: 0,
+            deliveries: 1,
+            polled_at: Some(now),
         };
         fixture.pass(Duration::ZERO);
         fixture
@@ -91,6 +97,7 @@ impl Fixture {
             }
             Action::Run(id, records) => self.running.push((id, records)),
             Action::Cancel(id) => _ = self.cancelled.insert(id),
+            Action::CheckJob(id) => self.scheduler.on_job_overdue(self.now, id, self.polled_at),
             Action::TimeOut(broker) => self.fail(broker.0),
             Action::Close(_) | Action::ReportDead { .. } => {}
         }
@@ -104,7 +111,7 @@ impl Fixture {
         let acquired = AcquiredPartition {
             id: test_partition(broker),
             offsets: vec![Offset(offsets.start)..Offset(offsets.end)],
-            records: offsets.clone().map(|offset| (test_record(broker, offset), 1)).collect(),
+            records: offsets.clone().map(|offset| (test_record(broker, offset), self.deliveries)).collect(),
             gaps: Vec::new(),
             unreadable: Vec::new(),
         };
@@ -196,11 +203,27 @@ fn failed_renewal_cancels_the_handler() {
 }
 
 #[test]
-fn blocked_handler_loses_its_record_but_keeps_its_worker() {
-    let mut fixture = Fixture::new(1, 1);
+fn blocked_job_loses_its_record_but_keeps_its_worker() {
+    for (has_started, expected) in [(true, Kind::Release), (false, Kind::Return)] {
+        let mut fixture = Fixture::new(1, 1);
+        fixture.polled_at = has_started.then_some(fixture.now);
+        fixture.respond(0, 1);
+        (0..12).for_each(|_| fixture.pass(10 * SECOND));
+        assert_eq!((fixture.take_kinds().last(), fixture.fetches.len()), (Some(&expected), 0));
+    }
+}
+
+#[test]
+fn last_attempt_runs_under_the_previous_lock() {
+    let mut fixture = Fixture::new(2, 1);
+    fixture.deliveries = SETTINGS.delivery_limit - 1;
     fixture.respond(0, 1);
-    (0..12).for_each(|_| fixture.pass(10 * SECOND));
-    assert_eq!((fixture.take_kinds().last(), fixture.fetches.len()), (Some(&Kind::Release), 0));
+    fixture.end_job(Some(HandlerError::retry("again")));
+    fixture.pass(SECOND);
+    assert_eq!((fixture.running[0].1[0].1, fixture.take_kinds()), (SETTINGS.delivery_limit, vec![]));
+
+    fixture.end_job(Some(HandlerError::retry("again")));
+    assert_eq!(fixture.take_kinds(), [Kind::GiveUp]);
 }
 
 #[test]
@@ -227,7 +250,10 @@ proptest! {
         let mut fixture = Fixture::new(workers, 3);
         for (kind, broker, number) in steps {
             match kind {
-                0..=2 => fixture.respond(broker, number),
+                0..=2 => {
+                    fixture.deliveries = 1 + number % 5;
+                    fixture.respond(broker, number);
+                }
                 3..=5 if !fixture.running.is_empty() => fixture.end_job(None),
                 6 if !fixture.running.is_empty() => fixture.end_job(Some(HandlerError::retry("again"))),
                 7 | 8 => fixture.confirm(broker, number > 0),

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use quire_base::budget::Reservation;
 use quire_engine::share::{AcknowledgeKind, Acknowledgement};
 use quire_protocol::rpc::control::share_acknowledgement::Kind;
 use quire_protocol::rpc::control::{
@@ -17,8 +18,14 @@ use crate::listeners::native::control::decode_topic_id;
 /// A response names at most this many errors, so that it stays small. Further failures get the last of them.
 const ERRORS_MAX: usize = 16;
 
+/// The estimated memory of one acknowledgement until its result is sent (bytes).
+const ACKNOWLEDGEMENT_BYTES: usize = 256;
+
 /// The acknowledgements of one request, whose commits may be pending.
-pub(super) struct AppliedAcknowledgements(Vec<AppliedPart>);
+pub(super) struct AppliedAcknowledgements {
+    parts: Vec<AppliedPart>,
+    _memory: Reservation,
+}
 
 /// Consecutive acknowledgements of one partition that share their result.
 struct AppliedPart {
@@ -28,12 +35,14 @@ struct AppliedPart {
     commit: Result<PendingCommit, ShareError>,
 }
 
-/// Fails only if the request is malformed.
+/// Fails only if the request is malformed, or the group has no memory for it.
 pub(super) fn apply(
     caller: &Caller,
     session: &mut ShareSession,
     requested: &[ShareAcknowledgement],
 ) -> Result<AppliedAcknowledgements, RequestError> {
+    // A client that does not read its responses must not fill the broker with results.
+    let memory = session.reserve(requested.len() * ACKNOWLEDGEMENT_BYTES)?;
     let decoded = requested.iter().map(decode_acknowledgement).collect::<Result<Vec<_>, _>>()?;
     let (mut parts, mut first) = (Vec::new(), 0);
     for of_partition in decoded.chunk_by(|(one, _), (other, _)| one == other) {
@@ -53,14 +62,14 @@ pub(super) fn apply(
             commit => parts.push(AppliedPart { partition, indexes, commit }),
         }
     }
-    Ok(AppliedAcknowledgements(parts))
+    Ok(AppliedAcknowledgements { parts, _memory: memory })
 }
 
 impl AppliedAcknowledgements {
     pub(super) async fn wait_for_commits(self, caller: &Caller) -> ShareAcknowledgeResponse {
         let mut response = ShareAcknowledgeResponse::default();
         let mut last_failed = None;
-        for AppliedPart { partition, indexes, commit } in self.0 {
+        for AppliedPart { partition, indexes, commit } in self.parts {
             let outcome = match commit {
                 Ok(commit) => commit.wait().await,
                 Err(error) => Err(error),
@@ -86,6 +95,7 @@ fn decode_acknowledgement(
         Ok(Kind::Release) => AcknowledgeKind::Release,
         Ok(Kind::Reject) => AcknowledgeKind::Reject,
         Ok(Kind::Renew) => AcknowledgeKind::Renew,
+        Ok(Kind::GiveUp) => AcknowledgeKind::GiveUp,
         Ok(Kind::Return) => AcknowledgeKind::Return,
         Err(_) => {
             return Err(RequestError::invalid(format!("no acknowledgement has the kind {}", sent.kind)));

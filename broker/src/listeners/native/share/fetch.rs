@@ -33,8 +33,8 @@ pub(super) fn encode_response(
 ) -> (ShareFetchResponse, Vec<Bytes>) {
     let mut response = ShareFetchResponse {
         settings: Some(encode_settings(caller, group)),
-        partitions: Vec::new(),
         drops_kept_batches: std::mem::take(&mut kept.is_cleared),
+        ..ShareFetchResponse::default()
     };
     let mut sent = Vec::new();
     for FetchedPartition { id, error, batches, acquired } in partitions {

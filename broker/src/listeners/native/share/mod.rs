@@ -197,10 +197,11 @@ impl<'a> SessionStream<'a> {
     async fn finish_fetch(&mut self, fetched: Fetched<'_>) -> Result<(), StreamEnd> {
         self.fetch = None;
         let caller = &self.session.caller;
-        let Fetched { partitions, memory, .. } = fetched;
+        let Fetched { partitions, memory, awaits_acknowledgement, .. } = fetched;
         let (response, batches) =
             fetch::encode_response(caller, self.share.group(), partitions, &mut self.kept);
 
+        let response = control::ShareFetchResponse { awaits_acknowledgement, ..response };
         let bytes = batches.iter().map(Bytes::len).sum();
         caller.context.metrics.consume_bytes.increment(bytes as u64);
         self.throttle.charge(bytes);
