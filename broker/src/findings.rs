@@ -1,5 +1,7 @@
-//! Conditions that an operator should know about. Each is logged when it starts and when it ends, and shown
-//! by `quire cluster status` in between.
+//! This broker's findings, which the status, the log and the metric `quire_findings` all read.
+//!
+//! A *condition* is logged when it starts and when it ends, and is shown in between. An *event* has no end: it waits here until
+//! `running/events.rs` has stored it in the metadata.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,7 +9,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quire_base::RESOLVED_TARGET;
+use quire_engine::controller::events::Event;
 use quire_protocol::sync::lock;
+use quire_protocol::{BrokerId, limits};
+use tokio::sync::watch;
+
+use crate::health_checks::{Check, Severity};
 
 /// One condition to report to operators.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -16,22 +23,17 @@ pub(crate) struct Finding {
     pub(crate) summary: String,
     /// Current figures, and what to do.
     pub(crate) detail: String,
-    /// Whether the cluster is harmed unless an operator acts.
-    pub(crate) needs_action: bool,
+    pub(crate) check: Check,
 }
 
-/// The health check that reported a condition to operators.
+/// The task that reports a condition. Each report replaces the findings of its last one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum HealthCheck {
-    ArchiveTakeover,
+pub(crate) enum Reporter {
     ArchiveUploads,
     ArchiveUsers,
     CopiedArchive,
-    CopiedTransactions,
-    DroppedRecords,
     RestorePoints,
     Journal,
-    LastRun,
     Links,
     Mirrors,
     Outages,
@@ -41,39 +43,66 @@ pub(crate) enum HealthCheck {
     RoundTrips,
     Traces,
     Transactions,
-    UncleanElections,
 }
 
 /// The current findings of one broker. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Findings(Arc<Mutex<BTreeMap<HealthCheck, Vec<Finding>>>>);
+pub(crate) struct Findings {
+    conditions: Arc<Mutex<BTreeMap<Reporter, Vec<Finding>>>>,
+    /// The events that the metadata do not have yet, oldest first.
+    pub(crate) unstored: watch::Sender<Vec<Event>>,
+}
 
 /// Shows a duration in one unit: `29 minutes`.
 pub(crate) struct RoundedDuration(pub(crate) Duration);
 
 impl Findings {
-    /// Replaces the findings of one check.
-    pub(crate) fn report(&self, check: HealthCheck, now: Vec<Finding>) {
-        let mut all = lock(&self.0);
-        let before = all.entry(check).or_default();
+    /// Replaces the conditions that one task reports.
+    pub(crate) fn report(&self, reporter: Reporter, now: Vec<Finding>) {
+        let mut all = lock(&self.conditions);
+        let before = all.entry(reporter).or_default();
         for Finding { summary, .. } in findings_not_in(before, &now) {
             tracing::info!(target: RESOLVED_TARGET, "no longer reported: {summary}");
         }
-        for Finding { summary, detail, needs_action } in findings_not_in(&now, before) {
-            match needs_action {
-                true => tracing::error!("{summary}: {detail}"),
-                false => tracing::warn!("{summary}: {detail}"),
+        for Finding { summary, detail, check } in findings_not_in(&now, before) {
+            match check.severity() {
+                Severity::Error => tracing::error!("{summary}: {detail}"),
+                Severity::Warning => tracing::warn!("{summary}: {detail}"),
+                Severity::Info | Severity::Event => unreachable!("{check:?} is no condition that is logged"),
             }
         }
         *before = now;
     }
 
-    pub(crate) fn of(&self, check: HealthCheck) -> Vec<Finding> {
-        lock(&self.0).get(&check).cloned().unwrap_or_default()
+    /// Logs an event, and queues it for the metadata. It replaces a queued event that it repeats.
+    pub(crate) fn raise(&self, event: Event) {
+        self.unstored.send_modify(|unstored| {
+            let queued = unstored.len();
+            unstored.retain(|earlier| !event.repeats(earlier));
+            if unstored.len() == queued {
+                tracing::error!("{}: {}", event.summary, event.detail);
+            }
+            if unstored.len() < limits::STORED_EVENTS_MAX {
+                unstored.push(event);
+            }
+        });
+    }
+
+    pub(crate) fn of(&self, reporter: Reporter) -> Vec<Finding> {
+        lock(&self.conditions).get(&reporter).cloned().unwrap_or_default()
     }
 
     pub(crate) fn all(&self) -> Vec<Finding> {
-        lock(&self.0).values().flatten().cloned().collect()
+        lock(&self.conditions).values().flatten().cloned().collect()
+    }
+}
+
+impl Finding {
+    /// Returns the event that `broker` has found. Its texts must name no topic or group, unless the caller sets those fields.
+    pub(crate) fn into_event(self, broker: BrokerId) -> Event {
+        let Finding { check, summary, detail } = self;
+        assert_eq!(check.severity(), Severity::Event, "{check:?} is a condition");
+        Event { check: check.name().to_owned(), broker, summary, detail, ..Event::default() }
     }
 }
 

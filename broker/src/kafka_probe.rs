@@ -12,6 +12,9 @@ use crate::config::HostPort;
 use crate::tls::roots::Bundle;
 use crate::tls::tcp;
 
+const CUT_OFF: &str = "the broker is cut off from its cluster: see 'quire cluster status'";
+const CHECK_CLOCKS: &str = "check the clocks, and 'quire cluster status'";
+
 /// Checks a Kafka listener with these credentials.
 #[derive(Default)]
 #[non_exhaustive]
@@ -87,7 +90,7 @@ impl KafkaProbe {
         };
         match timeout(limits::HELLO_TIME_MAX, looking).await.unwrap_or(Err(ClientError::Timeout)) {
             Ok(view) if view.broker >= 0 => Ok(view),
-            Ok(_) => Err("the broker is cut off from its cluster: see 'quire cluster status'".to_owned()),
+            Ok(_) => Err(CUT_OFF.to_owned()),
             Err(error) => Err(self.explain(&error)),
         }
     }
@@ -100,7 +103,7 @@ impl KafkaProbe {
                     TlsProblem::Authority => {
                         "the profile is of another cluster, or lacks the certificate's authority, which --ca-file adds"
                     }
-                    TlsProblem::Certificate => "check the clocks, and 'quire cluster status'",
+                    TlsProblem::Certificate => CHECK_CLOCKS,
                     TlsProblem::Rejected => "the listener may need a client certificate",
                     TlsProblem::NoTls => "the listener may have no TLS",
                 };

@@ -45,6 +45,7 @@ mod directory_mark;
 mod elections;
 mod findings;
 mod handlers;
+mod health_checks;
 mod identity;
 mod kafka_probe;
 mod listeners;

@@ -200,10 +200,10 @@ pub use admin::{
     Acl, AclCheck, AclOperation, Admin, Authority, Broker, BrokerDetails, BrokerLoad, BrokerState,
     BrokerStatus, ClusterDescription, ClusterReport, ClusterStatus, ElectionCandidate, ElectionPlan,
     FeatureLevel, Finding, GroupDescription, GroupMember, GroupOffset, GroupProgress, GroupReport,
-    GroupReports, GroupSetting, GroupState, GroupSummary, Groups, InSyncCheck, MemberDetails,
+    GroupReports, GroupSetting, GroupState, GroupSummary, Groups, InSyncCheck, KafkaAddress, MemberDetails,
     MemberPartition, MissingMarkers, NewTopic, OpenTransaction, PartitionDescription, PartitionMove,
     PendingOffset, Permissions, ProgressLog, RebalancePlan, RecordAges, RemovedMember, ReplicaLog,
-    RewoundOffset, SuspectReplica, TopicAlteration, TopicDefaults, TopicDescription, TopicSummary,
+    RewoundOffset, Severity, SuspectReplica, TopicAlteration, TopicDefaults, TopicDescription, TopicSummary,
     TransactionDescription, TransactionFilter, TransactionState, Transactions, UnwritableBroker, User,
     WrongClock,
 };

@@ -6,6 +6,62 @@ tests:
     input_series:
       - series: 'quire_ready{job="quire",instance="one"}'
         values: 1x59 stale
+      - series: 'up{job="quire",instance="one"}'
+        values: 1x59 0x60
+      - series: 'up{job="other",instance="two"}'
+        values: 1x59 0x60
+    alert_rule_test:
+      - {alertname: QuireBrokerNotScraped, eval_time: 62m}
+      - alertname: QuireBrokerNotScraped
+        eval_time: 2h
+        exp_alerts:
+          - exp_labels: {job: quire, severity: warning, instance: "one"}
+            exp_annotations:
+              summary: Prometheus cannot scrape one.
+              runbook: docs/monitoring.md#quirebrokernotscraped
+
+  - interval: 1m
+    input_series:
+      - series: 'quire_findings{job="quire",instance="one",check="unclean-election",severity="event"}'
+        values: 0x59 1x60
+      - series: 'quire_findings{job="quire",instance="one",check="link-broken",severity="error"}'
+        values: 0x59 2x60
+      - series: 'quire_findings{job="quire",instance="one",check="broker-down",severity="error"}'
+        values: 0x59 1x60
+      - series: 'quire_findings{job="quire",instance="one",check="single-replica",severity="info"}'
+        values: 1x120
+      - series: 'quire_log_lines_dropped_total{job="quire",instance="one"}'
+        values: 0x59 0+10x60
+    alert_rule_test:
+      - {alertname: QuireRecordsMayBeLost, eval_time: 59m}
+      - {alertname: QuireNeedsAction, eval_time: 62m}
+      - {alertname: QuireLogLinesDropped, eval_time: 59m}
+      - alertname: QuireRecordsMayBeLost
+        eval_time: 61m
+        exp_alerts:
+          - exp_labels: {job: quire, severity: critical, check: unclean-election}
+            exp_annotations:
+              summary: "Records may have been lost or skipped: unclean-election."
+              runbook: docs/monitoring.md#quirerecordsmaybelost
+      - alertname: QuireNeedsAction
+        eval_time: 2h
+        exp_alerts:
+          - exp_labels: {job: quire, severity: critical, check: link-broken}
+            exp_annotations:
+              summary: "The cluster needs an operator: link-broken."
+              runbook: docs/monitoring.md#quireneedsaction
+      - alertname: QuireLogLinesDropped
+        eval_time: 2h
+        exp_alerts:
+          - exp_labels: {job: quire, severity: warning, instance: "one"}
+            exp_annotations:
+              summary: one has dropped lines of its log.
+              runbook: docs/monitoring.md#quireloglinesdropped
+
+  - interval: 1m
+    input_series:
+      - series: 'quire_ready{job="quire",instance="one"}'
+        values: 1x59 stale
       - series: 'quire_controller_active{job="quire",instance="one"}'
         values: 1x59 stale
     alert_rule_test:

@@ -37,6 +37,31 @@ groups:
       - record: instance:quire_disk_full_seconds:estimate
         expr: quire_disk_free_bytes / (-deriv(quire_disk_free_bytes[1h]) > 0)
 
+      - alert: QuireRecordsMayBeLost
+        expr: max by (job, check) (quire_findings{severity="event"}) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Records may have been lost or skipped: {{ $labels.check }}."
+          runbook: docs/monitoring.md#quirerecordsmaybelost
+
+      # Every error that fails `quire cluster status`, except those whose own alerts below fire sooner.
+      - alert: QuireNeedsAction
+        expr: >-
+          max by (job, check) (quire_findings{severity="error",
+          check!~"broker-down|broker-slow|cannot-write|clock-wrong|partitions-offline|partitions-below-minimum|transaction-hanging"}) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The cluster needs an operator: {{ $labels.check }}."
+          runbook: docs/monitoring.md#quireneedsaction
+
+      - alert: QuireLogLinesDropped
+        expr: increase(quire_log_lines_dropped_total[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has dropped lines of its log."
+          runbook: docs/monitoring.md#quireloglinesdropped
+
       - alert: QuireNoController
         expr: count by (job) (max_over_time(quire_ready[1d])) unless on (job) quire_controller_active == 1
         for: 1m
@@ -84,6 +109,15 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} runs but is not ready."
           runbook: docs/monitoring.md#quirebrokernotready
+
+      # Its peers may find the broker healthy, while the network between it and the clients has failed.
+      - alert: QuireBrokerNotScraped
+        expr: up == 0 and on (job, instance) max_over_time(quire_ready[1d]) >= 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Prometheus cannot scrape {{ $labels.instance }}."
+          runbook: docs/monitoring.md#quirebrokernotscraped
 
       - alert: QuireBrokerCannotWrite
         expr: quire_cannot_write == 1

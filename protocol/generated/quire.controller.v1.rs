@@ -8,7 +8,7 @@ pub struct PartitionId {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Request {
-    #[prost(oneof = "request::Body", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 70, 71, 75, 160, 19, 20, 21, 22, 40, 30, 50, 51, 31, 32, 85, 33, 34, 41, 42, 140, 43, 110, 111, 120, 121, 122, 123, 124, 170")]
+    #[prost(oneof = "request::Body", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 70, 71, 75, 160, 19, 20, 21, 22, 40, 30, 52, 50, 51, 31, 32, 85, 33, 34, 41, 42, 140, 43, 110, 111, 120, 121, 122, 123, 124, 170, 200, 201, 202, 203")]
     pub body: ::core::option::Option<request::Body>,
 }
 /// Nested message and enum types in `Request`.
@@ -73,7 +73,9 @@ pub mod request {
         /// Only the controller itself proposes this.
         #[prost(message, tag = "30")]
         RelieveBroker(super::BrokerEpoch),
-        /// The same holds for these two.
+        /// The same holds for these three.
+        #[prost(message, tag = "52")]
+        ReplaceUnreachable(super::BrokerEpoch),
         #[prost(message, tag = "50")]
         MarkSlow(super::BrokerEpoch),
         #[prost(message, tag = "51")]
@@ -113,7 +115,28 @@ pub mod request {
         ArchiveRemoved(::prost::alloc::vec::Vec<u8>),
         #[prost(message, tag = "170")]
         Deletion(super::DeletionRequest),
+        /// These four are sent only once every broker has feature level 6.
+        #[prost(message, tag = "200")]
+        StoreEvent(crate::rpc::metadata::Event),
+        #[prost(message, tag = "201")]
+        DismissEvents(crate::rpc::metadata::EventNumbers),
+        #[prost(message, tag = "202")]
+        KeepDrained(super::KeepDrained),
+        #[prost(message, tag = "203")]
+        MarkEmptied(super::BrokerIds),
     }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeepDrained {
+    #[prost(uint32, tag = "1")]
+    pub broker_id: u32,
+    #[prost(bool, tag = "2")]
+    pub is_kept: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BrokerIds {
+    #[prost(uint32, repeated, tag = "1")]
+    pub ids: ::prost::alloc::vec::Vec<u32>,
 }
 /// Sent only once every broker has feature level 4.
 #[derive(Clone, PartialEq, ::prost::Message)]

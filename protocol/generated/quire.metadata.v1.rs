@@ -5,7 +5,7 @@ pub struct MetadataRecord {
     pub body: ::core::option::Option<metadata_record::Body>,
     /// Kinds that older brokers must be able to skip. A broker stops at an unknown body, so these come with a body that changes nothing:
     /// cluster_created with the id that the cluster has.
-    #[prost(oneof = "metadata_record::Addition", tags = "40, 41, 42")]
+    #[prost(oneof = "metadata_record::Addition", tags = "40, 41, 42, 200, 201, 202")]
     pub addition: ::core::option::Option<metadata_record::Addition>,
 }
 /// Nested message and enum types in `MetadataRecord`.
@@ -102,7 +102,52 @@ pub mod metadata_record {
         TopicDefaultsChanged(super::TopicDefaultsChanged),
         #[prost(message, tag = "42")]
         LevelAnnounced(super::BrokerLevel),
+        /// These three are written once every broker has feature level 6.
+        #[prost(message, tag = "200")]
+        EventStored(super::Event),
+        #[prost(message, tag = "201")]
+        EventsDismissed(super::EventNumbers),
+        #[prost(message, tag = "202")]
+        BrokersMarked(super::BrokerMarks),
     }
+}
+/// A possible loss of records, which is kept until an operator dismisses it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Event {
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// The name of the check that found it.
+    #[prost(string, tag = "2")]
+    pub check: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "3")]
+    pub broker_id: u32,
+    /// Milliseconds since 1970.
+    #[prost(sint64, tag = "4")]
+    pub at: i64,
+    #[prost(string, tag = "5")]
+    pub summary: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub detail: ::prost::alloc::string::String,
+    /// The names that the texts contain.
+    #[prost(string, optional, tag = "7")]
+    pub topic: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "8")]
+    pub group: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EventNumbers {
+    #[prost(uint64, repeated, tag = "1")]
+    pub numbers: ::prost::alloc::vec::Vec<u64>,
+}
+/// The brokers that an operator has taken out of service.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BrokerMarks {
+    /// They stay drained across restarts.
+    #[prost(uint32, repeated, tag = "1")]
+    pub drained: ::prost::alloc::vec::Vec<u32>,
+    /// They get no new replicas.
+    #[prost(uint32, repeated, tag = "2")]
+    pub emptied: ::prost::alloc::vec::Vec<u32>,
 }
 /// The highest feature level that a broker can read.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -527,6 +572,13 @@ pub struct Snapshot {
     pub selections: ::prost::alloc::vec::Vec<MirrorSelection>,
     #[prost(message, repeated, tag = "112")]
     pub copied_topics: ::prost::alloc::vec::Vec<CopiedTopic>,
+    /// Brokers below feature level 6 drop these three.
+    #[prost(message, repeated, tag = "200")]
+    pub events: ::prost::alloc::vec::Vec<Event>,
+    #[prost(uint64, tag = "201")]
+    pub last_event_number: u64,
+    #[prost(message, optional, tag = "202")]
+    pub broker_marks: ::core::option::Option<BrokerMarks>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TopicImage {

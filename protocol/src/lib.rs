@@ -9,6 +9,7 @@ mod btree;
 
 pub mod aborted;
 pub mod acl;
+pub mod advice;
 pub mod archive;
 pub mod archive_job;
 pub mod backoff;

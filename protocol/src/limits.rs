@@ -452,6 +452,12 @@ pub const LEADER_RETURN_DEFAULT: Duration = Duration::from_secs(60);
 pub const LEADER_RETURN_PARTITIONS: usize = 32;
 /// The pause between two rounds of moving partitions back to their preferred leaders.
 pub const LEADER_RETURN_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a planned change of leader waits for the in-sync replicas to copy the records that were acknowledged with `acks=1`.
+pub const HANDOVER_WAIT_MAX: Duration = Duration::from_secs(2);
+/// How long `acks=1` waits for the in-sync replicas once a change of leader is announced. The change must reach the leader in this time.
+pub const HANDOVER_TIME_MAX: Duration = Duration::from_secs(8);
+/// The most events that the metadata keep. A further one replaces the oldest.
+pub const STORED_EVENTS_MAX: usize = 100;
 /// A partition of an internal topic gets more replicas at most this often.
 pub const INTERNAL_TOPICS_INTERVAL: Duration = Duration::from_millis(200);
 /// Segment size of the metadata log (bytes). Entries that a snapshot covers are deleted by whole segments.

@@ -66,7 +66,7 @@ pub enum Command {
     Broker(broker::BrokerArgs),
     /// kill leaders under load, then account for every record
     Drill(drill::DrillArgs),
-    /// status, ready, token, profile, authority, defaults, drain, remove, rebalance, elect, recover
+    /// status, ready, dismiss, token, profile, authority, defaults, drain, remove, rebalance, elect, recover
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
     /// list, use, show, registry, remove

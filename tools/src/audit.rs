@@ -11,7 +11,7 @@ use quire_command::failure::{Exit, Failure};
 use quire_command::output::{self, counted, one_line};
 use quire_command::retry::FOLLOW_RETRY_TIMEOUT;
 use quire_command::signals::StopSignals;
-use quire_command::{connect, position, time};
+use quire_command::{advice, connect, position, time};
 use quire_protocol::AUDIT_TOPIC;
 
 use crate::consume::{RECORDS_PER_STOP_CHECK, SkippedBatches, consume_failure};
@@ -92,7 +92,8 @@ async fn print_records(client: &Client, args: &AuditArgs) -> Result<Exit, Failur
     if foreign > 0 {
         let what = counted(foreign, "record");
         output::note(&format!(
-            "warning: skipped {what} of another format; see them with: quire consume {AUDIT_TOPIC}"
+            "warning: skipped {what} of another format; see them with: {}",
+            advice!("consume {}", AUDIT_TOPIC)
         ));
     }
     Ok(skipped.exit_code(exit))

@@ -11,14 +11,17 @@ use quire_admin::cluster;
 use quire_broker::config::{FirstStart, HostPort, listen_address};
 use quire_broker::{Broker, ClientAddresses, Config, InvalidToken, JoinToken, StartProgress};
 use quire_client::Profile;
+use quire_command::advice;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::path_parser;
 use quire_command::output;
 use quire_command::signals::{self, StopSignals};
+use quire_protocol::command;
 use quire_protocol::limits;
 use sd_notify::NotifyState;
 
 use crate::embedded::{self, CLIENT_PROFILE};
+use crate::ownership;
 use crate::secret_file;
 
 /// The file in a data directory with the token for the second broker of a cluster.
@@ -162,7 +165,7 @@ impl BrokerArgs {
                 return Err(Failure::usage(
                     "--join needs a token: --token-file FILE, QUIRE_JOIN_TOKEN or --token",
                 )
-                .hint("create one: quire cluster token"));
+                .hint(format!("create one: {}", advice!("cluster token"))));
             }
         };
         text.parse().map_err(|error| Failure::usage(format!("{origin}: {error}")))
@@ -209,11 +212,12 @@ pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
     let data = config.data_dir.clone();
     let advertised = config.network.advertise.clone();
     let is_new = embedded::is_new_data_dir(&data);
+    ownership::warn_if_root_in_foreign_directory(&data);
     let progress = StartProgress::default();
     let starting =
         Broker::from_config_on_disk(config, quire_drill::slow_disk::broker_disk(), progress.clone());
     let started = tokio::select! {
-        started = embedded::start(starting, &mut stop) => started?,
+        started = embedded::start(starting, &mut stop) => started.map_err(|failure| ownership::explain_failed_start(failure, &data))?,
         never = report_start_progress(&progress) => match never {},
     };
     let Some(broker) = started else { return Ok(Exit::Done) };
@@ -227,7 +231,8 @@ pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
     print_ready(args, &broker, &data, &address).await?;
     if let Some(kafka) = broker.kafka_address() {
         output::note(&format!(
-            "Kafka's clients are served on {kafka}; 'quire acl add' gives them permissions"
+            "Kafka's clients are served on {kafka}; '{}' gives them permissions",
+            advice!("acl add")
         ));
     }
     notify_systemd(&[NotifyState::Ready, NotifyState::Status(&progress.phase().to_string())]);
@@ -312,7 +317,7 @@ async fn print_ready(args: &BrokerArgs, broker: &Broker, data: &Path, address: &
     let served = describe_listener(broker.address(), address);
     if !args.init && args.members.len() < 2 && broker.client_addresses().now().len() < 2 {
         output::note(&format!("standalone broker {id} serves clients on {served}"));
-        output::note(&format!("clients: quire cluster profile --data {}", data.display()));
+        output::note(&format!("clients: {}", advice!("cluster profile --data {}", data.display())));
         return Ok(());
     }
     output::note(&format!("broker {id} of cluster {} serves clients on {served}", broker.cluster_id()));
@@ -321,11 +326,15 @@ async fn print_ready(args: &BrokerArgs, broker: &Broker, data: &Path, address: &
     }
     let file = data.join(JOIN_TOKEN_FILE);
     if file.exists() {
-        output::note("--init did its work at the first start; 'quire cluster token' makes a join token");
+        output::note(&format!(
+            "--init did its work at the first start; '{}' makes a join token",
+            advice!("cluster token")
+        ));
         return Ok(());
     }
     let token = broker.join_token(limits::TOKEN_AGE_DEFAULT).await.map_err(|error| {
-        Failure::failed(error.to_string()).hint("'quire cluster token' makes one once the cluster is healthy")
+        Failure::failed(error.to_string())
+            .hint(format!("'{}' makes one once the cluster is healthy", advice!("cluster token")))
     })?;
     secret_file::write(&file, &format!("{token}\n"))?;
     // Output that is not a terminal is probably logged, so it must not contain the token.
@@ -334,10 +343,11 @@ async fn print_ready(args: &BrokerArgs, broker: &Broker, data: &Path, address: &
         false => format!("--token-file {}", output::shell_quote(&file.to_string_lossy())),
     };
     output::note(&format!(
-        "the next broker joins within {} hours with: quire broker --join {address} {with} --data DIR",
-        limits::TOKEN_AGE_DEFAULT.as_secs() / 3600
+        "the next broker joins within {} hours with: {}",
+        limits::TOKEN_AGE_DEFAULT.as_secs() / 3600,
+        command!("broker --join {}", address).flags(&with).flags("--data DIR")
     ));
-    output::note(&format!("clients: quire cluster profile --data {}", data.display()));
+    output::note(&format!("clients: {}", advice!("cluster profile --data {}", data.display())));
     Ok(())
 }
 

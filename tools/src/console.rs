@@ -14,7 +14,7 @@ use quire_command::flags::JsonArg;
 use quire_command::output::{self, Palette};
 use quire_command::schema::SchemaArgs;
 use quire_command::signals::StopSignals;
-use quire_command::{connect, time};
+use quire_command::{advice, connect, time};
 use quire_console::{
     Console, LoginOptions, Options, PublicUrl, SessionTimes, SharedConsole, TlsFiles, read_pem,
 };
@@ -154,7 +154,10 @@ fn load_without_credentials(choice: &ClusterChoice, authority: Option<&Path>) ->
     let profile = choice.with_transport(Profile::new(address).authority_pem(read_pem(file)?));
     profile.check().map_err(|error| match error {
         ProfileError::Invalid { why, .. } => Failure::usage(format!("cannot use {}: {why}", file.display()))
-            .hint("an administrator gets the file with: quire cluster authority show --pem"),
+            .hint(format!(
+                "an administrator gets the file with: {}",
+                advice!("cluster authority show --pem")
+            )),
         error => error.into(),
     })?;
     Ok(profile)

@@ -9,6 +9,7 @@ use clap::Args;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use quire_broker::Broker;
 use quire_client::{Client, Position, Record, Timestamp};
+use quire_command::advice;
 use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
@@ -115,7 +116,10 @@ async fn run_steps(choice: &ClusterChoice, args: &DemoArgs, broker: &Broker) -> 
             ));
         }
         output::note("\nNext:  quire dev                                    a broker that stays");
-        output::note("       quire topic create flights --partitions 8    in a second terminal");
+        output::note(&format!(
+            "       {}    in a second terminal",
+            advice!("topic create flights --partitions 8")
+        ));
     }
     Ok(Exit::Done)
 }

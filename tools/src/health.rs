@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use quire_broker::config::listen_address;
 use quire_command::admin::get;
+use quire_command::advice;
 use quire_command::failure::{Exit, Failure, describe_io};
 use quire_command::output;
 
@@ -49,7 +50,7 @@ fn check(admin: SocketAddr, status: u16, body: &str) -> Result<(), Failure> {
     match (status, body.trim()) {
         (200, "ready") => Ok(()),
         (503, why) => Err(Failure::failed(format!("the broker is not ready: {why}"))
-            .hint("see the broker's log, and: quire cluster status")),
+            .hint(format!("see the broker's log, and: {}", advice!("cluster status")))),
         _ => Err(not_a_broker_failure(admin)),
     }
 }

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use quire_command::advice;
 use quire_command::failure::Failure;
 use quire_command::input_kind::{Invocation, NonTextFormat};
 
@@ -41,8 +42,9 @@ impl InputSource {
                 let file = File::open(path).map_err(|error| Failure::file(path, &error))?;
                 let metadata = file.metadata().map_err(|error| Failure::file(path, &error))?;
                 if metadata.is_dir() {
-                    return Err(Failure::failed(format!("{}: is a directory", path.display()))
-                        .hint("give one file, or pipe several: cat DIR/* | quire produce …"));
+                    return Err(Failure::failed(format!("{}: is a directory", path.display())).hint(
+                        format!("give one file, or pipe several: cat DIR/* | {}", advice!("produce …")),
+                    ));
                 }
                 let stored_bytes = metadata.is_file().then_some(metadata.len());
                 InputSource::detect(origin(Some(path.to_owned()), stored_bytes), file)

@@ -31,6 +31,7 @@ pub mod replay;
 
 mod logging;
 mod obstacles;
+mod ownership;
 mod stdout_buffer;
 
 pub use quire_admin::{
@@ -46,6 +47,7 @@ pub use quire_drill as drill;
 use args::{Cli, Command};
 use choice::ClusterChoice;
 use failure::{Exit, Failure};
+use quire_command::cluster_flags::set_cluster;
 
 /// Runs the command and returns its exit code.
 pub fn run(cli: Cli) -> Exit {
@@ -58,25 +60,23 @@ pub fn run(cli: Cli) -> Exit {
             block_on(dispatch(&cli.common.choice, command))
         }
     };
-    outcome.unwrap_or_else(|failure| {
+    let exit = outcome.unwrap_or_else(|failure| {
         output::print_failure(&failure);
         failure.exit()
-    })
+    });
+    quire_base::log_queue::flush();
+    exit
 }
 
 async fn dispatch(choice: &ClusterChoice, command: Command) -> Result<Exit, Failure> {
-    // The advice of other commands can be for another cluster or another user, or has these flags already.
-    if matches!(
-        command,
-        Command::Topic(_)
-            | Command::Group(_)
-            | Command::Transaction(_)
-            | Command::Produce(_)
-            | Command::Consume(_)
-            | Command::Get(_)
-            | Command::Mirror(_)
-    ) {
-        output::set_cluster_flags(choice.shell_flags());
+    match &command {
+        // These start a cluster of their own.
+        Command::Demo(_) | Command::Dev(_) | Command::Broker(_) => {}
+        // Advice can be for either of the two clusters, so the user must choose.
+        Command::Replay(args) if args.has_two_clusters() => {
+            set_cluster(&ClusterChoice { profile: Some("PROFILE".to_owned()), ..ClusterChoice::default() });
+        }
+        _ => set_cluster(choice),
     }
 
     match command {

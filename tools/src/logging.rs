@@ -2,6 +2,7 @@
 
 use std::io::IsTerminal;
 
+use quire_base::log_queue;
 use quire_command::output;
 use tracing_subscriber::EnvFilter;
 
@@ -12,13 +13,17 @@ const SHARD_ALIAS: &str = "quire_broker::shard";
 
 /// Starts logging at the level that `RUST_LOG` or the command line selects.
 pub fn start(cli: &Cli) {
+    if matches!(cli.command, Command::Broker(_) | Command::Dev(_)) {
+        log_queue::start();
+    }
+
     let chosen = std::env::var(EnvFilter::DEFAULT_ENV)
         .ok()
         .and_then(|text| EnvFilter::try_new(with_aliases(&text)).ok());
     let filter = chosen.unwrap_or_else(|| EnvFilter::new(default_level(cli)));
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(std::io::stderr)
+        .with_writer(|| log_queue::Stderr)
         .with_ansi(std::io::stderr().is_terminal() && output::Palette::stderr() != output::Palette::PLAIN);
     // This fails only if a subscriber is already installed, which is then kept.
     let _ = match &cli.command {

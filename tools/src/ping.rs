@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use futures_util::future::join_all;
 use quire_client::{Broker, BrokerId, Client, Error, Profile, Transport};
+use quire_command::advice;
 use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
@@ -60,7 +61,7 @@ pub async fn run(choice: &ClusterChoice, args: &PingArgs) -> Result<Exit, Failur
     match silent {
         0 => Ok(Exit::Done),
         silent => Err(Failure::failed(format!("{} without an answer", counted(silent, "broker")))
-            .hint("see what that means for the cluster: quire cluster status")),
+            .hint(format!("see what that means for the cluster: {}", advice!("cluster status")))),
     }
 }
 

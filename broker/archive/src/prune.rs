@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use quire_protocol::archive::ArchiveHead;
-use quire_protocol::{CollectBTree, Timestamp, TopicPartition};
+use quire_protocol::{CollectBTree, Timestamp, TopicPartition, command};
 
 use crate::catalog::{self, Catalog};
 use crate::clusters::load_origin;
@@ -40,7 +40,8 @@ pub enum PruneError {
     Archive(#[from] ArchiveError),
     /// Holds the id of a cluster whose needs are unknown.
     #[error(
-        "the restore of cluster {0} from this folder is not complete: repeat 'quire archive restore' there, or prune it first"
+        "the restore of cluster {0} from this folder is not complete: repeat '{command}' there, or prune it first",
+        command = command!("archive restore")
     )]
     Restoring(String),
 }

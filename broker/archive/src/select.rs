@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use quire_protocol::archive::ArchiveHead;
-use quire_protocol::{Timestamp, TopicPartition};
+use quire_protocol::{Timestamp, TopicPartition, command};
 
 use crate::catalog::{self, Catalog};
 use crate::clusters::{self, ClusterSummary};
@@ -30,10 +30,16 @@ pub enum SelectError {
     )]
     Choose(Vec<ClusterSummary>),
     /// Holds the time of the oldest restore point.
-    #[error("no restore point is that old: the oldest is from {}; 'quire archive points' lists them", show_time(*.0))]
+    #[error(
+        "no restore point is that old: the oldest is from {}; '{}' lists them",
+        show_time(*.0), command!("archive points")
+    )]
     TooEarly(Timestamp),
     /// The newest catalog is damaged.
-    #[error("{0}; 'quire archive points' lists the earlier restore points, and --at takes one")]
+    #[error(
+        "{0}; '{command}' lists the earlier restore points, and --at takes one",
+        command = command!("archive points")
+    )]
     NewestDamaged(ArchiveError),
 }
 

@@ -9,6 +9,7 @@ pub mod cgroup;
 pub mod hex;
 pub mod home;
 pub mod http;
+pub mod log_queue;
 pub mod log_throttle;
 pub mod offload;
 pub mod random;

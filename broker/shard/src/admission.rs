@@ -8,7 +8,7 @@ use quire_engine::producer::{
 use quire_protocol::batch::{BatchHeader, Marker, Numbering};
 use quire_protocol::topic_config::{Sync, TopicConfig};
 use quire_protocol::transaction::{TransactionNumber, TransactionOutcome};
-use quire_protocol::{ErrorCode, LeaderEpoch};
+use quire_protocol::{ErrorCode, LeaderEpoch, command};
 use quire_storage::NewBatch;
 
 use super::core::PartitionCore;
@@ -37,8 +37,9 @@ pub(super) fn mirror_error(core: &PartitionCore, header: &BatchHeader) -> Option
         MirrorState::Returning | MirrorState::Copying => Some(RequestError::new(
             ErrorCode::NotPossible,
             format!(
-                "topic {topic} is a read-only mirror; produce to its source, or run: quire mirror promote {topic}",
-                topic = core.shared.topic_name()
+                "topic {} is a read-only mirror; produce to its source, or run: {}",
+                core.shared.topic_name(),
+                command!("mirror promote {}", core.shared.topic_name())
             ),
         )),
         MirrorState::Promoting => Some(RequestError::new(

@@ -8,7 +8,7 @@ use quire_engine::mutant::{self, Mutant};
 use quire_engine::replication::{ArchiveAssignment, ArchiveCheck, LogAtHead};
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::topic_config::Sync;
-use quire_protocol::{Offset, Timestamp};
+use quire_protocol::{Offset, Timestamp, command};
 use quire_storage::{LogReader, Residency};
 
 use super::assignment::{Assignment, Election};
@@ -80,8 +80,16 @@ impl PartitionCore {
     /// and adopting it would drop acknowledged records.
     pub(super) fn append_error(&self) -> Option<RequestError> {
         let must_adopt = self.archive.as_ref().is_some_and(|archive| archive.must_adopt);
-        let message = "the cluster was recovered, and the partition's leader has not read its archive yet; see: quire archive status";
-        self.health.write_error().cloned().or_else(|| must_adopt.then(|| RequestError::unavailable(message)))
+        let message = || {
+            format!(
+                "the cluster was recovered, and the partition's leader has not read its archive yet; see: {}",
+                command!("archive status")
+            )
+        };
+        self.health
+            .write_error()
+            .cloned()
+            .or_else(|| must_adopt.then(|| RequestError::unavailable(&message())))
     }
 
     /// Returns what the replica must do before it leads. A log that takes no records is left as it is.

@@ -14,7 +14,7 @@ use quire_engine::replication::{
     ArchiveAssignment, Completeness, CopyOrigin, ElectionKind, Health, IsrProposal, Progress,
 };
 use quire_protocol::topic_config::{Sync, TopicConfig};
-use quire_protocol::{BrokerId, LeaderEpoch, Offset, limits};
+use quire_protocol::{BrokerId, LeaderEpoch, Offset, command, limits};
 use quire_storage::{
     AppendErrorKind, CompactionSettings, DeletedRange, Job, JobDone, JobEffects, JobKind, JobOptions, Log,
     LogOptions, MergeSettings, ReadError, ResourceShortage, RetentionClocks,
@@ -365,10 +365,8 @@ impl PartitionCore {
             ),
             false => tracing::error!(
                 partition = %self.shared, what,
-                "the log is damaged: intact records can be read, and nothing is appended. Restore it from a backup, or \
-                 give up the damaged records: quire topic elect {} --unclean {}",
-                self.shared.topic_name(), self.shared.id.partition
-            ),
+                "the log is damaged: intact records can be read, and nothing is appended. Restore it from a backup, or give up \
+                 the damaged records: {}", command!("topic elect {} --unclean {}", self.shared.topic_name(), self.shared.id.partition)),
         }
         self.shared.last_survey.on_fault();
         let is_first = self.health.on_damage(match self.shared.is_replicated() {

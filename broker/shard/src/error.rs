@@ -11,7 +11,7 @@ use quire_protocol::rpc::control;
 use quire_protocol::stream::Failure;
 use quire_protocol::topic_config::KEY_INDEX;
 use quire_protocol::transaction::TransactionErrorKind;
-use quire_protocol::{ErrorCode, Offset, limits};
+use quire_protocol::{ErrorCode, Offset, command, limits};
 use quire_storage::{AppendErrorKind, KeyLookupError, ReadError};
 
 use crate::metadata_log::ProposeError;
@@ -95,8 +95,9 @@ impl RequestError {
         RequestError::new(
             ErrorCode::CorruptLog,
             format!(
-                "the partition's log is damaged: {what}. If no other replica can lead, restore it from a backup, or give up the damaged \
-             records: quire topic elect TOPIC --unclean PARTITION"
+                "the partition's log is damaged: {what}. If no other replica can lead, restore it from a backup, or give up the \
+                 damaged records: {}",
+                command!("topic elect TOPIC --unclean PARTITION")
             ),
         )
     }

@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 
 use super::assignment::Assignment;
 use super::handle::SharedPartition;
+use super::handover::HandoverGuard;
 use super::link::{Downlink, Uplink};
 use super::repair::RepairFrames;
 use super::request::{CopyReply, CopyRequest, ProduceRequest, Request};
@@ -44,6 +45,10 @@ pub enum Event {
         /// Receives the producers. Dropped if the replica is not open, or could not load all of them.
         reply: oneshot::Sender<Vec<ProducerDescription>>,
     },
+    /// The controller is about to give leaderships of this broker to others.
+    Handover(HandoverGuard),
+    /// Respond, to show that the shard's thread runs.
+    Ping(oneshot::Sender<()>),
     /// A reader found damaged records.
     ReadFailed {
         /// The partition.

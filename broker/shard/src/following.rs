@@ -16,7 +16,7 @@ use quire_engine::mutant::{self, Mutant};
 use quire_engine::replication::{EpochEnd, Follower, FollowerAction, FollowerInput, FollowerStart, Join};
 use quire_protocol::frame::{self, Chain, FrameHeader};
 use quire_protocol::replicate::{LeaderMessage, Progress};
-use quire_protocol::{BrokerId, LeaderEpoch, Offset};
+use quire_protocol::{BrokerId, LeaderEpoch, Offset, command};
 use quire_storage::{AppendErrorKind, AppendFramesErrorKind, JobEffects, Residency};
 
 use super::assignment::Assignment;
@@ -617,9 +617,8 @@ impl FollowerRole {
         let brokers = Vec::from_iter(assignment.absent_witnesses.iter().map(|id| id.0));
         tracing::error!(
             topic, %partition, leader = %self.leader, ?brokers,
-            "this replica cannot be in sync until one of these brokers confirms that the leader has all committed records. \
-             Start one of them, or accept the leader's log: quire topic elect {topic} --unclean {partition}"
-        );
+            "this replica cannot be in sync until one of these brokers confirms that the leader has all committed records. Start \
+             one of them, or accept the leader's log: {}", command!("topic elect {} --unclean {}", topic, partition));
     }
 
     fn on_leader_missing_records(&mut self, core: &mut PartitionCore, from: Offset) {
@@ -637,8 +636,7 @@ impl FollowerRole {
             topic, %partition, leader = %self.leader, %from, high_watermark = %core.log.high_watermark(),
             "the leader lacks committed records, from this offset on: this replica keeps them and does not follow it. The \
              controller elects another replica that has them. If there is none, start the brokers that are down, or give these \
-             records up: quire topic elect {topic} --unclean {partition}"
-        );
+             records up: {}", command!("topic elect {} --unclean {}", topic, partition));
     }
 
     fn truncate(&mut self, core: &mut PartitionCore, to: Offset, is_committed: bool) {

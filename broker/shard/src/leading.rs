@@ -15,6 +15,7 @@ use quire_engine::Time;
 use quire_engine::condition::ConditionCheck;
 use quire_engine::controller::mirrors::MirrorState;
 use quire_engine::machine::EventMachine;
+#[cfg(feature = "mutants")]
 use quire_engine::mutant::{self, Mutant};
 use quire_engine::producer::{AppendedBatch, ProducerBatch, ProducerOwner};
 use quire_engine::replication::{
@@ -38,6 +39,7 @@ use super::copying::CopyQueue;
 use super::core::{Outbound, PartitionCore};
 use super::event::{Outcome, SlotProgress};
 use super::handle::PartitionRole;
+use super::handover::{Handover, HandoverGuard};
 use super::key_lookup::KeyLookupDone;
 use super::linger::Linger;
 use super::link::{Downlink, SlotMessage};
@@ -50,7 +52,7 @@ use crate::error::RequestError;
 
 #[derive(Debug)]
 pub(super) struct LeaderRole {
-    leader: Leader,
+    pub(super) leader: Leader,
     broker_epoch: u64,
     /// The state machine's pending actions; empty between events.
     actions: Vec<LeaderAction>,
@@ -64,9 +66,10 @@ pub(super) struct LeaderRole {
     held_until: Option<Time>,
     linger: Linger,
     waiters: Waiters,
+    handover: Option<Handover>,
     /// Streams that were sent an error. Their batches still in flight must not be appended.
     broken: Vec<mpsc::WeakSender<ProduceReply>>,
-    followers: BTreeMap<BrokerId, FollowerStream>,
+    pub(super) followers: BTreeMap<BrokerId, FollowerStream>,
     /// The log end, log start and high watermark that followers were last woken for.
     woken_for: (Offset, Offset, Offset),
 }
@@ -83,24 +86,25 @@ struct QueuedBatch {
 #[derive(Debug, Default)]
 pub(super) struct PendingReplies {
     waiters: Waiters,
+    handover: Option<Handover>,
     broken: Vec<mpsc::WeakSender<ProduceReply>>,
 }
 
 #[derive(Debug)]
-struct FollowerStream {
-    link: Arc<Downlink>,
-    slot: u32,
+pub(super) struct FollowerStream {
+    pub(super) link: Arc<Downlink>,
+    pub(super) slot: u32,
     broker_epoch: u64,
     /// The offset before which the follower was allowed to drop tombstones.
-    tombstones_to: Offset,
+    pub(super) tombstones_to: Offset,
     /// The offset up to which the follower has compacted its log.
-    compacted_to: Offset,
+    pub(super) compacted_to: Offset,
     /// The offset before which the follower was allowed to drop markers.
-    markers_to: Offset,
+    pub(super) markers_to: Offset,
     /// The follower knows of this log's removals up to here, or had those records before.
-    removed_to: Offset,
+    pub(super) removed_to: Offset,
     /// The follower relies on this log being compacted up to here; zero if it had those records before.
-    leader_compacted_to: Offset,
+    pub(super) leader_compacted_to: Offset,
 }
 
 impl LeaderRole {
@@ -130,7 +134,7 @@ impl LeaderRole {
             },
             &mut actions,
         );
-        let PendingReplies { waiters, broken } = pending;
+        let PendingReplies { waiters, handover, broken } = pending;
         let mut leading = LeaderRole {
             leader,
             broker_epoch: assignment.broker_epoch,
@@ -142,6 +146,7 @@ impl LeaderRole {
             held_until: None,
             linger: Linger::default(),
             waiters,
+            handover,
             broken,
             followers: BTreeMap::new(),
             woken_for: (Offset::ZERO, Offset::ZERO, Offset::ZERO),
@@ -166,7 +171,7 @@ impl LeaderRole {
     ) -> PendingReplies {
         self.reject_writes(core, &stale_epoch_error(self.leader.leader_epoch(), next));
         self.release_followers();
-        PendingReplies { waiters: self.waiters, broken: self.broken }
+        PendingReplies { waiters: self.waiters, handover: self.handover, broken: self.broken }
     }
 
     /// Returns whether the assignment has the broker epoch in which this broker leads.
@@ -233,6 +238,25 @@ impl LeaderRole {
         }
         let is_short = acks == Acks::All && !self.leader.has_enough_replicas();
         is_short.then(|| not_enough_replicas(self.leader.in_sync().len()))
+    }
+
+    /// Prepares for a planned change of leader. Keeps `guard` until the in-sync replicas have every acknowledged batch. Returns
+    /// whether producers wait for replies.
+    pub(super) fn announce_handover(&mut self, now: Now, guard: HandoverGuard) -> bool {
+        // An idle partition has no deadline, so it may still have the handover of an earlier announcement.
+        self.handover.take_if(|handover| handover.ends_at <= now.time);
+        let acknowledged_end = self.waiters.leader_acks_end.min(self.leader.safe_end());
+        Handover::announce(&mut self.handover, now.time, acknowledged_end, guard);
+        self.update_handover();
+        !self.waiters.is_empty()
+    }
+
+    /// Returns the end up to which batches with `acks = leader` may be acknowledged.
+    fn update_handover(&mut self) -> Offset {
+        let Some(handover) = &mut self.handover else { return self.leader.safe_end() };
+        let replicated_end = self.leader.replicated_end();
+        handover.on_replicated(replicated_end);
+        replicated_end.min(self.leader.safe_end())
     }
 
     /// Applies a change of the metadata.
@@ -414,6 +438,7 @@ impl LeaderRole {
         if self.leader.deadline().is_some_and(|due| due <= now.time) {
             self.handle_input(core, now, LeaderInput::TimePassed);
         }
+        self.handover.take_if(|handover| handover.ends_at <= now.time);
         let has_batches =
             !self.queued.is_empty() || self.conditional.has_batches() || self.copies.has_batches();
         self.held_until =
@@ -435,62 +460,6 @@ impl LeaderRole {
         }
     }
 
-    /// Lets the log drop the tombstones that every replica has and the in-sync ones have compacted, and followers
-    /// drop those that the log has dropped.
-    pub(super) fn release_tombstones(&mut self, core: &mut PartitionCore, now: Now) {
-        let (everywhere, gone) = (self.leader.min_durable_end(), core.log.tombstones_removed_to());
-        core.log.allow_tombstone_removal(everywhere);
-        let others = self.leader.membership().in_sync.iter().filter(|id| **id != core.broker);
-        let ends = others.map(|id| self.followers.get(id).map_or(Offset::ZERO, |sent| sent.compacted_to));
-        let is_held =
-            core.shared.assignment().repairs_holes && !mutant::is_on(Mutant::TombstonesAwaitCompaction);
-        let held_from =
-            if core.keeps_tombstones(now) { Some(Offset::ZERO) } else { ends.min().filter(|_| is_held) };
-        core.log.hold_tombstones_from(held_from);
-        let end = if gone <= everywhere { gone } else { Offset::ZERO };
-        let (partition, leader_epoch) = (core.shared.id, self.leader.leader_epoch());
-        for sent in self.followers.values_mut().filter(|sent| sent.link.reads_tombstones()) {
-            if std::mem::replace(&mut sent.tombstones_to, end) != end {
-                let message = LeaderMessage::Tombstones { slot: sent.slot, end };
-                sent.link.send(SlotMessage { partition, leader_epoch, message });
-            }
-        }
-    }
-
-    /// A repair can bring in another replica's removals, or frames that are compacted less. Followers that have not copied that far must
-    /// join again, to get the new offsets.
-    pub(super) fn refuse_followers_below_removals(&mut self, core: &PartitionCore) {
-        let (partition, leader_epoch, removed_to) =
-            (core.shared.id, self.leader.leader_epoch(), core.log.removed_to());
-        self.followers.retain(|id, sent| {
-            let copied_to =
-                self.leader.progress_of(*id).map_or(Offset::ZERO, |progress| progress.durable_end);
-            let is_informed = removed_to <= sent.removed_to.max(copied_to)
-                && (sent.leader_compacted_to <= copied_to
-                    || sent.leader_compacted_to <= core.log.compacted_to_for_followers());
-            if !is_informed {
-                let message = LeaderMessage::Refused { slot: sent.slot, code: ErrorCode::Unavailable };
-                sent.link.send(SlotMessage { partition, leader_epoch, message });
-            }
-            is_informed
-        });
-    }
-
-    /// Lets every replica drop the markers whose records all replicas have compacted.
-    pub(super) fn release_markers(&mut self, core: &mut PartitionCore) {
-        let others = self.leader.membership().replicas.keys().filter(|id| **id != core.broker);
-        let ends = others.map(|id| self.followers.get(id).map_or(Offset::ZERO, |sent| sent.compacted_to));
-        let end = ends.fold(core.log.compaction_to_report(), Offset::min);
-        core.log.allow_marker_removal(end);
-        let (partition, leader_epoch) = (core.shared.id, self.leader.leader_epoch());
-        for sent in self.followers.values_mut().filter(|sent| sent.compacted_to > Offset::ZERO) {
-            if std::mem::replace(&mut sent.markers_to, end) != end {
-                let message = LeaderMessage::Markers { slot: sent.slot, end };
-                sent.link.send(SlotMessage { partition, leader_epoch, message });
-            }
-        }
-    }
-
     fn offer_to_followers(&mut self, core: &PartitionCore) {
         let now = (core.log.end_offset(), core.log.start_offset(), self.leader.high_watermark());
         if std::mem::replace(&mut self.woken_for, now) == now {
@@ -505,6 +474,7 @@ impl LeaderRole {
     pub(super) fn send_replies(&mut self, core: &PartitionCore) {
         self.followers.values().for_each(|sent| sent.link.flush());
         self.conditional.send_conflicts(core, &self.leader);
+        let leader_acks = self.update_handover();
         if self.waiters.is_empty() {
             return;
         }
@@ -512,6 +482,7 @@ impl LeaderRole {
         let safe = SafeOffsets {
             high_watermark: leader.high_watermark(),
             leader: leader.safe_end(),
+            leader_acks,
             log_start: core.log_start(),
         };
         self.waiters.send_due_replies(safe, |end| match leader.sync() {
@@ -521,7 +492,8 @@ impl LeaderRole {
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.leader.deadline().into_iter().chain(self.held_until).min()
+        let handover = self.handover.as_ref().filter(|_| !self.waiters.is_empty());
+        [self.leader.deadline(), self.held_until, handover.map(|it| it.ends_at)].into_iter().flatten().min()
     }
 
     pub(super) fn role(&self, assignment: &Assignment) -> PartitionRole {

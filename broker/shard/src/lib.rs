@@ -45,6 +45,7 @@ mod flush;
 mod following;
 mod going_back;
 mod handle;
+mod handover;
 mod health;
 mod idle;
 mod image_change;
@@ -64,6 +65,7 @@ mod producer_memory;
 mod producers;
 mod recovery_budget;
 mod refill;
+mod removals;
 mod repair;
 mod replication;
 mod reply;
@@ -88,7 +90,7 @@ use std::time::Duration;
 
 use quire_engine::Time;
 use quire_engine::replication::{Completeness, Progress};
-use quire_protocol::{BrokerId, ErrorCode, TopicId, TopicPartition};
+use quire_protocol::{BrokerId, ErrorCode, TopicId, TopicPartition, command};
 use quire_storage::disk::Disk;
 use quire_storage::{CloseError, JobDone, OpenError, RecoveryReport, ResourceShortage, SpaceFloor};
 use tokio::sync::oneshot;
@@ -300,6 +302,17 @@ impl Shard {
                     let _ = reply.send(producers.describe(only));
                 }
             }
+            Event::Handover(guard) => {
+                for id in Vec::from_iter(self.slots.keys().copied()) {
+                    // Replies that wait now have a deadline.
+                    if let Some(Slot::Open { partition, end: None }) = self.slots.get_mut(&id)
+                        && partition.announce_handover(now, &guard)
+                    {
+                        self.mark_dirty(id);
+                    }
+                }
+            }
+            Event::Ping(reply) => _ = reply.send(()),
             Event::Scrubbed(done) => self.on_scrubbed(now, done),
             Event::Open(shared) => self.open(shared, tasks),
             Event::Configure { partition, assignment, config } => match self.slots.get_mut(&partition) {
@@ -551,8 +564,10 @@ impl Shard {
                     if !shared.is_replicated() {
                         let topic = shared.topic_name();
                         let partition = id.partition;
-                        what +=
-                            &format!(". To accept the loss: quire topic elect {topic} --unclean {partition}");
+                        what += &format!(
+                            ". To accept the loss: {}",
+                            command!("topic elect {} --unclean {}", topic, partition)
+                        );
                     }
                 }
                 let (failed, recovery) = match error {

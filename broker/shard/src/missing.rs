@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quire_protocol::command;
+
 use super::handle::SharedPartition;
 use super::partitions::Partitions;
 
@@ -31,8 +33,8 @@ pub(super) async fn report_missing_logs(partitions: Partitions, opened: Vec<Arc<
     if let Some(topics) = missing(false) {
         tracing::error!(
             "logs without another replica are missing on this broker's disk: {topics}. To serve them again, stop the broker and \
-             restore them from a backup. Or delete the topics, or accept the loss of each partition's records: \
-             quire topic elect TOPIC --unclean PARTITION"
+             restore them from a backup. Or delete the topics, or accept the loss of each partition's records: {}",
+            command!("topic elect TOPIC --unclean PARTITION")
         );
     }
 }

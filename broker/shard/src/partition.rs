@@ -29,6 +29,7 @@ use super::following::FollowerRole;
 use super::handle::{
     PartitionRole, PartitionState, SharedPartition, is_damage, not_leader_error, repairing_error,
 };
+use super::handover::HandoverGuard;
 use super::idle::IdleLogs;
 use super::key_lookup::KeyLookupDone;
 use super::leading::{LeaderRole, PendingReplies};
@@ -657,6 +658,12 @@ impl Partition {
         } else {
             tracing::error!(partition = %self.core.shared, %error, "cannot read the log to compact or index it");
         }
+    }
+
+    /// Prepares for a planned change of leader, if this broker leads. Returns whether producers wait for replies.
+    pub(super) fn announce_handover(&mut self, now: Now, guard: &HandoverGuard) -> bool {
+        let Role::Leading(leading) = &mut self.role else { return false };
+        leading.announce_handover(now, guard.clone())
     }
 
     /// Deletes committed records before `to`, if this broker leads.

@@ -15,7 +15,7 @@ use quire_protocol::archive::ArchiveHead;
 use quire_protocol::batch::{self, BatchHeader, Marker, ProducerIdentity, TimestampType};
 use quire_protocol::frame::{self, FrameHeader, FrameSeed};
 use quire_protocol::transaction::{OpenTransaction, TransactionNumber, TransactionOutcome};
-use quire_protocol::{Offset, TopicPartition};
+use quire_protocol::{Offset, TopicPartition, command};
 use quire_storage::{AppendContext, AppendErrorKind, AppendFramesErrorKind, JobEffects, Log, NewBatch};
 
 use super::core::{Outbound, PartitionCore};
@@ -223,7 +223,8 @@ impl ResumingRole {
         if self.contents == LogContents::Prefix {
             self.contents = LogContents::Unusable;
         } else {
-            tracing::error!(partition = %core.shared, why, "cannot append the archive's frames; check them with: quire archive verify");
+            let verify = command!("archive verify");
+            tracing::error!(partition = %core.shared, why, "cannot append the archive's frames; check them with: {verify}");
             self.retry_later(now);
         }
     }

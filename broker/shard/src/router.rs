@@ -72,6 +72,23 @@ impl Router {
         }
     }
 
+    /// Prepares all leaderships for a planned change of leader. Returns once the in-sync replicas have every record that was acknowledged.
+    pub async fn announce_handover(&self) {
+        let (guard, mut dropped) = tokio::sync::mpsc::channel(1);
+        (0..self.shards()).for_each(|shard| self.send(shard, Event::Handover(guard.clone())));
+        drop(guard);
+        dropped.recv().await;
+    }
+
+    /// Returns once every shard has handled an event, or has ended.
+    pub async fn ping(&self) {
+        for shard in 0..self.shards() {
+            let (reply, replied) = tokio::sync::oneshot::channel();
+            self.send(shard, Event::Ping(reply));
+            let _ = replied.await;
+        }
+    }
+
     /// Delivers an event to the shard that owns a partition.
     pub fn send_to(&self, id: TopicPartition, event: Event) {
         self.send(self.shard_of(id), event);

@@ -56,8 +56,10 @@ enum AppendResult {
 pub(super) struct SafeOffsets {
     /// The high watermark, up to which batches with `acks = all` are acknowledged.
     pub(super) high_watermark: Offset,
-    /// The end of what is safe on the leader, for `acks = leader`.
+    /// The end of what is safe on the leader.
     pub(super) leader: Offset,
+    /// The end up to which batches with `acks = leader` are acknowledged. It is below `leader` only during a handover.
+    pub(super) leader_acks: Offset,
     /// The log start offset, which every acknowledgement carries.
     pub(super) log_start: Offset,
 }
@@ -69,6 +71,8 @@ pub(super) struct Waiters {
     leader: VecDeque<Waiter>,
     /// How many at the front of `all` have released their memory.
     released: usize,
+    /// The end of the last batch with `acks = leader`.
+    pub(super) leader_acks_end: Offset,
 }
 
 impl Waiters {
@@ -78,6 +82,9 @@ impl Waiters {
 
     /// Queues the acknowledgement of a batch that ends at `end`. With `acks = none` there is none.
     pub(super) fn queue_ack(&mut self, pending: PendingReply, end: Offset, ack: Ack) {
+        if pending.acks == Acks::Leader {
+            self.leader_acks_end = self.leader_acks_end.max(end);
+        }
         if let Some(queue) = self.queue_for_acks(pending.acks) {
             queue.push_back(Waiter { pending, outcome: AppendResult::Appended { end, ack } });
         }
@@ -101,7 +108,7 @@ impl Waiters {
     pub(super) fn send_due_replies(&mut self, safe: SafeOffsets, replicas_on_disk: impl Fn(Offset) -> u32) {
         let before = self.all.len();
         send_due_replies(&mut self.all, safe.high_watermark, safe.log_start, &replicas_on_disk);
-        send_due_replies(&mut self.leader, safe.leader, safe.log_start, &replicas_on_disk);
+        send_due_replies(&mut self.leader, safe.leader_acks, safe.log_start, &replicas_on_disk);
         self.released = self.released.saturating_sub(before - self.all.len());
         self.release_memory(safe.leader);
     }
@@ -194,7 +201,8 @@ mod tests {
         let mut at = |high_watermark, leader| {
             let high_watermark = Offset(high_watermark);
             let leader = Offset(leader);
-            waiters.send_due_replies(SafeOffsets { high_watermark, leader, log_start: Offset::ZERO }, |_| 1);
+            let safe = SafeOffsets { high_watermark, leader, leader_acks: leader, log_start: Offset::ZERO };
+            waiters.send_due_replies(safe, |_| 1);
             (replies.len(), budget.used() as u64)
         };
         assert_eq!([at(0, 10), at(0, count), at(3, count)], [(0, count - 10), (0, 5), (3, 2)]);

@@ -7,18 +7,19 @@ use std::time::Duration;
 
 use quire_base::tasks::{blocking, join_all};
 use quire_protocol::BrokerId;
-use quire_protocol::rpc::peer::{ArchiveStatusRequest, request, response};
+use quire_protocol::rpc::peer::{ArchiveStatusRequest, ArchiveStatusResponse, request, response};
 use quire_shard::metadata_log::Metadata;
 use tokio::time::sleep;
 
 use super::Archive;
 use super::status::BUCKET_FAILED;
-use crate::findings::{Finding, HealthCheck};
+use crate::findings::{Finding, Reporter};
+use crate::health_checks::Check;
 use crate::shutdown::Stopping;
 
 pub(super) const COPIED: &str = "a broker on a copied data directory uploads and deletes nothing; \
     only if the original cluster never runs again, take its archive over: quire archive enable";
-/// Other brokers and `quire dev` recognize a copy by these words in its status, so the words must not change.
+/// Releases up to 0.1.5 recognize a copy by these words in its status, so the words must not change.
 const ONLY_READS: &str = "only reads the archive";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(3);
@@ -35,10 +36,10 @@ pub(super) async fn run(archive: Arc<Archive>, mut stopping: Stopping) {
             if archive.has_joined_originals().await {
                 archive.take_over().await;
             }
-            findings.report(HealthCheck::CopiedArchive, Vec::from_iter(archive.copy_finding()));
+            findings.report(Reporter::CopiedArchive, Vec::from_iter(archive.copy_finding()));
             sleep(POLL_INTERVAL).await;
         }
-        findings.report(HealthCheck::CopiedArchive, Vec::new());
+        findings.report(Reporter::CopiedArchive, Vec::new());
     };
     tokio::select! {
         () = watching => {}
@@ -54,7 +55,7 @@ impl Archive {
     pub(super) async fn take_over(&self) {
         let mark = self.mark.clone();
         blocking(move || mark.make_original()).await;
-        self.cluster.findings.report(HealthCheck::CopiedArchive, Vec::new());
+        self.cluster.findings.report(Reporter::CopiedArchive, Vec::new());
     }
 
     /// A copy that is older than the bucket has its own finding, with other advice.
@@ -62,7 +63,7 @@ impl Archive {
         (self.is_read_only() && !self.cluster.metadata.image().is_behind_archive()).then(|| Finding {
             summary: format!("broker {} {ONLY_READS}", self.cluster.broker),
             detail: COPIED.to_owned(),
-            needs_action: true,
+            check: Check::ArchiveReadOnly,
         })
     }
 
@@ -77,13 +78,22 @@ impl Archive {
     async fn is_original(&self, broker: BrokerId) -> bool {
         let request = request::Body::ArchiveStatus(ArchiveStatusRequest::default());
         match self.cluster.peers.call_for_clients(broker, request, RESPONSE_TIME_MAX).await {
-            Ok(response::Body::ArchiveStatus(status)) => {
-                // A copy without a bucket does not report itself.
-                status
-                    .problem
-                    .is_none_or(|problem| !problem.contains(ONLY_READS) && !problem.contains(BUCKET_FAILED))
-            }
+            // A copy without a bucket does not report itself.
+            Ok(response::Body::ArchiveStatus(status)) => !is_copy(&status) && !has_bucket_failed(&status),
             _ => false,
         }
     }
+}
+
+pub(super) fn is_copy(status: &ArchiveStatusResponse) -> bool {
+    status.is_read_only.unwrap_or_else(|| says_in_words(status, ONLY_READS))
+}
+
+fn has_bucket_failed(status: &ArchiveStatusResponse) -> bool {
+    status.has_bucket_failed || status.is_read_only.is_none() && says_in_words(status, BUCKET_FAILED)
+}
+
+/// A broker of 0.1.5 or earlier sends only a sentence.
+fn says_in_words(status: &ArchiveStatusResponse, words: &str) -> bool {
+    status.problem.as_ref().is_some_and(|problem| problem.contains(words))
 }

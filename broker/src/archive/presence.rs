@@ -9,6 +9,7 @@ use quire_base::random::random;
 use quire_base::threads;
 use quire_engine::archive::presence::PresenceWatch;
 use quire_protocol::archive::Renewal;
+use quire_protocol::command;
 use quire_shard::clock::Clock;
 use quire_shard::metadata_log::Metadata;
 use tokio::sync::watch;
@@ -16,7 +17,8 @@ use tokio::time::{sleep, timeout};
 
 use super::Archive;
 use super::watched::WatchedBucket;
-use crate::findings::{Finding, HealthCheck};
+use crate::findings::{Finding, Reporter};
+use crate::health_checks::Check;
 use crate::shutdown::Stopping;
 
 pub(super) const CONFLICT: &str = "another cluster runs on copies of this cluster's data directories, and uses the same bucket; \
@@ -172,14 +174,15 @@ fn report(archive: &Archive, rivals: usize, is_contested: bool, claimants: &[Str
             false => "it runs on copies of the data directories; no objects are deleted until you stop it"
                 .to_owned(),
         },
-        needs_action: true,
+        check: Check::ArchiveShared,
     });
     let claims = claimants.iter().map(|id| Finding {
         summary: format!("cluster {id} was restored from this cluster's archive"),
         detail: format!(
-            "it reads this cluster's objects, so none are deleted; once it is stopped permanently: quire archive prune URL --cluster {id}"
+            "it reads this cluster's objects, so none are deleted; once it is stopped permanently: {}",
+            command!("archive prune URL --cluster {}", id)
         ),
-        needs_action: false,
+        check: Check::ArchiveClaimed,
     });
-    archive.cluster.findings.report(HealthCheck::ArchiveUsers, rival.into_iter().chain(claims).collect());
+    archive.cluster.findings.report(Reporter::ArchiveUsers, rival.into_iter().chain(claims).collect());
 }

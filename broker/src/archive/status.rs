@@ -11,7 +11,7 @@ use quire_protocol::rpc::peer::{
     ArchiveProgress, ArchiveStatusRequest, ArchiveStatusResponse, request, response,
 };
 use quire_protocol::{
-    BrokerId, CollectBTree, ErrorCode, PartitionIndex, Timestamp, TopicId, TopicPartition, limits,
+    BrokerId, CollectBTree, ErrorCode, PartitionIndex, Timestamp, TopicId, TopicPartition, command, limits,
 };
 use quire_shard::catalog_writer::OUTDATED;
 use quire_shard::clock::Clock;
@@ -20,7 +20,8 @@ use tokio::time::{sleep, timeout};
 
 use super::Archive;
 use super::watched::BucketState;
-use crate::findings::{Finding, HealthCheck};
+use crate::findings::{Finding, Reporter};
+use crate::health_checks::Check;
 use crate::peers::{failure, request_kind};
 use crate::shutdown::Stopping;
 
@@ -39,6 +40,8 @@ pub(super) const BUCKET_FAILED: &str = "cannot use the bucket";
 pub(crate) struct BrokerReports {
     pub(crate) partitions: BTreeMap<TopicPartition, ArchiveProgress>,
     pub(crate) problems: Vec<String>,
+    /// Whether a broker runs on a copied data directory, and changes nothing in the bucket.
+    pub(crate) is_read_only: bool,
     /// From the controller: the time of the restore point's oldest topic.
     pub(crate) restore_time: Option<Timestamp>,
 }
@@ -100,6 +103,7 @@ impl Archive {
         }
         let responses = join_all(led.iter().map(|(broker, led)| self.ask_for_status(*broker, led))).await;
         for (led, response) in led.into_values().zip(responses) {
+            reports.is_read_only |= super::copied::is_copy(&response);
             reports.partitions.extend(led.into_iter().zip(response.partitions));
             reports.problems.extend(response.problem);
             reports.restore_time = reports.restore_time.or(response.restore_time.map(Timestamp));
@@ -144,10 +148,9 @@ impl Archive {
             }
             let finding =
                 self.summarize(&self.cluster.metadata.image()).and_then(|it| it.finding(self.cluster.broker));
-            self.cluster.findings.report(
-                HealthCheck::ArchiveUploads,
-                finding.into_iter().chain(self.damage_finding()).collect(),
-            );
+            self.cluster
+                .findings
+                .report(Reporter::ArchiveUploads, finding.into_iter().chain(self.damage_finding()).collect());
             sleep(MONITOR_INTERVAL).await;
         }
     }
@@ -185,13 +188,15 @@ impl Archive {
             },
         );
         let problem = |why| shortened(&format!("broker {} {BUCKET_FAILED}: {why}", self.cluster.broker));
-        let findings = [HealthCheck::ArchiveUsers, HealthCheck::RestorePoints]
-            .map(|check| self.cluster.findings.of(check));
+        let findings =
+            [Reporter::ArchiveUsers, Reporter::RestorePoints].map(|check| self.cluster.findings.of(check));
         let finding = findings.into_iter().flatten().chain(self.damage_finding()).next();
         let describe = |finding: Finding| format!("{}: {}", finding.summary, finding.detail);
         ArchiveStatusResponse {
             partitions: partitions.map(Option::unwrap_or_default).collect(),
-            // The copy comes first, because other brokers look for it.
+            is_read_only: Some(self.copy_finding().is_some()),
+            has_bucket_failed: self.bucket_state().failure.is_some(),
+            // The copy comes first, because brokers of 0.1.5 and earlier look for it.
             problem: self
                 .copy_finding()
                 .map(describe)
@@ -207,8 +212,8 @@ impl Archive {
                 "broker {} recently read a missing or altered object of the archive",
                 self.cluster.broker
             ),
-            detail: "'quire archive verify' lists all damage".to_owned(),
-            needs_action: true,
+            detail: format!("'{}' lists all damage", command!("archive verify")),
+            check: Check::ArchiveObjectUnreadable,
         })
     }
 
@@ -263,8 +268,12 @@ impl ArchiveSummary {
         };
         Some(Finding {
             summary,
-            detail: format!("{detail}; see 'quire archive status'"),
-            needs_action: is_damaged || (is_late && !causes.is_empty()),
+            detail: format!("{detail}; see '{}'", command!("archive status")),
+            check: match is_damaged {
+                true => Check::ArchiveDamaged,
+                false if is_late && !causes.is_empty() => Check::ArchiveStalled,
+                false => Check::ArchiveLagging,
+            },
         })
     }
 }
@@ -282,8 +291,9 @@ mod tests {
 
     #[test]
     fn an_outage_is_reported_at_once_and_needs_action_once_records_are_late() {
-        let found =
-            |summary: &ArchiveSummary| summary.finding(BrokerId(1)).map(|it| (it.summary, it.needs_action));
+        let found = |summary: &ArchiveSummary| {
+            summary.finding(BrokerId(1)).map(|it| (it.summary, it.check.severity().needs_action()))
+        };
         let mut summary = ArchiveSummary {
             overdue: LATE_AFTER / 2,
             blocked: [("bucket", 2)].into(),

@@ -19,6 +19,7 @@ use quire_archive::{
     ArchiveError, Bucket, BucketError, BucketErrorKind, BucketFuture, catalog, names, users,
 };
 use quire_protocol::archive_job::UploadCause;
+use quire_protocol::command;
 use quire_protocol::sync::lock;
 use quire_shard::catalog_writer::{OUTDATED, is_ahead};
 use quire_shard::metadata_log::Metadata;
@@ -95,8 +96,14 @@ impl WatchedBucket {
         }
         let found = self.unguarded.get(&self.marker, None).await.map_err(|error| match error.kind {
             BucketErrorKind::NotFound => {
-                let advice = "correct archive.url or its mount; if the object was removed, run 'quire archive enable' again";
-                BucketError::new(BucketErrorKind::Unavailable, format!("the bucket lacks this cluster's marker {}: {advice}", self.marker))
+                let advice = format!(
+                    "correct archive.url or its mount; if the object was removed, run '{}' again",
+                    command!("archive enable")
+                );
+                BucketError::new(
+                    BucketErrorKind::Unavailable,
+                    format!("the bucket lacks this cluster's marker {}: {advice}", self.marker),
+                )
             }
             _ => error,
         });

@@ -8,7 +8,8 @@ use quire_protocol::{BrokerId, CollectBTree, limits};
 use quire_shard::metadata_log::Metadata;
 
 use super::view::ClusterView;
-use crate::findings::{Finding, HealthCheck};
+use crate::findings::{Finding, Reporter};
+use crate::health_checks::Check;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Spans more time than one failure counts, so that a broker that has just restarted is not reported for its downtime.
@@ -25,7 +26,31 @@ pub(super) async fn report_broken_links(view: ClusterView) {
         failing.retain(|other, _| {
             is_current && image.broker(*other).is_some_and(|it| it.state != BrokerState::Fenced)
         });
-        view.findings.report(HealthCheck::Links, streaks.observe(view.broker, &failing));
+        let mut findings = Vec::new();
+        for other in streaks.observe(&failing) {
+            let unresolved = view.peers.find_unresolved_name(other).await;
+            findings.push(describe(view.broker, other, &failing[&other], unresolved));
+        }
+        view.findings.report(Reporter::Links, findings);
+    }
+}
+
+/// `unresolved` is the other broker's host name, if that is the cause.
+fn describe(own: BrokerId, other: BrokerId, why: &str, unresolved: Option<String>) -> Finding {
+    let summary = format!("broker {own} cannot reach broker {other}");
+    match unresolved {
+        Some(host) => Finding {
+            summary,
+            detail: format!(
+                "the name {host} is not resolved; check the DNS of broker {own}, and the spelling of that name"
+            ),
+            check: Check::PeerNameUnresolved,
+        },
+        None => Finding {
+            summary,
+            detail: format!("{why}; check that the network and firewalls pass UDP between their peer ports"),
+            check: Check::LinkBroken,
+        },
     }
 }
 
@@ -34,18 +59,13 @@ pub(super) async fn report_broken_links(view: ClusterView) {
 struct FailureStreaks(BTreeMap<BrokerId, u64>);
 
 impl FailureStreaks {
-    fn observe(&mut self, own: BrokerId, failing: &BTreeMap<BrokerId, String>) -> Vec<Finding> {
+    /// Returns the brokers whose failure has lasted.
+    fn observe(&mut self, failing: &BTreeMap<BrokerId, String>) -> Vec<BrokerId> {
         self.0 = failing
             .keys()
             .map(|other| (*other, self.0.get(other).map_or(1, |count| count + 1)))
             .collect_map();
-        let lasting = failing.iter().filter(|(other, _)| self.0[*other] >= FAILED_CHECKS_MIN);
-        let finding = |(other, why): (&BrokerId, &String)| Finding {
-            summary: format!("broker {own} cannot reach broker {other}"),
-            detail: format!("{why}; check that the network and firewalls pass UDP between their peer ports"),
-            needs_action: true,
-        };
-        lasting.map(finding).collect()
+        failing.keys().copied().filter(|other| self.0[other] >= FAILED_CHECKS_MIN).collect()
     }
 }
 
@@ -58,9 +78,19 @@ mod tests {
         let failing = BTreeMap::from([(BrokerId(3), "it does not answer".to_owned())]);
         let mut streaks = FailureStreaks::default();
         for _ in 0..2 {
-            assert!((1..FAILED_CHECKS_MIN).all(|_| streaks.observe(BrokerId(2), &failing).is_empty()));
-            assert_eq!(streaks.observe(BrokerId(2), &failing)[0].summary, "broker 2 cannot reach broker 3");
-            assert_eq!(streaks.observe(BrokerId(2), &BTreeMap::new()), []);
+            assert!((1..FAILED_CHECKS_MIN).all(|_| streaks.observe(&failing).is_empty()));
+            assert_eq!(streaks.observe(&failing), [BrokerId(3)]);
+            assert_eq!(streaks.observe(&BTreeMap::new()), []);
         }
+    }
+
+    #[test]
+    fn a_name_that_is_not_resolved_is_not_blamed_on_a_firewall() {
+        let detail = |unresolved| describe(BrokerId(2), BrokerId(3), "it does not answer", unresolved).detail;
+        assert!(detail(None).contains("firewalls"));
+        assert!(
+            detail(Some("log-3".to_owned()))
+                .starts_with("the name log-3 is not resolved; check the DNS of broker 2")
+        );
     }
 }

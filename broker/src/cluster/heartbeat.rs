@@ -22,6 +22,7 @@ use tokio::time::Instant;
 use super::lease::{Grant, LeaseStatus, MetadataLease};
 use super::session::{HeartbeatSchedule, Outcome, SessionStatus};
 use super::slowness::{decode_pace, decode_times, encode_pace, encode_times};
+use super::unreachable::OneWayLinks;
 use crate::peers::{Peers, request_kind};
 use crate::raft::{Heartbeat, HeartbeatOutcome, RaftMetadata};
 use crate::status::{PeerStatus, query_status_within};
@@ -282,6 +283,10 @@ impl Heartbeats {
         if reply.is_elsewhere {
             return Outcome::NotController;
         }
+        // The session then expires on this side, so that the broker sends clients away from the partitions that others have taken over.
+        if reply.is_unreachable {
+            return Outcome::Lost;
+        }
         if reply.is_removed {
             handle.mark_removed();
         }
@@ -341,8 +346,10 @@ impl Heartbeats {
 
 /// Passes the heartbeats of all brokers to this broker's controller.
 pub(super) fn serve(peers: &Peers, metadata: RaftMetadata) {
-    peers.register(request_kind!(Heartbeat), metadata, |metadata, from, request| async move {
-        response::Body::Heartbeat(handle_heartbeat(&metadata, from, request).await)
+    let state = (metadata, peers.clone(), Arc::new(Mutex::new(OneWayLinks::default())));
+    peers.register(request_kind!(Heartbeat), state, |(metadata, peers, links), from, request| async move {
+        let is_unreachable = lock(&links).on_heartbeat(Instant::now(), from, peers.fails_to_reach(from));
+        response::Body::Heartbeat(handle_heartbeat(&metadata, from, request, is_unreachable).await)
     });
 }
 
@@ -350,6 +357,7 @@ async fn handle_heartbeat(
     metadata: &RaftMetadata,
     from: BrokerId,
     request: HeartbeatRequest,
+    is_unreachable: bool,
 ) -> HeartbeatResponse {
     if metadata.image().is_broker_removed(from) {
         return HeartbeatResponse { is_removed: true, is_stale: true, ..HeartbeatResponse::default() };
@@ -372,12 +380,21 @@ async fn handle_heartbeat(
         };
     }
     let wall = wall_clock.map(Timestamp);
-    let heartbeat = Heartbeat { broker: from, epoch: broker_epoch, applied, wants_drain, cannot_write, wall };
+    let heartbeat = Heartbeat {
+        broker: from,
+        epoch: broker_epoch,
+        applied,
+        wants_drain,
+        cannot_write,
+        is_unreachable,
+        wall,
+    };
     match metadata.heartbeat(heartbeat, &times.map(decode_times).unwrap_or_default()).await {
         HeartbeatOutcome::Accepted { is_fenced, may_stop, clock, pace } => HeartbeatResponse {
             slow: encode_pace(pace),
             is_fenced,
             may_stop,
+            is_unreachable,
             clock: Some(encode_clock_verdict(clock, metadata.image().supported_level())),
             applied: Some(*metadata.applied().borrow()),
             ..HeartbeatResponse::default()

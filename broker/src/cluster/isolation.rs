@@ -61,6 +61,7 @@ pub(super) async fn track_isolation(view: ClusterView) {
             _ = has_session.wait_for(|has_session| *has_session) => {}
         }
         view.has_checked_isolation.store(false, Ordering::Release);
+        view.is_unreachable.store(false, Ordering::Relaxed);
         publish_isolation(&view, None);
     }
 }
@@ -74,7 +75,11 @@ async fn poll_peers(view: &ClusterView) {
         let queries = join_all(others.map(|id| async move { (id, probe_peer(view, id).await) }));
         let (found, ()) = tokio::join!(queries, sleep(PROBE_INTERVAL));
         let now = Instant::now();
-        valid_until.extend(found.into_iter().filter_map(|(id, valid_for)| Some((id, now + valid_for?))));
+        view.is_unreachable
+            .store(found.iter().any(|(_, probe)| probe.cannot_connect_back), Ordering::Relaxed);
+        valid_until.extend(
+            found.into_iter().filter_map(|(id, probe)| Some((id, now + probe.without_controller_for?))),
+        );
         valid_until.retain(|_, until| *until > now);
         if view.has_lost_controller() {
             let without_controller = valid_until.keys().copied().chain([view.broker]).collect_set();
@@ -85,14 +90,23 @@ async fn poll_peers(view: &ClusterView) {
     std::future::pending().await
 }
 
-/// Returns for how long a broker counts as having no controller; `None` if it does not respond.
-async fn probe_peer(view: &ClusterView, broker: BrokerId) -> Option<Duration> {
+struct Probe {
+    /// For how long the broker counts as having no controller; `None` if it does not respond.
+    without_controller_for: Option<Duration>,
+    /// Whether the broker has a controller, and fails to connect to this broker.
+    cannot_connect_back: bool,
+}
+
+async fn probe_peer(view: &ClusterView, broker: BrokerId) -> Probe {
     let status = status::query_status_within(&view.peers, broker, view.metadata.timing().election_max);
-    match tokio::join!(status, view.peers.is_port_closed(broker, PROBE_INTERVAL)) {
+    let (status, is_closed) = tokio::join!(status, view.peers.is_port_closed(broker, PROBE_INTERVAL));
+    let cannot_connect_back = matches!(&status, PeerStatus::Reported(status) if status.has_controller && status.cannot_reach_sender);
+    let without_controller_for = match (status, is_closed) {
         (PeerStatus::Reported(status), _) if !status.has_controller => Some(RESPONSE_VALID_FOR),
         (PeerStatus::Reported(_) | PeerStatus::Older, _) => Some(Duration::ZERO),
         (PeerStatus::Silent, is_closed) => is_closed.then_some(CLOSED_PORT_VALID_FOR),
-    }
+    };
+    Probe { without_controller_for, cannot_connect_back }
 }
 
 fn publish_isolation(view: &ClusterView, isolation: Option<Isolation>) {

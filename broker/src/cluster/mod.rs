@@ -19,6 +19,7 @@ mod slowness;
 mod startup_check;
 mod stopping;
 mod stored_epoch;
+mod unreachable;
 mod view;
 
 use std::io;
@@ -177,6 +178,7 @@ impl Cluster {
             heartbeat: heartbeat.clone(),
             isolation: watch::Sender::new(None),
             has_checked_isolation: Arc::default(),
+            is_unreachable: Arc::default(),
             last_query: Arc::default(),
         };
         let epoch = watch::Sender::new(None);
@@ -211,6 +213,7 @@ impl Cluster {
         self.spawn(isolation::track_isolation(self.view.clone()));
         self.spawn(self.view.clone().check_round_trips(settings.cluster.round_trip_max));
         self.spawn(broken_links::report_broken_links(self.view.clone()));
+        self.spawn(unreachable::resign_when_unreachable(self.view.clone()));
         self.spawn(removal::detect_own_removal(self.view.clone()));
         self.spawn(heartbeat::run(heartbeats, self.heartbeat.clone()));
         self.spawn(updates::sync_with_metadata(self.metadata.clone(), self.peers.clone(), tls.revoked));
@@ -245,6 +248,7 @@ impl Cluster {
             is_stopping: self.heartbeat.watch_drain(),
             partitions,
             was_in_sync: Arc::default(),
+            started_at: std::time::Instant::now(),
         }
     }
 

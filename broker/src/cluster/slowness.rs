@@ -9,6 +9,7 @@ use quire_shard::metadata_log::Metadata;
 
 use super::view::ClusterView;
 use crate::findings::Finding;
+use crate::health_checks::Check;
 
 impl ClusterView {
     /// Returns the figures by which the controller has found this broker slow, while it is.
@@ -86,7 +87,7 @@ fn describe(broker: BrokerId, slowness: Option<Slowness>, is_relieved: bool) -> 
     Finding {
         summary: format!("broker {broker} is slow"),
         detail: figures.unwrap_or_default() + consequence,
-        needs_action: true,
+        check: Check::BrokerSlow,
     }
 }
 
@@ -118,8 +119,8 @@ mod tests {
 
     #[test]
     fn the_finding_names_the_broker_and_both_times() {
-        let Finding { summary, detail, needs_action } = describe(BrokerId(3), Some(SLOWNESS), true);
-        assert_eq!((summary.as_str(), needs_action), ("broker 3 is slow", true));
+        let Finding { summary, detail, check } = describe(BrokerId(3), Some(SLOWNESS), true);
+        assert_eq!((summary.as_str(), check.severity().needs_action()), ("broker 3 is slow", true));
         assert!(
             detail.starts_with("its syncs take 301 ms, and its peers' 2 ms; check its disk; until "),
             "{detail}"

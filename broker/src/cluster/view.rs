@@ -13,7 +13,8 @@ use super::catch_up::LastQuery;
 use super::heartbeat::HeartbeatHandle;
 use super::isolation::Isolation;
 use super::lease::LeaseStatus;
-use crate::findings::{Finding, Findings, HealthCheck, RoundedDuration};
+use crate::findings::{Finding, Findings, Reporter, RoundedDuration};
+use crate::health_checks::Check;
 use crate::peers::{PeerPath, Peers};
 use crate::raft::RaftMetadata;
 use crate::raft::progress::{ProgressError, QuorumProgress};
@@ -31,6 +32,8 @@ pub(crate) struct ClusterView {
     pub(super) isolation: watch::Sender<Option<Arc<Isolation>>>,
     /// Whether `isolation` was computed after the controller was lost.
     pub(super) has_checked_isolation: Arc<AtomicBool>,
+    /// Whether a broker that has a controller fails to connect to this one. It is checked only while the session has expired.
+    pub(super) is_unreachable: Arc<AtomicBool>,
     pub(super) last_query: Arc<LastQuery>,
 }
 
@@ -86,13 +89,22 @@ impl ClusterView {
 
     /// Reports a lost controller, with the age of this broker's metadata.
     pub(crate) fn quorum_finding(&self) -> Option<Finding> {
+        if self.has_lost_controller() && self.is_unreachable.load(Ordering::Relaxed) {
+            return Some(Finding {
+                summary: format!("broker {} cannot be reached at its peer address", self.broker),
+                detail: "other replicas lead its partitions where they can; check its network.peer_advertise, and that firewalls pass UDP \
+                         to that port"
+                    .to_owned(),
+                check: Check::BrokerUnreachable,
+            });
+        }
         (self.has_lost_controller() && !self.is_removed()).then(|| Finding {
             summary: format!("broker {} reaches no quorum", self.broker),
             detail: format!(
                 "its view of the cluster is {} old; start the brokers that are down, or check the network between them",
                 RoundedDuration(self.heartbeat.expired_for())
             ),
-            needs_action: true,
+            check: Check::NoQuorum,
         })
     }
 
@@ -129,9 +141,9 @@ impl ClusterView {
                     time.as_millis(),
                     limit.as_millis()
                 ),
-                needs_action: false,
+                check: Check::RoundTripsSlow,
             });
-            self.findings.report(HealthCheck::RoundTrips, findings.collect());
+            self.findings.report(Reporter::RoundTrips, findings.collect());
             slow_before = slow.into_keys().collect_set();
         }
     }

@@ -1,65 +1,66 @@
-//! Reports this broker's unclean elections in the status, because automatic ones and those through Kafka's protocol show no plan.
+//! Raises an event for this broker's unclean elections, because automatic ones and those through Kafka's protocol show no plan.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::sync::Arc;
 
 use quire_engine::controller::Image;
 use quire_engine::controller::image::Topic;
 use quire_protocol::{BrokerId, LeaderEpoch, TRANSACTIONS_TOPIC, TopicPartition};
 use quire_shard::metadata_log::Metadata;
-use tokio::time::{Instant, sleep};
 
 use crate::cluster::ClusterView;
-use crate::findings::{Finding, HealthCheck};
+use crate::findings::Finding;
+use crate::health_checks::Check;
 use crate::shutdown::Stopping;
 
-const REPORTED_FOR: Duration = Duration::from_secs(24 * 3600);
-const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
-
-/// The epoch of each partition's last unclean election, and when this broker saw it.
-type Elections = BTreeMap<TopicPartition, (LeaderEpoch, Instant)>;
+/// The epoch of each partition's last unclean election.
+type Elections = BTreeMap<TopicPartition, LeaderEpoch>;
 
 /// Follows the metadata until the broker stops.
 pub(crate) async fn run(cluster: ClusterView, mut stopping: Stopping) {
     let mut images = cluster.metadata.changes();
-    let mut image = images.borrow_and_update().clone();
     let mut elections = Elections::new();
-    // The broker's own registration can cause an election.
-    image.topics().for_each(|topic| note_elections(&mut elections, topic, cluster.broker));
+    // The first comparison covers all topics, because the broker's own registration can cause an election.
+    let mut before = Arc::default();
 
     loop {
+        let image = images.borrow_and_update().clone();
+        let mut has_new = false;
+        for topic in image.topic_changes(&before).filter_map(|change| change.after) {
+            has_new |= note_elections(&mut elections, topic, cluster.broker);
+        }
+        if has_new && let Some(finding) = describe(&elections, &image, cluster.broker) {
+            cluster.findings.raise(finding.into_event(cluster.broker));
+        }
         elections.retain(|id, _| image.topic(id.topic).is_some());
-        let finding = describe(&elections, &image, cluster.broker);
-        cluster.findings.report(HealthCheck::UncleanElections, Vec::from_iter(finding));
+        before = image;
+
         tokio::select! {
             Ok(()) = images.changed() => {}
-            () = sleep(EXPIRY_INTERVAL) => {}
             () = stopping.wait_for_stop() => return,
-        }
-
-        let before = std::mem::replace(&mut image, images.borrow_and_update().clone());
-        for topic in image.topic_changes(&before).filter_map(|change| change.after) {
-            note_elections(&mut elections, topic, cluster.broker);
         }
     }
 }
 
-fn note_elections(elections: &mut Elections, topic: &Topic, broker: BrokerId) {
+/// Returns whether there was a new election.
+fn note_elections(elections: &mut Elections, topic: &Topic, broker: BrokerId) -> bool {
+    let mut has_new = false;
     for partition in topic.partitions.iter() {
         let id = TopicPartition { topic: topic.id, partition: partition.index };
         let epoch = partition.leader_epoch;
         let is_elected = partition.leader == Some(broker) && partition.unclean_epoch == Some(epoch);
-        if is_elected && elections.get(&id).is_none_or(|(known, _)| *known < epoch) {
+        if is_elected && elections.get(&id).is_none_or(|known| *known < epoch) {
             tracing::warn!(topic = %topic.name, partition = %partition.index, "this broker leads after an unclean election");
-            elections.insert(id, (epoch, Instant::now()));
+            elections.insert(id, epoch);
+            has_new = true;
         }
     }
+    has_new
 }
 
 /// The finding names no topic, because not every reader of the status may describe it.
 fn describe(elections: &Elections, image: &Image, broker: BrokerId) -> Option<Finding> {
-    let recent = elections.iter().filter(|(_, (_, seen_at))| seen_at.elapsed() < REPORTED_FOR);
-    let topics = Vec::from_iter(recent.filter_map(|(id, _)| image.topic(id.topic)));
+    let topics = Vec::from_iter(elections.keys().filter_map(|id| image.topic(id.topic)));
     if topics.is_empty() {
         return None;
     }
@@ -76,8 +77,8 @@ fn describe(elections: &Elections, image: &Image, broker: BrokerId) -> Option<Fi
         detail += "; an archived topic may store a producer's retry twice";
     }
     Some(Finding {
-        summary: format!("broker {broker} was elected uncleanly in the last day"),
+        summary: format!("broker {broker} was elected uncleanly"),
         detail,
-        needs_action: false,
+        check: Check::UncleanElection,
     })
 }

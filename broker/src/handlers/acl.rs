@@ -7,7 +7,7 @@ use std::sync::Arc;
 use quire_engine::controller::acls::{Acl, AclChange, Acls};
 use quire_engine::controller::{Feature, Refusal, Request, check_acl_binding};
 use quire_protocol::acl::AclBinding;
-use quire_protocol::{CollectBTree, ErrorCode, is_internal_topic, limits};
+use quire_protocol::{CollectBTree, ErrorCode, command, is_internal_topic, limits};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::ProposeError;
 
@@ -156,8 +156,11 @@ fn check_supported(caller: &Caller) -> Result<()> {
     if caller.context.metadata.supports(Feature::AclBindings) {
         return Ok(());
     }
-    let message = "exact names, single operations and denials need feature level 2 on every broker: upgrade the older brokers, or \
-                   add and remove whole permissions on prefixes with quire acl";
+    let message = format!(
+        "exact names, single operations and denials need feature level 2 on every broker: upgrade the older brokers, or add and \
+         remove whole permissions on prefixes with {}",
+        command!("acl")
+    );
     Err(RequestError::new(ErrorCode::NotPossible, message))
 }
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use quire_base::tasks::blocking;
 use quire_engine::controller::image::{BrokerState, KafkaAddress, Partition, Topic};
-use quire_engine::controller::{Reassign, Refusal, Request, Response, rebalance, removal};
+use quire_engine::controller::{Feature, Reassign, Refusal, Request, Response, rebalance, removal};
 use quire_protocol::{
-    BrokerId, CollectBTree, ErrorCode, PartitionIndex, TopicPartition, is_internal_topic, limits,
+    BrokerId, CollectBTree, ErrorCode, PartitionIndex, TopicPartition, command, is_internal_topic, limits,
 };
 use quire_shard::error::{RequestError, Result, unexpected_response};
 use quire_shard::metadata_log::ProposeError;
@@ -24,11 +24,16 @@ pub(crate) fn check_administrator(caller: &Caller) -> Result<()> {
     access::authorize(caller, Operation::Alter, Resource::Cluster)
 }
 
-/// Moves leaderships away from a broker. Returns how many partitions it still leads.
-pub(crate) async fn drain(caller: &Caller, broker: BrokerId) -> Result<u32> {
+/// Moves leaderships away from a broker. Returns how many partitions it still leads. A restart of the broker ends the drain,
+/// unless it `is_kept`.
+pub(crate) async fn drain(caller: &Caller, broker: BrokerId, is_kept: bool) -> Result<u32> {
     access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     let metadata = &caller.context.metadata;
     let epoch = metadata.image().broker(broker).ok_or(Refusal::UnknownBroker { broker })?.epoch;
+    if is_kept {
+        metadata.image().require_support(Feature::BrokerMarks)?;
+        audit::propose(caller, Request::KeepDrained { broker, is_kept }).await?;
+    }
     match audit::propose(caller, Request::DrainBroker { broker, epoch }).await? {
         Response::Draining { leaderships } => {
             tracing::info!(%broker, leaderships, by = caller.principal, "draining the broker: other brokers take over its leaderships");
@@ -44,6 +49,9 @@ pub(crate) async fn undrain(caller: &Caller, broker: BrokerId) -> Result<()> {
     let metadata = &caller.context.metadata;
     let image = metadata.image();
     let known = image.broker(broker).ok_or(Refusal::UnknownBroker { broker })?;
+    if image.marks().drained.contains(&broker) || image.marks().emptied.contains(&broker) {
+        audit::propose(caller, Request::KeepDrained { broker, is_kept: false }).await?;
+    }
     if known.state == BrokerState::Draining {
         audit::propose(caller, Request::UnfenceBroker { broker, epoch: known.epoch }).await?;
         tracing::info!(%broker, by = caller.principal, "the broker may lead again");
@@ -90,12 +98,24 @@ pub(crate) async fn plan_rebalance(caller: &Caller, without: BTreeSet<BrokerId>)
     }
 }
 
+/// As [`plan_rebalance`], and keeps new replicas away from exactly the brokers in `without`, if every broker supports that.
+pub(crate) async fn begin_rebalance(caller: &Caller, without: BTreeSet<BrokerId>) -> Result<rebalance::Plan> {
+    let plan = plan_rebalance(caller, without.clone()).await?;
+    let image = caller.image();
+    if image.marks().emptied == without || !image.supports(Feature::BrokerMarks) {
+        return Ok(plan);
+    }
+    audit::propose(caller, Request::MarkEmptied(without.clone())).await?;
+    // A topic may have been created while the first plan was made.
+    plan_rebalance(caller, without).await
+}
+
 fn too_few_brokers_error(topics: &[Arc<str>], serving: usize) -> RequestError {
     let altered = topics.iter().find(|name| !is_internal_topic(name));
     let others = if topics.len() > 1 { format!(" and {} more", topics.len() - 1) } else { String::new() };
     let fewer = altered
         .filter(|_| serving > 0)
-        .map(|name| format!(", or run 'quire topic alter {name} --replicas {serving}'"));
+        .map(|name| format!(", or run '{}'", command!("topic alter {} --replicas {}", name, serving)));
     let message = format!(
         "too few serving brokers would remain ({serving}) for the replicas of topic \"{}\"{others}: start or add a broker{}",
         altered.unwrap_or(&topics[0]),

@@ -14,7 +14,7 @@ use super::caller::Caller;
 /// Returns the partition count, replica count and settings that a new topic gets.
 pub(crate) fn topic_defaults(image: &Image) -> BTreeMap<String, String> {
     let defaults = image.topic_defaults();
-    let replicas = defaults.replicas(image.brokers().len());
+    let replicas = defaults.replicas(image.remaining_brokers());
     let config = TopicConfig::with_overrides(&defaults.of_new_topic(replicas)).unwrap_or_default();
     let counts = [
         (TopicDefaults::PARTITIONS, defaults.partitions().unwrap_or(1)),

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use quire_engine::controller::Image;
-use quire_protocol::{BrokerId, TopicPartition};
+use quire_protocol::{BrokerId, TopicPartition, command};
 use quire_shard::Holes;
 
 use crate::findings::Finding;
+use crate::health_checks::Check;
 
 /// The most partitions with a finding of their own, and the most ranges that each names.
 const NAMED_MAX: usize = 5;
@@ -23,7 +24,7 @@ pub(super) fn hole_findings(
         Some(Finding {
             summary: format!("{topic}-{partition} has damaged records on broker {broker}"),
             detail: format!("{}; {}", describe_offsets(holes), advise_on_holes(holes, topic, partition.0)),
-            needs_action: true,
+            check: Check::RecordsDamaged,
         })
     });
     let mut findings = Vec::from_iter(named);
@@ -31,7 +32,7 @@ pub(super) fn hole_findings(
         findings.push(Finding {
             summary: format!("more partitions have damaged records on broker {broker}"),
             detail: format!("the broker's log names the other {more}"),
-            needs_action: true,
+            check: Check::RecordsDamaged,
         });
     }
     findings
@@ -49,13 +50,14 @@ fn describe_offsets(holes: &Holes) -> String {
 
 fn advise_on_holes(holes: &Holes, topic: &str, partition: u32) -> String {
     match holes.is_exhausted {
-        true if holes.has_other_copy => "another damaged replica has them, but its batches differ. \
-            An unclean election keeps the records of \
-            only one replica, so save those of the others first with 'quire log export'"
-            .to_owned(),
+        true if holes.has_other_copy => format!(
+            "another damaged replica has them, but its batches differ. An unclean election keeps the records of only one \
+             replica, so save those of the others first with '{}'",
+            command!("log export")
+        ),
         true => format!(
-            "no replica has them intact. If an interrupted trim has left them, repeat that trim. \
-             To give them up: quire topic elect {topic} --unclean {partition}"
+            "no replica has them intact. If an interrupted trim has left them, repeat that trim. To give them up: {}",
+            command!("topic elect {} --unclean {}", topic, partition)
         ),
         false => {
             "the repair is repeated; start the brokers that are down, and check this broker's disk".to_owned()

@@ -3,7 +3,9 @@
 use quire_protocol::topic_config::inert::{THROTTLED_FOLLOWERS, THROTTLED_LEADERS};
 use quire_protocol::topic_config::kafka::REQUESTED;
 use quire_protocol::topic_config::{TopicConfig, in_plain_numbers};
-use quire_protocol::{AUDIT_TOPIC, CollectBTree, ErrorCode, TRANSACTIONS_TOPIC, is_internal_topic, limits};
+use quire_protocol::{
+    AUDIT_TOPIC, CollectBTree, ErrorCode, TRANSACTIONS_TOPIC, command, is_internal_topic, limits,
+};
 use quire_shard::error::{RequestError, Result};
 
 use super::audit;
@@ -67,7 +69,7 @@ fn offsets_objection(change: TopicChange) -> Option<String> {
         }
         TopicChange::Trim => "cannot be trimmed: committed offsets would be lost".to_owned(),
         TopicChange::Delete => {
-            "holds every group's offsets; delete groups by themselves: quire group delete".to_owned()
+            format!("holds every group's offsets; delete groups by themselves: {}", command!("group delete"))
         }
     })
 }

@@ -10,23 +10,27 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quire_engine::controller::Image;
+use quire_engine::controller::events::Event;
 use quire_engine::group::description::GroupDescription;
 use quire_protocol::sync::lock;
-use quire_protocol::{Offset, PartitionIndex, TopicId, TopicPartition};
+use quire_protocol::{BrokerId, Offset, PartitionIndex, TopicId, TopicPartition};
 use tokio::time::Instant;
 
-use crate::findings::Finding;
+use crate::findings::{Finding, Findings};
+use crate::health_checks::Check;
 
 /// The most partitions of all groups whose topic is remembered, in about 6 MiB. Beyond that, the table starts empty again.
 const POSITIONS_MAX: usize = 200_000;
-/// The most pairs of group and topic in the status. The log names the others too.
+/// The most pairs of group and topic that get an event in [`REPORT_TIME`]. The log names the others too.
 const REPORTS_MAX: usize = 100;
 const NAMED_PARTITIONS_MAX: usize = 20;
+/// For this long, further partitions are added to the same event.
 const REPORT_TIME: Duration = Duration::from_secs(60 * 60);
 
 /// The state is in memory, and does not follow a group to another coordinator.
-#[derive(Default)]
 pub(crate) struct KeptPositions {
+    broker: BrokerId,
+    findings: Findings,
     hasher: RandomState,
     /// The topic of the last fetch or commit, by a hash of group, topic name and partition.
     topics: Mutex<HashMap<u64, TopicId>>,
@@ -40,6 +44,16 @@ struct Report {
 }
 
 impl KeptPositions {
+    pub(crate) fn new(broker: BrokerId, findings: Findings) -> KeptPositions {
+        KeptPositions {
+            broker,
+            findings,
+            hasher: RandomState::new(),
+            topics: Mutex::default(),
+            reports: Mutex::default(),
+        }
+    }
+
     /// Records that a group uses a partition, and returns whether its name stood for another topic the last time.
     pub(super) fn record_use(&self, image: &Image, group: &str, id: TopicPartition) -> bool {
         let Some((topic, _)) = image.topic(id.topic).zip(image.partition(id)) else { return false };
@@ -75,25 +89,12 @@ impl KeptPositions {
                 .entry(key)
                 .or_insert_with(|| Report { at: Instant::now(), replaced: BTreeMap::new() });
             report.replaced.entry(id.partition).or_insert(replaced);
+            self.findings.raise(Event {
+                topic: Some(topic.name.to_string()),
+                group: Some(group.to_string()),
+                ..report.finding(group, &topic.name).into_event(self.broker)
+            });
         }
-    }
-
-    /// Returns the recent reports whose topic and group are visible.
-    pub(super) fn findings(
-        &self,
-        image: &Image,
-        is_visible: impl Fn(&str, Option<&str>) -> bool,
-    ) -> Vec<Finding> {
-        let mut findings = Vec::new();
-        for ((group, topic), report) in lock(&self.reports).iter() {
-            if let Some(topic) = image.topic(*topic)
-                && report.at.elapsed() < REPORT_TIME
-                && is_visible(&topic.name, Some(group))
-            {
-                findings.push(report.finding(group, &topic.name));
-            }
-        }
-        findings
     }
 }
 
@@ -112,7 +113,7 @@ impl Report {
                 "a consumer kept running while the name passed to another topic; stop it, and reset the group to {}",
                 offsets.join(", ")
             ),
-            needs_action: false,
+            check: Check::RecordsSkipped,
         }
     }
 }

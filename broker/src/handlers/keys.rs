@@ -6,7 +6,7 @@ use std::time::Duration;
 use quire_base::tasks::spawn_blocking;
 use quire_protocol::batch::{Header, RecordView};
 use quire_protocol::transaction::IsolationLevel;
-use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition, limits};
+use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition, command, limits};
 use quire_shard::PartitionHandle;
 use quire_shard::error::RequestError;
 use quire_storage::{KeyLookupError, KeyRecords};
@@ -64,7 +64,8 @@ pub(super) fn check_index_enabled(caller: &Caller, partition: &PartitionHandle) 
         Some(topic) if !topic.config.has_key_index => {
             let name = &topic.name;
             let message = format!(
-                "\"{name}\" has no key index; turn it on with: quire topic alter {name} --config key.index.enable=true"
+                "\"{name}\" has no key index; turn it on with: {}",
+                command!("topic alter {} --config key.index.enable=true", name)
             );
             Err(RequestError::new(ErrorCode::NotPossible, message))
         }

@@ -7,7 +7,7 @@ use quire_base::tasks::join_all;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::mirrors::{MirrorRequest, MirrorState, StartMirror};
 use quire_engine::controller::{Feature, Request, check_topic_name};
-use quire_protocol::{ErrorCode, PartitionIndex};
+use quire_protocol::{ErrorCode, PartitionIndex, command};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::ProposeError;
 use tokio::time::Instant;
@@ -147,7 +147,7 @@ pub(crate) async fn promote(
     if topics.is_empty() {
         return Err(RequestError::new(
             ErrorCode::NotPossible,
-            "no mirror is selected; 'quire mirror status' lists them",
+            format!("no mirror is selected; '{}' lists them", command!("mirror status")),
         ));
     }
     let is_forced = mode != PromotionMode::Planned;
@@ -181,7 +181,8 @@ pub(super) fn check_writable(topic: &Topic) -> Result<()> {
         MirrorState::Returning | MirrorState::Copying => RequestError::new(
             ErrorCode::NotPossible,
             format!(
-                "topic \"{name}\" is a mirror of \"{source}\", and read-only until 'quire mirror promote'"
+                "topic \"{name}\" is a mirror of \"{source}\", and read-only until '{}'",
+                command!("mirror promote")
             ),
         ),
         _ => RequestError::new(ErrorCode::Unavailable, format!("topic \"{name}\" is being promoted")),

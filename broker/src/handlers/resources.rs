@@ -1,18 +1,19 @@
-//! Checks disk space, segment counts, certificate expiry, quorum, slowness, and Kafka listeners missing on a broker.
+//! Checks disk space, segment counts, certificate expiry, quorum and slowness.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quire_base::tasks::blocking;
 use quire_engine::controller::Image;
 use quire_engine::controller::usage::DiskSpace;
-use quire_protocol::{BrokerId, CollectBTree, Timestamp, limits};
+use quire_protocol::{BrokerId, Timestamp, command, limits};
 use quire_shard::WriteBlocker;
 use quire_shard::clock::Clock;
 
+use super::addresses;
 use super::context::Context;
 use super::holes::hole_findings;
-use crate::findings::{Finding, HealthCheck, RoundedDuration};
+use crate::findings::{Finding, Reporter, RoundedDuration};
+use crate::health_checks::Check;
 use crate::process;
 
 /// The maximum number of users that one health warning names.
@@ -44,23 +45,20 @@ pub(crate) fn update_findings(context: &Context, disk: Option<DiskSpace>) {
             detail: format!(
                 "it {when}; replace tls.certificate if that is set, or else see the broker's log"
             ),
-            needs_action: true,
+            check: Check::CertificateNotRenewed,
         }),
     ];
     findings.extend(hole_findings(broker, &image, &context.partitions.holes()).into_iter().map(Some));
     if context.cluster.is_controller() {
         findings.push(expiry.authority.and_then(|end| expiry_warning(now, end)).map(|when| Finding {
             summary: "the cluster's certificate authority must be rotated".to_owned(),
-            detail: format!("it {when}; see 'quire cluster authority show'"),
-            needs_action: true,
+            detail: format!("it {when}; see '{}'", command!("cluster authority show")),
+            check: Check::AuthorityExpiring,
         }));
         findings.push(users_finding(now, user_expiries(&image)));
-        let listeners = image.brokers().filter(|broker| broker.is_active()).map(|broker| {
-            (broker.id, broker.kafka.iter().map(|address| address.listener.as_str()).collect_set())
-        });
-        findings.push(listeners_finding(&listeners.collect::<Vec<_>>()));
+        findings.extend(addresses::findings(&image));
     }
-    context.cluster.findings.report(HealthCheck::Resources, findings.into_iter().flatten().collect());
+    context.cluster.findings.report(Reporter::Resources, findings.into_iter().flatten().collect());
 }
 
 /// Returns when each user's certificate expires. Omits users with a password, because they may never use their certificate.
@@ -76,22 +74,26 @@ fn disk_finding(broker: BrokerId, disk: DiskSpace) -> Option<Finding> {
             "{} MB are free; lower retention, or add space or a broker",
             disk.free_bytes / 1_000_000
         ),
-        needs_action: false,
+        check: Check::DiskFilling,
     })
 }
 
-/// The advice names no topic, because only the operator knows which records may go.
+/// The advice names no topic, because only the operator knows which records may go. This is only a warning, because a broker that
+/// cannot write fails the status already.
 fn full_disk_finding(broker: BrokerId) -> Finding {
     Finding {
         summary: format!("the disk of broker {broker} is full"),
-        detail: "writes resume by themselves once there is room; stop the producer or program that fills it; then enlarge the disk, \
-                 delete other programs' files, or add a broker and run 'quire cluster rebalance --execute'; or find a large topic \
-                 with 'quire topic list', and give up its records: 'quire topic alter TOPIC --config retention.ms=MS', \
-                 'quire topic trim TOPIC --before end' (repeat it once) or, if those free too little, \
-                 'quire topic delete TOPIC --purge --if-exists'"
-            .to_owned(),
-        // The status already counts a broker that cannot write as a fault.
-        needs_action: false,
+        detail: format!(
+            "writes resume by themselves once there is room; stop the producer or program that fills it; then enlarge the disk, \
+             delete other programs' files, or add a broker and run '{}'; or find a large topic with '{}', and give up its \
+             records: '{}', '{}' (repeat it once) or, if those free too little, '{}'",
+            command!("cluster rebalance --execute"),
+            command!("topic list"),
+            command!("topic alter TOPIC --config retention.ms=MS"),
+            command!("topic trim TOPIC --before end"),
+            command!("topic delete TOPIC --purge --if-exists")
+        ),
+        check: Check::DiskFull,
     }
 }
 
@@ -103,7 +105,7 @@ fn segments_finding(partition: &str, segments: usize) -> Option<Finding> {
              GB free, up to 1 GiB each; trim the topic, lower its retention, or raise its segment.bytes",
             limits::SEGMENTS_MAX
         ),
-        needs_action: true,
+        check: Check::SegmentsRunningOut,
     })
 }
 
@@ -118,22 +120,8 @@ fn users_finding(now: Timestamp, mut users: Vec<(Timestamp, &str)>) -> Option<Fi
     let more = if others.is_empty() { String::new() } else { format!(", and {} more", others.len()) };
     (!due.is_empty()).then(|| Finding {
         summary: "certificates of users need renewal".to_owned(),
-        detail: format!("{}{more}; see 'quire user list'", named.join(", ")),
-        needs_action: false,
-    })
-}
-
-/// Kafka's clients reach other brokers only through a listener with the name of the one they connected to.
-fn listeners_finding(brokers: &[(BrokerId, BTreeSet<&str>)]) -> Option<Finding> {
-    let all: BTreeSet<&str> = brokers.iter().flat_map(|(_, names)| names).copied().collect_set();
-    let lacking = brokers
-        .iter()
-        .flat_map(|(id, names)| all.difference(names).map(move |name| format!("broker {id} lacks {name:?}")));
-    let lacking: Vec<_> = lacking.collect();
-    (!lacking.is_empty()).then(|| Finding {
-        summary: "Kafka's clients cannot reach every broker".to_owned(),
-        detail: format!("{}; give all the same listeners with --kafka or kafka.listen", lacking.join(", ")),
-        needs_action: false,
+        detail: format!("{}{more}; see '{}'", named.join(", "), command!("user list")),
+        check: Check::UsersExpiring,
     })
 }
 
@@ -150,22 +138,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_listener_that_only_some_brokers_have_is_reported() {
-        let with = |id, names: &[&'static str]| (BrokerId(id), names.iter().copied().collect());
-        assert_eq!(listeners_finding(&[with(1, &[]), with(2, &[])]), None);
-        assert_eq!(listeners_finding(&[with(1, &["lan"]), with(2, &["lan"])]), None);
-        let finding = listeners_finding(&[with(1, &["lan"]), with(2, &[])]).expect("they differ");
-        assert!(finding.detail.starts_with("broker 2 lacks \"lan\"; "), "{finding:?}");
-    }
-
-    #[test]
     fn limits_are_reported_well_before_they_are_reached() {
         let is_reported =
             |free_bytes| disk_finding(BrokerId(1), DiskSpace { size_bytes: 100, free_bytes }).is_some();
         assert_eq!([11, 9].map(is_reported), [false, true]);
         assert_eq!(segments_finding("orders-0", 49_151), None);
         let finding = segments_finding("orders-0", 49_152).expect("three quarters");
-        assert!(finding.needs_action);
+        assert!(finding.check.severity().needs_action());
         assert!(finding.detail.starts_with("it has 49152 and takes no records at 65536"));
     }
 

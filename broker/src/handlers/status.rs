@@ -4,21 +4,22 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use quire_engine::controller::events::Event;
 use quire_engine::controller::image::Image;
 use quire_engine::controller::rolling;
 use quire_engine::controller::usage::DiskSpace;
-use quire_protocol::{BrokerId, CollectBTree, ErrorCode, PartitionIndex, TopicPartition};
+use quire_protocol::{BrokerId, CollectBTree, ErrorCode, PartitionIndex, TopicPartition, command};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Quorum;
 
 use super::access::{self, Operation, Resource};
 use super::caller::Caller;
 use super::context::Context;
-use super::resources;
-use super::share::unchecked_copies;
+use super::outages;
+use super::{findings, resources};
 use crate::findings::Finding;
+use crate::health_checks::Check;
 use crate::raft::progress::{ProgressError, QuorumProgress};
-use crate::transactions::hanging;
 
 /// The state of the cluster, and this broker's own problems.
 pub(crate) struct Status {
@@ -34,7 +35,8 @@ pub(crate) struct Status {
     /// How far this broker's clock is ahead, if it is wrong.
     pub(crate) clock_ahead_ms: Option<i64>,
     pub(crate) disk: Option<DiskSpace>,
-    pub(crate) findings: Vec<Finding>,
+    pub(crate) conditions: Vec<Finding>,
+    pub(crate) events: Vec<Event>,
 }
 
 #[derive(Debug, Default)]
@@ -79,17 +81,20 @@ pub(crate) async fn status(caller: &Caller) -> Result<Status> {
     let is_visible =
         |topic: &str| is_administrator || access::may_describe(&image, caller.requester(), topic);
     suspects.retain(|suspect| is_visible(&suspect.topic));
-    let mut findings = context.cluster.findings.all();
     let is_group_visible = |group: &str| {
         is_administrator
             || access::is_allowed(&image, caller.requester(), Operation::Describe, Resource::Group(group))
     };
     let is_named = |topic: &str, group: Option<&str>| is_visible(topic) && group.is_none_or(is_group_visible);
-    if context.cluster.is_controller() {
-        findings.extend(unchecked_copies::findings(&image, is_named));
+    let mut conditions = findings::conditions(context, &image, is_named);
+    // The periodic check only tells that the shortage has lasted. It may be outdated, and it names hidden topics.
+    let has_shortage_lasted = conditions.iter().any(|finding| finding.check == Check::PartitionsBelowMinimum);
+    conditions.retain(|finding| {
+        !finding.check.has_status_field() && finding.check != Check::PartitionsBelowMinimum
+    });
+    if has_shortage_lasted && context.cluster.is_controller() {
+        conditions.extend(outages::find_below_minimum(&image, is_visible));
     }
-    findings.extend(hanging::findings(&context.features.transactions.hanging.borrow(), &image, is_named));
-    findings.extend(context.features.kept_positions.findings(&image, is_named));
     Ok(Status {
         quorum: context.metadata.quorum(),
         counts: count_partitions(&image),
@@ -99,7 +104,8 @@ pub(crate) async fn status(caller: &Caller) -> Result<Status> {
             .map(|why| format!("{why}: {}", context.settings.broker.data_dir.display())),
         clock_ahead_ms: context.clock.wrong_by_ms(),
         disk,
-        findings,
+        conditions,
+        events: findings::events(context, &image, is_named),
         image,
     })
 }
@@ -139,7 +145,7 @@ pub(crate) async fn check_safe_to_stop(caller: &Caller) -> Result<(Option<String
 
 /// Lists this broker's replicas that may lack acknowledged records, by their own state or by the metadata. A
 /// replica that is in sync again and has no error is complete, and is omitted.
-fn suspect_replicas(context: &Context, image: &Image) -> Vec<SuspectReplica> {
+pub(crate) fn suspect_replicas(context: &Context, image: &Image) -> Vec<SuspectReplica> {
     let broker = context.identity.broker;
     let own = context.partitions.suspects().into_iter().collect_set();
     let reported = image.topics().flat_map(|topic| {
@@ -160,13 +166,10 @@ fn suspect_replicas(context: &Context, image: &Image) -> Vec<SuspectReplica> {
             None if is_in_sync => return None,
             None if partition.awaits_witness(broker) && partition.lacks_witness(image) => format!(
                 "no intact replica has confirmed the leader since a restart; start the brokers that are down, or accept the \
-                 leader's log: quire topic elect {} --unclean {}",
-                topic.name, id.partition
-            ),
+                 leader's log: {}", command!("topic elect {} --unclean {}", topic.name, id.partition)),
             None if own.contains(&id) && partition.leader.is_none() => {
-                "it may lack records since its last stop, or since its log or journal was damaged; start the brokers that are down, \
-                 or see what an election would lose: quire cluster elect --dry-run"
-                    .to_owned()
+                format!("it may lack records since its last stop, or since its log or journal was damaged; start the brokers that are \
+                 down, or see what an election would lose: {}", command!("cluster elect --dry-run"))
             }
             None if own.contains(&id) => "it may lack records since its last stop, or since its log was damaged".to_owned(),
             None if partition.leader.is_some() => {
@@ -174,8 +177,9 @@ fn suspect_replicas(context: &Context, image: &Image) -> Vec<SuspectReplica> {
             }
             None => format!(
                 "it lacks acknowledged records, and no replica that has them can lead; start the brokers that are down, or give \
-                 these records up: quire topic elect {} --unclean {} (after a restore, for all partitions: quire cluster elect)",
-                topic.name, id.partition
+                 these records up: {} (after a restore, for all partitions: {})",
+                command!("topic elect {} --unclean {}", topic.name, id.partition),
+                command!("cluster elect")
             ),
         };
         Some(SuspectReplica { topic: Arc::clone(&topic.name), partition: id.partition, why })

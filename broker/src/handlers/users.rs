@@ -10,7 +10,7 @@ use quire_engine::controller::logins::{
 };
 use quire_engine::controller::{Feature, Request};
 use quire_kafka::password;
-use quire_protocol::{ErrorCode, limits};
+use quire_protocol::{ErrorCode, command, limits};
 use quire_shard::error::{RequestError, Result};
 
 use super::access::{self, Operation, Resource};
@@ -99,7 +99,10 @@ pub(crate) fn authorize_credential_change(caller: &Caller) -> Result<()> {
     }
     Err(RequestError::new(
         ErrorCode::UnsupportedVersion,
-        "a broker of the cluster runs an older version: upgrade it, or use 'quire user password'",
+        format!(
+            "a broker of the cluster runs an older version: upgrade it, or use '{}'",
+            command!("user password")
+        ),
     ))
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::controller::image::Topic;
-use quire_protocol::{BrokerId, CollectBTree, TopicPartition};
+use quire_protocol::{BrokerId, CollectBTree, TopicPartition, command};
 use quire_shard::clock::Clock;
 use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep};
@@ -15,7 +15,8 @@ use tokio::time::{Instant, sleep};
 use super::admin::{MirrorAdmin, active_sources, missing_section};
 use super::source::HiddenTopics;
 use super::status::partitions_of;
-use crate::findings::{Finding, HealthCheck, RoundedDuration};
+use crate::findings::{Finding, Reporter, RoundedDuration};
+use crate::health_checks::Check;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The lag, and the age of the group offsets, that is a finding.
@@ -66,7 +67,7 @@ impl MirrorAdmin {
                 .collect_map();
             let findings =
                 summaries.iter().flat_map(|(source, summary)| summary.findings(cluster.broker, source));
-            cluster.findings.report(HealthCheck::Mirrors, findings.collect());
+            cluster.findings.report(Reporter::Mirrors, findings.collect());
             self.summaries.send_replace(summaries);
         }
     }
@@ -124,8 +125,8 @@ impl SourceSummary {
     fn findings(&self, broker: BrokerId, source: &str) -> Vec<Finding> {
         let finding = |what: &str, detail: String, needs_action| Finding {
             summary: format!("the mirror of \"{source}\" on broker {broker} {what}"),
-            detail: format!("{detail}; see 'quire mirror status'"),
-            needs_action,
+            detail: format!("{detail}; see '{}'", command!("mirror status")),
+            check: if needs_action { Check::MirrorFailing } else { Check::MirrorLagging },
         };
         if !self.is_configured {
             return vec![finding("cannot run", missing_section(broker, source), true)];
@@ -219,8 +220,10 @@ mod tests {
             (SourceSummary { point_age: LATE_AFTER, ..well() }, "has an old restore point", false),
             (SourceSummary { group_offsets_age: LATE_AFTER, ..well() }, "has stale group offsets", false),
         ] {
-            let found =
-                summary.findings(BrokerId(1), "k").into_iter().map(|it| (it.summary, it.needs_action));
+            let found = summary
+                .findings(BrokerId(1), "k")
+                .into_iter()
+                .map(|it| (it.summary, it.check.severity().needs_action()));
             assert_eq!(
                 Vec::from_iter(found),
                 [(format!("the mirror of \"k\" on broker 1 {what}"), needs_action)]

@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use quire_engine::controller::image::{Image, Topic};
 use quire_engine::mirror::reconcile::{Omission, SourceTopics};
+use quire_protocol::advice::shell_option;
+use quire_protocol::command;
 use quire_shard::error::Result;
 
 use super::admin::not_possible;
@@ -60,10 +62,11 @@ pub(super) fn check_promotion(
 
 fn describe_refusal(source: &str, prefix: &str, omissions: &BTreeMap<String, Omission>) -> Option<String> {
     let (first, omission) = omissions.first_key_value()?;
-    let flag = if prefix.is_empty() { "--all".to_owned() } else { format!("--prefix {prefix}") };
+    let flag = if prefix.is_empty() { "--all".to_owned() } else { shell_option("--prefix", prefix) };
     let mut why = match omission {
         Omission::Missing => format!(
-            "\"{source}\" has the topic \"{first}\", which this cluster lacks. To copy it: quire mirror start {source} {flag}"
+            "\"{source}\" has the topic \"{first}\", which this cluster lacks. To copy it: {}",
+            command!("mirror start {}", source).flags(&flag)
         ),
         _ => omission.describe(source, first),
     };

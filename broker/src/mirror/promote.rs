@@ -14,7 +14,7 @@ use quire_engine::controller::mirrors::{MirrorRequest, MirrorState};
 use quire_engine::mirror::promotion::{Obstacle, SourceLogBounds, TopicSurvey, check_promotion};
 use quire_engine::mirror::reconcile::SourceTopics;
 use quire_engine::mirror::settings::find_differences;
-use quire_protocol::{CollectBTree, Offset, PartitionIndex, TopicId, limits};
+use quire_protocol::{CollectBTree, Offset, PartitionIndex, TopicId, command, limits};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -72,8 +72,9 @@ impl MirrorAdmin {
     ) -> Result<PromotionPlan> {
         if let Some(topic) = topics.iter().find(|topic| topic.mirror_state() == MirrorState::Returning) {
             return Err(not_possible(format!(
-                "\"{}\" is returning: repeat 'quire mirror return', or make it writable again with --force",
-                topic.name
+                "\"{}\" is returning: repeat '{}', or make it writable again with --force",
+                topic.name,
+                command!("mirror return")
             )));
         }
         let sources = copying_by_source(topics);
@@ -261,9 +262,7 @@ async fn survey(source: &Source, topics: &[Arc<Topic>]) -> Result<Survey> {
         if let Some(error) = error.filter(|_| !is_missing) {
             return Err(not_possible(format!(
                 "the source does not describe topic \"{name}\" or its settings: {}. Correct that, or promote this copy as it is \
-                 with 'quire mirror promote {name} --force'",
-                explain(error)
-            )));
+                 with '{}'", explain(error), command!("mirror promote {} --force", name))));
         }
         let [starts, ends, stable] = [&mut starts, &mut ends, &mut stable].map(|all| {
             all.remove(name).into_iter().flatten().map(|offset| offset.map_err(|error| error.to_string()))

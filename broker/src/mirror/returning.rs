@@ -10,7 +10,7 @@ use quire_engine::controller::image::Topic;
 use quire_engine::controller::mirrors::{MirrorState, StartMirror};
 use quire_protocol::rpc::catalog::{PromotedPartition, Promotion};
 use quire_protocol::rpc::peer::{LogPosition, ReturnSurveyRequest, ReturnSurveyResponse, request, response};
-use quire_protocol::{ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition};
+use quire_protocol::{ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition, command};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Metadata;
 
@@ -61,7 +61,8 @@ impl MirrorAdmin {
     ) -> Result<Promotion, String> {
         let (name, source) = (&topic.name, &start.source);
         let new_copy = format!(
-            "for a whole new copy, save and delete the topic, and run: quire mirror start {source} {name}"
+            "for a whole new copy, save and delete the topic, and run: {}",
+            command!("mirror start {} {}", source, name)
         );
         let asked =
             self.source(source).map_err(|error| error.message)?.promotions(start.topic_id.as_slice()).await;
@@ -155,7 +156,8 @@ impl MirrorAdmin {
         };
         if !log.is_settled {
             return Err(format!(
-                "{name} has an open transaction or uncommitted records; 'quire transaction list' shows the former"
+                "{name} has an open transaction or uncommitted records; '{}' shows the former",
+                command!("transaction list")
             ));
         }
         let (common_end, end) = (Offset(promoted.copied_end), Offset(log.log_end));

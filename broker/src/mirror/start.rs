@@ -2,7 +2,7 @@
 
 use quire_engine::controller::CreateTopic;
 use quire_engine::controller::mirrors::{MirrorState, StartMirror};
-use quire_protocol::{CollectBTree, is_internal_topic};
+use quire_protocol::{CollectBTree, command, is_internal_topic};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Metadata;
 
@@ -48,7 +48,9 @@ impl MirrorAdmin {
             }
             TopicSelection::Prefix(_) => None,
         };
-        let refuse = |error: SourceError| not_possible(format!("{error}; see 'quire mirror check {name}'"));
+        let refuse = |error: SourceError| {
+            not_possible(format!("{error}; see '{}'", command!("mirror check {}", name)))
+        };
         let mut metadata = source.metadata(named.as_deref()).await.map_err(refuse)?;
         source.check_versions().await.map_err(refuse)?;
         let image = self.mirrors.cluster.metadata.image();

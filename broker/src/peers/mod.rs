@@ -273,6 +273,27 @@ impl Peers {
             .collect_map()
     }
 
+    /// Whether the last attempt to open a control connection to the broker has failed, a moment ago.
+    pub(crate) fn fails_to_reach(&self, broker: BrokerId) -> bool {
+        let links = self.shared.links();
+        links.links.get(&(broker, Lane::Control, 0)).is_some_and(|link| link.recent_failure().is_some())
+    }
+
+    /// Returns the host name of the broker's peer address if it cannot be resolved.
+    pub(crate) async fn find_unresolved_name(&self, broker: BrokerId) -> Option<String> {
+        let name = self.shared.address_of(broker)?;
+        let found =
+            timeout(limits::PEER_CONNECT_TIME_MAX, tokio::net::lookup_host((name.host.as_str(), name.port)))
+                .await;
+        let is_resolved = found.is_ok_and(|found| found.is_ok());
+        (!is_resolved).then_some(name.host)
+    }
+
+    /// Returns once the runtime of the control connections has run a task, or has ended.
+    pub(crate) async fn ping_control_thread(&self) {
+        let _ = self.shared.control.spawn(async {}).await;
+    }
+
     /// Sets a broker's address. A working connection is kept.
     pub(crate) fn set_address(&self, broker: BrokerId, address: HostPort) {
         let mut links = self.shared.links();

@@ -37,6 +37,8 @@ pub struct Heartbeat {
     pub wants_drain: bool,
     /// It cannot write records: its leaderships must move away until it can.
     pub cannot_write: bool,
+    /// The controller has failed for a while to connect to the sender.
+    pub is_unreachable: bool,
     /// Its wall clock; `None` from a broker of feature level 0.
     pub wall: Option<Timestamp>,
 }
@@ -358,6 +360,7 @@ impl Node {
             is_caught_up: self.lock_driver().registrations().is_applied_by(&heartbeat),
             wants_drain: heartbeat.wants_drain,
             cannot_write: heartbeat.cannot_write,
+            is_unreachable: heartbeat.is_unreachable,
             is_slow: pace != Pace::Normal && self.settings.relieves_slow_brokers,
             clock,
             level: Level::of_heartbeat(heartbeat.wall),

@@ -70,6 +70,13 @@ pub struct FileError {
     pub source: LoadError,
 }
 
+impl FileError {
+    /// Whether the file's contents are lost. A file of a newer version is intact.
+    pub(super) fn is_damage(&self) -> bool {
+        matches!(self.source, LoadError::Missing | LoadError::Damaged(_))
+    }
+}
+
 impl Files {
     pub(super) fn new(disk: Arc<dyn Disk>, dir: PathBuf) -> Files {
         Files { disk, dir }

@@ -63,6 +63,13 @@ pub enum JournalError {
     Thread(io::Error),
 }
 
+impl JournalError {
+    /// Whether entries of the log are lost.
+    pub(super) fn is_damage(&self) -> bool {
+        !matches!(self, JournalError::Open(OpenError::Io { .. }) | JournalError::Thread(_))
+    }
+}
+
 /// A command for the journal's thread. Commands complete in order, and only once they are durable.
 pub(super) enum Command {
     Write { records: Vec<wire::JournalRecord>, done: WriteCallback },

@@ -54,16 +54,16 @@ use openraft::errors::{ClientWriteError, Fatal};
 use openraft::impls::ProgressResponder;
 use openraft::{Config, RaftMetrics, ServerState, SnapshotPolicy};
 use prost::Message;
-use quire_base::tasks::spawn_blocking;
+use quire_base::tasks::{join_all, spawn_blocking};
 use quire_base::threads;
 use quire_engine::Time;
 use quire_engine::controller::clocks::Clocks;
 use quire_engine::controller::presence::LastHeartbeats;
 use quire_engine::controller::proposals::{self, Input, ProposalError, RaftTerm};
 use quire_engine::controller::slowness::{SlowBrokers, SlownessLimits};
-use quire_engine::controller::{Feature, Image, Level, Request, Response};
+use quire_engine::controller::{Feature, Image, Level, Request, Response, handover};
 use quire_protocol::rpc::raft as wire_form;
-use quire_protocol::{BrokerId, limits};
+use quire_protocol::{BrokerId, command, limits};
 use quire_shard::clock::Clock;
 use quire_shard::metadata_log::{Metadata, ProposeError, Quorum};
 use quire_storage::CloseError;
@@ -181,25 +181,16 @@ pub enum FormatError {
 #[derive(Debug, thiserror::Error)]
 pub enum RaftOpenError {
     /// The directory is not formatted.
-    #[error(
-        "{} was never made a metadata directory, or its files are gone: a node that lost them cannot come back as the \
-         one it was; remove the broker's whole data directory and have it join again", dir.display()
-    )]
+    #[error("{} was never made a metadata directory, or its files are gone{}", dir.display(), advise_on_damage())]
     NotFormatted {
         /// The metadata directory.
         dir: PathBuf,
     },
-    /// The node, vote or snapshot file is missing or damaged.
-    #[error(
-        "{0}; a node that lost votes or entries must not rejoin the quorum: restore the directory from before the \
-         damage only if nothing ran since, or else remove the broker's whole data directory and have it join again"
-    )]
+    /// The node, vote or snapshot file is missing, damaged or cannot be read.
+    #[error("{}", describe_open_error(.0, .0.is_damage()))]
     File(#[from] FileError),
-    /// The log is damaged.
-    #[error(
-        "{0}; a node that lost votes or entries must not rejoin the quorum: remove the broker's whole data directory \
-         and have it join again"
-    )]
+    /// The log is damaged, or cannot be opened.
+    #[error("{}", describe_open_error(.0, .0.is_damage()))]
     Journal(#[from] JournalError),
     /// The snapshot cannot be decoded.
     #[error("the metadata snapshot cannot be read: {0}")]
@@ -211,7 +202,7 @@ pub enum RaftOpenError {
         dir: PathBuf,
     },
     /// `quire cluster recover` was interrupted before it finished.
-    #[error("a recovery of this broker was interrupted: finish it with 'quire cluster recover'")]
+    #[error("a recovery of this broker was interrupted: finish it with '{}'", command!("cluster recover"))]
     Unfinished,
     /// The timeouts are invalid.
     #[error("the timing of the metadata log is impossible: {0}")]
@@ -219,6 +210,20 @@ pub enum RaftOpenError {
     /// openraft failed to start.
     #[error("the metadata log cannot be started: {0}")]
     Engine(String),
+}
+
+/// Advises giving up the data directory only if damage was detected. Another error, such as a missing permission, can be repaired.
+fn describe_open_error(error: &dyn std::error::Error, is_damage: bool) -> String {
+    format!("{error}{}", if is_damage { advise_on_damage() } else { String::new() })
+}
+
+fn advise_on_damage() -> String {
+    format!(
+        "; a node that lost votes or entries must not rejoin the quorum. If the other brokers have a quorum, move the broker's whole data \
+         directory aside, and have it join again. Keep that directory: on a standalone broker, and for topics with one replica, it has the \
+         only copy of the records, which '{}' reads",
+        command!("log export")
+    )
 }
 
 /// Formats a metadata directory for the Raft node `node`. It is safe to call again after an interruption.
@@ -546,7 +551,8 @@ impl Node {
     }
 
     async fn propose(&self, request: Request) -> Result<Response, ProposeError> {
-        let deadline = Instant::now() + self.timing.propose;
+        let began = Instant::now();
+        let deadline = began + self.timing.propose;
         loop {
             if *self.is_stopping.borrow() {
                 return Err(ProposeError::Stopped);
@@ -554,11 +560,17 @@ impl Node {
             if let Some(failure) = self.fatal_error() {
                 return Err(ProposeError::Failed { what: failure.to_string() });
             }
-            let attempt = match self.leader() {
+            let mut attempt = match self.leader() {
                 Some((node, _)) if node == self.id => self.try_propose(request.clone(), deadline).await,
                 Some((node, member)) => self.forward(node, &member, &request, deadline).await,
                 None => Attempt::Retry("no controller is known".to_owned()),
             };
+            // A node that the leader reaches learns of it within an election timeout.
+            if matches!((&attempt, &request), (Attempt::Retry(_), Request::RegisterBroker(_)))
+                && began.elapsed() > self.timing.election_max
+            {
+                attempt = self.register_through_voters(&request, deadline).await.unwrap_or(attempt);
+            }
             match attempt {
                 Attempt::Committed(response, applied) => {
                     self.wait_applied(applied, deadline).await;
@@ -585,6 +597,7 @@ impl Node {
         {
             return refused;
         }
+        self.announce_handovers(&request).await;
         let Some(decided) = self.lock_driver().propose(request) else {
             return Attempt::Retry("too many changes are waiting".to_owned());
         };
@@ -601,6 +614,30 @@ impl Node {
                 Attempt::Retry(not_made.to_string())
             }
         }
+    }
+
+    /// Waits until the leaders that the request replaces have prepared for that.
+    async fn announce_handovers(&self, request: &Request) {
+        if self.lock_driver().active_term().is_none() {
+            return;
+        }
+        let image = self.image.borrow().clone();
+        let leaders = handover::departing_leaders(&image, request);
+        join_all(leaders.into_iter().map(|leader| self.transport.announce_handover(leader))).await;
+    }
+
+    /// Forwards a registration to each other voter, until one decides it. The leader that this node remembers may have been replaced,
+    /// and the new leader reaches a broker that has moved only after its registration. Other requests could not be repeated safely.
+    async fn register_through_voters(&self, request: &Request, deadline: Instant) -> Option<Attempt> {
+        let membership = self.metrics().membership_config;
+        for node in membership.voter_ids().filter(|node| *node != self.id) {
+            let member = membership.get_node(&node)?;
+            match self.forward(node, member, request, deadline).await {
+                Attempt::Retry(_) => {}
+                decided => return Some(decided),
+            }
+        }
+        None
     }
 
     /// Makes one attempt to forward a request to the leader.

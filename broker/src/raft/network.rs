@@ -17,9 +17,9 @@ use openraft::raft::{
 };
 use openraft::{RaftNetworkFactory, RaftNetworkV2};
 use prost::Message;
-use quire_protocol::limits;
 use quire_protocol::rpc::raft as wire;
 use quire_protocol::sync::lock;
+use quire_protocol::{BrokerId, limits};
 use tokio::time::Instant;
 
 use super::Timing;
@@ -36,6 +36,12 @@ pub trait Transport: Debug + Send + Sync + 'static {
         request: Bytes,
         time: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>>;
+
+    /// Announces to a broker that it is about to lose leaderships. Returns once its successors have the records that it has
+    /// acknowledged, or after a bounded wait.
+    fn announce_handover(&self, _leader: BrokerId) -> BoxFuture<'static, ()> {
+        Box::pin(async {})
+    }
 }
 
 /// A request got no response.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use openraft::async_runtime::Instant as _;
 use quire_protocol::BrokerId;
+use quire_protocol::command;
 use quire_protocol::rpc::raft as form;
 
 use super::members::LAG_ENTRIES_MAX;
@@ -40,7 +41,8 @@ pub(crate) enum ProgressError {
     )]
     NoLeader(String),
     #[error(
-        "broker {0} leads the metadata quorum and cannot describe it; upgrade it, or use: quire cluster status"
+        "broker {0} leads the metadata quorum and cannot describe it; upgrade it, or use: {command}",
+        command = command!("cluster status")
     )]
     Unserved(BrokerId),
 }

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use quire_protocol::rpc::peer::{request, response};
+use quire_protocol::rpc::peer::{HandoverRequest, request, response};
+use quire_protocol::{BrokerId, ErrorCode, limits};
 
 use super::{Member, RaftMetadata, Transport, TransportError};
 use crate::config::HostPort;
@@ -42,6 +43,23 @@ impl Transport for Peers {
                     Err(TransportError::Unanswered(error.to_string()))
                 }
                 Err(error) => Err(TransportError::Unreachable(error.to_string())),
+            }
+        })
+    }
+
+    fn announce_handover(&self, leader: BrokerId) -> BoxFuture<'static, ()> {
+        let peers = self.clone();
+        Box::pin(async move {
+            match peers
+                .call(leader, request::Body::Handover(HandoverRequest {}), limits::HANDOVER_WAIT_MAX)
+                .await
+            {
+                // An older broker does not know the request.
+                Ok(_) | Err(PeerError::Failed { code: ErrorCode::InvalidRequest, .. }) => {}
+                Err(error) => tracing::warn!(
+                    broker = leader.0, %error,
+                    "a leader has not confirmed its handover in time: its last records with acks=1 may be lost"
+                ),
             }
         })
     }

@@ -12,12 +12,13 @@ use quire_engine::Time;
 use quire_engine::controller::rebuild::{self, FencedSince, Plan, RebuildBlocker};
 use quire_engine::controller::usage::Usage;
 use quire_engine::controller::{Image, Request};
-use quire_protocol::{BrokerId, CollectBTree, TopicPartition};
+use quire_protocol::{BrokerId, CollectBTree, TopicPartition, command};
 use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::ClusterView;
-use crate::findings::{Finding, HealthCheck, RoundedDuration};
+use crate::findings::{Finding, Reporter, RoundedDuration};
+use crate::health_checks::Check;
 use crate::usage::{self, ReplicaSizes};
 use stalls::StallTracker;
 
@@ -27,6 +28,8 @@ const BUSY_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A copy has stalled once it makes no progress for the rebuild delay, clamped to these bounds.
 const STALL_TIME_MIN: Duration = Duration::from_secs(5);
 const STALL_TIME_MAX: Duration = Duration::from_secs(60);
+/// A broker's absence is reported after the rebuild delay divided by this: three minutes by default.
+const QUIET_SHARE_OF_DELAY: u32 = 10;
 /// The most stalled replica copies that one health warning names.
 const REPORTED_COPIES_MAX: usize = 5;
 
@@ -40,14 +43,14 @@ pub(crate) async fn rebuild_lost_replicas(cluster: ClusterView, delay: Duration)
     loop {
         let now = Time::after_origin(origin.elapsed());
         let mut absent = absences.update_downtimes(now, &cluster.metadata.image());
-        // A broker that merely restarts is seen fenced at most once, and needs no report.
-        absent.retain(|_, time| !time.is_zero());
+        // A restart needs no advice about a rebuild.
+        absent.retain(|_, time| *time > delay / QUIET_SHARE_OF_DELAY);
         let is_busy = if !absent.is_empty() && cluster.is_controller() {
             let waits = absent.into_iter().map(|(broker, time)| (broker, delay.saturating_sub(time)));
             start_due_rebuilds(&cluster, waits.collect_map(), &mut stalls, now).await
         } else {
             stalls.find_stalled(now, []);
-            cluster.findings.report(HealthCheck::Rebuild, Vec::new());
+            cluster.findings.report(Reporter::Rebuild, Vec::new());
             false
         };
         sleep(if is_busy { BUSY_CHECK_INTERVAL } else { CHECK_INTERVAL.min(delay).max(BUSY_CHECK_INTERVAL) })
@@ -71,16 +74,23 @@ async fn start_due_rebuilds(
         let outlook = rebuild::plan(&planned, &waits.keys().copied().collect_set(), &usage);
         let counts = planned.replica_counts();
         let held = |broker| counts.get(broker).copied().unwrap_or(0);
-        let findings = waits
-            .iter()
-            .filter_map(|(broker, wait)| describe_rebuild(*broker, held(broker), *wait, &outlook));
+        let findings = waits.iter().filter_map(|(broker, wait)| {
+            let mut finding = describe_rebuild(*broker, held(broker), *wait, &outlook)?;
+            // The table of brokers in the status leaves deleted topics out.
+            let partitions = planned.topics().flat_map(|topic| &topic.partitions);
+            let live = partitions.filter(|partition| partition.replicas.contains(broker)).count() as u32;
+            if let deleted @ 1.. = held(broker) - live {
+                finding.detail += &format!("; {deleted} of its replicas belong to deleted topics");
+            }
+            Some(finding)
+        });
         let plan = rebuild::plan(&planned, &lost, &usage);
         let copies = remaining_bytes(pending_copies(&planned, &lost, &plan), &usage, &sizes);
         (plan, copies, Vec::from_iter(findings))
     })
     .await;
     findings.extend(describe_stall(&image, &stalls.find_stalled(now, copies), stalls.stall_time));
-    cluster.findings.report(HealthCheck::Rebuild, findings);
+    cluster.findings.report(Reporter::Rebuild, findings);
     let mut has_started = false;
     for reassign in plan.start {
         let id = reassign.partition;
@@ -140,7 +150,7 @@ fn describe_stall(image: &Image, stalled: &[Replica], stall_time: Duration) -> O
             Vec::from_iter(stalled.iter().take(REPORTED_COPIES_MAX).map(name)).join(", "),
             RoundedDuration(stall_time)
         ),
-        needs_action: true,
+        check: Check::RebuildStalled,
     })
 }
 
@@ -155,7 +165,7 @@ fn describe_rebuild(broker: BrokerId, replicas: u32, wait: Duration, outlook: &P
         (0, false) => return None,
         (0, true) => (
             format!("broker {broker} is lost and holds no replicas"),
-            format!("start it, or run 'quire cluster remove {broker}'"),
+            format!("start it, or run '{}'", command!("cluster remove {}", broker)),
         ),
         (_, false) if obstacles.is_empty() => (
             format!("the replicas of broker {broker} will be rebuilt on other brokers"),
@@ -179,19 +189,27 @@ fn describe_rebuild(broker: BrokerId, replicas: u32, wait: Duration, outlook: &P
         _ if needs_action => (format!("replicas of broker {broker} cannot be rebuilt"), obstacles.join("; ")),
         _ => (format!("the replicas of broker {broker} are being rebuilt"), format!("{replicas} left")),
     };
-    Some(Finding { summary, detail, needs_action })
+    Some(Finding {
+        summary,
+        detail,
+        check: if needs_action { Check::RebuildBlocked } else { Check::BrokerAbsent },
+    })
 }
 
-fn describe_obstacle(obstacle: RebuildBlocker) -> &'static str {
+fn describe_obstacle(obstacle: RebuildBlocker) -> String {
     match obstacle {
-        RebuildBlocker::NoLeader => "there is no leader to copy from (start the brokers that are down)",
-        RebuildBlocker::NoWitness => {
-            "no intact replica has confirmed the leader (start the brokers that are down, \
-             or accept its log: quire topic elect TOPIC --unclean PARTITION)"
+        RebuildBlocker::NoLeader => {
+            "there is no leader to copy from (start the brokers that are down)".to_owned()
         }
-        RebuildBlocker::NoBroker => "every serving broker has a replica already (add a broker)",
+        RebuildBlocker::NoWitness => {
+            format!(
+                "no intact replica has confirmed the leader (start the brokers that are down, or accept its log: {})",
+                command!("topic elect TOPIC --unclean PARTITION")
+            )
+        }
+        RebuildBlocker::NoBroker => "every serving broker has a replica already (add a broker)".to_owned(),
         RebuildBlocker::NoSpace => {
-            "no other broker reports enough space (free some, add a broker, or finish the upgrade)"
+            "no other broker reports enough space (free some, add a broker, or finish the upgrade)".to_owned()
         }
     }
 }

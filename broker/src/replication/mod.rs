@@ -4,6 +4,7 @@
 //! `proposals` sends ISR changes and suspect reports to the controller. `repair` fetches and serves the frames for holes.
 
 mod follower;
+pub(crate) mod handover;
 mod leader;
 pub(crate) mod log_starts;
 mod proposals;

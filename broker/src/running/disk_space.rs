@@ -15,7 +15,8 @@ use quire_shard::metadata_log::Metadata;
 use quire_storage::disk::{Disk, OpenMode};
 use quire_storage::{FloorLevels, SpaceFloor};
 
-use crate::findings::{Finding, Findings, HealthCheck};
+use crate::findings::{Finding, Findings, Reporter};
+use crate::health_checks::Check;
 
 const RESERVE_FILE: &str = "reserve";
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -114,7 +115,7 @@ impl SpaceCheck {
         let sizes = Sizes::new(disk_bytes, self.metadata.image().broker_totals(self.broker).replicas);
         self.reserve.adjust(sizes, &self.floor);
         self.findings
-            .report(HealthCheck::Reserve, Vec::from_iter(self.reserve.finding(self.broker, &self.floor)));
+            .report(Reporter::Reserve, Vec::from_iter(self.reserve.finding(self.broker, &self.floor)));
     }
 }
 
@@ -145,7 +146,7 @@ impl Reserve {
         (floor.is_reached() && matches!(self.held_bytes(), Ok(0))).then(|| Finding {
             summary: format!("broker {broker} has no reserve of disk space"),
             detail: "it was used up or deleted, so a restart may fail; free some space, and the broker creates it again".to_owned(),
-            needs_action: false,
+            check: Check::ReserveMissing,
         })
     }
 

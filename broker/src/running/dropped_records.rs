@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use quire_shard::Partitions;
 use quire_shard::metadata_log::Metadata;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use crate::cluster::ClusterView;
-use crate::findings::{Finding, HealthCheck};
+use crate::findings::Finding;
+use crate::health_checks::Check;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-const REPORTED_FOR: Duration = Duration::from_secs(24 * 3600);
 
 /// Never returns, because a follower can come back at any time.
 pub(super) async fn report(cluster: ClusterView, partitions: Partitions) {
@@ -20,17 +20,14 @@ pub(super) async fn report(cluster: ClusterView, partitions: Partitions) {
         detail: "after a crash that is harmless; if a broker was restored from an older copy, acknowledged records are lost, \
                  and this broker's log names their offsets"
             .to_owned(),
-        needs_action: false,
+        check: Check::RecordsDropped,
     };
-    let mut reported_until = Instant::now();
     loop {
         sleep(POLL_INTERVAL).await;
         for (id, offsets) in partitions.take_dropped_by_followers() {
             let partition = cluster.metadata.image().partition_name(id);
             tracing::warn!(partition, from = %offsets.start, end = %offsets.end, "a follower has dropped records that this broker lacked");
-            reported_until = Instant::now() + REPORTED_FOR;
+            cluster.findings.raise(finding.clone().into_event(cluster.broker));
         }
-        let current = (Instant::now() < reported_until).then(|| finding.clone());
-        cluster.findings.report(HealthCheck::DroppedRecords, Vec::from_iter(current));
     }
 }

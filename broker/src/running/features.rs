@@ -15,6 +15,7 @@ use crate::cluster::{Cluster, ClusterOptions};
 use crate::config::Settings;
 use crate::coordinator::Coordinators;
 use crate::handlers::features::Features;
+use crate::handlers::kept_positions::KeptPositions;
 use crate::handlers::{group_lag, login};
 use crate::metrics::Metrics;
 use crate::producer_ids::ProducerIds;
@@ -61,6 +62,7 @@ pub(super) fn start_early(
     status.serve();
     usage::serve(&cluster.peers, settings.broker.data_dir.clone(), partitions.clone());
     replication::log_starts::serve(&cluster.peers, partitions.clone());
+    replication::handover::serve(&cluster.peers, partitions.clone());
     let archive_reader = Arc::new(OnceLock::new());
     group_lag::serve(&cluster.peers, partitions.clone(), archive_reader.clone(), clock.clone());
     audit::peer::serve(&cluster.view, partitions.clone());
@@ -101,7 +103,7 @@ pub(super) fn start(
     let transactions =
         Transactions::start(cluster, partitions.clone(), groups.clone(), clock.clone(), stopping.clone());
     if logs.mark.is_copy() {
-        spawn_task("copied transactions", transactions::copied::report(cluster.clone(), stopping.clone()));
+        transactions::copied::report(cluster);
     }
     let restore_points = RestorePoints::start(
         cluster,
@@ -148,7 +150,7 @@ pub(super) fn start(
         logins: login::start(metadata.changes(), stopping.clone()),
         audit: settings.is_audit_enabled.then(|| AuditLog::start(cluster.broker, clock.clone(), metrics)),
         producer_ids: ProducerIds::new(metadata, cluster.broker),
-        kept_positions: Default::default(),
+        kept_positions: KeptPositions::new(cluster.broker, cluster.findings.clone()),
         lag: Default::default(),
         quotas: Default::default(),
         joins: logs.cluster.gate.clone(),

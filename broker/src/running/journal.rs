@@ -15,7 +15,8 @@ use quire_storage::{Journal, JournalOptions};
 
 use crate::cluster::Cluster;
 use crate::config::Settings;
-use crate::findings::{Finding, HealthCheck};
+use crate::findings::{Finding, Reporter};
+use crate::health_checks::Check;
 use crate::identity::{BrokerIdentity, DataDirectoryError};
 
 /// How often the marker advances. After a power loss, damage to later commits looks like a torn write.
@@ -89,15 +90,15 @@ impl OpenJournal {
                  that crash; to accept that, delete {} on that broker",
                 note.display()
             ),
-            needs_action: true,
+            check: Check::JournalLost,
         };
         let findings = cluster.view.findings.clone();
-        findings.report(HealthCheck::Journal, vec![finding]);
+        findings.report(Reporter::Journal, vec![finding]);
         cluster.spawn(async move {
             while exists(Arc::clone(&disk), note.clone()).await {
                 tokio::time::sleep(LOSS_NOTE_INTERVAL).await;
             }
-            findings.report(HealthCheck::Journal, Vec::new());
+            findings.report(Reporter::Journal, Vec::new());
         });
     }
 

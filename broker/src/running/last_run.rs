@@ -7,19 +7,18 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use quire_engine::controller::Image;
 use quire_protocol::{BrokerId, TRANSACTIONS_TOPIC};
 use quire_shard::metadata_log::Metadata;
 use quire_storage::disk::{Disk, OpenMode};
 
-use crate::cluster::Cluster;
-use crate::findings::{Finding, HealthCheck};
+use crate::cluster::ClusterView;
+use crate::findings::Finding;
+use crate::health_checks::Check;
 use crate::process;
 
 const PREFIX: &str = "running-";
-const REPORTED_FOR: Duration = Duration::from_secs(24 * 3600);
 
 /// How the previous broker on a data directory ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,21 +61,14 @@ impl RunMark {
         }
     }
 
-    /// Shows the warning for a day. Call it when the broker has just been unfenced, and so leads only where no replica was in sync.
-    pub(super) fn report(&self, cluster: &mut Cluster) {
+    /// Raises the event. Call it when the broker has just been unfenced, and so leads only where no replica was in sync.
+    pub(super) fn report(&self, cluster: &ClusterView) {
         if self.last_run != LastRun::PowerLossOrCopy {
             return;
         }
-        let Some(finding) = describe(&Metadata::image(&cluster.metadata), cluster.view.broker) else {
-            return;
-        };
-
-        let findings = cluster.view.findings.clone();
-        findings.report(HealthCheck::LastRun, vec![finding]);
-        cluster.spawn(async move {
-            tokio::time::sleep(REPORTED_FOR).await;
-            findings.report(HealthCheck::LastRun, Vec::new());
-        });
+        if let Some(finding) = describe(&Metadata::image(&cluster.metadata), cluster.broker) {
+            cluster.findings.raise(finding.into_event(cluster.broker));
+        }
     }
 
     fn store(&self, name: &str) -> io::Result<()> {
@@ -123,7 +115,7 @@ fn describe(image: &Image, broker: BrokerId) -> Option<Finding> {
     Some(Finding {
         summary: format!("broker {broker} has started after a power loss or from a copy"),
         detail,
-        needs_action: false,
+        check: Check::PowerLossOrCopy,
     })
 }
 

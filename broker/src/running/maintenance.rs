@@ -42,7 +42,7 @@ fn maintain(context: &Context, outages: &mut Outages) {
     }
     // A removed broker's metadata is no longer updated.
     if !context.cluster.is_removed() {
-        outages.check(&image);
+        outages.check(&image, &context.cluster.findings);
     }
     resources::update_findings(context, process::disk_space(&context.settings.broker.data_dir));
 }

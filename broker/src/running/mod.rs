@@ -8,6 +8,7 @@ mod deleted_topics;
 mod disk_space;
 mod dropped_records;
 mod error;
+mod events;
 mod features;
 mod journal;
 mod last_run;

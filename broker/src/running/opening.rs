@@ -15,11 +15,11 @@ use tokio::sync::{mpsc, watch};
 
 use super::credentials::{move_ca_key_to_metadata, start_certificate_renewal};
 use super::disk_space::{Reserve, SpaceMonitor};
-use super::dropped_records;
 use super::error::StartError;
 use super::features::{self, EarlyFeatures};
 use super::journal::OpenJournal;
 use super::last_run::{LastRun, RunMark};
+use super::{dropped_records, events};
 use crate::cluster::{Cluster, ClusterOptions};
 use crate::config::{HostPort, Settings};
 use crate::directory_mark::DirectoryMark;
@@ -149,7 +149,8 @@ impl LogOpener<'_> {
             (RunMark::create(disk, &dir, mark.is_copy()), Arc::new(mark))
         })
         .await;
-        run.report(&mut cluster);
+        run.report(&cluster.view);
+        cluster.spawn(events::store_events(cluster.view.clone()));
         if run.last_run != LastRun::Stopped {
             cluster.spawn(dropped_records::report(cluster.view.clone(), partitions));
         }

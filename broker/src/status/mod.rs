@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
 use quire_base::tasks::join_all;
@@ -42,6 +42,7 @@ pub(crate) struct BrokerStatus {
     pub(crate) partitions: LatePartitions,
     /// Whether [`BrokerStatus::check_own_replicas`] has found the whole cluster in sync.
     pub(crate) was_in_sync: Arc<AtomicBool>,
+    pub(crate) started_at: Instant,
 }
 
 pub(crate) async fn query_status_within(peers: &Peers, broker: BrokerId, time_limit: Duration) -> PeerStatus {
@@ -54,7 +55,7 @@ pub(crate) async fn query_status_within(peers: &Peers, broker: BrokerId, time_li
 
 impl BrokerStatus {
     pub(crate) fn serve(&self) {
-        self.peers.register(request_kind!(Status), self.clone(), |own, _, _| async move {
+        self.peers.register(request_kind!(Status), self.clone(), |own, sender, _| async move {
             let epoch = *own.epoch.borrow();
             let has_controller = epoch.is_some() && *own.has_session.borrow();
             let is_stopping = *own.is_stopping.borrow();
@@ -63,6 +64,7 @@ impl BrokerStatus {
                 applied: own.metadata.quorum().applied,
                 has_controller,
                 is_stopping,
+                cannot_reach_sender: own.peers.fails_to_reach(sender),
                 are_logs_open: own.partitions.get().is_some_and(|partitions| {
                     // Without this, tokio's budget would make a long list of open logs look pending.
                     tokio::task::unconstrained(partitions.wait_all_open()).now_or_never().is_some()
@@ -169,6 +171,7 @@ mod tests {
             has_controller: true,
             is_stopping: false,
             are_logs_open: true,
+            cannot_reach_sender: false,
         };
         for (status, expected) in [
             (well, None),

@@ -6,7 +6,7 @@ use arc_swap::ArcSwap;
 use quire_base::tasks::blocking;
 use quire_engine::controller::logins::{LoginRequest, Logins};
 use quire_engine::controller::{Feature, Request};
-use quire_protocol::{ErrorCode, Timestamp};
+use quire_protocol::{ErrorCode, Timestamp, command};
 use quire_shard::clock::SystemClock;
 use quire_shard::error::RequestError;
 use quire_shard::metadata_log::Metadata;
@@ -129,11 +129,16 @@ impl Certificates {
                 let next = blocking(move || signer.create_next_authority(&current)).await?;
                 (
                     LoginRequest::BeginRotation(next),
-                    "clients that do not renew their certificates must trust 'quire cluster authority show --pem' before it finishes",
+                    format!(
+                        "clients that do not renew their certificates must trust '{}' before it finishes",
+                        command!("cluster authority show --pem")
+                    ),
                 )
             }
-            Step::Switch => (LoginRequest::SwitchAuthority, "clients of the old authority are refused"),
-            Step::End => (LoginRequest::EndRotation, "the old authority is forgotten"),
+            Step::Switch => {
+                (LoginRequest::SwitchAuthority, "clients of the old authority are refused".to_owned())
+            }
+            Step::End => (LoginRequest::EndRotation, "the old authority is forgotten".to_owned()),
         };
         self.propose_login_change(request).await?;
         tracing::warn!("rotating the certificate authority: {done}");

@@ -13,7 +13,7 @@ use quire_base::RESOLVED_TARGET;
 use quire_base::tasks::blocking;
 use quire_engine::controller::Image;
 use quire_protocol::rpc::peer::RenewRequest;
-use quire_protocol::{BrokerId, limits};
+use quire_protocol::{BrokerId, command, limits};
 use quire_shard::clock::Clock;
 
 use super::authority::{self, PublicKey, Subject};
@@ -169,10 +169,11 @@ impl<S: RemoteSigner> CertificateRenewal<S> {
             return Err("tls.certificate expires within 30 days, or has expired: replace the file".into());
         }
         if expiry.authority.is_some_and(|at| at.0 < soon) {
-            return Err(
-                "the authority expires within 30 days, or has expired: see 'quire cluster authority show'"
-                    .into(),
-            );
+            return Err(format!(
+                "the authority expires within 30 days, or has expired: see '{}'",
+                command!("cluster authority show")
+            )
+            .into());
         }
         Ok(())
     }

@@ -13,7 +13,8 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::otlp::{Attribute, Request, Response, Span};
 use super::settings::ExportSettings;
-use crate::findings::{Finding, Findings, HealthCheck};
+use crate::findings::{Finding, Findings, Reporter};
+use crate::health_checks::Check;
 
 /// Only the export's timeout bounds the pauses.
 const BACKOFF: ExponentialBackoff =
@@ -90,8 +91,8 @@ impl Exporter {
 impl ExportReporter {
     fn report_error(&self, why: Option<String>) {
         let summary = format!("{} cannot export traces", self.who);
-        let finding = why.map(|detail| Finding { summary, detail, needs_action: false });
-        self.findings.report(HealthCheck::Traces, Vec::from_iter(finding));
+        let finding = why.map(|detail| Finding { summary, detail, check: Check::TracesFailing });
+        self.findings.report(Reporter::Traces, Vec::from_iter(finding));
     }
 }
 

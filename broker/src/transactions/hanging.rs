@@ -8,9 +8,10 @@ use std::sync::Arc;
 
 use quire_engine::controller::Image;
 use quire_engine::transaction::request::Participant;
-use quire_protocol::{CollectBTree, Offset, ProducerId, TopicPartition};
+use quire_protocol::{CollectBTree, Offset, ProducerId, TopicPartition, command};
 
 use crate::findings::Finding;
+use crate::health_checks::Check;
 
 /// In how many checks in a row a transaction must be unlisted. One is not enough, because a leader learns late that it was replaced.
 const UNLISTED_CHECKS_MIN: u8 = 2;
@@ -59,28 +60,28 @@ impl PartitionTransaction {
             PendingWrite::Records { first_offset } => (
                 format!("{topic}-{partition}"),
                 format!(
-                    "committed reads stop at offset {first_offset}; abort it in this partition: quire transaction abort --topic {topic} \
-                     --partition {partition} --producer-id {producer}"
+                    "committed reads stop at offset {first_offset}; abort it in this partition: {}",
+                    command!(
+                        "transaction abort --topic {} --partition {} --producer-id {}",
+                        topic,
+                        partition,
+                        producer
+                    )
                 ),
             ),
-            PendingWrite::GroupOffset { group, .. } => {
-                // Clients choose the name, and operators paste the command into a shell.
-                let is_plain = group.starts_with(char::is_alphanumeric)
-                    && group.chars().all(|it| it.is_alphanumeric() || "._-".contains(it));
-                let name: &str = if is_plain { group } else { "GROUP" };
-                (
-                    format!("the offset of group {group:?} for {topic}-{partition}"),
-                    format!(
-                        "the group cannot start to read there; stop its members, and keep the last committed offset (without one, use \
-                         --to): quire group reset {name} --topic {topic} --partition {partition} --shift 0"
-                    ),
-                )
-            }
+            PendingWrite::GroupOffset { group, .. } => (
+                format!("the offset of group {group:?} for {topic}-{partition}"),
+                format!(
+                    "the group cannot start to read there; stop its members, and keep the last committed offset (without \
+                         one, use --to): {}",
+                    command!("group reset {} --topic {} --partition {} --shift 0", group, topic, partition)
+                ),
+            ),
         };
         Finding {
             summary: format!("a transaction of producer {producer} hangs in {place}"),
             detail,
-            needs_action: true,
+            check: Check::TransactionHanging,
         }
     }
 }
@@ -127,9 +128,10 @@ pub(crate) fn findings(
     findings.extend((others > 0).then(|| Finding {
         summary: "transactions hang that are not named here".to_owned(),
         detail: format!(
-            "{others} on this broker; an administrator lists them: quire transaction list --topic TOPIC"
+            "{others} on this broker; an administrator lists them: {}",
+            command!("transaction list --topic TOPIC")
         ),
-        needs_action: true,
+        check: Check::TransactionHanging,
     }));
     findings
 }

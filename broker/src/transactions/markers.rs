@@ -8,7 +8,7 @@ use std::sync::Arc;
 use quire_base::tasks::join_all;
 use quire_engine::transaction::request::{MarkerOutcome, MarkerStatus, Markers, Participant, Request};
 use quire_protocol::batch::Marker;
-use quire_protocol::{BrokerId, TopicId, limits};
+use quire_protocol::{BrokerId, TopicId, command, limits};
 use quire_shard::Partitions;
 use quire_shard::clock::{Clock, SystemClock};
 use quire_shard::error::Result;
@@ -143,7 +143,7 @@ impl Transactions {
             }
             Destination::NoLeader => vec![Err("the partition has no leader".into()); writes.len()],
             Destination::SoftDeleted(topic) => {
-                let purge = format!("quire topic delete {topic} --purge --if-exists");
+                let purge = command!("topic delete {} --purge --if-exists", topic).to_string();
                 let reason = format!(
                     "a deleted topic's partition has no leader; start its brokers, or erase it: {purge}"
                 );

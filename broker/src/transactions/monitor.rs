@@ -9,7 +9,7 @@ use quire_engine::controller::mirrors::MirrorState;
 use super::Transactions;
 use super::hanging::{self, HangingCheck, PartitionTransaction, PendingWrite};
 use crate::cluster::ClusterView;
-use crate::findings::{Findings, HealthCheck};
+use crate::findings::{Findings, Reporter};
 use crate::shutdown::Stopping;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -25,7 +25,7 @@ impl Transactions {
                 () = stopping.wait_for_stop() => return,
             };
             logged.report(
-                HealthCheck::Transactions,
+                Reporter::Transactions,
                 hanging::findings(&hanging, &self.runners.metadata.image(), |_, _| true),
             );
             self.hanging.send_replace(hanging);

@@ -65,6 +65,7 @@ async fn every_request_is_rejected_without_permission() -> Result<()> {
             ..Default::default()
         }),
         request::Body::ClusterStatus(ClusterStatusRequest::default()),
+        request::Body::DismissEvents(control::DismissEventsRequest::default()),
         request::Body::DrainBroker(control::DrainBrokerRequest::default()),
         request::Body::RemoveBroker(control::RemoveBrokerRequest { broker_id: 7 }),
         request::Body::PlanRebalance(control::PlanRebalanceRequest::default()),

@@ -23,6 +23,8 @@ pub struct ArchiveStatus {
     pub topics: Vec<ArchivedTopic>,
     /// A sentence for each broker that cannot use the bucket, or did not respond.
     pub problems: Vec<String>,
+    /// Whether a broker runs on a copied data directory, and so changes nothing in the bucket.
+    pub is_read_only: bool,
 }
 
 /// A topic with `remote.storage.enable`.
@@ -91,7 +93,10 @@ impl Admin {
                 }
             }
             let cut_time = page.cut_time.map(Timestamp);
+            // A broker of 0.1.5 or earlier sends only a sentence.
+            let says_so = || page.problems.iter().any(|problem| problem.contains("only reads the archive"));
             status = ArchiveStatus {
+                is_read_only: page.is_read_only.unwrap_or_else(says_so),
                 is_enabled: page.is_enabled,
                 url: page.url,
                 cut_time,

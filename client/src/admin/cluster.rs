@@ -10,7 +10,9 @@ use quire_protocol::{BrokerId, ErrorCode, PartitionIndex};
 use tokio::time::timeout;
 
 use super::each_broker::{PER_BROKER_TIMEOUT, with_broker_timeout};
-use super::reports::{BrokerDetails, BrokerLoad, FeatureLevel, Finding, InSyncCheck, RebalancePlan};
+use super::reports::{
+    BrokerDetails, BrokerLoad, FeatureLevel, Finding, InSyncCheck, KafkaAddress, RebalancePlan,
+};
 use super::{Admin, Broker, PartitionDescription, decode_broker, decode_partition, unexpected_response};
 use crate::connection::Connection;
 use crate::error::Error;
@@ -69,6 +71,8 @@ pub struct ClusterReport {
     /// Whether this client reached no majority of the voters, but a broker did, and they have a controller. That is the case
     /// through a forwarded port.
     pub has_quorum_out_of_reach: bool,
+    /// The advertised addresses of all brokers' Kafka listeners; empty if only brokers of 0.1.5 or earlier responded.
+    pub kafka_addresses: Vec<KafkaAddress>,
 }
 
 impl From<ClusterStatus> for ClusterReport {
@@ -230,8 +234,14 @@ impl Admin {
         }
         let mut report = ClusterReport::from(decode_cluster_status(&connection, newest_status(&answers))?);
         // During an upgrade, the broker with the newest metadata may report no level.
-        let levels = once(newest_status(&answers)).chain(answers.iter().map(|(answer, _)| answer));
-        report.feature_level = levels.filter_map(|it| it.feature_level.clone()).map(FeatureLevel::new).next();
+        let newest_first = once(newest_status(&answers)).chain(answers.iter().map(|(answer, _)| answer));
+        let addresses = newest_first
+            .clone()
+            .map(|answer| &answer.kafka_addresses)
+            .find(|addresses| !addresses.is_empty());
+        report.kafka_addresses = addresses.into_iter().flatten().map(KafkaAddress::new).collect();
+        report.feature_level =
+            newest_first.clone().filter_map(|it| it.feature_level.clone()).map(FeatureLevel::new).next();
         let has_answered = |id: &BrokerId| answers.iter().any(|(answer, _)| answer.answered_by == id.0);
         let brokers = report.status.brokers.iter().map(|status| status.broker.id);
         report.status.unasked = brokers.filter(|id| !has_answered(id)).collect();
@@ -302,22 +312,53 @@ impl Admin {
         Ok(InSyncCheck { waiting_for: Some("a broker does not answer".to_owned()), warnings: Vec::new() })
     }
 
-    /// Moves leaderships away from a broker. Returns how many no other broker can take over yet.
+    /// Moves leaderships away from a broker. Returns how many no other broker can take over yet. A restart of the broker ends
+    /// the drain.
     ///
     /// # Errors
     /// If the principal is not an administrator, there is no such broker, or the request fails.
     pub async fn drain_broker(&self, broker: BrokerId) -> Result<u32, Error> {
-        let request = control::DrainBrokerRequest { broker_id: broker.0, undo: false };
+        let request = control::DrainBrokerRequest { broker_id: broker.0, undo: false, is_kept: false };
         let (answer, _) = ask!(self, "drain broker", DrainBroker, request);
         Ok(answer.leaderships)
     }
 
-    /// Lets a broker that was drained lead again.
+    /// As [`Admin::drain_broker`], and the drain lasts until [`Admin::undrain_broker`], also across restarts.
+    ///
+    /// # Errors
+    /// As [`Admin::drain_broker`]. Also if a broker runs 0.1.5 or earlier.
+    pub async fn keep_broker_drained(&self, broker: BrokerId) -> Result<u32, Error> {
+        let request = control::DrainBrokerRequest { broker_id: broker.0, undo: false, is_kept: true };
+        let (answer, _) = ask!(self, "drain broker", DrainBroker, request);
+        if !answer.is_kept {
+            let message = format!(
+                "broker {broker} is drained only until it restarts: a drain that lasts needs 0.1.6 on every broker"
+            );
+            return Err(Error::broker(ErrorCode::NotPossible, message));
+        }
+        Ok(answer.leaderships)
+    }
+
+    /// Removes the events with these [numbers](Finding::event_number) from the status and the metrics. Ignores unknown numbers.
+    ///
+    /// # Errors
+    /// If the principal is not an administrator, or the request fails.
+    pub async fn dismiss_events(&self, numbers: &[u64]) -> Result<(), Error> {
+        ask!(
+            self,
+            "dismiss events",
+            DismissEvents,
+            control::DismissEventsRequest { numbers: numbers.to_vec() }
+        );
+        Ok(())
+    }
+
+    /// Lets a broker that was drained lead again, and one that a rebalance has emptied get new replicas again.
     ///
     /// # Errors
     /// As [`Admin::drain_broker`].
     pub async fn undrain_broker(&self, broker: BrokerId) -> Result<(), Error> {
-        let request = control::DrainBrokerRequest { broker_id: broker.0, undo: true };
+        let request = control::DrainBrokerRequest { broker_id: broker.0, undo: true, is_kept: false };
         ask!(self, "drain broker", DrainBroker, request);
         Ok(())
     }
@@ -374,7 +415,25 @@ impl Admin {
     /// # Errors
     /// As [`Admin::plan_rebalance`].
     pub async fn plan_rebalance_with_loads(&self, without: &[BrokerId]) -> Result<RebalancePlan, Error> {
-        let request = control::PlanRebalanceRequest { without: without.iter().map(|id| id.0).collect() };
+        self.request_rebalance_plan(without, false).await
+    }
+
+    /// As [`Admin::plan_rebalance_with_loads`], for a plan that the caller carries out. From now on, exactly the brokers in `without`
+    /// get no new replicas, unless a broker runs 0.1.5 or earlier.
+    ///
+    /// # Errors
+    /// As [`Admin::plan_rebalance`].
+    pub async fn begin_rebalance(&self, without: &[BrokerId]) -> Result<RebalancePlan, Error> {
+        self.request_rebalance_plan(without, true).await
+    }
+
+    async fn request_rebalance_plan(
+        &self,
+        without: &[BrokerId],
+        is_executed: bool,
+    ) -> Result<RebalancePlan, Error> {
+        let request =
+            control::PlanRebalanceRequest { without: without.iter().map(|id| id.0).collect(), is_executed };
         let (answer, _) = ask!(self, "plan rebalance", PlanRebalance, request);
         let ids = |ids: Vec<u32>| ids.into_iter().map(BrokerId).collect();
         let planned = |planned: control::PartitionMove| PartitionMove {

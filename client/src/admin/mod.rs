@@ -74,7 +74,9 @@ pub use group_config::GroupSetting;
 pub use open_transactions::OpenTransaction;
 pub use quota_usage::{QuotaMeter, QuotaUsage};
 pub use quotas::{AppliedQuota, AppliedQuotas, QuotaEntry};
-pub use reports::{BrokerDetails, BrokerLoad, FeatureLevel, Finding, InSyncCheck, RebalancePlan};
+pub use reports::{
+    BrokerDetails, BrokerLoad, FeatureLevel, Finding, InSyncCheck, KafkaAddress, RebalancePlan, Severity,
+};
 pub use running_groups::{GroupChange, GroupPause, LastReset, LiveReset, PendingGroupChange, PreviousOffset};
 pub use share_groups::{HeldRecord, ShareGroupReport, ShareProgress};
 

@@ -1,6 +1,6 @@
 //! Reports on brokers' health and load.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quire_protocol::rpc::control;
 use quire_protocol::{BrokerId, Timestamp};
@@ -25,6 +25,24 @@ pub struct BrokerDetails {
     pub certificate_expires_at: Timestamp,
     /// When the cluster's certificate authority expires.
     pub authority_expires_at: Timestamp,
+    /// How long the broker's process has run; `None` from 0.1.5 and earlier.
+    pub uptime: Option<Duration>,
+    /// Whether the broker, as the controller, gives leaderships back to preferred leaders by itself; `false` from 0.1.5 and earlier.
+    pub returns_leaders: bool,
+}
+
+/// The address at which the clients of one Kafka listener reach a broker.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct KafkaAddress {
+    /// The broker that advertises the address.
+    pub broker: BrokerId,
+    /// The listener's name.
+    pub listener: String,
+    /// A host name or an IP address.
+    pub host: String,
+    /// The TCP port.
+    pub port: u16,
 }
 
 /// Which features a cluster can use, and how far it can be rolled back.
@@ -59,6 +77,40 @@ pub struct Finding {
     pub detail: String,
     /// Whether the cluster is harmed unless a person acts.
     pub needs_action: bool,
+    /// The stable name of the check, as in the manual and the metric `quire_findings`; empty from 0.1.5 and earlier.
+    pub check: String,
+    /// What the finding means for the operator.
+    pub severity: Severity,
+    /// Of an event that the cluster has stored: the number for [`Admin::dismiss_events`](super::Admin::dismiss_events).
+    pub event_number: Option<u64>,
+    /// When the cluster stored the event.
+    pub event_at: Option<Timestamp>,
+}
+
+/// What a [`Finding`] means for the operator.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Severity {
+    /// A fact that may be intended.
+    Info,
+    /// A condition that harms no client yet.
+    Warning,
+    /// A condition that harms the cluster unless a person acts.
+    Error,
+    /// Records may have been lost or skipped. The cluster reports that until a person dismisses it.
+    Event,
+}
+
+impl Severity {
+    /// Returns the name that the metric `quire_findings` uses.
+    pub fn name(self) -> &'static str {
+        match self {
+            Severity::Info => "info",
+            Severity::Warning => "warning",
+            Severity::Error => "error",
+            Severity::Event => "event",
+        }
+    }
 }
 
 /// Whether the next broker of a rolling restart may stop. The texts are for people and may change.
@@ -112,14 +164,54 @@ impl BrokerDetails {
             clock_offset_ms: details.wall_clock.saturating_sub(received_ms),
             certificate_expires_at: Timestamp(details.certificate_expires_at),
             authority_expires_at: Timestamp(details.authority_expires_at),
+            uptime: details.uptime_ms.map(Duration::from_millis),
+            returns_leaders: details.returns_leaders,
         }
     }
 }
 
 impl Finding {
     pub(super) fn new(reported_by: BrokerId, finding: control::Finding) -> Finding {
-        let control::Finding { summary, detail, needs_action } = finding;
-        Finding { reported_by, summary, detail, needs_action }
+        let severity = match finding.severity() {
+            control::Severity::Info => Severity::Info,
+            control::Severity::Event => Severity::Event,
+            _ if finding.needs_action => Severity::Error,
+            _ => Severity::Warning,
+        };
+        let control::Finding { summary, detail, needs_action, check, event_number, event_at, .. } = finding;
+        Finding {
+            reported_by,
+            summary,
+            detail,
+            needs_action,
+            check,
+            severity,
+            event_number,
+            event_at: event_at.map(Timestamp),
+        }
+    }
+
+    /// Creates an error about a broker that only a client can find, such as an address that it cannot reach.
+    pub fn of_client(broker: BrokerId, check: &str, summary: String, detail: String) -> Finding {
+        let finding = control::Finding {
+            summary,
+            detail,
+            needs_action: true,
+            check: check.to_owned(),
+            ..control::Finding::default()
+        };
+        Finding::new(broker, finding)
+    }
+}
+
+impl KafkaAddress {
+    pub(super) fn new(address: &control::KafkaAddress) -> KafkaAddress {
+        KafkaAddress {
+            broker: BrokerId(address.broker_id),
+            listener: address.listener.clone(),
+            host: address.host.clone(),
+            port: u16::try_from(address.port).unwrap_or_default(),
+        }
     }
 }
 

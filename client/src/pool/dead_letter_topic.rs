@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quire_protocol::batch::{Compression, Record};
 use quire_protocol::stream::{Acks, ProduceHeader};
-use quire_protocol::{ErrorCode, PartitionIndex, limits};
+use quire_protocol::{ErrorCode, PartitionIndex, command, limits};
 
 use crate::admin::NewTopic;
 use crate::answers::{self, Refused};
@@ -56,8 +56,8 @@ pub(super) async fn create_or_check(
         Err(error) if error.code() == Some(ErrorCode::NotAuthorized) => {
             let user = client.principal();
             let message = format!(
-                "{user:?} may not produce to it; an administrator creates the topic, and grants the permission with: \
-                 quire acl add {user} produce --prefix {name}"
+                "{user:?} may not produce to it; an administrator creates the topic, and grants the permission with: {}",
+                command!("acl add {} produce --prefix {}", user, name)
             );
             return Err(Error::broker(ErrorCode::NotAuthorized, message));
         }

@@ -196,6 +196,10 @@ impl Drop for WorkerPool {
     }
 }
 
+// Released programs may rely on these. No panic can leave the handle's flags or its waker half changed.
+impl std::panic::UnwindSafe for PoolHandle {}
+impl std::panic::RefUnwindSafe for PoolHandle {}
+
 impl PoolHandle {
     pub(crate) fn new() -> PoolHandle {
         PoolHandle { shared: Arc::default() }

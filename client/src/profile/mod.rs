@@ -174,6 +174,11 @@ impl Profile {
         !self.certificate.trim().is_empty()
     }
 
+    /// Whether both profiles trust the same certificate authority, as those of one cluster do.
+    pub fn has_same_authority(&self, other: &Profile) -> bool {
+        !self.authority.is_empty() && self.authority.trim() == other.authority.trim()
+    }
+
     /// Checks that authority, certificate and key are PEM of the right kind. Connecting does this too.
     ///
     /// # Errors

@@ -8,6 +8,7 @@ use std::{fs, io};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use quire_protocol::AUTHORITY_NAME;
+use quire_protocol::command;
 use quire_protocol::rpc::control::Certificate;
 
 use super::{Origin, Profile, pem};
@@ -77,7 +78,8 @@ impl Profile {
             None => tracing::info!("the certificate was renewed"),
             Some(why) => tracing::warn!(
                 why,
-                "the certificate was renewed for this process only; replace the profile with one from 'quire user renew'"
+                "the certificate was renewed for this process only; replace the profile with one from '{}'",
+                command!("user renew")
             ),
         }
         if let Some(keep) = &self.origin.on_renewal {

@@ -68,7 +68,11 @@ async fn batches_shrink_after_a_lowered_limit_has_refused_one() -> Result<()> {
     send_many().await?;
 
     broker.client().admin().alter_topic(TopicAlteration::new("t").set("max.message.bytes", "4096")).await?;
-    assert_eq!(send_many().await.expect_err("one batch").code(), Some(ErrorCode::RecordTooLarge));
+    // The partition gets the new limit shortly after the controller has responded.
+    wait_until("a batch is refused", async || {
+        Ok(send_many().await.is_err_and(|error| error.code() == Some(ErrorCode::RecordTooLarge)))
+    })
+    .await?;
     Ok(send_many().await?)
 }
 

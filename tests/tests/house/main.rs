@@ -1,5 +1,6 @@
 //! Checks the repository's conventions.
 
+mod advice;
 mod commands;
 mod cycles;
 mod dependencies;

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use quire_client::{BrokerId, Client, ElectionCandidate, ElectionPlan, Error, Offset, PartitionIndex};
+use quire_command::advice;
 use quire_command::output::{self, Align, Palette, Table, counted};
 use quire_command::topic::settings::CLEANUP_POLICY_KEY;
 use quire_protocol::topic_config::archive;
@@ -17,8 +18,6 @@ const TRANSACTION_WARNING: &str = "if lost records belong to a transaction, its 
     also on a standby and in later restore points\n";
 const ARCHIVE_WARNING: &str = "the topic is archived: the leader continues at the archive's end, \
     and stores a producer's retry of an archived record twice\n";
-const GAP_WARNING: &str = "lost records before the end of a compacted log are not read from the archive: \
-    'quire archive restore --topic' copies them from an earlier restore point\n";
 
 /// A planned unclean election of one partition.
 pub struct Election {
@@ -38,7 +37,7 @@ pub struct ElectionJson<'a> {
     leader: Option<u32>,
     lost: Option<Vec<RangeJson>>,
     replicas: Option<Vec<CandidateJson<'a>>>,
-    warnings: Vec<&'static str>,
+    warnings: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -135,17 +134,22 @@ impl Election {
             replicas.collect()
         });
         let lost = plan.map(|plan| ranges(&plan.lost));
-        let warnings = self.side_effects().into_iter().map(str::trim_end).collect();
+        let warnings = self.side_effects().iter().map(|effect| effect.trim_end().to_owned()).collect();
         ElectionJson { leader: plan.map(|plan| plan.leader.0), lost, replicas, warnings }
     }
 
     /// Lists the consequences besides the lost offsets. They apply without a known loss too, because no replica may know of it.
-    fn side_effects(&self) -> Vec<&'static str> {
+    fn side_effects(&self) -> Vec<String> {
+        let gap_warning = format!(
+            "lost records before the end of a compacted log are not read from the archive: '{}' copies them from an earlier restore \
+             point\n",
+            advice!("archive restore --topic")
+        );
         let mut effects = vec![TRANSACTION_WARNING];
         effects.extend(self.is_compacted.then_some(COMPACTION_WARNING));
         effects.extend(self.is_archived.then_some(ARCHIVE_WARNING));
-        effects.extend((self.is_compacted && self.is_archived).then_some(GAP_WARNING));
-        effects
+        effects.extend((self.is_compacted && self.is_archived).then_some(gap_warning.as_str()));
+        effects.into_iter().map(str::to_owned).collect()
     }
 }
 
@@ -165,7 +169,10 @@ fn truncation_warning(plan: &ElectionPlan, replica: &ElectionCandidate) -> Optio
     let is_lost =
         |held: &Range<Offset>| plan.lost.iter().any(|lost| lost.start < held.end && held.start < lost.end);
     replica.intact.iter().any(is_lost).then(|| {
-        format!("broker {broker} holds some of the lost records: to save them, stop it and run 'quire log export' first\n")
+        format!(
+            "broker {broker} holds some of the lost records: to save them, stop it and run '{}' first\n",
+            advice!("log export")
+        )
     })
 }
 

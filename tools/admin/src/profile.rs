@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use quire_client::{PROFILE_VARIABLE, Profile, ProfileError, Transport};
+use quire_command::advice;
 use quire_command::choice::{self, ClusterChoice};
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
@@ -108,14 +109,19 @@ fn list(choice: &ClusterChoice, json: bool) -> Result<(), Failure> {
         return all.iter().try_for_each(output::print_json);
     }
     if all.is_empty() {
-        output::note("no profiles yet   next: quire dev   or: quire profile use ./FILE.toml");
+        output::note(&format!(
+            "no profiles yet   next: quire dev   or: {}",
+            advice!("profile use ./FILE.toml")
+        ));
         return Ok(());
     }
     let mut table =
         Table::new(&[("PROFILE", Align::Left), ("STATUS", Align::Left), ("ADDRESS", Align::Left)]);
     for one in &all {
-        let address =
-            one.address.clone().unwrap_or_else(|| format!("! broken: quire profile show {}", one.name));
+        let address = one
+            .address
+            .clone()
+            .unwrap_or_else(|| format!("! broken: {}", advice!("profile show {}", one.name)));
         table.row(vec![one.name.clone(), usage_label(one).to_owned(), address]);
     }
     output::print(&table.render(Palette::stdout()))
@@ -156,7 +162,7 @@ fn make_default(chosen: &str) -> Result<(), Failure> {
         Err(error @ (ProfileError::Name(_) | ProfileError::NoConfigFolder)) => return Err(error.into()),
         _ => {
             return Err(Failure::failed(format!("a different profile \"{name}\" exists already"))
-                .hint(format!("rename the file, or first: quire profile remove {name}")));
+                .hint(format!("rename the file, or first: {}", advice!("profile remove {}", name))));
         }
     }
     Profile::make_default(name)?;
@@ -180,7 +186,7 @@ fn remove(args: &RemoveArgs) -> Result<(), Failure> {
     remove_registry(&Profile::path(name)?)?;
     output::note(&format!("profile {name} deleted"));
     if was_default {
-        output::note("no profile is the default now   next: quire profile use NAME");
+        output::note(&format!("no profile is the default now   next: {}", advice!("profile use NAME")));
     }
     Ok(())
 }
@@ -202,7 +208,7 @@ fn set_registry(choice: &ClusterChoice, args: &RegistryArgs) -> Result<(), Failu
         }
         None => {
             return Err(Failure::usage("give the registry's address, or --remove")
-                .hint("see the current one: quire profile show"));
+                .hint(format!("see the current one: {}", advice!("profile show"))));
         }
     }
     Ok(())

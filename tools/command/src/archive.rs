@@ -8,6 +8,7 @@ use quire_client::{Admin, TopicDescription};
 use quire_protocol::topic_config::archive::{ENABLE, is_on};
 use serde::Serialize;
 
+use crate::advice;
 use crate::output::{self, counted};
 use crate::time;
 
@@ -72,8 +73,9 @@ pub async fn is_wanted_but_off(admin: &Admin, topic: &TopicDescription, exists: 
 pub async fn warn_if_off(admin: &Admin, topic: &TopicDescription, exists: bool) {
     if is_wanted_but_off(admin, topic, exists).await {
         output::note(&format!(
-            "{} is not archived, because the cluster's archive is off   next: quire archive enable",
-            topic.name
+            "{} is not archived, because the cluster's archive is off   next: {}",
+            topic.name,
+            advice!("archive enable")
         ));
     }
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, ValueEnum};
 use quire_client::{Address, PROFILE_VARIABLE, Profile, ProfileError, Transport};
 
+use crate::advice;
 use crate::output::shell_option;
 
 /// The heading of the options that every command takes.
@@ -133,9 +134,11 @@ impl ClusterChoice {
     pub fn profile_hint(&self) -> String {
         let name = self.name().unwrap_or_default();
         let (chosen_by, change) = match (&self.profile, profile_from_env()) {
-            (Some(_), _) => ("named on the command line", "see the others: quire profile list"),
-            (None, Some(_)) => ("named by QUIRE_PROFILE", "choose another: --profile NAME"),
-            (None, None) => ("the default", "choose another: quire profile use NAME"),
+            (Some(_), _) => {
+                ("named on the command line", format!("see the others: {}", advice!("profile list")))
+            }
+            (None, Some(_)) => ("named by QUIRE_PROFILE", "choose another: --profile NAME".to_owned()),
+            (None, None) => ("the default", format!("choose another: {}", advice!("profile use NAME"))),
         };
         format!("{IN_USE_PREFIX} {name} ({chosen_by}); {change}")
     }

@@ -7,8 +7,10 @@ use quire_client::{
     Address, Client, ClientConfig, ConsumeError, DEFAULT_PORT, Error, Profile, ProfileError, SendError,
     Transport,
 };
+use quire_protocol::advice::rewrite_commands;
 use quire_protocol::{CollectBTree, ErrorCode};
 
+use crate::advice;
 use crate::choice::{ClusterChoice, IN_USE_PREFIX};
 use crate::failure::{Exit, Failure};
 use crate::local::ADMIN_PORT;
@@ -50,7 +52,7 @@ async fn with_undeletion_hint(client: &Client, mut failure: Failure) -> Failure 
     if let Some(topic) =
         deleted.topics.iter().rfind(|topic| what.contains(&format!("no topic \"{}\"", topic.name)))
     {
-        let command = crate::output::shell_command("quire topic undelete", &topic.name, "");
+        let command = advice!("topic undelete {}", topic.name);
         *hints = vec![format!(
             "it was deleted at {}; to bring it back: {command}",
             crate::time::show_seconds(topic.deleted_at)
@@ -125,8 +127,10 @@ pub fn connect_failure(profile: &Profile, error: Error) -> Failure {
             .hint(firewall);
     }
     failure.replace_hints("check that the broker runs and that the address is right").hint(firewall).hint(
-        "'quire dev' starts one on this machine; if it is one of a cluster, 'quire cluster profile --data DIR' names the \
-         others too",
+        format!(
+            "'quire dev' starts one on this machine; if it is one of a cluster, '{}' names the others too",
+            advice!("cluster profile --data DIR")
+        ),
     )
 }
 
@@ -141,8 +145,11 @@ fn describe_known_port(port: u16) -> Option<String> {
 impl From<ProfileError> for Failure {
     fn from(error: ProfileError) -> Failure {
         let names = Profile::names().unwrap_or_default();
-        let choose =
-            format!("choose one of {}: --profile NAME   or: quire profile use NAME", names.join(", "));
+        let choose = format!(
+            "choose one of {}: --profile NAME   or: {}",
+            names.join(", "),
+            advice!("profile use NAME")
+        );
         match error {
             ProfileError::NoDefault { .. } if !names.is_empty() => {
                 Failure::usage("no profile is the default").hint(choose)
@@ -152,7 +159,8 @@ impl From<ProfileError> for Failure {
             }
             ProfileError::NoDefault { .. } if Path::new(SERVICE_DATA_DIR).is_dir() => {
                 Failure::from(Error::from(error)).hint(format!(
-                    "for the broker on this machine, as root: quire cluster profile --data {SERVICE_DATA_DIR}"
+                    "for the broker on this machine, as root: {}",
+                    advice!("cluster profile --data {}", SERVICE_DATA_DIR)
                 ))
             }
             error => Failure::from(Error::from(error)),
@@ -162,7 +170,7 @@ impl From<ProfileError> for Failure {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
-        let hints = quota_hints(&error.to_string()).unwrap_or_else(|| advice_to_hints(&error.advice()));
+        let hints = hints_for(error.code(), &error.to_string(), &error.advice());
         Failure::Error { exit: exit_code_for(&error), what: error.to_string(), hints }
     }
 }
@@ -170,7 +178,7 @@ impl From<Error> for Failure {
 impl From<SendError> for Failure {
     fn from(error: SendError) -> Failure {
         let what = append_error_code(error.to_string(), error.code());
-        let hints = quota_hints(&error.to_string()).unwrap_or_else(|| advice_to_hints(&error.advice()));
+        let hints = hints_for(error.code(), &error.to_string(), &error.advice());
         Failure::Error { exit: exit_code_for(&error.into()), what, hints }
     }
 }
@@ -178,18 +186,9 @@ impl From<SendError> for Failure {
 impl From<ConsumeError> for Failure {
     fn from(error: ConsumeError) -> Failure {
         let what = append_error_code(error.to_string(), error.code());
-        let hints = quota_hints(&error.to_string()).unwrap_or_else(|| advice_to_hints(&error.advice()));
+        let hints = hints_for(error.code(), &error.to_string(), &error.advice());
         Failure::Error { exit: exit_code_for(&error.into()), what, hints }
     }
-}
-
-/// Returns the hints for a refusal by a quota, whose error code has advice about the broker's own limits.
-fn quota_hints(message: &str) -> Option<Vec<String>> {
-    let keys = [("raise max_partitions", "--partitions"), ("its quota max_connections", "--connections")];
-    let (_, flag) = keys.into_iter().find(|(words, _)| message.contains(words))?;
-    Some(vec![format!(
-        "an administrator can raise the quota, for example: quire quota set --user NAME {flag} N"
-    )])
 }
 
 /// Appends the error code, so that client-side errors read like broker errors.
@@ -211,6 +210,16 @@ fn exit_code_for(error: &Error) -> Exit {
     }
 }
 
+/// The general advice for an exceeded limit is about the broker's own limits. A refusal by a quota has a command instead.
+fn hints_for(code: Option<ErrorCode>, message: &str, advice: &str) -> Vec<String> {
+    let mut has_command = false;
+    rewrite_commands(message, |command| {
+        has_command = true;
+        command
+    });
+    if has_command && code == Some(ErrorCode::LimitExceeded) { Vec::new() } else { advice_to_hints(advice) }
+}
+
 /// Converts advice to hints, dropping advice that only refers back to the message.
 fn advice_to_hints(advice: &str) -> Vec<String> {
     let hint = format_hint(advice);
@@ -227,22 +236,24 @@ pub fn format_hint(advice: &str) -> String {
     }
 }
 
-const LIST_TOPICS_HINT: &str = "see what there is: quire topic list";
+fn list_topics_hint() -> String {
+    format!("see what there is: {}", advice!("topic list"))
+}
 
 /// Converts an error. For an unknown topic, suggests the nearest name and how to create it.
 pub fn topic_failure(topic: &str, error: Error) -> Failure {
-    let create = crate::output::shell_command("quire topic create", topic, "");
+    let create = advice!("topic create {}", topic);
     explain_unknown_topic(topic, error, |nearest| match nearest {
         Some(nearest) => format!("did you mean \"{nearest}\"?   or: {create}"),
-        None => format!("create it: {create}   or {LIST_TOPICS_HINT}"),
+        None => format!("create it: {create}   or {}", list_topics_hint()),
     })
 }
 
 /// Like [`topic_failure`], but does not suggest creating the topic.
 pub fn existing_topic_failure(topic: &str, error: Error) -> Failure {
     explain_unknown_topic(topic, error, |nearest| match nearest {
-        Some(nearest) => format!("did you mean \"{nearest}\"?   or {LIST_TOPICS_HINT}"),
-        None => LIST_TOPICS_HINT.to_owned(),
+        Some(nearest) => format!("did you mean \"{nearest}\"?   or {}", list_topics_hint()),
+        None => list_topics_hint(),
     })
 }
 

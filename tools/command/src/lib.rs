@@ -10,6 +10,7 @@ pub mod archive;
 pub mod audit;
 pub mod choice;
 pub mod cluster;
+pub mod cluster_flags;
 pub mod connect;
 pub mod failure;
 pub mod flags;

@@ -2,14 +2,16 @@
 
 use std::borrow::Cow;
 use std::io::{self, IsTerminal, Write};
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+pub use quire_protocol::advice::{shell_option, shell_quote};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde::Serialize;
 
-use crate::failure::Failure;
+use crate::cluster_flags::with_administrator_flags;
+pub use crate::cluster_flags::{advise, with_cluster_flags};
+use crate::failure::{Exit, Failure};
 use crate::printable;
 
 const CLOSED_POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -131,7 +133,8 @@ pub async fn stdout_closed() {
 /// Writes one line to stderr, ignoring errors.
 pub fn note(line: &str) {
     let line = ascii_fallback(line, locale_has_unicode());
-    let _ = writeln!(io::stderr().lock(), "{}", printable::escape_text(&line));
+    let _ =
+        quire_base::log_queue::Stderr.write_all(format!("{}\n", printable::escape_text(&line)).as_bytes());
 }
 
 /// Whether the locale allows non-ASCII symbols: it is neither `C` nor `POSIX`.
@@ -175,7 +178,10 @@ pub fn line_width() -> Option<usize> {
 
 /// Prints a failure to stderr.
 pub fn print_failure(failure: &Failure) {
-    let text = failure.to_string();
+    let text = match failure.exit() {
+        Exit::Refused => with_administrator_flags(&failure.to_string()),
+        _ => with_cluster_flags(&failure.to_string()),
+    };
     if let Some(rest) = text.strip_prefix("error:") {
         note(&format!("{}{rest}", Palette::stderr().bad("error:")));
     }
@@ -216,86 +222,6 @@ pub fn list<T: ToString>(items: &[T]) -> String {
 /// Formats a count with its noun: `1 record`, `2 records`.
 pub fn counted(count: u64, noun: &str) -> String {
     format!("{} {noun}{}", thousands(count), if count == 1 { "" } else { "s" })
-}
-
-static CLUSTER_FLAGS: OnceLock<String> = OnceLock::new();
-
-/// Sets the flags with which [`shell_command`] selects this process's cluster. Pasted advice would otherwise act on the default one.
-pub fn set_cluster_flags(flags: String) {
-    CLUSTER_FLAGS.get_or_init(|| flags);
-}
-
-/// As [`bare_shell_command`], with the flags of [`set_cluster_flags`].
-pub fn shell_command(command: &str, argument: &str, flags: &str) -> String {
-    let cluster = CLUSTER_FLAGS.get().map_or("", String::as_str);
-    bare_shell_command(command, argument, format!("{flags} {cluster}").trim())
-}
-
-/// Adds the flags of [`set_cluster_flags`] to the commands that a sentence advises, which a broker may have written.
-pub fn with_cluster_flags(sentence: &str) -> String {
-    match CLUSTER_FLAGS.get() {
-        Some(flags) if !flags.is_empty() => add_flags(sentence, flags),
-        _ => sentence.to_owned(),
-    }
-}
-
-/// An advised command follows a colon, a quote or "then", and ends at the next punctuation.
-fn add_flags(mut rest: &str, flags: &str) -> String {
-    let find = |text: &str, marks: &[&str]| marks.iter().filter_map(|mark| text.find(mark)).min();
-    let mut sentence = String::new();
-    while let Some(mark) = find(rest, &[": quire ", "'quire ", "then quire "]) {
-        let start = mark + 1;
-        let end = find(&rest[start..], &["'", ", ", "; ", ". ", " ("]).map_or(rest.len(), |len| start + len);
-        sentence += &rest[..end];
-        // Commands that set a cluster up, such as `quire dev`, give the flags another meaning.
-        let command = &rest[start..end];
-        if find(
-            command,
-            &["quire mirror ", "quire topic ", "quire kafka ", "quire transaction ", "quire group "],
-        )
-        .is_some()
-            && !rest[start..].contains(flags)
-        {
-            sentence += &format!(" {flags}");
-        }
-        rest = &rest[end..];
-    }
-    sentence + rest
-}
-
-/// Returns a command with one positional argument and then `flags`. An argument that starts with a hyphen comes last, after `--`.
-pub fn bare_shell_command(command: &str, argument: &str, flags: &str) -> String {
-    let quoted = shell_quote(argument);
-    let words = match argument.starts_with('-') {
-        true => [command, flags, "--", &quoted],
-        false => [command, &quoted, flags, ""],
-    };
-    words.into_iter().filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ")
-}
-
-/// Returns a flag with its value. A value that starts with a hyphen follows `=`.
-pub fn shell_option(flag: &str, value: &str) -> String {
-    format!("{flag}{}{}", if value.starts_with('-') { '=' } else { ' ' }, shell_quote(value))
-}
-
-/// Shell-quotes a name if needed, for commands that users copy. Invisible characters become escapes of bash and zsh, so the command
-/// contains no hidden text.
-pub fn shell_quote(name: &str) -> String {
-    if name.contains(printable::is_invisible) {
-        let escape = |c: char| match c {
-            '\n' | '\t' | '\r' | '\\' | '\'' => c.escape_default().to_string(),
-            c if printable::is_invisible(c) => {
-                c.to_string().bytes().map(|byte| format!("\\x{byte:02x}")).collect()
-            }
-            c => c.to_string(),
-        };
-        return format!("$'{}'", name.chars().map(escape).collect::<String>());
-    }
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:,@%+=".contains(c);
-    match !name.is_empty() && name.chars().all(is_plain) && !name.starts_with('-') {
-        true => name.to_owned(),
-        false => format!("'{}'", name.replace('\'', "'\\''")),
-    }
 }
 
 /// Escapes control characters, so that a name fits on one line.
@@ -476,15 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_quoted_for_the_shell_and_break_no_line() {
-        assert_eq!(shell_quote("billing-2"), "billing-2");
-        assert_eq!(shell_quote("sp ace"), "'sp ace'");
-        assert_eq!(shell_quote("it's"), "'it'\\''s'");
-        assert_eq!(shell_quote(""), "''");
-        assert_eq!(shell_quote("a\n\x1b[1m'"), r"$'a\n\x1b[1m\''");
-        assert_eq!(shell_command("reset", "g", "--to end"), "reset g --to end");
-        assert_eq!(shell_command("reset", "-g", "--to end"), "reset --to end -- '-g'");
-        assert_eq!(shell_option("--group", "-g"), "--group='-g'");
+    fn names_break_no_line() {
         assert_eq!(one_line("two\nlines\tä"), "two\\nlines\\tä");
     }
 
@@ -498,20 +416,6 @@ mod tests {
         #[test]
         fn grouping_changes_no_digit(number in any::<u64>()) {
             prop_assert_eq!(thousands(number).replace(',', ""), number.to_string());
-        }
-    }
-
-    #[test]
-    fn advised_commands_get_the_clusters_flags() {
-        for expected in [
-            "to copy it: quire mirror start old a.b -F. Also missing: c",
-            "keep it with 'quire mirror promote t --force -F' (NOT_POSSIBLE)",
-            "to switch over: quire mirror compare -F, stop, then quire mirror promote --all -F",
-            "repeat it; quire mirror status shows the state",
-            "start one with 'quire dev'",
-        ] {
-            assert_eq!(add_flags(&expected.replace(" -F", ""), "-F"), expected);
-            assert_eq!(add_flags(expected, "-F"), expected);
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::io::{self, Write};
 
+pub use quire_protocol::advice::is_invisible;
 use unicode_width::UnicodeWidthStr;
 
 /// The sequences that `output::Palette` writes.
@@ -10,13 +11,6 @@ const COLOUR_CODES: [&str; 6] = ["\x1b[0m", "\x1b[1m", "\x1b[2m", "\x1b[32m", "\
 /// Line feeds and tabs are safe.
 fn is_unsafe(c: char) -> bool {
     c.is_control() && c != '\n' && c != '\t'
-}
-
-/// Whether a character has no glyph but changes how text looks or compares. Joiners are left alone: scripts and emoji need them.
-pub fn is_invisible(c: char) -> bool {
-    c.is_control()
-        || matches!(c, '\u{ad}' | '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}')
-        || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}')
 }
 
 /// Writes a key, value or header. Bytes that are not UTF-8 become `\xff`.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use quire_client::{Client, Error, ErrorCode};
 use tokio::time::{Instant, sleep};
 
+use crate::advice;
 use crate::output;
 
 /// Covers the leaving of a group's members, or an election.
@@ -81,5 +82,5 @@ pub fn warn_of_remaining(topics: &[impl AsRef<str>], error: &Error) {
 
 /// Returns the command that purges a topic.
 pub fn purge_command(topic: &str) -> String {
-    output::shell_command("quire topic delete", topic, "--purge")
+    advice!("topic delete {} --purge", topic)
 }

@@ -4,51 +4,40 @@ use std::fmt::Display;
 
 use maud::{Markup, Render, html};
 use quire_command::choice::ClusterChoice;
-use quire_command::output::{shell_option, shell_quote};
+use quire_protocol::advice::{Command, shell_quote};
 
 /// A shell command. It renders as a block with a button that copies it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommandLine {
     /// The text before `quire`, such as a pipe into it.
     input: String,
-    words: Vec<String>,
-    /// Arguments that start with a hyphen, and all after them. They follow `--`.
-    trailing: Vec<String>,
+    command: Command,
+    cluster_flags: String,
 }
 
 impl CommandLine {
-    /// Starts `quire SUBCOMMAND` with the flags that select the console's cluster.
+    /// Starts `quire SUBCOMMAND`, with the flags that select the console's cluster.
     pub fn new(choice: &ClusterChoice, subcommand: &str) -> CommandLine {
-        let line =
-            CommandLine { input: String::new(), words: vec!["quire".to_owned()], trailing: Vec::new() };
-        let mut line = line
-            .optional("--profile", choice.profile.as_ref())
-            .optional("--broker", choice.broker_address.as_ref())
-            .optional("--transport", choice.transport.map(|transport| transport.name()));
-        line.words.push(subcommand.to_owned());
-        line
+        CommandLine {
+            input: String::new(),
+            command: Command::new(subcommand),
+            cluster_flags: choice.shell_flags(),
+        }
     }
 
     /// Adds a positional argument.
-    pub fn argument(mut self, value: impl Display) -> CommandLine {
-        let value = value.to_string();
-        match value.starts_with('-') || !self.trailing.is_empty() {
-            true => self.trailing.push(shell_quote(&value)),
-            false => self.words.push(shell_quote(&value)),
-        }
-        self
+    pub fn argument(self, value: impl Display) -> CommandLine {
+        CommandLine { command: self.command.argument(value), ..self }
     }
 
     /// Adds a flag without a value if `is_set`.
-    pub fn flag(mut self, name: &str, is_set: bool) -> CommandLine {
-        self.words.extend(is_set.then(|| name.to_owned()));
-        self
+    pub fn flag(self, name: &str, is_set: bool) -> CommandLine {
+        CommandLine { command: self.command.flags(if is_set { name } else { "" }), ..self }
     }
 
     /// Adds a flag with its value.
-    pub fn option(mut self, name: &str, value: impl Display) -> CommandLine {
-        self.words.push(shell_option(name, &value.to_string()));
-        self
+    pub fn option(self, name: &str, value: impl Display) -> CommandLine {
+        CommandLine { command: self.command.option(name, value), ..self }
     }
 
     /// Adds a flag if it has a value.
@@ -65,8 +54,7 @@ impl CommandLine {
 
 impl Display for CommandLine {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}{}", self.input, self.words.join(" "))?;
-        if self.trailing.is_empty() { Ok(()) } else { write!(f, " -- {}", self.trailing.join(" ")) }
+        write!(f, "{}{}", self.input, self.command.clone().for_cluster(&self.cluster_flags))
     }
 }
 
@@ -91,7 +79,7 @@ mod tests {
         let choice = ClusterChoice { profile: Some("my prod".into()), ..ClusterChoice::default() };
         let line =
             CommandLine::new(&choice, "group reset").argument("-g").option("--shift", -5).flag("--yes", true);
-        assert_eq!(line.to_string(), "quire --profile 'my prod' group reset --shift='-5' --yes -- '-g'");
+        assert_eq!(line.to_string(), "quire group reset --shift='-5' --yes --profile 'my prod' -- '-g'");
     }
 
     #[test]

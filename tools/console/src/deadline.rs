@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quire_command::advice;
 use quire_command::failure::{Exit, Failure};
 
 /// Cancels `work` after `limit`, and then reports the cluster as unreachable.
@@ -9,7 +10,7 @@ pub async fn within<T>(limit: Duration, work: impl Future<Output = T>) -> Result
     tokio::time::timeout(limit, work).await.map_err(|_| Failure::Error {
         exit: Exit::Unreachable,
         what: format!("the cluster did not respond within {} s", limit.as_secs()),
-        hints: vec!["check that its brokers run: quire ping".to_owned()],
+        hints: vec![format!("check that its brokers run: {}", advice!("ping"))],
     })
 }
 

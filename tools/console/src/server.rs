@@ -10,6 +10,7 @@ use axum::response::{Html, IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use quire_client::Client;
+use quire_command::advice;
 use quire_command::failure::Failure;
 use quire_protocol::sync::lock;
 use tokio::sync::watch;
@@ -168,8 +169,10 @@ pub(crate) fn refuse(refusal: &Refusal, request: &Request) -> Response {
         ),
         Refusal::UnknownHost(host) => (
             StatusCode::MISDIRECTED_REQUEST,
-            Failure::failed(format!("the console does not serve the host \"{host}\""))
-                .hint("use localhost or an IP address, or start it with: quire console --allow-host NAME"),
+            Failure::failed(format!("the console does not serve the host \"{host}\"")).hint(format!(
+                "use localhost or an IP address, or start it with: {}",
+                advice!("console --allow-host NAME")
+            )),
         ),
         Refusal::ForeignOrigin => {
             (StatusCode::FORBIDDEN, Failure::failed("the request does not come from a page of this console"))

@@ -587,6 +587,16 @@ impl Cluster {
         }
     }
 
+    /// Drops the packets of all connections that others open to this broker's peer port, or passes them again. Needs peer relays.
+    pub fn set_peer_port_closed(&self, broker: BrokerId, is_closed: bool) {
+        let node = self.nodes.iter().find(|node| node.id() == broker);
+        match node.and_then(|node| node.peer_relay.as_ref()) {
+            Some(relay) if is_closed => relay.link().cut(),
+            Some(relay) => relay.link().clear(),
+            None => {}
+        }
+    }
+
     /// Restores all links, resumes or restarts every broker, and waits until all are ready.
     ///
     /// # Errors

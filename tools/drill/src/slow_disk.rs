@@ -204,6 +204,10 @@ impl Disk for Delayed<OsDisk> {
         self.inner.total_bytes(dir)
     }
 
+    fn created_at(&self, path: &Path) -> io::Result<u128> {
+        self.inner.created_at(path)
+    }
+
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
         self.inner.lock(path)
     }

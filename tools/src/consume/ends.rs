@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quire_client::{Client, Error, IsolationLevel, Offset, PartitionIndex, Position, TopicDescription};
 use quire_command::output::{self, counted};
 use quire_protocol::CollectBTree;
+use quire_protocol::command;
 use tokio::time::timeout;
 
 use super::{LIST_OFFSETS_TIMEOUT, ReadRange};
@@ -123,7 +124,7 @@ pub(crate) async fn held_partition_notice(
     let ends = timeout(LIST_OFFSETS_TIMEOUT, ends).await.ok()?.ok()?;
     let end = ends.first().filter(|end| end.offset < end.high_watermark)?;
     let flags = format!("--partition {partition} --from {} --uncommitted", end.offset);
-    let command = output::shell_command("quire consume", topic, &flags);
+    let command = output::advise(command!("consume {}", topic).flags(&flags));
     Some(format!(
         "an open transaction holds back later records in partition {partition}; read them: {command}"
     ))

@@ -30,6 +30,7 @@ use quire_command::retry::FOLLOW_RETRY_TIMEOUT;
 use quire_command::schema::{DecodedRecord, SchemaArgs};
 use quire_command::signals::StopSignals;
 use quire_command::time;
+use quire_protocol::command;
 use quire_protocol::limits;
 use tokio::time::timeout;
 
@@ -159,7 +160,7 @@ impl ConsumeArgs {
     fn range(&self) -> Result<ReadRange, Failure> {
         if let (Some(group), Some(offsets)) = (&self.group, self.from.offsets()) {
             let flags = format!("{} --to {offsets}", output::shell_option("--topic", &self.topic));
-            let reset = output::shell_command("quire group reset", group, &flags);
+            let reset = output::advise(command!("group reset {}", group).flags(&flags));
             return Err(Failure::usage("a group starts at its committed offsets, not at a list in --from")
                 .hint(format!("leave out --from, and move the group first: {reset}")));
         }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use quire_archive::{DirectoryBucket, catalog};
 use quire_client::{Admin, Client};
+use quire_command::advice;
 use quire_command::failure::Failure;
-use quire_command::output;
 use quire_protocol::is_internal_topic;
 use quire_protocol::topic_config::archive::ENABLE;
 use quire_storage::disk::{Disk, OsDisk};
@@ -19,7 +19,7 @@ pub(super) fn create_folder(folder: &Path) -> Result<String, Failure> {
     let invalid = || Failure::usage("--archive takes a folder with a name in UTF-8");
     if folder.to_string_lossy().contains("://") {
         return Err(Failure::usage("--archive takes a folder")
-            .hint("for a URL, set QUIRE_ARCHIVE_URL and run 'quire archive enable'"));
+            .hint(format!("for a URL, set QUIRE_ARCHIVE_URL and run '{}'", advice!("archive enable"))));
     }
     let path = std::path::absolute(folder).and_then(|path| OsDisk.create_dir_all(&path).map(|()| path));
     path.map_err(|error| Failure::folder(folder, &error))?
@@ -41,17 +41,18 @@ async fn enable(admin: &Admin, folder: &str) -> Result<String, Failure> {
     let shown = abbreviate_home(Path::new(folder));
     let status = admin.describe_archive(&[]).await?;
     // Enabling it again would take it over from the original.
-    if status.problems.iter().any(|problem| problem.contains("only reads the archive")) {
+    if status.is_read_only {
         return Ok(format!(
-            "archive {shown} is only read, because the data are a copy   see: quire archive status"
+            "archive {shown} is only read, because the data are a copy   see: {}",
+            advice!("archive status")
         ));
     }
     if !status.is_enabled && admin.list_topics().await?.iter().all(|it| is_internal_topic(&it.name)) {
         let bucket = DirectoryBucket::new(Arc::new(OsDisk), folder.into());
         if !catalog::clusters(&bucket).await.map_err(|error| Failure::failed(error.to_string()))?.is_empty() {
-            let folder = output::shell_quote(folder);
             return Ok(format!(
-                "archive {shown} holds another cluster, so it is not enabled   to restore: quire archive restore {folder}"
+                "archive {shown} holds another cluster, so it is not enabled   to restore: {}",
+                advice!("archive restore {}", folder)
             ));
         }
     }
@@ -59,5 +60,5 @@ async fn enable(admin: &Admin, folder: &str) -> Result<String, Failure> {
     if !admin.topic_defaults().await?.overrides.contains_key(ENABLE) {
         admin.change_topic_defaults([(ENABLE.to_owned(), "true".to_owned())], []).await?;
     }
-    Ok(format!("archive {shown}   see: quire archive status"))
+    Ok(format!("archive {shown}   see: {}", advice!("archive status")))
 }

@@ -12,6 +12,7 @@ use futures_util::future::join_all;
 use quire_broker::config::{FirstStart, HostPort};
 use quire_broker::{Broker, Builder, ClusterError, KafkaProbe, ShutdownReport, StartError};
 use quire_client::{BrokerState, Client, ClusterStatus, Profile};
+use quire_command::advice;
 use quire_command::failure::Failure;
 use quire_command::output::{self, counted};
 use quire_command::signals::StopSignals;
@@ -155,7 +156,8 @@ impl Cluster {
             let added = counted(self.added as u64, "broker");
             let replicas = self.members.len().min(3);
             output::note(&format!(
-                "{added} joined permanently; existing topics get more replicas with: quire topic alter TOPIC --replicas {replicas}"
+                "{added} joined permanently; existing topics get more replicas with: {}",
+                advice!("topic alter TOPIC --replicas {}", replicas)
             ));
         }
     }
@@ -203,7 +205,7 @@ impl Cluster {
         tokio::select! {
             waited = timeout(HEALTHY_TIME_MAX, self.wait_healthy()) => match waited {
                 Ok(healthy) => healthy?,
-                Err(_) => tracing::warn!("the cluster is not healthy yet; 'quire cluster status' shows why"),
+                Err(_) => tracing::warn!("the cluster is not healthy yet; '{}' shows why", advice!("cluster status")),
             },
             () = stop.stop() => return Ok(false),
         }
@@ -312,8 +314,9 @@ async fn start_together(brokers: Vec<(Builder, PathBuf)>) -> Result<Vec<(Broker,
                 if subdirectories.contains(&dir) =>
             {
                 let failure = embedded::start_failure(&error).context(&abbreviate_home(&dir));
-                return Err(failure
-                    .replace_hints("if this broker was removed from the cluster, delete its subdirectory"));
+                return Err(failure.replace_hints(
+                    "if this broker was removed from the cluster, move its subdirectory away",
+                ));
             }
             (Err(error), dir) if is_cluster => {
                 return Err(embedded::start_failure(&error).context(&abbreviate_home(&dir)));

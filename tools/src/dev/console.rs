@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quire_client::Client;
 use quire_command::choice::ClusterChoice;
 use quire_command::failure::Failure;
-use quire_command::{output, scratch};
+use quire_command::{advice, output, scratch};
 use quire_console::{Console, Options};
 use quire_protocol::sync::lock;
 
@@ -53,7 +53,8 @@ pub(super) async fn serve_until(console: Option<Console>, brokers: &Brokers, sto
             match Client::connect_with(brokers.profile().await).await {
                 Ok(connected) => crate::console::serve(console, client.insert(connected).clone()).await,
                 Err(error) => output::note(&format!(
-                    "warning: the console stopped: {error}; start another with: quire console"
+                    "warning: the console stopped: {error}; start another with: {}",
+                    advice!("console")
                 )),
             }
         }

@@ -17,6 +17,9 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use clap::builder::BoolishValueParser;
 use quire_broker::config::{HostPort, listen_address};
+use quire_command::advice;
+use quire_command::choice::ClusterChoice;
+use quire_command::cluster_flags::set_cluster;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::{JsonArg, path_parser};
 use quire_command::output::{self, Palette};
@@ -134,9 +137,12 @@ pub async fn run(name: Option<&str>, args: &DevArgs) -> Result<Exit, Failure> {
     let announce = async {
         let archive = archive::set_up(args, &cluster).await?;
         let profile = WrittenProfile::write(name, &cluster, args.ephemeral)?;
+        if !profile.is_in_use() {
+            set_cluster(&ClusterChoice { profile: Some(profile.name.clone()), ..ClusterChoice::default() });
+        }
         let console = console::bind(args, &profile, brokers.clone()).await?;
         print_ready(args, &cluster, data.path(), is_new, &profile, console.as_ref().map(Console::link))?;
-        archive.iter().for_each(|line| output::note(line));
+        archive.iter().for_each(|line| output::note(&output::with_cluster_flags(line)));
         crate::console::warn_if_exposed(args.console);
         Ok((profile, console))
     };
@@ -254,8 +260,7 @@ fn print_ready(
     let how_to_use = profile.usage_hint();
     let path = abbreviate_home(&profile.path);
     output::note(&format!("data {}{kept}   profile {path} ({how_to_use})", abbreviate_home(data)));
-    let named = if profile.is_in_use() { String::new() } else { format!(" --profile {}", profile.name) };
-    output::note(&format!("next: quire topic create flights --partitions 8{named}     Ctrl-C stops"));
+    output::note(&format!("next: {}     Ctrl-C stops", advice!("topic create flights --partitions 8")));
     if let Some(link) = console {
         output::note(&format!("console {}   (the link signs in one browser)", palette.bold(&link)));
     }

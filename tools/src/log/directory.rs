@@ -10,6 +10,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quire_command::advice;
 use quire_command::failure::Failure;
 use quire_protocol::{PartitionIndex, TopicId, TopicPartition};
 use quire_storage::disk::{Disk, OsDisk};
@@ -141,7 +142,7 @@ pub(super) fn lock_data_dir(disk: &dyn Disk, dir: &Path) -> Result<Option<Box<dy
             "a broker runs in {}, and may change its files during the read",
             dir.display()
         ))
-        .hint("ask the broker for its records: quire consume")
+        .hint(format!("ask the broker for its records: {}", advice!("consume")))
         .hint("or stop it first")),
         Err(_) => Ok(None),
     }

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::path::PathBuf;
 
 use clap::Args;
+use quire_command::advice;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::{PartitionRange, path_parser};
 use quire_command::output::{self, counted};
@@ -133,7 +134,7 @@ fn topic_id(logs: &Logs, args: &ExportArgs) -> Result<TopicId, Failure> {
     let failure = Failure::failed(what);
     Err(match catalog.nearest_name(&args.topic) {
         Some(nearest) => failure.hint(format!("did you mean \"{nearest}\"?")),
-        None => failure.hint(format!("see what there is: quire log inspect {}", args.dir.display())),
+        None => failure.hint(format!("see what there is: {}", advice!("log inspect {}", args.dir.display()))),
     })
 }
 
@@ -143,10 +144,11 @@ fn report_archived(disk: &dyn Disk, log: &FoundLog, archived: Range<Offset>) {
     let end = archived.end.min(report.log_start);
     if archived.start < end {
         output::note(&format!(
-            "warning: {}: offsets {} to {} are only in the archive, and are not exported; 'quire archive restore' restores them",
+            "warning: {}: offsets {} to {} are only in the archive, and are not exported; '{}' restores them",
             log.title(),
             archived.start,
-            end.0 - 1
+            end.0 - 1,
+            advice!("archive restore")
         ));
     }
 }

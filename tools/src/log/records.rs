@@ -6,6 +6,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use quire_broker::catalog;
 use quire_client::{ConsumeError, Position};
+use quire_command::advice;
 use quire_command::failure::{Exit, Failure};
 use quire_command::output::{self, Palette, counted, thousands};
 use quire_command::record_format::RecordView;
@@ -63,7 +64,7 @@ pub(super) fn segment_index(report: &LogReport, file_name: &str) -> Result<usize
     let found = report.segments.iter().position(|segment| segment.file_name == file_name);
     found.ok_or_else(|| {
         Failure::failed(format!("{file_name} is not a segment of this log"))
-            .hint(format!("see what there is: quire log inspect {}", report.directory.display()))
+            .hint(format!("see what there is: {}", advice!("log inspect {}", report.directory.display())))
     })
 }
 

@@ -1,5 +1,6 @@
 //! `quire log verify`: checks every frame of a log, and reports the first bad byte.
 
+use quire_command::advice;
 use quire_command::failure::{Exit, Failure};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_command::progress::Progress;
@@ -40,10 +41,8 @@ pub(super) fn run(disk: &dyn Disk, logs: &[FoundLog], json: bool) -> Result<Exit
         verdict.add(log, &report, palette);
         if disk.list(&log.path).is_ok_and(|names| names.iter().any(|name| is_aside_file(name))) {
             verdict.findings.push(format!(
-                "{}: the replica is being fetched again. Its older segments are set aside and not counted here; 'quire log export' \
-                 reads them too\n",
-                log.title()
-            ));
+                "{}: the replica is being fetched again. Its older segments are set aside and not counted here; '{}' reads them \
+                 too\n", log.title(), advice!("log export")));
         }
     }
     progress.clear();

@@ -22,6 +22,7 @@ use futures_util::FutureExt;
 use quire_client::{
     Client, Compression, Delivery, PartitionIndex, Producer, Record, RecordMetadata, SendError,
 };
+use quire_command::advice;
 use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
@@ -325,8 +326,12 @@ impl DeliveryFailure {
             SendError::RecordTooLarge { bytes, .. } => {
                 let topic = output::shell_quote(&args.topic);
                 Failure::from(self.error).replace_hints(format!(
-                    "to raise the topic's limit: quire topic alter {topic} --config max.message.bytes={}",
-                    bytes.next_multiple_of(1024)
+                    "to raise the topic's limit: {}",
+                    advice!(
+                        "topic alter {} --config max.message.bytes={}",
+                        topic,
+                        bytes.next_multiple_of(1024)
+                    )
                 ))
             }
             error => error.into(),

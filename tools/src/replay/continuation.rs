@@ -11,6 +11,7 @@ use quire_command::choice::ClusterChoice;
 use quire_command::offset_list::OffsetList;
 use quire_command::output::{self, counted};
 use quire_command::replay::copy::Copy;
+use quire_protocol::command;
 
 use super::copied::CopiedRecords;
 
@@ -73,8 +74,7 @@ impl Continuation {
             }
         });
         // A note would replace some symbols of a filter in an ASCII locale.
-        let _ =
-            writeln!(io::stderr(), "  {}", output::shell_command("quire replay", topic, &flags.join(" ")));
+        let _ = writeln!(io::stderr(), "  {}", command!("replay {}", topic).flags(&flags.join(" ")));
     }
 }
 

@@ -148,6 +148,10 @@ pub struct ReplayArgs {
 }
 
 impl ReplayArgs {
+    pub(crate) fn has_two_clusters(&self) -> bool {
+        self.into_profile.is_some()
+    }
+
     fn speed(&self) -> Speed {
         match self.speed {
             _ if self.flat_out => Speed::FlatOut,

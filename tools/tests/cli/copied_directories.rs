@@ -63,6 +63,10 @@ fn a_power_loss_and_a_snapshot_are_reported_and_a_killed_process_is_not() {
     for dir in [&data, &snapshot] {
         let dev = start(dir, &bucket, "1");
         assert!(warns(&dev));
+        block_until("the event is dismissed", || {
+            dev.home.stdout_unchecked(&words("cluster dismiss --all"));
+            !warns(&dev)
+        });
         dev.stop();
     }
     assert!(!warns(&start(&data, &bucket, "1")));

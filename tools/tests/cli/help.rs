@@ -23,8 +23,8 @@ Events
 
 Operations
   broker       run a broker; found or join a cluster
-  cluster      status, ready, token, profile, authority, defaults, drain, remove, rebalance, elect,
-               recover
+  cluster      status, ready, dismiss, token, profile, authority, defaults, drain, remove,
+               rebalance, elect, recover
   profile      list, use, show, registry, remove
   ping         check that every broker responds
   health       check that the broker on this machine is ready

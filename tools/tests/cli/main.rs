@@ -2,6 +2,7 @@
 #![cfg(unix)]
 
 mod acls;
+mod advice;
 mod apply;
 mod archive_restore;
 mod archive_retention;
@@ -24,10 +25,12 @@ mod downloads;
 mod drill;
 mod elections;
 mod errors;
+mod findings;
 mod foreign_input;
 mod forwarded;
 mod groups;
 mod help;
+mod incidents;
 mod kafka;
 mod kubernetes;
 mod lag_metrics;

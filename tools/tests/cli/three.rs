@@ -33,7 +33,11 @@ impl ThreeBrokers {
 
     /// Starts with relays between the brokers, for [`ThreeBrokers::cut_off`].
     pub fn start_with_relays() -> ThreeBrokers {
-        ThreeBrokers::start_cluster(&[], Some(1))
+        ThreeBrokers::start_with_relays_and(&[])
+    }
+
+    pub fn start_with_relays_and(environment: &[&str]) -> ThreeBrokers {
+        ThreeBrokers::start_cluster(environment, Some(1))
     }
 
     fn start_cluster(environment: &[&str], peer_relays: Option<u64>) -> ThreeBrokers {
@@ -91,6 +95,23 @@ impl ThreeBrokers {
     pub fn set_link(&self, one: u32, other: u32, conditions: Conditions) {
         self.cluster.set_link(BrokerId(one), BrokerId(other), conditions);
         self.cluster.set_link(BrokerId(other), BrokerId(one), conditions);
+    }
+
+    /// Closes or opens a broker's peer port, as a firewall does. The broker's own connections keep working.
+    pub fn set_peer_port_closed(&self, broker: u32, is_closed: bool) {
+        self.cluster.set_peer_port_closed(BrokerId(broker), is_closed);
+    }
+
+    /// Stops a broker with SIGTERM, and waits until it has exited.
+    pub fn terminate(&mut self, broker: u32) {
+        let node = self.cluster.node(BrokerId(broker)).expect("it is one of them");
+        self.runtime.block_on(node.terminate()).expect("it stops");
+    }
+
+    /// Replaces the `NAME=value` environment variables of the broker's next starts.
+    pub fn set_environment(&mut self, broker: u32, environment: &[&str]) {
+        let env = ["env", "-u", "RUST_LOG", "-u", "NOTIFY_SOCKET"];
+        self.node(broker).set_wrapper(env.iter().chain(environment).map(|word| word.to_string()).collect());
     }
 
     pub fn pause(&mut self, broker: u32) {

@@ -115,16 +115,21 @@ pub(super) fn fence(image: &Image, broker: BrokerId, epoch: u64) -> Result<Vec<R
     change_state(image, registered_broker(image, broker, epoch)?, BrokerState::Fenced)
 }
 
-/// Unfences a broker, which then leads the leaderless partitions that it is eligible for.
+/// Unfences a broker, which then leads the leaderless partitions that it is eligible for. A drain that is kept begins again.
 ///
 /// A cluster's only broker registers unfenced. It still gets one record, with its serving epoch.
 pub(super) fn unfence(image: &Image, broker: BrokerId, epoch: u64) -> Result<Vec<Record>> {
     let known = registered_broker(image, broker, epoch)?;
     let (state, is_noted) = (known.state, !known.is_remembered || known.served_epoch == epoch);
-    if state == BrokerState::Unfenced && !is_noted {
-        return Ok(vec![state_record(known, state)]);
+    let mut records = match state == BrokerState::Unfenced && !is_noted {
+        true => vec![state_record(known, state)],
+        false => change_state(image, known, BrokerState::Unfenced)?,
+    };
+    if image.marks().drained.contains(&broker) {
+        let (_, drained) = drain(&image.with_records(&records), broker, epoch)?;
+        records.extend(drained);
     }
-    change_state(image, known, BrokerState::Unfenced)
+    Ok(records)
 }
 
 fn state_record(known: &Broker, state: BrokerState) -> Record {
@@ -205,6 +210,24 @@ pub(super) fn demote_broker(image: &Image, broker: BrokerId, epoch: u64) -> Resu
             draft.in_sync.retain(|id| *id != broker);
         }
         reconcile_partition(context, partition, draft)
+    }));
+    Ok(records)
+}
+
+/// Relieves a broker that its followers cannot reach.
+///
+/// The broker may have dropped them from its ISRs already. Where it can then commit nothing, the followers are eligible leader replicas:
+/// they have every committed record, so one of them takes over.
+pub(super) fn replace_unreachable(image: &Image, broker: BrokerId, epoch: u64) -> Result<Vec<Record>> {
+    let mut records = demote_broker(image, broker, epoch)?;
+    let after = image.with_records(&records);
+    records.extend(leadership::change_all_partitions(&after, |topic, partition| {
+        let is_stranded = partition.leader == Some(broker) && partition.in_sync == [broker];
+        if !is_stranded || !partition.eligible.iter().any(|id| after.is_fully_active(*id)) {
+            return None;
+        }
+        let draft = Partition { in_sync: Vec::new(), ..partition.clone() };
+        reconcile_partition(ReconcileContext::new(&after, topic), partition, draft)
     }));
     Ok(records)
 }

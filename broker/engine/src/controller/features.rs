@@ -95,11 +95,15 @@ pub enum Feature {
     FollowingStandby,
     /// Pauses, live resets and the offsets before a reset. Older coordinators cannot load their records.
     GroupHolds,
+    /// Events that are kept until they are dismissed. Older brokers skip their records, so the level is not raised.
+    Events,
+    /// Drains that outlast restarts, and brokers that get no new replicas. Older brokers skip their records, so the level is not raised.
+    BrokerMarks,
 }
 
 impl Level {
     /// The level of this version.
-    pub const CURRENT: Level = Level(5);
+    pub const CURRENT: Level = Level(6);
     /// The level of 0.1.1, the last one that is never recorded.
     pub const IMPLICIT_LEVEL_MAX: Level = Level(1);
 
@@ -152,6 +156,7 @@ impl Feature {
             | Feature::GroupHolds
             | Feature::StandbyPoints => Level(4),
             Feature::FollowingStandby | Feature::TopicRenames | Feature::UndeletionNotes => Level(5),
+            Feature::Events | Feature::BrokerMarks => Level(6),
         }
     }
 }
@@ -184,6 +189,16 @@ impl Image {
     /// Whether the feature is enabled, or every registered broker could read it.
     pub fn supports(&self, feature: Feature) -> bool {
         self.supported_level() >= feature.level()
+    }
+
+    /// As [`Image::supports`].
+    ///
+    /// # Errors
+    /// Names a broker that lacks the feature.
+    pub fn require_support(&self, feature: Feature) -> Result<(), Refusal> {
+        let level = feature.level();
+        self.broker_below_level(level)
+            .map_or(Ok(()), |older| Err(Refusal::OlderBroker { broker: older.id, level }))
     }
 
     /// Whether the feature's data may be written. Features of level 1 need only [`Image::supports`].

@@ -12,7 +12,7 @@ use std::time::Duration;
 use quire_protocol::{BrokerId, CollectBTree, TopicPartition, limits};
 
 use super::balance::BrokerCounts;
-use super::image::{BrokerState, Image, Partition, Topic};
+use super::image::{Image, Partition, Topic};
 pub use super::preferred::{Action, Input};
 use super::settings::requested_value_key;
 use super::topics::{MIN_IN_SYNC_DEFAULT, MIN_ISR_KEY, REPLICAS_DEFAULT, REPLICAS_FOR_DEFAULT_MIN_ISR};
@@ -123,8 +123,8 @@ fn add_replicas(image: &Image, topic: &Topic) -> Option<Request> {
 /// Picks a broker for one more replica: on the least used rack, then with the fewest replicas of the topic, then of all.
 pub(super) fn pick_broker(image: &Image, of_topic: &BrokerCounts, replicas: &[BrokerId]) -> Option<BrokerId> {
     let rack_of = |id: &BrokerId| image.broker(*id).map(|broker| &*broker.rack);
-    let is_free = |id: BrokerId, state| state == BrokerState::Unfenced && !replicas.contains(&id);
-    let free = image.brokers().filter(|broker| is_free(broker.id, broker.state));
+    let free =
+        image.brokers().filter(|broker| image.takes_replicas(broker.id) && !replicas.contains(&broker.id));
     let best = free.min_by_key(|broker| {
         let on_rack = replicas.iter().filter(|id| rack_of(id) == Some(&*broker.rack)).count();
         let total = image.broker_totals(broker.id).replicas;

@@ -7,9 +7,11 @@
 use std::sync::Arc;
 
 use quire_protocol::rpc::metadata::{self as stored, metadata_record::Addition};
-use quire_protocol::{BrokerId, Timestamp};
+use quire_protocol::{BrokerId, CollectBTree, Timestamp};
 
+use super::events::Event;
 use super::image::{Broker, BrokerState, KafkaAddress};
+use super::marks::BrokerMarks;
 use super::records::{DecodeError, Record};
 use super::{Level, TopicDefaults};
 
@@ -50,6 +52,13 @@ impl Record {
                     defaults: defaults.0.clone(),
                 }))
             }
+            Record::EventStored { event, .. } => Some(Addition::EventStored(event.clone().into_stored())),
+            Record::EventsDismissed { numbers, .. } => {
+                Some(Addition::EventsDismissed(stored::EventNumbers {
+                    numbers: numbers.iter().copied().collect(),
+                }))
+            }
+            Record::BrokersMarked { marks, .. } => Some(Addition::BrokersMarked(marks.to_stored())),
             _ => None,
         }
     }
@@ -68,6 +77,15 @@ impl Record {
                 epoch: record.broker_epoch,
                 level: Level(record.level),
             },
+            Addition::EventStored(event) => {
+                Record::EventStored { cluster_id, event: Event::from_stored(event) }
+            }
+            Addition::EventsDismissed(record) => {
+                Record::EventsDismissed { cluster_id, numbers: record.numbers.into_iter().collect_set() }
+            }
+            Addition::BrokersMarked(marks) => {
+                Record::BrokersMarked { cluster_id, marks: BrokerMarks::from_stored(marks) }
+            }
             Addition::TopicDefaultsChanged(record) => {
                 Record::TopicDefaultsChanged { cluster_id, defaults: TopicDefaults(record.defaults) }
             }

@@ -29,6 +29,8 @@ pub struct Heartbeat {
     pub wants_drain: bool,
     /// Whether it cannot write records, for example because its disk is full.
     pub cannot_write: bool,
+    /// Whether the controller has failed for a while to connect to the broker.
+    pub is_unreachable: bool,
     /// Whether it is much slower than its peers, and slow brokers must be relieved.
     pub is_slow: bool,
     /// The result of comparing its wall clock with the others.
@@ -154,7 +156,12 @@ impl Liveness {
         };
         if session.requested != Some(wanted) && session.retry_at <= now {
             session.requested = Some(wanted);
-            actions.push(propose_broker_state(broker, epoch, wanted));
+            actions.push(match wanted {
+                BrokerState::Relieved if heartbeat.is_unreachable => {
+                    Action::Propose { broker, request: Request::ReplaceUnreachable { broker, epoch } }
+                }
+                _ => propose_broker_state(broker, epoch, wanted),
+            });
         }
     }
 
@@ -178,7 +185,7 @@ impl Liveness {
     }
 }
 
-/// Whether the broker must give up its leaderships: it cannot write records, or would give them wrong
+/// Whether the broker must give up its leaderships: it cannot write or replicate records, or would give them wrong
 /// timestamps. While the verdict on its clock is pending, the current state stands.
 fn must_give_up_leadership(heartbeat: &Heartbeat, state: BrokerState) -> bool {
     let is_clock_wrong = match heartbeat.clock {
@@ -186,7 +193,7 @@ fn must_give_up_leadership(heartbeat: &Heartbeat, state: BrokerState) -> bool {
         ClockStatus::Pending | ClockStatus::Uncompared => state == BrokerState::Relieved,
         ClockStatus::Alone | ClockStatus::Right => false,
     };
-    heartbeat.cannot_write || is_clock_wrong
+    heartbeat.cannot_write || heartbeat.is_unreachable || is_clock_wrong
 }
 
 fn propose_broker_state(broker: BrokerId, epoch: u64, wanted: BrokerState) -> Action {

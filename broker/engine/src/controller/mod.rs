@@ -9,10 +9,11 @@
 //! - [`soft_deletion`] keeps deleted topics for a while, [`deleted_replicas`] keeps their replicas, and [`undeletion`] brings them back.
 //!   `protection` refuses to delete the records of protected ones.
 //! - [`acls`] evaluates permissions, [`mirrors`] has the topics that follow another cluster, and [`archive`] the heads of archived ones.
+//! - [`events`] keeps possible losses for the operator, and [`marks`] the brokers that are out of service.
 //! - [`proposals`] runs the controller on a Raft log.
 //! - On the active controller only: [`liveness`] (broker sessions), [`presence`] (duplicate processes),
 //!   [`clocks`] (wrong wall clocks), [`slowness`] (slow brokers), [`preferred`] (preferred leader election),
-//!   [`internal_topics`] (their replica count).
+//!   [`internal_topics`] (their replica count), [`handover`] (planned changes of leader).
 //! - Operations: [`voters`], [`removal`], [`rebalance`], [`rebuild`], [`rolling`] (restarts), [`recovery`]
 //!   (from one surviving broker), [`restore`] (from the archive).
 
@@ -24,8 +25,10 @@ mod brokers;
 pub mod clocks;
 pub mod deleted_replicas;
 pub mod election;
+pub mod events;
 mod features;
 mod group_configs;
+pub mod handover;
 pub mod image;
 mod in_sync;
 pub mod internal_topics;
@@ -33,6 +36,7 @@ mod leadership;
 mod legacy;
 pub mod liveness;
 pub mod logins;
+pub mod marks;
 pub mod mirrors;
 mod placement;
 pub mod preferred;
@@ -171,6 +175,15 @@ impl Controller {
             Request::RelieveBroker { broker, epoch } => {
                 empty_response(brokers::demote_broker(image, broker, epoch)?)
             }
+            Request::ReplaceUnreachable { broker, epoch } => {
+                empty_response(brokers::replace_unreachable(image, broker, epoch)?)
+            }
+            Request::KeepDrained { broker, is_kept } => {
+                empty_response(marks::keep_drained(image, broker, is_kept)?)
+            }
+            Request::MarkEmptied(brokers) => empty_response(marks::mark_emptied(image, brokers)?),
+            Request::StoreEvent(event) => empty_response(events::store(image, now, event)?),
+            Request::DismissEvents(numbers) => empty_response(events::dismiss(image, numbers)),
             Request::MarkSlow { broker, epoch, is_slow } => {
                 empty_response(brokers::mark_slow(image, broker, epoch, is_slow)?)
             }

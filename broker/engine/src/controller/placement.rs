@@ -1,6 +1,6 @@
 //! Replica placement for new partitions. The goals, in this order:
 //!
-//! 1. Fenced and draining brokers are chosen only if there are too few others.
+//! 1. Fenced and draining brokers are chosen only if there are too few others, and brokers that are being emptied last of all.
 //! 2. A partition's replicas are on as many racks as possible.
 //! 3. Brokers at their limit of replicas are avoided.
 //! 4. Brokers are the preferred leaders of the same number of the topic's partitions.
@@ -11,7 +11,7 @@
 use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, limits};
 
 use super::balance::{BrokerCounts, BrokerPair, ChainSearch};
-use super::image::{Broker, BrokerState, Image, Partition, Topic};
+use super::image::{Broker, Image, Partition, Topic};
 use crate::{Random, SplitMix64};
 
 /// The load of each registered broker, counted up as one topic's partitions are placed.
@@ -26,6 +26,7 @@ pub(super) struct Placement<'a> {
 #[derive(Debug)]
 struct CandidateBroker<'a> {
     broker: &'a Broker,
+    is_emptied: bool,
     replicas: u32,
     /// Partitions whose preferred leader it is. The current leader changes with each restart.
     leaderships: u32,
@@ -41,6 +42,7 @@ impl<'a> Placement<'a> {
             let (totals, seed) = (image.broker_totals(broker.id), random.next_u64());
             CandidateBroker {
                 broker,
+                is_emptied: image.marks().emptied.contains(&broker.id),
                 replicas: totals.replicas,
                 leaderships: totals.preferred,
                 seed,
@@ -70,7 +72,15 @@ impl<'a> Placement<'a> {
         let best = self.candidates.iter_mut().min_by_key(|it| {
             let of_topic =
                 (self.topic_leaders.for_broker(it.broker.id), self.topic_replicas.for_broker(it.broker.id));
-            (it.broker.state, it.is_full(), of_topic, it.leaderships, it.replicas, it.tie_breaker)
+            (
+                it.is_emptied,
+                it.broker.state,
+                it.is_full(),
+                of_topic,
+                it.leaderships,
+                it.replicas,
+                it.tie_breaker,
+            )
         })?;
         best.leaderships += 1;
         best.replicas += 1;
@@ -95,6 +105,7 @@ impl<'a> Placement<'a> {
             let best = free.min_by_key(|it| {
                 let on_rack = chosen.iter().filter(|(other, _)| other.rack == it.broker.rack).count();
                 (
+                    it.is_emptied,
                     it.broker.state,
                     on_rack,
                     it.is_full(),
@@ -118,7 +129,7 @@ impl<'a> Placement<'a> {
         loop {
             self.candidates.sort_by_key(|it| (it.replicas, it.tie_breaker));
             let able =
-                self.candidates.iter().filter(|it| it.broker.state == BrokerState::Unfenced && !it.is_full());
+                self.candidates.iter().filter(|it| self.image.takes_replicas(it.broker.id) && !it.is_full());
             let brokers = able.map(|it| it.broker.id).collect();
             let follows = |at: usize, id| placed[at][1..].contains(&id);
             let can_move = |at: usize, route: BrokerPair| route.can_move(self.image, &placed[at]);

@@ -128,7 +128,7 @@ fn candidate_brokers(image: &Image, usage: &Usage) -> BTreeMap<BrokerId, Candida
     image
         .brokers()
         .map(|broker| broker.id)
-        .filter(|id| image.is_fully_active(*id))
+        .filter(|id| image.takes_replicas(*id))
         .map(destination)
         .collect_map()
 }

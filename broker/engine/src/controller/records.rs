@@ -12,8 +12,10 @@ use quire_protocol::rpc::metadata::{self as stored, metadata_record::Body};
 use quire_protocol::{BrokerId, CollectBTree, LeaderEpoch, PartitionIndex, Timestamp, TopicId};
 
 use super::archive::ArchiveChange;
+use super::events::Event;
 use super::image::{Acl, Broker, BrokerState, KafkaAddress, Partition, Role};
 use super::logins::LoginRecord;
+use super::marks::BrokerMarks;
 use super::mirrors::{CopyNote, MirrorChange, Selection};
 use super::soft_deletion::SoftDeletion;
 use super::throttles::{self, Rates};
@@ -67,6 +69,27 @@ pub enum Record {
         epoch: u64,
         /// The highest feature level that the broker supports.
         level: Level,
+    },
+    /// An event is kept until it is dismissed.
+    EventStored {
+        /// The cluster's id.
+        cluster_id: Arc<str>,
+        /// The event.
+        event: Event,
+    },
+    /// An operator has dismissed events.
+    EventsDismissed {
+        /// The cluster's id.
+        cluster_id: Arc<str>,
+        /// The events' numbers.
+        numbers: BTreeSet<u64>,
+    },
+    /// The brokers that are out of service from here on.
+    BrokersMarked {
+        /// The cluster's id.
+        cluster_id: Arc<str>,
+        /// All marks after the change.
+        marks: BrokerMarks,
     },
     /// The cluster may use features of this level from here on.
     LevelRaised {
@@ -299,6 +322,9 @@ impl Record {
             Record::ClusterCreated { cluster_id }
             | Record::KafkaAdvertised { cluster_id, .. }
             | Record::LevelAnnounced { cluster_id, .. }
+            | Record::EventStored { cluster_id, .. }
+            | Record::EventsDismissed { cluster_id, .. }
+            | Record::BrokersMarked { cluster_id, .. }
             | Record::TopicDefaultsChanged { cluster_id, .. } => {
                 Body::ClusterCreated(stored::ClusterCreated { cluster_id: cluster_id.to_string() })
             }

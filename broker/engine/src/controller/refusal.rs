@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quire_protocol::topic_config::TopicConfigError;
-use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, TopicId, TopicPartition};
+use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, TopicId, TopicPartition, command};
 
 use super::Level;
 
@@ -46,9 +46,9 @@ pub enum Refusal {
     },
     /// More partitions for a topic with a key index.
     #[error(
-        "\"{topic}\" has a key index, and with more partitions a key's new records would go to another partition than its old ones, which \
-         reads and conditions would no longer find. To add them anyway, turn the index off first: \
-         quire topic alter {topic} --config key.index.enable=false"
+        "\"{topic}\" has a key index, and with more partitions a key's new records would go to another partition than its old \
+         ones, which reads and conditions would no longer find. To add them anyway, turn the index off first: {}",
+        command!("topic alter {} --config key.index.enable=false", topic)
     )]
     PartitionsWithKeyIndex {
         /// The topic.
@@ -70,8 +70,9 @@ pub enum Refusal {
     },
     /// The removal of a broker would erase a soft-deleted topic.
     #[error(
-        "the deleted topic \"{topic}\" still needs its replicas on broker {broker}: repeat the command once other brokers have copied \
-         them, or erase the topic: quire topic delete {id} --purge --if-exists"
+        "the deleted topic \"{topic}\" still needs its replicas on broker {broker}: repeat the command once other brokers have \
+         copied them, or erase the topic: {}",
+        command!("topic delete {} --purge --if-exists", id)
     )]
     BrokerHasDeletedTopic {
         /// The broker.
@@ -83,8 +84,8 @@ pub enum Refusal {
     },
     /// A request that would delete records of a protected topic.
     #[error(
-        "topic \"{topic}\" is protected, and cannot {what}; to remove the protection: \
-         quire topic alter {topic} --config deletion.protection.enable=false"
+        "topic \"{topic}\" is protected, and cannot {what}; to remove the protection: {}",
+        command!("topic alter {} --config deletion.protection.enable=false", topic)
     )]
     Protected {
         /// The topic.
@@ -101,14 +102,15 @@ pub enum Refusal {
         why: String,
     },
     /// A default for the archive in a cluster without one. Older brokers cannot create topics with such a default.
-    #[error("{key} can be a default only once the archive is enabled: quire archive enable")]
+    #[error("{key} can be a default only once the archive is enabled: {}", command!("archive enable"))]
     ArchiveDefault {
         /// The setting.
         key: &'static str,
     },
     /// A trim of a partition whose head may be older than the bucket.
     #[error(
-        "the cluster was recovered, and the leader of {partition} has not read its archive yet; 'quire archive status' shows why"
+        "the cluster was recovered, and the leader of {partition} has not read its archive yet; '{}' shows why",
+        command!("archive status")
     )]
     ArchiveNotAdopted {
         /// The partition's name.
@@ -159,8 +161,9 @@ pub enum Refusal {
     },
     /// The id belongs to a removed broker.
     #[error(
-        "broker {broker} was removed from the cluster, and its number is not given again; to bring its machine back, join \
-         with a new data directory and a new token ('quire cluster token')"
+        "broker {broker} was removed from the cluster, and its number is not given again; to bring its machine back, join with a \
+         new data directory and a new token ('{}')",
+        command!("cluster token")
     )]
     BrokerRemoved {
         /// The broker.
@@ -231,7 +234,8 @@ pub enum Refusal {
     },
     /// The broker to remove still holds replicas.
     #[error(
-        "broker {broker} still holds {replicas} replicas; move them first: quire cluster rebalance --without {broker} --execute"
+        "broker {broker} still holds {replicas} replicas; move them first: {}",
+        command!("cluster rebalance --without {} --execute", broker)
     )]
     BrokerInUse {
         /// The broker.
@@ -348,8 +352,9 @@ pub enum Refusal {
     },
     /// The topics that a user has created would have more partitions than its quota allows.
     #[error(
-        "user {user:?} has a quota of {limit} partitions, and its topics have {used}, so {added} more cannot be added: delete one of its \
-         topics, or raise max_partitions with 'quire quota set'"
+        "user {user:?} has a quota of {limit} partitions, and its topics have {used}, so {added} more cannot be added: delete \
+         one of its topics, or raise max_partitions: {}",
+        command!("quota set --user {} --partitions N", user)
     )]
     PartitionQuota {
         /// The creator of the topic.
@@ -362,7 +367,7 @@ pub enum Refusal {
         added: u32,
     },
     /// The ACL does not exist.
-    #[error("no such permission was granted; name it as 'quire acl list' shows it, and a denial with --deny")]
+    #[error("no such permission was granted; name it as '{}' shows it, and a denial with --deny", command!("acl list"))]
     UnknownAcl,
     /// A limit on the number of ACLs, tokens, users or revoked certificates is reached.
     #[error("the cluster keeps at most {max} {what}")]
@@ -376,7 +381,7 @@ pub enum Refusal {
     #[error("a token can be used for at most 30 days, and for some time")]
     TokenAge,
     /// A token that does not exist, was used, or has expired.
-    #[error("the token is unknown, was used already, or has expired; make another one: quire cluster token")]
+    #[error("the token is unknown, was used already, or has expired; make another one: {}", command!("cluster token"))]
     InvalidToken,
     /// The encrypted certificate authority is empty or too large.
     #[error("an authority of {given} bytes cannot be kept")]
@@ -388,13 +393,13 @@ pub enum Refusal {
     #[error("a certificate's serial number has 1 to 20 bytes")]
     InvalidSerial,
     /// There is no such user.
-    #[error("no user {name:?}; 'quire user list' shows them")]
+    #[error("no user {name:?}; '{}' shows them", command!("user list"))]
     UnknownUser {
         /// The requested name.
         name: String,
     },
     /// A user with this name already exists.
-    #[error("the user {name:?} exists; for another profile: quire user renew {name}")]
+    #[error("the user {name:?} exists; for another profile: {}", command!("user renew {}", name))]
     UserExists {
         /// The requested name.
         name: String,
@@ -411,7 +416,7 @@ pub enum Refusal {
     )]
     Rotating,
     /// A step of a rotation that is not under way.
-    #[error("the authority is not being rotated; begin with: quire cluster authority rotate")]
+    #[error("the authority is not being rotated; begin with: {}", command!("cluster authority rotate"))]
     NotRotating,
     /// A step of a rotation would lock a broker out.
     #[error("broker {broker} is down and would be locked out: start it or remove it first")]

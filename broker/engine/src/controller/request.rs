@@ -8,6 +8,7 @@ use quire_protocol::{BrokerId, LeaderEpoch, Offset, PartitionIndex, Timestamp, T
 
 use super::acls::AclChange;
 use super::archive::HeadProposal;
+use super::events::Event;
 use super::group_configs::ChangeGroupConfig;
 use super::image::{Acl, KafkaAddress, Partition, Topic};
 use super::logins::LoginRequest;
@@ -53,6 +54,27 @@ pub enum Request {
         /// The epoch of the broker's registration.
         epoch: u64,
     },
+    /// Relieves a broker that sends heartbeats, but that the controller cannot connect to. Its followers cannot either, so a replica
+    /// that has left the ISR takes over too, if it has every committed record.
+    ReplaceUnreachable {
+        /// The broker.
+        broker: BrokerId,
+        /// The epoch of the broker's registration.
+        epoch: u64,
+    },
+    /// Makes a broker's drain outlast its restarts, or clears the broker's marks. Moves no leadership.
+    KeepDrained {
+        /// The broker.
+        broker: BrokerId,
+        /// Whether the drain lasts.
+        is_kept: bool,
+    },
+    /// Sets the brokers that get no new replicas.
+    MarkEmptied(BTreeSet<BrokerId>),
+    /// Keeps an event until an operator dismisses it.
+    StoreEvent(Event),
+    /// Removes the events with these numbers.
+    DismissEvents(BTreeSet<u64>),
     /// Sets or clears a broker's flag `is_slow`. Does not set it if the cluster cannot do without the broker.
     MarkSlow {
         /// The broker.

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use quire_protocol::{BrokerId, limits};
+use quire_protocol::{BrokerId, command, limits};
 
 use super::image::{Broker, BrokerState, Image, Partition, Topic};
 use super::internal_topics;
@@ -38,11 +38,15 @@ pub enum RestartBlocker {
         more: usize,
     },
     /// A broker has left the in-sync replicas because it is slow.
-    #[error("broker {0} is slow, so its replicas are not in sync; see: quire cluster status")]
+    #[error(
+        "broker {0} is slow, so its replicas are not in sync; see: {command}",
+        command = command!("cluster status")
+    )]
     Slow(BrokerId),
     /// A broker has left the in-sync replicas because of another fault.
     #[error(
-        "broker {0} cannot write or has a wrong clock, and its replicas are not in sync; see: quire cluster status"
+        "broker {0} cannot write, cannot be reached or has a wrong clock, and its replicas are not in sync; see: {command}",
+        command = command!("cluster status")
     )]
     Relieved(BrokerId),
     /// The controller is about to add replicas to an internal topic.

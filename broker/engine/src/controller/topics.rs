@@ -36,7 +36,7 @@ pub(super) fn create(
         return Err(Refusal::TopicExists { name: request.name });
     }
     check_partitions(request.partitions, 1)?;
-    let default = settings::defaults_for(image, &request.name).replicas(image.brokers().len());
+    let default = settings::defaults_for(image, &request.name).replicas(image.remaining_brokers());
     let replicas = check_replicas(image, request.replicas.unwrap_or(default))?;
     let mut settings = SettingsBuilder::of_new_topic(image, &request.name, replicas);
     settings.set(request.config)?;

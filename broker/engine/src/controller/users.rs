@@ -13,6 +13,9 @@ use super::records::Record;
 use super::refusal::Result;
 use super::{Level, Refusal, access};
 
+const ADMINISTRATOR_STAYS: &str =
+    "the administrator cannot be deleted, only revoked: quire user revoke admin";
+
 pub(super) fn decide_login(image: &Image, now: Timestamp, request: LoginRequest) -> Result<Vec<Record>> {
     let set = |rotation| Record::Login(LoginRecord::RotationSet(rotation));
     let rotation = image.logins().rotation();
@@ -109,9 +112,7 @@ fn change_user(image: &Image, now: Timestamp, name: &str, change: UserChange) ->
         (Some(user), UserChange::Seen) => User { seen_at: Some(now), ..user },
         (Some(user), UserChange::Revoke(series)) => User { series, expires_at: None, password: None, ..user },
         (Some(_), UserChange::Delete) if is_administrator => {
-            return Err(Refusal::InvalidUser {
-                why: "the administrator cannot be deleted, only revoked: quire user revoke admin",
-            });
+            return Err(Refusal::InvalidUser { why: ADMINISTRATOR_STAYS });
         }
         (Some(user), UserChange::Delete) => {
             let removal = Record::Login(LoginRecord::UserRemoved(user.name));

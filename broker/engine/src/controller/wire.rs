@@ -4,7 +4,7 @@
 
 use prost::Message;
 use quire_protocol::rpc::controller::{self as sent, request::Body, response::Body as SentResponse};
-use quire_protocol::rpc::metadata::{BrokerLevel, KafkaAdvertised};
+use quire_protocol::rpc::metadata::{BrokerLevel, EventNumbers, KafkaAdvertised};
 use quire_protocol::topic_config::inert;
 use quire_protocol::{
     BrokerId, CollectBTree, ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicPartition, limits,
@@ -14,6 +14,7 @@ use std::sync::Arc;
 use super::acls::AclChange;
 use super::archive::HeadProposal;
 use super::archive::wire::{decode_cuts, encode_catalog};
+use super::events::Event;
 use super::group_configs::ChangeGroupConfig;
 use super::image::snapshot::SnapshotError;
 use super::image::{Acl, KafkaAddress, Partition, Topic};
@@ -73,6 +74,19 @@ impl Request {
             Request::UnfenceBroker { broker, epoch } => Body::UnfenceBroker(wire_epoch(broker, epoch)),
             Request::DrainBroker { broker, epoch } => Body::DrainBroker(wire_epoch(broker, epoch)),
             Request::RelieveBroker { broker, epoch } => Body::RelieveBroker(wire_epoch(broker, epoch)),
+            Request::ReplaceUnreachable { broker, epoch } => {
+                Body::ReplaceUnreachable(wire_epoch(broker, epoch))
+            }
+            Request::KeepDrained { broker, is_kept } => {
+                Body::KeepDrained(sent::KeepDrained { broker_id: broker.0, is_kept })
+            }
+            Request::MarkEmptied(brokers) => {
+                Body::MarkEmptied(sent::BrokerIds { ids: brokers.iter().map(|id| id.0).collect() })
+            }
+            Request::StoreEvent(event) => Body::StoreEvent(event.into_stored()),
+            Request::DismissEvents(numbers) => {
+                Body::DismissEvents(EventNumbers { numbers: Vec::from_iter(numbers) })
+            }
             Request::MarkSlow { broker, epoch, is_slow: true } => Body::MarkSlow(wire_epoch(broker, epoch)),
             Request::MarkSlow { broker, epoch, is_slow: false } => Body::MarkQuick(wire_epoch(broker, epoch)),
             Request::RemoveBroker { broker } => Body::RemoveBroker(broker.0),
@@ -217,6 +231,15 @@ impl Request {
             Body::RelieveBroker(sent) => {
                 Request::RelieveBroker { broker: BrokerId(sent.broker_id), epoch: sent.broker_epoch }
             }
+            Body::ReplaceUnreachable(sent) => {
+                Request::ReplaceUnreachable { broker: BrokerId(sent.broker_id), epoch: sent.broker_epoch }
+            }
+            Body::KeepDrained(sent) => {
+                Request::KeepDrained { broker: BrokerId(sent.broker_id), is_kept: sent.is_kept }
+            }
+            Body::MarkEmptied(sent) => Request::MarkEmptied(sent.ids.into_iter().map(BrokerId).collect_set()),
+            Body::StoreEvent(event) => Request::StoreEvent(Event::from_stored(event)),
+            Body::DismissEvents(sent) => Request::DismissEvents(sent.numbers.into_iter().collect_set()),
             Body::MarkSlow(sent) => Request::MarkSlow {
                 broker: BrokerId(sent.broker_id),
                 epoch: sent.broker_epoch,

@@ -29,6 +29,9 @@ use super::undeleted::UNDELETION_PRINCIPAL;
 use super::{CoordinatorError, GroupUpdate, Groups, Partitions, Topics};
 use crate::mutant::{self, Mutant};
 
+const OTHER_RESET_RUNS: &str =
+    "a reset of other partitions has not finished; wait for it, or cancel it with 'quire group resume'";
+
 /// The client ids of the consumers that Kafka Connect runs for its sinks begin with this.
 const CONNECT_CLIENT_PREFIX: &str = "connector-consumer-";
 
@@ -76,7 +79,7 @@ impl Groups {
                     let why = if hold.pause.is_some() || follows_undeletion {
                         "a reset of other partitions has not finished; wait for it"
                     } else {
-                        "a reset of other partitions has not finished; wait for it, or cancel it with 'quire group resume'"
+                        OTHER_RESET_RUNS
                     };
                     return Err(CoordinatorError::CannotHold { group, why });
                 }

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use quire_protocol::command;
 use quire_protocol::limits;
 use quire_protocol::nearest::nearest;
 use quire_protocol::topic_config::values::{self, Values};
@@ -97,7 +98,7 @@ pub fn find(name: &str) -> Result<&'static Key, String> {
         });
         let advice = match prefixed.or_else(|| nearest(name, names())) {
             Some(similar) => format!("did you mean {similar}?"),
-            None => "'quire group config GROUP' lists them".to_owned(),
+            None => format!("'{}' lists them", command!("group config GROUP")),
         };
         format!("{:?} is not a setting of groups: {advice}", shorten(name))
     })

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use quire_protocol::batch::BatchHeader;
-use quire_protocol::{Offset, Timestamp, TopicId};
+use quire_protocol::{Offset, Timestamp, TopicId, command};
 
 use super::{CopyContext, SourceBounds};
 use crate::controller::mirrors::{Halt, HaltKind, MirrorEvent, TopicMirror};
@@ -27,9 +27,11 @@ pub struct SourceIdentity<'a> {
 pub fn find_mismatch(mirror: &TopicMirror, found: SourceIdentity<'_>) -> Option<(HaltKind, String)> {
     if found.cluster_id != &*mirror.cluster_id {
         let message = format!(
-            "the source is now the cluster {}, and the topic was copied from {}. Correct mirror.sources.{}, \
-             and repeat 'quire mirror start'",
-            found.cluster_id, mirror.cluster_id, mirror.source
+            "the source is now the cluster {}, and the topic was copied from {}. Correct mirror.sources.{}, and repeat '{}'",
+            found.cluster_id,
+            mirror.cluster_id,
+            mirror.source,
+            command!("mirror start")
         );
         Some((HaltKind::OtherCluster, message))
     } else if found.topic_id.zip(mirror.topic_id).is_some_and(|(found, copied)| found != copied) {
@@ -38,7 +40,10 @@ pub fn find_mismatch(mirror: &TopicMirror, found: SourceIdentity<'_>) -> Option<
             format!("the source's topic was deleted and created again. {START_OVER}"),
         ))
     } else {
-        let message = "the source's topic was deleted. Delete it here too, or keep this copy with 'quire mirror promote TOPIC --force'";
+        let message = format!(
+            "the source's topic was deleted. Delete it here too, or keep this copy with '{}'",
+            command!("mirror promote TOPIC --force")
+        );
         found.is_missing.then(|| (HaltKind::TopicDeleted, message.to_owned()))
     }
 }
@@ -94,8 +99,8 @@ pub(super) fn compacted_in_transaction(context: &CopyContext<'_>, end: Offset) -
 pub(super) fn compaction_ended(context: &CopyContext<'_>, end: Offset) -> MirrorEvent {
     let message = format!(
         "the source's cleanup.policy no longer has compact, and this copy may have removed records that the source keeps. \
-         {START_OVER}. If the source compacts again: quire mirror start {} {}",
-        context.mirror.source, context.topic
+         {START_OVER}. If the source compacts again: {}",
+        command!("mirror start {} {}", context.mirror.source, context.topic)
     );
     halt(HaltKind::CompactionEnded, end, message)
 }
@@ -107,8 +112,8 @@ pub(super) fn invalid_batch(
     problem: &str,
 ) -> MirrorEvent {
     let message = format!(
-        "the source's batch at offset {at} {problem}. Once the source has deleted or repaired it: quire mirror start {} {}",
-        context.mirror.source, context.topic
+        "the source's batch at offset {at} {problem}. Once the source has deleted or repaired it: {}",
+        command!("mirror start {} {}", context.mirror.source, context.topic)
     );
     halt(HaltKind::InvalidBatch, end, message)
 }
@@ -161,7 +166,7 @@ pub(super) fn time_between(earlier: Timestamp, later: Timestamp) -> Duration {
 }
 
 fn accept_command(context: &CopyContext<'_>) -> String {
-    format!("quire mirror start {} {} --accept-gap", context.mirror.source, context.topic)
+    command!("mirror start {} {} --accept-gap", context.mirror.source, context.topic).to_string()
 }
 
 fn halt(kind: HaltKind, offset: Offset, message: String) -> MirrorEvent {

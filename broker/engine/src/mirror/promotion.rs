@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use quire_protocol::{Offset, PartitionIndex, TopicId};
+use quire_protocol::{Offset, PartitionIndex, TopicId, command};
 
 use super::settings::{find_differences, find_size_excess};
 use super::{CopyProgress, SourceIdentity, find_mismatch};
@@ -117,8 +117,8 @@ fn check_identity(topic: &Topic, survey: &TopicSurvey) -> Result<(), String> {
         format!("{name}: {why}")
     } else if survey.logs.len() > topic.partitions.len() && topic.config.has_key_index {
         format!(
-            "\"{name}\" has more partitions at the source, which are not added while it has a key index: \
-             quire topic alter {name} --config key.index.enable=false"
+            "\"{name}\" has more partitions at the source, which are not added while it has a key index: {}",
+            command!("topic alter {} --config key.index.enable=false", name)
         )
     } else {
         return Ok(());
@@ -128,7 +128,7 @@ fn check_identity(topic: &Topic, survey: &TopicSurvey) -> Result<(), String> {
     Err(if why.contains("--force") {
         why
     } else {
-        format!("{why}; 'quire mirror promote {name} --force' promotes this copy as it is")
+        format!("{why}; '{}' promotes this copy as it is", command!("mirror promote {} --force", name))
     })
 }
 

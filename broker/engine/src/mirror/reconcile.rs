@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quire_protocol::{CollectBTree, Timestamp, TopicId};
+use quire_protocol::{CollectBTree, Timestamp, TopicId, command};
 
 use crate::controller::image::{Image, Topic};
 use crate::controller::mirrors::{MirrorState, TopicMirror};
@@ -210,13 +210,15 @@ impl Omission {
     pub fn describe(self, source: &str, topic: &str) -> String {
         match self {
             Omission::Missing => format!(
-                "\"{source}\" has the topic \"{topic}\", which is not mirrored: quire mirror start {source} {topic}"
+                "\"{source}\" has the topic \"{topic}\", which is not mirrored: {}",
+                command!("mirror start {} {}", source, topic)
             ),
             Omission::NameTaken => format!(
                 "the topic \"{topic}\" of \"{source}\" was not copied, because another topic has its name here: save and delete that one"
             ),
             Omission::NotReturned => format!(
-                "\"{topic}\" is stale, because \"{source}\" has taken it over: quire mirror return {source} {topic} --save lost"
+                "\"{topic}\" is stale, because \"{source}\" has taken it over: {}",
+                command!("mirror return {} {} --save lost", source, topic)
             ),
             Omission::Outlived => format!(
                 "\"{topic}\" may be stale, because \"{source}\" had copied it and no longer lists it: if it was deleted there, delete it \

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use quire_protocol::command;
 use quire_protocol::frame;
 use quire_protocol::topic_config::TopicConfig;
 
@@ -42,7 +43,8 @@ impl SettingDifference {
             )
         } else {
             format!(
-                "{values}, so the topic can lose records that the source keeps: quire topic alter {topic} --config {name}={source}"
+                "{values}, so the topic can lose records that the source keeps: {}",
+                command!("topic alter {} --config {}={}", topic, name, source)
             )
         }
     }
@@ -79,9 +81,9 @@ pub fn find_size_excess<'a>(topic: &Topic, copies: impl Iterator<Item = &'a Loca
     let largest = exceeding.map(|copy| copy.size_bytes).max()?;
     Some(format!(
         "retention.bytes={limit} would delete the oldest records after the promotion: a partition takes {largest} bytes here, \
-         where each batch has {} more than in Kafka. To keep them: quire topic alter {} --config retention.bytes={largest}",
+         where each batch has {} more than in Kafka. To keep them: {}",
         frame::HEADER_LEN,
-        topic.name
+        command!("topic alter {} --config retention.bytes={}", topic.name, largest)
     ))
 }
 

@@ -146,6 +146,13 @@ impl Leader {
         self.local.safe_end(self.rule.sync)
     }
 
+    /// Returns the end of what is safe on every replica that may be in sync, and so on any successor. Unlike the high watermark, it also
+    /// advances while the ISR is too small.
+    pub fn replicated_end(&self) -> Offset {
+        let ends = self.maximal_in_sync().into_iter().map(|id| self.safe_end_of(id));
+        committed_end(ends).unwrap_or_default().max(self.high_watermark)
+    }
+
     /// Returns whether batches are acknowledged from the disk or from the page cache.
     pub fn sync(&self) -> Sync {
         self.rule.sync

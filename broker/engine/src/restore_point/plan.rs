@@ -13,7 +13,7 @@ use std::time::Duration;
 use quire_protocol::cut::{Cut, CutNotes};
 use quire_protocol::{
     BrokerId, CollectBTree, LeaderEpoch, OFFSETS_TOPIC, TRANSACTIONS_TOPIC, Timestamp, TopicId,
-    TopicPartition,
+    TopicPartition, command,
 };
 
 use crate::controller::image::Topic;
@@ -68,7 +68,8 @@ pub enum PointError {
     NotReady(String),
     /// Holds the topic's name.
     #[error(
-        "a committed transaction still lacks markers for topic \"{0}\"; 'quire transaction list' shows it"
+        "a committed transaction still lacks markers for topic \"{0}\"; '{command}' shows it",
+        command = command!("transaction list")
     )]
     Unsettled(String),
     /// A restore would lack records that a group had yet to read.

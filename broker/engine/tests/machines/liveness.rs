@@ -53,6 +53,7 @@ impl Harness {
             is_caught_up: true,
             wants_drain: false,
             cannot_write: false,
+            is_unreachable: false,
             is_slow: false,
             clock: ClockStatus::Right,
             level: Level(0),

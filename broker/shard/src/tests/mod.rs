@@ -12,6 +12,7 @@ mod deleted;
 mod failures;
 mod flushers;
 mod group_commit;
+mod handovers;
 mod idle;
 mod inline_sync;
 mod journaling;

@@ -13,7 +13,7 @@ use quire_archive::inventory::Inventory;
 use quire_base::random::random;
 use quire_engine::restore_point::Leaderships;
 use quire_protocol::rpc::peer::{CheckpointRequest, CheckpointResponse, request, response};
-use quire_protocol::{BrokerId, CollectBTree, ErrorCode, limits};
+use quire_protocol::{BrokerId, CollectBTree, ErrorCode, command, limits};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Metadata;
 use tokio::sync::watch;
@@ -284,7 +284,10 @@ fn no_controller() -> RequestError {
 }
 
 fn not_enabled() -> RequestError {
-    RequestError::new(ErrorCode::NotPossible, "the archive is not enabled; run: quire archive enable")
+    RequestError::new(
+        ErrorCode::NotPossible,
+        format!("the archive is not enabled; run: {}", command!("archive enable")),
+    )
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use quire_engine::restore_point::PointSchedule;
 use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::cut::Cut;
 use quire_protocol::sync::lock;
-use quire_protocol::{CollectBTree, Offset, Timestamp, TopicId, TopicPartition, limits};
+use quire_protocol::{CollectBTree, Offset, Timestamp, TopicId, TopicPartition, command, limits};
 use quire_shard::catalog_writer::{CatalogError, CatalogWriter, OUTDATED, check_ready};
 use quire_shard::clock::Clock;
 use quire_shard::metadata_log::Metadata;
@@ -24,7 +24,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Archive;
 use super::presence::{CONFLICT, Ownership};
-use crate::findings::{Finding, HealthCheck, RoundedDuration};
+use crate::findings::{Finding, Reporter, RoundedDuration};
+use crate::health_checks::Check;
 use crate::peers::request_kind;
 use crate::restore_point::{Purpose, Uploader};
 use crate::shutdown::Stopping;
@@ -40,7 +41,6 @@ const BACKOFF: ExponentialBackoff =
 const REPORT_AFTER: Duration = Duration::from_secs(120);
 /// This exceeds the longest timeout of a transaction, which would end the delay by itself.
 const ACTION_AFTER: Duration = limits::TRANSACTION_TIMEOUT_MAX.saturating_mul(2);
-const TAKEOVER_REPORTED_FOR: Duration = Duration::from_secs(24 * 3600);
 /// Trims wait this long after the start of a point, because they could delete its records before their upload.
 const TRIM_HOLD_MAX: Duration = Duration::from_secs(8);
 
@@ -72,8 +72,6 @@ struct Term {
     /// The last checkpoint that the writer's point covers.
     covered: u64,
     catalogs: CatalogTimer,
-    /// When a catalog was loaded that another copy of this cluster had written.
-    found_takeover_at: Option<Time>,
 }
 
 /// When the catalog is due, and why it is late.
@@ -159,7 +157,7 @@ impl Term {
             match CatalogWriter::load(archive, self.term).await {
                 Ok(writer) => {
                     if writer.has_foreign_catalog() {
-                        self.found_takeover_at = Some(now());
+                        report_takeover(archive);
                     }
                     let schedule = PointSchedule::new(
                         writer.latest_point(),
@@ -253,31 +251,34 @@ impl Term {
             summary: "the archive's restore point is late".to_owned(),
             // The cause names topics, which not every reader of the status may describe.
             detail: format!(
-                "for {}, the restore point and the compaction of {} archived topics have not advanced; 'quire archive checkpoint' \
-                 shows the cause",
+                "for {}, the restore point and the compaction of {} archived topics have not advanced; '{}' shows the cause",
                 RoundedDuration(late),
-                if of_catalog.is_some() { "all" } else { "some" }
+                if of_catalog.is_some() { "all" } else { "some" },
+                command!("archive checkpoint")
             ),
-            needs_action: late >= ACTION_AFTER,
+            check: if late >= ACTION_AFTER { Check::RestorePointStalled } else { Check::RestorePointLate },
         });
         let outdated = self.loaded.as_ref().filter(|(writer, _)| writer.is_outdated).map(|_| Finding {
             summary: "the archive is newer than the cluster".to_owned(),
             detail: OUTDATED.to_owned(),
-            needs_action: true,
+            check: Check::ArchiveNewer,
         });
-        archive.cluster.findings.report(HealthCheck::RestorePoints, Vec::from_iter(outdated.or(finding)));
+        archive.cluster.findings.report(Reporter::RestorePoints, Vec::from_iter(outdated.or(finding)));
         archive.catalog_state.checkpoints.set_delay(why);
-
-        let is_recent = self.found_takeover_at.is_some_and(|at| now.since(at) < TAKEOVER_REPORTED_FOR);
-        let takeover = is_recent.then(|| Finding {
-            summary: "another copy of this cluster has changed the archive".to_owned(),
-            detail: "it may have deleted records and restore points; 'quire archive checkpoint' uploads the missing records that the \
-                     brokers still have, and names the others"
-                .to_owned(),
-            needs_action: false,
-        });
-        archive.cluster.findings.report(HealthCheck::ArchiveTakeover, Vec::from_iter(takeover));
     }
+}
+
+fn report_takeover(archive: &Archive) {
+    let finding = Finding {
+        summary: "another copy of this cluster has changed the archive".to_owned(),
+        detail: format!(
+            "it may have deleted records and restore points; '{}' uploads the missing records that the brokers still have, \
+                 and names the others",
+            command!("archive checkpoint")
+        ),
+        check: Check::ArchiveChanged,
+    };
+    archive.cluster.findings.raise(finding.into_event(archive.cluster.broker));
 }
 
 impl CatalogTimer {

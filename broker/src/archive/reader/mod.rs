@@ -25,6 +25,7 @@ use quire_archive::{ArchiveError, Bucket, BucketError, BucketErrorKind, Footer, 
 use quire_base::budget::{Account, Budget};
 use quire_base::threads::{DedicatedRuntime, spawn_task};
 use quire_protocol::archive::ObjectRef;
+use quire_protocol::command;
 use quire_protocol::sync::lock;
 use quire_shard::error::{RequestError, Result};
 use tokio::runtime::{Builder, Handle};
@@ -201,7 +202,7 @@ impl ArchiveReader {
             }
             ArchiveError::Damaged { .. } if !self.logged_damage.is_within(LOG_INTERVAL) => {
                 self.logged_damage.set();
-                tracing::error!(%error, "cannot read the archive: `quire archive verify` lists all damage");
+                tracing::error!(%error, "cannot read the archive: `{}` lists all damage", command!("archive verify"));
             }
             _ => {}
         }

@@ -18,7 +18,7 @@ use quire_archive::points::show_time;
 use quire_archive::select::{select_cluster, select_point};
 use quire_archive::{catalog, clusters, names};
 use quire_base::threads;
-use quire_protocol::{CollectBTree, ErrorCode, Timestamp, TopicId, is_internal_topic, limits};
+use quire_protocol::{CollectBTree, ErrorCode, Timestamp, TopicId, command, is_internal_topic, limits};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Metadata;
 use tokio::sync::{Mutex, watch};
@@ -123,7 +123,7 @@ impl Archive {
                     "restored"
                 ),
                 Err(error) => {
-                    tracing::warn!(%error, "the restore stopped; 'quire archive restore' continues it")
+                    tracing::warn!(%error, "the restore stopped; '{}' continues it", command!("archive restore"))
                 }
             }
             job.state.send_replace(JobState::Ended(Instant::now(), result));

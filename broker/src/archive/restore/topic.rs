@@ -16,7 +16,7 @@ use quire_base::offload::offload;
 use quire_base::random::random;
 use quire_engine::controller::check_topic_name;
 use quire_protocol::archive::ArchiveHead;
-use quire_protocol::{CollectBTree, ErrorCode, TopicId, TopicPartition, is_internal_topic};
+use quire_protocol::{CollectBTree, ErrorCode, TopicId, TopicPartition, command, is_internal_topic};
 use quire_shard::clock::Clock;
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::{Metadata, ProposeError};
@@ -47,8 +47,9 @@ impl Archive {
         let mut catalog = select_point(bucket, &cluster, options.at).await.map_err(not_possible)?;
         if !catalog.keep_only(name) {
             return Err(not_possible(format!(
-                "the restore point of {} has no topic \"{name}\"; 'quire archive points' lists the others, and --at takes one",
-                show_time(catalog.time)
+                "the restore point of {} has no topic \"{name}\"; '{}' lists the others, and --at takes one",
+                show_time(catalog.time),
+                command!("archive points")
             )));
         }
         self.check_replicas(options, catalog.topics.iter())?;

@@ -14,7 +14,7 @@ use quire_protocol::rpc::join::{
     Administrator, Admission, JoinRequest, JoinResponse, Refusal, Seed, join_response,
 };
 use quire_protocol::sync::lock;
-use quire_protocol::{BrokerId, ErrorCode, limits};
+use quire_protocol::{BrokerId, ErrorCode, command, limits};
 use tokio::time::timeout;
 
 use crate::config::HostPort;
@@ -72,17 +72,18 @@ pub(crate) trait JoinHandler: Sync {
 /// Why a token could not be redeemed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum RedeemError {
-    #[error("the token has expired; make a new one with 'quire cluster token'")]
+    #[error("the token has expired; make a new one with '{}'", command!("cluster token"))]
     Expired,
-    #[error("the token was used by another broker; make a new one with 'quire cluster token'")]
+    #[error("the token was used by another broker; make a new one with '{}'", command!("cluster token"))]
     Used,
     #[error(
-        "the cluster knows no such token: it was mistyped, or forgotten after it expired; make a new one with 'quire cluster token'"
+        "the cluster knows no such token: it was mistyped, or forgotten after it expired; make a new one with '{}'",
+        command!("cluster token")
     )]
     Unknown,
     #[error(
-        "the cluster cannot take a broker now: {0}; try again. A cluster that has lost its quorum for good needs \
-         'quire cluster recover'"
+        "the cluster cannot take a broker now: {0}; try again. A cluster that has lost its quorum for good needs '{command}'",
+        command = command!("cluster recover")
     )]
     Unavailable(String),
 }

@@ -12,7 +12,7 @@ use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::join::{Admission, JoinRequest, JoinResponse, join_response};
 use quire_protocol::stream::ALPN_JOIN;
 use quire_protocol::sync::lock;
-use quire_protocol::{BrokerId, ErrorCode, limits};
+use quire_protocol::{BrokerId, ErrorCode, command, limits};
 use rustls::{CertificateError, Error, RootCertStore};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
@@ -48,8 +48,9 @@ pub enum JoinError {
     },
     /// The address belongs to another cluster. The secret was not sent.
     #[error(
-        "the broker at {at} belongs to another cluster: its authority's fingerprint is {found}, the token's is \
-         {expected}; check the address, or make a token there with 'quire cluster token'"
+        "the broker at {at} belongs to another cluster: its authority's fingerprint is {found}, the token's is {expected}; check \
+         the address, or make a token there with '{}'",
+        command!("cluster token")
     )]
     OtherCluster {
         /// The address of the broker that was contacted.

@@ -1,11 +1,10 @@
 //! Explains a decision about a permission in the words of `quire acl`.
 
-use std::borrow::Cow;
-
 use quire_engine::controller::acls::{Authorization, Entry, Role};
 use quire_engine::controller::{Feature, Image};
 use quire_protocol::acl::{AclBinding, PatternType, PermissionType, ResourceType};
-use quire_protocol::{AUDIT_TOPIC, limits};
+use quire_protocol::advice::shell_quote;
+use quire_protocol::{AUDIT_TOPIC, command, limits};
 
 use super::{Operation, Requester, Resource};
 
@@ -23,9 +22,14 @@ pub(in crate::handlers) fn explain(
     let advice = match found {
         Authorization::Administrator => "the built-in administrator may do everything".to_owned(),
         Authorization::Public => "every client may do that unless an entry denies it".to_owned(),
-        Authorization::Allowed(entry) => format!("granted by: quire acl add {}", arguments_of(entry)),
+        Authorization::Allowed(entry) => {
+            format!("granted by: {}", command!("acl add").flags(&arguments_of(entry)))
+        }
         Authorization::Denied(entry) => {
-            format!("an administrator lifts the denial with: quire acl remove {}", arguments_of(entry))
+            format!(
+                "an administrator lifts the denial with: {}",
+                command!("acl remove").flags(&arguments_of(entry))
+            )
         }
         Authorization::InternalTopic
             if resource == Resource::Topic(AUDIT_TOPIC)
@@ -90,9 +94,9 @@ fn suggest_grant(image: &Image, principal: &str, operation: Operation, resource:
 }
 
 fn grant_command(principal: &str, permission: &str, scope: &str, note: &str) -> String {
-    let principal = shell_quote(principal);
     format!(
-        "an administrator grants the permission{note} with: quire acl add {principal} {permission} {scope}"
+        "an administrator grants the permission{note} with: {}",
+        command!("acl add {} {}", principal, permission).flags(scope)
     )
 }
 
@@ -126,12 +130,4 @@ fn arguments_of(entry: &Entry) -> String {
     let host =
         if binding.has_host() { format!(" --host {}", shell_quote(&binding.host)) } else { String::new() };
     format!("{principal} {permission} {scope}{host}{deny}")
-}
-
-fn shell_quote(text: &str) -> Cow<'_, str> {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:,@%+=".contains(c);
-    match !text.is_empty() && text.chars().all(is_plain) {
-        true => text.into(),
-        false => format!("'{}'", text.replace('\'', "'\\''")).into(),
-    }
 }

@@ -116,6 +116,17 @@ pub(super) fn of_metadata(image: &Image, request: &Request) -> Vec<Event> {
         Request::RaiseLevel { level } => Event::change("cluster.raise-level").with_detail("level", level.0),
         Request::DrainBroker { broker, .. } => on_broker("broker.drain", broker),
         Request::UnfenceBroker { broker, .. } => on_broker("broker.undrain", broker),
+        Request::KeepDrained { broker, is_kept } => {
+            on_broker("broker.mark", broker).with_detail("keep_drained", *is_kept)
+        }
+        Request::MarkEmptied(brokers) => {
+            Event::change("cluster.rebalance").with_list("without", brokers.iter().map(BrokerId::to_string))
+        }
+        Request::DismissEvents(numbers) => {
+            let dismissed = image.events().iter().filter(|event| numbers.contains(&event.number));
+            Event::change("cluster.dismiss")
+                .with_list("events", dismissed.map(|event| format!("{} {}", event.number, event.check)))
+        }
         Request::RemoveBroker { broker } => on_broker("broker.remove", broker),
         Request::AddAcl(acl) => role_change("acl.add", acl),
         Request::RemoveAcl(acl) => role_change("acl.remove", acl),
@@ -141,6 +152,8 @@ pub(super) fn of_metadata(image: &Image, request: &Request) -> Vec<Event> {
         | Request::RevokeCertificate { .. }
         | Request::FenceBroker { .. }
         | Request::RelieveBroker { .. }
+        | Request::ReplaceUnreachable { .. }
+        | Request::StoreEvent(_)
         | Request::MarkSlow { .. }
         | Request::Mirror(MirrorRequest::AddPartitions { .. } | MirrorRequest::FollowSettings { .. })
         | Request::Mirror(MirrorRequest::StorePoints(_) | MirrorRequest::OffsetsSet(_))

@@ -9,6 +9,7 @@ use quire_protocol::CollectBTree;
 
 use crate::findings::Finding;
 use crate::handlers::access::{self, Operation, Requester, Resource};
+use crate::health_checks::Check;
 
 /// The most groups that the status names.
 const GROUPS_MAX: usize = 20;
@@ -32,7 +33,7 @@ pub(in crate::handlers) fn findings(
             "check that topic's readers, then turn the group's {} off and on again",
             keys::COPY_RECORD
         ),
-        needs_action: false,
+        check: Check::DeadLettersUnchecked,
     });
     findings.collect()
 }

@@ -13,7 +13,7 @@ use quire_engine::controller::Image;
 use quire_engine::controller::quotas::{Quota, Quotas};
 use quire_engine::token_bucket::Ticket;
 use quire_protocol::quota::{QuotaEntity, QuotaKind};
-use quire_protocol::{ErrorCode, limits};
+use quire_protocol::{ErrorCode, command, limits};
 use quire_shard::error::{RequestError, Result};
 use tokio::sync::watch;
 
@@ -207,10 +207,11 @@ pub(crate) fn admit_connection(caller: &Caller, client_id: &str) -> Result<Conne
             event.with_detail("limit", limit).with_failure(Outcome::Refused, ErrorCode::LimitExceeded.name())
         });
         let message = format!(
-            "{} has reached its quota {} = {limit} on broker {}: close a connection, or raise the quota with 'quire quota set'",
+            "{} has reached its quota {} = {limit} on broker {}: close a connection, or raise the quota: {}",
             key.entity(),
             key.kind.key(),
-            context.identity.broker
+            context.identity.broker,
+            command!("quota set --user {} --connections N", caller.principal)
         );
         RequestError::new(ErrorCode::LimitExceeded, message)
     })

@@ -17,9 +17,12 @@ use quire_shard::clock::Clock;
 use quire_storage::LogReader;
 
 use crate::handlers::context::Context;
+use crate::handlers::findings;
 use crate::handlers::group_lag::{TopicLag, current_lags};
 use crate::handlers::resources::user_expiries;
+use crate::handlers::status::suspect_replicas;
 use crate::handlers::throttle::{self, Usage};
+use crate::health_checks::{Check, Severity};
 use crate::listeners::kafka::outcomes::code_name;
 use crate::metrics::Page;
 use crate::mirror::monitor::SourceSummary;
@@ -36,6 +39,7 @@ pub(super) async fn scrape(context: Arc<Context>) -> Page {
         update_gauges(&context);
         let mut page = Page::appending_to(context.metrics.render());
         write_broker_metrics(&mut page, &context);
+        write_findings(&mut page, &context, &image);
         write_path_metrics(&mut page, &context);
         write_resource_metrics(&mut page, &context);
         write_traffic_metrics(&mut page, &context, &image);
@@ -130,6 +134,28 @@ fn write_broker_metrics(page: &mut Page, context: &Context) {
             family.add(&[("certificate", &certificate)], end.0 / 1000);
         }
     }
+}
+
+/// Every check has a series, so that a rule can tell "no finding" from "no data".
+fn write_findings(page: &mut Page, context: &Context, image: &Image) {
+    let conditions = findings::conditions(context, image, |_, _| true);
+    let events = findings::events(context, image, |_, _| true);
+    let count = |check: Check| match check {
+        Check::CannotWrite => usize::from(context.partitions.health().write_blocker().is_some()),
+        Check::ClockWrong => usize::from(context.clock.wrong_by_ms().is_some()),
+        Check::ReplicasSuspect => suspect_replicas(context, image).len(),
+        _ if check.severity() == Severity::Event => {
+            events.iter().filter(|event| event.check == check.name()).count()
+        }
+        _ => conditions.iter().filter(|finding| finding.check == check).count(),
+    };
+    let mut family = page.add_family("quire_findings", "Findings that this broker reports, by check.");
+    for check in Check::ALL {
+        family.add(&[("check", &check.name()), ("severity", &check.severity().name())], count(*check));
+    }
+
+    let help = "Lines that the process left out of its log, because the log's reader was too slow.";
+    page.add_scalar("quire_log_lines_dropped_total", help, quire_base::log_queue::dropped_lines());
 }
 
 fn write_path_metrics(page: &mut Page, context: &Context) {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use quire_base::tcp::detect_dead_peer;
+use quire_protocol::command;
 use quire_protocol::limits;
 use quire_transport::AdaptiveTcpStream;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
@@ -179,8 +180,9 @@ async fn authenticate(
     if login.has_expired() {
         login.record(context, &client, Err("the certificate has expired"));
         return Err(CloseReason::rejected(format!(
-            "the certificate of {:?} has expired; 'quire user renew' makes a new one",
-            login.principal
+            "the certificate of {:?} has expired; '{}' makes a new one",
+            login.principal,
+            command!("user renew")
         )));
     }
     if parse_broker_name(&login.principal).is_some() {

@@ -1,6 +1,7 @@
 //! The first exchange of a connection, which may also renew the client's certificate.
 
 use quire_protocol::ErrorCode;
+use quire_protocol::command;
 use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::control::{HelloRequest, HelloResponse};
 use quire_shard::error::RequestError;
@@ -40,8 +41,10 @@ pub(super) async fn respond(
     }
     if login.has_expired() && !session.has_hello() {
         let why = renewed.err().map_or("this client does not renew it".to_owned(), |error| error.message);
-        let message =
-            format!("the certificate has expired, and {why}; 'quire ping' with the same profile renews it");
+        let message = format!(
+            "the certificate has expired, and {why}; '{}' with the same profile renews it",
+            command!("ping")
+        );
         return Err(RequestError::new(ErrorCode::NotAuthorized, message));
     }
     session.admit(request)?;

@@ -268,7 +268,15 @@ async fn send_heartbeat(
     let epoch = image.broker(BrokerId(broker)).map_or(0, |broker| broker.epoch);
     let applied = *of.applied().borrow();
     let broker = BrokerId(broker);
-    let heartbeat = Heartbeat { broker, epoch, applied, wants_drain, cannot_write: false, wall: None };
+    let heartbeat = Heartbeat {
+        broker,
+        epoch,
+        applied,
+        wants_drain,
+        cannot_write: false,
+        is_unreachable: false,
+        wall: None,
+    };
     controller.heartbeat(heartbeat, &TimesReport::default()).await
 }
 
@@ -285,6 +293,7 @@ async fn heartbeats_unfence_brokers_and_session_expiry_fences_them() {
         applied: 0,
         wants_drain: false,
         cannot_write: false,
+        is_unreachable: false,
         wall: None,
     };
     assert_eq!(cluster.nodes[0].heartbeat(stale, &TimesReport::default()).await, HeartbeatOutcome::Stale);

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod delayed_disk;
+mod errors;
 mod force_quorum;
 mod members;
 mod mesh;

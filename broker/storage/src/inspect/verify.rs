@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 
 use bytes::Bytes;
+use quire_protocol::command;
 use quire_protocol::frame::{Chain, FrameHeader, FrameSeed};
 use quire_protocol::ids::{Offset, Timestamp, TopicPartition};
 
@@ -337,9 +338,10 @@ impl Finding {
             what: corruption.why.clone(),
             is_suspicious: false,
             meaning: format!(
-                "{affected}. The broker serves what is intact. Start it: once it reads the damaged records, it fetches them from any \
-                 replica that has them. A partition with one replica then takes no more records. If no replica has them, restore \
-                 the log from a backup, or give up the damaged records with 'quire topic elect --unclean'."
+                "{affected}. The broker serves what is intact. Start it: once it reads the damaged records, it fetches them from \
+                 any replica that has them. A partition with one replica then takes no more records. If no replica has them, \
+                 restore the log from a backup, or give up the damaged records with '{}'.",
+                command!("topic elect --unclean")
             ),
         }
     }

@@ -146,7 +146,8 @@ async fn clients_follow_a_change_of_leader() -> Result<()> {
     let (mut brokers, mut clients, id) = start_three_brokers().await?;
     assert_eq!(clients[0].produce(idempotent_batch(7, 0, 0)).await?.error_code, 0);
     clients[0].send(16, &fetch_request(16, id, 1).with_max_wait_ms(30_000)).await?;
-    let drain = request::Body::DrainBroker(DrainBrokerRequest { broker_id: 1, undo: false });
+    let drain =
+        request::Body::DrainBroker(DrainBrokerRequest { broker_id: 1, ..DrainBrokerRequest::default() });
     RawClient::connect(&brokers[0].broker).await?.rpc(drain).await?;
     let polled = clients[0].read::<FetchRequest>(16).await?;
     assert_eq!(polled.node_endpoints[0].port, kafka_port(&brokers[1]));

@@ -382,8 +382,17 @@ impl World {
                 false => drop(active.last_heartbeats.insert(broker, (epoch, now))),
             }
         }
-        let heartbeat =
-            Heartbeat { broker, epoch, is_caught_up, wants_drain, cannot_write, is_slow, clock, level };
+        let heartbeat = Heartbeat {
+            broker,
+            epoch,
+            is_caught_up,
+            wants_drain,
+            cannot_write,
+            is_unreachable: false,
+            is_slow,
+            clock,
+            level,
+        };
         self.monitor_brokers(at, now, None, Some(heartbeat))
     }
 

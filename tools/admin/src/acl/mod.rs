@@ -9,6 +9,7 @@ use clap::{Args, Subcommand};
 use quire_client::acl::{AclBinding, PermissionType, ResourceType};
 use quire_client::{Acl, AclOperation, Client};
 use quire_command::CommandFuture;
+use quire_command::advice;
 use quire_command::choice::ClusterChoice;
 use quire_command::cluster::users::{operation_name, permission_rows, permissions_for, permissions_naming};
 use quire_command::connect;
@@ -126,10 +127,13 @@ async fn list(client: &Client, args: &ListArgs) -> Result<(), Failure> {
     }
     let rows = permission_rows(&permissions);
     if rows.is_empty() {
-        output::note(match args.principal {
-            Some(_) => "no permission names this principal or '*'   next: quire acl add",
+        output::note(&match args.principal {
+            Some(_) => format!("no permission names this principal or '*'   next: {}", advice!("acl add")),
             None => {
-                "no permissions granted: only the administrator's profile may do anything   next: quire acl add"
+                format!(
+                    "no permissions granted: only the administrator's profile may do anything   next: {}",
+                    advice!("acl add")
+                )
             }
         });
         return Ok(());

@@ -3,6 +3,7 @@
 use clap::Args;
 use quire_client::acl::{AclBinding, Operation, ResourceType};
 use quire_client::{Acl, AclOperation, Client, Error, Permissions};
+use quire_command::advice;
 use quire_command::cluster::users::{
     describe_acl, describe_binding, operation_name, principal_of, resource_kind,
 };
@@ -217,7 +218,7 @@ impl PermissionArgs {
                 "'{operation}' is not a permission on a {}",
                 scope.resource_type.name()
             ))
-            .hint("see the operations: quire acl add --help")),
+            .hint(format!("see the operations: {}", advice!("acl add --help")))),
         }
     }
 

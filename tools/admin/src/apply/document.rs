@@ -6,6 +6,7 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use quire_broker::config::cause_in_line;
+use quire_command::advice;
 use quire_command::failure::Failure;
 use quire_command::input_kind::NonTextFormat;
 use serde::de::{Deserializer, MapAccess, Visitor};
@@ -95,8 +96,10 @@ pub(super) fn parse(text: &str) -> Result<Node, Problem> {
         let at = error.span().map_or(0, |span| span.start);
         let what = match is_yaml {
             true => {
-                "this is YAML, and only TOML and JSON are read; convert it: yq -o json FILE | quire apply -"
-                    .to_owned()
+                format!(
+                    "this is YAML, and only TOML and JSON are read; convert it: yq -o json FILE | {}",
+                    advice!("apply -")
+                )
             }
             false => format!("invalid TOML: {}", cause_in_line(text, at).unwrap_or(error.message())),
         };

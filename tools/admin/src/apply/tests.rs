@@ -71,7 +71,7 @@ fn a_mistake_is_named_with_its_line_and_key_and_without_secrets() {
         ("[[users]]\nname = 'anonymous'", "reserved"),
         (
             "[[users]]\nname = 'u'\nmay = ['consume:']",
-            "line 3: users[0]: may consume:: the prefix is missing",
+            "line 3: users[0]: may 'consume:': the prefix is missing",
         ),
         ("[[users]]\nname = 'u'\nmay = ['consume:__quire_audit']", "no prefix covers the audit log"),
         ("permissions = [{ principal = 'u', operation = 'consume' }]", "give exactly one of"),

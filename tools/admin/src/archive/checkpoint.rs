@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use quire_client::{Client, Error, ErrorCode};
+use quire_command::advice;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, Palette, counted};
@@ -35,8 +36,10 @@ pub(super) async fn run(client: &Client, args: &CheckpointArgs) -> Result<Exit, 
     drop(waiting);
     let stored = stored.map_err(|error| match error {
         Error::Broker { code: ErrorCode::TimedOut, message, .. } => {
-            Failure::failed(output::one_line(&message))
-                .hint("the cluster keeps trying; to see its newest checkpoint: quire archive status")
+            Failure::failed(output::one_line(&message)).hint(format!(
+                "the cluster keeps trying; to see its newest checkpoint: {}",
+                advice!("archive status")
+            ))
         }
         error => error.into(),
     })?;

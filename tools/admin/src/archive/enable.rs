@@ -2,6 +2,7 @@
 
 use clap::Args;
 use quire_client::Client;
+use quire_command::advice;
 use quire_command::archive::local_text;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
@@ -45,7 +46,7 @@ pub(super) async fn run(client: &Client, args: &EnableArgs) -> Result<Exit, Fail
         }
     }
 
-    let takes_over = before.problems.iter().any(|problem| problem.contains("only reads the archive"));
+    let takes_over = before.is_read_only;
     if takes_over {
         output::note(
             "this cluster runs on copied data directories; if it takes the archive over, the original must never run again",
@@ -74,9 +75,10 @@ pub(super) async fn run(client: &Client, args: &EnableArgs) -> Result<Exit, Fail
             "the archive {state}, for {topics}; every broker can use {}\n",
             output::one_line(&url)
         ))?;
-        output::note(
-            "next: quire topic alter TOPIC --config remote.storage.enable=true --config local.retention.ms=1h",
-        );
+        output::note(&format!(
+            "next: {}",
+            advice!("topic alter TOPIC --config remote.storage.enable=true --config local.retention.ms=1h")
+        ));
     }
     Ok(Exit::Done)
 }

@@ -10,7 +10,7 @@ use quire_command::choice::ClusterChoice;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::{JsonArg, path_parser};
 use quire_command::output::{self, Align, Palette, Table, one_line};
-use quire_command::{connect, time};
+use quire_command::{advice, connect, time};
 use serde_json::json;
 
 use super::location::{archive_failure, open_bucket};
@@ -72,9 +72,8 @@ pub(super) async fn run(choice: &ClusterChoice, args: &PointsArgs) -> Result<Exi
     }
     output::print(&format!("cluster {}\n{}", one_line(&cluster), table.render(Palette::stdout())))?;
     output::note(&format!(
-        "to bring one topic back: quire archive restore {} {} --topic NAME --at TIME --as NEW",
-        output::shell_quote(&url.to_string()),
-        output::shell_option("--cluster", &cluster)
+        "to bring one topic back: {}",
+        advice!("archive restore {} --cluster {} --topic NAME --at TIME --as NEW", url, cluster)
     ));
     Ok(Exit::Done)
 }
@@ -85,7 +84,7 @@ async fn find_archive(choice: &ClusterChoice) -> Result<(BucketUrl, Option<Strin
         let url = client.admin().describe_archive(&[]).await?.url.and_then(|url| url.parse().ok());
         let url = url.ok_or_else(|| {
             Failure::failed("the cluster has no archive.url, or you are not an administrator")
-                .hint("name the archive: quire archive points URL")
+                .hint(format!("name the archive: {}", advice!("archive points URL")))
         })?;
         Ok((url, Some(client.admin().describe_cluster().await?.cluster_id)))
     })

@@ -6,6 +6,7 @@ use clap::Args;
 use quire_archive::clusters::{self, ClusterSummary};
 use quire_archive::prune::PrunePlan;
 use quire_archive::{Bucket, BucketUrl};
+use quire_command::advice;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::{JsonArg, path_parser};
 use quire_command::output::{self, counted, one_line};
@@ -48,9 +49,8 @@ pub(super) async fn run(args: &PruneArgs) -> Result<Exit, Failure> {
     let folders = bucket.list_folders("").await.map_err(archive_failure)?;
     let Some(id) = &args.cluster else { return list_clusters(bucket, folders, args).await };
     if !folders.contains(id) {
-        return Err(Failure::failed(format!("the archive has no cluster \"{}\"", one_line(id))).hint(
-            format!("list its clusters: quire archive prune {}", output::shell_quote(&args.url.to_string())),
-        ));
+        return Err(Failure::failed(format!("the archive has no cluster \"{}\"", one_line(id)))
+            .hint(format!("list its clusters: {}", advice!("archive prune {}", args.url))));
     }
     let summary = ClusterSummary::load(bucket, id.clone()).await.map_err(archive_failure)?;
     if let Some(until) = summary.running_until.filter(|until| *until >= time::now())

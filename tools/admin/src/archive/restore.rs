@@ -18,7 +18,7 @@ use quire_command::choice::ClusterChoice;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::{JsonArg, path_parser};
 use quire_command::output::{self, Align, Palette, Table, counted, one_line, thousands};
-use quire_command::{connect, time};
+use quire_command::{advice, connect, time};
 use quire_protocol::{Timestamp, limits};
 use serde_json::json;
 
@@ -95,7 +95,8 @@ async fn restore(client: &Client, args: &RestoreArgs) -> Result<Exit, Failure> {
         && let Err(error) = admin.checkpoint_archive(CHECKPOINT_TIME_MAX, |reason| waiting.show(reason)).await
     {
         report.warnings.push(format!(
-            "this cluster has no checkpoint of its own yet; 'quire archive checkpoint' waits for one: {error}"
+            "this cluster has no checkpoint of its own yet; '{}' waits for one: {error}",
+            advice!("archive checkpoint")
         ));
     }
     drop(waiting);
@@ -129,9 +130,10 @@ fn print_report(args: &RestoreArgs, report: &RestoreReport) -> Result<(), Failur
     ))?;
     if args.topic.is_none() {
         output::note(&format!(
-            "keep {}/{}: this cluster reads its history from there; 'quire archive prune' removes what it does not need",
+            "keep {}/{}: this cluster reads its history from there; '{}' removes what it does not need",
             args.url.to_string().trim_end_matches('/'),
-            one_line(&report.cluster_id)
+            one_line(&report.cluster_id),
+            advice!("archive prune")
         ));
         output::note(
             "next: create the users again, and restart the applications; permissions and quotas are restored",
@@ -147,7 +149,7 @@ async fn choose_catalog(bucket: &dyn Bucket, args: &RestoreArgs) -> Result<(Cata
     if let Some(name) = args.topic.as_ref().filter(|name| !catalog.keep_only(name)) {
         let (time, name) = (time::show(catalog.time), one_line(name));
         return Err(Failure::failed(format!("the restore point of {time} has no topic \"{name}\""))
-            .hint("'quire archive points' lists the others, and --at takes one"));
+            .hint(format!("'{}' lists the others, and --at takes one", advice!("archive points"))));
     }
     let mut warnings = Vec::new();
     if args.at.is_none()
@@ -247,10 +249,13 @@ fn describe_moment(args: &RestoreArgs, cluster: &str, moment: Option<Timestamp>)
 
 fn format_problems(warnings: &[String], errors: &[String]) -> String {
     let palette = Palette::stdout();
-    let warnings =
-        warnings.iter().map(|line| format!("{} {}\n", palette.warning("warning:"), one_line(line)));
+    let warnings = warnings.iter().map(|line| {
+        format!("{} {}\n", palette.warning("warning:"), output::with_cluster_flags(&one_line(line)))
+    });
     warnings
-        .chain(errors.iter().map(|line| format!("{} {}\n", palette.bad("error:"), one_line(line))))
+        .chain(errors.iter().map(|line| {
+            format!("{} {}\n", palette.bad("error:"), output::with_cluster_flags(&one_line(line)))
+        }))
         .collect()
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use quire_client::Client;
 use quire_client::archive::{ArchiveStatus, ArchivedTopic};
+use quire_command::advice;
 use quire_command::archive::{ArchiveTotals, cluster_text, list_problems, local_text};
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
@@ -68,9 +69,11 @@ pub(super) async fn run(client: &Client, args: &StatusArgs) -> Result<Exit, Fail
         names.iter().find(|name| status.topics.binary_search_by(|it| it.name.as_str().cmp(name)).is_err())
     {
         let hint = match status.is_enabled {
-            true => output::shell_command("quire topic alter", name, "--config remote.storage.enable=true"),
-            false => "the cluster's archive is off; once the brokers have archive.url: quire archive enable"
-                .to_owned(),
+            true => advice!("topic alter {} --config remote.storage.enable=true", name),
+            false => format!(
+                "the cluster's archive is off; once the brokers have archive.url: {}",
+                advice!("archive enable")
+            ),
         };
         return Err(Failure::failed(format!("topic \"{name}\" is not archived")).hint(hint));
     }
@@ -96,9 +99,11 @@ pub(super) async fn run(client: &Client, args: &StatusArgs) -> Result<Exit, Fail
             format_warnings(summary.problems, palette)
         ))?;
     } else {
-        output::note(
-            "the archive is not enabled   next: quire archive enable   after the loss of a cluster: quire archive restore URL",
-        );
+        output::note(&format!(
+            "the archive is not enabled   next: {}   after the loss of a cluster: {}",
+            advice!("archive enable"),
+            advice!("archive restore URL")
+        ));
     }
     Ok(exit)
 }

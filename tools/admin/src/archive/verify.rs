@@ -7,6 +7,7 @@ use futures_util::{StreamExt, stream};
 use quire_archive::catalog::{self, Catalog};
 use quire_archive::verify::verify_with_progress;
 use quire_archive::{ArchiveError, Bucket, BucketError, BucketUrl};
+use quire_command::advice;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::{JsonArg, path_parser};
 use quire_command::output::{self, Palette, counted, one_line};
@@ -83,8 +84,12 @@ pub(super) async fn run(args: &VerifyArgs) -> Result<Exit, Failure> {
 async fn choose_clusters(bucket: &dyn Bucket, args: &VerifyArgs) -> Result<Vec<String>, Failure> {
     let clusters = catalog::clusters(bucket).await.map_err(|error| Failure::failed(error.to_string()))?;
     match &args.cluster {
-        _ if clusters.is_empty() => Err(Failure::failed(format!("{} has no catalog", args.url))
-            .hint("name the brokers' archive.url, not a cluster's folder in it; 'quire archive checkpoint' writes a catalog at once")),
+        _ if clusters.is_empty() => {
+            Err(Failure::failed(format!("{} has no catalog", args.url)).hint(format!(
+                "name the brokers' archive.url, not a cluster's folder in it; '{}' writes a catalog at once",
+                advice!("archive checkpoint")
+            )))
+        }
         None => Ok(clusters),
         Some(id) if clusters.contains(id) => Ok(vec![id.clone()]),
         Some(id) => {

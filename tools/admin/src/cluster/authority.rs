@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use quire_client::{Authority, Client};
 use quire_command::failure::Failure;
 use quire_command::flags::JsonArg;
-use quire_command::{output, time};
+use quire_command::{advice, output, time};
 use serde_json::json;
 
 use crate::question;
@@ -66,7 +66,10 @@ pub(super) async fn run(client: &Client, command: &AuthorityCommand) -> Result<(
         }
         AuthorityCommand::Rotate(_) => {
             output::print(&describe(&admin.begin_rotation().await?))?;
-            output::note("once every client has changed over: quire cluster authority rotate --finish");
+            output::note(&format!(
+                "once every client has changed over: {}",
+                advice!("cluster authority rotate --finish")
+            ));
             Ok(())
         }
     }

@@ -1,7 +1,7 @@
 //! The second table of `quire cluster status`: brokers' quorum role, version, disk, clock and certificate.
 
-use quire_client::{BrokerDetails, ClusterReport, Finding};
-use quire_command::cluster::brokers::{broker_details, quorum_role};
+use quire_client::{BrokerDetails, ClusterReport, Finding, Severity};
+use quire_command::cluster::brokers::{broker_details, finding_detail, quorum_role};
 use quire_command::output::{self, Align, Palette, Table, counted};
 use quire_command::time;
 use quire_protocol::Timestamp;
@@ -21,8 +21,13 @@ pub(super) struct DetailsJson<'a> {
 pub(super) struct FindingJson<'a> {
     reported_by: u32,
     summary: &'a str,
-    detail: &'a str,
+    detail: String,
     needs_action: bool,
+    /// Null from a broker of 0.1.5 or earlier.
+    check: Option<&'a str>,
+    severity: &'static str,
+    /// The number by which an event is dismissed.
+    event: Option<u64>,
 }
 
 pub(super) fn format_details(report: &ClusterReport, palette: Palette) -> String {
@@ -42,8 +47,12 @@ pub(super) fn format_details(report: &ClusterReport, palette: Palette) -> String
         table.row(row);
     }
     let mut page = table.render(palette);
-    for Finding { summary, detail, .. } in &report.findings {
-        page.push_str(&format!(" {}\n", palette.warning(&format!("! {summary}: {detail}"))));
+    for finding in &report.findings {
+        let line = format!("{}: {}", finding.summary, finding_detail(finding));
+        page.push_str(&match finding.severity {
+            Severity::Info => format!(" {line}\n"),
+            _ => format!(" {}\n", palette.warning(&format!("! {line}"))),
+        });
     }
     page
 }
@@ -79,7 +88,14 @@ impl<'a> From<&'a BrokerDetails> for DetailsJson<'a> {
 
 impl<'a> From<&'a Finding> for FindingJson<'a> {
     fn from(finding: &'a Finding) -> FindingJson<'a> {
-        let Finding { reported_by, summary, detail, needs_action, .. } = finding;
-        FindingJson { reported_by: reported_by.0, summary, detail, needs_action: *needs_action }
+        FindingJson {
+            reported_by: finding.reported_by.0,
+            summary: &finding.summary,
+            detail: finding_detail(finding),
+            needs_action: finding.needs_action,
+            check: Some(finding.check.as_str()).filter(|check| !check.is_empty()),
+            severity: finding.severity.name(),
+            event: finding.event_number,
+        }
     }
 }

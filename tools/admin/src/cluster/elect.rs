@@ -21,11 +21,14 @@ const PLANS_AT_ONCE: usize = 8;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Use it when all replicas of a partition are damaged or suspect, or after a cluster was restored from copies. All brokers must
-serve. They read the logs of each partition without a leader, and the replica with the most intact records is elected. The
-command shows what each replica holds and what would be lost before it asks.
+serve, except those of --without. They read the logs of each partition without a leader, and the replica with the most intact
+records is elected. The command shows what each replica holds and what would be lost before it asks.
 
 'quire topic elect TOPIC --unclean PARTITION' does the same for one partition.")]
 pub struct ElectArgs {
+    /// Give up the records that only this broker has, because its disk is lost; may be repeated
+    #[arg(long, value_name = "BROKER")]
+    without: Vec<u32>,
     /// Do not ask
     #[arg(short, long)]
     yes: bool,
@@ -39,12 +42,17 @@ pub struct ElectArgs {
 /// Elects a leader for each partition that has none.
 pub(super) async fn run(client: &Client, args: &ElectArgs) -> Result<(), Failure> {
     let status = client.admin().cluster_status().await?;
-    if let Some(away) = status.brokers.iter().find(|broker| broker.state == BrokerState::Fenced) {
+    if let Some(away) = status
+        .brokers
+        .iter()
+        .find(|it| it.state == BrokerState::Fenced && !args.without.contains(&it.broker.id.0))
+    {
         return Err(Failure::failed(format!(
             "no leader was elected: broker {} does not serve",
             away.broker.id
         ))
-        .hint("start it first: its replicas may hold records that the others lack"));
+        .hint("start it first: its replicas may hold records that the others lack")
+        .hint(format!("only if its disk is lost, add --without {}", away.broker.id)));
     }
     let (elections, impossible) = plan_elections(client).await?;
     let count = counted(elections.len() as u64, "partition");

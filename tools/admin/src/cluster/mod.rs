@@ -3,6 +3,7 @@
 pub mod authority;
 pub mod defaults;
 mod details;
+mod dismiss;
 pub mod elect;
 pub mod operations;
 pub mod ready;
@@ -16,6 +17,7 @@ use clap::{Args, Subcommand};
 use quire_broker::ClientCredentials;
 use quire_client::{Client, Profile};
 use quire_command::CommandFuture;
+use quire_command::advice;
 use quire_command::choice::{ClusterChoice, with_stored_transport};
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
@@ -39,6 +41,8 @@ pub enum ClusterCommand {
     Status(JsonArg),
     /// Say whether the next broker of a rolling restart may stop; exit code 1 if not
     Ready(ready::ReadyArgs),
+    /// Remove events, such as a possible loss of records, from the status and the alerts
+    Dismiss(dismiss::DismissArgs),
     /// Make a token with which one broker can join
     Token(TokenArgs),
     /// Write a profile that reaches the cluster through any of its brokers
@@ -106,6 +110,7 @@ async fn execute(choice: &ClusterChoice, command: &ClusterCommand) -> Result<Exi
         ClusterCommand::Status(_) | ClusterCommand::Ready(_) => Ok(()),
         ClusterCommand::Authority(command) => authority::run(client, command).await,
         ClusterCommand::Defaults(args) => defaults::run(client, args).await,
+        ClusterCommand::Dismiss(args) => dismiss::run(client, args).await,
         ClusterCommand::Drain(args) => operations::drain(client, args).await,
         ClusterCommand::Remove(args) => operations::remove(client, args).await,
         ClusterCommand::Rebalance(args) => rebalance::run(client, args).await,
@@ -144,7 +149,10 @@ async fn create_join_token(client: &Client, args: &TokenArgs) -> Result<(), Fail
         true => output::print_json(&TokenJson { token, expires_in_seconds: age.as_secs() })?,
         false => output::print(&format!("{token}\n"))?,
     }
-    output::note("once the broker has joined: quire cluster profile   (the profile then names it too)");
+    output::note(&format!(
+        "once the broker has joined: {}   (the profile then names it too)",
+        advice!("cluster profile")
+    ));
     Ok(())
 }
 
@@ -256,8 +264,10 @@ async fn read_profile(data: &Path) -> Result<Profile, Failure> {
             .hint("name the data directory of a broker that was started on this machine"));
     }
     // Older versions did not write this file for standalone brokers.
-    Err(Failure::failed(format!("{} is not there", file.display()))
-        .hint(format!("start the broker once more, which writes it: quire broker --data {}", data.display())))
+    Err(Failure::failed(format!("{} is not there", file.display())).hint(format!(
+        "start the broker once more, which writes it: {}",
+        advice!("broker --data {}", data.display())
+    )))
 }
 
 #[cfg(test)]

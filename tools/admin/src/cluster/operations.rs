@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use clap::Args;
 use quire_client::mirror::TopicSelection;
 use quire_client::{BrokerStatus, Client, ClusterReport, ClusterStatus, FeatureLevel, SuspectReplica};
+use quire_command::advice;
 use quire_command::archive;
+use quire_command::cluster::addresses;
 use quire_command::cluster::brokers::{self, StatusLine, state_name};
 use quire_command::cluster::leaders::describe_imbalance;
 use quire_command::cluster::verdict::{HealthSummary, summarize_with_imbalance};
@@ -24,9 +26,13 @@ use crate::mirror::{SummaryJson, format_sources};
 
 /// A broker to drain.
 #[derive(Debug, Args)]
+#[command(after_help = "A restart of the broker ends the drain, unless you give --keep.")]
 pub struct DrainArgs {
     /// Its number
     broker: u32,
+    /// Keep it drained across restarts, until --undo
+    #[arg(long, conflicts_with = "undo")]
+    keep: bool,
     /// Let it lead again instead
     #[arg(long)]
     undo: bool,
@@ -51,8 +57,12 @@ pub(super) async fn show_status(client: &Client, json: bool) -> Result<Exit, Fai
         archive::find_enabled(&admin),
         find_paused(&admin)
     );
-    let report = report?;
-    let imbalance = describe_imbalance(&admin, client.principal(), &report.status).await;
+    let mut report = report?;
+    let (imbalance, unreachable) = tokio::join!(
+        describe_imbalance(&admin, client.principal(), &report),
+        addresses::find_unreachable(&report)
+    );
+    report.findings.extend(unreachable);
     let verdict = summarize_with_imbalance(&report, imbalance.as_deref());
     match json {
         true => {
@@ -98,7 +108,10 @@ pub(super) async fn drain(client: &Client, args: &DrainArgs) -> Result<(), Failu
         }
         return output::print(&format!("broker {broker} may lead again\n"));
     }
-    let left = admin.drain_broker(broker).await?;
+    let left = match args.keep {
+        true => admin.keep_broker_drained(broker).await?,
+        false => admin.drain_broker(broker).await?,
+    };
     if args.output.json {
         output::print_json(&DrainJson { broker: broker.0, draining: true, leads: Some(left) })?;
     } else if left == 0 {
@@ -106,10 +119,20 @@ pub(super) async fn drain(client: &Client, args: &DrainArgs) -> Result<(), Failu
     } else {
         output::print(&format!("broker {broker} still leads {}\n", counted(left.into(), "partition")))?;
     }
-    if left == 0 {
-        return Ok(());
+    if left > 0 {
+        return Err(brokers::incomplete_drain(broker));
     }
-    Err(brokers::incomplete_drain(broker))
+    output::note(&match args.keep {
+        true => format!(
+            "the broker stays drained across restarts; to end that: {}",
+            advice!("cluster drain {} --undo", broker)
+        ),
+        false => format!(
+            "a restart of the broker ends the drain; to make it last: {}",
+            advice!("cluster drain {} --keep", broker)
+        ),
+    });
+    Ok(())
 }
 
 pub(super) async fn remove(client: &Client, args: &RemoveArgs) -> Result<(), Failure> {
@@ -150,7 +173,10 @@ fn format_status(report: &ClusterReport, palette: Palette) -> String {
         thousands(status.reassigning.into()),
         thousands(status.unbalanced.into()),
     );
-    page.extend(report.feature_level.as_ref().map(feature_level));
+    let is_upgrading = report.details.iter().any(|details| details.version != report.details[0].version);
+    if is_upgrading || output::is_verbose() {
+        page.extend(report.feature_level.as_ref().map(feature_level));
+    }
     for line in brokers::status_lines(report) {
         page.push_str(&match line {
             StatusLine::Warning(text) => format!(" {}\n", palette.warning(&format!("! {text}"))),

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use clap::Args;
-use quire_client::{Client, InSyncCheck};
+use quire_client::{Client, Error, InSyncCheck};
 use quire_command::choice::ClusterChoice;
+use quire_command::cluster::addresses;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::{connect, output, time};
@@ -16,6 +17,7 @@ use crate::retry::Wait;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 The next broker may stop once every replica is in sync and every voter of the metadata log follows the controller.
+The command also checks that clients can use the addresses of the broker that was started last.
 
 Examples:
   quire cluster ready
@@ -24,6 +26,9 @@ pub struct ReadyArgs {
     /// Wait up to this long until the next broker may stop
     #[arg(long, value_name = "TIME", value_parser = time::parse_duration)]
     wait: Option<Duration>,
+    /// Do not check the advertised addresses, as when you remove a Kafka listener
+    #[arg(long)]
+    ignore_addresses: bool,
     #[command(flatten)]
     output: JsonArg,
 }
@@ -31,7 +36,7 @@ pub struct ReadyArgs {
 pub(super) async fn run(choice: &ClusterChoice, args: &ReadyArgs) -> Result<Exit, Failure> {
     let mut wait = Wait::new(args.wait);
     let client = wait_connected(choice, &mut wait).await?;
-    let checked = wait_in_sync(&client, &mut wait).await;
+    let checked = wait_in_sync(&client, args, &mut wait).await;
     client.close().await;
     let InSyncCheck { waiting_for, warnings, .. } =
         checked.map_err(|failure| connect::with_profile_hint(choice, failure))?;
@@ -64,9 +69,9 @@ async fn wait_connected(choice: &ClusterChoice, wait: &mut Wait) -> Result<Clien
 }
 
 /// Polls until the check passes. Retries errors, because the queried broker may restart.
-async fn wait_in_sync(client: &Client, wait: &mut Wait) -> Result<InSyncCheck, Failure> {
+async fn wait_in_sync(client: &Client, args: &ReadyArgs, wait: &mut Wait) -> Result<InSyncCheck, Failure> {
     loop {
-        let checked = client.admin().check_in_sync().await;
+        let checked = check(client, args).await;
         let reason = match &checked {
             Ok(check) => check.waiting_for.clone(),
             Err(error) => error.is_retriable().then(|| error.to_string()),
@@ -76,4 +81,20 @@ async fn wait_in_sync(client: &Client, wait: &mut Wait) -> Result<InSyncCheck, F
             _ => return Ok(checked?),
         }
     }
+}
+
+async fn check(client: &Client, args: &ReadyArgs) -> Result<InSyncCheck, Error> {
+    let mut checked = client.admin().check_in_sync().await?;
+    checked.waiting_for = match &checked.waiting_for {
+        Some(why) => Some(output::with_cluster_flags(why)),
+        None if args.ignore_addresses => None,
+        None => {
+            let mistake =
+                addresses::find_mistake_of_last_start(&client.admin().cluster_report().await?).await;
+            mistake.map(|why| {
+                format!("{why}; correct that and restart it, or if it is intended, add --ignore-addresses")
+            })
+        }
+    };
+    Ok(checked)
 }

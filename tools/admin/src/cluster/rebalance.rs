@@ -21,7 +21,7 @@ topic lets it: 'quire topic alter TOPIC --config catch.up.bytes.per.second=50000
 under way. --pace adds pauses between copies, so that it bounds the average over the whole rebalancing.
 Interrupted, it leaves what is under way to finish, and begins nothing more; run it again for the rest.")]
 pub struct RebalanceArgs {
-    /// Leave nothing on this broker; may be repeated
+    /// Leave nothing on this broker, and give it no new replicas until another rebalance; may be repeated
     #[arg(long, value_name = "BROKER")]
     without: Vec<u32>,
     /// Carry the plan out, and wait until it is done
@@ -39,7 +39,10 @@ pub struct RebalanceArgs {
 
 pub(super) async fn run(client: &Client, args: &RebalanceArgs) -> Result<(), Failure> {
     let without: Vec<_> = args.without.iter().map(|id| BrokerId(*id)).collect();
-    let RebalancePlan { moves: plan, loads, .. } = client.admin().plan_rebalance_with_loads(&without).await?;
+    let RebalancePlan { moves: plan, loads, .. } = match args.execute {
+        true => client.admin().begin_rebalance(&without).await?,
+        false => client.admin().plan_rebalance_with_loads(&without).await?,
+    };
     if args.output.json {
         plan.iter().try_for_each(|planned| output::print_json(&MoveJson::from(planned)))?;
     } else if plan.is_empty() {

@@ -10,6 +10,7 @@ use futures_util::stream::FuturesUnordered;
 use quire_broker::DataDirectoryError;
 use quire_broker::recovery::{LostBroker, RecoveredTopic, Recovery, RecoveryError};
 use quire_client::{Client, Profile};
+use quire_command::advice;
 use quire_command::failure::Failure;
 use quire_command::flags::{JsonArg, path_parser};
 use quire_command::local::CLIENT_PROFILE;
@@ -77,15 +78,20 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), Failure> {
         true => output::print_json(&report)?,
         false => output::print(&format!("broker {broker} is the cluster now\n"))?,
     }
-    output::note("next: start the broker as before, then add others: quire cluster token");
+    output::note(&format!("next: start the broker as before, then add others: {}", advice!("cluster token")));
     // Internal topics regain their replicas automatically.
     let mut topics = report.topics.iter().filter(|topic| !is_internal_topic(&topic.topic));
     if let Some(topic) = topics.find(|topic| topic.replicas_before > 1) {
-        let alter = format!("quire topic alter {}", output::shell_quote(&topic.topic));
         output::note("once they have joined, restore each topic:");
-        output::note(&format!("  {alter} --replicas {}", topic.replicas_before));
+        output::note(&format!(
+            "  {}",
+            advice!("topic alter {} --replicas {}", topic.topic, topic.replicas_before)
+        ));
         if let Some(minimum) = topic.min_insync_replicas_before {
-            output::note(&format!("  {alter} --config min.insync.replicas={minimum}"));
+            output::note(&format!(
+                "  {}",
+                advice!("topic alter {} --config min.insync.replicas={}", topic.topic, minimum)
+            ));
         }
     }
     Ok(())
@@ -96,13 +102,16 @@ fn recovery_failure(error: RecoveryError) -> Failure {
     match error {
         RecoveryError::DataDirectory(DataDirectoryError::InUse { path }) => {
             Failure::failed(format!("nothing changed: a broker runs in {}", path.display()))
-                .hint("if its cluster works, there is nothing to recover: quire cluster status")
+                .hint(format!(
+                    "if its cluster works, there is nothing to recover: {}",
+                    advice!("cluster status")
+                ))
                 .hint(
                     "if half of the voters or more are lost for good, stop this one, then repeat the command",
                 )
         }
         RecoveryError::Metadata { .. } => {
-            failure.hint("its records can still be read: quire log export DIR TOPIC")
+            failure.hint(format!("its records can still be read: {}", advice!("log export DIR TOPIC")))
         }
         _ => failure,
     }

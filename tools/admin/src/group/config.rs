@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use quire_client::{Client, GroupSetting};
+use quire_command::advice;
 use quire_command::failure::Failure;
 use quire_command::flags::JsonArg;
 use quire_command::group::dead_letters;
@@ -81,7 +82,7 @@ pub(crate) async fn warn_of_late_offset_reset(client: &Client, group: &str) -> O
             "{OFFSET_RESET} does not apply to {} that the group has started, so skipped records stay skipped   \
              next: stop its members, then {}",
             output::counted(started, "partition"),
-            output::shell_command("quire group reset", group, "--to beginning")
+            advice!("group reset {} --to beginning", group)
         )
     })
 }
@@ -89,7 +90,10 @@ pub(crate) async fn warn_of_late_offset_reset(client: &Client, group: &str) -> O
 async fn list(client: &Client, json: bool) -> Result<(), Failure> {
     let groups = client.admin().list_configured_groups().await?;
     if groups.is_empty() && !json {
-        output::note("no group has settings that you may see   next: quire group config GROUP");
+        output::note(&format!(
+            "no group has settings that you may see   next: {}",
+            advice!("group config GROUP")
+        ));
     }
     groups.iter().try_for_each(|group| match json {
         true => output::print_json(&json!({ "name": group })),

@@ -12,6 +12,7 @@ use clap::{Args, Subcommand};
 use futures_util::{StreamExt, stream};
 use quire_client::{Client, GroupPause, GroupSummary, Groups};
 use quire_command::CommandFuture;
+use quire_command::advice;
 use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
@@ -126,7 +127,7 @@ async fn list(client: &Client, json: bool) -> Result<(), Failure> {
     }
     let missing = Failure::failed("groups may be missing: not every broker listed its groups");
     let missing = groups.unknown.iter().fold(missing, |missing, why| missing.hint(why));
-    Err(missing.hint("see which brokers are there: quire cluster status"))
+    Err(missing.hint(format!("see which brokers are there: {}", advice!("cluster status"))))
 }
 
 /// Fills in the topics of empty groups from their committed offsets.
@@ -150,7 +151,10 @@ fn print_list(
 ) -> Result<(), Failure> {
     if groups.groups.is_empty() {
         if groups.unknown.is_empty() {
-            output::note("no groups yet, or none that you may join   next: quire consume TOPIC --group NAME");
+            output::note(&format!(
+                "no groups yet, or none that you may join   next: {}",
+                advice!("consume TOPIC --group NAME")
+            ));
         }
         return Ok(());
     }

@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use clap::Args;
 use quire_client::{Client, GroupChange, GroupReport};
+use quire_command::advice;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::group::explain::Snapshot;
 use quire_command::group::running::{describe_pause, describe_wait};
 use quire_command::group::{group_failure, group_failure_with_nearest, snapshot, warnings};
-use quire_command::output::{self, one_line, shell_command};
+use quire_command::output::{self, one_line};
 use quire_command::signals::StopSignals;
 use quire_command::time;
 use serde_json::json;
@@ -60,7 +61,7 @@ pub(super) async fn pause(client: &Client, args: &PauseArgs) -> Result<(), Failu
     if let Ok(paused) = snapshot(client, &args.group).await {
         warnings::after_pause(&before, &paused).iter().for_each(|note| output::note(note));
     }
-    output::note(&format!("next: {}", shell_command("quire group resume", &args.group, "")));
+    output::note(&format!("next: {}", advice!("group resume {}", args.group)));
     Ok(())
 }
 
@@ -109,7 +110,7 @@ impl WaitArg {
     /// Returns when every member has followed the change.
     pub(super) async fn for_members(&self, group: &str, change: &GroupChange) -> Result<(), Failure> {
         let mut signals = StopSignals::listen()?;
-        let continues = format!("the change continues: {}", shell_command("quire group explain", group, ""));
+        let continues = format!("the change continues: {}", advice!("group explain {}", group));
         let interrupted =
             Failure::Error { exit: Exit::Interrupted, what: "interrupted".to_owned(), hints: Vec::new() };
         tokio::select! {

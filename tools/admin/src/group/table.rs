@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quire_client::{GroupProgress, MemberPartition, ShareProgress};
+use quire_command::advice;
 use quire_command::group::explain::{
     Snapshot, explain, is_beyond_end, member_name, share_problem, share_settings, short_member_id,
 };
@@ -113,7 +114,7 @@ pub(super) fn format_group(snapshot: &Snapshot, compacted: &BTreeSet<String>, pa
         text.push_str(&format!(" subscribed to the pattern {}\n", output::one_line(pattern)));
     }
     if let Some(first) = explain(snapshot, snapshot).first() {
-        let command = output::shell_command("quire group explain", &snapshot.group.summary.name, "");
+        let command = advice!("group explain {}", snapshot.group.summary.name);
         text.push_str(&format!(" {} → {command}\n", first.what));
     }
     text

@@ -77,16 +77,6 @@ pub fn run<'a>(choice: &'a ClusterChoice, command: &'a MirrorCommand) -> Command
 }
 
 async fn execute(choice: &ClusterChoice, command: &MirrorCommand) -> Result<Exit, Failure> {
-    let mut outcome = dispatch(choice, command).await;
-    if let Err(Failure::Error { what, hints, .. }) = &mut outcome {
-        for sentence in hints.iter_mut().chain([what]) {
-            *sentence = with_cluster_flags(sentence);
-        }
-    }
-    outcome
-}
-
-async fn dispatch(choice: &ClusterChoice, command: &MirrorCommand) -> Result<Exit, Failure> {
     match command {
         MirrorCommand::Check(args) => check::run(choice, args).await,
         MirrorCommand::Acls(args) => acls::run(choice, args).await,
@@ -104,11 +94,6 @@ async fn dispatch(choice: &ClusterChoice, command: &MirrorCommand) -> Result<Exi
             connect::with_client(choice, async |client| promote::run(client, args).await).await
         }
     }
-}
-
-/// Prints a note whose commands are for this cluster. Operators of mirrors have two, so the default profile may be the other one's.
-fn advise(sentence: &str) {
-    output::note(&with_cluster_flags(sentence));
 }
 
 /// Formats warnings as lines that start with `!`.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use quire_client::mirror::{MirrorState, MirroredTopic, TopicSelection};
 use quire_client::{Admin, Client};
+use quire_command::advice;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::mirror::losses::{
@@ -57,9 +58,8 @@ pub(super) async fn run(client: &Client, args: &PromoteArgs) -> Result<Exit, Fai
     };
     let mut before = describe().await?;
     if before.is_empty() {
-        return Err(
-            Failure::failed("nothing promoted: no mirror matches").hint("to list them: quire mirror status")
-        );
+        return Err(Failure::failed("nothing promoted: no mirror matches")
+            .hint(format!("to list them: {}", advice!("mirror status"))));
     }
     let writable =
         before.iter().filter(|it| it.state == MirrorState::Writable).map(|it| it.name.clone()).collect_set();
@@ -84,19 +84,21 @@ pub(super) async fn run(client: &Client, args: &PromoteArgs) -> Result<Exit, Fai
         format_warnings(list_losses(&topics), Palette::stdout())
     ))?;
     if args.force {
-        output::note(
-            "keep the applications away from the source if it comes back; \
-             a Quire source can then run: quire mirror return SOURCE --all --save DIR",
-        );
+        output::note(&format!(
+            "keep the applications away from the source if it comes back; a Quire source can then run: {}",
+            advice!("mirror return SOURCE --all --save DIR")
+        ));
     } else {
-        output::note(
-            "paused producers, consumers without a group and hidden groups can still use the source: remove their permissions there; \
-             quire mirror compare reports records that arrive later",
-        );
+        output::note(&format!(
+            "paused producers, consumers without a group and hidden groups can still use the source: remove their permissions \
+             there; {} reports records that arrive later",
+            advice!("mirror compare")
+        ));
     }
-    super::advise(
-        "next: restart the applications with this cluster's address: quire kafka client-config HOST:PORT --for LIBRARY",
-    );
+    output::note(&format!(
+        "next: restart the applications with this cluster's address: {}",
+        advice!("kafka client-config HOST:PORT --for LIBRARY")
+    ));
     Ok(Exit::Done)
 }
 
@@ -154,9 +156,10 @@ async fn promote(
         if let Err(failure) = waiting.pause(&reason).await {
             let others = promotion.waiting_for.iter().skip(1).take(super::LINES_MAX);
             let failure = others.fold(failure, |failure, other| failure.hint(one_line(other)));
-            return Err(
-                failure.hint("repeat the command to continue; quire mirror status shows each topic's state")
-            );
+            return Err(failure.hint(format!(
+                "repeat the command to continue; {} shows each topic's state",
+                advice!("mirror status")
+            )));
         }
     }
 }
@@ -164,7 +167,7 @@ async fn promote(
 /// Prints every warning, because the command cannot show them again.
 fn note_warnings(warnings: &[String]) {
     for warning in warnings {
-        super::advise(&format!("{} {}", Palette::stderr().warning("warning:"), one_line(warning)));
+        output::note(&format!("{} {}", Palette::stderr().warning("warning:"), one_line(warning)));
     }
 }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use clap::Args;
 use quire_client::mirror::{MirrorState, StartedMirror, TopicSelection};
 use quire_client::{Client, Error, Offset, PartitionIndex, Position};
+use quire_command::advice;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, Palette, counted, one_line};
@@ -154,8 +155,10 @@ async fn repeat(
         let mut topics = waiting.retry(&step).await?;
         for deleted in topics.extract_if(.., |topic| topic.is_deleted) {
             output::note(&format!(
-                "{}: deleted, as at {}, without saving records that a failover lost; quire topic list --deleted shows how long it is kept",
-                deleted.topic, args.source
+                "{}: deleted, as at {}, without saving records that a failover lost; {} shows how long it is kept",
+                deleted.topic,
+                args.source,
+                advice!("topic list --deleted")
             ));
             if args.output.json {
                 print_json(args, &deleted, &Saved::default())?;
@@ -283,7 +286,7 @@ fn report(args: &ReturnArgs, topics: &[StartedMirror], saved: &[Saved]) -> Resul
         format_warnings(errors.chain(losses), Palette::stdout())
     ))?;
     if copying > 0 {
-        super::advise("next: quire mirror status --wait");
+        output::note(&format!("next: {}", advice!("mirror status --wait")));
     }
     Ok(())
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use clap::Args;
 use quire_client::Client;
 use quire_client::mirror::{StartOptions, StartedMirror};
+use quire_command::advice;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, Palette, counted, one_line};
@@ -77,7 +78,7 @@ pub(super) async fn run(client: &Client, args: &StartArgs) -> Result<Exit, Failu
                 "new topics get mirrors by themselves, and deletions at a Quire source are followed",
             );
         }
-        super::advise("next: quire mirror status --wait");
+        output::note(&format!("next: {}", advice!("mirror status --wait")));
     }
     let errors = by_text(started.iter().filter_map(|it| Some((it.error.as_ref()?, &it.topic))));
     match (started.len() - running.len(), errors.as_slice()) {

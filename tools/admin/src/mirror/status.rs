@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use quire_client::mirror::{MirrorState, MirroredTopic, TopicSelection};
 use quire_client::{Client, Offset};
+use quire_command::advice;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::mirror::losses::{list_losses, list_restore_points};
@@ -55,7 +56,7 @@ pub(super) async fn run(client: &Client, args: &StatusArgs) -> Result<Exit, Fail
     if args.output.json {
         topics.iter().try_for_each(|topic| json::print_topic(topic, &topic.group_offsets_warnings))?;
     } else if topics.is_empty() {
-        super::advise("no mirrors yet   next: quire mirror check SOURCE --config FILE");
+        output::note(&format!("no mirrors yet   next: {}", advice!("mirror check SOURCE --config FILE")));
     } else {
         let table = if args.topics.is_empty() {
             format_topics(&topics, palette)
@@ -63,7 +64,7 @@ pub(super) async fn run(client: &Client, args: &StatusArgs) -> Result<Exit, Fail
             format_partitions(&topics, palette)
         };
         output::print(&format!("{}{table}{}", format_sources(&topics), format_problems(&topics, palette)))?;
-        next_step(state).into_iter().for_each(super::advise);
+        next_step(state).iter().for_each(|step| output::note(step));
     }
     Ok(if state == CopyState::Halted { Exit::Failed } else { Exit::Done })
 }
@@ -97,15 +98,21 @@ fn awaits_point(topic: &MirroredTopic) -> bool {
         && topic.restore_point.as_ref().is_some_and(|point| point.time.is_none())
 }
 
-fn next_step(state: CopyState) -> Option<&'static str> {
+fn next_step(state: CopyState) -> Option<String> {
     match state {
         CopyState::Promoted | CopyState::Halted => None,
-        CopyState::CaughtUp => Some(
-            "to switch over: quire mirror compare --config FILE, stop the applications, then quire mirror promote --all",
-        ),
-        CopyState::Copying | CopyState::Promoting => Some("to follow it: quire mirror status --wait"),
-        CopyState::Returning => Some("to finish the return, repeat: quire mirror return"),
-        CopyState::Retrying => Some("to test the source: quire mirror check SOURCE --config FILE"),
+        CopyState::CaughtUp => Some(format!(
+            "to switch over: {}, stop the applications, then {}",
+            advice!("mirror compare --config FILE"),
+            advice!("mirror promote --all")
+        )),
+        CopyState::Copying | CopyState::Promoting => {
+            Some(format!("to follow it: {}", advice!("mirror status --wait")))
+        }
+        CopyState::Returning => Some(format!("to finish the return, repeat: {}", advice!("mirror return"))),
+        CopyState::Retrying => {
+            Some(format!("to test the source: {}", advice!("mirror check SOURCE --config FILE")))
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use clap::{ArgGroup, Args, ValueEnum};
 use quire_client::quota::{QuotaChange, QuotaEntity, QuotaKind, QuotaName};
+use quire_command::advice;
 use quire_command::flags::JsonArg;
 use quire_protocol::quantity;
 
@@ -111,7 +112,7 @@ impl Kind {
         }
     }
 
-    pub(crate) fn parse(self, text: &str) -> Result<u64, &'static str> {
+    pub(crate) fn parse(self, text: &str) -> Result<u64, String> {
         match self {
             Kind::Produce | Kind::Consume => parse_rate(text),
             Kind::Connections | Kind::Partitions => parse_count(text),
@@ -163,14 +164,17 @@ impl DeleteArgs {
     }
 }
 
-fn parse_rate(text: &str) -> Result<u64, &'static str> {
-    quantity::bytes(text.strip_suffix("/s").unwrap_or(text))
-        .filter(|rate| *rate > 0)
-        .ok_or("expected bytes per second above 0, such as 10MiB; 'quire quota delete' lifts a quota")
+fn parse_rate(text: &str) -> Result<u64, String> {
+    quantity::bytes(text.strip_suffix("/s").unwrap_or(text)).filter(|rate| *rate > 0).ok_or_else(|| {
+        format!(
+            "expected bytes per second above 0, such as 10MiB; '{}' lifts a quota",
+            advice!("quota delete")
+        )
+    })
 }
 
-fn parse_count(text: &str) -> Result<u64, &'static str> {
-    quantity::whole(text)
-        .filter(|count| *count > 0)
-        .ok_or("expected a whole number above 0; 'quire quota delete' lifts a quota")
+fn parse_count(text: &str) -> Result<u64, String> {
+    quantity::whole(text).filter(|count| *count > 0).ok_or_else(|| {
+        format!("expected a whole number above 0; '{}' lifts a quota", advice!("quota delete"))
+    })
 }

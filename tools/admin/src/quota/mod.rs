@@ -10,6 +10,7 @@ use clap::Subcommand;
 use quire_client::Client;
 use quire_client::quota::{QuotaChange, QuotaEntity, QuotaEntry, QuotaKind, QuotaName};
 use quire_command::CommandFuture;
+use quire_command::advice;
 use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
@@ -107,7 +108,10 @@ async fn set(client: &Client, args: &SetArgs) -> Result<(), Failure> {
 async fn list(client: &Client, json: bool) -> Result<(), Failure> {
     let entries = client.admin().list_quotas().await?;
     if entries.is_empty() && !json {
-        output::note("no quotas are set   next: quire quota set --user NAME --produce 10MiB");
+        output::note(&format!(
+            "no quotas are set   next: {}",
+            advice!("quota set --user NAME --produce 10MiB")
+        ));
         return Ok(());
     }
     print_entries(&entries, json)
@@ -147,8 +151,11 @@ async fn delete(client: &Client, args: &DeleteArgs) -> Result<(), Failure> {
     change.unset = stored.into_keys().filter(is_chosen).collect_set();
     if change.unset.is_empty() {
         let what = if kinds.is_empty() { "no quotas" } else { "no such quota" };
-        return Err(Failure::failed(format!("{} has {what} of its own", change.entity))
-            .hint("a quota can come from another entry, such as a default; see: quire quota show   or: quire quota list"));
+        return Err(Failure::failed(format!("{} has {what} of its own", change.entity)).hint(format!(
+            "a quota can come from another entry, such as a default; see: {}   or: {}",
+            advice!("quota show"),
+            advice!("quota list")
+        )));
     }
     client.admin().alter_quota(&change).await?;
     let kind_of = |key: &str| Kind::ALL.into_iter().find(|kind| kind.quota().key() == key);

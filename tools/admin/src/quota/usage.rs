@@ -1,6 +1,7 @@
 //! `quire quota usage`: how much of their quotas clients use on each broker, and which are throttled.
 
 use quire_client::Client;
+use quire_command::advice;
 use quire_command::cluster::quotas;
 use quire_command::failure::Failure;
 use quire_command::output::{self, Align, Palette, Table};
@@ -38,7 +39,7 @@ pub(super) async fn run(client: &Client, json: bool) -> Result<(), Failure> {
         });
     }
     if usage.meters.is_empty() {
-        output::note(&format!("{}   see: quire quota list", quotas::NO_METERS));
+        output::note(&format!("{}   see: {}", quotas::NO_METERS, advice!("quota list")));
         return Ok(());
     }
     let mut table = Table::new(&[

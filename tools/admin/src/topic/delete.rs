@@ -7,7 +7,7 @@ use quire_command::flags::JsonArg;
 use quire_command::output::{self, one_line};
 use quire_command::topic::partitions::record_count;
 use quire_command::topic::{readers, remains, undeletion};
-use quire_command::{connect, time};
+use quire_command::{advice, connect, time};
 use serde::Serialize;
 
 use crate::question;
@@ -169,7 +169,7 @@ async fn describe_way_back(client: &Client, name: &str) -> (Option<u64>, Vec<Str
     let mut notes = vec![format!(
         "unless a disk is nearly full, you can bring it back within {}: {}",
         time::format_duration(deleted.undelete_time),
-        output::shell_command("quire topic undelete", &selector, "")
+        advice!("topic undelete {}", selector)
     )];
     if topic.size_bytes != Some(0) {
         notes.push(format!(

@@ -6,6 +6,7 @@ use clap::Args;
 use futures_util::{StreamExt, stream};
 use quire_client::mirror::{MirroredTopic, TopicSelection};
 use quire_client::{Client, TopicDescription, TopicSummary};
+use quire_command::advice;
 use quire_command::archive::{ArchiveTotals, find_enabled};
 use quire_command::failure::Failure;
 use quire_command::flags::JsonArg;
@@ -87,15 +88,16 @@ pub(super) async fn run(client: &Client, args: &ListArgs) -> Result<(), Failure>
         return topics.iter().try_for_each(|topic| output::print_json(&ListedJson::from(topic)));
     }
     if topics.is_empty() {
-        output::note("no topics yet   next: quire topic create NAME --partitions 8");
+        output::note(&format!("no topics yet   next: {}", advice!("topic create NAME --partitions 8")));
         return Ok(());
     }
     output::print(&build_table(&topics).render(Palette::stdout()))?;
     let unknown = topics.iter().filter(|topic| topic.full_description().is_none()).count() as u64;
     if unknown > 0 {
         output::note(&format!(
-            "the leaders of {} did not all answer: quire cluster status",
-            counted(unknown, "topic")
+            "the leaders of {} did not all answer: {}",
+            counted(unknown, "topic"),
+            advice!("cluster status")
         ));
     }
     Ok(())

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use clap::{Args, Subcommand};
 use quire_client::{Client, ErrorCode, NewTopic, PartitionDescription, TopicDescription};
 use quire_command::CommandFuture;
+use quire_command::advice;
 use quire_command::archive;
 use quire_command::choice::ClusterChoice;
 use quire_command::connect;
@@ -289,7 +290,7 @@ async fn reassign(client: &Client, args: &ReassignArgs) -> Result<(), Failure> {
         output::list(&partition.adding_replicas),
         output::list(&partition.removing_replicas)
     ))?;
-    output::note(&format!("to follow it: quire topic describe {topic}"));
+    output::note(&format!("to follow it: {}", advice!("topic describe {}", topic)));
     Ok(())
 }
 

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use quire_client::{Admin, Client, DeletedTopic, DeletedTopics, ErrorCode, TopicDescription, UndeletedTopic};
+use quire_command::advice;
 use quire_command::failure::Failure;
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, Align, Palette, Table, counted, one_line, thousands};
@@ -9,13 +10,16 @@ use quire_command::time;
 use quire_command::topic::partitions::{is_count_known, record_count, total_offsets};
 use quire_command::topic::settings::is_compacted;
 use quire_command::topic::undeletion;
+use quire_protocol::command;
 use serde::Serialize;
 use serde_json::json;
 
 use super::{TopicJson, format_headline};
 use crate::retry::retry_if_outcome_unknown;
 
-const LIST_HINT: &str = "see what can come back: quire topic list --deleted";
+fn list_hint() -> String {
+    format!("see what can come back: {}", advice!("topic list --deleted"))
+}
 
 /// A deleted topic.
 #[derive(Debug, Args)]
@@ -94,7 +98,7 @@ pub(super) async fn run(client: &Client, args: &UndeleteArgs) -> Result<(), Fail
     warnings.iter().for_each(|warning| output::note(&format!("warning: {warning}")));
     let others = after.topics.iter().filter(|other| other.name == args.topic).count() as u64;
     if others > 0 {
-        output::note(&format!("{} had this name; {LIST_HINT}", counted(others, "other deleted topic")));
+        output::note(&format!("{} had this name; {}", counted(others, "other deleted topic"), list_hint()));
     }
     if let Some(newcomer) = set_aside {
         newcomer.print(&topic.name);
@@ -124,7 +128,7 @@ async fn undelete(
             true => {
                 failure.hint("deletions are final here: broker.undelete_ms is 0, or a broker is not upgraded")
             }
-            false => failure.hint(LIST_HINT),
+            false => failure.hint(list_hint()),
         });
     };
 
@@ -146,7 +150,7 @@ async fn undelete(
 async fn taken_name_failure(admin: &Admin, args: &UndeleteArgs, topic: &DeletedTopic) -> Failure {
     let name = args.new_name.as_deref().unwrap_or(&topic.name);
     let mut failure = Failure::failed(format!("another topic has the name \"{}\" now", one_line(name)));
-    let command = |flags: &str| output::shell_command("quire topic undelete", &topic.id.to_string(), flags);
+    let command = |flags: &str| output::advise(command!("topic undelete {}", topic.id).flags(flags));
     if args.new_name.is_none() {
         failure = failure
             .hint(format!("to rename that one, and move its clients here: {}", command("--set-aside")));
@@ -174,7 +178,7 @@ async fn describe_newcomer(admin: &Admin, undeleted: Option<&UndeletedTopic>) ->
     let has_bytes =
         described.iter().flat_map(|topic| &topic.partitions).any(|partition| partition.size_bytes > 0);
     let replay =
-        (records != Some(0) || has_bytes).then(|| output::shell_command("quire replay", &name, &flags));
+        (records != Some(0) || has_bytes).then(|| output::advise(command!("replay {}", name).flags(&flags)));
     Some(Newcomer { name, records, replay, count })
 }
 
@@ -239,7 +243,7 @@ pub(super) async fn list(client: &Client, format: &JsonArg) -> Result<(), Failur
     output::print(&table.render(Palette::stdout()))?;
 
     let total = topics.iter().filter_map(|topic| topic.size_bytes).sum();
-    let purge = output::shell_command("quire topic delete", "ID", "--purge");
+    let purge = advice!("topic delete {} --purge", "ID");
     output::note(&format!("they keep {} on the disks; to erase one now: {purge}", output::bytes(total)));
     Ok(())
 }

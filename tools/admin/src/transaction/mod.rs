@@ -15,7 +15,7 @@ use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, Align, Palette, Table};
 use quire_command::transaction::{OPEN_STATES, id_failure, list_transactions, marker_delay, open_for};
-use quire_command::{connect, time};
+use quire_command::{advice, connect, time};
 use serde::Serialize;
 
 use crate::question;
@@ -194,7 +194,7 @@ async fn list(client: &Client, args: &ListArgs) -> Result<(), Failure> {
     }
     let missing = Failure::failed("transactional ids may be missing: not every coordinator responded");
     let missing = listed.unknown.iter().fold(missing, |missing, why| missing.hint(why));
-    Err(missing.hint("see which brokers are there: quire cluster status"))
+    Err(missing.hint(format!("see which brokers are there: {}", advice!("cluster status"))))
 }
 
 fn print_table(transactions: &[TransactionDescription]) -> Result<(), Failure> {

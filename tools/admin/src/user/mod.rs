@@ -13,7 +13,7 @@ use quire_command::cluster::users;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::{JsonArg, path_parser};
 use quire_command::output::{self, Align, Palette, Table};
-use quire_command::{connect, time};
+use quire_command::{advice, connect, time};
 use serde::Serialize;
 
 use crate::acl::{Permission, PermissionOperation, spelling};
@@ -126,8 +126,8 @@ async fn execute(choice: &ClusterChoice, command: &UserCommand) -> Result<Exit, 
             let name = args.confirmed_name("Revoke all profiles and the password of")?;
             client.admin().revoke_user(name).await?;
             let again = match name == client.principal() {
-                true => "on a broker's machine: quire cluster profile --data DIR".to_owned(),
-                false => format!("quire user renew {name}"),
+                true => format!("on a broker's machine: {}", advice!("cluster profile --data DIR")),
+                false => advice!("user renew {}", name),
             };
             output::print(&format!("revoked {name}   for a new profile, {again}\n"))
         }
@@ -162,18 +162,22 @@ async fn create(client: &Client, args: &CreateArgs) -> Result<(), Failure> {
     let destination = Destination::new(args.out.as_deref())?;
     let password = (args.password || args.source.is_given()).then(|| args.source.read()).transpose()?;
     destination.write(&client.admin().create_user(name).await?).map_err(|failure| {
-        failure.hint(format!("the user exists, without permissions; for a profile: quire user renew {name}"))
+        failure.hint(format!(
+            "the user exists, without permissions; for a profile: {}",
+            advice!("user renew {}", name)
+        ))
     })?;
     output::note(&format!("created user {name}"));
     for permission in &permissions {
         let added = permission.grant(client).await;
         added.map_err(|error| {
-            Failure::from(error).hint("the user exists; grant the rest with 'quire acl add'")
+            Failure::from(error)
+                .hint(format!("the user exists; grant the rest with '{}'", advice!("acl add")))
         })?;
         permission.sentences().iter().for_each(|sentence| output::note(sentence));
     }
     if permissions.is_empty() {
-        output::note(&format!("next: quire acl add {name} consume --prefix TOPIC"));
+        output::note(&format!("next: {}", advice!("acl add {} consume --prefix TOPIC", name)));
     }
     match password {
         Some(password) => set_password(client, name, password).await,
@@ -190,7 +194,8 @@ async fn delete(client: &Client, name: &str) -> Result<(), Failure> {
         && left.bindings.iter().any(|entry| entry.is_of_user(name) && entry.is_denial())
     {
         output::note(&format!(
-            "its denials stay, and apply to every client with this name   see: quire acl list --principal {name}"
+            "its denials stay, and apply to every client with this name   see: {}",
+            advice!("acl list --principal {}", name)
         ));
     }
     Ok(())
@@ -264,7 +269,7 @@ async fn list(client: &Client, json: bool) -> Result<(), Failure> {
         });
     }
     if users.is_empty() {
-        output::note("no users beside the administrator   next: quire user create NAME");
+        output::note(&format!("no users beside the administrator   next: {}", advice!("user create NAME")));
         return Ok(());
     }
     let permissions = client.admin().list_permissions().await?;

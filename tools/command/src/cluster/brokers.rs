@@ -1,11 +1,12 @@
 //! The words for a broker's state, role and faults.
 
 use quire_client::{
-    BrokerDetails, BrokerId, BrokerState, BrokerStatus, ClusterReport, ClusterStatus, WrongClock,
+    BrokerDetails, BrokerId, BrokerState, BrokerStatus, ClusterReport, ClusterStatus, Finding, WrongClock,
 };
 
+use crate::advice;
 use crate::failure::Failure;
-use crate::output::{list, thousands};
+use crate::output::{list, thousands, with_cluster_flags};
 
 /// A line below the table of brokers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -70,7 +71,10 @@ pub fn status_lines(report: &ClusterReport) -> Vec<StatusLine> {
     }
     for suspect in &status.suspects {
         let (broker, topic, partition) = (suspect.broker, &suspect.topic, suspect.partition);
-        let line = format!("broker {broker}: {topic} partition {partition} is suspect: {}", suspect.why);
+        let line = format!(
+            "broker {broker}: {topic} partition {partition} is suspect: {}",
+            with_cluster_flags(&suspect.why)
+        );
         lines.push(StatusLine::Warning(line));
     }
     let unshown = (status.suspect_count as usize).saturating_sub(status.suspects.len());
@@ -90,15 +94,34 @@ pub fn status_lines(report: &ClusterReport) -> Vec<StatusLine> {
     lines
 }
 
+/// Returns a finding's effect and advice, with commands for this invocation's cluster.
+pub fn finding_detail(finding: &Finding) -> String {
+    let detail = with_cluster_flags(&finding.detail);
+    match finding.event_number.zip(finding.event_at) {
+        None => detail,
+        Some((number, at)) => format!(
+            "{detail}. That was at {}; once you have dealt with it: {}",
+            crate::time::show_seconds(at),
+            advice!("cluster dismiss {}", number)
+        ),
+    }
+}
+
 /// Returns the failure of a drain after which `broker` still leads partitions.
 pub fn incomplete_drain(broker: BrokerId) -> Failure {
     Failure::failed(format!(
         "no other in-sync replica can lead: partitions go offline if broker {broker} stops"
     ))
-    .hint("add a replica to topics that have only one: quire topic alter TOPIC --replicas 2")
-    .hint(format!("or move them: quire cluster rebalance --without {broker} --execute"))
-    .hint("if replicas are down or behind, drain again once they are in sync: quire cluster status")
-    .hint(format!("to cancel: quire cluster drain {broker} --undo"))
+    .hint(format!(
+        "add a replica to topics that have only one: {}",
+        advice!("topic alter TOPIC --replicas 2")
+    ))
+    .hint(format!("or move them: {}", advice!("cluster rebalance --without {} --execute", broker)))
+    .hint(format!(
+        "if replicas are down or behind, drain again once they are in sync: {}",
+        advice!("cluster status")
+    ))
+    .hint(format!("to cancel: {}", advice!("cluster drain {} --undo", broker)))
 }
 
 /// Formats a clock offset, such as `2 hours behind`.
@@ -124,9 +147,10 @@ fn describe_replacement(lost: &BrokerStatus, successor: &BrokerStatus) -> String
     let (old, new) = (lost.broker.id, successor.broker.id);
     let rebalance = match lost.replicas {
         0 => String::new(),
-        _ => format!("quire cluster rebalance --without {old} --execute, then "),
+        _ => format!("{}, then ", advice!("cluster rebalance --without {} --execute", old)),
     };
     format!(
-        "broker {new} serves at broker {old}'s address; if {old} is gone for good: {rebalance}quire cluster remove {old}"
+        "broker {new} serves at broker {old}'s address; if {old} is gone for good: {rebalance}{}",
+        advice!("cluster remove {}", old)
     )
 }

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quire_client::acl::{Operation, ResourceType};
-use quire_client::{Admin, BrokerId, BrokerState, ClusterStatus, PartitionMove};
+use quire_client::{Admin, BrokerId, BrokerState, ClusterReport, ClusterStatus, PartitionMove};
 use quire_protocol::CollectBTree;
 
+use crate::advice;
 use crate::output::{counted, thousands};
 
 /// Smaller differences between two brokers are not reported (partitions).
@@ -17,8 +18,15 @@ const PLAN_TIME_MAX: Duration = Duration::from_secs(3);
 struct Leaderships(BTreeMap<BrokerId, u32>);
 
 /// Returns a sentence that names an imbalance of leaders, and the command that ends it.
-pub async fn describe_imbalance(admin: &Admin, principal: &str, status: &ClusterStatus) -> Option<String> {
+pub async fn describe_imbalance(admin: &Admin, principal: &str, report: &ClusterReport) -> Option<String> {
+    let status = &report.status;
     let leaderships = Leaderships::if_uneven(status)?;
+    let returns_leaders =
+        report.details.iter().any(|it| Some(it.broker) == status.controller && it.returns_leaders);
+    // After a restart, the controller soon evens them out by itself.
+    if returns_leaders && !leaderships.after(status, &[]).are_uneven() {
+        return None;
+    }
     let plan = tokio::time::timeout(PLAN_TIME_MAX, plan_if_allowed(admin, principal)).await;
     leaderships.describe(status, plan.ok().flatten().as_deref())
 }
@@ -40,8 +48,12 @@ impl Leaderships {
             && status.under_replicated + status.offline + status.reassigning == 0;
         let serving = status.brokers.iter().filter(|it| it.state == BrokerState::Unfenced);
         let leaderships = Leaderships(serving.map(|it| (it.broker.id, it.leads)).collect_map());
-        let (most, difference) = (*leaderships.0.values().max()?, leaderships.difference());
-        (is_settled && difference >= DIFFERENCE_MIN && difference > most / 4).then_some(leaderships)
+        (is_settled && leaderships.are_uneven()).then_some(leaderships)
+    }
+
+    fn are_uneven(&self) -> bool {
+        let most = self.0.values().copied().max().unwrap_or(0);
+        self.difference() >= DIFFERENCE_MIN && self.difference() > most / 4
     }
 
     /// Returns `None` if the plan would not help: racks and topics with few replicas can force an imbalance.
@@ -56,10 +68,10 @@ impl Leaderships {
             copies => format!(", which copies {}", counted(copies as u64, "partition")),
         };
         Some(format!(
-            "leaders are uneven: broker {busiest} leads {} and broker {idlest} leads {}; to spread them{cost}: \
-             quire cluster rebalance --execute",
+            "leaders are uneven: broker {busiest} leads {} and broker {idlest} leads {}; to spread them{cost}: {}",
             counted((*most).into(), "partition"),
             thousands((*fewest).into()),
+            advice!("cluster rebalance --execute")
         ))
     }
 

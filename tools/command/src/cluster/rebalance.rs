@@ -1,8 +1,13 @@
 //! Carries out a rebalancing plan. Only a few moves run at a time, because each copies a whole partition alongside live traffic.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use quire_client::{BrokerId, Client, ErrorCode, PartitionDescription, PartitionMove};
+use quire_client::{
+    BrokerId, BrokerState, Client, ClusterStatus, Error, ErrorCode, PartitionDescription, PartitionMove,
+    TopicDescription,
+};
+use quire_protocol::command;
 
 use crate::failure::Failure;
 use crate::output::{self, counted, thousands};
@@ -11,6 +16,9 @@ use crate::topic::partitions::is_moving;
 /// How many partitions are copied at the same time, unless the user chooses.
 pub const AT_ONCE_DEFAULT: u32 = 4;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long the end of a rebalance waits for a partition without a leader. A failover or a quick restart takes less.
+const LEADERLESS_WAIT_MAX: Duration = Duration::from_secs(10);
+const NAMED_PARTITIONS_MAX: usize = 5;
 
 /// A plan that is being carried out. If it is dropped, the moves under way finish, and no further move starts.
 #[derive(Debug)]
@@ -32,6 +40,8 @@ struct RunningMove<'a> {
     /// Bytes that the new replicas had at the last poll; `of` is the total to copy.
     bytes: u64,
     of: u64,
+    /// Since when the partition has had no leader to copy from. Such a move keeps no other from starting.
+    leaderless_since: Option<Instant>,
 }
 
 impl<'a> Execution<'a> {
@@ -49,29 +59,40 @@ impl<'a> Execution<'a> {
         }
     }
 
-    /// Starts the next moves and waits briefly. Returns a line for each move that has completed, or `None` once none is left.
+    /// Starts the next moves and waits briefly. Returns a line for each move that has completed, or `None` once no move is left that
+    /// can complete.
     ///
     /// # Errors
     /// If the cluster refuses a move, or a request fails permanently.
     pub async fn advance(&mut self, client: &Client) -> Result<Option<Vec<String>>, Failure> {
         let pause = |pace| throttle_delay(self.copied_bytes, pace, self.began.elapsed());
         let is_paused = self.bytes_a_second_max.is_some_and(|pace| !pause(pace).is_zero());
-        while !is_paused && self.running.len() < self.at_once {
+        while !is_paused
+            && self.running.iter().filter(|it| it.leaderless_since.is_none()).count() < self.at_once
+        {
             let Some(planned) = self.waiting.next() else { break };
             match client.admin().reassign(&planned.topic, planned.partition, Some(&planned.to)).await {
-                Ok(_) => self.running.push(RunningMove { planned, bytes: 0, of: 0 }),
+                Ok(partition) => {
+                    let leaderless_since = partition.leader.is_none().then(Instant::now);
+                    self.running.push(RunningMove { planned, bytes: 0, of: 0, leaderless_since });
+                }
                 // The topic was deleted after planning.
                 Err(error) if error.code() == Some(ErrorCode::UnknownTopic) => self.completed += 1,
                 Err(error) => return Err(error.into()),
             }
         }
-        if self.running.is_empty() && self.waiting.len() == 0 {
+        if self.running.iter().all(RunningMove::is_stuck) && self.waiting.len() == 0 {
             return Ok(None);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
         let mut lines = Vec::new();
+        let mut topics = BTreeMap::new();
         for mut copying in std::mem::take(&mut self.running) {
-            match copying.poll(client).await? {
+            let name = copying.planned.topic.as_str();
+            if !topics.contains_key(name) {
+                topics.insert(name, client.admin().describe_topic(name).await);
+            }
+            match copying.update(&topics[name])? {
                 true => self.running.push(copying),
                 false => lines.push(self.complete(&copying)),
             }
@@ -92,9 +113,12 @@ impl<'a> Execution<'a> {
     /// Returns partitions to their preferred leaders. Returns up to two lines about the result.
     ///
     /// # Errors
-    /// If the election fails.
+    /// If the election fails, or partitions without a leader could not be moved.
     pub async fn finish(self, client: &Client) -> Result<Vec<String>, Failure> {
         let (elected, mut lines) = (client.admin().elect_preferred_leaders(None).await?, Vec::new());
+        if !self.running.is_empty() {
+            return Err(self.leaderless_failure(&client.admin().cluster_status().await?));
+        }
         if elected > 0 {
             lines.push(format!(
                 "{} led by their preferred leader again",
@@ -106,6 +130,30 @@ impl<'a> Execution<'a> {
             lines.push(format!("{} copied in {time:.1} s", output::bytes(self.copied_bytes)));
         }
         Ok(lines)
+    }
+
+    fn leaderless_failure(&self, status: &ClusterStatus) -> Failure {
+        let fenced =
+            status.brokers.iter().filter(|it| it.state == BrokerState::Fenced).map(|it| it.broker.id);
+        let elect = fenced.fold(command!("cluster elect"), |elect, broker| elect.option("--without", broker));
+
+        let named = self.running.iter().take(NAMED_PARTITIONS_MAX);
+        let mut names =
+            Vec::from_iter(named.map(|it| format!("{}-{}", it.planned.topic, it.planned.partition)));
+        if let more @ 1.. = self.running.len() - names.len() {
+            names.push(format!("and {} more", thousands(more as u64)));
+        }
+        Failure::failed(format!(
+            "{} of {} moved; the other partitions have no leader to copy from: {}",
+            thousands(self.completed as u64),
+            counted(self.planned as u64, "partition"),
+            names.join(", ")
+        ))
+        .hint("if their brokers return, these moves finish by themselves")
+        .hint(format!(
+            "if those brokers' disks are lost, so are the records that only they had; to see that loss and accept it: {}",
+            output::advise(elect)
+        ))
     }
 
     fn complete(&mut self, copying: &RunningMove<'_>) -> String {
@@ -120,19 +168,27 @@ impl<'a> Execution<'a> {
 
 impl RunningMove<'_> {
     /// Returns whether the move is still running. A move of a deleted topic counts as finished.
-    async fn poll(&mut self, client: &Client) -> Result<bool, Failure> {
-        let topic = match client.admin().describe_topic(&self.planned.topic).await {
+    fn update(&mut self, described: &Result<TopicDescription, Error>) -> Result<bool, Failure> {
+        let topic = match described {
             Ok(topic) => topic,
             Err(error) if error.code() == Some(ErrorCode::UnknownTopic) => return Ok(false),
             // The reassignment continues through leader changes and broker restarts.
             Err(error) if error.is_retriable() => return Ok(true),
-            Err(error) => return Err(error.into()),
+            Err(error) => return Err(error.clone().into()),
         };
         let Some(partition) = topic.partitions.iter().find(|p| p.partition == self.planned.partition) else {
             return Ok(false);
         };
         self.update_progress(partition);
+        self.leaderless_since = match partition.leader {
+            Some(_) => None,
+            None => self.leaderless_since.or(Some(Instant::now())),
+        };
         Ok(is_moving(partition))
+    }
+
+    fn is_stuck(&self) -> bool {
+        self.leaderless_since.is_some_and(|since| since.elapsed() >= LEADERLESS_WAIT_MAX)
     }
 
     fn update_progress(&mut self, partition: &PartitionDescription) {
@@ -144,6 +200,9 @@ impl RunningMove<'_> {
 
     fn progress_line(&self) -> String {
         let PartitionMove { topic, partition, .. } = self.planned;
+        if self.leaderless_since.is_some() {
+            return format!("waiting for {topic} partition {partition}: it has no leader to copy from");
+        }
         let (bytes, of) = (output::bytes(self.bytes), output::bytes(self.of));
         format!("copying {topic} partition {partition}: {bytes} of {of}")
     }

@@ -1,6 +1,6 @@
 //! The first line of `quire cluster status`: whether the cluster is healthy, and if not, why.
 
-use quire_client::{BrokerState, ClusterReport, ClusterStatus};
+use quire_client::{BrokerState, ClusterReport, ClusterStatus, Finding, Severity};
 
 use crate::output::{counted, list};
 
@@ -45,9 +45,14 @@ pub fn summarize_with_imbalance(report: &ClusterReport, imbalance: Option<&str>)
     let state =
         (behind > 0).then(|| format!("all brokers serve, and {} {catch} up", partition_count(behind)));
     let text = state.clone().unwrap_or_else(|| "all well".to_owned());
-    let warnings = report.findings.iter().map(|finding| finding.summary.as_str());
+    let warnings = listed_warnings(report).map(|finding| finding.summary.as_str());
     let warnings = warnings.chain(imbalance.and(Some("leaders are uneven")));
     HealthSummary { text: with_warnings(text, warnings), state, is_well: true }
+}
+
+/// Returns the findings that the verdict of a healthy cluster mentions.
+pub fn listed_warnings(report: &ClusterReport) -> impl Iterator<Item = &Finding> {
+    report.findings.iter().filter(|finding| finding.severity != Severity::Info)
 }
 
 /// Appends findings that need no action yet, so that the first line does not contradict the warnings below it.

@@ -5,7 +5,7 @@ use quire_protocol::dead_letter::{TOPIC_PREFIX, TOPIC_SETTING};
 use quire_protocol::topic_config::archive::is_on;
 
 use super::explain::{Finding, Severity, Snapshot};
-use crate::output::shell_command;
+use crate::advice;
 
 /// Sets [`Snapshot::dead_letter_problem`].
 pub async fn check(admin: &Admin, snapshot: &mut Snapshot) {
@@ -16,14 +16,14 @@ pub async fn check(admin: &Admin, snapshot: &mut Snapshot) {
 
 /// Returns why a topic takes no dead letters, with the remedy. Of a topic that cannot be described, only the name is checked.
 pub async fn find_problem(admin: &Admin, topic: &str) -> Option<Finding> {
-    let command = |start| shell_command(start, topic, &format!("--config {TOPIC_SETTING}=true"));
+    let command = |verb: &str| advice!("topic {} {} --config {}=true", verb, topic, TOPIC_SETTING);
     let (cause, todo) = if topic.starts_with(TOPIC_PREFIX) {
         match admin.describe_topic_metadata(topic).await {
             Ok(found) if !is_on(&found.config, TOPIC_SETTING) => {
-                ("does not allow dead letters", command("quire topic alter"))
+                ("does not allow dead letters", command("alter"))
             }
             Err(error) if error.code() == Some(ErrorCode::UnknownTopic) => {
-                ("does not exist", command("quire topic create"))
+                ("does not exist", command("create"))
             }
             _ => return None,
         }

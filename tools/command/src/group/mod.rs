@@ -19,8 +19,9 @@ use quire_client::{Client, Error, ErrorCode, GroupProgress, GroupState};
 use quire_protocol::CollectBTree;
 use quire_protocol::nearest::nearest;
 
+use crate::advice;
 use crate::failure::Failure;
-use crate::output::{counted, one_line, shell_command};
+use crate::output::{counted, one_line};
 use crate::time;
 use explain::Snapshot;
 
@@ -142,8 +143,7 @@ pub async fn delete_failure(client: &Client, name: &str, error: Error) -> Failur
             return away::not_empty_failure(&report.description, "delete it");
         }
         if !report.pending.is_empty() {
-            let hint =
-                format!("see which transaction it is: {}", shell_command("quire group explain", name, ""));
+            let hint = format!("see which transaction it is: {}", advice!("group explain {}", name));
             return Failure::from(error).replace_hints(hint);
         }
     }
@@ -155,7 +155,7 @@ pub fn group_failure(group: &str, error: Error) -> Failure {
     match error.code() {
         Some(ErrorCode::UnknownGroup) => {
             Failure::failed(format!("no group \"{group}\" (UNKNOWN_GROUP, not retriable)"))
-                .hint("see what there is: quire group list")
+                .hint(format!("see what there is: {}", advice!("group list")))
         }
         _ => error.into(),
     }

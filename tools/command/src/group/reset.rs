@@ -7,8 +7,10 @@ use quire_client::{
     Position, ShareGroupReport, Timestamp, TopicPartition,
 };
 use quire_protocol::CollectBTree;
+use quire_protocol::command;
 
 use super::{away, group_failure, group_failure_with_nearest, snapshot, warnings};
+use crate::advice;
 use crate::connect;
 use crate::failure::Failure;
 use crate::offset_list::OffsetList;
@@ -318,7 +320,7 @@ fn select_topics(request: &Request, group: Option<&GroupDescription>) -> Result<
     }
     let Some(group) = group else {
         return Err(Failure::usage(format!("no group \"{}\" (UNKNOWN_GROUP, not retriable)", request.group))
-            .hint("see what there is: quire group list   or create it: --topic TOPIC"));
+            .hint(format!("see what there is: {}   or create it: --topic TOPIC", advice!("group list"))));
     };
     let mut topics = group.offsets.iter().map(|offset| offset.topic.clone()).collect_set();
     if let Target::To(_) | Target::Listed = request.target {
@@ -435,7 +437,7 @@ async fn plan_topic(
         let mut flags = output::shell_option("--topic", topic);
         request.partitions.iter().for_each(|partition| flags.push_str(&format!(" --partition {partition}")));
         flags.push_str(if request.is_live { " --to OFFSET --live" } else { " --to beginning" });
-        let command = output::shell_command("quire group reset", &request.group, &flags);
+        let command = output::advise(command!("group reset {}", request.group).flags(&flags));
         return Err(Failure::failed(format!("group \"{}\" has committed nothing in {topic}", request.group))
             .hint(format!("use --to: {command}")));
     }

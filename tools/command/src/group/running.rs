@@ -8,6 +8,7 @@ use quire_protocol::CollectBTree;
 
 use super::away::session_remaining;
 use super::explain::{is_heartbeat_overdue, member_label};
+use crate::advice;
 use crate::output::{counted, one_line};
 use crate::time;
 
@@ -35,7 +36,10 @@ pub fn describe_wait(group: &GroupDescription, change: &PendingGroupChange, has_
     let Some(member) = awaited.max_by_key(|member| (member.is_away, member.silent_for)) else {
         return match change.is_revoking && has_transaction {
             true => {
-                "an open transaction has offsets of the group; 'quire transaction list' shows it".to_owned()
+                format!(
+                    "an open transaction has offsets of the group; '{}' shows it",
+                    advice!("transaction list")
+                )
             }
             false if change.is_revoking => "the members are giving up their partitions".to_owned(),
             false => "the members are getting their partitions".to_owned(),

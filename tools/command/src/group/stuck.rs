@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use quire_client::{Client, ConsumedRecord, GroupProgress, Offset, Position};
+use quire_protocol::command;
 
 use super::explain::{Finding, Severity, Snapshot, is_stalled};
-use crate::output::{one_line, shell_command, shell_option, thousands};
+use crate::output::{advise, one_line, shell_option, thousands};
 use crate::time;
 
 const PARTITIONS_MAX: usize = 4;
@@ -61,7 +62,7 @@ fn describe_records(
     // A shift would skip another record each time that the command is run.
     let target = format!("--to {} --forward-only", next.offset.0 + 1);
     let flags = format!("{} --partition {partition} {target} --live", shell_option("--topic", topic));
-    let skip = shell_command("quire group reset", &now.group.summary.name, &flags);
+    let skip = advise(command!("group reset {}", now.group.summary.name).flags(&flags));
     let describe = |which: &str, record: &ConsumedRecord, todo| Finding {
         weight: Severity::Note,
         what: format!(

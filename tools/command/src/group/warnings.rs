@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use quire_client::{GroupDescription, GroupPause, GroupProgress, Offset, TopicPartition};
 use quire_protocol::CollectBTree;
+use quire_protocol::command;
 
 use super::explain::{Snapshot, format_partitions};
-use crate::output::{one_line, shell_command, shell_option};
+use crate::output::{advise, one_line, shell_option};
 use crate::time;
 
 /// The assignors of Kafka's client libraries, whose members accept an assignment that the coordinator has shortened.
@@ -48,7 +49,7 @@ pub fn after_pause(before: &Snapshot, paused: &Snapshot) -> Vec<String> {
         let flags = format!("{topic} --to {} --forward-only --live", Vec::from_iter(ends).join(","));
         format!(
             "if its consumers start at the end, skip the records from before the pause: {}",
-            shell_command("quire group reset", &paused.group.summary.name, &flags)
+            advise(command!("group reset {}", paused.group.summary.name).flags(&flags))
         )
     });
     skips.chain(by_topic(uncommitted(paused)).map(|partitions| may_skip(&partitions))).collect()

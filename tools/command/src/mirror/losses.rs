@@ -12,6 +12,7 @@ use super::{
     CopySummary, LOOKUP_TIME_MAX, by_source, failover_loss, format_age, format_loss, group_warnings,
     topic_warnings,
 };
+use crate::advice;
 use crate::output::{counted, thousands};
 use crate::time::{now, show_seconds};
 
@@ -147,11 +148,14 @@ fn describe_new_topics(source: &str, topics: &[&MirroredTopic]) -> String {
 /// Lists what may be wrong in topics whose partitions end wherever their copies are.
 fn describe_without_point(topics: &[&MirroredTopic], keeps_all: bool) -> Vec<String> {
     let cause = match topics.iter().all(|topic| topic.restore_point.is_some()) {
-        _ if keeps_all => "--keep-all ignores the restore points",
-        true => "no restore point has been copied yet",
+        _ if keeps_all => "--keep-all ignores the restore points".to_owned(),
+        true => "no restore point has been copied yet".to_owned(),
         false => {
-            "there is no restore point, which needs Quire 0.1.4 in both clusters and a 'quire mirror start' since, \
-             and ends when the source deletes the topic"
+            format!(
+                "there is no restore point, which needs Quire 0.1.4 in both clusters and a '{}' since, and ends when the source \
+             deletes the topic",
+                advice!("mirror start")
+            )
         }
     };
     let mut risks = vec![format!(

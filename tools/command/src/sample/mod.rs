@@ -7,6 +7,7 @@ use quire_client::{Client, NewTopic, Record, Timestamp};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
+use crate::advice;
 use crate::failure::Failure;
 
 /// The name of the sample's topic.
@@ -66,7 +67,9 @@ pub async fn load(client: &Client) -> Result<u64, Failure> {
         Ok(count)
     };
     write.await.map_err(|failure: Failure| {
-        failure
-            .hint(format!("the sample is incomplete; before you load it again: quire topic delete {TOPIC}"))
+        failure.hint(format!(
+            "the sample is incomplete; before you load it again: {}",
+            advice!("topic delete {}", TOPIC)
+        ))
     })
 }

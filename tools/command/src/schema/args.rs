@@ -16,6 +16,7 @@ use super::decoder::PartDecoder;
 use super::encoder::Codec;
 use super::registry::{RegisteredSchema, Registry, SchemaLookup};
 use super::{Decoder, Encoder, RecordPart, RegistrySettings};
+use crate::advice;
 use crate::choice::ClusterChoice;
 use crate::failure::Failure;
 use crate::flags::path_parser;
@@ -200,7 +201,7 @@ impl SchemaArgs {
 
 fn no_registry(part: RecordPart) -> Failure {
     Failure::usage(format!("--{}-schema names a registered schema, and no registry is set", part.name()))
-        .hint("give --schema-registry URL   or: quire profile registry URL")
+        .hint(format!("give --schema-registry URL   or: {}", advice!("profile registry URL")))
 }
 
 fn absolute_text(path: &Path) -> String {

@@ -16,6 +16,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::sync::OnceCell;
 
 use super::RegistrySettings;
+use crate::advice;
 use crate::failure::{Failure, describe_io};
 use crate::output;
 
@@ -284,7 +285,10 @@ impl Registry {
                 Err(outage("has no such path (HTTP status 404): check its address"))
             }
             404 => Err(RegistryError::NoSchema(format!("{registry} has no {lookup}"))),
-            401 => Err(outage("needs a valid login (HTTP status 401): see 'quire profile registry --help'")),
+            401 => Err(outage(&format!(
+                "needs a valid login (HTTP status 401): see '{}'",
+                advice!("profile registry --help")
+            ))),
             403 => Err(RegistryError::Refused(format!(
                 "{registry} does not permit reading {lookup} (HTTP status 403)"
             ))),

@@ -2,6 +2,7 @@
 
 use quire_client::{BrokerId, PartitionDescription, ReplicaLog, TopicDescription};
 
+use crate::advice;
 use crate::output::{self, counted, thousands};
 
 /// A note about a partition that is not in its normal state.
@@ -43,8 +44,8 @@ pub fn unresponsive_warning(topic: &TopicDescription) -> Option<String> {
     let partitions = counted(doubtful, "partition");
     (doubtful > 0).then(|| {
         format!(
-            "leaders or in-sync replicas of {partitions} do not answer, \
-             so this view may be old: quire cluster status"
+            "leaders or in-sync replicas of {partitions} do not answer, so this view may be old: {}",
+            advice!("cluster status")
         )
     })
 }

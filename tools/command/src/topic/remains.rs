@@ -2,10 +2,12 @@
 
 use quire_client::mirror::TopicSelection;
 use quire_client::{Admin, Error};
+use quire_protocol::command;
 
 use super::undeletion::SET_ASIDE_INFIX;
+use crate::advice;
 use crate::archive;
-use crate::output::{bare_shell_command, one_line, shell_option};
+use crate::output::one_line;
 
 const JOURNAL_NOTE: &str =
     "a broker's journal keeps recent records until it overwrites them or stops cleanly";
@@ -35,10 +37,12 @@ pub async fn purge(admin: &Admin, name: &str) -> Result<Vec<String>, Error> {
 
     // A purge by name would also erase a newer topic of that name.
     let remedy = match by_id {
-        Some(_) => "purge it there by its id, from: quire topic list --deleted".to_owned(),
+        Some(_) => {
+            format!("purge it there by its id, from: {}", command!("topic list --deleted --profile STANDBY"))
+        }
         None => format!(
             "with that cluster's profile, run: {}",
-            bare_shell_command("quire topic delete", name, "--purge")
+            command!("topic delete {} --purge --profile STANDBY", name)
         ),
     };
     for (id, client) in &remains.standbys {
@@ -94,6 +98,5 @@ fn describe_folder(url: Option<&str>, cluster: &str) -> String {
     );
     // Only administrators get the URL.
     let Some(url) = url else { return fact };
-    let flags = format!("{} --dry-run", shell_option("--cluster", cluster));
-    format!("{fact}; see: {}", bare_shell_command("quire archive prune", url, &flags))
+    format!("{fact}; see: {}", advice!("archive prune {} --cluster {} --dry-run", url, cluster))
 }

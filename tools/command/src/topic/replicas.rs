@@ -11,6 +11,7 @@ use quire_protocol::CollectBTree;
 
 use super::partitions::is_moving;
 use super::settings::{MIN_IN_SYNC, setting_of};
+use crate::advice;
 use crate::connect;
 use crate::failure::Failure;
 
@@ -55,7 +56,9 @@ impl ReplicaPlan {
         if wanted > brokers.len() {
             let why =
                 format!("{wanted} replicas need {wanted} brokers, and the cluster has {}", brokers.len());
-            return Err(Failure::failed(why).hint("let more brokers join: quire cluster token"));
+            return Err(
+                Failure::failed(why).hint(format!("let more brokers join: {}", advice!("cluster token")))
+            );
         }
         let mut placement = Placement::new(&brokers);
         let changes = topic.partitions.iter().map(|partition| ReplicaChange {

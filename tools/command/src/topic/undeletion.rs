@@ -9,8 +9,9 @@ use tokio::time::{Instant, sleep};
 
 use super::readers::is_unmovable;
 use super::settings::{is_compacted, setting_of};
+use crate::advice;
 use crate::offset_list::OffsetList;
-use crate::output::{counted, one_line, shell_command};
+use crate::output::{counted, one_line};
 use crate::time;
 
 /// Joins a topic's name and a time in the name of a topic that was set aside.
@@ -33,7 +34,7 @@ pub fn with_suffix(name: &str, suffix: &str) -> String {
 
 /// Returns the command that erases a deleted topic. It has the id, because the name would also erase a newer topic.
 pub fn purge_command(topic: &DeletedTopic) -> String {
-    shell_command("quire topic delete", &topic.id.to_string(), "--purge --if-exists")
+    advice!("topic delete {} --purge --if-exists", topic.id)
 }
 
 /// Returns the offsets from which a replay of the newer topic looks for its earlier copies.
@@ -50,8 +51,9 @@ pub fn list_topic_warnings(topic: &TopicDescription, undeletion: Option<&Undelet
     let offline = topic.partitions.iter().filter(|partition| partition.leader.is_none()).count();
     if offline > 0 {
         warnings.push(format!(
-            "no broker leads {}; see: quire cluster status",
-            counted(offline as u64, "partition")
+            "no broker leads {}; see: {}",
+            counted(offline as u64, "partition"),
+            advice!("cluster status")
         ));
     }
     let Some(undeletion) = undeletion else {
@@ -107,7 +109,7 @@ pub async fn wait_for_groups(admin: &Admin, topic: &TopicDescription) -> Vec<Str
             }));
             warnings.extend(running.iter().filter_map(|report| describe_unusable_offsets(report, topic)));
             if !is_complete {
-                warnings.insert("some groups could not be checked; see: quire group list".to_owned());
+                warnings.insert(format!("some groups could not be checked; see: {}", advice!("group list")));
             }
             return Vec::from_iter(warnings);
         }
@@ -173,6 +175,6 @@ fn describe_unusable_offsets(report: &GroupReport, topic: &TopicDescription) -> 
         "group {} may have no usable offset in {}, where auto.offset.reset=latest skips records; see: {}",
         one_line(&group.summary.name),
         counted(count, "partition"),
-        shell_command("quire group describe", &group.summary.name, "")
+        advice!("group describe {}", group.summary.name)
     ))
 }

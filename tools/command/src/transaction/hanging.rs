@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use quire_client::acl::{Operation, ResourceType};
 use quire_client::{Client, OpenTransaction, PartitionIndex, TransactionDescription, TransactionFilter};
-use quire_protocol::{CollectBTree, ProducerEpoch};
+use quire_protocol::{CollectBTree, ProducerEpoch, command};
 
 use super::list_transactions;
 use crate::failure::Failure;
-use crate::{connect, output};
+use crate::{advice, connect, output};
 
 /// An open transaction, and what the coordinators report about it.
 pub struct Checked {
@@ -47,7 +47,7 @@ impl PartitionAbort<'_> {
             return Err(Failure::failed(format!(
                 "\"{topic}\" has no partition {partition}: its last one is {last}"
             ))
-            .hint(format!("see: quire transaction list --topic {topic}")));
+            .hint(format!("see: {}", advice!("transaction list --topic {}", topic))));
         }
         let is_selected =
             |open: &OpenTransaction| (open.partition, open.producer_id) == (partition, producer_id);
@@ -61,7 +61,7 @@ impl PartitionAbort<'_> {
                 return Err(Failure::failed("the transaction does not hang: its coordinator will end it")
                     .hint(format!(
                         "abort it in all its partitions: {}",
-                        output::shell_command("quire transaction abort", id, &flag)
+                        output::advise(command!("transaction abort {}", id).flags(&flag))
                     )));
             }
             (None, _) if !is_forced => {
@@ -87,7 +87,7 @@ impl PartitionAbort<'_> {
         let PartitionAbort { topic, partition, producer_id, .. } = self;
         let place = format!("partition {partition} of {topic}");
         Failure::failed(format!("producer {producer_id} has none of the oldest open transactions in {place}"))
-            .hint(format!("see: quire transaction list --topic {topic}"))
+            .hint(format!("see: {}", advice!("transaction list --topic {}", topic)))
     }
 }
 

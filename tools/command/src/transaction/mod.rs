@@ -9,6 +9,7 @@ use quire_client::{
     Transactions,
 };
 
+use crate::advice;
 use crate::failure::Failure;
 use crate::retry::retry_until_complete;
 
@@ -32,7 +33,7 @@ pub fn id_failure(verb: &str, id: &str, error: Error) -> Failure {
     }
     Failure::from(error)
         .context(&format!("cannot {verb} {id:?}"))
-        .replace_hints("list the transactional ids: quire transaction list")
+        .replace_hints(format!("list the transactional ids: {}", advice!("transaction list")))
 }
 
 /// Returns the age of a transaction that still delays its readers.

@@ -61,7 +61,7 @@ impl Source for HealthSource {
         }
         let report = admin.cluster_report().await?;
         if report.status != self.status {
-            self.imbalance = describe_imbalance(admin, &self.principal, &report.status).await;
+            self.imbalance = describe_imbalance(admin, &self.principal, &report).await;
             self.status = report.status.clone();
         }
 

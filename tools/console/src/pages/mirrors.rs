@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 
 use maud::{Markup, html};
 use quire_client::mirror::MirroredTopic;
+use quire_command::advice;
 use quire_command::mirror::losses::list_losses;
 use quire_command::mirror::{
     self, CopyState, CopySummary, by_source, failover_text, format_age, list_problems, source_text,
@@ -27,7 +28,7 @@ pub async fn source_of(context: &Context, topic: &str) -> Option<String> {
 pub fn read_only_notice() -> Markup {
     html! {
         p.notice {
-            "This topic is a mirror. Producing, trimming and adding partitions are possible after " code { "quire mirror promote" } "."
+            "This topic is a mirror. Producing, trimming and adding partitions are possible after " code { (advice!("mirror promote")) } "."
         }
     }
 }
@@ -44,7 +45,7 @@ pub fn render_overview(topics: &[MirroredTopic]) -> Markup {
                 (view::table(&format!("Topics from {source}"), &COLUMNS, render_rows(&topics)))
                 @if topics.len() > ROWS_MAX {
                     @let more = counted((topics.len() - ROWS_MAX) as u64, "more topic");
-                    .padded { p.muted { code { "quire mirror status -v" } " lists " (more) "." } }
+                    .padded { p.muted { code { (advice!("mirror status -v")) } " lists " (more) "." } }
                 }
             }))
         }
@@ -64,7 +65,7 @@ pub fn render_topic(topic: &MirroredTopic) -> Markup {
                 progress max="100" value=(percent) aria-label="Copied" {}
             }
             @for problem in problems.iter().take(ROWS_MAX) { p { (view::text(problem)) } }
-            @if problems.len() > ROWS_MAX { p { code { "quire mirror status -v" } " lists more." } }
+            @if problems.len() > ROWS_MAX { p { code { (advice!("mirror status -v")) } " lists more." } }
         }
     }
 }

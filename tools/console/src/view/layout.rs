@@ -1,6 +1,7 @@
 //! The document around every page: its head, the navigation and the dialog.
 
 use maud::{DOCTYPE, Markup, html};
+use quire_command::advice;
 use quire_command::failure::Failure;
 
 use super::{Page, Tone, badge, is_invisible, text};
@@ -67,7 +68,7 @@ pub fn sign_in_page(target: &str, has_wrong_token: bool) -> Markup {
             h1 { "Sign in to the Quire console" }
             @if has_wrong_token { p.notice.warning { "This link has been used, or it belongs to another console." } }
             p {
-                "Paste the link that " code { "quire console" } " or " code { "quire dev" }
+                "Paste the link that " code { (advice!("console")) } " or " code { "quire dev" }
                 " printed last. Each link signs in one browser, and the terminal then shows the next one."
             }
             form.toolbar method="get" action=(path) {
@@ -101,7 +102,7 @@ pub fn password_page(target: &str, user: &str, notice: Markup) -> Markup {
                 }))
                 button.primary { "Sign in" }
             }
-            p.muted { "Use your Quire user. An administrator sets its password with " code { "quire user password" } "." }
+            p.muted { "Use your Quire user. An administrator sets its password with " code { (advice!("user password")) } "." }
         } }
     };
     render_document("Sign in", html! {}, body)

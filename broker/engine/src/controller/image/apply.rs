@@ -30,6 +30,9 @@ impl Image {
                 let known = self.registered_broker(*broker, *epoch)?;
                 known.level = known.level.max(*level);
             }
+            Record::EventStored { event, .. } => Arc::make_mut(&mut self.events).add(event),
+            Record::EventsDismissed { numbers, .. } => Arc::make_mut(&mut self.events).remove(numbers),
+            Record::BrokersMarked { marks, .. } => self.marks.clone_from(marks),
             Record::LevelRaised { level } => self.level = self.level.max(*level),
             Record::TopicDefaultsChanged { defaults, .. } => self.topic_defaults = defaults.clone(),
             Record::ThrottlesChanged { broker, rates } => self.set_throttles(*broker, rates.clone()),
@@ -220,6 +223,7 @@ impl Image {
         self.brokers.remove(&broker);
         self.removed_brokers.insert(broker);
         self.throttles.remove(&Some(broker));
+        self.marks.remove(broker);
         self.change_topics(|topic| topic.held.contains_key(&broker), |topic| _ = topic.held.remove(&broker));
         for id in self.deleted.clone().keys() {
             self.confirm_deletion(*id, broker);

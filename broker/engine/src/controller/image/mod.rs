@@ -18,8 +18,10 @@ use quire_protocol::{
 use super::acls::Acls;
 pub use super::acls::{Acl, Role};
 use super::archive::ArchiveState;
+use super::events::Events;
 use super::group_configs::StoredGroupConfig;
 use super::logins::Logins;
+use super::marks::BrokerMarks;
 use super::mirrors::{CopiedTopic, Selection, TopicMirror};
 use super::quotas::Quotas;
 use super::records::Record;
@@ -57,6 +59,8 @@ pub struct Image {
     pub(super) selections: Vec<Selection>,
     /// By public id.
     pub(super) copied_topics: SharedMap<TopicId, Arc<CopiedTopic>>,
+    pub(super) events: Arc<Events>,
+    pub(super) marks: BrokerMarks,
 }
 
 /// A registered broker.
@@ -113,7 +117,7 @@ pub struct KafkaAddress {
 pub enum BrokerState {
     /// It sends heartbeats and has caught up with the metadata, so it may lead and be in sync.
     Unfenced,
-    /// It is slow, it cannot write records, or its wall clock is wrong. It is treated as draining until that ends.
+    /// It is slow, it cannot write records or be reached, or its wall clock is wrong. It is treated as draining until that ends.
     Relieved,
     /// It is about to stop or be removed. It stays in sync, but leads only where no other broker can.
     Draining,

@@ -12,7 +12,9 @@ use quire_protocol::{BrokerId, CollectBTree, PartitionIndex, Timestamp, TopicId,
 
 use super::{Acl, Broker, DeletedTopic, Image, LogsOnDisk, Partition, PartitionList, Token, Topic};
 use crate::controller::archive::ArchiveState;
+use crate::controller::events::{Event, Events};
 use crate::controller::logins::Logins;
+use crate::controller::marks::BrokerMarks;
 use crate::controller::mirrors::{CopiedTopic, Selection, TopicMirror};
 use crate::controller::records::{
     DecodeError, decode_acl_binding, decode_array, decode_creator, decode_topic_id,
@@ -88,6 +90,9 @@ impl Image {
             logins: self.logins.to_stored(),
             selections: self.selections.iter().map(Selection::to_stored).collect(),
             copied_topics: self.copied_topics.iter().map(|(id, topic)| topic.to_stored(*id)).collect(),
+            events: self.events.open.iter().cloned().map(Event::into_stored).collect(),
+            last_event_number: self.events.last_number,
+            broker_marks: (self.marks != BrokerMarks::default()).then(|| self.marks.to_stored()),
             revoked_certificates: self.revoked.iter().map(|serial| serial.to_vec()).collect(),
         };
         snapshot.encode_to_vec()
@@ -122,6 +127,11 @@ impl Image {
                 .into_iter()
                 .map(CopiedTopic::from_stored)
                 .collect::<Result<_, _>>()?,
+            events: Arc::new(Events {
+                open: snapshot.events.into_iter().map(Event::from_stored).collect(),
+                last_number: snapshot.last_event_number,
+            }),
+            marks: snapshot.broker_marks.map(BrokerMarks::from_stored).unwrap_or_default(),
             ..Image::default()
         };
         for broker in snapshot.brokers {

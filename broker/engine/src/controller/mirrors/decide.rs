@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quire_protocol::topic_config::{Sync, TopicConfig};
 use quire_protocol::{
-    BrokerId, CollectBTree, Offset, PartitionIndex, Timestamp, TopicId, is_internal_topic, limits,
+    BrokerId, CollectBTree, Offset, PartitionIndex, Timestamp, TopicId, command, is_internal_topic, limits,
 };
 
 use super::{
@@ -133,7 +133,7 @@ pub(in crate::controller) fn check_alteration(
     };
     Err(refusal(
         &topic.name,
-        format!("is a mirror of \"{}\"; until 'quire mirror promote', {rule}", mirror.source),
+        format!("is a mirror of \"{}\"; until '{}', {rule}", mirror.source, command!("mirror promote")),
     ))
 }
 
@@ -192,14 +192,15 @@ fn resume(topic: &Topic, request: &StartMirror) -> Result<Vec<Record>> {
         Err(refusal(
             &topic.name,
             format!(
-                "{why}; a new copy needs it deleted, which loses the records that are only here. If the source was its standby, use \
-                 'quire mirror return'"
+                "{why}; a new copy needs it deleted, which loses the records that are only here. If the source was its standby, \
+                 use '{}'",
+                command!("mirror return")
             ),
         ))
     };
     let Some(mirror) = &topic.mirror else { return refuse("exists here already, and is not a mirror") };
     if mirror.state == MirrorState::Returning {
-        return Err(refusal(&topic.name, "is returning: repeat 'quire mirror return'"));
+        return Err(refusal(&topic.name, format!("is returning: repeat '{}'", command!("mirror return"))));
     }
     if mirror.state != MirrorState::Copying {
         return refuse("was promoted");

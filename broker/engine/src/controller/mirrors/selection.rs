@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quire_protocol::rpc::metadata as stored;
 use quire_protocol::topic_config::DELETION_PROTECTION;
-use quire_protocol::{CollectBTree, Timestamp, TopicId};
+use quire_protocol::{CollectBTree, Timestamp, TopicId, command};
 
 use super::decide::{self, check_count, refusal};
 use super::{Halt, HaltKind, MirrorChange, MirrorEvent, MirrorState, StartMirror, TopicMirror, tracking};
@@ -227,8 +227,10 @@ pub(super) fn delete(
 
     let halts = intact.map(|index| {
         let offset = mirror.point.as_ref().map(|point| point.partition(index).end).unwrap_or_default();
-        let message = "the source's topic was deleted. To keep this copy: quire mirror promote TOPIC --force"
-            .to_owned();
+        let message = format!(
+            "the source's topic was deleted. To keep this copy: {}",
+            command!("mirror promote TOPIC --force")
+        );
         (index, MirrorEvent::Halted(Halt { kind: HaltKind::DeletionFollowed, offset, message }))
     });
     let changes = [MirrorChange::Reported(halts.collect()), MirrorChange::Point(None)];

@@ -9,6 +9,7 @@ mod features;
 mod group_configs;
 mod membership;
 mod mirrors;
+mod operators;
 mod point_schedule;
 mod quotas;
 mod reassignments;
@@ -590,6 +591,7 @@ impl RandomRun {
             2..=3 => Request::FenceBroker { broker: id, epoch },
             4..=7 => Request::UnfenceBroker { broker: id, epoch },
             8 if self.random.below(2) == 0 => Request::RelieveBroker { broker: id, epoch },
+            8 if self.random.below(3) == 0 => Request::ReplaceUnreachable { broker: id, epoch },
             8 => Request::DrainBroker { broker: id, epoch },
             9 => self.random_create_topic(),
             10 => {

@@ -71,3 +71,17 @@ fn relieved_state_survives_log_and_snapshot() {
     }
     assert_eq!(replayed, *cluster.image());
 }
+
+#[test]
+fn unreachable_leader_is_replaced_only_by_a_replica_with_every_committed_record() {
+    // With one in-sync replica required, the leader has committed alone since it dropped its followers.
+    for (min_in_sync, shrinks, leader) in
+        [("2", &[&[0][..]][..], 1), ("2", &[&[0, 2], &[0]], 2), ("1", &[&[0]], 0), ("1", &[], 1)]
+    {
+        let (mut cluster, id) = Cluster::with_three_brokers(min_in_sync);
+        shrinks.iter().for_each(|in_sync| cluster.change_in_sync(id, in_sync));
+        cluster.request(Request::ReplaceUnreachable { broker: BrokerId(0), epoch: cluster.broker_epoch(0) });
+        assert_eq!(cluster.leader(id), Some(leader), "{min_in_sync} {shrinks:?}");
+        assert_eq!(cluster.partition(id).unclean_epoch, None);
+    }
+}

@@ -68,6 +68,7 @@ impl TimedCluster {
                 is_caught_up: true,
                 wants_drain: false,
                 cannot_write: false,
+                is_unreachable: false,
                 is_slow: pace != Pace::Normal,
                 clock: ClockStatus::Right,
                 level: Level(0),

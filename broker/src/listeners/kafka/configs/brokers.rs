@@ -4,7 +4,7 @@ use quire_engine::controller::throttles::{FOLLOWER_RATE, LEADER_RATE, RATE_NAMES
 use quire_engine::controller::{Image, TopicDefaults};
 use quire_protocol::topic_config::values::Values;
 use quire_protocol::topic_config::{TopicConfig, kafka};
-use quire_protocol::{BrokerId, limits};
+use quire_protocol::{BrokerId, command, limits};
 
 use super::entry::{
     self, ConfigEntry, ConfigType, SOURCE_BROKER, SOURCE_CLUSTER, SOURCE_DEFAULT, SOURCE_FILE,
@@ -104,7 +104,8 @@ pub(super) fn set(alter: &mut AlterBrokerConfig, name: &str, value: &str) -> Res
             return Ok(());
         }
         format!(
-            "{name} is the same on all brokers; use --entity-default, or: quire cluster defaults --set {ours}=VALUE"
+            "{name} is the same on all brokers; use --entity-default, or: {}",
+            command!("cluster defaults --set {}=VALUE", ours)
         )
     } else if let Some((_, ours, ..)) = FILE_OPTIONS.iter().find(|(theirs, ..)| *theirs == name) {
         format!("{name} cannot be changed here; set {ours} in quire.toml")

@@ -50,6 +50,7 @@ pub(super) async fn describe(
         next_topic: page.next.and_then(|id| page.image.topic(id.topic)).map(|topic| topic.name.to_string()),
         next_partition: page.next.map_or(0, |id| id.partition.0),
         url: page.url,
+        is_read_only: Some(page.reports.is_read_only),
         problems: page.reports.problems,
     })
 }

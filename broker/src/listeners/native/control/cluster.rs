@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quire_engine::controller::events::Event;
 use quire_engine::controller::image::{self, BrokerState};
 use quire_engine::controller::usage::DiskSpace;
 use quire_protocol::rpc::control::{
@@ -20,7 +21,8 @@ use crate::findings::Finding;
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
 use crate::handlers::status::{self, BrokerCounts, Status};
-use crate::handlers::{cluster, join};
+use crate::handlers::{cluster, findings, join};
+use crate::health_checks::Severity;
 
 /// The maximum number of suspect replicas listed in one response. The total count is always reported.
 const SUSPECTS_LISTED_MAX: usize = 100;
@@ -50,7 +52,8 @@ pub(super) async fn status(
         cannot_write,
         clock_ahead_ms,
         disk,
-        findings,
+        conditions,
+        events,
     } = status::status(caller).await?;
     let brokers_of = |nodes: &BTreeMap<u64, BrokerId>| {
         let brokers = nodes.values().map(|broker| broker.0).collect_set();
@@ -64,8 +67,14 @@ pub(super) async fn status(
         partition: suspect.partition.0,
         why: suspect.why.clone(),
     });
-    let finding =
-        |Finding { summary, detail, needs_action }| control::Finding { summary, detail, needs_action };
+    let kafka_addresses = image.brokers().flat_map(|broker| {
+        broker.kafka.iter().map(|address| control::KafkaAddress {
+            broker_id: broker.id.0,
+            listener: address.listener.clone(),
+            host: address.host.clone(),
+            port: address.port.into(),
+        })
+    });
     Ok(ClusterStatusResponse {
         cluster_id: image.cluster_id().unwrap_or_default().to_owned(),
         controller_id: caller.context.cluster.controller().map(|broker| broker.0),
@@ -87,13 +96,56 @@ pub(super) async fn status(
         cannot_write: cannot_write.unwrap_or_default(),
         clock_ahead_ms,
         details: Some(broker_details(&caller.context, disk.unwrap_or_default())),
-        findings: findings.into_iter().map(finding).collect(),
+        findings: events
+            .into_iter()
+            .map(encode_event)
+            .chain(conditions.into_iter().map(encode_condition))
+            .collect(),
+        kafka_addresses: kafka_addresses.collect(),
         feature_level: Some(control::FeatureLevel {
             supported: image.supported_level().0,
             required: image.required_level().0,
             oldest_rollback: image.required_level().first_release().map(str::to_owned),
         }),
     })
+}
+
+fn encode_condition(Finding { check, summary, detail }: Finding) -> control::Finding {
+    let severity = match check.severity() {
+        Severity::Info => control::Severity::Info,
+        Severity::Warning => control::Severity::Warning,
+        Severity::Error => control::Severity::Error,
+        Severity::Event => control::Severity::Event,
+    };
+    control::Finding {
+        summary,
+        detail,
+        needs_action: check.severity().needs_action(),
+        check: check.name().to_owned(),
+        severity: severity.into(),
+        ..control::Finding::default()
+    }
+}
+
+fn encode_event(event: Event) -> control::Finding {
+    let is_stored = event.number > 0;
+    control::Finding {
+        summary: event.summary,
+        detail: event.detail,
+        needs_action: true,
+        check: event.check,
+        severity: control::Severity::Event.into(),
+        event_number: is_stored.then_some(event.number),
+        event_at: is_stored.then_some(event.at.0),
+    }
+}
+
+pub(super) async fn dismiss_events(
+    caller: &Caller,
+    request: control::DismissEventsRequest,
+) -> Result<control::DismissEventsResponse> {
+    findings::dismiss(caller, request.numbers.into_iter().collect_set()).await?;
+    Ok(control::DismissEventsResponse {})
 }
 
 pub(super) async fn check_in_sync(caller: &Caller) -> Result<control::CheckInSyncResponse> {
@@ -116,9 +168,9 @@ pub(super) async fn drain_broker(
     let broker = BrokerId(request.broker_id);
     let leaderships = match request.undo {
         true => cluster::undrain(caller, broker).await.map(|()| 0)?,
-        false => cluster::drain(caller, broker).await?,
+        false => cluster::drain(caller, broker, request.is_kept).await?,
     };
-    Ok(DrainBrokerResponse { leaderships })
+    Ok(DrainBrokerResponse { leaderships, is_kept: request.is_kept })
 }
 
 pub(super) async fn remove_broker(
@@ -132,8 +184,11 @@ pub(super) async fn plan_rebalance(
     caller: &Caller,
     request: &PlanRebalanceRequest,
 ) -> Result<PlanRebalanceResponse> {
-    let planned =
-        cluster::plan_rebalance(caller, request.without.iter().copied().map(BrokerId).collect_set()).await?;
+    let without = request.without.iter().copied().map(BrokerId).collect_set();
+    let planned = match request.is_executed {
+        true => cluster::begin_rebalance(caller, without).await?,
+        false => cluster::plan_rebalance(caller, without).await?,
+    };
     let image = caller.image();
     let moves = planned.moves.into_iter().filter_map(|planned| {
         Some(PartitionMove {
@@ -171,6 +226,8 @@ fn broker_details(context: &Context, disk: DiskSpace) -> control::BrokerDetails 
         wall_clock: context.clock.now().wall.0,
         certificate_expires_at: expiry.broker.map_or(0, |end| end.0),
         authority_expires_at: expiry.authority.map_or(0, |end| end.0),
+        uptime_ms: Some(context.features.status.started_at.elapsed().as_millis() as u64),
+        returns_leaders: context.settings.cluster.leader_return.is_some(),
     }
 }
 

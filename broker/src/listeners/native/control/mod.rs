@@ -58,6 +58,9 @@ pub(super) async fn respond(session: &Session, request: Request) -> Result<Respo
         Request::ReadKey(request) => Response::ReadKey(keys::read(caller, request).await?),
         Request::ClusterStatus(asked) => Response::ClusterStatus(cluster::status(caller, asked).await?),
         Request::CheckInSync(_) => Response::CheckInSync(cluster::check_in_sync(caller).await?),
+        Request::DismissEvents(request) => {
+            Response::DismissEvents(cluster::dismiss_events(caller, request).await?)
+        }
         Request::DrainBroker(request) => Response::DrainBroker(cluster::drain_broker(caller, request).await?),
         Request::RemoveBroker(request) => {
             Response::RemoveBroker(cluster::remove_broker(caller, request).await?)
@@ -203,6 +206,7 @@ pub(super) fn request_label(request: Option<&Request>) -> &'static str {
         Request::ReadKey(_) => "read_key",
         Request::ClusterStatus(_) => "cluster_status",
         Request::CheckInSync(_) => "check_in_sync",
+        Request::DismissEvents(_) => "dismiss_events",
         Request::DrainBroker(_) => "drain_broker",
         Request::RemoveBroker(_) => "remove_broker",
         Request::PlanRebalance(_) => "plan_rebalance",

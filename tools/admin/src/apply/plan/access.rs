@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use quire_client::Acl;
 use quire_client::acl::AclBinding;
+use quire_command::advice;
 use quire_command::cluster::users::{operation_name, principal_of};
 use quire_protocol::CollectBTree;
 use quire_protocol::acl::Subnet;
@@ -52,8 +53,8 @@ impl Planner<'_> {
                 // The next scheduled run must not restore a password that was revoked because it leaked.
                 Some(UserState::Revoked) => {
                     self.plan.warnings.insert(format!(
-                        "user {name} stays revoked; to admit it, replace its secret and run: \
-                         quire user password {name} --password-file FILE"
+                        "user {name} stays revoked; to admit it, replace its secret and run: {}",
+                        advice!("user password {} --password-file FILE", name)
                     ));
                     continue;
                 }

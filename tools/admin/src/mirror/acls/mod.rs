@@ -9,6 +9,7 @@ use quire_broker::mirror_source::{ResponseError, Source, SourceAcl};
 use quire_client::Client;
 use quire_client::acl::{AclBinding, ResourceType};
 use quire_client::mirror::TopicSelection;
+use quire_command::advice;
 use quire_command::choice::ClusterChoice;
 use quire_command::cluster::users::{describe_binding, principal_of};
 use quire_command::connect;
@@ -22,8 +23,12 @@ use super::sources::ConfigArg;
 use crate::acl::EntryJson;
 use plan::{PlannedAcl, plan_acls};
 
-pub(super) const NO_AUTHORIZER: &str = "the source has no authorizer, so its users may do everything; \
-    here each user needs permissions: quire acl add";
+pub(super) fn no_authorizer_note() -> String {
+    format!(
+        "the source has no authorizer, so its users may do everything; here each user needs permissions: {}",
+        advice!("acl add")
+    )
+}
 
 /// The source whose permissions are copied.
 #[derive(Debug, Args)]
@@ -46,7 +51,9 @@ pub(super) async fn run(choice: &ClusterChoice, args: &AclsArgs) -> Result<Exit,
             connect::with_client(choice, async |client: &Client| copy(client, &source, &acls, args).await)
                 .await?
         }
-        Err(error) if error.code() == Some(ResponseError::SecurityDisabled) => output::note(NO_AUTHORIZER),
+        Err(error) if error.code() == Some(ResponseError::SecurityDisabled) => {
+            output::note(&no_authorizer_note())
+        }
         Err(error) if error.code() == Some(ResponseError::ClusterAuthorizationFailed) => {
             return Err(
                 Failure::failed(error.to_string()).hint("grant the source's user Describe on the cluster")

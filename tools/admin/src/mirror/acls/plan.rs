@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use quire_broker::checks::{Acl, check_acl_binding, check_user_name};
 use quire_broker::mirror_source::SourceAcl;
 use quire_client::acl::{AclBinding, Operation, PatternType, PermissionType, ResourceType};
+use quire_command::advice;
+use quire_protocol::command;
 
 const ANONYMOUS: &str = "anonymous";
 
@@ -71,10 +73,10 @@ fn translate(acl: &SourceAcl, is_ambiguous: bool) -> PlannedAcl {
     } else if entry.is_denial() {
         None
     } else if name == ANONYMOUS {
-        Some(
-            "it would apply to every client without a login: grant it with quire acl add anonymous"
-                .to_owned(),
-        )
+        Some(format!(
+            "it would apply to every client without a login: grant it with {}",
+            advice!("acl add anonymous")
+        ))
     } else if is_renamed && is_ambiguous {
         Some(format!("several principals of the source would become the user {name}"))
     } else {
@@ -85,7 +87,7 @@ fn translate(acl: &SourceAcl, is_ambiguous: bool) -> PlannedAcl {
     }
     let mut notes = Vec::from_iter(is_renamed.then(|| format!("{} becomes the user {name}", acl.principal)));
     entry = renamed();
-    notes.extend(cautions(&entry).map(str::to_owned));
+    notes.extend(cautions(&entry));
     planned(Some(entry), false, notes)
 }
 
@@ -101,7 +103,7 @@ fn decode(acl: &SourceAcl) -> Option<AclBinding> {
 }
 
 /// The ways in which a copied entry may act differently here.
-fn cautions(entry: &AclBinding) -> impl Iterator<Item = &'static str> {
+fn cautions(entry: &AclBinding) -> Vec<String> {
     let (user, is_denial) = (entry.principal.as_str(), entry.is_denial());
     let is_everyone = user == AclBinding::WILDCARD;
     let target = (entry.resource_type, entry.operation);
@@ -116,7 +118,10 @@ fn cautions(entry: &AclBinding) -> impl Iterator<Item = &'static str> {
         ),
         (
             !is_everyone && user != ANONYMOUS && check_user_name(user).is_err(),
-            "quire user create does not accept this name: repeat the entry for the user that replaces it",
+            &format!(
+                "{} does not accept this name: repeat the entry for the user that replaces it",
+                command!("user create")
+            ),
         ),
         (entry.has_host(), "the host must be the address from which the client reaches this cluster"),
         (
@@ -128,7 +133,7 @@ fn cautions(entry: &AclBinding) -> impl Iterator<Item = &'static str> {
             "it refuses offset commits without a membership",
         ),
     ];
-    cautions.into_iter().filter_map(|(applies, caution)| applies.then_some(caution))
+    cautions.into_iter().filter_map(|(applies, caution)| applies.then(|| caution.to_owned())).collect()
 }
 
 fn user_of(acl: &SourceAcl) -> Option<&str> {

@@ -6,11 +6,13 @@ use std::time::{Duration, Instant};
 use quire_broker::checks::Acl;
 use quire_broker::mirror_source::{ResponseError, Source, SourceError, SourceMetadata};
 use quire_client::acl::{AclBinding, Operation, ResourceType};
+use quire_command::advice;
 use quire_command::cluster::users::{describe_binding, principal_of};
+use quire_protocol::command;
 use quire_protocol::{CollectBTree, group_name};
 
 use super::findings::{Findings, Level, Subject};
-use crate::mirror::acls::NO_AUTHORIZER;
+use crate::mirror::acls::no_authorizer_note;
 use crate::mirror::acls::plan::plan_acls;
 use crate::mirror::sources::{is_group_refused, is_share_group};
 
@@ -95,7 +97,12 @@ pub(super) async fn check_permissions(source: &Source, findings: &mut Findings) 
         copied += 1;
         users.extend((!entry.is_denial()).then_some(entry.principal));
     }
-    findings.passed(Subject::Permissions, "quire mirror acls would copy", copied, "permission");
+    findings.passed(
+        Subject::Permissions,
+        &format!("{} would copy", command!("mirror acls")),
+        copied,
+        "permission",
+    );
     users.retain(|user| {
         ![Some(AclBinding::WILDCARD), Some(Acl::ADMINISTRATOR), own].contains(&Some(user.as_str()))
     });
@@ -118,7 +125,7 @@ pub(super) async fn check_quotas(source: &Source, findings: &mut Findings) {
             &words.join(" "),
             Level::Warning,
             Subject::Quotas,
-            "quotas do not carry over: see quire quota set",
+            format!("quotas do not carry over: see {}", advice!("quota set")),
         );
     }
 }
@@ -126,7 +133,7 @@ pub(super) async fn check_quotas(source: &Source, findings: &mut Findings) {
 /// Reports the failure of a request that needs `operation` on the cluster. Copying works without it.
 fn add_unknown(findings: &mut Findings, subject: Subject, operation: &str, error: &SourceError) {
     let message = match error.code() {
-        Some(ResponseError::SecurityDisabled) => NO_AUTHORIZER.to_owned(),
+        Some(ResponseError::SecurityDisabled) => no_authorizer_note(),
         Some(ResponseError::ClusterAuthorizationFailed) => {
             format!("not listed: the user lacks the permission {operation} on the cluster")
         }

@@ -12,6 +12,7 @@ use quire_command::choice::ClusterChoice;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, Palette, counted};
+use quire_protocol::command;
 use serde_json::json;
 
 use super::sources::ConfigArg;
@@ -56,14 +57,14 @@ pub(super) async fn run(choice: &ClusterChoice, args: &CheckArgs) -> Result<Exit
     let selection = match &args.prefix {
         Some(prefix) => output::shell_option("--prefix", prefix),
         None if args.topics.is_empty() => "--all".to_owned(),
-        None => args.topics.join(" "),
+        None => Vec::from_iter(args.topics.iter().map(|topic| output::shell_quote(topic))).join(" "),
     };
     let next = if problems == 0 {
-        format!("   next: quire mirror start {} {selection}", output::shell_quote(&args.source))
+        format!("   next: {}", output::advise(command!("mirror start {}", args.source).flags(&selection)))
     } else {
         String::new()
     };
-    super::advise(&format!("{}, {}{next}", counted(problems, "problem"), counted(warnings, "warning")));
+    output::note(&format!("{}, {}{next}", counted(problems, "problem"), counted(warnings, "warning")));
     if problems == 0 { printed.map(|()| Exit::Done) } else { Ok(Exit::Failed) }
 }
 
@@ -88,8 +89,10 @@ async fn check(
     for user in &users {
         let message = match quire_broker::checks::check_user_name(user) {
             Ok(()) => {
-                "passwords and certificates do not carry over: create these users with quire user create"
-                    .to_owned()
+                format!(
+                    "passwords and certificates do not carry over: create these users with {}",
+                    command!("user create")
+                )
             }
             Err(refusal) => format!("these users need another name here: {refusal}"),
         };

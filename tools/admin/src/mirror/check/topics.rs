@@ -4,6 +4,7 @@ use quire_broker::checks::check_topic_name;
 use quire_broker::mirror_source::{
     PROBE_NAME, ResponseError, Source, SourceMetadata, SourceTopic, copy_settings, explain,
 };
+use quire_command::advice;
 use quire_protocol::{frame, is_internal_topic, limits};
 
 use super::CheckArgs;
@@ -67,9 +68,10 @@ pub(super) async fn check_settings(source: &Source, topics: &[String], findings:
         let deletes = copied.settings.get("cleanup.policy").is_some_and(|policy| policy.contains("delete"));
         if deletes && copied.settings.get("retention.bytes").is_some_and(|limit| limit != "-1") {
             let message = format!(
-                "retention.bytes holds fewer records than in Kafka, because each batch takes {} bytes more; \
-                 'quire mirror status' says if a copy needs a higher limit",
-                frame::HEADER_LEN
+                "retention.bytes holds fewer records than in Kafka, because each batch takes {} bytes more; '{}' says if a copy \
+                 needs a higher limit",
+                frame::HEADER_LEN,
+                advice!("mirror status")
             );
             findings.add_for(topic, Level::Warning, Subject::Settings, message);
         }

@@ -7,6 +7,7 @@ mod logs;
 mod partition;
 mod records;
 mod report;
+use quire_command::advice;
 use quire_command::progress::Progress;
 
 #[cfg(test)]
@@ -92,9 +93,8 @@ async fn compare_topics(client: &Client, args: &CompareArgs) -> Result<Vec<Topic
         if args.topics.is_empty() { TopicSelection::All } else { TopicSelection::Named(args.topics.clone()) };
     let mut topics = client.admin().describe_mirrors(&selection).await?;
     if topics.is_empty() {
-        return Err(
-            Failure::failed("there is no mirrored topic to compare").hint("quire mirror start creates them")
-        );
+        return Err(Failure::failed("there is no mirrored topic to compare")
+            .hint(format!("{} creates them", advice!("mirror start"))));
     }
     topics.sort_by(|a, b| a.source.cmp(&b.source));
     let by_source = topics.chunk_by(|a, b| a.source == b.source);

@@ -7,7 +7,8 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use super::running::{describe_pause, describe_wait};
-use crate::output::{counted, one_line, shell_command, shell_option, thousands};
+use crate::advice;
+use crate::output::{advise, counted, one_line, shell_option, thousands};
 use crate::time;
 use quire_client::{
     ErrorCode, GroupDescription, GroupMember, GroupPause, GroupProgress, GroupReport, GroupState,
@@ -15,6 +16,7 @@ use quire_client::{
     ShareGroupReport, ShareProgress, Timestamp,
 };
 use quire_protocol::CollectBTree;
+use quire_protocol::command;
 
 pub use share::{share_problem, share_settings};
 pub(super) use transactions::position;
@@ -184,7 +186,7 @@ fn group_name(group: &Snapshot) -> &str {
 /// A running group would repeat its records each time that the command is run, so it gets a dry run.
 fn rewind_command(now: &Snapshot, selection: &str) -> String {
     let manner = if now.group.members.is_empty() { "" } else { " --live --dry-run" };
-    shell_command("quire group reset", group_name(now), &format!("{selection} --to beginning{manner}"))
+    advise(command!("group reset {}", group_name(now)).flags(&format!("{selection} --to beginning{manner}")))
 }
 
 /// Returns a member's instance id, or else its shortened member id.
@@ -239,7 +241,8 @@ fn check_lost_records(now: &Snapshot, findings: &mut Vec<Finding>) {
                     counted(log.lost, "record")
                 ),
                 format!(
-                    "they are gone; give the group more time: quire topic alter {topic} --config retention.ms=…"
+                    "they are gone; give the group more time: {}",
+                    advice!("topic alter {} --config retention.ms=…", topic)
                 ),
             );
         }
@@ -297,7 +300,7 @@ fn total_lag(now: &Snapshot) -> u64 {
 
 /// Reports a pause or a live reset. Members without partitions and a growing lag are expected then.
 fn check_hold(now: &Snapshot, findings: &mut Vec<Finding>) {
-    let resume = shell_command("quire group resume", group_name(now), "");
+    let resume = advice!("group resume {}", group_name(now));
     if let Some(pause) = &now.pause {
         let what = format!(
             "the group has been {}, and has {}",
@@ -333,7 +336,7 @@ fn check_empty_group(now: &Snapshot, findings: &mut Vec<Finding>) {
         _ if now.is_mirrored => (
             Severity::Note,
             "its topics are mirrors".to_owned(),
-            "start its consumers here after the promotion: quire mirror status".to_owned(),
+            format!("start its consumers here after the promotion: {}", advice!("mirror status")),
         ),
         lag if is_known && (lag > 0 || now.progress.is_empty()) && is_group_blocked(now) => (
             Severity::Note,
@@ -447,8 +450,8 @@ fn check_members(now: &Snapshot, findings: &mut Vec<Finding>) {
                 names.join(", ")
             ),
             match now.share {
-                Some(_) => "check that their topics exist: quire topic list",
-                None => "there are more members than partitions: stop some, or add partitions",
+                Some(_) => format!("check that their topics exist: {}", advice!("topic list")),
+                None => "there are more members than partitions: stop some, or add partitions".to_owned(),
             },
         );
     }
@@ -458,7 +461,7 @@ fn check_members(now: &Snapshot, findings: &mut Vec<Finding>) {
             findings,
             Severity::Stuck,
             format!("no member has a partition; they subscribe to {topics}"),
-            "check that the topics exist: quire topic list",
+            format!("check that the topics exist: {}", advice!("topic list")),
         );
     }
 }
@@ -563,7 +566,7 @@ fn check_deleted_partitions(now: &Snapshot, findings: &mut Vec<Finding>) {
         findings,
         Severity::Stuck,
         format!("the group has {partitions} of a topic that was deleted, or that you may not see"),
-        "restart a member that keeps a deleted topic; see: quire topic list --deleted",
+        format!("restart a member that keeps a deleted topic; see: {}", advice!("topic list --deleted")),
     );
 }
 
@@ -574,7 +577,7 @@ fn check_partitions(now: &Snapshot, findings: &mut Vec<Finding>) {
                 findings,
                 Severity::Stuck,
                 format!("partition {} of {}: {error}", progress.id.partition, progress.topic),
-                format!("quire topic describe {}; quire cluster status", progress.topic),
+                format!("{}; {}", advice!("topic describe {}", progress.topic), advice!("cluster status")),
             );
         }
     }
@@ -690,8 +693,8 @@ fn check_retention(now: &Snapshot, findings: &mut Vec<Finding>) {
             time::format_elapsed(left)
         ),
         format!(
-            "process faster, or keep them longer: quire topic alter {} --config retention.ms=…",
-            progress.topic
+            "process faster, or keep them longer: {}",
+            advice!("topic alter {} --config retention.ms=…", progress.topic)
         ),
     );
 }

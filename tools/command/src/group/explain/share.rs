@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quire_client::{GroupMember, GroupProgress, ShareGroupReport, ShareProgress};
+use quire_protocol::command;
 
 use super::{
     COMMIT_AGE_MAX, Finding, RECENT_EVENT_WINDOW, Severity, Snapshot, add_finding, format_partitions,
     group_name, is_heartbeat_overdue, member_label, rewind_command, short_member_id, time_since_commit,
     waits_for_transaction,
 };
-use crate::output::{counted, one_line, shell_command, shell_option, thousands};
+use crate::advice;
+use crate::output::{advise, counted, one_line, shell_option, thousands};
 use crate::time::{format_duration, format_elapsed};
 
 /// A busy partition is often at its lock limit for a moment, so younger locks are not reported.
@@ -110,7 +112,7 @@ fn check_given_up(
     let todo = match &share.dead_letter_topic {
         Some(letters) => format!(
             "repair the cause, then send their dead letters back: {}",
-            shell_command("quire replay", letters, "--to-origin --dry-run")
+            advice!("replay {} --to-origin --dry-run", letters)
         ),
         None => format!(
             "only a reset delivers them again; keep later ones in a dead-letter topic: {}",
@@ -241,7 +243,7 @@ fn place(progress: &GroupProgress) -> String {
 }
 
 fn config_command(now: &Snapshot, setting: &str) -> String {
-    shell_command("quire group config", group_name(now), &format!("--set {setting}=…"))
+    advise(command!("group config {}", group_name(now)).flags(&format!("--set {setting}=…")))
 }
 
 #[cfg(test)]

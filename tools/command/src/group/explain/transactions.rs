@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use quire_client::{GroupProgress, Offset, TopicPartition};
+use quire_protocol::command;
 
 use super::{COMMIT_AGE_MAX, Finding, Severity, Snapshot, add_finding, format_partitions};
-use crate::output::{one_line, shell_command, shell_option, thousands};
+use crate::advice;
+use crate::output::{advise, one_line, thousands};
 use crate::time;
 
 /// Younger transactions are not reported, because a busy producer nearly always has one open.
@@ -126,12 +128,12 @@ fn advice(transaction: &BlockingTransaction, topic: &str) -> String {
         let unknown = "no coordinator reports it to this user";
         return match transaction.first_offsets.is_empty() {
             true => format!(
-                "{unknown}; an administrator can look it up: quire transaction list --producer-id {}",
-                transaction.producer_id
+                "{unknown}; an administrator can look it up: {}",
+                advice!("transaction list --producer-id {}", transaction.producer_id)
             ),
             false => format!(
-                "{unknown}; an administrator can check whether it hangs: quire transaction list {}",
-                shell_option("--topic", topic)
+                "{unknown}; an administrator can check whether it hangs: {}",
+                advice!("transaction list --topic {}", topic)
             ),
         };
     };
@@ -140,6 +142,6 @@ fn advice(transaction: &BlockingTransaction, topic: &str) -> String {
     format!(
         "check its producer; it times out within {}, or abort it now: {}",
         time::format_elapsed(timeout.saturating_sub(transaction.age.unwrap_or_default())),
-        shell_command("quire transaction abort", transactional_id, &age)
+        advise(command!("transaction abort {}", transactional_id).flags(&age))
     )
 }

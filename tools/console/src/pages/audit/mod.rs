@@ -10,9 +10,10 @@ use axum::routing::get;
 use maud::{Markup, html};
 use quire_client::Position;
 use quire_client::acl::{Operation, ResourceType};
+use quire_command::advice;
 use quire_command::audit::{AuditFilter, AuditRecord, RESULTS, missing_log_failure};
 use quire_command::failure::Failure;
-use quire_command::output::{counted, shell_quote};
+use quire_command::output::counted;
 use quire_command::position::{PositionArg, reject_reversed};
 use quire_protocol::AUDIT_TOPIC;
 use serde::{Deserialize, Serialize};
@@ -71,10 +72,7 @@ async fn page(State(context): State<Arc<Context>>, Params(query): Params<Query>)
 
 async fn render(context: &Context, query: &Query) -> Result<Markup, Failure> {
     if !may(context, Operation::Read, ResourceType::Topic, AUDIT_TOPIC).await {
-        let grant = format!(
-            "quire acl add {} consume --topic {AUDIT_TOPIC}",
-            shell_quote(context.client.principal())
-        );
+        let grant = advice!("acl add {} consume --topic {}", context.client.principal(), AUDIT_TOPIC);
         return Ok(
             html! { p.notice { "You may not read the audit log. An administrator can allow it: " code { (grant) } } },
         );

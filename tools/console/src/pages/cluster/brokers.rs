@@ -1,9 +1,10 @@
 //! Renders a cluster's report: the verdict, the figures, the brokers and the findings.
 
 use maud::{Markup, html};
+use quire_client::Severity;
 use quire_client::{BrokerDetails, BrokerState, BrokerStatus, ClusterDescription, ClusterReport};
 use quire_command::cluster::brokers::{self, StatusLine};
-use quire_command::cluster::verdict::summarize_with_imbalance;
+use quire_command::cluster::verdict::{listed_warnings, summarize_with_imbalance};
 use quire_command::output::{bytes, thousands};
 
 use super::drain::Drain;
@@ -29,7 +30,7 @@ const COLUMNS: [(&str, &str); 10] = [
 pub fn report(context: &Context, Health { report, imbalance, .. }: &Health, may_change: bool) -> Markup {
     let verdict = summarize_with_imbalance(report, imbalance.as_deref());
     let status = &report.status;
-    let tone = match (verdict.is_well, report.findings.is_empty() && imbalance.is_none()) {
+    let tone = match (verdict.is_well, listed_warnings(report).next().is_none() && imbalance.is_none()) {
         (true, true) => Tone::Good,
         (true, false) => Tone::Warning,
         (false, _) => Tone::Bad,
@@ -144,9 +145,13 @@ fn render_findings(report: &ClusterReport) -> Markup {
         ul.findings {
             @for finding in &report.findings {
                 li {
-                    (if finding.needs_action { view::badge(Tone::Bad, "act now") } else { view::badge(Tone::Warning, "warning") })
+                    (match finding.severity {
+                        Severity::Info => view::badge(Tone::Neutral, "note"),
+                        Severity::Warning => view::badge(Tone::Warning, "warning"),
+                        _ => view::badge(Tone::Bad, "act now"),
+                    })
                     p { strong { (view::text(&finding.summary)) } }
-                    p.muted { (view::text(&finding.detail)) }
+                    p.muted { (view::text(&brokers::finding_detail(finding))) }
                 }
             }
             @for line in &lines {

@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 use quire_client::quota::{QuotaEntity, QuotaEntry, QuotaKind, QuotaUsage};
+use quire_command::advice;
 use quire_command::cluster::quotas;
 use quire_protocol::CollectBTree;
 use serde::{Deserialize, Serialize};
@@ -56,7 +57,7 @@ pub fn render(entries: &[QuotaEntry], usage: &QuotaUsage, query: &Query) -> Mark
         (paging.links(|page| address::with_query("/cluster/quotas", &Query { page: Some(page) })))
         p.footnote {
             "A quota is unused if it applied to no client in the last minutes. "
-            code { "quire quota show --user NAME" } " counts a user's partitions."
+            code { (advice!("quota show --user NAME")) } " counts a user's partitions."
         }
     };
     view::panel(TITLE, content)

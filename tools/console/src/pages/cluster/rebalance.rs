@@ -74,7 +74,7 @@ impl Change for Rebalance {
 
     async fn apply(self, context: &Arc<Context>) -> Result<Outcome, Failure> {
         let (client, at_once) = (context.client.clone(), self.at_once.map_or(AT_ONCE_DEFAULT, NonZero::get));
-        let plan = client.admin().plan_rebalance(&parse_brokers(&self.without)?).await?;
+        let plan = client.admin().begin_rebalance(&parse_brokers(&self.without)?).await?.moves;
         let work = async move |job: Arc<Job>| execute(&client, &job, &plan, at_once).await;
         context.jobs.start(Section::Cluster, "Rebalance the cluster".to_owned(), work)
     }

@@ -1,6 +1,7 @@
 //! The findings of `quire group explain`.
 
 use maud::{Markup, html};
+use quire_command::advice;
 use quire_command::group::explain::{Finding, Severity};
 use quire_command::output::counted;
 
@@ -28,7 +29,7 @@ pub fn render_list(status: &Status) -> Markup {
                 li {
                     span {}
                     p.group-remedy {
-                        code { "quire group explain" } " lists "
+                        code { (advice!("group explain")) } " lists "
                         (counted((findings.len() - FINDINGS_MAX) as u64, "more finding")) "."
                     }
                 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use maud::{Markup, html};
 use quire_command::choice::ClusterChoice;
-use quire_command::cluster::brokers::{StatusLine, status_lines};
-use quire_command::cluster::verdict::summarize_health;
+use quire_command::cluster::brokers::{StatusLine, finding_detail, status_lines};
+use quire_command::cluster::verdict::{listed_warnings, summarize_health};
 use quire_command::output::{counted, thousands};
 
 use super::Readings;
@@ -92,9 +92,9 @@ fn of_brokers(choice: &ClusterChoice, Health { report, disks, .. }: &Health) -> 
         entries.push(entry(Tone::Bad, "Cluster".to_owned(), lines));
     }
     // The reporting broker is often not the one with the problem, so only the summary names a broker.
-    for finding in &report.findings {
+    for finding in listed_warnings(report) {
         let tone = if finding.needs_action { Tone::Bad } else { Tone::Warning };
-        entries.push(entry(tone, finding.summary.clone(), vec![finding.detail.clone()]));
+        entries.push(entry(tone, finding.summary.clone(), vec![finding_detail(finding)]));
     }
     for disk in disks {
         let Some(left) = disk.full_in.filter(|left| *left < DISK_WARNING_TIME) else { continue };

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use maud::{Markup, html};
 use quire_client::ClusterReport;
-use quire_command::cluster::verdict::summarize_health;
+use quire_command::cluster::verdict::{listed_warnings, summarize_health};
 use quire_command::output::{counted, thousands};
 
 use super::Readings;
@@ -65,7 +65,7 @@ fn about_brokers(report: &ClusterReport) -> String {
         2 => "both brokers are well".to_owned(),
         brokers => format!("all {brokers} brokers are well"),
     });
-    match report.findings.as_slice() {
+    match Vec::from_iter(listed_warnings(report)).as_slice() {
         [warning] if verdict.is_well => format!("{state}, but {}", warning.summary),
         // Several warnings would fill lines. The findings list them.
         warnings @ [_, _, ..] if verdict.is_well => {

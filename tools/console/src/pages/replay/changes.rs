@@ -11,7 +11,7 @@ use quire_command::output::thousands;
 use quire_command::replay::copy::{Copy, describe_copy_into_itself};
 use quire_command::replay::dry_run::DryRun;
 use quire_command::replay::to_origin::OriginSender;
-use quire_command::{connect, time};
+use quire_command::{advice, connect, time};
 use serde::{Deserialize, Serialize};
 
 use super::job::{self, Destination};
@@ -273,7 +273,7 @@ async fn open_same(
 async fn within_time_limit<T>(dry_run: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     tokio::time::timeout(DRY_RUN_TIMEOUT, dry_run).await.unwrap_or_else(|_| {
         Err(Failure::failed(format!("the dry run took more than {} s", DRY_RUN_TIMEOUT.as_secs()))
-            .hint("choose a shorter window, or use quire replay --dry-run"))
+            .hint(format!("choose a shorter window, or use {}", advice!("replay --dry-run"))))
     })
 }
 

@@ -12,7 +12,7 @@ use quire_client::{BrokerId, PartitionDescription, TopicDescription};
 use quire_command::failure::Failure;
 use quire_command::output::{self, thousands};
 use quire_command::topic::partitions::{self, Remark, has_known_offsets, remark};
-use quire_command::{archive, connect, mirror};
+use quire_command::{advice, archive, connect, mirror};
 use serde::{Deserialize, Serialize};
 
 use super::{header, lookup};
@@ -112,7 +112,7 @@ fn render_archive(status: &ArchiveStatus) -> Markup {
         .notice.health.(tone.class()) {
             @for topic in &status.topics { p { strong { "Archive: " } (archive::topic_text(topic)) } }
             @for problem in problems.iter().take(PROBLEMS_MAX) { p { (view::text(problem)) } }
-            @if problems.len() > PROBLEMS_MAX { p { code { "quire archive status -v" } " lists more." } }
+            @if problems.len() > PROBLEMS_MAX { p { code { (advice!("archive status -v")) } " lists more." } }
         }
     }
 }

@@ -8,12 +8,15 @@ use bytes::Bytes;
 use maud::{Markup, html};
 use quire_client::acl::{Operation, ResourceType};
 use quire_client::{PartitionIndex, Position, Record, SendError};
+use quire_command::advice;
 use quire_command::choice::ClusterChoice;
 use quire_command::failure::Failure;
 use quire_command::flags::HeaderArg;
 use quire_command::output;
+use quire_command::output::advise;
 use quire_command::schema::RecordPart;
 use quire_protocol::batch::Header;
+use quire_protocol::command;
 use quire_protocol::is_internal_topic;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -61,7 +64,7 @@ pub async fn page(State(context): State<Arc<Context>>, Path(name): Path<String>)
         label.check { input type="checkbox" name="tombstone" value="true"; "Tombstone: a record without a value" }
         (view::field("Headers, one NAME=VALUE a line", html! { textarea name="headers" rows="3" spellcheck="false" {} }))
         @if context.options.decoder.is_active() {
-            p.muted { "This form writes the text as it is. " code { "quire produce --value-schema" } " encodes JSON with a schema." }
+            p.muted { "This form writes the text as it is. " code { (advice!("produce --value-schema")) } " encodes JSON with a schema." }
         }
         button.primary { "Preview" }
     };
@@ -215,7 +218,7 @@ async fn warn_of_schema(context: &Context, topic: &str, part: RecordPart) -> Mar
         @if context.options.decoder.has_subject(topic, part).await {
             p.notice.warning {
                 "The registry has a schema for " (view::text(&part.subject(topic))) ", so consumers may fail on this plain text. "
-                code { "quire produce --" (part.name()) "-schema registry" } " encodes it."
+                code { (advise(command!("produce").option(&format!("--{}-schema", part.name()), "registry"))) } " encodes it."
             }
         }
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use axum::extract::State;
 use maud::{Markup, html};
 use quire_client::{DeletedTopic, UndeletedTopic};
+use quire_command::advice;
 use quire_command::failure::Failure;
 use quire_command::output::{bytes, counted, thousands};
 use quire_command::time;
@@ -63,7 +64,7 @@ pub async fn page(State(context): State<Arc<Context>>) -> Result<Page, PageError
         } @else {
             .panel { (view::table(TITLE, columns, rows)) }
             p.muted {
-                "These topics keep " (bytes(total)) " on the disks. " code { "quire topic delete ID --purge" } " erases one at once. "
+                "These topics keep " (bytes(total)) " on the disks. " code { (advice!("topic delete ID --purge")) } " erases one at once. "
                 "A topic is also removed early if a disk fills up, or if many more are deleted."
             }
             @if context.allows_changes() { (render_renaming(&context, &deleted.topics)) }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use maud::{Markup, Render, html};
 use quire_client::{BrokerId, Offset, PartitionIndex};
+use quire_command::advice;
 use quire_command::failure::Failure;
 use quire_command::output::{counted, thousands};
 use quire_command::time;
@@ -41,7 +42,7 @@ impl Tally {
         match (acknowledged - found, (read.len() - numbers.len()) as u64) {
             _ if acknowledged == 0 => {
                 Err(Failure::failed("the test proves nothing: no record was acknowledged")
-                    .hint("check the cluster: quire cluster status"))
+                    .hint(format!("check the cluster: {}", advice!("cluster status"))))
             }
             (0, 0) => {
                 Ok("Nothing was lost: every acknowledged record was read back once, at its offset."

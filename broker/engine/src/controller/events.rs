@@ -1,0 +1,97 @@
+//! Events: possible losses of records, which the metadata keep until an operator dismisses them.
+//!
+//! An event is stored in the metadata because it must outlast the broker that found it, and that broker's disk.
+
+use std::collections::BTreeSet;
+
+use quire_protocol::rpc::metadata as stored;
+use quire_protocol::{BrokerId, Timestamp, limits};
+
+use super::refusal::Result;
+use super::{Feature, Image, Record};
+
+/// Something that has happened once, and that an operator must know about.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Event {
+    /// The number by which the event is dismissed. The controller assigns it.
+    pub number: u64,
+    /// The name of the check that found the event.
+    pub check: String,
+    /// The broker that found the event.
+    pub broker: BrokerId,
+    /// When the event was stored. The controller assigns the time.
+    pub at: Timestamp,
+    /// The event in a short sentence.
+    pub summary: String,
+    /// The effect on clients, and what to do.
+    pub detail: String,
+    /// The topic that the texts name.
+    pub topic: Option<String>,
+    /// The group that the texts name.
+    pub group: Option<String>,
+}
+
+/// The events that no operator has dismissed.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Events {
+    /// Oldest first.
+    pub(super) open: Vec<Event>,
+    pub(super) last_number: u64,
+}
+
+impl Image {
+    /// The events that no operator has dismissed, oldest first.
+    pub fn events(&self) -> &[Event] {
+        &self.events.open
+    }
+}
+
+/// A repetition gets a new number, so that an operator who has seen only the first occurrence does not dismiss the second.
+pub(super) fn store(image: &Image, now: Timestamp, event: Event) -> Result<Vec<Record>> {
+    image.require_support(Feature::Events)?;
+    let event = Event { number: image.events.last_number + 1, at: now, ..event };
+    let record = |cluster_id| Record::EventStored { cluster_id, event };
+    Ok(Vec::from_iter(image.cluster_id.clone().map(record)))
+}
+
+/// Ignores unknown numbers, so that a request can be repeated.
+pub(super) fn dismiss(image: &Image, mut numbers: BTreeSet<u64>) -> Vec<Record> {
+    numbers.retain(|number| image.events().iter().any(|event| event.number == *number));
+    if numbers.is_empty() {
+        return Vec::new();
+    }
+    let record = |cluster_id| Record::EventsDismissed { cluster_id, numbers };
+    Vec::from_iter(image.cluster_id.clone().map(record))
+}
+
+impl Events {
+    pub(super) fn add(&mut self, event: &Event) {
+        self.open.retain(|earlier| !event.repeats(earlier));
+        if self.open.len() >= limits::STORED_EVENTS_MAX {
+            self.open.remove(0);
+        }
+        self.open.push(event.clone());
+        self.last_number = event.number;
+    }
+
+    pub(super) fn remove(&mut self, numbers: &BTreeSet<u64>) {
+        self.open.retain(|event| !numbers.contains(&event.number));
+    }
+}
+
+impl Event {
+    /// Whether this event replaces `earlier`.
+    pub fn repeats(&self, earlier: &Event) -> bool {
+        self.check == earlier.check && self.broker == earlier.broker && self.summary == earlier.summary
+    }
+
+    pub(super) fn into_stored(self) -> stored::Event {
+        let Event { number, check, broker, at, summary, detail, topic, group } = self;
+        stored::Event { number, check, broker_id: broker.0, at: at.0, summary, detail, topic, group }
+    }
+
+    pub(super) fn from_stored(event: stored::Event) -> Event {
+        let stored::Event { number, check, broker_id, at, summary, detail, topic, group } = event;
+        Event { number, check, broker: BrokerId(broker_id), at: Timestamp(at), summary, detail, topic, group }
+    }
+}

@@ -1,0 +1,112 @@
+//! The state that the metadata keep for operators: events, and brokers that are out of service. Also planned changes of leader.
+
+use quire_engine::controller::events::Event;
+use quire_engine::controller::handover::departing_leaders;
+use quire_engine::controller::{Level, Record};
+use quire_protocol::limits;
+
+use super::*;
+
+fn upgraded(mut cluster: Cluster) -> Cluster {
+    for (broker, epoch) in Vec::from_iter(cluster.image().brokers().map(|broker| (broker.id, broker.epoch))) {
+        cluster.request(Request::AnnounceLevel { broker, epoch, level: Level::CURRENT });
+    }
+    cluster
+}
+
+fn store(cluster: &mut Cluster, summary: &str) {
+    cluster.request(Request::StoreEvent(Event { summary: summary.to_owned(), ..Event::default() }));
+}
+
+fn numbers(cluster: &Cluster) -> Vec<u64> {
+    cluster.image().events().iter().map(|event| event.number).collect()
+}
+
+#[test]
+fn a_repeated_event_is_not_dismissed_by_its_earlier_number() {
+    let mut cluster = upgraded(Cluster::with_brokers(3, 1));
+    ["a", "b", "a"].into_iter().for_each(|summary| store(&mut cluster, summary));
+    cluster.request(Request::DismissEvents([1, 2].into()));
+    assert_eq!(numbers(&cluster), [3]);
+
+    (0..limits::STORED_EVENTS_MAX).for_each(|number| store(&mut cluster, &number.to_string()));
+    assert_eq!(numbers(&cluster), Vec::from_iter((4..).take(limits::STORED_EVENTS_MAX)));
+}
+
+#[test]
+fn events_and_marks_are_stored_whole_and_allow_a_rollback() {
+    let mut cluster = upgraded(Cluster::with_brokers(3, 1));
+    ["a", "b"].into_iter().for_each(|summary| store(&mut cluster, summary));
+    cluster.request(Request::DismissEvents([2].into()));
+    cluster.request(Request::KeepDrained { broker: BrokerId(1), is_kept: true });
+    cluster.request(Request::MarkEmptied([BrokerId(2)].into()));
+
+    assert_eq!(Image::decode_snapshot(&cluster.image().encode_snapshot()).as_ref(), Ok(cluster.image()));
+    cluster.log.iter().for_each(|record| assert_eq!(Record::decode(&record.encode()).as_ref(), Ok(record)));
+    assert_eq!(cluster.image().level(), Level(0));
+}
+
+#[test]
+fn events_and_marks_wait_for_older_brokers() {
+    let mut cluster = upgraded(Cluster::with_brokers(2, 1));
+    let older = RegisterBroker { level: Level(5), ..cluster.registration(2) };
+    cluster.request(Request::RegisterBroker(older));
+    for request in [Request::StoreEvent(Event::default()), Request::MarkEmptied([BrokerId(1)].into())] {
+        assert_eq!(
+            cluster.try_request(request),
+            Err(Refusal::OlderBroker { broker: BrokerId(2), level: Level(6) })
+        );
+    }
+}
+
+#[test]
+fn a_kept_drain_outlasts_a_restart_and_still_leads_what_no_other_broker_can() {
+    let (cluster, id) = Cluster::with_three_brokers("2");
+    let mut cluster = upgraded(cluster);
+    cluster.request(Request::KeepDrained { broker: BrokerId(0), is_kept: true });
+    [1, 2, 0].into_iter().for_each(|broker| cluster.fence(broker));
+    cluster.start_broker(0);
+    let mut cluster = upgraded(cluster);
+    assert_eq!(cluster.image().broker(BrokerId(0)).map(|broker| broker.state), Some(BrokerState::Draining));
+    assert_eq!(cluster.partition(id).leader, Some(BrokerId(0)));
+
+    cluster.request(Request::KeepDrained { broker: BrokerId(0), is_kept: false });
+    cluster.unfence(0);
+    assert!(cluster.image().is_fully_active(BrokerId(0)));
+}
+
+/// Regression: a topic that was created between `rebalance --without` and `remove` landed on the broker.
+#[test]
+fn an_emptied_broker_gets_no_new_replicas() {
+    for brokers in [3, 4] {
+        let mut cluster = upgraded(Cluster::with_brokers(brokers, 1));
+        cluster.request(Request::MarkEmptied([BrokerId(0)].into()));
+        cluster.create_topic(CreateTopic { name: "t".into(), partitions: 12, ..CreateTopic::default() });
+        assert_eq!(cluster.image().broker_totals(BrokerId(0)).replicas, 0);
+        cluster.request(Request::RemoveBroker { broker: BrokerId(0) });
+        assert!(cluster.image().marks().emptied.is_empty());
+    }
+}
+
+#[test]
+fn every_planned_change_of_leader_is_announced_to_the_leader() {
+    let (mut cluster, id) = Cluster::with_three_brokers("1");
+    let mut check = |request: &dyn Fn(&Cluster) -> Request| {
+        let (request, before) = (request(&cluster), cluster.partition(id).leader.expect("it has one"));
+        let announced = departing_leaders(cluster.image(), &request);
+        cluster.request(request.clone());
+        let has_moved = cluster.partition(id).leader != Some(before);
+        assert!(!has_moved || announced.contains(&before), "{request:?}");
+        has_moved
+    };
+    let reassign = |to: &[u32]| Request::Reassign(Reassign { partition: id, replicas: Some(broker_ids(to)) });
+    let broker = BrokerId(0);
+    let unfence = |cluster: &Cluster| Request::UnfenceBroker { broker, epoch: cluster.broker_epoch(0) };
+
+    assert!(check(&|cluster| Request::DrainBroker { broker, epoch: cluster.broker_epoch(0) }));
+    assert!(!check(&unfence));
+    assert!(check(&|_| Request::ElectPreferred { partitions: Vec::new() }));
+    assert!(check(&|_| reassign(&[1])));
+    assert!(!check(&|_| reassign(&[0])));
+    assert!(check(&|cluster| Request::ChangeInSync(cluster.isr_proposal(id, &[0, 1]))));
+}

@@ -1,0 +1,45 @@
+//! Batches with `acks = leader` around a planned change of leader.
+
+use tokio::sync::mpsc;
+
+use super::*;
+
+/// Returns a channel that closes when the controller may go on.
+fn announce(rig: &mut Rig) -> mpsc::Receiver<()> {
+    let (guard, waiting) = mpsc::channel(1);
+    rig.apply_and_run(Event::Handover(guard));
+    waiting
+}
+
+#[test]
+fn a_handover_waits_for_acknowledged_batches_and_holds_back_later_acknowledgements() {
+    let (mut rig, mut stream) = (Rig::leader_of_three(), Stream::new(Acks::Leader));
+    rig.produce_and_run(&stream, "before");
+    assert_eq!(stream.take_offsets(), [Ok(1)]);
+
+    let waiting = announce(&mut rig);
+    rig.produce_and_run(&stream, "after");
+    assert!(!waiting.is_closed() && stream.take_offsets().is_empty());
+
+    rig.catch_up_follower(2, 2);
+    rig.run_round([]);
+    assert!(waiting.is_closed());
+    assert_eq!(stream.take_offsets(), [Ok(2)]);
+}
+
+#[test]
+fn a_handover_does_not_wait_for_other_batches() {
+    let (mut rig, stream) = (Rig::leader_of_three(), Stream::new(Acks::All));
+    rig.produce_and_run(&stream, "not acknowledged");
+    assert!(announce(&mut rig).is_closed());
+}
+
+#[test]
+fn acknowledgements_resume_if_the_leader_stays() {
+    let (mut rig, mut stream) = (Rig::leader_of_three(), Stream::new(Acks::Leader));
+    announce(&mut rig);
+    rig.produce_and_run(&stream, "held");
+    assert_eq!(stream.take_offsets(), []);
+    rig.advance_and_run(quire_protocol::limits::HANDOVER_TIME_MAX);
+    assert_eq!(stream.take_offsets(), [Ok(1)]);
+}

@@ -1,0 +1,99 @@
+//! Collects the findings that this broker reports, for its status and its metrics. The controller adds those of the whole cluster.
+
+use std::collections::BTreeSet;
+
+use quire_engine::controller::events::Event;
+use quire_engine::controller::{Image, Request};
+use quire_protocol::{command, is_internal_topic};
+use quire_shard::error::Result;
+
+use super::access::{self, Operation, Resource};
+use super::audit;
+use super::caller::Caller;
+use super::context::Context;
+use super::share::unchecked_copies;
+use crate::findings::Finding;
+use crate::health_checks::Check;
+use crate::transactions::hanging;
+
+const NAMED_TOPICS_MAX: usize = 5;
+const REPLICAS_ADVISED: usize = 3;
+
+/// Returns the conditions. Their texts name only the topics, and the groups in them, that are `visible`.
+pub(crate) fn conditions(
+    context: &Context,
+    image: &Image,
+    is_visible: impl Fn(&str, Option<&str>) -> bool,
+) -> Vec<Finding> {
+    let mut findings = context.cluster.findings.all();
+    findings.extend(hanging::findings(&context.features.transactions.hanging.borrow(), image, &is_visible));
+    if context.cluster.is_controller() {
+        findings.extend(unchecked_copies::findings(image, &is_visible));
+        findings.extend(find_single_replicas(image, |topic| is_visible(topic, None)));
+        findings.extend(find_marked_brokers(image));
+    }
+    findings
+}
+
+/// Returns the events. Those that are not stored yet have the number 0.
+pub(crate) fn events(
+    context: &Context,
+    image: &Image,
+    is_visible: impl Fn(&str, Option<&str>) -> bool,
+) -> Vec<Event> {
+    let unstored = context.cluster.findings.unstored.borrow().clone();
+    let stored = if context.cluster.is_controller() { image.events() } else { &[] };
+    let stored = stored.iter().filter(|stored| !unstored.iter().any(|event| event.repeats(stored)));
+    let mut events = Vec::from_iter(stored.cloned());
+    events.extend(unstored);
+
+    for event in &mut events {
+        if event.topic.as_ref().is_some_and(|topic| !is_visible(topic, event.group.as_deref())) {
+            event.summary = "a group may have skipped records".to_owned();
+            event.detail = "an administrator's status names the group and the topic".to_owned();
+        }
+    }
+    events
+}
+
+/// Removes stored events.
+pub(crate) async fn dismiss(caller: &Caller, numbers: BTreeSet<u64>) -> Result<()> {
+    access::authorize(caller, Operation::Alter, Resource::Cluster)?;
+    audit::propose(caller, Request::DismissEvents(numbers)).await?;
+    Ok(())
+}
+
+/// A topic keeps its replication factor when brokers join.
+fn find_single_replicas(image: &Image, is_visible: impl Fn(&str) -> bool) -> Option<Finding> {
+    let replicas = image.remaining_brokers().min(REPLICAS_ADVISED);
+    let single = image.topics().filter(|topic| topic.replicas == 1 && !is_internal_topic(&topic.name));
+    let names = Vec::from_iter(single.map(|topic| &*topic.name).filter(|name| is_visible(name)));
+    let first = names.first().filter(|_| replicas > 1)?;
+
+    let (named, others) = names.split_at(names.len().min(NAMED_TOPICS_MAX));
+    let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+    Some(Finding {
+        summary: format!("topics have only one replica: {}{more}", named.join(", ")),
+        detail: format!(
+            "their partitions are offline while one broker is down, and are lost with its disk; to add replicas: {}",
+            command!("topic alter {} --replicas {}", first, replicas)
+        ),
+        check: Check::SingleReplica,
+    })
+}
+
+fn find_marked_brokers(image: &Image) -> impl Iterator<Item = Finding> {
+    let marks = image.marks();
+    marks.drained.union(&marks.emptied).map(|broker| {
+        let state = match (marks.drained.contains(broker), marks.emptied.contains(broker)) {
+            (true, true) => "stays drained, and gets no new replicas",
+            (true, false) => "stays drained",
+            (false, _) => "gets no new replicas",
+        };
+        Finding {
+            summary: format!("broker {broker} {state}"),
+            detail: format!("to return it to service: {}", command!("cluster drain {} --undo", broker)),
+            check: Check::BrokerOutOfService,
+        }
+    })
+}

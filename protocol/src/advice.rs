@@ -1,0 +1,286 @@
+//! The `quire` commands that messages advise.
+//!
+//! Every advised command is a [`Command`], which quotes its values for a shell. A house test finds one that is written into a string.
+//! A command names no cluster until the command line adds the flags of its own invocation with [`Command::for_cluster`].
+//!
+//! A broker's message reaches the command line as a sentence: released brokers send nothing else, the metadata store sentences, and the
+//! client's error has no other field. [`rewrite_commands`] reads the commands of such a sentence back into values.
+
+use std::fmt::{self, Display, Write};
+
+/// Builds a [`Command`] from its words after `quire`. Each `{}` takes one value, which stays one word:
+/// `command!("topic alter {} --config retention.ms={}", topic, ms)`.
+#[macro_export]
+macro_rules! command {
+    ($template:literal $(, $value:expr)* $(,)?) => {{
+        // The compiler compares the number of values with the template.
+        let _ = || format!($template $(, { let _ = stringify!($value); "" })*);
+        $crate::advice::Command::from_template($template, &[$($value.to_string()),*])
+    }};
+}
+
+/// The subcommands that use no profile, or that give `--profile` another meaning.
+const WITHOUT_CLUSTER: &[&str] = &[
+    "bench",
+    "broker",
+    "cluster profile --data",
+    "cluster recover",
+    "completions",
+    "demo",
+    "dev",
+    "drill",
+    "health",
+    "log",
+    "man-pages",
+    "profile list",
+    "profile remove",
+    "profile use",
+];
+/// The text before a command in a sentence.
+const OPENINGS: &[&str] = &[": ", "'", "`", "then "];
+/// In a sentence, these end a command if a space follows.
+const PUNCTUATION: [char; 4] = [',', ';', '.', ':'];
+
+/// A command that a user can paste into a shell.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Command {
+    /// The words after `quire`, already quoted.
+    words: Vec<String>,
+    /// An argument that starts with a hyphen, and all arguments after it. They follow `--`.
+    trailing: Vec<String>,
+}
+
+impl Command {
+    /// Starts `quire SUBCOMMAND`.
+    pub fn new(subcommand: &str) -> Command {
+        Command::default().flags(subcommand)
+    }
+
+    /// Use [`command!`](crate::command). Arguments must come before the flags.
+    #[doc(hidden)]
+    pub fn from_template(template: &str, values: &[String]) -> Command {
+        let mut values = values.iter();
+        let mut words = template.split_whitespace().peekable();
+        let mut fill = |word: &str| {
+            let mut parts = word.split("{}");
+            let first = parts.next().unwrap_or_default().to_owned();
+            parts.fold(first, |filled, part| {
+                filled + values.next().expect("the macro has counted the values") + part
+            })
+        };
+
+        let mut command = Command::default();
+        while let Some(word) = words.next() {
+            command = match words.next_if(|next| word.starts_with('-') && next.contains("{}")) {
+                Some(value) => command.option(word, fill(value)),
+                None if word.contains("{}") => command.argument(fill(word)),
+                None => command.flags(word),
+            };
+        }
+        command
+    }
+
+    /// Adds a positional argument.
+    #[must_use]
+    pub fn argument(mut self, value: impl Display) -> Command {
+        let value = value.to_string();
+        match value.starts_with('-') || !self.trailing.is_empty() {
+            true => self.trailing.push(shell_quote(&value)),
+            false => self.words.push(shell_quote(&value)),
+        }
+        self
+    }
+
+    /// Adds a flag with its value.
+    #[must_use]
+    pub fn option(self, flag: &str, value: impl Display) -> Command {
+        self.flags(&shell_option(flag, &value.to_string()))
+    }
+
+    /// Adds words that need no quoting, or that come from [`shell_option`].
+    #[must_use]
+    pub fn flags(mut self, quoted: &str) -> Command {
+        let quoted = quoted.trim();
+        if !quoted.is_empty() {
+            self.words.push(quoted.to_owned());
+        }
+        self
+    }
+
+    /// Adds the flags that select a cluster, unless the command uses none or names its own.
+    #[must_use]
+    pub fn for_cluster(self, cluster_flags: &str) -> Command {
+        let is_local = WITHOUT_CLUSTER.iter().any(|subcommand| self.starts_with(subcommand));
+        let is_complete = self.words.iter().any(|word| {
+            let flag = word.split([' ', '=']).next().unwrap_or_default();
+            matches!(flag, "--profile" | "--broker" | "--transport" | "--help")
+        });
+        if is_local || is_complete { self } else { self.flags(cluster_flags) }
+    }
+
+    /// Whether these are the first words after `quire`.
+    pub fn starts_with(&self, words: &str) -> bool {
+        format!("{} ", self.words.join(" ")).starts_with(&format!("{words} "))
+    }
+
+    /// Reads the words that follow `quire` at the start of `text`. Also returns the rest of the text.
+    fn parse(mut text: &str) -> (Command, &str) {
+        let mut command = Command::default();
+        while let Some(next) = text.strip_prefix(' ')
+            && let len @ 1.. = word_len(next)
+        {
+            let (word, rest) = next.split_at(len);
+            match command.words.last().is_some_and(|last| last == "--") {
+                true => command.trailing.push(word.to_owned()),
+                false => command.words.push(word.to_owned()),
+            }
+            text = rest;
+        }
+        if !command.trailing.is_empty() {
+            command.words.pop();
+        }
+        (command, text)
+    }
+}
+
+impl Display for Command {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("quire")?;
+        let separator = (!self.trailing.is_empty()).then_some("--");
+        let words = self.words.iter().map(String::as_str).chain(separator);
+        words.chain(self.trailing.iter().map(String::as_str)).try_for_each(|word| write!(f, " {word}"))
+    }
+}
+
+/// Replaces each command of a sentence. A command follows a colon, a quote or "then", and ends at the next punctuation.
+pub fn rewrite_commands(sentence: &str, mut rewrite: impl FnMut(Command) -> Command) -> String {
+    let (mut rewritten, mut rest) = (String::new(), sentence);
+    while let Some((before, _)) = rest.split_once("quire ") {
+        rewritten += before;
+        rest = &rest[before.len() + "quire".len()..];
+        if !OPENINGS.iter().any(|opening| rewritten.ends_with(opening)) {
+            rewritten += "quire";
+            continue;
+        }
+        let (command, after) = Command::parse(rest);
+        let _ = write!(rewritten, "{}", rewrite(command));
+        rest = after;
+    }
+    rewritten + rest
+}
+
+/// Returns the length of the shell word at the start of `text`, without the punctuation that follows it.
+fn word_len(text: &str) -> usize {
+    let plain = text.find(|c| !is_plain(c)).unwrap_or(text.len());
+    let (prefix, rest) = text.split_at(plain);
+    let may_quote = prefix.is_empty() || prefix.ends_with('=');
+    match quoted_len(rest) {
+        Some(quoted) if may_quote => plain + quoted,
+        _ => prefix.trim_end_matches(PUNCTUATION).len(),
+    }
+}
+
+/// Returns the length of the value at the start of `text`, if [`shell_quote`] has quoted it.
+fn quoted_len(text: &str) -> Option<usize> {
+    let (has_escapes, mut rest) = match text.strip_prefix("$'") {
+        Some(rest) => (true, rest),
+        None => (false, text.strip_prefix('\'')?),
+    };
+    loop {
+        let at = rest.find(|c| c == '\'' || has_escapes && c == '\\')?;
+        rest = match rest[at..].strip_prefix('\'') {
+            Some(after) if after.starts_with("\\''") && !has_escapes => &after[3..],
+            Some(after) => return Some(text.len() - after.len()),
+            None => rest.get(at + 2..)?,
+        };
+    }
+}
+
+/// Returns a flag with its value. A value that starts with a hyphen follows `=`.
+pub fn shell_option(flag: &str, value: &str) -> String {
+    format!("{flag}{}{}", if value.starts_with('-') { '=' } else { ' ' }, shell_quote(value))
+}
+
+/// Shell-quotes a name if needed, for commands that users copy. Invisible characters become escapes of bash and zsh, so the command
+/// contains no hidden text.
+pub fn shell_quote(name: &str) -> String {
+    if name.contains(is_invisible) {
+        let escape = |c: char| match c {
+            '\n' | '\t' | '\r' | '\\' | '\'' => c.escape_default().to_string(),
+            c if is_invisible(c) => c.to_string().bytes().map(|byte| format!("\\x{byte:02x}")).collect(),
+            c => c.to_string(),
+        };
+        return format!("$'{}'", name.chars().map(escape).collect::<String>());
+    }
+    let is_ambiguous = name.is_empty() || name.starts_with('-') || name.ends_with(PUNCTUATION);
+    match name.chars().all(is_plain) && !is_ambiguous {
+        true => name.to_owned(),
+        false => format!("'{}'", name.replace('\'', "'\\''")),
+    }
+}
+
+/// Whether a character is a control character, or changes how others are shown without being visible itself.
+pub fn is_invisible(c: char) -> bool {
+    c.is_control()
+        || matches!(c, '\u{ad}' | '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}')
+        || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}')
+}
+
+/// The ellipsis stands for a value that the user chooses.
+fn is_plain(c: char) -> bool {
+    c.is_ascii_alphanumeric() || "-_./:,@%+=…".contains(c)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn values_are_quoted_for_the_shell() {
+        let quoted = ["billing-2", "sp ace", "it's", "", "a\n\x1b[1m'"].map(shell_quote);
+        assert_eq!(quoted, ["billing-2", "'sp ace'", r"'it'\''s'", "''", r"$'a\n\x1b[1m\''"]);
+        for (command, expected) in [
+            (command!("group reset {} --to end", "g"), "quire group reset g --to end"),
+            (command!("group reset {} --to end", "-g"), "quire group reset --to end -- '-g'"),
+            (command!("consume t --group {}", "-g"), "quire consume t --group='-g'"),
+            (command!("topic alter t --config a={}", "b c"), "quire topic alter t --config 'a=b c'"),
+        ] {
+            assert_eq!(command.to_string(), expected);
+        }
+    }
+
+    #[test]
+    fn only_commands_that_use_a_cluster_get_its_flags() {
+        for expected in [
+            "to copy it: quire mirror start old a.b -F. Also missing: c",
+            "keep it with 'quire mirror promote t --force -F' (NOT_POSSIBLE)",
+            "to remove it: quire cluster rebalance -F, then quire cluster remove 3 -F (on any broker)",
+            "grant it: quire acl add 'ann lee' consume -F   or: quire user list -F",
+            "to acquire one, start 'quire dev' or run: quire cluster profile --data DIR",
+            "delete it there: quire topic delete t --profile source",
+        ] {
+            let sentence = expected.replace(" -F", "");
+            assert_eq!(rewrite_commands(&sentence, |command| command.for_cluster("-F")), expected);
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn a_command_in_a_sentence_is_read_back_whole(
+            name in "[-a.,;:' \\\\$\né]{0,5}", value in "[-a.=' ]{0,3}",
+            around in prop::sample::select(vec![("run: ", ""), ("see '", "' first"), ("a: ", ". Or b"), ("(a: ", "); b")]),
+        ) {
+            let command = command!("group reset {} --topic {}", name, value);
+            let sentence = |command: &Command| format!("{}{command}{}", around.0, around.1);
+            let rewritten = rewrite_commands(&sentence(&command), |found| found.for_cluster("--profile p"));
+            prop_assert_eq!(rewritten, sentence(&command.for_cluster("--profile p")));
+        }
+
+        #[test]
+        fn other_text_is_unchanged(text in "(quire |: |[-a'$\\\\. é])*") {
+            prop_assert_eq!(rewrite_commands(&text, |command| command), text);
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! Checks the brokers' advertised addresses from this machine, because a broker cannot see whether clients reach it.
+//!
+//! This machine may be outside the network of a listener. So an address counts as wrong only if those of other brokers work.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quire_client::{Broker, BrokerId, BrokerState, ClusterReport, Finding};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use crate::failure::describe_io;
+
+const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
+
+/// An advertised address of a broker that is not fenced.
+#[derive(Clone, Copy)]
+struct Advertised<'a> {
+    broker: &'a Broker,
+    /// The name of a Kafka listener; `None` for the native one.
+    listener: Option<&'a str>,
+    host: &'a str,
+    port: u16,
+}
+
+/// Returns a finding for each address that accepts no connection from here, although another broker's of that listener does.
+///
+/// Only brokers that have responded are checked. A client may have reached a broker at the profile's address, and not at the
+/// advertised one.
+pub async fn find_unreachable(report: &ClusterReport) -> Vec<Finding> {
+    let checked = Vec::from_iter(list_addresses(report).filter(|address| address.can_be_checked(report)));
+    let results = join_all(checked.iter().map(Advertised::connect)).await;
+    let works = |listener| {
+        checked.iter().zip(&results).any(|(other, result)| other.listener == listener && result.is_ok())
+    };
+
+    let failed =
+        checked.iter().zip(&results).filter_map(|(address, result)| Some((address, result.as_ref().err()?)));
+    let findings = failed.filter(|(address, _)| works(address.listener)).map(|(address, why)| {
+        let Advertised { broker, listener, host, port } = address;
+        let clients = if listener.is_some() { "Kafka's clients" } else { "clients" };
+        Finding::of_client(
+            broker.id,
+            "address-unreachable",
+            format!("{clients} cannot reach broker {} at {host}:{port}", broker.id),
+            format!("{why}, while other brokers answer; check its {}, and the firewalls", address.setting()),
+        )
+    });
+    findings.collect()
+}
+
+/// Says why clients cannot use the broker that was started last. A rolling restart would carry that mistake to the next broker.
+///
+/// The faults of other brokers do not count, because a rolling restart is how they are corrected.
+pub async fn find_mistake_of_last_start(report: &ClusterReport) -> Option<String> {
+    // A broker that does not respond reports no uptime. Through a forwarded port, most brokers do not respond.
+    let native = Vec::from_iter(list_addresses(report).filter(|address| address.listener.is_none()));
+    let silent =
+        Vec::from_iter(native.iter().filter(|address| report.status.unasked.contains(&address.broker.id)));
+    if let Some(Advertised { broker, host, port, .. }) =
+        silent.first().filter(|_| 2 * silent.len() < native.len())
+    {
+        return Some(format!(
+            "broker {} does not answer at {host}:{port}; check its network.advertise",
+            broker.id
+        ));
+    }
+
+    let (_, last) =
+        report.details.iter().filter_map(|details| Some((details.uptime?, details.broker))).min()?;
+    if let Some(why) = compare_with_others(report, last) {
+        return Some(why);
+    }
+    let finding = find_unreachable(report).await.into_iter().find(|finding| finding.reported_by == last)?;
+    Some(format!("{}: {}", finding.summary, finding.detail))
+}
+
+fn compare_with_others(report: &ClusterReport, broker: BrokerId) -> Option<String> {
+    let (own, others): (Vec<_>, Vec<_>) =
+        list_addresses(report).partition(|address| address.broker.id == broker);
+    others.iter().find_map(|other| {
+        let is_same = |own: &&Advertised| own.host.eq_ignore_ascii_case(other.host) && own.port == other.port;
+        if let Some(copied) = own.iter().find(is_same) {
+            return Some(format!(
+                "broker {broker} has the {} of broker {}",
+                copied.setting(),
+                other.broker.id
+            ));
+        }
+        let missing = other.listener.filter(|name| own.iter().all(|own| own.listener != Some(name)))?;
+        Some(format!("broker {broker} lacks the Kafka listener {missing:?} of broker {}", other.broker.id))
+    })
+}
+
+fn list_addresses(report: &ClusterReport) -> impl Iterator<Item = Advertised<'_>> {
+    let brokers = report.status.brokers.iter().filter(|status| status.state != BrokerState::Fenced);
+    brokers.map(|status| &status.broker).flat_map(|broker| {
+        let kafka = report.kafka_addresses.iter().filter(|address| address.broker == broker.id);
+        let kafka = kafka.map(|it| Advertised {
+            broker,
+            listener: Some(&it.listener),
+            host: &it.host,
+            port: it.port,
+        });
+        kafka.chain([Advertised { broker, listener: None, host: &broker.host, port: broker.port }])
+    })
+}
+
+impl Advertised<'_> {
+    fn setting(&self) -> &'static str {
+        if self.listener.is_some() { "kafka.advertise" } else { "network.advertise" }
+    }
+
+    /// Early releases serve no TCP on the native port. In a container, a loopback address for the host's clients leads elsewhere.
+    fn can_be_checked(&self, report: &ClusterReport) -> bool {
+        let is_loopback = |host: &str| {
+            host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+        };
+        let details = report.details.iter().find(|details| details.broker == self.broker.id);
+        details.is_some_and(|details| self.listener.is_some() || details.uptime.is_some())
+            && (!is_loopback(self.host) || is_loopback(&self.broker.host))
+    }
+
+    async fn connect(&self) -> Result<(), String> {
+        match timeout(CONNECT_TIME_MAX, TcpStream::connect((self.host, self.port))).await {
+            Ok(connected) => connected.map(drop).map_err(|error| describe_io(&error)),
+            Err(_) => Err("the address does not answer".to_owned()),
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Makes advised commands act on the cluster of this invocation. Pasted without its flags, advice would act on the default cluster.
+
+use std::sync::OnceLock;
+
+use quire_client::Profile;
+use quire_protocol::advice::{Command, rewrite_commands};
+
+use crate::choice::ClusterChoice;
+
+/// Returns the text of a [`command!`](quire_protocol::command), with the flags that select this invocation's cluster.
+#[macro_export]
+macro_rules! advice {
+    ($($words:tt)*) => {
+        $crate::cluster_flags::advise(quire_protocol::command!($($words)*))
+    };
+}
+
+/// A broker advises these to a user who lacks a permission or has reached a quota.
+const ADMINISTRATORS_COMMANDS: &[&str] = &["acl add", "acl remove", "quota set"];
+
+static CHOICE: OnceLock<ClusterChoice> = OnceLock::new();
+
+/// Sets the cluster of all later advice.
+pub fn set_cluster(choice: &ClusterChoice) {
+    CHOICE.get_or_init(|| choice.clone());
+}
+
+/// Returns the text of a command, with the flags that select this invocation's cluster.
+pub fn advise(command: Command) -> String {
+    command.for_cluster(&cluster_flags()).to_string()
+}
+
+/// Adds those flags to the commands of a sentence that a broker or the client has written.
+pub fn with_cluster_flags(sentence: &str) -> String {
+    rewrite_commands(sentence, |command| {
+        match ADMINISTRATORS_COMMANDS.iter().any(|subcommand| command.starts_with(subcommand)) {
+            true => command.for_cluster(&administrator_flags()),
+            false => command.for_cluster(&cluster_flags()),
+        }
+    })
+}
+
+/// As [`with_cluster_flags`], for the advice after a refusal, which is never for the refused profile.
+pub(crate) fn with_administrator_flags(sentence: &str) -> String {
+    rewrite_commands(sentence, |command| command.for_cluster(&administrator_flags()))
+}
+
+/// Adds this invocation's flags to all commands of a sentence, because an administrator has asked for it.
+pub fn with_own_flags(sentence: &str) -> String {
+    rewrite_commands(sentence, |command| command.for_cluster(&cluster_flags()))
+}
+
+fn cluster_flags() -> String {
+    CHOICE.get().map(ClusterChoice::shell_flags).unwrap_or_default()
+}
+
+/// Returns no flags if the default profile is for the same cluster, and otherwise a placeholder.
+fn administrator_flags() -> String {
+    let Some(choice) = CHOICE.get().filter(|choice| choice.explicit_profile().is_some()) else {
+        return cluster_flags();
+    };
+    let default = Profile::default_name().and_then(|name| Profile::load_name_or_file(&name));
+    // A profile that was read from a pipe cannot be read again.
+    let chosen = choice.file().and_then(|file| Profile::load_file(&file).ok());
+    match default.ok().zip(chosen).is_some_and(|(default, chosen)| default.has_same_authority(&chosen)) {
+        true => String::new(),
+        false => "--profile ADMINISTRATOR".to_owned(),
+    }
+}

@@ -1,0 +1,58 @@
+//! Advice acts on the cluster of the command that gave it.
+
+use crate::support::{Dev, Home, path, text, words};
+
+/// Returns the advised command that starts with `start`. It ends with its line, or at the next remark.
+pub fn find_advice<'a>(printed: &'a str, start: &str) -> &'a str {
+    let at = printed.find(start).unwrap_or_else(|| panic!("no {start:?} in {printed}"));
+    let end = ["\n", " (", ";", "   "].iter().filter_map(|mark| printed[at..].find(mark)).min();
+    end.map_or(&printed[at..], |end| &printed[at..at + end])
+}
+
+/// Runs a command line in a shell, as an operator who pastes it does.
+pub fn paste(home: &Home, line: &str) -> String {
+    let script = format!("quire() {{ \"$0\" \"$@\"; }}; {line} 2>&1");
+    let ended =
+        home.command("sh").args(["-c", &script, env!("CARGO_BIN_EXE_quire")]).output().expect("sh runs");
+    assert!(ended.status.success(), "{line}: {}", text(&ended.stdout));
+    text(&ended.stdout)
+}
+
+/// Regression: advice dropped `--profile staging`, so pasting it removed the protection of production's topic.
+#[test]
+fn pasted_advice_leaves_the_default_cluster_alone() {
+    let production = Dev::start();
+    let home = &production.home;
+    let (_staging, _) = Dev::spawn(home, &["--ephemeral", "--profile", "staging"]);
+    let run = |line: &str| {
+        let ended = home.quire(&words(line)).output().expect("it runs");
+        text(&ended.stdout) + &text(&ended.stderr)
+    };
+    for profile in ["dev", "staging"] {
+        home.stdout(&words(&format!(
+            "topic create t -c deletion.protection.enable=true --profile {profile}"
+        )));
+    }
+    home.stdout(&words("profile use dev"));
+
+    let refusal = run("topic delete t --yes --profile staging");
+    paste(home, find_advice(&refusal, "quire topic alter"));
+    home.stdout(&words("topic delete t --yes --profile staging"));
+    home.expect_failure(&words("topic delete t --yes"), 1);
+
+    let file = home.file("ann.toml", "");
+    for (line, advice) in [
+        (format!("user create ann --out {}", path(&file)), "quire acl add"),
+        ("cluster drain 1".to_owned(), "quire cluster drain 1 --"),
+        ("archive status".to_owned(), "quire archive enable"),
+        ("quota list".to_owned(), "quire quota set"),
+        ("consume missing".to_owned(), "quire topic "),
+    ] {
+        let printed = run(&format!("{line} --profile staging"));
+        assert!(find_advice(&printed, advice).ends_with(" --profile staging"), "{printed}");
+    }
+
+    // The refused user's profile cannot grant the permission, and the default profile is another cluster's.
+    let refusal = run(&format!("topic create u --profile {}", path(&file)));
+    assert!(find_advice(&refusal, "quire acl add").ends_with(" --profile ADMINISTRATOR"), "{refusal}");
+}
