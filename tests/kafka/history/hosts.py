@@ -54,7 +54,7 @@ class Hosts(Quire):
         for host in HOSTS:
             self.launch(host)
         for host in HOSTS:
-            self.import_profile(self.data(host).name)
+            self.import_profile(str(self.data(host).relative_to(self.folder)))
 
         wait_for("a whole cluster", self.is_ready)
         self("cluster", "profile")
@@ -68,20 +68,27 @@ class Hosts(Quire):
     def data(self, host: int) -> Path:
         return self.folder / f"data-{host}"
 
-    def launch(self, host: int) -> None:
-        here = address(host)
-        variables = {
-            "QUIRE_NETWORK_ADVERTISE": f"{here}:9440",
-            "QUIRE_KAFKA_LISTEN": f"lan={here}:9092",
-            "QUIRE_KAFKA_SECURITY": "lan=plaintext",
-            # Shorter than the defaults, so that this work meets the faults.
+    def settings(self, host: int) -> dict[str, str]:
+        """Shorter than the defaults, so that this work meets the faults."""
+        return {
             "QUIRE_CLUSTER_LEADER_RETURN_MS": "10000",
             "QUIRE_BROKER_DELETION_GRACE_MS": "2000",
             "QUIRE_BROKER_SCRUB_INTERVAL_MS": "60000",
         }
-        listeners = ("--listen", f"{here}:9440", "--peer-listen", f"{here}:9441")
-        members = ("--members", ",".join(f"{address(member)}:9440" for member in HOSTS), "--secret-file", "secret")
-        self.start_broker(host, "--data", self.data(host), *listeners, *members, variables=variables)
+
+    def cluster_options(self, host: int) -> list[str]:
+        members = ",".join(f"{address(member)}:9440" for member in HOSTS)
+        return ["--peer-listen", f"{address(host)}:9441", "--members", members, "--secret-file", "secret"]
+
+    def launch(self, host: int) -> None:
+        here = address(host)
+        listeners = {
+            "QUIRE_NETWORK_ADVERTISE": f"{here}:9440",
+            "QUIRE_KAFKA_LISTEN": f"lan={here}:9092",
+            "QUIRE_KAFKA_SECURITY": "lan=plaintext",
+        }
+        options = ("--data", self.data(host), "--listen", f"{here}:9440", *self.cluster_options(host))
+        self.start_broker(host, *options, variables=listeners | self.settings(host))
 
     def stop(self, hosts: list[int], signal: int) -> None:
         for host in hosts:

@@ -1,0 +1,17 @@
+"""All scenarios by name. Importing this module fails if the manual has a check that no scenario provokes."""
+from .faults import FAULTS
+from .manual import CHECKS
+from .scenario import Scenario
+from .scenarios import archive, brokers, certificates, copies, disks, mirrors, network
+
+# Only unit tests provoke these checks.
+NOT_PROVOKED = {
+    "segments-running-out",  # It needs 49,152 segments in one partition.
+    "dead-letters-unchecked",  # It needs a group that a broker of 0.1.3 has configured.
+}
+
+MODULES = [archive, brokers, certificates, copies, disks, mirrors, network]
+SCENARIOS = {name: one for module in MODULES for name, one in vars(module).items() if isinstance(one, Scenario)} | FAULTS
+
+PROVOKED = {check for scenario in SCENARIOS.values() for check in scenario.checks}
+assert PROVOKED == set(CHECKS) - NOT_PROVOKED, f"scenarios and docs/findings.md differ: {PROVOKED ^ (set(CHECKS) - NOT_PROVOKED)}"
