@@ -9,9 +9,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quire_base::RESOLVED_TARGET;
-use quire_engine::controller::events::Event;
+use quire_engine::controller::events::{self, Event};
+use quire_protocol::BrokerId;
 use quire_protocol::sync::lock;
-use quire_protocol::{BrokerId, limits};
 use tokio::sync::watch;
 
 use crate::health_checks::{Check, Severity};
@@ -77,14 +77,10 @@ impl Findings {
     /// Logs an event, and queues it for the metadata. It replaces a queued event that it repeats.
     pub(crate) fn raise(&self, event: Event) {
         self.unstored.send_modify(|unstored| {
-            let queued = unstored.len();
-            unstored.retain(|earlier| !event.repeats(earlier));
-            if unstored.len() == queued {
+            if !unstored.iter().any(|earlier| event.repeats(earlier)) {
                 tracing::error!("{}: {}", event.summary, event.detail);
             }
-            if unstored.len() < limits::STORED_EVENTS_MAX {
-                unstored.push(event);
-            }
+            events::push_bounded(unstored, event);
         });
     }
 

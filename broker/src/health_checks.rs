@@ -101,6 +101,11 @@ impl Check {
     pub(crate) fn has_status_field(self) -> bool {
         matches!(self, Check::BrokerDown | Check::PartitionsOffline)
     }
+
+    /// Whether the texts that a periodic check writes name partitions, which not every reader of the status may describe.
+    pub(crate) fn names_partitions(self) -> bool {
+        matches!(self, Check::RecordsDamaged | Check::SegmentsRunningOut | Check::RebuildStalled)
+    }
 }
 
 impl Severity {

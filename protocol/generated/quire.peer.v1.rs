@@ -827,8 +827,13 @@ pub struct StatusResponse {
 /// From the controller to a leader, before a planned change of leader. For a few seconds, the broker acknowledges records with acks=1 only
 /// once its in-sync replicas have them. It responds when those replicas also have the records that it acknowledged earlier. A broker below
 /// feature level 6 responds with a failure.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HandoverRequest {
+    /// Empty if the change may concern all partitions of the broker.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HandoverResponse {

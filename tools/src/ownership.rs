@@ -27,7 +27,10 @@ pub(crate) fn explain_failed_start(failure: Failure, data: &Path) -> Failure {
     let user = geteuid().as_raw();
     // In another user's directory, the broker was more likely started by the wrong user.
     let is_own = fs::metadata(data).is_ok_and(|directory| directory.uid() == user);
-    match find_foreign_file(data, user).filter(|_| is_own) {
+    if !is_own {
+        return failure;
+    }
+    match find_foreign_file(data, user) {
         None => failure,
         Some((file, owner)) => failure
             .replace_hints(format!(

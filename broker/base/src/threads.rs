@@ -75,6 +75,7 @@ fn spawn_boxed_task(name: &'static str, body: BoxFuture<'static, ()>) -> tokio::
 fn abort_on_panic(name: &str, panic: &(dyn Any + Send)) -> ! {
     let what = panic_message(panic);
     tracing::error!(target: LOG_TARGET, name, what, "the broker panicked and ends at once: this is a defect");
+    crate::log_queue::flush();
     std::process::abort();
 }
 

@@ -46,7 +46,12 @@ pub enum Event {
         reply: oneshot::Sender<Vec<ProducerDescription>>,
     },
     /// The controller is about to give leaderships of this broker to others.
-    Handover(HandoverGuard),
+    Handover {
+        /// The partition, if the change concerns only one.
+        only: Option<TopicPartition>,
+        /// Dropped when the change can lose no acknowledged record.
+        guard: HandoverGuard,
+    },
     /// Respond, to show that the shard's thread runs.
     Ping(oneshot::Sender<()>),
     /// A reader found damaged records.

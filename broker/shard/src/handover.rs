@@ -4,10 +4,10 @@
 //! has them, and the controller waits until those replicas have the batches that were acknowledged earlier. Any successor then has all.
 
 use quire_engine::Time;
-use quire_protocol::{Offset, limits};
+use quire_protocol::limits;
 use tokio::sync::mpsc;
 
-/// Tells the controller's request to wait, until all its clones are dropped.
+/// The controller's request waits until all clones of its guard are dropped.
 pub type HandoverGuard = mpsc::Sender<()>;
 
 /// An announced change of one partition's leader.
@@ -15,29 +15,20 @@ pub type HandoverGuard = mpsc::Sender<()>;
 pub(super) struct Handover {
     /// If the broker still leads at this time, the change did not concern this partition, or was given up.
     pub(super) ends_at: Time,
-    /// The end of the batches that may have been acknowledged before the announcement.
-    acknowledged_end: Offset,
     guards: Vec<HandoverGuard>,
 }
 
 impl Handover {
     /// Begins a handover, or extends the one that is under way.
-    pub(super) fn announce(
-        current: &mut Option<Handover>,
-        now: Time,
-        acknowledged_end: Offset,
-        guard: HandoverGuard,
-    ) {
-        let handover = current.get_or_insert(Handover { ends_at: now, acknowledged_end, guards: Vec::new() });
+    pub(super) fn announce(current: &mut Option<Handover>, now: Time, guard: HandoverGuard) {
+        let handover = current.get_or_insert(Handover { ends_at: now, guards: Vec::new() });
         handover.ends_at = now + limits::HANDOVER_TIME_MAX;
         handover.guards.retain(|earlier| !earlier.is_closed());
         handover.guards.push(guard);
     }
 
-    /// Records that every in-sync replica has the log up to `end`.
-    pub(super) fn on_replicated(&mut self, end: Offset) {
-        if end >= self.acknowledged_end {
-            self.guards.clear();
-        }
+    /// Lets the controller continue, because every in-sync replica has the acknowledged batches.
+    pub(super) fn on_replicated(&mut self) {
+        self.guards.clear();
     }
 }

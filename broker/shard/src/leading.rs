@@ -243,10 +243,7 @@ impl LeaderRole {
     /// Prepares for a planned change of leader. Keeps `guard` until the in-sync replicas have every acknowledged batch. Returns
     /// whether producers wait for replies.
     pub(super) fn announce_handover(&mut self, now: Now, guard: HandoverGuard) -> bool {
-        // An idle partition has no deadline, so it may still have the handover of an earlier announcement.
-        self.handover.take_if(|handover| handover.ends_at <= now.time);
-        let acknowledged_end = self.waiters.leader_acks_end.min(self.leader.safe_end());
-        Handover::announce(&mut self.handover, now.time, acknowledged_end, guard);
+        Handover::announce(&mut self.handover, now.time, guard);
         self.update_handover();
         !self.waiters.is_empty()
     }
@@ -255,7 +252,9 @@ impl LeaderRole {
     fn update_handover(&mut self) -> Offset {
         let Some(handover) = &mut self.handover else { return self.leader.safe_end() };
         let replicated_end = self.leader.replicated_end();
-        handover.on_replicated(replicated_end);
+        if replicated_end >= self.waiters.leader_acknowledged_end {
+            handover.on_replicated();
+        }
         replicated_end.min(self.leader.safe_end())
     }
 
@@ -492,7 +491,7 @@ impl LeaderRole {
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
-        let handover = self.handover.as_ref().filter(|_| !self.waiters.is_empty());
+        let handover = if self.waiters.is_empty() { None } else { self.handover.as_ref() };
         [self.leader.deadline(), self.held_until, handover.map(|it| it.ends_at)].into_iter().flatten().min()
     }
 

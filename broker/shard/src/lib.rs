@@ -302,8 +302,8 @@ impl Shard {
                     let _ = reply.send(producers.describe(only));
                 }
             }
-            Event::Handover(guard) => {
-                for id in Vec::from_iter(self.slots.keys().copied()) {
+            Event::Handover { only, guard } => {
+                for id in only.map_or_else(|| Vec::from_iter(self.slots.keys().copied()), |id| vec![id]) {
                     // Replies that wait now have a deadline.
                     if let Some(Slot::Open { partition, end: None }) = self.slots.get_mut(&id)
                         && partition.announce_handover(now, &guard)

@@ -72,10 +72,10 @@ impl Router {
         }
     }
 
-    /// Prepares all leaderships for a planned change of leader. Returns once the in-sync replicas have every record that was acknowledged.
-    pub async fn announce_handover(&self) {
+    /// Prepares one partition, or all, for a planned change of leader. Returns once the in-sync replicas have every acknowledged record.
+    pub async fn announce_handover(&self, only: Option<TopicPartition>) {
         let (guard, mut dropped) = tokio::sync::mpsc::channel(1);
-        (0..self.shards()).for_each(|shard| self.send(shard, Event::Handover(guard.clone())));
+        (0..self.shards()).for_each(|shard| self.send(shard, Event::Handover { only, guard: guard.clone() }));
         drop(guard);
         dropped.recv().await;
     }

@@ -72,7 +72,9 @@ pub(super) struct Waiters {
     /// How many at the front of `all` have released their memory.
     released: usize,
     /// The end of the last batch with `acks = leader`.
-    pub(super) leader_acks_end: Offset,
+    leader_queued_end: Offset,
+    /// No batch with `acks = leader` beyond this offset was acknowledged.
+    pub(super) leader_acknowledged_end: Offset,
 }
 
 impl Waiters {
@@ -83,7 +85,7 @@ impl Waiters {
     /// Queues the acknowledgement of a batch that ends at `end`. With `acks = none` there is none.
     pub(super) fn queue_ack(&mut self, pending: PendingReply, end: Offset, ack: Ack) {
         if pending.acks == Acks::Leader {
-            self.leader_acks_end = self.leader_acks_end.max(end);
+            self.leader_queued_end = self.leader_queued_end.max(end);
         }
         if let Some(queue) = self.queue_for_acks(pending.acks) {
             queue.push_back(Waiter { pending, outcome: AppendResult::Appended { end, ack } });
@@ -109,6 +111,8 @@ impl Waiters {
         let before = self.all.len();
         send_due_replies(&mut self.all, safe.high_watermark, safe.log_start, &replicas_on_disk);
         send_due_replies(&mut self.leader, safe.leader_acks, safe.log_start, &replicas_on_disk);
+        self.leader_acknowledged_end =
+            self.leader_acknowledged_end.max(self.leader_queued_end.min(safe.leader_acks));
         self.released = self.released.saturating_sub(before - self.all.len());
         self.release_memory(safe.leader);
     }

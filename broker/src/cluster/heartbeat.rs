@@ -348,7 +348,11 @@ impl Heartbeats {
 pub(super) fn serve(peers: &Peers, metadata: RaftMetadata) {
     let state = (metadata, peers.clone(), Arc::new(Mutex::new(OneWayLinks::default())));
     peers.register(request_kind!(Heartbeat), state, |(metadata, peers, links), from, request| async move {
-        let is_unreachable = lock(&links).on_heartbeat(Instant::now(), from, peers.fails_to_reach(from));
+        let is_unreachable = lock(&links).on_heartbeat(Instant::now(), from, peers.fails_to_reach(from))
+            && metadata
+                .image()
+                .broker(from)
+                .is_some_and(|sender| sender.known_level() >= Feature::UnreachableLeaders.level());
         response::Body::Heartbeat(handle_heartbeat(&metadata, from, request, is_unreachable).await)
     });
 }

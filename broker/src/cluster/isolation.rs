@@ -116,7 +116,7 @@ fn publish_isolation(view: &ClusterView, isolation: Option<Isolation>) {
     let is_cut_off = isolation.is_some();
     if view.isolation.send_replace(isolation.map(Arc::new)).is_none() && is_cut_off {
         tracing::warn!(
-            "this broker may be cut off from the others: it sends Kafka's clients away from partitions that another broker may lead"
+            "this broker may be cut off from the others: it sends clients away from partitions that another broker may lead"
         );
     }
 }

@@ -1,7 +1,7 @@
 //! Handles a broker that reaches the others, but whose own peer address accepts no connections, as behind a firewall.
 //!
-//! Such a broker sends heartbeats, but neither its followers nor the metadata log reach it. So the controller relieves it, and tells it
-//! that its metadata are outdated. If the controller itself is that broker, it gets no heartbeats and fences all others, so it resigns.
+//! Such a broker sends heartbeats, but neither its followers nor the metadata log reach it. So the controller relieves it, and no
+//! longer extends its session. If the controller itself is that broker, it gets no heartbeats and fences all others, so it resigns.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -16,18 +16,16 @@ use crate::shutdown::Stopping;
 /// The epoch of each partition's last unclean election.
 type Elections = BTreeMap<TopicPartition, LeaderEpoch>;
 
-/// Follows the metadata until the broker stops.
-pub(crate) async fn run(cluster: ClusterView, mut stopping: Stopping) {
+/// Follows the metadata until the broker stops. `before` precedes the broker's registration, which can cause an election.
+pub(crate) async fn run(cluster: ClusterView, mut before: Arc<Image>, mut stopping: Stopping) {
     let mut images = cluster.metadata.changes();
     let mut elections = Elections::new();
-    // The first comparison covers all topics, because the broker's own registration can cause an election.
-    let mut before = Arc::default();
 
     loop {
         let image = images.borrow_and_update().clone();
         let mut has_new = false;
         for topic in image.topic_changes(&before).filter_map(|change| change.after) {
-            has_new |= note_elections(&mut elections, topic, cluster.broker);
+            has_new |= note_elections(&mut elections, &before, topic, cluster.broker);
         }
         if has_new && let Some(finding) = describe(&elections, &image, cluster.broker) {
             cluster.findings.raise(finding.into_event(cluster.broker));
@@ -43,13 +41,15 @@ pub(crate) async fn run(cluster: ClusterView, mut stopping: Stopping) {
 }
 
 /// Returns whether there was a new election.
-fn note_elections(elections: &mut Elections, topic: &Topic, broker: BrokerId) -> bool {
+fn note_elections(elections: &mut Elections, before: &Image, topic: &Topic, broker: BrokerId) -> bool {
     let mut has_new = false;
     for partition in topic.partitions.iter() {
         let id = TopicPartition { topic: topic.id, partition: partition.index };
         let epoch = partition.leader_epoch;
         let is_elected = partition.leader == Some(broker) && partition.unclean_epoch == Some(epoch);
-        if is_elected && elections.get(&id).is_none_or(|known| *known < epoch) {
+        // A standalone broker keeps its leader epochs when it restarts.
+        let is_known = || before.partition(id).is_some_and(|earlier| earlier.unclean_epoch == Some(epoch));
+        if is_elected && !is_known() && elections.get(&id).is_none_or(|known| *known < epoch) {
             tracing::warn!(topic = %topic.name, partition = %partition.index, "this broker leads after an unclean election");
             elections.insert(id, epoch);
             has_new = true;

@@ -26,6 +26,12 @@ pub(crate) fn conditions(
     is_visible: impl Fn(&str, Option<&str>) -> bool,
 ) -> Vec<Finding> {
     let mut findings = context.cluster.findings.all();
+    for finding in findings.iter_mut().filter(|finding| finding.check.names_partitions()) {
+        if image.topics().any(|topic| !is_internal_topic(&topic.name) && !is_visible(&topic.name, None)) {
+            finding.summary = format!("broker {} reports {}", context.cluster.broker, finding.check.name());
+            finding.detail = "an administrator's status names the partitions".to_owned();
+        }
+    }
     findings.extend(hanging::findings(&context.features.transactions.hanging.borrow(), image, &is_visible));
     if context.cluster.is_controller() {
         findings.extend(unchecked_copies::findings(image, &is_visible));
@@ -66,9 +72,12 @@ pub(crate) async fn dismiss(caller: &Caller, numbers: BTreeSet<u64>) -> Result<(
 /// A topic keeps its replication factor when brokers join.
 fn find_single_replicas(image: &Image, is_visible: impl Fn(&str) -> bool) -> Option<Finding> {
     let replicas = image.remaining_brokers().min(REPLICAS_ADVISED);
+    if replicas == 1 {
+        return None;
+    }
     let single = image.topics().filter(|topic| topic.replicas == 1 && !is_internal_topic(&topic.name));
     let names = Vec::from_iter(single.map(|topic| &*topic.name).filter(|name| is_visible(name)));
-    let first = names.first().filter(|_| replicas > 1)?;
+    let first = names.first()?;
 
     let (named, others) = names.split_at(names.len().min(NAMED_TOPICS_MAX));
     let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };

@@ -220,6 +220,15 @@ impl<'a> Appender<'a> {
 
     /// Returns once the batch is in the shard's queue. The shard sends the result to `reply`.
     pub(crate) async fn append(&self, batch: Batch, reply: Reply) -> Result<(), RequestError> {
+        // With acks=all, a leader that was replaced cannot commit the batch anyway.
+        if self.acks != Acks::All && leadership::is_cut_off(self.partition.caller, self.partition.handle.id())
+        {
+            return Err(RequestError::new(
+                ErrorCode::NotLeader,
+                "the broker is cut off from the cluster: ask another one",
+            ));
+        }
+
         let Batch { header, bytes, permit } = batch;
         let metrics = &self.partition.caller.context.metrics;
         self.partition.caller.context.features.archive.reader.pacer.on_produce();

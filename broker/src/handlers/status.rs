@@ -87,7 +87,7 @@ pub(crate) async fn status(caller: &Caller) -> Result<Status> {
     };
     let is_named = |topic: &str, group: Option<&str>| is_visible(topic) && group.is_none_or(is_group_visible);
     let mut conditions = findings::conditions(context, &image, is_named);
-    // The periodic check only tells that the shortage has lasted. It may be outdated, and it names hidden topics.
+    // The periodic check only shows that the shortage has lasted. It may be outdated, and it names hidden topics.
     let has_shortage_lasted = conditions.iter().any(|finding| finding.check == Check::PartitionsBelowMinimum);
     conditions.retain(|finding| {
         !finding.check.has_status_field() && finding.check != Check::PartitionsBelowMinimum

@@ -623,7 +623,8 @@ impl Node {
         }
         let image = self.image.borrow().clone();
         let leaders = handover::departing_leaders(&image, request);
-        join_all(leaders.into_iter().map(|leader| self.transport.announce_handover(leader))).await;
+        let only = handover::only_partition(request);
+        join_all(leaders.into_iter().map(|leader| self.transport.announce_handover(leader, only))).await;
     }
 
     /// Forwards a registration to each other voter, until one decides it. The leader that this node remembers may have been replaced,

@@ -19,7 +19,7 @@ use openraft::{RaftNetworkFactory, RaftNetworkV2};
 use prost::Message;
 use quire_protocol::rpc::raft as wire;
 use quire_protocol::sync::lock;
-use quire_protocol::{BrokerId, limits};
+use quire_protocol::{BrokerId, TopicPartition, limits};
 use tokio::time::Instant;
 
 use super::Timing;
@@ -39,7 +39,7 @@ pub trait Transport: Debug + Send + Sync + 'static {
 
     /// Announces to a broker that it is about to lose leaderships. Returns once its successors have the records that it has
     /// acknowledged, or after a bounded wait.
-    fn announce_handover(&self, _leader: BrokerId) -> BoxFuture<'static, ()> {
+    fn announce_handover(&self, _leader: BrokerId, _only: Option<TopicPartition>) -> BoxFuture<'static, ()> {
         Box::pin(async {})
     }
 }

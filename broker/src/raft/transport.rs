@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use quire_protocol::rpc::peer::{HandoverRequest, request, response};
-use quire_protocol::{BrokerId, ErrorCode, limits};
+use quire_protocol::{BrokerId, ErrorCode, TopicPartition, limits};
 
 use super::{Member, RaftMetadata, Transport, TransportError};
 use crate::config::HostPort;
@@ -47,13 +47,14 @@ impl Transport for Peers {
         })
     }
 
-    fn announce_handover(&self, leader: BrokerId) -> BoxFuture<'static, ()> {
+    fn announce_handover(&self, leader: BrokerId, only: Option<TopicPartition>) -> BoxFuture<'static, ()> {
         let peers = self.clone();
+        let request = only.map_or_else(HandoverRequest::default, |id| HandoverRequest {
+            topic_id: id.topic.0.to_vec().into(),
+            partition: id.partition.0,
+        });
         Box::pin(async move {
-            match peers
-                .call(leader, request::Body::Handover(HandoverRequest {}), limits::HANDOVER_WAIT_MAX)
-                .await
-            {
+            match peers.call(leader, request::Body::Handover(request), limits::HANDOVER_WAIT_MAX).await {
                 // An older broker does not know the request.
                 Ok(_) | Err(PeerError::Failed { code: ErrorCode::InvalidRequest, .. }) => {}
                 Err(error) => tracing::warn!(

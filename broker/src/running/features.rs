@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use quire_base::threads::spawn_task;
+use quire_engine::controller::Image;
 use quire_engine::group::GroupSettings;
 use quire_shard::LatePartitions;
 use quire_shard::metadata_log::Metadata;
@@ -35,6 +36,7 @@ pub(super) struct EarlyFeatures {
     status: BrokerStatus,
     /// The second stage sets it.
     archive_reader: Arc<OnceLock<Arc<ArchiveReader>>>,
+    image_at_start: Arc<Image>,
 }
 
 /// The tasks whose queues a shutdown flushes.
@@ -70,7 +72,7 @@ pub(super) fn start_early(
     if let Some(delay) = settings.cluster.rebuild_after {
         cluster.spawn(rebuild::rebuild_lost_replicas(cluster.view.clone(), delay));
     }
-    EarlyFeatures { certificates, status, archive_reader }
+    EarlyFeatures { certificates, status, archive_reader, image_at_start: cluster.metadata.image() }
 }
 
 /// Starts the other features, after the broker has registered and before it serves clients.
@@ -158,7 +160,10 @@ pub(super) fn start(
         status: early.status,
         tracer,
     };
-    spawn_task("unclean elections", elections::report::run(cluster.clone(), stopping.clone()));
+    spawn_task(
+        "unclean elections",
+        elections::report::run(cluster.clone(), early.image_at_start, stopping.clone()),
+    );
     early.archive_reader.get_or_init(|| features.archive.reader.clone());
     let start_writer = |log| AuditWriter::start(log, cluster.clone(), features.producer_ids.clone());
     let audit = features.audit.clone().map(start_writer);

@@ -95,6 +95,7 @@ struct UnfinishedCall<'a>(&'a AtomicUsize);
 enum State {
     /// The producer has not taken over its transactional id yet.
     Unstarted,
+    Starting(JoinHandle<Result<(), Error>>),
     Ready,
     /// A transaction is open, or its abort was not confirmed.
     Open,
@@ -190,7 +191,7 @@ impl TransactionalProducer {
         match &self.state {
             State::Committing(_) | State::InDoubt(_) => self.commit(true).await,
             State::Fenced(error) => Err(error.clone()),
-            State::Unstarted | State::Ready | State::Open | State::Aborting(_) => {
+            State::Unstarted | State::Starting(_) | State::Ready | State::Open | State::Aborting(_) => {
                 let why = "retry_commit needs a commit whose outcome is unknown";
                 Err(TransactionError::Coordinator(Error::InvalidRequest(why.into())))
             }
@@ -222,12 +223,20 @@ impl TransactionalProducer {
         self.finish_abort().await
     }
 
+    /// A task sends the request. If a cancelled call were repeated, its request could arrive last and fence this producer.
     async fn take_over_id(&mut self) -> Result<(), Error> {
         if let State::Unstarted = self.state {
-            Box::pin(self.session.start(self.timeout)).await?;
-            self.state = State::Ready;
+            let session = Arc::clone(&self.session);
+            self.state = State::Starting(self.runtime.spawn(session.start(self.timeout)));
         }
-        Ok(())
+        let State::Starting(task) = &mut self.state else {
+            return Ok(());
+        };
+        let started = task.await.unwrap_or_else(|error| {
+            Err(Error::System { what: "taking over the transactional id", why: error.to_string() })
+        });
+        self.state = if started.is_ok() { State::Ready } else { State::Unstarted };
+        started
     }
 
     /// Finds the outcome of a commit whose caller is gone. An abort is only logged, because it does not concern the next transaction.
@@ -297,7 +306,7 @@ impl TransactionalProducer {
     async fn finish_abort(&mut self) -> Result<(), TransactionError> {
         self.start_abort();
         let aborted = match &mut self.state {
-            State::Unstarted | State::Ready | State::Open => return Ok(()),
+            State::Unstarted | State::Starting(_) | State::Ready | State::Open => return Ok(()),
             State::Aborting(task) => task.await,
             State::Committing(_) => {
                 return Err(TransactionError::OutcomeUnknown(Error::InvalidRequest(

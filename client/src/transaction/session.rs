@@ -46,7 +46,7 @@ impl Session {
     }
 
     /// Takes over the transactional id, which aborts its open transaction and fences its earlier producer.
-    pub(super) async fn start(&self, timeout: Duration) -> Result<(), Error> {
+    pub(super) async fn start(self: Arc<Self>, timeout: Duration) -> Result<(), Error> {
         let body = request::Body::InitTransactions(control::InitTransactionsRequest {
             transactional_id: self.identity.id().to_owned(),
             timeout_ms: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX),

@@ -37,6 +37,11 @@ def fill_window(producer, faults, batches):
         wait_for(f"{count} batches in flight", lambda: faults.withheld >= count)
 
 
+def has_serving_successor(cluster, topic):
+    partition = cluster.topic(topic)["partitions"][0]
+    return partition["leader"] != 1 and partition["end"] is not None
+
+
 def lost_answers(cluster, client, topic):
     """idempotence: 30 % of answers lost"""
     cluster.create(topic, 3)
@@ -71,6 +76,8 @@ def killed_in_flight(cluster, client, topic):
     with client.producer(idempotent=True, brokers=cluster.relayed_address) as producer:
         fill_window(producer, faults, client.in_flight)
         yield lambda: cluster.kill(1)
+        # If the successor starts to lead between two retries, librdkafka acknowledges the first implicitly, without an offset.
+        wait_for("a successor that serves", lambda: has_serving_successor(cluster, topic))
         faults.release()
         producer.send(by_partition(more(producer, 30)))
         assert_once(cluster, topic, producer)

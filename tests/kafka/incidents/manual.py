@@ -1,4 +1,4 @@
-"""Reads the promises of docs/findings.md: each check's severity and alert. A test of the command line compares it with the table."""
+"""Reads the promises of docs/findings.md: each check's severity and alert. A Rust test compares the page with the table."""
 import re
 from typing import NamedTuple
 

@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use quire_base::log_queue;
 use quire_base::tasks::spawn;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -97,6 +98,7 @@ impl StopSignals {
                 // Best effort: the folder is temporary.
                 let _ = std::fs::remove_dir_all(folder);
             }
+            log_queue::flush();
             std::process::exit(Exit::Interrupted as i32);
         });
     }
@@ -106,6 +108,7 @@ impl StopSignals {
         spawn(async move {
             self.forced_stop().await;
             tokio::time::sleep(grace).await;
+            log_queue::flush();
             std::process::exit(Exit::Interrupted as i32);
         });
     }

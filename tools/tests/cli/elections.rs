@@ -13,6 +13,7 @@ use quire_test_support::block_until;
 use rustix::process::Signal;
 use serde_json::json;
 
+use crate::findings::has_finding;
 use crate::site::assert_contains;
 use crate::support::{Dev, Home, path, text, words};
 use crate::three::ThreeBrokers;
@@ -95,7 +96,7 @@ fn lose_two_and_damage_one(three: &mut ThreeBrokers, options: &[&str]) -> u32 {
 }
 
 fn check_repaired(three: &ThreeBrokers) {
-    three.wait_for_status(1, "all replicas are in sync", |status| status["is_well"] == true);
+    three.dismiss_event("unclean-election");
     three.home.stdout_unchecked(&["produce", "orders", "sixth"]);
     assert_eq!(consume_values(&three.home, "5"), format!("{INTACT_VALUES}5 sixth\n"));
 }
@@ -134,9 +135,6 @@ fn automatic_unclean_election_picks_fullest_replica() {
         status["brokers"].as_array().is_some_and(|brokers| brokers.iter().all(|it| it["epoch"] == 2))
     });
     check_repaired(&three);
-    three.wait_for_status(1, "the election is reported", |status| {
-        status["findings"].to_string().contains("elected uncleanly")
-    });
 }
 
 #[test]
@@ -211,7 +209,7 @@ fn a_record_that_is_damaged_everywhere_is_shown_and_costs_only_its_offset() {
         );
         assert_eq!(text(&read.join().expect("it ends").stdout), "0,1,3,4,5,", "the consumer has waited");
     });
-    three.wait_for_status(1, "all replicas are in sync", |status| status["is_well"] == true);
+    three.dismiss_event("unclean-election");
     assert_eq!(consume_values(home, "5"), format!("{INTACT_VALUES}5 sixth\n"));
 }
 
@@ -247,6 +245,13 @@ fn damaged_sole_replica_accepts_writes_after_unclean_election() {
     );
     home.stdout_unchecked(&["produce", "orders", "sixth"]);
     assert_eq!(consume_values(home, "5"), format!("{INTACT_VALUES}5 sixth\n"));
+
+    // Regression: every restart raised the dismissed event again.
+    block_until("the event is dismissed", || {
+        home.stdout_unchecked(&words("cluster dismiss --all")).contains("elected uncleanly")
+    });
+    let dev = Dev::start_in(dev.stop().0, &["--data", path(&data)]);
+    assert!(!has_finding(&dev.home.status(&[]), "unclean-election"));
     let (home, _) = dev.stop();
     home.stdout_unchecked(&["log", "verify", path(&data)]);
 }

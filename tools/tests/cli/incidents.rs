@@ -170,8 +170,5 @@ fn a_lost_disk_is_replaced_by_following_the_advice() {
     let status =
         three.wait_for_status(1, "the loss is an event", |status| has_finding(status, "unclean-election"));
     assert_eq!(status["is_well"], false);
-    block_until("all is well", || {
-        three.home.stdout_unchecked(&words("cluster dismiss --all"));
-        three.status(1)["is_well"] == true
-    });
+    three.dismiss_event("unclean-election");
 }

@@ -11,6 +11,7 @@ use quire_test_support::{Retry, block_until};
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
+use crate::findings::has_finding;
 use crate::support::{Home, path};
 
 /// Brokers 1 to 3 in the racks `rack-1` to `rack-3`. The profile `broker-N` asks that broker first.
@@ -165,6 +166,16 @@ impl ThreeBrokers {
             let status = self.status(broker);
             Retry(if condition(&status) { Ok(status) } else { Err(anyhow!(status)) })
         })
+    }
+
+    /// Waits for an event of this check, and dismisses all events until the status passes.
+    pub fn dismiss_event(&self, check: &str) {
+        self.wait_for_status(1, "the event is reported", |status| has_finding(status, check));
+        block_until("all is well without the events", || {
+            self.home.stdout_unchecked(&["cluster", "dismiss", "--all"]);
+            let status = self.status(1);
+            Retry(if status["is_well"] == true { Ok(()) } else { Err(anyhow!(status)) })
+        });
     }
 
     fn node(&mut self, broker: u32) -> &mut Node {

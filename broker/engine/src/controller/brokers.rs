@@ -7,7 +7,7 @@ use super::image::{Broker, BrokerState, Image, KafkaAddress, Partition, Topic};
 use super::leadership::{self, ReconcileContext, reconcile_partition};
 use super::records::Record;
 use super::refusal::Result;
-use super::{Feature, Refusal, RegisterBroker, settings, slowness, topics};
+use super::{Feature, Refusal, RegisterBroker, events, marks, settings, slowness, topics};
 use crate::mutant::{self, Mutant};
 
 /// The fields of [`Request::ReportSuspect`](super::Request::ReportSuspect).
@@ -75,6 +75,8 @@ pub(super) fn register(image: &Image, request: RegisterBroker) -> Result<(u64, V
     let (id, epoch) = (broker.id, broker.epoch);
     records.push(Record::BrokerRegistered(broker));
     records.extend(settings::rewrite_defaults_record(image));
+    records.extend(marks::rewrite_record(image));
+    records.extend(events::rewrite_records(image));
     let after = image.with_records(&records);
     records.extend(leadership::change_all_partitions(&after, |topic, partition| {
         if !partition.replicas.contains(&id) {
@@ -192,6 +194,10 @@ pub(super) fn demote_broker(image: &Image, broker: BrokerId, epoch: u64) -> Resu
     let mut records = match known.state {
         BrokerState::Unfenced => vec![state_record(known, BrokerState::Relieved)],
         BrokerState::Relieved => Vec::new(),
+        // A broker that stays drained leads the partitions that had no other replica when it returned.
+        BrokerState::Draining if image.marks().drained.contains(&broker) => {
+            return Ok(drain(image, broker, epoch)?.1);
+        }
         // These brokers have already given up every leadership that can move.
         BrokerState::Draining | BrokerState::Fenced => return Ok(Vec::new()),
     };

@@ -64,14 +64,32 @@ pub(super) fn dismiss(image: &Image, mut numbers: BTreeSet<u64>) -> Vec<Record> 
     Vec::from_iter(image.cluster_id.clone().map(record))
 }
 
+/// Repeats the events when a broker registers, because it may have skipped their records during a rollback.
+pub(super) fn rewrite_records(image: &Image) -> impl Iterator<Item = Record> {
+    let record = |event: &Event| {
+        Some(Record::EventStored { cluster_id: image.cluster_id.clone()?, event: event.clone() })
+    };
+    image.events().iter().filter_map(record)
+}
+
+/// Appends an event to a bounded list. A full list drops the oldest event of the most frequent check, so that many events of one
+/// kind do not push out a rare one.
+pub fn push_bounded(events: &mut Vec<Event>, event: Event) {
+    events.retain(|earlier| !event.repeats(earlier));
+    events.push(event);
+
+    if events.len() > limits::STORED_EVENTS_MAX {
+        let frequency =
+            |index: &usize| events.iter().filter(|other| other.check == events[*index].check).count();
+        let oldest = (0..events.len()).rev().max_by_key(frequency).expect("the list is full");
+        events.remove(oldest);
+    }
+}
+
 impl Events {
     pub(super) fn add(&mut self, event: &Event) {
-        self.open.retain(|earlier| !event.repeats(earlier));
-        if self.open.len() >= limits::STORED_EVENTS_MAX {
-            self.open.remove(0);
-        }
-        self.open.push(event.clone());
-        self.last_number = event.number;
+        push_bounded(&mut self.open, event.clone());
+        self.last_number = self.last_number.max(event.number);
     }
 
     pub(super) fn remove(&mut self, numbers: &BTreeSet<u64>) {

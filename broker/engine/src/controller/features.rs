@@ -99,6 +99,8 @@ pub enum Feature {
     Events,
     /// Drains that outlast restarts, and brokers that get no new replicas. Older brokers skip their records, so the level is not raised.
     BrokerMarks,
+    /// The replacement of a leader whose peer port is closed. An older broker would continue to acknowledge records with `acks=1`.
+    UnreachableLeaders,
 }
 
 impl Level {
@@ -156,7 +158,7 @@ impl Feature {
             | Feature::GroupHolds
             | Feature::StandbyPoints => Level(4),
             Feature::FollowingStandby | Feature::TopicRenames | Feature::UndeletionNotes => Level(5),
-            Feature::Events | Feature::BrokerMarks => Level(6),
+            Feature::Events | Feature::BrokerMarks | Feature::UnreachableLeaders => Level(6),
         }
     }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use quire_protocol::{BrokerId, CollectBTree};
+use quire_protocol::{BrokerId, CollectBTree, TopicPartition};
 
 use super::image::Partition;
 use super::{Image, Request, leadership};
@@ -45,5 +45,14 @@ pub fn departing_leaders(image: &Image, request: &Request) -> BTreeSet<BrokerId>
             is_removed.then_some(change.leader).into_iter().collect_set()
         }
         _ => BTreeSet::new(),
+    }
+}
+
+/// Returns the partition of a request that can change no other. An announcement slows `acks=1`, so it spares the broker's other partitions.
+pub fn only_partition(request: &Request) -> Option<TopicPartition> {
+    match request {
+        Request::Reassign(reassign) => Some(reassign.partition),
+        Request::ChangeInSync(change) => Some(change.partition),
+        _ => None,
     }
 }

@@ -116,7 +116,9 @@ impl Liveness {
             if session.epoch != broker.epoch {
                 *session = fresh;
             }
-            if session.requested == Some(broker.state) {
+            let is_relief_of_drained =
+                session.requested == Some(BrokerState::Relieved) && broker.state == BrokerState::Draining;
+            if session.requested == Some(broker.state) || is_relief_of_drained {
                 session.requested = None;
             }
         }
@@ -152,6 +154,8 @@ impl Liveness {
             }
             // The same holds for a relieved broker, but only after an image change, which clears `requested`.
             BrokerState::Relieved => BrokerState::Relieved,
+            // A broker that stays drained is relieved too. A second drain could arrive after the operator's undo, and would last.
+            BrokerState::Draining if self.image.marks().drained.contains(&broker) => BrokerState::Relieved,
             _ => return,
         };
         if session.requested != Some(wanted) && session.retry_at <= now {

@@ -52,6 +52,14 @@ pub(super) fn mark_emptied(image: &Image, emptied: BTreeSet<BrokerId>) -> Result
     replace(image, BrokerMarks { emptied, ..image.marks.clone() })
 }
 
+/// Repeats the marks when a broker registers, because it may have skipped their record during a rollback.
+pub(super) fn rewrite_record(image: &Image) -> Option<Record> {
+    if image.marks == BrokerMarks::default() {
+        return None;
+    }
+    Some(Record::BrokersMarked { cluster_id: image.cluster_id.clone()?, marks: image.marks.clone() })
+}
+
 fn replace(image: &Image, marks: BrokerMarks) -> Result<Vec<Record>> {
     if marks == image.marks {
         return Ok(Vec::new());

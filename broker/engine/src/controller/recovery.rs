@@ -9,6 +9,7 @@ use quire_protocol::topic_config::TopicConfig;
 use quire_protocol::{BrokerId, CollectBTree, PartitionIndex, limits};
 
 use super::image::{Broker, BrokerState, Image, Partition, Topic};
+use super::marks::BrokerMarks;
 
 /// How many broker, leader and partition epochs, and blocks of producer ids, are skipped.
 pub const EPOCHS_SKIPPED: u32 = 1 << 16;
@@ -56,6 +57,7 @@ pub fn recover_from_survivor(image: &Image, survivor: BrokerId) -> Option<Recove
         ..known.clone()
     };
     recovered.brokers = [(survivor, broker)].collect_map();
+    recovered.marks = BrokerMarks::default();
     let next = recovered.next_broker.0;
     recovered.next_broker = BrokerId(next.saturating_add(BROKER_IDS_SKIPPED));
     let skipped = (next..recovered.next_broker.0).map(BrokerId);

@@ -230,6 +230,30 @@ fn a_broker_that_cannot_write_is_relieved_until_it_can() {
     assert_eq!(harness.send_heartbeat(seconds(6), BROKER_1), []);
 }
 
+#[test]
+fn a_broker_that_stays_drained_is_relieved_once_after_each_change() {
+    let mut harness = Harness::new();
+    harness.unfence_all();
+    for broker in [BROKER_1, BROKER_2] {
+        harness.commit(
+            seconds(1),
+            Request::AnnounceLevel { broker, epoch: harness.broker_epoch(broker), level: Level::CURRENT },
+        );
+    }
+    let epoch = harness.broker_epoch(BROKER_1);
+    harness.commit(seconds(1), Request::KeepDrained { broker: BROKER_1, is_kept: true });
+    harness.commit(seconds(1), Request::DrainBroker { broker: BROKER_1, epoch });
+
+    for incarnation in [2, 3] {
+        assert_eq!(
+            harness.send_heartbeat(seconds(2), BROKER_1),
+            [Request::RelieveBroker { broker: BROKER_1, epoch }]
+        );
+        assert_eq!(harness.send_heartbeat(seconds(2), BROKER_1), []);
+        harness.commit(seconds(2), registration(BROKER_2, incarnation));
+    }
+}
+
 /// A controller of level 0 treats a relieved broker as draining, so that it would never lead again.
 #[test]
 fn no_broker_is_relieved_in_a_cluster_with_earlier_versions() {

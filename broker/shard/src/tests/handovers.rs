@@ -2,12 +2,13 @@
 
 use tokio::sync::mpsc;
 
+use super::leaderships::leader_assignment;
 use super::*;
 
 /// Returns a channel that closes when the controller may go on.
 fn announce(rig: &mut Rig) -> mpsc::Receiver<()> {
     let (guard, waiting) = mpsc::channel(1);
-    rig.apply_and_run(Event::Handover(guard));
+    rig.apply_and_run(Event::Handover { only: None, guard });
     waiting
 }
 
@@ -25,6 +26,24 @@ fn a_handover_waits_for_acknowledged_batches_and_holds_back_later_acknowledgemen
     rig.run_round([]);
     assert!(waiting.is_closed());
     assert_eq!(stream.take_offsets(), [Ok(2)]);
+}
+
+/// Regression: a repeated announcement waited only for the batches before the first one.
+#[test]
+fn a_repeated_announcement_waits_for_batches_that_were_acknowledged_meanwhile() {
+    let mut rig = Rig::with_first_record(TopicConfig { min_insync_replicas: 2, ..TopicConfig::default() });
+    let mut assignment = leader_assignment(2, &[BrokerId(1)]);
+    assignment.membership.in_sync.remove(&BrokerId(1));
+    rig.assign(assignment);
+    let mut stream = Stream::new(Acks::Leader);
+    announce(&mut rig);
+    rig.produce_and_run(&stream, "only on the leader");
+    assert_eq!(stream.take_offsets(), [Ok(1)]);
+
+    let mut assignment = leader_assignment(2, &[BrokerId(1)]);
+    assignment.membership.partition_epoch += 1;
+    rig.assign(assignment);
+    assert!(!announce(&mut rig).is_closed());
 }
 
 #[test]

@@ -52,7 +52,7 @@ pub(super) async fn run(client: &Client, args: &RebalanceArgs) -> Result<(), Fai
         output::print(&format_loads(&loads, Palette::stdout()))?;
     }
     if args.execute {
-        return run_moves(client, &plan, args).await;
+        return run_moves(client, &plan, &without, args).await;
     }
     if !plan.is_empty() {
         output::note("nothing moved yet   to do it: the same command with --execute");
@@ -60,7 +60,12 @@ pub(super) async fn run(client: &Client, args: &RebalanceArgs) -> Result<(), Fai
     Ok(())
 }
 
-async fn run_moves(client: &Client, plan: &[PartitionMove], args: &RebalanceArgs) -> Result<(), Failure> {
+async fn run_moves(
+    client: &Client,
+    plan: &[PartitionMove],
+    without: &[BrokerId],
+    args: &RebalanceArgs,
+) -> Result<(), Failure> {
     let mut execution = Execution::new(plan, args.at_once, args.pace);
     let mut reported_at = Instant::now();
     while let Some(completed) = execution.advance(client).await? {
@@ -70,7 +75,7 @@ async fn run_moves(client: &Client, plan: &[PartitionMove], args: &RebalanceArgs
             execution.progress_lines().iter().for_each(|line| output::note(line));
         }
     }
-    execution.finish(client).await?.iter().for_each(|line| output::note(line));
+    execution.finish(client, without).await?.iter().for_each(|line| output::note(line));
     Ok(())
 }
 

@@ -78,19 +78,27 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), Failure> {
         true => output::print_json(&report)?,
         false => output::print(&format!("broker {broker} is the cluster now\n"))?,
     }
-    output::note(&format!("next: start the broker as before, then add others: {}", advice!("cluster token")));
+    // This command has no profile, and the default one may be that of another cluster.
+    output::note(&format!(
+        "next: start the broker as before, then add others: {}",
+        advice!("cluster token --profile PROFILE")
+    ));
     // Internal topics regain their replicas automatically.
     let mut topics = report.topics.iter().filter(|topic| !is_internal_topic(&topic.topic));
     if let Some(topic) = topics.find(|topic| topic.replicas_before > 1) {
         output::note("once they have joined, restore each topic:");
         output::note(&format!(
             "  {}",
-            advice!("topic alter {} --replicas {}", topic.topic, topic.replicas_before)
+            advice!("topic alter {} --replicas {} --profile PROFILE", topic.topic, topic.replicas_before)
         ));
         if let Some(minimum) = topic.min_insync_replicas_before {
             output::note(&format!(
                 "  {}",
-                advice!("topic alter {} --config min.insync.replicas={}", topic.topic, minimum)
+                advice!(
+                    "topic alter {} --config min.insync.replicas={} --profile PROFILE",
+                    topic.topic,
+                    minimum
+                )
             ));
         }
     }

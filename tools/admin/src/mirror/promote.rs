@@ -86,7 +86,7 @@ pub(super) async fn run(client: &Client, args: &PromoteArgs) -> Result<Exit, Fai
     if args.force {
         output::note(&format!(
             "keep the applications away from the source if it comes back; a Quire source can then run: {}",
-            advice!("mirror return SOURCE --all --save DIR")
+            advice!("mirror return SOURCE --all --save DIR --profile OLD_SOURCE")
         ));
     } else {
         output::note(&format!(

@@ -2,12 +2,13 @@
 //!
 //! This machine may be outside the network of a listener. So an address counts as wrong only if those of other brokers work.
 
+use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use quire_client::{Broker, BrokerId, BrokerState, ClusterReport, Finding};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UdpSocket, lookup_host};
 use tokio::time::timeout;
 
 use crate::failure::describe_io;
@@ -58,8 +59,8 @@ pub async fn find_mistake_of_last_start(report: &ClusterReport) -> Option<String
     let native = Vec::from_iter(list_addresses(report).filter(|address| address.listener.is_none()));
     let silent =
         Vec::from_iter(native.iter().filter(|address| report.status.unasked.contains(&address.broker.id)));
-    if let Some(Advertised { broker, host, port, .. }) =
-        silent.first().filter(|_| 2 * silent.len() < native.len())
+    if let Some(Advertised { broker, host, port, .. }) = silent.first()
+        && 2 * silent.len() <= native.len()
     {
         return Some(format!(
             "broker {} does not answer at {host}:{port}; check its network.advertise",
@@ -123,9 +124,36 @@ impl Advertised<'_> {
     }
 
     async fn connect(&self) -> Result<(), String> {
-        match timeout(CONNECT_TIME_MAX, TcpStream::connect((self.host, self.port))).await {
-            Ok(connected) => connected.map(drop).map_err(|error| describe_io(&error)),
-            Err(_) => Err("the address does not answer".to_owned()),
+        let address = (self.host, self.port);
+        let tcp = async {
+            match timeout(CONNECT_TIME_MAX, TcpStream::connect(address)).await {
+                Ok(connected) => connected.map(drop).map_err(|error| describe_io(&error)),
+                Err(_) => Err("the address does not answer".to_owned()),
+            }
+        };
+        if self.listener.is_some() {
+            return tcp.await;
+        }
+
+        // Native clients need only one of the two transports.
+        let quic = timeout(CONNECT_TIME_MAX, probe_quic(address));
+        tokio::pin!(tcp, quic);
+        tokio::select! {
+            connected = &mut tcp => if connected.is_ok() || matches!(quic.await, Ok(Ok(()))) { Ok(()) } else { connected },
+            answered = &mut quic => if matches!(answered, Ok(Ok(()))) { Ok(()) } else { tcp.await },
         }
     }
+}
+
+/// Returns when a QUIC server has answered a packet of a reserved version, which needs no login (RFC 9000, section 6).
+async fn probe_quic(address: (&str, u16)) -> io::Result<()> {
+    let target = lookup_host(address).await?.next().ok_or(io::ErrorKind::NotFound)?;
+    let socket = UdpSocket::bind(if target.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).await?;
+    socket.connect(target).await?;
+
+    // A long header, the version, and the length of the connection id. Servers ignore a shorter datagram.
+    let mut packet = [0; 1200];
+    packet[..6].copy_from_slice(&[0xc0, 0x5a, 0x5a, 0x5a, 0x5a, 8]);
+    socket.send(&packet).await?;
+    socket.recv(&mut packet).await.map(drop)
 }

@@ -19,6 +19,10 @@ struct Leaderships(BTreeMap<BrokerId, u32>);
 
 /// Returns a sentence that names an imbalance of leaders, and the command that ends it.
 pub async fn describe_imbalance(admin: &Admin, principal: &str, report: &ClusterReport) -> Option<String> {
+    // A rebalance would fill a broker again that was emptied for its removal.
+    if report.findings.iter().any(|finding| finding.check == "broker-out-of-service") {
+        return None;
+    }
     let status = &report.status;
     let leaderships = Leaderships::if_uneven(status)?;
     let returns_leaders =

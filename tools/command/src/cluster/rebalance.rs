@@ -110,14 +110,14 @@ impl<'a> Execution<'a> {
         self.running.iter().map(RunningMove::progress_line).collect()
     }
 
-    /// Returns partitions to their preferred leaders. Returns up to two lines about the result.
+    /// Returns partitions to their preferred leaders. Returns up to two lines about the result. The plan empties the brokers `without`.
     ///
     /// # Errors
     /// If the election fails, or partitions without a leader could not be moved.
-    pub async fn finish(self, client: &Client) -> Result<Vec<String>, Failure> {
+    pub async fn finish(self, client: &Client, without: &[BrokerId]) -> Result<Vec<String>, Failure> {
         let (elected, mut lines) = (client.admin().elect_preferred_leaders(None).await?, Vec::new());
         if !self.running.is_empty() {
-            return Err(self.leaderless_failure(&client.admin().cluster_status().await?));
+            return Err(self.leaderless_failure(&client.admin().cluster_status().await?, without));
         }
         if elected > 0 {
             lines.push(format!(
@@ -132,10 +132,13 @@ impl<'a> Execution<'a> {
         Ok(lines)
     }
 
-    fn leaderless_failure(&self, status: &ClusterStatus) -> Failure {
+    fn leaderless_failure(&self, status: &ClusterStatus, without: &[BrokerId]) -> Failure {
+        // Another fenced broker may only be restarting, so the advice must not give up its records.
         let fenced =
             status.brokers.iter().filter(|it| it.state == BrokerState::Fenced).map(|it| it.broker.id);
-        let elect = fenced.fold(command!("cluster elect"), |elect, broker| elect.option("--without", broker));
+        let elect = fenced
+            .filter(|id| without.contains(id))
+            .fold(command!("cluster elect"), |elect, broker| elect.option("--without", broker));
 
         let named = self.running.iter().take(NAMED_PARTITIONS_MAX);
         let mut names =

@@ -2,6 +2,7 @@
 
 use quire_engine::controller::events::Event;
 use quire_engine::controller::handover::departing_leaders;
+use quire_engine::controller::recovery::recover_from_survivor;
 use quire_engine::controller::{Level, Record};
 use quire_protocol::limits;
 
@@ -31,6 +32,41 @@ fn a_repeated_event_is_not_dismissed_by_its_earlier_number() {
 
     (0..limits::STORED_EVENTS_MAX).for_each(|number| store(&mut cluster, &number.to_string()));
     assert_eq!(numbers(&cluster), Vec::from_iter((4..).take(limits::STORED_EVENTS_MAX)));
+}
+
+#[test]
+fn many_events_of_one_check_do_not_push_out_another() {
+    let mut cluster = upgraded(Cluster::with_brokers(3, 1));
+    cluster.request(Request::StoreEvent(Event { check: "rare".to_owned(), ..Event::default() }));
+    (0..limits::STORED_EVENTS_MAX).for_each(|number| store(&mut cluster, &number.to_string()));
+    assert_eq!(numbers(&cluster)[..2], [1, 3]);
+}
+
+#[test]
+fn a_registration_repeats_the_events_and_marks_unchanged() {
+    let mut cluster = upgraded(Cluster::with_brokers(3, 1));
+    ["a", "b", "c"].into_iter().for_each(|summary| store(&mut cluster, summary));
+    cluster.request(Request::DismissEvents([3].into()));
+    cluster.request(Request::MarkEmptied([BrokerId(2)].into()));
+
+    let written = cluster.log.len();
+    cluster.start_broker(1);
+    let is_repeated =
+        |record: &&Record| matches!(record, Record::EventStored { .. } | Record::BrokersMarked { .. });
+    assert_eq!(cluster.log[written..].iter().filter(is_repeated).count(), 3);
+
+    let mut cluster = upgraded(cluster);
+    store(&mut cluster, "d");
+    assert_eq!(numbers(&cluster), [1, 2, 4]);
+}
+
+/// Regression: the mark of a removed broker could not be cleared, and made every later mark fail.
+#[test]
+fn a_recovery_clears_the_marks() {
+    let mut cluster = upgraded(Cluster::with_brokers(3, 1));
+    cluster.request(Request::KeepDrained { broker: BrokerId(2), is_kept: true });
+    let recovery = recover_from_survivor(cluster.image(), BrokerId(0)).expect("it is a broker");
+    assert!(recovery.image.marks().drained.is_empty());
 }
 
 #[test]
@@ -69,6 +105,11 @@ fn a_kept_drain_outlasts_a_restart_and_still_leads_what_no_other_broker_can() {
     let mut cluster = upgraded(cluster);
     assert_eq!(cluster.image().broker(BrokerId(0)).map(|broker| broker.state), Some(BrokerState::Draining));
     assert_eq!(cluster.partition(id).leader, Some(BrokerId(0)));
+
+    cluster.unfence(1);
+    cluster.request(Request::ChangeInSync(cluster.isr_proposal(id, &[0, 1])));
+    cluster.request(Request::RelieveBroker { broker: BrokerId(0), epoch: cluster.broker_epoch(0) });
+    assert_eq!(cluster.partition(id).leader, Some(BrokerId(1)), "another replica has caught up");
 
     cluster.request(Request::KeepDrained { broker: BrokerId(0), is_kept: false });
     cluster.unfence(0);

@@ -133,7 +133,7 @@ fn cautions(entry: &AclBinding) -> Vec<String> {
             "it refuses offset commits without a membership",
         ),
     ];
-    cautions.into_iter().filter_map(|(applies, caution)| applies.then(|| caution.to_owned())).collect()
+    cautions.into_iter().filter(|(applies, _)| *applies).map(|(_, caution)| caution.to_owned()).collect()
 }
 
 fn user_of(acl: &SourceAcl) -> Option<&str> {

@@ -74,8 +74,9 @@ impl Change for Rebalance {
 
     async fn apply(self, context: &Arc<Context>) -> Result<Outcome, Failure> {
         let (client, at_once) = (context.client.clone(), self.at_once.map_or(AT_ONCE_DEFAULT, NonZero::get));
-        let plan = client.admin().begin_rebalance(&parse_brokers(&self.without)?).await?.moves;
-        let work = async move |job: Arc<Job>| execute(&client, &job, &plan, at_once).await;
+        let without = parse_brokers(&self.without)?;
+        let plan = client.admin().begin_rebalance(&without).await?.moves;
+        let work = async move |job: Arc<Job>| execute(&client, &job, &plan, &without, at_once).await;
         context.jobs.start(Section::Cluster, "Rebalance the cluster".to_owned(), work)
     }
 }
@@ -84,6 +85,7 @@ async fn execute(
     client: &Client,
     job: &Job,
     plan: &[PartitionMove],
+    without: &[BrokerId],
     at_once: u32,
 ) -> Result<String, Failure> {
     let mut execution = Execution::new(plan, at_once, None);
@@ -102,7 +104,7 @@ async fn execute(
         }
     }
     let moved = Vec::from_iter((!plan.is_empty()).then(|| moved(execution.completed())));
-    let lines = [moved, execution.finish(client).await?].concat();
+    let lines = [moved, execution.finish(client, without).await?].concat();
     Ok(if lines.is_empty() { "Nothing had to move.".to_owned() } else { format!("{}.", lines.join("; ")) })
 }
 
