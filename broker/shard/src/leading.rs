@@ -243,9 +243,16 @@ impl LeaderRole {
     /// Prepares for a planned change of leader. Keeps `guard` until the in-sync replicas have every acknowledged batch. Returns
     /// whether producers wait for replies.
     pub(super) fn announce_handover(&mut self, now: Now, guard: HandoverGuard) -> bool {
-        Handover::announce(&mut self.handover, now.time, guard);
+        self.begin_handover(now.time).hold(guard);
         self.update_handover();
         !self.waiters.is_empty()
+    }
+
+    /// Begins a handover, or extends the one that is under way.
+    pub(super) fn begin_handover(&mut self, announced_at: Time) -> &mut Handover {
+        let handover = self.handover.get_or_insert_default();
+        handover.ends_at = announced_at + limits::HANDOVER_TIME_MAX;
+        handover
     }
 
     /// Returns the end up to which batches with `acks = leader` may be acknowledged.

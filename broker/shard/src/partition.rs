@@ -55,6 +55,8 @@ pub(super) struct Partition {
     is_role_pending: bool,
     /// The replica is idle until its log has gone back to the assignment's truncation.
     is_going_back: bool,
+    /// When the controller last announced a change of leader.
+    handover_announced_at: Option<Time>,
     /// The log has refused the truncation of this leader epoch.
     refused_truncation: Option<LeaderEpoch>,
     /// The role changed since the shard last checked.
@@ -141,6 +143,7 @@ impl Partition {
             assignment,
             is_role_pending: true,
             is_going_back: false,
+            handover_announced_at: None,
             refused_truncation: None,
             has_new_role: false,
             #[cfg(feature = "mutants")]
@@ -384,8 +387,11 @@ impl Partition {
     fn become_leader(&mut self, now: Now, assignment: &Assignment, pending: PendingReplies) -> Role {
         self.core.continue_archived_chain();
         self.core.shared.unseen_epochs.on_replicating(assignment.leader_epoch);
-        #[allow(unused_mut)]
         let mut leading = LeaderRole::start(&mut self.core, now, assignment, pending);
+        // An announcement can overtake the metadata that make this broker the leader.
+        if let Some(announced_at) = self.handover_announced_at {
+            leading.begin_handover(announced_at);
+        }
         #[cfg(feature = "mutants")]
         if let Some(earlier) = &self.earlier {
             leading.keep_progress_of(earlier);
@@ -660,8 +666,9 @@ impl Partition {
         }
     }
 
-    /// Prepares for a planned change of leader, if this broker leads. Returns whether producers wait for replies.
+    /// Prepares for a planned change of leader. Returns whether producers wait for replies.
     pub(super) fn announce_handover(&mut self, now: Now, guard: &HandoverGuard) -> bool {
+        self.handover_announced_at = Some(now.time);
         let Role::Leading(leading) = &mut self.role else { return false };
         leading.announce_handover(now, guard.clone())
     }

@@ -1,14 +1,14 @@
 //! Executes the actions of `Proposals`: submits entries to Raft, responds to callers, and publishes images.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 
 use quire_engine::SplitMix64;
 use quire_engine::controller::proposals::{
     Action, Entry, Input, Position, ProposalError, ProposalId, Proposals, RaftTerm,
 };
-use quire_engine::controller::{Conflict, Image, Request, Response};
-use quire_protocol::limits;
+use quire_engine::controller::{Conflict, Image, Request, Response, handover};
+use quire_protocol::{BrokerId, limits};
 use quire_shard::clock::Clock;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -81,6 +81,14 @@ impl Driver {
     /// Returns the term in which this node is the active controller, if it is.
     pub(super) fn active_term(&self) -> Option<RaftTerm> {
         self.proposals.active_term()
+    }
+
+    /// Returns the running leaders that the request would replace if it were proposed now.
+    pub(super) fn departing_leaders(&self, request: &Request) -> BTreeSet<BrokerId> {
+        match self.active_term() {
+            Some(_) => handover::departing_leaders(self.proposals.pending_image(), request),
+            None => BTreeSet::new(),
+        }
     }
 
     pub(super) fn watch_active_term(&self) -> watch::Receiver<Option<RaftTerm>> {

@@ -38,6 +38,7 @@ mod wire;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -68,11 +69,11 @@ use quire_shard::clock::Clock;
 use quire_shard::metadata_log::{Metadata, ProposeError, Quorum};
 use quire_storage::CloseError;
 use quire_storage::disk::Disk;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use driver::{Driver, SharedDriver};
+use driver::{Driver, ProposalResult, SharedDriver};
 use files::Files;
 use log_store::LogStore;
 use machine::StateMachine;
@@ -597,8 +598,7 @@ impl Node {
         {
             return refused;
         }
-        self.announce_handovers(&request).await;
-        let Some(decided) = self.lock_driver().propose(request) else {
+        let Some(decided) = self.propose_after_handovers(request).await else {
             return Attempt::Retry("too many changes are waiting".to_owned());
         };
         let reply = match tokio::time::timeout_at(deadline, decided).await {
@@ -616,15 +616,23 @@ impl Node {
         }
     }
 
-    /// Waits until the leaders that the request replaces have prepared for that.
-    async fn announce_handovers(&self, request: &Request) {
-        if self.lock_driver().active_term().is_none() {
-            return;
+    /// Proposes a request once the leaders that it replaces have prepared for that. Returns `None` if too many requests are waiting.
+    async fn propose_after_handovers(&self, request: Request) -> Option<oneshot::Receiver<ProposalResult>> {
+        // Other requests can move leaderships during a wait. The loop ends, because each round adds a broker.
+        let mut announced = BTreeSet::new();
+        loop {
+            let leaders = {
+                let mut driver = self.lock_driver();
+                let leaders = &driver.departing_leaders(&request) - &announced;
+                if leaders.is_empty() {
+                    return driver.propose(request);
+                }
+                leaders
+            };
+            let only = handover::only_partition(&request);
+            join_all(leaders.iter().map(|leader| self.transport.announce_handover(*leader, only))).await;
+            announced.extend(leaders);
         }
-        let image = self.image.borrow().clone();
-        let leaders = handover::departing_leaders(&image, request);
-        let only = handover::only_partition(request);
-        join_all(leaders.into_iter().map(|leader| self.transport.announce_handover(leader, only))).await;
     }
 
     /// Forwards a registration to each other voter, until one decides it. The leader that this node remembers may have been replaced,

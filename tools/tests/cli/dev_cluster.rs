@@ -102,7 +102,7 @@ fn the_directory_of_a_removed_broker_is_named_and_can_be_deleted() {
     let (home, _) = dev.stop();
     let refusal =
         home.expect_failure(&["dev", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--no-kafka"], 1);
-    assert!(refusal.contains("broker-3: ") && refusal.contains("delete its subdirectory"), "{refusal}");
+    assert!(refusal.contains("broker-3: ") && refusal.contains("move its subdirectory away"), "{refusal}");
     let elsewhere = home.path().join("elsewhere");
     std::fs::create_dir(&elsewhere).expect("it is writable");
     std::os::unix::fs::symlink(&removed, elsewhere.join("broker-2")).expect("it is writable");

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use anyhow::anyhow;
 use quire::drill::relay::Conditions;
 use quire_client::{Acks, Client, Profile, Record};
-use quire_test_support::block_until;
+use quire_test_support::{Retry, block_until};
 use serde_json::Value;
 
 use crate::advice::{find_advice, paste};
@@ -67,7 +68,13 @@ fn planned_changes_of_leader_lose_no_record_with_acks_1() {
     assert!(!acknowledged.is_empty());
     block_until("every acknowledged record is read", || {
         let read = three.home.stdout(&words("consume t --no-follow"));
-        acknowledged.is_subset(&read.lines().map(str::to_owned).collect())
+        let lost = &acknowledged - &read.lines().map(str::to_owned).collect();
+        let logs = || (1..=3).map(|broker| three.log(broker)).collect::<String>();
+        Retry(if lost.is_empty() {
+            Ok(())
+        } else {
+            Err(anyhow!("{lost:?} of {} are lost:\n{}", acknowledged.len(), logs()))
+        })
     });
 }
 

@@ -77,6 +77,10 @@ impl ThreeBrokers {
         self.cluster.nodes()[broker as usize - 1].data()
     }
 
+    pub fn log(&self, broker: u32) -> String {
+        std::fs::read_to_string(self.cluster.nodes()[broker as usize - 1].log()).expect("it exists")
+    }
+
     pub fn address(&self, broker: u32) -> SocketAddr {
         self.cluster.nodes()[broker as usize - 1].address()
     }

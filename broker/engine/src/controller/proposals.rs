@@ -171,6 +171,11 @@ impl Proposals {
         self.controller.image()
     }
 
+    /// The image on which the next request is decided.
+    pub fn pending_image(&self) -> &Image {
+        self.controller.pending_image()
+    }
+
     /// Returns the applied position. Together with the image it forms a snapshot.
     pub fn applied_position(&self) -> Position {
         self.applied

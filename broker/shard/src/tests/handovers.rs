@@ -46,6 +46,22 @@ fn a_repeated_announcement_waits_for_batches_that_were_acknowledged_meanwhile() 
     assert!(!announce(&mut rig).is_closed());
 }
 
+/// Regression: a broker that started to lead just after the announcement acknowledged batches that its successor lacked.
+#[test]
+fn an_announcement_holds_for_a_leadership_that_begins_later() {
+    let mut rig = Rig::with_first_record(TopicConfig::default());
+    rig.assign(Assignment { leader: Some(BrokerId(1)), ..leader_assignment(2, &[BrokerId(1)]) });
+    assert!(announce(&mut rig).is_closed());
+
+    rig.assign(leader_assignment(3, &[BrokerId(1)]));
+    let mut stream = Stream::new(Acks::Leader);
+    rig.produce_and_run(&stream, "held");
+    assert_eq!(stream.take_offsets(), []);
+    rig.catch_up_follower(3, 3);
+    rig.run_round([]);
+    assert_eq!(stream.take_offsets(), [Ok(1)]);
+}
+
 #[test]
 fn a_handover_does_not_wait_for_other_batches() {
     let (mut rig, stream) = (Rig::leader_of_three(), Stream::new(Acks::All));
