@@ -1093,6 +1093,9 @@ pub struct KafkaAddress {
     pub host: ::prost::alloc::string::String,
     #[prost(uint32, tag = "4")]
     pub port: u32,
+    /// Whether the responding broker's listener of this name needs neither TLS nor a login.
+    #[prost(bool, tag = "5")]
+    pub is_plaintext: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FeatureLevel {

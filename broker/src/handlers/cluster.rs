@@ -91,7 +91,12 @@ pub(crate) async fn plan_rebalance(caller: &Caller, without: BTreeSet<BrokerId>)
     let (usage, _) = collect_disk_usage(&caller.context.cluster.peers, &caller.image()).await;
     let serving =
         image.brokers().filter(|it| image.is_fully_active(it.id) && !without.contains(&it.id)).count();
-    let plan = blocking(move || rebalance::plan(&image, &without, &usage)).await;
+    let plan = blocking(move || {
+        let mut plan = rebalance::plan(&image, &without, &usage);
+        plan.moves.extend(rebalance::unfinished_moves(&image, &without));
+        plan
+    })
+    .await;
     match plan.stuck.is_empty() {
         true => Ok(plan),
         false => Err(too_few_brokers_error(&plan.stuck, serving)),

@@ -93,7 +93,8 @@ fn find_single_replicas(image: &Image, is_visible: impl Fn(&str) -> bool) -> Opt
 
 fn find_marked_brokers(image: &Image) -> impl Iterator<Item = Finding> {
     let marks = image.marks();
-    marks.drained.union(&marks.emptied).map(|broker| {
+    // A fenced broker has its own finding, and may be gone for good.
+    marks.drained.union(&marks.emptied).filter(|broker| image.is_active(**broker)).map(|broker| {
         let state = match (marks.drained.contains(broker), marks.emptied.contains(broker)) {
             (true, true) => "stays drained, and gets no new replicas",
             (true, false) => "stays drained",

@@ -43,6 +43,8 @@ pub struct KafkaAddress {
     pub host: String,
     /// The TCP port.
     pub port: u16,
+    /// Whether the listener needs neither TLS nor a login.
+    pub is_plaintext: bool,
 }
 
 /// Which features a cluster can use, and how far it can be rolled back.
@@ -211,6 +213,7 @@ impl KafkaAddress {
             listener: address.listener.clone(),
             host: address.host.clone(),
             port: u16::try_from(address.port).unwrap_or_default(),
+            is_plaintext: address.is_plaintext,
         }
     }
 }

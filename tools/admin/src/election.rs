@@ -101,14 +101,20 @@ impl Election {
         let is_unknown = |replica: &ElectionCandidate| {
             replica.error.is_some() || replica.is_damaged && replica.intact.is_empty()
         };
-        let unread = match plan.replicas.iter().any(is_unknown) {
-            true => "; replicas that are lost or were not read may have had more",
-            false => "",
+        let starts_empty = !self.is_archived
+            && plan.lost.is_empty()
+            && plan.replicas.iter().all(|replica| replica.intact.is_empty());
+        let outcome = match plan.replicas.iter().any(is_unknown) {
+            true if starts_empty => {
+                " with an empty log, so all records of the partition would be lost".to_owned()
+            }
+            true => format!(", and {loss}; replicas that are lost or were not read may have had more"),
+            false => format!(", and {loss}"),
         };
         let warnings =
             String::from_iter(plan.replicas.iter().filter_map(|replica| truncation_warning(plan, replica)));
         let table = table.render(palette);
-        format!("{name}: broker {} would lead, and {loss}{unread}\n{table}{warnings}{effects}", plan.leader)
+        format!("{name}: broker {} would lead{outcome}\n{table}{warnings}{effects}", plan.leader)
     }
 
     /// Whether the election only removes damaged records, so that the leader stays.

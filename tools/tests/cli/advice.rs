@@ -56,3 +56,21 @@ fn pasted_advice_leaves_the_default_cluster_alone() {
     let refusal = run(&format!("topic create u --profile {}", path(&file)));
     assert!(find_advice(&refusal, "quire acl add").ends_with(" --profile ADMINISTRATOR"), "{refusal}");
 }
+
+/// Regression: the command that a second cluster's broker prints at its start overwrote the only profile of the first.
+#[test]
+fn a_replaced_profile_of_another_cluster_is_kept() {
+    let home = Home::new();
+    let [first, second] = ["first", "second"].map(|name| home.path().join(name));
+    let _brokers = [&first, &second].map(|data| Dev::start_in(Home::new(), &["--data", path(data)]));
+    let write =
+        |data, name| paste(&home, &format!("quire cluster profile --data {} --profile {name}", path(data)));
+    write(&first, "cluster");
+    home.stdout(&words("topic create only-on-first"));
+    assert!(!write(&first, "cluster").contains("replaces"));
+
+    let notes = write(&second, "cluster");
+    let kept = notes.lines().find_map(|line| line.split_once("which is kept as ")).expect("it says where").1;
+    assert!(home.stdout(&["topic", "list", "--profile", kept]).contains("only-on-first"));
+    assert!(write(&first, "other").contains("quire profile use cluster"));
+}

@@ -128,11 +128,17 @@ fn a_wrong_address_fails_the_status_and_stops_a_rolling_restart() {
     let copied = format!("QUIRE_KAFKA_ADVERTISE=clients=127.0.0.1:{first}");
     let misspelt = format!("QUIRE_KAFKA_ADVERTISE=clients={closed}");
     let native = format!("QUIRE_NETWORK_ADVERTISE={closed}");
+    let other_cluster = Dev::start();
+    let foreign = format!(
+        "QUIRE_KAFKA_ADVERTISE=clients={}",
+        other_cluster.ready["kafka"].as_str().expect("an address")
+    );
 
     for (environment, check, reason) in [
         (&[][..], Some("kafka-listener-missing"), "broker 3 lacks the Kafka listener"),
         (&[listen, &copied], Some("duplicate-address"), "broker 3 has the kafka.advertise of broker 1"),
         (&[listen, &misspelt], Some("address-unreachable"), "cannot reach broker 3 at"),
+        (&[listen, &foreign], Some("address-unreachable"), "belongs to another cluster"),
         (&[listen, &native], None, "check its network.advertise"),
     ] {
         three.terminate(3);

@@ -169,7 +169,11 @@ fn a_lost_disk_is_replaced_by_following_the_advice() {
     assert_eq!(broker(&three.status(1), 3)["replicas"], 5, "only the lost partitions are left");
     three.home.stdout(&words("topic create later --partitions 8"));
 
-    paste(&three.home, &format!("{} --yes", find_advice(&failure, "quire cluster elect --without 3")));
+    // The status advises the rebalance again, which then must not report a success.
+    let failure = three.home.expect_failure(&words("cluster rebalance --without 3 --execute"), 1);
+    let elected =
+        paste(&three.home, &format!("{} --yes", find_advice(&failure, "quire cluster elect --without 3")));
+    assert!(elected.contains("would lead with an empty log"), "{elected}");
     three.wait_for_status(1, "the broker is empty", |status| broker(status, 3)["replicas"] == 0);
     three.home.stdout(&words("cluster remove 3"));
     assert_eq!(three.home.stdout(&words("consume orders --no-follow")).lines().count(), 100);

@@ -73,6 +73,30 @@ pub fn plan(image: &Image, without: &BTreeSet<BrokerId>, usage: &Usage) -> Plan 
     Plan { moves: draft.moves(), stuck: draft.unmovable_topics(without), before, after: draft.loads }
 }
 
+/// Returns the reassignments that are taking a replica off a broker in `without`. That broker is empty only when they have finished.
+pub fn unfinished_moves(image: &Image, without: &BTreeSet<BrokerId>) -> Vec<Move> {
+    let mut moves = Vec::new();
+    for topic in image.topics() {
+        for partition in topic
+            .partitions
+            .iter()
+            .filter(|partition| partition.removing.iter().any(|id| without.contains(id)))
+        {
+            moves.push(Move {
+                partition: TopicPartition { topic: topic.id, partition: partition.index },
+                from: partition
+                    .replicas
+                    .iter()
+                    .copied()
+                    .filter(|id| !partition.adding.contains(id))
+                    .collect(),
+                to: partition.target_replicas().collect(),
+            });
+        }
+    }
+    moves
+}
+
 struct DraftPlan<'a> {
     image: &'a Image,
     /// The brokers that can take replicas.

@@ -234,7 +234,8 @@ pub enum Refusal {
     },
     /// The broker to remove still holds replicas.
     #[error(
-        "broker {broker} still holds {replicas} replicas; move them first: {}",
+        "broker {broker} still holds {replicas} replica{}; empty it first: {}",
+        if *replicas == 1 { "" } else { "s" },
         command!("cluster rebalance --without {} --execute", broker)
     )]
     BrokerInUse {

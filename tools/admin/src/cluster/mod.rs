@@ -1,5 +1,6 @@
 //! `quire cluster`: cluster administration.
 
+mod addresses;
 pub mod authority;
 pub mod defaults;
 mod details;
@@ -178,9 +179,39 @@ async fn write_profile(choice: &ClusterChoice, data: &Path, args: &ProfileArgs) 
         }
     };
     let name = &choice.explicit_profile().unwrap_or_else(|| DEFAULT_PROFILE_NAME.to_owned());
+    let earlier_default = Profile::default_name()
+        .ok()
+        .filter(|default| default != name && Profile::load(Some(default)).is_ok());
+    keep_profile_of_other_cluster(&Profile::path(name)?, &profile)?;
     let path = with_stored_transport(profile.clone(), &Profile::path(name)?).save_as(name)?;
     Profile::make_default(name)?;
+
     output::note(&format!("profile {} reaches {} and is used by default", path.display(), profile.address()));
+    if let Some(earlier) = earlier_default {
+        output::note(&format!(
+            "the default was {earlier}; to return to it: {}",
+            advice!("profile use {}", earlier)
+        ));
+    }
+    Ok(())
+}
+
+/// The profile may be this machine's only key to its cluster. A copy of a cluster has the same authority, but other addresses.
+fn keep_profile_of_other_cluster(path: &Path, new: &Profile) -> Result<(), Failure> {
+    let Ok(old) = Profile::load_file(path) else { return Ok(()) };
+    let shares_address = split_addresses(old.address())
+        .any(|address| split_addresses(new.address()).any(|other| other == address));
+    if shares_address && old.has_same_authority(new) {
+        return Ok(());
+    }
+
+    let kept = path.with_extension("toml.replaced");
+    old.save(&kept)?;
+    output::note(&format!(
+        "this replaces a profile for {}, which is kept as {}",
+        old.address(),
+        kept.display()
+    ));
     Ok(())
 }
 

@@ -7,7 +7,6 @@ use quire_client::mirror::TopicSelection;
 use quire_client::{BrokerStatus, Client, ClusterReport, ClusterStatus, FeatureLevel, SuspectReplica};
 use quire_command::advice;
 use quire_command::archive;
-use quire_command::cluster::addresses;
 use quire_command::cluster::brokers::{self, StatusLine, state_name};
 use quire_command::cluster::leaders::describe_imbalance;
 use quire_command::cluster::verdict::{HealthSummary, summarize_with_imbalance};
@@ -19,6 +18,7 @@ use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_protocol::{BrokerId, CollectBTree};
 use serde::Serialize;
 
+use super::addresses;
 use super::details::{self, DetailsJson, FindingJson};
 use crate::archive::ArchiveJson;
 use crate::group::PauseJson;

@@ -5,12 +5,12 @@ use std::time::Duration;
 use clap::Args;
 use quire_client::{Client, Error, InSyncCheck};
 use quire_command::choice::ClusterChoice;
-use quire_command::cluster::addresses;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::{connect, output, time};
 use serde_json::json;
 
+use super::addresses;
 use crate::retry::Wait;
 
 /// How long to wait.

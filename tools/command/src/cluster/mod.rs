@@ -1,6 +1,5 @@
 //! Verdicts and plans about a cluster, shared by `quire cluster` and the console.
 
-pub mod addresses;
 pub mod brokers;
 pub mod leaders;
 pub mod quotas;

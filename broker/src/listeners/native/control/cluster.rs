@@ -17,6 +17,7 @@ use quire_shard::clock::Clock;
 use quire_shard::error::Result;
 
 use super::values::{broker_ids, encode_partition};
+use crate::config::KafkaSecurity;
 use crate::findings::Finding;
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
@@ -67,12 +68,16 @@ pub(super) async fn status(
         partition: suspect.partition.0,
         why: suspect.why.clone(),
     });
+    let listeners = &caller.context.settings.kafka.listen;
+    let is_plaintext =
+        |name: &str| listeners.iter().any(|own| own.name == name && own.security == KafkaSecurity::Plaintext);
     let kafka_addresses = image.brokers().flat_map(|broker| {
         broker.kafka.iter().map(|address| control::KafkaAddress {
             broker_id: broker.id.0,
             listener: address.listener.clone(),
             host: address.host.clone(),
             port: address.port.into(),
+            is_plaintext: is_plaintext(&address.listener),
         })
     });
     Ok(ClusterStatusResponse {

@@ -7,11 +7,12 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quire_broker::KafkaProbe;
+use quire_broker::config::HostPort;
 use quire_client::{Broker, BrokerId, BrokerState, ClusterReport, Finding};
+use quire_command::failure::describe_io;
 use tokio::net::{TcpStream, UdpSocket, lookup_host};
 use tokio::time::timeout;
-
-use crate::failure::describe_io;
 
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
 
@@ -23,15 +24,16 @@ struct Advertised<'a> {
     listener: Option<&'a str>,
     host: &'a str,
     port: u16,
+    is_plaintext: bool,
 }
 
-/// Returns a finding for each address that accepts no connection from here, although another broker's of that listener does.
+/// Returns a finding for each address that does not lead to its broker from here, although another broker's of that listener does.
 ///
 /// Only brokers that have responded are checked. A client may have reached a broker at the profile's address, and not at the
 /// advertised one.
-pub async fn find_unreachable(report: &ClusterReport) -> Vec<Finding> {
+pub(super) async fn find_unreachable(report: &ClusterReport) -> Vec<Finding> {
     let checked = Vec::from_iter(list_addresses(report).filter(|address| address.can_be_checked(report)));
-    let results = join_all(checked.iter().map(Advertised::connect)).await;
+    let results = join_all(checked.iter().map(|address| address.check(&report.status.cluster_id))).await;
     let works = |listener| {
         checked.iter().zip(&results).any(|(other, result)| other.listener == listener && result.is_ok())
     };
@@ -39,7 +41,7 @@ pub async fn find_unreachable(report: &ClusterReport) -> Vec<Finding> {
     let failed =
         checked.iter().zip(&results).filter_map(|(address, result)| Some((address, result.as_ref().err()?)));
     let findings = failed.filter(|(address, _)| works(address.listener)).map(|(address, why)| {
-        let Advertised { broker, listener, host, port } = address;
+        let Advertised { broker, listener, host, port, .. } = address;
         let clients = if listener.is_some() { "Kafka's clients" } else { "clients" };
         Finding::of_client(
             broker.id,
@@ -54,7 +56,7 @@ pub async fn find_unreachable(report: &ClusterReport) -> Vec<Finding> {
 /// Says why clients cannot use the broker that was started last. A rolling restart would carry that mistake to the next broker.
 ///
 /// The faults of other brokers do not count, because a rolling restart is how they are corrected.
-pub async fn find_mistake_of_last_start(report: &ClusterReport) -> Option<String> {
+pub(super) async fn find_mistake_of_last_start(report: &ClusterReport) -> Option<String> {
     // A broker that does not respond reports no uptime. Through a forwarded port, most brokers do not respond.
     let native = Vec::from_iter(list_addresses(report).filter(|address| address.listener.is_none()));
     let silent =
@@ -103,8 +105,15 @@ fn list_addresses(report: &ClusterReport) -> impl Iterator<Item = Advertised<'_>
             listener: Some(&it.listener),
             host: &it.host,
             port: it.port,
+            is_plaintext: it.is_plaintext,
         });
-        kafka.chain([Advertised { broker, listener: None, host: &broker.host, port: broker.port }])
+        kafka.chain([Advertised {
+            broker,
+            listener: None,
+            host: &broker.host,
+            port: broker.port,
+            is_plaintext: false,
+        }])
     })
 }
 
@@ -121,6 +130,22 @@ impl Advertised<'_> {
         let details = report.details.iter().find(|details| details.broker == self.broker.id);
         details.is_some_and(|details| self.listener.is_some() || details.uptime.is_some())
             && (!is_loopback(self.host) || is_loopback(&self.broker.host))
+    }
+
+    /// Without TLS and a login, clients would not notice that they write to another cluster. Other listeners would log a failed attempt.
+    async fn check(&self, cluster_id: &str) -> Result<(), String> {
+        self.connect().await?;
+        if !self.is_plaintext {
+            return Ok(());
+        }
+        let address = HostPort { host: self.host.to_owned(), port: self.port };
+        match timeout(CONNECT_TIME_MAX, KafkaProbe::default().look(&address)).await {
+            Ok(Ok(view)) if view.cluster != cluster_id => {
+                Err("the address belongs to another cluster".to_owned())
+            }
+            // A rolling restart may be adding TLS to the listener.
+            _ => Ok(()),
+        }
     }
 
     async fn connect(&self) -> Result<(), String> {
