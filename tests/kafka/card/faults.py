@@ -39,7 +39,7 @@ def fill_window(producer, faults, batches):
 
 def has_serving_successor(cluster, topic):
     partition = cluster.topic(topic)["partitions"][0]
-    return partition["leader"] != 1 and partition["end"] is not None
+    return partition["leader"] not in (None, 1) and not partition["error"]
 
 
 def lost_answers(cluster, client, topic):

@@ -49,6 +49,10 @@ impl World {
                 ", floor: None",
                 ", was_below_floor: ",
                 ", may_use_floor: ",
+                ", handover_announced_at: ",
+                ", handover: None",
+                ", leader_queued_end: ",
+                ", leader_acknowledged_end: ",
             ];
             let flags = flags.map(|flag| shard.matches(flag).count() as u64);
             let counted_elsewhere: u64 = of_logs.iter().chain(&flags).sum();
