@@ -31,9 +31,9 @@ def two_brokers_down(site: Site, operator: Operator) -> None:
 @provokes("rebuild-blocked", "rebuild-stalled", minutes=2)
 def lost_broker(site: Site, operator: Operator) -> None:
     site.found_cluster(QUIRE_CLUSTER_REBUILD_AFTER_MS="8000")
-    site("topic", "create", "large", "--partitions", 1, "--replicas", 2)
-    # At the throttle below, one record takes 15 s, which counts as a stall.
-    site("produce", "large", input=("x" * 1_000_000 + "\n") * 5)
+    site("topic", "create", "large", "--partitions", 1, "--replicas", 2, "--config", "max.message.bytes=5000000")
+    # At the throttle below, one record takes a minute, which counts as a stall.
+    site("produce", "large", input=("x" * 4_000_000 + "\n") * 3)
     site("topic", "alter", "large", "--config", "catch.up.bytes.per.second=65536")
     _, host = site.replica_hosts("large")
 

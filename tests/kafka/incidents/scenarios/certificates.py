@@ -23,17 +23,18 @@ def forgotten_user(site: Site, operator: Operator) -> None:
 
 
 @provokes("authority-expiring", minutes=2)
-def rotation_without_one_broker(site: Site, operator: Operator) -> None:
-    """The authority rotates by itself, unless a broker is missing."""
-    site.env |= site.fake_clock("site", -3640 * DAY_SECONDS)
+def missed_rotation(site: Site, operator: Operator) -> None:
+    """A cluster that was stopped for years has missed its rotation. Prometheus keeps the real time, so only the finding alerts."""
+    site.env |= site.fake_clock("site", 0)
     site.found_cluster()
     site.halt(*HOSTS)
-    site.fake_clock("site", 0)
+    site.fake_clock("site", 3640 * DAY_SECONDS)
 
-    site.boot(1, 2)
+    site.boot(*HOSTS)
     site.import_profile(str(site.data(1)))
-    operator.pastes(operator.sees("authority-expiring", alert="QuireCertificateExpiring"), "quire cluster authority show")
-    site.boot(3)
+    shown = operator.pastes(operator.sees("authority-expiring"), "quire cluster authority show")
+    assert "is replacing it" in shown, shown
+    site("cluster", "authority", "rotate", "--finish", "--yes")
 
 
 @provokes("certificate-not-renewed")

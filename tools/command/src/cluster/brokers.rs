@@ -100,7 +100,7 @@ pub fn finding_detail(finding: &Finding) -> String {
     match finding.event_number.zip(finding.event_at) {
         None => detail,
         Some((number, at)) => format!(
-            "{detail}. That was at {}; once you have dealt with it: {}",
+            "{detail}; that was at {}; once you have dealt with it: {}",
             crate::time::show_seconds(at),
             advice!("cluster dismiss {}", number)
         ),
