@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quire_base::RESOLVED_TARGET;
-use quire_engine::controller::events::{self, Event};
+use quire_engine::controller::image::events::{self, Event};
 use quire_protocol::BrokerId;
 use quire_protocol::sync::lock;
 use tokio::sync::watch;

@@ -1,7 +1,7 @@
 //! Connects to a listener as a Kafka client would, and explains what fails.
 
 use kafka_protocol::messages::MetadataRequest;
-use quire_engine::controller::logins::ScramMechanism;
+use quire_engine::controller::image::logins::ScramMechanism;
 use quire_kafka::{
     BrokerAddress, Client, ClientError, Login, SaslMechanism, Stage, TlsProblem, broker_addresses, printable,
 };

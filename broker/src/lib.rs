@@ -77,8 +77,8 @@ static ALLOCATOR: cap::Cap<std::alloc::System> = cap::Cap::new(std::alloc::Syste
 /// The controller's checks that need no cluster. `quire apply` runs them before its first change.
 #[doc(hidden)]
 pub mod checks {
-    pub use quire_engine::controller::acls::{Acl, Role};
-    pub use quire_engine::controller::quotas::check_change as check_quota;
+    pub use quire_engine::controller::access::quotas::check_change as check_quota;
+    pub use quire_engine::controller::image::acls::{Acl, Role};
     pub use quire_engine::controller::{check_acl, check_acl_binding, check_topic_name, check_user_name};
     pub use quire_engine::group_config::check_timing as check_group_timing;
     pub use quire_engine::group_config::keys::find as find_group_setting;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use quire_engine::controller::usage::DiskSpace;
+use quire_engine::controller::brokers::usage::DiskSpace;
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 

@@ -4,7 +4,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use quire_engine::controller::restore::PRODUCER_IDS_SKIPPED;
+use quire_engine::controller::topics::restore::PRODUCER_IDS_SKIPPED;
 use quire_engine::controller::{Request, Response};
 use quire_protocol::{BrokerId, ErrorCode, ProducerId};
 use quire_shard::error::RequestError;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quire_base::random::random;
 use quire_engine::controller::Image;
-use quire_engine::controller::recovery;
+use quire_engine::controller::brokers::recovery;
 use quire_protocol::{BrokerId, Timestamp};
 use quire_storage::disk::Disk;
 
@@ -15,7 +15,7 @@ use crate::identity::{BrokerIdentity, LockedDirectory, Membership};
 use crate::raft::Member;
 use crate::raft::offline::{self, OfflineNode};
 
-pub use quire_engine::controller::recovery::RecoveredTopic;
+pub use quire_engine::controller::brokers::recovery::RecoveredTopic;
 
 /// Why a recovery cannot be planned or carried out.
 #[derive(Debug, thiserror::Error)]

@@ -3,7 +3,7 @@
 //! A wall clock can be wrong from the start, or jump. Deleting records too early loses them and keeping them
 //! too long does not, so retention pauses while the clock is untrusted.
 //!
-//! - Brokers of a cluster compare their clocks ([`crate::controller::clocks`]). A clock is untrusted until
+//! - Brokers of a cluster compare their clocks ([`crate::controller::brokers::clocks`]). A clock is untrusted until
 //!   the controller confirms it, and again after each jump.
 //! - A standalone broker has nothing to compare with. After a jump, or a start long after the previous one,
 //!   it waits an hour, so that an operator or NTP can correct the clock.
@@ -16,7 +16,7 @@
 use quire_protocol::{Timestamp, limits};
 
 use crate::Time;
-use crate::controller::clocks::ClockStatus;
+use crate::controller::brokers::clocks::ClockStatus;
 use crate::mutant::{self, Mutant};
 
 /// The minimum offset of new timestamps from the monotonic clock (ms).

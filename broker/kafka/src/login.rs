@@ -5,7 +5,7 @@ use std::time::Duration;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest};
 use quire_base::tasks::spawn_blocking;
-use quire_engine::controller::logins::ScramMechanism;
+use quire_engine::controller::image::logins::ScramMechanism;
 
 use super::{Client, ClientError, ResponseLimits, printable, scram};
 

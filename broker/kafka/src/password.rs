@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 
 use aws_lc_rs::{constant_time, digest, hmac, pbkdf2};
 use quire_base::random::random;
-use quire_engine::controller::logins::{Password, ScramCredential, ScramKeys, ScramMechanism};
+use quire_engine::controller::image::logins::{Password, ScramCredential, ScramKeys, ScramMechanism};
 use quire_protocol::CollectBTree;
 
 /// The PBKDF2 iterations, within the range that Kafka allows. Clients compute them for every connection.

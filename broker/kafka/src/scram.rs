@@ -6,7 +6,7 @@ use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use quire_base::random::random;
-use quire_engine::controller::logins::ScramMechanism;
+use quire_engine::controller::image::logins::ScramMechanism;
 use quire_protocol::limits;
 
 use crate::password;

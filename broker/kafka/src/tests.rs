@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_protocol::messages::*;
-use quire_engine::controller::logins::ScramMechanism;
+use quire_engine::controller::image::logins::ScramMechanism;
 use quire_engine::rng::SplitMix64;
 use tokio::io::{AsyncWriteExt, duplex};
 use tokio::time::{Instant, advance};

@@ -1,6 +1,6 @@
 //! Decides by the topic's settings and the producer state whether a leader appends a batch.
 
-use quire_engine::controller::mirrors::MirrorState;
+use quire_engine::controller::image::mirrors::MirrorState;
 use quire_engine::producer::{
     AppendedBatch, MarkerCheck, ProducerBatch, ProducerStates, SequenceCheck, SequenceError,
     UnknownProducerPolicy,

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use quire_engine::controller::mirrors::MirrorState;
-use quire_engine::controller::recovery::EPOCHS_SKIPPED;
+use quire_engine::controller::brokers::recovery::EPOCHS_SKIPPED;
+use quire_engine::controller::image::mirrors::MirrorState;
 use quire_engine::mutant::{self, Mutant};
 use quire_engine::replication::{ArchiveAssignment, ArchiveCheck, LogAtHead};
 use quire_protocol::archive::ArchiveHead;

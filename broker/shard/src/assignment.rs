@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use quire_engine::controller::image::mirrors::{MirrorState, Truncation};
+use quire_engine::controller::image::undeletion::Undeletion;
 use quire_engine::controller::image::{BrokerState, Partition, Topic};
-use quire_engine::controller::mirrors::{MirrorState, Truncation};
-use quire_engine::controller::undeletion::Undeletion;
 use quire_engine::controller::{Feature, Image};
 use quire_engine::replication::{ArchiveAssignment, Membership, Replica};
 use quire_protocol::{BrokerId, CollectBTree, LeaderEpoch, Offset, PartitionIndex, TopicPartition};

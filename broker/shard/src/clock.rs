@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use quire_engine::Time;
-use quire_engine::controller::clocks::ClockStatus;
+use quire_engine::controller::brokers::clocks::ClockStatus;
 use quire_engine::wall_clock::{TimestampFloor, WallClock};
 use quire_protocol::sync::lock;
 use quire_protocol::{Timestamp, limits};

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::BytesMut;
-use quire_engine::controller::mirrors::MirrorState;
+use quire_engine::controller::image::mirrors::MirrorState;
 use quire_engine::mutant::{self, Mutant};
 use quire_engine::producer::ProducerBatch;
 use quire_protocol::batch::{self, BatchHeader, Marker, ProducerIdentity};

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use quire_base::RESOLVED_TARGET;
 use quire_engine::Time;
-use quire_engine::controller::mirrors::MirrorState;
-use quire_engine::controller::undeletion::Undeletion;
+use quire_engine::controller::image::mirrors::MirrorState;
+use quire_engine::controller::image::undeletion::Undeletion;
 use quire_engine::mutant::{self, Mutant};
 use quire_engine::producer::{ProducerStates, TruncationOutcome};
 use quire_engine::replication::{

@@ -3,7 +3,7 @@
 //! Every replica does that by itself, before it leads or follows. So the truncation needs no acknowledgement, and a replica that was
 //! down cannot bring the frames back.
 
-use quire_engine::controller::mirrors::Truncation;
+use quire_engine::controller::image::mirrors::Truncation;
 
 use super::assignment::Assignment;
 use super::core::PartitionCore;

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use quire_engine::controller::mirrors::MirrorState;
+use quire_engine::controller::image::mirrors::MirrorState;
 use quire_engine::coordination::Leadership;
 use quire_engine::producer::ProducerDescription;
 use quire_engine::replication::ArchiveAssignment;

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use quire_engine::Time;
-use quire_engine::controller::slowness::{self, TimesReport};
+use quire_engine::controller::brokers::slowness::{self, TimesReport};
 use quire_engine::replication::DamageRate;
 use quire_protocol::sync::lock;
 use quire_protocol::{BrokerId, TopicPartition, limits};

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use quire_engine::Time;
 use quire_engine::condition::ConditionCheck;
-use quire_engine::controller::mirrors::MirrorState;
+use quire_engine::controller::image::mirrors::MirrorState;
 use quire_engine::machine::EventMachine;
 #[cfg(feature = "mutants")]
 use quire_engine::mutant::{self, Mutant};

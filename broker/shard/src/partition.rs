@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quire_engine::Time;
-use quire_engine::controller::mirrors::Truncation;
+use quire_engine::controller::image::mirrors::Truncation;
 use quire_engine::producer::{ProducerOwner, ProducerStates};
 use quire_engine::replication::{ArchiveCheck, Completeness, Health, WriteStatus};
 use quire_protocol::replicate::{Follow, LeaderMessage, Progress};

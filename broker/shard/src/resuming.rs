@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quire_engine::Time;
-use quire_engine::controller::recovery::EPOCHS_SKIPPED;
+use quire_engine::controller::brokers::recovery::EPOCHS_SKIPPED;
 use quire_engine::producer::ProducerBatch;
 use quire_engine::replication::ArchiveCheck;
 use quire_protocol::archive::ArchiveHead;

@@ -8,7 +8,7 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Mutex;
 
-use quire_engine::controller::mirrors::MirrorState;
+use quire_engine::controller::image::mirrors::MirrorState;
 use quire_engine::replication::FollowResponse;
 use quire_protocol::replicate::Follow;
 use quire_protocol::sync::lock;

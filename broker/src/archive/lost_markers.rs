@@ -7,7 +7,7 @@ use std::time::Duration;
 use quire_archive::inventory::objects_in;
 use quire_archive::{ArchiveError, Bucket, load_footer, load_manifest};
 use quire_base::log_throttle::LogThrottle;
-use quire_engine::controller::mirrors::MirrorState;
+use quire_engine::controller::image::mirrors::MirrorState;
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::batch::{Marker, ProducerIdentity};
 use quire_protocol::transaction::{OpenTransaction, TransactionNumber, TransactionOutcome};

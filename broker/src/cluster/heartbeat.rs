@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use quire_base::RESOLVED_TARGET;
 use quire_engine::Time;
-use quire_engine::controller::clocks::ClockStatus;
-use quire_engine::controller::slowness::{Pace, Slowness};
+use quire_engine::controller::brokers::clocks::ClockStatus;
+use quire_engine::controller::brokers::slowness::{Pace, Slowness};
 use quire_engine::controller::{Feature, Level};
 use quire_protocol::rpc::peer::{
     self, ClockState, HeartbeatRequest, HeartbeatResponse, KnownBroker, request, response,

@@ -32,7 +32,7 @@ use futures_util::FutureExt;
 use quire_base::random::random;
 use quire_base::tasks::blocking;
 use quire_base::threads::DedicatedRuntime;
-use quire_engine::controller::slowness::SlownessLimits;
+use quire_engine::controller::brokers::slowness::SlownessLimits;
 use quire_engine::controller::{Refusal, RegisterBroker};
 use quire_protocol::{BrokerId, limits};
 use quire_shard::clock::SystemClock;

@@ -1,8 +1,8 @@
-//! The times in heartbeats, and the controller's verdict on them. `quire_engine::controller::slowness` decides.
+//! The times in heartbeats, and the controller's verdict on them. `quire_engine::controller::brokers::slowness` decides.
 
 use std::time::Duration;
 
-use quire_engine::controller::slowness::{Measure, Pace, Slowness, TimesReport};
+use quire_engine::controller::brokers::slowness::{Measure, Pace, Slowness, TimesReport};
 use quire_protocol::rpc::peer;
 use quire_protocol::{BrokerId, CollectBTree};
 use quire_shard::metadata_log::Metadata;

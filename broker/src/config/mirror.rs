@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use quire_engine::controller::logins::ScramMechanism;
+use quire_engine::controller::image::logins::ScramMechanism;
 use quire_kafka::SaslMechanism;
 use quire_protocol::{CollectBTree, limits};
 use serde::{Deserialize, Serialize};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use quire_engine::controller::acls::{Acl, AclChange, Acls};
+use quire_engine::controller::image::acls::{Acl, AclChange, Acls};
 use quire_engine::controller::{Feature, Refusal, Request, check_acl_binding};
 use quire_protocol::acl::AclBinding;
 use quire_protocol::{CollectBTree, ErrorCode, command, is_internal_topic, limits};

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use quire_engine::controller::Feature;
-use quire_engine::controller::Request;
-use quire_engine::controller::throttles::ChangeThrottles;
+use quire_engine::controller::partitions::throttles::ChangeThrottles;
+use quire_engine::controller::{Feature, Request};
 use quire_shard::error::Result;
 
 use super::access::{self, Operation, Resource};

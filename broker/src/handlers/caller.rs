@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quire_base::budget::Account;
 use quire_engine::controller::Image;
-use quire_engine::controller::acls::Requester;
+use quire_engine::controller::image::acls::Requester;
 use quire_protocol::limits;
 use tokio::sync::{Semaphore, watch};
 

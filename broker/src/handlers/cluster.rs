@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quire_base::tasks::blocking;
+use quire_engine::controller::brokers::removal;
 use quire_engine::controller::image::{BrokerState, KafkaAddress, Partition, Topic};
-use quire_engine::controller::{Feature, Reassign, Refusal, Request, Response, rebalance, removal};
+use quire_engine::controller::partitions::rebalance;
+use quire_engine::controller::{Feature, Reassign, Refusal, Request, Response};
 use quire_protocol::{
     BrokerId, CollectBTree, ErrorCode, PartitionIndex, TopicPartition, command, is_internal_topic, limits,
 };

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use quire_base::tasks::spawn_blocking;
-use quire_engine::controller::acls::Acls;
+use quire_engine::controller::image::acls::Acls;
 use quire_engine::controller::{self, Feature, Image};
 use quire_engine::group::classic::request::JoinGroup;
 use quire_engine::group::classic::subscription::decode_topics;

@@ -4,10 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quire_engine::controller::brokers::removal;
 use quire_engine::controller::image::Topic;
-use quire_engine::controller::soft_deletion::{DeletionRequest, SoftDeletion};
-use quire_engine::controller::undeletion::{SetAside, Undelete};
-use quire_engine::controller::{Feature, Image, Refusal, Request, Response, deleted_replicas, removal};
+use quire_engine::controller::image::soft_deletion::SoftDeletion;
+use quire_engine::controller::topics::deleted_replicas;
+use quire_engine::controller::topics::soft_deletion::DeletionRequest;
+use quire_engine::controller::topics::undeletion::{SetAside, Undelete};
+use quire_engine::controller::{Feature, Image, Refusal, Request, Response};
 use quire_protocol::{BrokerId, CollectBTree, ErrorCode, TopicId, is_internal_topic, limits};
 use quire_shard::error::{RequestError, Result, unexpected_response};
 use quire_shard::metadata_log::ProposeError;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quire_engine::controller::acls::Authorization;
+use quire_engine::controller::image::acls::Authorization;
 use quire_engine::controller::image::{Image, Topic};
 use quire_engine::producer::ProducerDescription;
 use quire_protocol::{ErrorCode, Offset, TopicPartition, limits};

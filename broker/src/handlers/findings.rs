@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quire_engine::controller::events::Event;
+use quire_engine::controller::image::events::Event;
 use quire_engine::controller::{Image, Request};
 use quire_protocol::{command, is_internal_topic};
 use quire_shard::error::Result;

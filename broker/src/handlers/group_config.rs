@@ -1,6 +1,6 @@
 //! The settings of groups. As in Kafka, changing them needs AlterConfigs on the group, and reading them DescribeConfigs.
 
-use quire_engine::controller::acls::Authorization;
+use quire_engine::controller::image::acls::Authorization;
 use quire_engine::controller::{ChangeGroupConfig, Feature, Request};
 use quire_engine::group_config::{self, DescribedSetting, keys};
 use quire_protocol::group_name::{self, GroupNameError};

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quire_engine::controller::Image;
-use quire_engine::controller::events::Event;
+use quire_engine::controller::image::events::Event;
 use quire_engine::group::description::GroupDescription;
 use quire_protocol::sync::lock;
 use quire_protocol::{BrokerId, Offset, PartitionIndex, TopicId, TopicPartition};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quire_base::budget::Budget;
 use quire_base::tasks::spawn;
-use quire_engine::controller::logins::{
+use quire_engine::controller::image::logins::{
     IssuedCertificate, LoginRequest, ScramCredential, ScramMechanism, Series, UserChange,
 };
 use quire_engine::controller::{Image, Request};

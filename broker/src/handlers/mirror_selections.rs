@@ -1,6 +1,7 @@
 //! The steps of a start or a return that concern the followed selections. Their caller has authorized the request.
 
-use quire_engine::controller::mirrors::{MirrorRequest, Selection};
+use quire_engine::controller::image::mirrors::Selection;
+use quire_engine::controller::mirrors::MirrorRequest;
 use quire_engine::controller::{Feature, Request};
 use quire_engine::mirror::reconcile::SourceTopics;
 use quire_shard::error::{RequestError, Result};

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use quire_base::tasks::join_all;
 use quire_engine::controller::image::Topic;
-use quire_engine::controller::mirrors::{MirrorRequest, MirrorState, StartMirror};
+use quire_engine::controller::image::mirrors::MirrorState;
+use quire_engine::controller::mirrors::{MirrorRequest, StartMirror};
 use quire_engine::controller::{Feature, Request, check_topic_name};
 use quire_protocol::{ErrorCode, PartitionIndex, command};
 use quire_shard::error::{RequestError, Result};

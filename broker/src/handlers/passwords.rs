@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quire_base::tasks::blocking;
 use quire_engine::controller::Image;
-use quire_engine::controller::logins::{ScramCredential, ScramKeys, ScramMechanism};
+use quire_engine::controller::image::logins::{ScramCredential, ScramKeys, ScramMechanism};
 use quire_kafka::password::{self, ITERATIONS, SALT_LEN};
 
 use super::context::Context;

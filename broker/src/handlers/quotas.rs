@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quire_engine::controller::quotas::Quotas;
+use quire_engine::controller::image::quotas::Quotas;
 use quire_engine::controller::{Feature, Image, Request};
 use quire_protocol::quota::{self, QuotaChange};
 use quire_shard::error::Result;

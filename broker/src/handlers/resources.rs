@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quire_base::tasks::blocking;
 use quire_engine::controller::Image;
-use quire_engine::controller::usage::DiskSpace;
+use quire_engine::controller::brokers::usage::DiskSpace;
 use quire_protocol::{BrokerId, Timestamp, command, limits};
 use quire_shard::WriteBlocker;
 use quire_shard::clock::Clock;

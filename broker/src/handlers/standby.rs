@@ -5,7 +5,8 @@ use std::mem::take;
 use std::time::Duration;
 
 use quire_engine::controller::image::Topic;
-use quire_engine::controller::mirrors::{CopyNote, HaltKind, MirrorRequest, MirrorState};
+use quire_engine::controller::image::mirrors::{CopyNote, HaltKind, MirrorState};
+use quire_engine::controller::mirrors::MirrorRequest;
 use quire_engine::controller::{Feature, Image, Request};
 use quire_protocol::cut::SourcePoint;
 use quire_protocol::rpc::catalog::{PromotedPartition, Promotion, ReportedCopy, TopicReport};

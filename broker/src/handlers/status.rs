@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use quire_engine::controller::events::Event;
+use quire_engine::controller::brokers::rolling;
+use quire_engine::controller::brokers::usage::DiskSpace;
 use quire_engine::controller::image::Image;
-use quire_engine::controller::rolling;
-use quire_engine::controller::usage::DiskSpace;
+use quire_engine::controller::image::events::Event;
 use quire_protocol::{BrokerId, CollectBTree, ErrorCode, PartitionIndex, TopicPartition, command};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Quorum;

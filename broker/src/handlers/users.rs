@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quire_base::random::random;
 use quire_base::tasks::blocking;
-use quire_engine::controller::logins::{
+use quire_engine::controller::image::logins::{
     IssuedCertificate, LoginRequest, Logins, ScramCredential, ScramMechanism, Series, UserChange,
 };
 use quire_engine::controller::{Feature, Request};

@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use quire_base::tasks::blocking;
-use quire_engine::controller::mirrors::MirrorState;
+use quire_engine::controller::image::mirrors::MirrorState;
 use quire_protocol::batch::BatchHeader;
 use quire_protocol::frame::{self, FrameHeader};
 use quire_protocol::sync::lock;

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quire_base::threads::spawn_task;
+use quire_engine::controller::image::mirrors::MirrorState;
 use quire_engine::controller::image::{Image, Topic};
-use quire_engine::controller::mirrors::MirrorState;
 use quire_protocol::{BrokerId, ErrorCode, TopicId};
 use quire_shard::error::{RequestError, Result};
 use tokio::sync::watch;

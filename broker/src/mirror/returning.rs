@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use quire_engine::controller::image::Topic;
-use quire_engine::controller::mirrors::{MirrorState, StartMirror};
+use quire_engine::controller::image::mirrors::MirrorState;
+use quire_engine::controller::mirrors::StartMirror;
 use quire_protocol::rpc::catalog::{PromotedPartition, Promotion};
 use quire_protocol::rpc::peer::{LogPosition, ReturnSurveyRequest, ReturnSurveyResponse, request, response};
 use quire_protocol::{ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition, command};

@@ -1,7 +1,8 @@
 //! Plans the start of mirrors from the source's topics and their settings.
 
 use quire_engine::controller::CreateTopic;
-use quire_engine::controller::mirrors::{MirrorState, StartMirror};
+use quire_engine::controller::image::mirrors::MirrorState;
+use quire_engine::controller::mirrors::StartMirror;
 use quire_protocol::{CollectBTree, command, is_internal_topic};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Metadata;

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quire_engine::controller::image::mirrors::{MirrorState, PartitionMirror, TopicMirror};
 use quire_engine::controller::image::{Partition, Topic};
-use quire_engine::controller::mirrors::{MirrorState, PartitionMirror, TopicMirror};
 use quire_engine::mirror::promotion::LocalCopy;
 use quire_engine::mirror::settings::find_size_excess;
 use quire_protocol::{BrokerId, Offset, PartitionIndex};

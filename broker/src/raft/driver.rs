@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 
 use quire_engine::SplitMix64;
+use quire_engine::controller::partitions::handover;
 use quire_engine::controller::proposals::{
     Action, Entry, Input, Position, ProposalError, ProposalId, Proposals, RaftTerm,
 };
-use quire_engine::controller::{Conflict, Image, Request, Response, handover};
+use quire_engine::controller::{Conflict, Image, Request, Response};
 use quire_protocol::{BrokerId, limits};
 use quire_shard::clock::Clock;
 use tokio::sync::{mpsc, oneshot, watch};

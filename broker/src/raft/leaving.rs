@@ -5,8 +5,9 @@
 
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use quire_engine::controller::voters::{self, Role};
-use quire_engine::controller::{Image, Refusal, Request, removal};
+use quire_engine::controller::brokers::removal;
+use quire_engine::controller::brokers::voters::{self, Role};
+use quire_engine::controller::{Image, Refusal, Request};
 use quire_protocol::{BrokerId, ErrorCode};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 

@@ -9,7 +9,7 @@ use openraft::async_runtime::Instant as _;
 use openraft::{ChangeMembers, RaftMetrics};
 use quire_engine::Time;
 use quire_engine::controller::Image;
-use quire_engine::controller::voters::{self, Role, Voters};
+use quire_engine::controller::brokers::voters::{self, Role, Voters};
 use quire_protocol::{CollectBTree, limits};
 
 use super::Node;

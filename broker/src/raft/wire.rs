@@ -14,8 +14,8 @@ use openraft::raft::{
 };
 use prost::Message;
 use quire_engine::controller::Record;
+use quire_engine::controller::image::records::DecodeError;
 use quire_engine::controller::proposals::{self, RaftTerm};
-use quire_engine::controller::records::DecodeError;
 use quire_protocol::limits;
 use quire_protocol::rpc::{self, raft as wire};
 use quire_protocol::{BrokerId, CollectBTree};

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use quire_base::tasks::blocking;
 use quire_engine::Time;
-use quire_engine::controller::rebuild::{self, FencedSince, Plan, RebuildBlocker};
-use quire_engine::controller::usage::Usage;
+use quire_engine::controller::brokers::usage::Usage;
+use quire_engine::controller::partitions::rebuild::{self, FencedSince, Plan, RebuildBlocker};
 use quire_engine::controller::{Image, Request};
 use quire_protocol::{BrokerId, CollectBTree, TopicPartition, command};
 use quire_shard::metadata_log::Metadata;

@@ -8,7 +8,7 @@ use prost::Message;
 use quire_base::random::random;
 use quire_base::tasks::blocking;
 use quire_engine::controller::Image;
-use quire_engine::controller::mirrors::PointEnd;
+use quire_engine::controller::image::mirrors::PointEnd;
 use quire_engine::restore_point::{PointId, PointPlan, PointStep, binding_point};
 use quire_protocol::batch::TransactionTracker;
 use quire_protocol::cut::{Cut, CutNotes, PartitionCut};

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quire_engine::controller::brokers::usage::DiskSpace;
 use quire_engine::controller::image::Topic;
-use quire_engine::controller::soft_deletion::DeletionRequest;
-use quire_engine::controller::usage::DiskSpace;
+use quire_engine::controller::topics::soft_deletion::DeletionRequest;
 use quire_engine::controller::{Image, Request};
 use quire_protocol::{Timestamp, TopicId};
 use quire_shard::clock::Clock;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use quire_engine::controller::slowness::SlownessLimits;
+use quire_engine::controller::brokers::slowness::SlownessLimits;
 use quire_engine::controller::{AlterTopic, CreateTopic, Image, RegisterBroker, Request, Response};
 use quire_protocol::stream::Acks;
 use quire_protocol::{

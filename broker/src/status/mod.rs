@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
 use quire_base::tasks::join_all;
-use quire_engine::controller::{Image, rolling};
+use quire_engine::controller::Image;
+use quire_engine::controller::brokers::rolling;
 use quire_protocol::rpc::peer::{StatusRequest, StatusResponse, request, response};
 use quire_protocol::{BrokerId, CollectBTree, ErrorCode};
 use quire_shard::LatePartitions;

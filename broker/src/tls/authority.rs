@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use quire_base::hex::hex;
 use quire_base::random::random;
-use quire_engine::controller::logins::Series;
+use quire_engine::controller::image::logins::Series;
 use quire_protocol::{AUTHORITY_NAME, Timestamp};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,

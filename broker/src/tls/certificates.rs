@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use quire_base::hex::hex;
 use quire_base::random::random;
-use quire_engine::controller::logins::Series;
+use quire_engine::controller::image::logins::Series;
 
 use super::authority::{self, Authority, Subject};
 use super::folder::{FileKind, Folder};

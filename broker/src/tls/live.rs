@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use quire_base::tasks::blocking;
-use quire_engine::controller::logins::{LoginRequest, Logins};
+use quire_engine::controller::image::logins::{LoginRequest, Logins};
 use quire_engine::controller::{Feature, Request};
 use quire_protocol::{ErrorCode, Timestamp, command};
 use quire_shard::clock::SystemClock;

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use quire_engine::controller::logins::Series;
+use quire_engine::controller::image::logins::Series;
 use quire_protocol::Timestamp;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
-use quire_engine::controller::logins::Series;
+use quire_engine::controller::image::logins::Series;
 use quire_protocol::stream::ALPN_PEER;
 use quire_protocol::{BrokerId, limits};
 use rcgen::ExtendedKeyUsagePurpose;

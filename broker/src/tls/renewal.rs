@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quire_engine::controller::logins::Rotation;
+use quire_engine::controller::image::logins::Rotation;
 use quire_protocol::Timestamp;
 
 use super::authority::{self, AUTHORITY_LIFETIME, LEAF_LIFETIME, PublicKey, RENEWAL_GRACE, Subject};

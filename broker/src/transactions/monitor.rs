@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_engine::controller::mirrors::MirrorState;
+use quire_engine::controller::image::mirrors::MirrorState;
 
 use super::Transactions;
 use super::hanging::{self, HangingCheck, PartitionTransaction, PendingWrite};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quire_base::tasks::{blocking, join_all};
 use quire_engine::controller::Image;
-use quire_engine::controller::usage::{DiskSpace, Usage};
+use quire_engine::controller::brokers::usage::{DiskSpace, Usage};
 use quire_protocol::rpc::peer::{ReplicaSize, UsageRequest, UsageResponse, request, response};
 use quire_protocol::{BrokerId, CollectBTree, PartitionIndex, TopicId, TopicPartition, limits};
 use quire_shard::{LatePartitions, Partitions};

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use quire_base::tasks::join_all;
 use quire_engine::controller::image::Topic;
-use quire_engine::controller::soft_deletion::TopicSize;
-use quire_engine::controller::undeletion::LogOffsets;
+use quire_engine::controller::image::soft_deletion::TopicSize;
+use quire_engine::controller::image::undeletion::LogOffsets;
 use quire_protocol::rpc::peer::{UsageRequest, request, response};
 use quire_protocol::{CollectBTree, Offset, PartitionIndex, TopicId, TopicPartition};
 

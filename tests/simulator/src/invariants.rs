@@ -8,7 +8,7 @@ use std::fmt;
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_engine::controller::mirrors::Truncation;
+use quire_engine::controller::image::mirrors::Truncation;
 use quire_protocol::batch::{BatchHeader, Compression, Records};
 use quire_protocol::frame::{Chain, FrameHeader, HEADER_LEN};
 use quire_protocol::{BrokerId, CollectBTree, LeaderEpoch, Offset, ProducerId, TopicPartition};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quire_engine::controller::records::Record;
+use quire_engine::controller::image::records::Record;
 use quire_engine::controller::{Request, Response};
 use quire_protocol::{BrokerId, TopicPartition};
 

@@ -1,50 +1,12 @@
-//! Events: possible losses of records, which the metadata keep until an operator dismisses them.
-//!
-//! An event is stored in the metadata because it must outlast the broker that found it, and that broker's disk.
+//! Handles the requests that store and dismiss events.
 
 use std::collections::BTreeSet;
 
-use quire_protocol::rpc::metadata as stored;
-use quire_protocol::{BrokerId, Timestamp, limits};
+use quire_protocol::Timestamp;
 
+use super::image::events::Event;
 use super::refusal::Result;
 use super::{Feature, Image, Record};
-
-/// Something that has happened once, and that an operator must know about.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Event {
-    /// The number by which the event is dismissed. The controller assigns it.
-    pub number: u64,
-    /// The name of the check that found the event.
-    pub check: String,
-    /// The broker that found the event.
-    pub broker: BrokerId,
-    /// When the event was stored. The controller assigns the time.
-    pub at: Timestamp,
-    /// The event in a short sentence.
-    pub summary: String,
-    /// The effect on clients, and what to do.
-    pub detail: String,
-    /// The topic that the texts name.
-    pub topic: Option<String>,
-    /// The group that the texts name.
-    pub group: Option<String>,
-}
-
-/// The events that no operator has dismissed.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Events {
-    /// Oldest first.
-    pub(super) open: Vec<Event>,
-    pub(super) last_number: u64,
-}
-
-impl Image {
-    /// The events that no operator has dismissed, oldest first.
-    pub fn events(&self) -> &[Event] {
-        &self.events.open
-    }
-}
 
 /// A repetition gets a new number, so that an operator who has seen only the first occurrence does not dismiss the second.
 pub(super) fn store(image: &Image, now: Timestamp, event: Event) -> Result<Vec<Record>> {
@@ -70,46 +32,4 @@ pub(super) fn rewrite_records(image: &Image) -> impl Iterator<Item = Record> {
         Some(Record::EventStored { cluster_id: image.cluster_id.clone()?, event: event.clone() })
     };
     image.events().iter().filter_map(record)
-}
-
-/// Appends an event to a bounded list. A full list drops the oldest event of the most frequent check, so that many events of one
-/// kind do not push out a rare one.
-pub fn push_bounded(events: &mut Vec<Event>, event: Event) {
-    events.retain(|earlier| !event.repeats(earlier));
-    events.push(event);
-
-    if events.len() > limits::STORED_EVENTS_MAX {
-        let frequency =
-            |index: &usize| events.iter().filter(|other| other.check == events[*index].check).count();
-        let oldest = (0..events.len()).rev().max_by_key(frequency).expect("the list is full");
-        events.remove(oldest);
-    }
-}
-
-impl Events {
-    pub(super) fn add(&mut self, event: &Event) {
-        push_bounded(&mut self.open, event.clone());
-        self.last_number = self.last_number.max(event.number);
-    }
-
-    pub(super) fn remove(&mut self, numbers: &BTreeSet<u64>) {
-        self.open.retain(|event| !numbers.contains(&event.number));
-    }
-}
-
-impl Event {
-    /// Whether this event replaces `earlier`.
-    pub fn repeats(&self, earlier: &Event) -> bool {
-        self.check == earlier.check && self.broker == earlier.broker && self.summary == earlier.summary
-    }
-
-    pub(super) fn into_stored(self) -> stored::Event {
-        let Event { number, check, broker, at, summary, detail, topic, group } = self;
-        stored::Event { number, check, broker_id: broker.0, at: at.0, summary, detail, topic, group }
-    }
-
-    pub(super) fn from_stored(event: stored::Event) -> Event {
-        let stored::Event { number, check, broker_id, at, summary, detail, topic, group } = event;
-        Event { number, check, broker: BrokerId(broker_id), at: Timestamp(at), summary, detail, topic, group }
-    }
 }

@@ -1,26 +1,15 @@
-//! The stored settings of groups, and their changes. As in Kafka, deleting a group leaves its settings.
-//!
-//! Notes about users are stored among a group's overrides, under names that are not settings. Older releases keep such entries
-//! and show none of them, so the notes need no feature level.
+//! Handles changes of the settings of groups.
 
 use core::net::IpAddr;
 use std::sync::Arc;
 
-use quire_protocol::acl::Operation;
 use quire_protocol::{group_name, limits};
 
-use super::acls::{Acl, Requester, Resource};
+use super::image::acls::Acl;
+use super::image::group_configs::{COPY_HOST, COPY_USER, MIRRORED, OWNER, is_note};
 use super::refusal::Result;
 use super::{Feature, Image, Record, Refusal, features};
 use crate::group_config::{self, GroupConfig, Overrides, keys};
-
-/// The note with the user that gave the group its first setting. The group counts for that user.
-const OWNER: &str = "quire.owner";
-/// The notes with the user that last chose the dead-letter topic or turned on copies, and with that user's address.
-const COPY_USER: &str = "quire.copy.user";
-const COPY_HOST: &str = "quire.copy.host";
-/// The note that all settings are those of a mirror's source. Setting one here removes it.
-const MIRRORED: &str = "quire.mirrored";
 
 /// Changes to the settings of one group.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -35,68 +24,6 @@ pub struct ChangeGroupConfig {
     pub principal: String,
     /// That user's address.
     pub host: Option<IpAddr>,
-}
-
-/// A group's overrides, which are never empty, and the same values parsed.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct StoredGroupConfig {
-    overrides: Overrides,
-    config: GroupConfig,
-}
-
-impl Image {
-    /// Returns the effective settings of a group, without allocating.
-    pub fn group_config(&self, group: &str) -> GroupConfig {
-        self.group_configs.get(group).map(|stored| stored.config.clone()).unwrap_or_default()
-    }
-
-    /// Returns the settings that were set for a group, with the notes about their users.
-    pub fn group_overrides(&self, group: &str) -> &Overrides {
-        static NONE: Overrides = Overrides::new();
-        self.group_configs.get(group).map_or(&NONE, |stored| &stored.overrides)
-    }
-
-    /// The groups that have overrides, sorted by name.
-    pub fn configured_groups(&self) -> impl Iterator<Item = (&str, &Overrides)> {
-        self.group_configs.iter().map(|(group, stored)| (&**group, &stored.overrides))
-    }
-
-    /// Returns the user that had the group's records copied into dead letters.
-    pub fn copy_user(&self, group: &str) -> Option<&str> {
-        self.group_overrides(group).get(COPY_USER).map(String::as_str)
-    }
-
-    /// Returns the user that had the group's records copied into dead letters, if that user may not read `topic`. Brokers copy
-    /// with their own authority, so the user could otherwise read any topic of the group through a dead-letter topic.
-    pub fn user_barring_copies(&self, group: &str, topic: &str) -> Option<&str> {
-        let overrides = self.group_overrides(group);
-        let principal = overrides.get(COPY_USER)?;
-        let host = overrides.get(COPY_HOST).and_then(|host| host.parse().ok());
-        let found =
-            self.acls().authorize(Requester { principal, host }, Operation::Read, Resource::Topic(topic));
-        (!found.is_allowed()).then_some(principal)
-    }
-
-    /// Returns the names of a group's settings that `source` lacks.
-    pub fn group_settings_beyond(&self, group: &str, source: &Overrides) -> Vec<String> {
-        let names = self.group_overrides(group).keys();
-        names.filter(|name| !is_note(name) && !source.contains_key(*name)).cloned().collect()
-    }
-
-    /// Whether all of a group's settings were copied from a mirror's source, so that they are also removed with the source's.
-    pub fn has_only_copied_settings(&self, group: &str) -> bool {
-        let overrides = self.group_overrides(group);
-        overrides.is_empty() || overrides.contains_key(MIRRORED)
-    }
-
-    pub(super) fn replace_group_config(&mut self, group: &str, overrides: Overrides) {
-        if overrides.is_empty() {
-            self.group_configs.remove(group);
-        } else {
-            let config = GroupConfig::from_overrides(&overrides);
-            self.group_configs.insert(group.into(), Arc::new(StoredGroupConfig { overrides, config }));
-        }
-    }
 }
 
 /// Applies all changes, or none. Only storing a value raises the feature level.
@@ -190,10 +117,6 @@ fn check_room(image: &Image, principal: &str) -> Result<()> {
 fn copy_destination(overrides: &Overrides) -> Option<Arc<str>> {
     let config = GroupConfig::from_overrides(overrides).share;
     config.dead_letter_topic.filter(|_| config.copies_record)
-}
-
-fn is_note(name: &str) -> bool {
-    [OWNER, COPY_USER, COPY_HOST, MIRRORED].contains(&name)
 }
 
 fn set_note(overrides: &mut Overrides, name: &str, value: Option<String>) {

@@ -3,68 +3,23 @@
 //! [`Controller::decide`](ReplicatedMachine::decide) turns a request into records and a response, based on applied
 //! and pending state. The [`Image`] changes only by applying committed records.
 //!
-//! - Requests, by subject: `topics`, `settings`, `brokers`, `in_sync`, `reassignment`, `producers`, `access`,
-//!   `users`, `features`, [`throttles`], [`quotas`], `group_configs`. `placement` assigns replicas, and `leadership` updates a
-//!   partition's leader and ISR after any change.
-//! - [`soft_deletion`] keeps deleted topics for a while, [`deleted_replicas`] keeps their replicas, and [`undeletion`] brings them back.
-//!   `protection` refuses to delete the records of protected ones.
-//! - [`acls`] evaluates permissions, [`mirrors`] has the topics that follow another cluster, and [`archive`] the heads of archived ones.
-//! - [`events`] keeps possible losses for the operator, and [`marks`] the brokers that are out of service.
+//! - [`image`] has the metadata, the records that change them, and their stored forms. It imports none of the other modules.
+//! - [`brokers`], [`partitions`], [`topics`], [`access`], [`mirrors`] and [`archive`] decide the requests about their subjects.
 //! - [`proposals`] runs the controller on a Raft log.
-//! - On the active controller only: [`liveness`] (broker sessions), [`presence`] (duplicate processes),
-//!   [`clocks`] (wrong wall clocks), [`slowness`] (slow brokers), [`preferred`] (preferred leader election),
-//!   [`internal_topics`] (their replica count), [`handover`] (planned changes of leader).
-//! - Operations: [`voters`], [`removal`], [`rebalance`], [`rebuild`], [`rolling`] (restarts), [`recovery`]
-//!   (from one surviving broker), [`restore`] (from the archive).
 
-mod access;
-pub mod acls;
+pub mod access;
 pub mod archive;
-mod balance;
-mod brokers;
-pub mod clocks;
-pub mod deleted_replicas;
-pub mod election;
-pub mod events;
+pub mod brokers;
+mod events;
 mod features;
 mod group_configs;
-pub mod handover;
 pub mod image;
-mod in_sync;
-pub mod internal_topics;
-mod leadership;
-mod legacy;
-pub mod liveness;
-pub mod logins;
-pub mod marks;
 pub mod mirrors;
-mod placement;
-pub mod preferred;
-pub mod presence;
-mod producers;
+pub mod partitions;
 pub mod proposals;
-mod protection;
-pub mod quotas;
-mod reassignment;
-pub mod rebalance;
-pub mod rebuild;
-pub mod records;
-pub mod recovery;
 mod refusal;
-pub mod removal;
 mod request;
-pub mod restore;
-pub mod rolling;
-mod settings;
-pub mod slowness;
-pub mod soft_deletion;
-mod successors;
-pub mod throttles;
-mod topics;
-pub mod undeletion;
-pub mod usage;
-mod users;
-pub mod voters;
+pub mod topics;
 pub mod wire;
 
 use std::sync::Arc;
@@ -73,17 +28,21 @@ use quire_protocol::{Timestamp, TopicId, TopicPartition};
 
 use crate::Random;
 use crate::machine::{Decision, ReplicatedMachine};
+pub use access::users::check_name as check_user_name;
 pub use access::{check_acl, check_acl_binding};
-pub use features::{Feature, Level};
+use access::{quotas, users};
+use brokers::{marks, producers, removal};
 pub use group_configs::ChangeGroupConfig;
+pub use image::features::{Feature, Level};
+pub use image::records::Record;
+pub use image::settings::{ConfigNotes, TopicDefaults};
 pub use image::{Conflict, Image};
-pub use records::Record;
+use partitions::{in_sync, leadership, reassignment, throttles};
 pub use refusal::Refusal;
 pub use request::{AlterTopic, ChangeInSync, CreateTopic, Reassign, RegisterBroker, Request, Response};
-pub use settings::{ConfigNotes, TopicDefaults};
-use soft_deletion::{DeletionRequest, make_room_for};
 pub use topics::check_name as check_topic_name;
-pub use users::check_name as check_user_name;
+use topics::soft_deletion::{self, DeletionRequest, make_room_for};
+use topics::{restore, settings, undeletion};
 
 /// The controller's state: the applied image, and the image once all pending records are committed.
 #[derive(Debug, Clone, Default)]

@@ -6,15 +6,15 @@ use std::sync::Arc;
 use quire_protocol::quota::QuotaChange;
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
-use super::acls::AclChange;
 use super::archive::HeadProposal;
-use super::events::Event;
 use super::group_configs::ChangeGroupConfig;
+use super::image::acls::AclChange;
+use super::image::events::Event;
+use super::image::logins::LoginRequest;
 use super::image::{Acl, KafkaAddress, Partition, Topic};
-use super::logins::LoginRequest;
 use super::mirrors::{MirrorReport, MirrorRequest};
-use super::soft_deletion::DeletionRequest;
-use super::throttles::ChangeThrottles;
+use super::partitions::throttles::ChangeThrottles;
+use super::topics::soft_deletion::DeletionRequest;
 use super::{Level, Record};
 use crate::replication::Handover;
 
@@ -123,7 +123,7 @@ pub enum Request {
         /// The partition.
         partition: TopicPartition,
     },
-    /// Elects the replica that [`super::election::plan_unclean_election`] has chosen. Its log is the partition from here on.
+    /// Elects the replica that [`super::partitions::election::plan_unclean_election`] has chosen. Its log is the partition from here on.
     ElectReplica {
         /// A partition without a leader, or with one damaged replica.
         partition: TopicPartition,
@@ -228,7 +228,7 @@ pub enum Request {
     },
     /// Reports a catalog that is in the bucket. Several requests with one index may each bring a part of the cuts.
     CatalogStored {
-        /// The [`super::archive::ArchiveState::revision`] that the catalog covers.
+        /// The [`super::image::archive::ArchiveState::revision`] that the catalog covers.
         index: u64,
         /// The ends in its cut. Only those of compacted topics are stored.
         cuts: Vec<(TopicPartition, Offset)>,

@@ -2,29 +2,32 @@
 //!
 //! A rejection is reduced to its error code and message.
 
+use std::sync::Arc;
+
 use prost::Message;
-use quire_protocol::rpc::controller::{self as sent, request::Body, response::Body as SentResponse};
+use quire_protocol::rpc::controller as sent;
+use quire_protocol::rpc::controller::request::Body;
+use quire_protocol::rpc::controller::response::Body as SentResponse;
 use quire_protocol::rpc::metadata::{BrokerLevel, EventNumbers, KafkaAdvertised};
 use quire_protocol::topic_config::inert;
 use quire_protocol::{
     BrokerId, CollectBTree, ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicPartition, limits,
 };
-use std::sync::Arc;
 
-use super::acls::AclChange;
 use super::archive::HeadProposal;
-use super::archive::wire::{decode_cuts, encode_catalog};
-use super::events::Event;
 use super::group_configs::ChangeGroupConfig;
-use super::image::snapshot::SnapshotError;
-use super::image::{Acl, KafkaAddress, Partition, Topic};
-use super::logins::LoginRequest;
-use super::mirrors::{MirrorReport, MirrorRequest};
-use super::records::{
+use super::image::acls::AclChange;
+use super::image::archive::wire::{decode_cuts, encode_catalog};
+use super::image::events::Event;
+use super::image::logins::LoginRequest;
+use super::image::records::{
     DecodeError, decode_acl_binding, decode_array, decode_creator, decode_id_or_zeros, decode_topic_id,
 };
-use super::soft_deletion::DeletionRequest;
-use super::throttles::ChangeThrottles;
+use super::image::snapshot::SnapshotError;
+use super::image::{Acl, KafkaAddress, Partition, Topic};
+use super::mirrors::{MirrorReport, MirrorRequest};
+use super::partitions::throttles::ChangeThrottles;
+use super::topics::soft_deletion::DeletionRequest;
 use super::{
     AlterTopic, ChangeInSync, CreateTopic, Level, Reassign, Record, Refusal, RegisterBroker, Request,
     Response,

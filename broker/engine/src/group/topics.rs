@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use quire_protocol::{BrokerId, CollectBTree, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
-use crate::controller::mirrors::MirrorState;
-use crate::controller::undeletion::Undeletion;
+use crate::controller::image::mirrors::MirrorState;
+use crate::controller::image::undeletion::Undeletion;
 use crate::controller::{Image, image};
 use crate::shared_map::SharedMap;
 

@@ -12,7 +12,7 @@ use super::request::{HoldAction, HoldRequest, OffsetChange, OffsetToCommit};
 use super::state::Group;
 use super::topics::Topic;
 use super::{GroupUpdate, Groups};
-use crate::controller::undeletion::Undeletion;
+use crate::controller::image::undeletion::Undeletion;
 
 /// The principal of these resets.
 pub(super) const UNDELETION_PRINCIPAL: &str = "(an undeletion)";

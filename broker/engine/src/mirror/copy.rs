@@ -21,7 +21,7 @@ use super::{
     SourceQuery, WriteContent, halts, settings,
 };
 use crate::Time;
-use crate::controller::mirrors::{Gap, Halt, HaltKind, MirrorEvent};
+use crate::controller::image::mirrors::{Gap, Halt, HaltKind, MirrorEvent};
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How often a halted partition asks for the source's end, which the status shows.

@@ -7,7 +7,7 @@ use quire_protocol::batch::BatchHeader;
 use quire_protocol::{Offset, Timestamp, TopicId, command};
 
 use super::{CopyContext, SourceBounds};
-use crate::controller::mirrors::{Halt, HaltKind, MirrorEvent, TopicMirror};
+use crate::controller::image::mirrors::{Halt, HaltKind, MirrorEvent, TopicMirror};
 
 const START_OVER: &str =
     "Delete the topic here and mirror it again, or keep this copy with 'quire mirror promote TOPIC --force'";

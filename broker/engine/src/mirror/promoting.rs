@@ -4,7 +4,7 @@ use quire_protocol::transaction::OpenTransaction;
 use quire_protocol::{LeaderEpoch, Offset, PartitionIndex};
 
 use super::{CopyContext, CopyStep, CopyWrite, WriteContent};
-use crate::controller::mirrors::{MirrorEvent, Truncation};
+use crate::controller::image::mirrors::{MirrorEvent, Truncation};
 use crate::mutant::{self, Mutant};
 
 /// A leader's log during a promotion.

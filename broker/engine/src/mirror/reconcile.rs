@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use quire_protocol::{CollectBTree, Timestamp, TopicId, command};
 
+use crate::controller::image::mirrors::{MirrorState, TopicMirror};
 use crate::controller::image::{Image, Topic};
-use crate::controller::mirrors::{MirrorState, TopicMirror};
 
 /// A source's topics at one moment.
 #[derive(Debug, Clone, Default)]

@@ -7,7 +7,7 @@ use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp};
 
 use super::SourceBatches;
 use crate::Time;
-use crate::controller::mirrors::{MirrorEvent, PartitionMirror, TopicMirror};
+use crate::controller::image::mirrors::{MirrorEvent, PartitionMirror, TopicMirror};
 
 /// The clocks, the metadata and the local log at the moment of a call.
 #[derive(Debug, Clone, Copy)]

@@ -7,7 +7,7 @@ use quire_protocol::topic_config::{CleanupPolicy, TopicConfig};
 use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId};
 
 use super::*;
-use crate::controller::mirrors::{
+use crate::controller::image::mirrors::{
     Gap, HaltKind, MirrorEvent, MirrorPoint, PartitionMirror, SourceTracking, TopicMirror,
 };
 use crate::group::request::SourceOffset;

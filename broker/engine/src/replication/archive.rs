@@ -15,7 +15,7 @@ use quire_protocol::frame::Chain;
 use quire_protocol::{Offset, TopicPartition};
 
 use crate::controller::Image;
-use crate::controller::archive::ArchivePolicy;
+use crate::controller::image::archive::ArchivePolicy;
 use crate::mutant::{self, Mutant};
 
 /// The metadata that a replica needs about its partition's archive.

@@ -10,7 +10,7 @@ use quire_protocol::cut::{Cut, CutNotes, CutOffset, Participants, TransactionLin
 
 use crate::controller::Image;
 use crate::controller::image::Topic;
-use crate::controller::mirrors::{MirrorPoint, MirrorState};
+use crate::controller::image::mirrors::{MirrorPoint, MirrorState};
 
 /// Returns the point at which the archive must end a mirror. `has_transactions` says that its log has some, perhaps after the point.
 pub fn binding_point(topic: &Topic, has_transactions: bool) -> Option<&MirrorPoint> {

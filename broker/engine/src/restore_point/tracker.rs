@@ -17,7 +17,8 @@ use super::{TopicLinks, TopicSet};
 use crate::Time;
 use crate::controller::Image;
 use crate::controller::image::Topic;
-use crate::controller::mirrors::{MirrorPoint, MirrorRequest, MirrorState, PointEnd, TopicMirror};
+use crate::controller::image::mirrors::{MirrorPoint, MirrorState, PointEnd, TopicMirror};
+use crate::controller::mirrors::MirrorRequest;
 use crate::group::request::SourceOffset;
 use crate::mutant::{self, Mutant};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quire_engine::controller::clocks::{ClockStatus, Clocks};
+use quire_engine::controller::brokers::clocks::{ClockStatus, Clocks};
 use quire_engine::controller::{Image, Request};
 use quire_engine::wall_clock::WallClock;
 use quire_protocol::{BrokerId, Timestamp, limits};

@@ -8,7 +8,7 @@ use std::fmt::Write;
 use proptest::prelude::*;
 use quire_engine::Random;
 use quire_engine::controller::image::BrokerState;
-use quire_engine::controller::records::DecodeError;
+use quire_engine::controller::image::records::DecodeError;
 use quire_engine::controller::{
     AlterTopic, Conflict, CreateTopic, Image, Record, Refusal, RegisterBroker, Request, Response,
 };

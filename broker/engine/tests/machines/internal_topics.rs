@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_engine::controller::internal_topics::{Action, Input, InternalTopics};
+use quire_engine::controller::partitions::internal_topics::InternalTopics;
+use quire_engine::controller::partitions::preferred::{Action, Input};
 use quire_engine::controller::{CreateTopic, Reassign, Request};
 use quire_engine::machine::EventMachine;
 use quire_protocol::{BrokerId, OFFSETS_TOPIC, PartitionIndex, TRANSACTIONS_TOPIC, TopicPartition};

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_engine::controller::clocks::ClockStatus;
+use quire_engine::controller::brokers::clocks::ClockStatus;
+use quire_engine::controller::brokers::liveness::{Action, Heartbeat, Input, Liveness};
 use quire_engine::controller::image::BrokerState;
-use quire_engine::controller::liveness::{Action, Heartbeat, Input, Liveness};
 use quire_engine::controller::{Image, Level, RegisterBroker, Request};
 use quire_engine::machine::EventMachine;
 use quire_protocol::{BrokerId, Timestamp};

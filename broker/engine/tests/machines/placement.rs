@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use quire_engine::controller::usage::{DiskSpace, Usage};
-use quire_engine::controller::{AlterTopic, Reassign, Refusal, Request, rebalance, rebuild};
+use quire_engine::controller::brokers::usage::{DiskSpace, Usage};
+use quire_engine::controller::partitions::{rebalance, rebuild};
+use quire_engine::controller::{AlterTopic, Reassign, Refusal, Request};
 use quire_engine::{Random, SplitMix64};
 use quire_protocol::{BrokerId, limits};
 

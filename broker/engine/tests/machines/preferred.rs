@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_engine::controller::preferred::{Action, ElectionRateLimit, Input, PreferredLeaders};
+use quire_engine::controller::partitions::preferred::{Action, ElectionRateLimit, Input, PreferredLeaders};
 use quire_engine::controller::{Image, Reassign, Request};
 use quire_engine::machine::EventMachine;
 use quire_protocol::{BrokerId, PartitionIndex, TopicPartition};

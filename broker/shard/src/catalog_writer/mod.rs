@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use quire_archive::catalog::{self, Catalog, CatalogPartition, CatalogTopic};
 use quire_archive::{ArchiveError, Bucket, BucketError, names};
-use quire_engine::controller::archive::OUTDATED_CUT_TIME;
+use quire_engine::controller::brokers::recovery::EPOCHS_SKIPPED;
+use quire_engine::controller::image::archive::OUTDATED_CUT_TIME;
 use quire_engine::controller::image::{Acl, Topic};
-use quire_engine::controller::recovery::EPOCHS_SKIPPED;
 use quire_engine::controller::{Image, Record, Request};
 use quire_engine::restore_point::{archived_start, carry_forward};
 use quire_protocol::archive::ArchiveHead;

@@ -1,7 +1,7 @@
 //! Transactional batches and markers, on a leader and on a follower.
 
 use bytes::Bytes;
-use quire_engine::controller::undeletion::Undeletion;
+use quire_engine::controller::image::undeletion::Undeletion;
 use quire_engine::producer::UnknownProducerPolicy;
 use quire_protocol::batch::{self, Marker, ProducerIdentity};
 use quire_protocol::condition::{AppendCondition, ConditionalAttempt};

@@ -1,8 +1,8 @@
 //! A mirror's requests, and the writes that a mirror refuses.
 
 use bytes::{Bytes, BytesMut};
-use quire_engine::controller::mirrors::MirrorState::{self, Copying, Promoting, Writable};
-use quire_engine::controller::mirrors::Truncation;
+use quire_engine::controller::image::mirrors::MirrorState::{self, Copying, Promoting, Writable};
+use quire_engine::controller::image::mirrors::Truncation;
 use quire_protocol::batch::{self, Marker, ProducerIdentity};
 use quire_protocol::transaction::{TransactionNumber, TransactionOutcome};
 use quire_protocol::{ProducerEpoch, ProducerId, Sequence, frame};

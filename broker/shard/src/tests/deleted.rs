@@ -1,6 +1,6 @@
 //! The retention of a topic that is deleted and undeleted.
 
-use quire_engine::controller::undeletion::Undeletion;
+use quire_engine::controller::image::undeletion::Undeletion;
 use quire_protocol::topic_config::CleanupPolicy;
 
 use super::*;

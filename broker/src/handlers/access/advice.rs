@@ -1,6 +1,6 @@
 //! Explains a decision about a permission in the words of `quire acl`.
 
-use quire_engine::controller::acls::{Authorization, Entry, Role};
+use quire_engine::controller::image::acls::{Authorization, Entry, Role};
 use quire_engine::controller::{Feature, Image};
 use quire_protocol::acl::{AclBinding, PatternType, PermissionType, ResourceType};
 use quire_protocol::advice::shell_quote;

@@ -12,7 +12,7 @@ mod tests;
 use std::sync::Arc;
 
 use quire_engine::controller::Image;
-use quire_engine::controller::acls::{Authorization, Role};
+use quire_engine::controller::image::acls::{Authorization, Role};
 use quire_engine::group::ShareRequest;
 use quire_engine::group::request::{Commit, Request};
 use quire_protocol::{ErrorCode, TopicId, TopicPartition, is_internal_topic};
@@ -23,7 +23,7 @@ use super::audit::record_refusal;
 use super::caller::Caller;
 use crate::audit::Protocol;
 pub(super) use advice::explain;
-pub(super) use quire_engine::controller::acls::{Requester, Resource};
+pub(super) use quire_engine::controller::image::acls::{Requester, Resource};
 pub(super) use quire_protocol::acl::Operation;
 
 /// The purpose for which a caller uses a group.

@@ -1,7 +1,7 @@
 //! Refusals name the principal, the operation and the narrowest fix.
 
+use quire_engine::controller::image::records::Record;
 use quire_engine::controller::image::{Acl, Role};
-use quire_engine::controller::records::Record;
 use quire_protocol::acl::{AclBinding, ResourceType};
 
 use super::*;

@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 
-use quire_engine::controller::acls::{Acl, AclChange, Role};
-use quire_engine::controller::logins::{LoginRequest, ScramMechanism, UserChange};
+use quire_engine::controller::image::acls::{Acl, AclChange, Role};
+use quire_engine::controller::image::logins::{LoginRequest, ScramMechanism, UserChange};
 use quire_engine::controller::mirrors::MirrorRequest;
-use quire_engine::controller::soft_deletion::DeletionRequest;
-use quire_engine::controller::throttles::ChangeThrottles;
-use quire_engine::controller::undeletion::Undelete;
+use quire_engine::controller::partitions::throttles::ChangeThrottles;
+use quire_engine::controller::topics::soft_deletion::DeletionRequest;
+use quire_engine::controller::topics::undeletion::Undelete;
 use quire_engine::controller::{AlterTopic, CreateTopic, Image, Reassign, Request, TopicDefaults};
 use quire_engine::group::ShareRequest;
 use quire_engine::group::request::{

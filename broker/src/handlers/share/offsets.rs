@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quire_engine::controller::mirrors::MirrorState;
+use quire_engine::controller::image::mirrors::MirrorState;
 use quire_engine::controller::{self, Feature};
 use quire_engine::group::description::GroupDescription;
 use quire_engine::group::records::ShareRecord;

@@ -3,7 +3,7 @@
 //! Kafka and brokers of 0.1.3 do not record who turned the copies on, so no permission can limit them.
 
 use quire_engine::controller::Image;
-use quire_engine::controller::acls::AclFilter;
+use quire_engine::controller::image::acls::AclFilter;
 use quire_engine::group_config::keys;
 use quire_protocol::CollectBTree;
 
@@ -57,7 +57,7 @@ fn has_limited_reader(image: &Image, topic: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use quire_engine::controller::acls::{Acl, Role};
+    use quire_engine::controller::image::acls::{Acl, Role};
     use quire_engine::controller::{ChangeGroupConfig, Request};
     use quire_shard::metadata_log::Metadata;
     use quire_shard::testing::SharedMetadata;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use quire_engine::controller::quotas::Quotas;
+use quire_engine::controller::image::quotas::Quotas;
 use quire_protocol::quota::QuotaKind;
 use quire_protocol::sync::lock;
 

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_engine::controller::quotas::Quotas;
+use quire_engine::controller::image::quotas::Quotas;
 use quire_engine::token_bucket::{Ticket, TokenBucket};
 use quire_protocol::limits;
 use quire_protocol::sync::lock;

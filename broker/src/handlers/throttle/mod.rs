@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::controller::Image;
-use quire_engine::controller::quotas::{Quota, Quotas};
+use quire_engine::controller::image::quotas::{Quota, Quotas};
 use quire_engine::token_bucket::Ticket;
 use quire_protocol::quota::{QuotaEntity, QuotaKind};
 use quire_protocol::{ErrorCode, command, limits};

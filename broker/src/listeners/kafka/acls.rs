@@ -12,7 +12,7 @@ use kafka_protocol::messages::{
     DescribeAclsResponse,
 };
 use kafka_protocol::protocol::StrBytes;
-use quire_engine::controller::acls::AclFilter;
+use quire_engine::controller::image::acls::AclFilter;
 use quire_protocol::acl::{AclBinding, Operation, PatternType, PermissionType, ResourceType};
 use quire_protocol::{CollectBTree, limits};
 

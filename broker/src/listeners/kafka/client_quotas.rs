@@ -10,7 +10,8 @@ use kafka_protocol::messages::{
     describe_client_quotas_response as described,
 };
 use kafka_protocol::protocol::StrBytes;
-use quire_engine::controller::quotas::{Quotas, check_change};
+use quire_engine::controller::access::quotas::check_change;
+use quire_engine::controller::image::quotas::Quotas;
 use quire_protocol::quota::{QuotaChange, QuotaEntity, QuotaName, QuotaValue, QuotaValues};
 use quire_protocol::{CollectBTree, limits};
 

@@ -5,7 +5,7 @@ use Operation::{
     Write,
 };
 use quire_engine::controller::Image;
-use quire_engine::controller::acls::Resource;
+use quire_engine::controller::image::acls::Resource;
 use quire_protocol::acl::Operation;
 
 use super::client::Client;

@@ -10,7 +10,7 @@ use kafka_protocol::messages::{
     ApiVersionsResponse, SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest,
     SaslHandshakeResponse,
 };
-use quire_engine::controller::logins::ScramMechanism;
+use quire_engine::controller::image::logins::ScramMechanism;
 use quire_kafka::scram::generate_nonce;
 use quire_protocol::limits;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};

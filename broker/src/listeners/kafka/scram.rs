@@ -11,7 +11,7 @@ use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::digest;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use quire_engine::controller::logins::{ScramCredential, ScramMechanism};
+use quire_engine::controller::image::logins::{ScramCredential, ScramMechanism};
 use quire_kafka::password;
 use quire_kafka::scram::{parse_attributes, sign, xor};
 

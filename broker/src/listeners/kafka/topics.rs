@@ -15,8 +15,8 @@ use kafka_protocol::messages::{
     CreateTopicsResponse, DeleteTopicsRequest, DeleteTopicsResponse, TopicName,
 };
 use quire_engine::controller::CreateTopic;
-use quire_engine::controller::acls::Resource;
 use quire_engine::controller::image::Topic;
+use quire_engine::controller::image::acls::Resource;
 use quire_protocol::acl::Operation;
 use quire_protocol::topic_config::kafka;
 use quire_protocol::{BrokerId, CollectBTree, ErrorCode, limits};

@@ -12,7 +12,7 @@ use kafka_protocol::messages::{
     DescribeUserScramCredentialsResponse,
 };
 use kafka_protocol::protocol::StrBytes;
-use quire_engine::controller::logins::{Password, ScramMechanism};
+use quire_engine::controller::image::logins::{Password, ScramMechanism};
 use quire_protocol::ErrorCode;
 use quire_shard::error::RequestError;
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quire_engine::Time;
 use quire_engine::controller::image::Topic;
-use quire_engine::controller::mirrors::MirrorState;
+use quire_engine::controller::image::mirrors::MirrorState;
 use quire_engine::mirror::{
     CopyContext, CopyStep, PartitionCopy, PromotedLog, SourceIdentity, find_mismatch, next_promotion_step,
 };

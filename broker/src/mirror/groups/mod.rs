@@ -17,7 +17,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use quire_base::threads;
 use quire_engine::controller::image::Topic;
-use quire_engine::controller::mirrors::MirrorState;
+use quire_engine::controller::image::mirrors::MirrorState;
 use quire_engine::group::request::{CopyOffsets, NotCopied};
 use quire_engine::group::{Groups, Request, Response};
 use quire_protocol::sync::lock;

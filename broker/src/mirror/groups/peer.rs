@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use quire_base::tasks::join_all;
 use quire_engine::controller::Image;
-use quire_engine::controller::mirrors::MirrorState;
+use quire_engine::controller::image::mirrors::MirrorState;
 use quire_protocol::rpc::peer::{
     CopyEnd, CopyEndsRequest, CopyEndsResponse, CopyGroupsRequest, CopyGroupsResponse, LogPosition, request,
     response,

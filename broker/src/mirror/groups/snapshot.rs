@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quire_engine::controller::Image;
 use quire_engine::controller::image::Topic;
-use quire_engine::controller::mirrors::HaltKind;
+use quire_engine::controller::image::mirrors::HaltKind;
 use quire_engine::group::Groups;
 use quire_engine::group::request::SourceOffset;
 use quire_engine::mirror::{SourceIdentity, find_mismatch};

@@ -8,7 +8,7 @@ use kafka_protocol::messages::{
     DescribeAclsRequest, DescribeClientQuotasRequest, DescribeConfigsRequest,
     DescribeUserScramCredentialsRequest,
 };
-use quire_engine::controller::logins::ScramMechanism;
+use quire_engine::controller::image::logins::ScramMechanism;
 use quire_kafka::Call;
 use quire_kafka::SaslMechanism;
 use quire_protocol::{CollectBTree, limits};

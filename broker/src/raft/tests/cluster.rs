@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use quire_engine::controller::clocks::ClockStatus;
+use quire_engine::controller::brokers::clocks::ClockStatus;
+use quire_engine::controller::brokers::slowness::{Pace, TimesReport};
 use quire_engine::controller::image::BrokerState;
-use quire_engine::controller::slowness::{Pace, TimesReport};
 use quire_engine::controller::{Image, RegisterBroker, Request};
 use quire_protocol::{BrokerId, ErrorCode};
 use quire_shard::metadata_log::{Metadata, ProposeError};

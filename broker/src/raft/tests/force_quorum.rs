@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_engine::controller::recovery;
+use quire_engine::controller::brokers::recovery;
 use quire_protocol::BrokerId;
 use quire_shard::clock::SystemClock;
 use quire_shard::metadata_log::Metadata;

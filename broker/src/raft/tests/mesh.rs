@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use quire_engine::controller::slowness::SlownessLimits;
+use quire_engine::controller::brokers::slowness::SlownessLimits;
 use quire_engine::controller::{CreateTopic, RegisterBroker, Request};
 use quire_engine::{Random, SplitMix64};
 use quire_protocol::{BrokerId, limits};

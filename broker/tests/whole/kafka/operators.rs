@@ -127,7 +127,7 @@ async fn an_unclean_election_leaves_a_sole_replica_that_leads_alone() -> Result<
 #[tokio::test]
 async fn a_throttle_rate_is_listed_only_while_it_is_set() -> Result<()> {
     let (_broker, mut client) = start_connected().await?;
-    for name in quire_engine::controller::throttles::RATE_NAMES {
+    for name in quire_engine::controller::image::throttles::RATE_NAMES {
         for (broker, rate) in [("1", Some("1000")), ("1", None), ("", Some("2000")), ("", None)] {
             assert_eq!(client.alter_broker(broker, name, rate).await?, 0);
 

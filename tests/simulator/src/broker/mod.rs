@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_engine::controller::clocks::ClockStatus;
+use quire_engine::controller::brokers::clocks::ClockStatus;
 use quire_engine::controller::proposals::{Entry, Input, Proposals};
 use quire_engine::controller::{ChangeInSync, Image, Level, RegisterBroker, Request, Response};
 use quire_engine::group::Topics;

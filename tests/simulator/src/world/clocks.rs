@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_engine::controller::clocks::ClockStatus;
+use quire_engine::controller::brokers::clocks::ClockStatus;
 use quire_engine::wall_clock::TimestampFloor;
 use quire_protocol::{BrokerId, Timestamp};
 use quire_shard::clock::Now;

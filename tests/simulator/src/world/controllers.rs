@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_engine::controller::clocks::{ClockStatus, Clocks};
-use quire_engine::controller::liveness::{self, Heartbeat, Liveness};
-use quire_engine::controller::preferred::{self, ElectionRateLimit, PreferredLeaders};
-use quire_engine::controller::presence::LastHeartbeats;
+use quire_engine::controller::brokers::clocks::{ClockStatus, Clocks};
+use quire_engine::controller::brokers::liveness::{self, Heartbeat, Liveness};
+use quire_engine::controller::brokers::presence::LastHeartbeats;
+use quire_engine::controller::brokers::slowness::{Pace, SlowBrokers, TimesReport};
+use quire_engine::controller::partitions::preferred::{self, ElectionRateLimit, PreferredLeaders};
 use quire_engine::controller::proposals::{Action, Input, ProposalError, ProposalId, Proposals, RaftTerm};
-use quire_engine::controller::slowness::{Pace, SlowBrokers, TimesReport};
 use quire_engine::controller::{Image, Record, Request, Response};
 use quire_engine::machine::EventMachine;
 use quire_protocol::{BrokerId, CollectBTree, Timestamp, TopicPartition, limits};

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_engine::controller::slowness::SlownessLimits;
+use quire_engine::controller::brokers::slowness::SlownessLimits;
 use quire_protocol::BrokerId;
 
 use super::super::broker::RunningBroker;

@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use quire_engine::controller::{Request, election};
+use quire_engine::controller::Request;
+use quire_engine::controller::partitions::election;
 use quire_protocol::contents::LogContents;
 use quire_protocol::{BrokerId, CollectBTree, LeaderEpoch, Offset, TopicPartition};
 use quire_shard::Event;

@@ -7,10 +7,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_engine::controller::rebuild::{self, FencedSince};
-use quire_engine::controller::usage::{DiskSpace, Usage};
-use quire_engine::controller::voters::{self, Role, Voters};
-use quire_engine::controller::{Request, removal};
+use quire_engine::controller::Request;
+use quire_engine::controller::brokers::removal;
+use quire_engine::controller::brokers::usage::{DiskSpace, Usage};
+use quire_engine::controller::brokers::voters::{self, Role, Voters};
+use quire_engine::controller::partitions::rebuild::{self, FencedSince};
 use quire_protocol::{BrokerId, CollectBTree, limits};
 
 use super::super::invariants::Violation;

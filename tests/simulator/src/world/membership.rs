@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use quire_engine::controller::{Reassign, Request, rebalance};
+use quire_engine::controller::partitions::rebalance;
+use quire_engine::controller::{Reassign, Request};
 use quire_protocol::{BrokerId, CollectBTree, limits};
 
 use super::super::invariants::Violation;

@@ -39,7 +39,7 @@ use std::time::Duration;
 
 use quire_engine::Time;
 use quire_engine::controller::Request;
-use quire_engine::controller::clocks::ClockStatus;
+use quire_engine::controller::brokers::clocks::ClockStatus;
 use quire_engine::controller::proposals::{Entry, Proposals};
 use quire_protocol::{BrokerId, CollectBTree, LeaderEpoch, Timestamp, TopicPartition};
 use quire_shard::{RepairFrames, ScrubStep, Task};

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::{LeaderEpoch, Offset, Timestamp, TopicId, TopicPartition, limits};
 
-use super::{ArchiveChange, HeadProposal};
+use super::HeadProposal;
+use crate::controller::image::archive::ArchiveChange;
 use crate::controller::refusal::Result;
 use crate::controller::{Feature, Image, Record, Refusal, features, topics};
 use crate::mutant::{self, Mutant};

@@ -7,9 +7,10 @@ use std::ops::Range;
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::{CollectBTree, Offset, TopicPartition, limits};
 
-use super::{ArchiveChange, HeadProposal};
+use super::HeadProposal;
+use crate::controller::image::archive::ArchiveChange;
+use crate::controller::image::mirrors::Truncation;
 use crate::controller::image::{Image, Topic};
-use crate::controller::mirrors::Truncation;
 use crate::controller::refusal::Result;
 use crate::controller::{Feature, Record, Refusal, features};
 

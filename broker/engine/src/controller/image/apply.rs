@@ -6,9 +6,9 @@ use std::sync::Arc;
 use quire_protocol::topic_config::TopicConfig;
 use quire_protocol::{BrokerId, CollectBTree, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
+use super::archive::ArchiveChange;
+use super::records::Record;
 use super::{Broker, BrokerState, Conflict, DeletedTopic, Image, Partition, PartitionList, Token, Topic};
-use crate::controller::archive::ArchiveChange;
-use crate::controller::records::Record;
 
 impl Image {
     /// Applies one committed record.

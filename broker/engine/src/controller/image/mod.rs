@@ -2,10 +2,25 @@
 //!
 //! Clones share their unchanged topics and partitions, so a change and a comparison cost as much as the difference.
 
+pub mod acls;
 pub(super) mod apply;
+pub mod archive;
+pub mod events;
+pub(super) mod features;
+pub(super) mod group_configs;
+mod legacy;
+pub mod logins;
+pub mod marks;
+pub mod mirrors;
 mod partition_list;
+pub mod quotas;
+pub mod records;
+pub(super) mod settings;
 pub mod snapshot;
+pub mod soft_deletion;
+pub mod throttles;
 mod topics;
+pub mod undeletion;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,24 +30,25 @@ use quire_protocol::{
     BrokerId, CollectBTree, LeaderEpoch, PartitionIndex, Timestamp, TopicId, TopicPartition,
 };
 
-use super::acls::Acls;
-pub use super::acls::{Acl, Role};
-use super::archive::ArchiveState;
-use super::events::Events;
-use super::group_configs::StoredGroupConfig;
-use super::logins::Logins;
-use super::marks::BrokerMarks;
-use super::mirrors::{CopiedTopic, Selection, TopicMirror};
-use super::quotas::Quotas;
-use super::records::Record;
-use super::soft_deletion::SoftDeletion;
-use super::throttles::Rates;
-use super::undeletion::Undeletion;
-use super::{ConfigNotes, Level, TopicDefaults};
 use crate::shared_map::{Difference, SharedMap};
+use acls::Acls;
+pub use acls::{Acl, Role};
+use archive::ArchiveState;
+use events::Events;
+use features::Level;
+use group_configs::StoredGroupConfig;
+use logins::Logins;
+use marks::BrokerMarks;
+use mirrors::{CopiedTopic, Selection, TopicMirror};
 pub use partition_list::PartitionList;
+use quotas::Quotas;
+use records::Record;
+use settings::{ConfigNotes, TopicDefaults};
+use soft_deletion::SoftDeletion;
+use throttles::Rates;
 pub use topics::BrokerTotals;
 use topics::TopicTable;
+use undeletion::Undeletion;
 
 /// The cluster's committed metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

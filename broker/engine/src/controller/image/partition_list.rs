@@ -13,6 +13,7 @@ use crate::shared_map::{self, Difference, SharedMap};
 pub struct PartitionList(SharedMap<usize, Arc<Partition>>);
 
 type Entry<'a> = (&'a usize, &'a Arc<Partition>);
+
 type Iter<'a> = Map<shared_map::Iter<'a, usize, Arc<Partition>>, fn(Entry<'a>) -> &'a Arc<Partition>>;
 
 impl PartitionList {

@@ -10,18 +10,18 @@ use quire_protocol::rpc::metadata as stored;
 use quire_protocol::topic_config::{TopicConfig, TopicConfigError};
 use quire_protocol::{BrokerId, CollectBTree, PartitionIndex, Timestamp, TopicId, limits};
 
+use super::archive::ArchiveState;
+use super::events::{Event, Events};
+use super::features::Level;
+use super::logins::Logins;
+use super::marks::BrokerMarks;
+use super::mirrors::{CopiedTopic, Selection, TopicMirror};
+use super::records::{DecodeError, decode_acl_binding, decode_array, decode_creator, decode_topic_id};
+use super::settings::{ConfigNotes, TopicDefaults};
+use super::soft_deletion::SoftDeletion;
+use super::undeletion::Undeletion;
 use super::{Acl, Broker, DeletedTopic, Image, LogsOnDisk, Partition, PartitionList, Token, Topic};
-use crate::controller::archive::ArchiveState;
-use crate::controller::events::{Event, Events};
-use crate::controller::logins::Logins;
-use crate::controller::marks::BrokerMarks;
-use crate::controller::mirrors::{CopiedTopic, Selection, TopicMirror};
-use crate::controller::records::{
-    DecodeError, decode_acl_binding, decode_array, decode_creator, decode_topic_id,
-};
-use crate::controller::soft_deletion::SoftDeletion;
-use crate::controller::undeletion::Undeletion;
-use crate::controller::{ConfigNotes, Level, TopicDefaults, quotas, throttles};
+use super::{quotas, throttles};
 
 /// The lowest snapshot version. Once the cluster's feature level is raised, the version is that level, so
 /// older brokers reject the snapshot.

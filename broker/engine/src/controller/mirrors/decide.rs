@@ -8,12 +8,13 @@ use quire_protocol::{
 };
 
 use super::{
-    DISTANT_PRODUCER_IDS, MirrorChange, MirrorEvent, MirrorReport, MirrorRequest, MirrorState, StartMirror,
-    TopicMirror, copied_topics, returning, selection, stored_point, tracking,
+    DISTANT_PRODUCER_IDS, MirrorReport, MirrorRequest, StartMirror, copied_topics, returning, selection,
+    stored_point, tracking,
 };
 use crate::Random;
+use crate::controller::image::mirrors::{MirrorChange, MirrorEvent, MirrorState, TopicMirror};
 use crate::controller::image::{Image, Topic};
-use crate::controller::leadership::raise_leader_epochs;
+use crate::controller::partitions::leadership::raise_leader_epochs;
 use crate::controller::refusal::Result;
 use crate::controller::{Feature, Record, Refusal, features, group_configs, topics};
 use crate::mutant::{self, Mutant};

@@ -9,14 +9,14 @@ use quire_protocol::topic_config::Sync;
 use quire_protocol::{LeaderEpoch, Offset, Timestamp, command};
 
 use super::decide::{refusal, skip_to_distant_producer_ids};
-use super::{
-    MirrorChange, MirrorEvent, MirrorState, PartitionMirror, SourceTracking, StartMirror, TopicMirror,
-    Truncation, selection, tracking,
-};
+use super::{StartMirror, selection, tracking};
 use crate::Random;
 use crate::controller::archive::{self, HeadProposal};
+use crate::controller::image::mirrors::{
+    MirrorChange, MirrorEvent, MirrorState, PartitionMirror, SourceTracking, TopicMirror, Truncation,
+};
 use crate::controller::image::{Image, Topic};
-use crate::controller::leadership::raise_leader_epochs;
+use crate::controller::partitions::leadership::raise_leader_epochs;
 use crate::controller::refusal::Result;
 use crate::controller::{Feature, Record, features};
 

@@ -3,116 +3,27 @@
 //! Each such change is checked against the stored selection, which ends in the same decision as the promotion of its last mirror. So a
 //! source that comes back after a failover changes nothing here.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
-use quire_protocol::rpc::metadata as stored;
 use quire_protocol::topic_config::DELETION_PROTECTION;
-use quire_protocol::{CollectBTree, Timestamp, TopicId, command};
+use quire_protocol::{Timestamp, TopicId, command};
 
 use super::decide::{self, check_count, refusal};
-use super::{Halt, HaltKind, MirrorChange, MirrorEvent, MirrorState, StartMirror, TopicMirror, tracking};
+use super::{StartMirror, tracking};
 use crate::Random;
-use crate::controller::image::{Image, Topic};
-use crate::controller::leadership::raise_leader_epochs;
+use crate::controller::image::Image;
+use crate::controller::image::mirrors::{Halt, HaltKind, MirrorChange, MirrorEvent, MirrorState, Selection};
+use crate::controller::image::soft_deletion::TopicSize;
+use crate::controller::image::undeletion::LogOffsets;
+use crate::controller::partitions::leadership::raise_leader_epochs;
 use crate::controller::refusal::Result;
-use crate::controller::soft_deletion::TopicSize;
-use crate::controller::undeletion::{self, LogOffsets, Undelete};
-use crate::controller::{Feature, Record, features, soft_deletion};
+use crate::controller::topics::soft_deletion;
+use crate::controller::topics::undeletion::{self, Undelete};
+use crate::controller::{Feature, Record, features};
 
 const SELECTIONS_MAX: usize = 64;
 /// For each selection. It bounds the size of their record.
 const PROMOTED_TOPICS_MAX: usize = 10_000;
-
-/// The topics of a source whose names have one prefix.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Selection {
-    /// The name of the source's section.
-    pub source: Arc<str>,
-    /// The source's cluster id.
-    pub cluster_id: Arc<str>,
-    /// Empty for all topics.
-    pub prefix: Arc<str>,
-    /// The replica count of new mirrors; `None` is the cluster's default.
-    pub replicas: Option<u32>,
-    /// Whether a promotion has ended the selection. It stays, so that the source's return takes it over.
-    pub is_promoted: bool,
-    /// The source's ids of the topics that were promoted while the selection goes on. They outlive the local topics.
-    pub promoted_topics: BTreeSet<TopicId>,
-}
-
-impl Image {
-    /// All selections, with the promoted ones.
-    pub fn selections(&self) -> &[Selection] {
-        &self.selections
-    }
-
-    /// The selections that this cluster follows.
-    pub fn followed_selections(&self) -> impl Iterator<Item = &Selection> {
-        self.selections.iter().filter(|selection| !selection.is_promoted)
-    }
-
-    /// Returns the narrowest followed selection that has this topic of a source.
-    pub fn selection_of(&self, source: &str, cluster_id: &str, name: &str) -> Option<&Selection> {
-        let matching = self
-            .followed_selections()
-            .filter(|selection| selection.is_of(source, cluster_id) && name.starts_with(&*selection.prefix));
-        matching.max_by_key(|selection| selection.prefix.len())
-    }
-
-    /// Whether a followed topic of a source was promoted. Its applications run here, so its deletion must not bring the source's records
-    /// back.
-    pub fn was_promoted(&self, source_id: TopicId) -> bool {
-        self.followed_selections().any(|selection| selection.promoted_topics.contains(&source_id))
-    }
-
-    /// Returns the topic's mirror, if it is deleted and undeleted with the source's topic.
-    pub fn followed_mirror<'a>(&self, topic: &'a Topic) -> Option<&'a TopicMirror> {
-        let mirror = topic.mirror.as_deref().filter(|mirror| mirror.state == MirrorState::Copying)?;
-        self.selection_of(&mirror.source, &mirror.cluster_id, &topic.name).and(Some(mirror))
-    }
-}
-
-impl TopicMirror {
-    /// Whether the topic was deleted with the source's, and has not been copied since. An operator may have undeleted it.
-    pub fn was_deleted_with_source(&self) -> bool {
-        self.halts().any(|(_, halt)| halt.kind == HaltKind::DeletionFollowed)
-    }
-}
-
-impl Selection {
-    /// Whether the selection is for this cluster under this name.
-    pub fn is_of(&self, source: &str, cluster_id: &str) -> bool {
-        *self.source == *source && *self.cluster_id == *cluster_id
-    }
-
-    pub(in crate::controller) fn to_stored(&self) -> stored::MirrorSelection {
-        stored::MirrorSelection {
-            source: self.source.to_string(),
-            cluster_id: self.cluster_id.to_string(),
-            prefix: self.prefix.to_string(),
-            replicas: self.replicas,
-            is_promoted: self.is_promoted,
-            promoted_topic_ids: self.promoted_topics.iter().map(|id| id.0.to_vec()).collect(),
-        }
-    }
-
-    pub(in crate::controller) fn from_stored(stored: stored::MirrorSelection) -> Selection {
-        Selection {
-            source: stored.source.into(),
-            cluster_id: stored.cluster_id.into(),
-            prefix: stored.prefix.into(),
-            replicas: stored.replicas,
-            is_promoted: stored.is_promoted,
-            promoted_topics: stored
-                .promoted_topic_ids
-                .iter()
-                .filter_map(|id| TopicId::from_slice(id))
-                .collect_set(),
-        }
-    }
-}
 
 pub(super) fn follow(image: &Image, selection: Selection) -> Result<Vec<Record>> {
     let mut all = image.selections.clone();

@@ -8,28 +8,13 @@ use std::sync::Arc;
 
 use quire_protocol::topic_config::{KEY_INDEX, inert};
 
-use super::{MirrorChange, MirrorState, StartMirror, TopicMirror};
+use super::StartMirror;
+use crate::controller::image::mirrors::{MirrorChange, MirrorState, SourceTracking, TopicMirror};
 use crate::controller::image::{Image, Topic};
 use crate::controller::refusal::Result;
-use crate::controller::settings::SettingsBuilder;
+use crate::controller::topics::settings::SettingsBuilder;
 use crate::controller::{Feature, Record, features, topics};
 use crate::mirror::settings::{CLEANUP_POLICY, compacts};
-
-/// The facts by which a mirror notices changes at its source.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct SourceTracking {
-    /// The shortest prefix by which a start selected the topic. It is empty for all topics.
-    pub prefix: Option<String>,
-    /// The source's settings when they were last read, as a mirror copies them.
-    pub settings: BTreeMap<String, String>,
-}
-
-impl Topic {
-    /// The prefix by which a start or a return selected the topic, until it is writable.
-    pub fn started_prefix(&self) -> Option<&str> {
-        self.active_mirror()?.tracking.as_ref()?.prefix.as_deref()
-    }
-}
 
 /// Returns the records that store a start's prefix, and that follow the settings which it has read.
 pub(super) fn start(image: &Image, topic: &Topic, request: &StartMirror) -> Result<Vec<Record>> {

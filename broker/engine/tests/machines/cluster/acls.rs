@@ -1,7 +1,7 @@
 //! ACLs: prefix matching for topics and groups, and a stable encoding.
 
 use prost::Message;
-use quire_engine::controller::acls::{AclChange, Requester, Resource};
+use quire_engine::controller::image::acls::{AclChange, Requester, Resource};
 use quire_engine::controller::image::{Acl, Role};
 use quire_engine::controller::{Image, Record, Refusal, Request};
 use quire_protocol::acl::{AclBinding, Operation, ResourceType};

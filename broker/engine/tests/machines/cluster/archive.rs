@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use quire_engine::controller::Level;
-use quire_engine::controller::archive::{ArchivePolicy, HeadProposal};
-use quire_engine::controller::recovery::recover_from_survivor;
+use quire_engine::controller::archive::HeadProposal;
+use quire_engine::controller::brokers::recovery::recover_from_survivor;
+use quire_engine::controller::image::archive::ArchivePolicy;
 use quire_protocol::Offset;
 use quire_protocol::archive::{ArchiveHead, ObjectRef};
 use quire_protocol::frame::Chain;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quire_engine::controller::presence::LastHeartbeats;
+use quire_engine::controller::brokers::presence::LastHeartbeats;
 use quire_engine::replication::Handover;
 
 use super::*;
@@ -230,7 +230,7 @@ fn the_last_intact_replica_needs_no_witness() {
 
 #[test]
 fn rebuild_is_blocked_while_no_witness_can_confirm_the_leader() {
-    use quire_engine::controller::rebuild::{self, RebuildBlocker};
+    use quire_engine::controller::partitions::rebuild::{self, RebuildBlocker};
 
     let (mut cluster, _) = with_unconfirmed_leader();
     cluster.start_broker(3);

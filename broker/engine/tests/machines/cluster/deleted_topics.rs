@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use quire_engine::controller::soft_deletion::{DeletionRequest, TopicSize};
-use quire_engine::controller::undeletion::{SetAside, Undelete};
-use quire_engine::controller::{Level, deleted_replicas};
+use quire_engine::controller::Level;
+use quire_engine::controller::image::soft_deletion::TopicSize;
+use quire_engine::controller::topics::deleted_replicas;
+use quire_engine::controller::topics::soft_deletion::DeletionRequest;
+use quire_engine::controller::topics::undeletion::{SetAside, Undelete};
 use quire_protocol::limits;
 
 use super::*;

@@ -1,6 +1,7 @@
 //! Unclean elections based on the intact records in each log.
 
-use quire_engine::controller::{Level, election};
+use quire_engine::controller::Level;
+use quire_engine::controller::partitions::election;
 use quire_protocol::Offset;
 use quire_protocol::contents::{LogContents, Run};
 

@@ -1,8 +1,8 @@
 //! Feature levels during upgrades and rollbacks.
 
 use prost::Message;
-use quire_engine::controller::logins::{IssuedCertificate, LoginRequest, Series, UserChange};
-use quire_engine::controller::records::DecodeError;
+use quire_engine::controller::image::logins::{IssuedCertificate, LoginRequest, Series, UserChange};
+use quire_engine::controller::image::records::DecodeError;
 use quire_engine::controller::{Feature, Level};
 use quire_protocol::rpc::metadata::{MetadataRecord, Snapshot};
 

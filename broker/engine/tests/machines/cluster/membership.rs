@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_engine::controller::voters::{self, Node, Role, Voters};
+use quire_engine::controller::brokers::voters::{self, Node, Role, Voters};
 use quire_protocol::OFFSETS_TOPIC;
 
 use super::*;

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use quire_engine::controller::Level;
 use quire_engine::controller::image::Topic;
-use quire_engine::controller::mirrors::{
-    DISTANT_PRODUCER_IDS, Gap, Halt, HaltKind, MirrorEvent, MirrorReport, MirrorRequest, MirrorState,
-    PartitionMirror, StartMirror,
+use quire_engine::controller::image::mirrors::{
+    Gap, Halt, HaltKind, MirrorEvent, MirrorState, PartitionMirror,
 };
+use quire_engine::controller::mirrors::{DISTANT_PRODUCER_IDS, MirrorReport, MirrorRequest, StartMirror};
 use quire_engine::mirror::CopyProgress;
 use quire_engine::mirror::promotion::{LocalCopy, Obstacle, SourceLogBounds, TopicSurvey, check_promotion};
 use quire_protocol::{Offset, ProducerId, limits};

@@ -29,9 +29,9 @@ mod users;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quire_engine::SplitMix64;
+use quire_engine::controller::brokers::usage::Usage;
 use quire_engine::controller::image::{Acl, BrokerState, Partition, Role};
-use quire_engine::controller::rebalance;
-use quire_engine::controller::usage::Usage;
+use quire_engine::controller::partitions::rebalance;
 use quire_engine::controller::{
     AlterTopic, ChangeInSync, Controller, CreateTopic, Image, Reassign, Record, Refusal, RegisterBroker,
     Request, Response,

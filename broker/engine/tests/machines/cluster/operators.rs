@@ -1,8 +1,8 @@
 //! The state that the metadata keep for operators: events, and brokers that are out of service. Also planned changes of leader.
 
-use quire_engine::controller::events::Event;
-use quire_engine::controller::handover::departing_leaders;
-use quire_engine::controller::recovery::recover_from_survivor;
+use quire_engine::controller::brokers::recovery::recover_from_survivor;
+use quire_engine::controller::image::events::Event;
+use quire_engine::controller::partitions::handover::departing_leaders;
 use quire_engine::controller::{Level, Record};
 use quire_protocol::limits;
 

@@ -1,6 +1,7 @@
 //! Client quotas: precedence, validation, storage, and the quota on partitions.
 
-use quire_engine::controller::quotas::{Quota, check_change};
+use quire_engine::controller::access::quotas::check_change;
+use quire_engine::controller::image::quotas::Quota;
 use quire_engine::controller::{AlterTopic, Level};
 use quire_protocol::limits;
 use quire_protocol::quota::QuotaKind::{Connections, ConsumeBytes, Partitions, ProduceBytes};

@@ -1,7 +1,7 @@
 //! Reassignments whose target changes before they end, and their cancellation.
 
-use quire_engine::controller::rebuild;
-use quire_engine::controller::usage::DiskSpace;
+use quire_engine::controller::brokers::usage::DiskSpace;
+use quire_engine::controller::partitions::rebuild;
 
 use super::*;
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_engine::controller::rebuild::{self, FencedSince, RebuildBlocker};
-use quire_engine::controller::usage::DiskSpace;
+use quire_engine::controller::brokers::usage::DiskSpace;
+use quire_engine::controller::partitions::rebuild::{self, FencedSince, RebuildBlocker};
 
 use super::*;
 

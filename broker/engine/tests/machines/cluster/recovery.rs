@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quire_engine::controller::recovery::{Recovery, recover_from_survivor};
+use quire_engine::controller::brokers::recovery::{Recovery, recover_from_survivor};
 use quire_engine::controller::{Controller, CreateTopic, Image, Reassign, Refusal, Request, Response};
 use quire_protocol::{BrokerId, PartitionIndex};
 

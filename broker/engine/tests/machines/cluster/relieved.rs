@@ -1,6 +1,6 @@
 //! Relieving brokers that cannot write records, for example because their disks are full.
 
-use quire_engine::controller::rolling::{RestartBlocker, Voters, find_restart_blocker};
+use quire_engine::controller::brokers::rolling::{RestartBlocker, Voters, find_restart_blocker};
 
 use super::*;
 

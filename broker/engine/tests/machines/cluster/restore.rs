@@ -1,8 +1,8 @@
 //! The controller's part of a restore.
 
 use quire_engine::controller::Level;
-use quire_engine::controller::archive::ArchiveChange;
-use quire_engine::controller::restore::unplaced_partitions;
+use quire_engine::controller::image::archive::ArchiveChange;
+use quire_engine::controller::topics::restore::unplaced_partitions;
 use quire_protocol::archive::{ArchiveHead, ObjectRef};
 use quire_protocol::frame::Chain;
 use quire_protocol::{Offset, limits};

@@ -1,6 +1,6 @@
 //! When the next broker of a rolling restart may stop.
 
-use quire_engine::controller::rolling::{
+use quire_engine::controller::brokers::rolling::{
     RestartBlocker, Voters, find_lag, find_restart_blocker, restart_warnings,
 };
 use quire_protocol::OFFSETS_TOPIC;

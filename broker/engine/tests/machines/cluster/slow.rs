@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use quire_engine::Time;
 use quire_engine::controller::Level;
-use quire_engine::controller::clocks::ClockStatus;
-use quire_engine::controller::liveness::{Action, Heartbeat, Input, Liveness};
-use quire_engine::controller::rolling::{RestartBlocker, Voters, find_restart_blocker};
-use quire_engine::controller::slowness::{
+use quire_engine::controller::brokers::clocks::ClockStatus;
+use quire_engine::controller::brokers::liveness::{Action, Heartbeat, Input, Liveness};
+use quire_engine::controller::brokers::rolling::{RestartBlocker, Voters, find_restart_blocker};
+use quire_engine::controller::brokers::slowness::{
     Measure, Pace, SlowBrokers, Slowness, SlownessLimits, TimesReport, sync_delay, sync_load,
 };
 

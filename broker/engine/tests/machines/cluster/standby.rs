@@ -6,11 +6,11 @@ use std::time::Duration;
 use quire_engine::Time;
 use quire_engine::controller::Level;
 use quire_engine::controller::archive::HeadProposal;
-use quire_engine::controller::mirrors::{
-    CopyNote, Halt, HaltKind, MirrorEvent, MirrorPoint, MirrorReport, MirrorRequest, MirrorState, Selection,
-    StartMirror, TopicMirror, Truncation,
+use quire_engine::controller::image::mirrors::{
+    CopyNote, Halt, HaltKind, MirrorEvent, MirrorPoint, MirrorState, Selection, TopicMirror, Truncation,
 };
-use quire_engine::controller::soft_deletion::TopicSize;
+use quire_engine::controller::image::soft_deletion::TopicSize;
+use quire_engine::controller::mirrors::{MirrorReport, MirrorRequest, StartMirror};
 use quire_engine::mirror::reconcile::{Addition, SourceTopics};
 use quire_engine::restore_point::{CopiedEnd, PointTracker, wait_for_new_topics};
 use quire_protocol::Offset;

@@ -1,7 +1,8 @@
 //! Throttle rates of brokers, and the shares that replicas get of them.
 
 use quire_engine::controller::Level;
-use quire_engine::controller::throttles::{ChangeThrottles, FOLLOWER_RATE, LEADER_RATE};
+use quire_engine::controller::image::throttles::{FOLLOWER_RATE, LEADER_RATE};
+use quire_engine::controller::partitions::throttles::ChangeThrottles;
 use quire_protocol::topic_config::inert::{THROTTLED_FOLLOWERS, THROTTLED_LEADERS};
 
 use super::*;

@@ -3,7 +3,7 @@
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use quire_engine::controller::logins::{
+use quire_engine::controller::image::logins::{
     IssuedCertificate, LoginRequest, Password, ScramCredential, ScramKeys, ScramMechanism, Series, User,
     UserChange,
 };

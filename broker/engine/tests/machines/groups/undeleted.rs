@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_engine::controller::undeletion::Undeletion;
+use quire_engine::controller::image::undeletion::Undeletion;
 use quire_engine::coordination::Event;
 use quire_engine::group::Topics;
 use quire_engine::group::classic::request::ClassicRequest;

@@ -7,7 +7,8 @@ use kafka_protocol::messages::{
     AlterConfigsRequest, AlterConfigsResponse, IncrementalAlterConfigsRequest,
     IncrementalAlterConfigsResponse, alter_configs_response, incremental_alter_configs_response,
 };
-use quire_engine::controller::{AlterTopic, ChangeGroupConfig, check_topic_name, throttles};
+use quire_engine::controller::image::throttles::RATE_NAMES;
+use quire_engine::controller::{AlterTopic, ChangeGroupConfig, check_topic_name};
 use quire_engine::group_config::{describe, keys};
 use quire_protocol::acl::Operation;
 use quire_protocol::topic_config::{DELETION_PROTECTION, kafka, values};
@@ -117,7 +118,7 @@ async fn alter_broker(
     }
     let entries = brokers::topic_default_entries(&client.caller.image(), &client.caller.context.settings);
     if mode.replaces {
-        let all = entries.iter().map(|entry| entry.name).chain(throttles::RATE_NAMES);
+        let all = entries.iter().map(|entry| entry.name).chain(RATE_NAMES);
         all.for_each(|key| brokers::unset(&mut alter, key));
     }
     for (key, change) in reject_duplicates(changes, |change| change.name.to_string()) {

@@ -1,6 +1,6 @@
 //! Broker settings under Kafka's names. Clients can change the defaults for new topics, and the throttle rates.
 
-use quire_engine::controller::throttles::{FOLLOWER_RATE, LEADER_RATE, RATE_NAMES};
+use quire_engine::controller::image::throttles::{FOLLOWER_RATE, LEADER_RATE, RATE_NAMES};
 use quire_engine::controller::{Image, TopicDefaults};
 use quire_protocol::topic_config::values::Values;
 use quire_protocol::topic_config::{TopicConfig, kafka};

@@ -15,8 +15,8 @@ use kafka_protocol::messages::list_config_resources_response::ConfigResource;
 use kafka_protocol::messages::{
     DescribeConfigsRequest, DescribeConfigsResponse, ListConfigResourcesRequest, ListConfigResourcesResponse,
 };
-use quire_engine::controller::acls::Resource;
 use quire_engine::controller::check_topic_name;
+use quire_engine::controller::image::acls::Resource;
 use quire_protocol::acl::Operation;
 
 use super::client::Client;

@@ -21,7 +21,7 @@ use kafka_protocol::messages::FetchRequest;
 use kafka_protocol::messages::fetch_request::FetchTopic;
 use quire_base::budget::StallDetector;
 use quire_engine::controller::Image;
-use quire_engine::controller::acls::Resource;
+use quire_engine::controller::image::acls::Resource;
 use quire_protocol::acl::Operation;
 use quire_protocol::{TopicPartition, limits};
 use tokio::sync::watch;

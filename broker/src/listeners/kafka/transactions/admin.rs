@@ -11,7 +11,7 @@ use kafka_protocol::messages::{
     DescribeTransactionsRequest, DescribeTransactionsResponse, ListTransactionsRequest,
     ListTransactionsResponse, TopicName, TransactionalId,
 };
-use quire_engine::controller::acls::Resource;
+use quire_engine::controller::image::acls::Resource;
 use quire_engine::transaction::request::{
     Participant, TransactionDescription, TransactionFilter, TransactionState,
 };

@@ -13,7 +13,7 @@ use kafka_protocol::messages::{
     AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse,
     EndTxnRequest, EndTxnResponse, InitProducerIdRequest, InitProducerIdResponse, TopicName,
 };
-use quire_engine::controller::acls::Resource;
+use quire_engine::controller::image::acls::Resource;
 use quire_engine::transaction::request::{Participant, TransactionProtocol, TransactionalProducer};
 use quire_protocol::acl::Operation;
 use quire_protocol::batch::ProducerIdentity;

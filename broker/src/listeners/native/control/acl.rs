@@ -1,6 +1,6 @@
 //! Messages about permissions.
 
-use quire_engine::controller::acls::{Acl, Resource, Role};
+use quire_engine::controller::image::acls::{Acl, Resource, Role};
 use quire_protocol::acl::{AclBinding, Operation, ResourceType, UnknownAclCode, decode};
 use quire_protocol::rpc::control::acl_cursor::At;
 use quire_protocol::rpc::control::{

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quire_engine::controller::events::Event;
+use quire_engine::controller::brokers::usage::DiskSpace;
+use quire_engine::controller::image::events::Event;
 use quire_engine::controller::image::{self, BrokerState};
-use quire_engine::controller::usage::DiskSpace;
 use quire_protocol::rpc::control::{
     self, BrokerStatus, ClusterStatusResponse, CreateJoinTokenRequest, CreateJoinTokenResponse,
     DescribeClusterResponse, DrainBrokerRequest, DrainBrokerResponse, PartitionMove, PlanRebalanceRequest,

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use quire_engine::controller::mirrors::{MirrorState, TopicMirror};
+use quire_engine::controller::image::mirrors::{MirrorState, TopicMirror};
 use quire_protocol::rpc::control as sent;
 use quire_protocol::{CollectBTree, Offset, PartitionIndex};
 use quire_shard::error::Result;

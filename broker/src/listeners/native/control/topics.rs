@@ -1,6 +1,6 @@
 //! Messages about topics.
 
-use quire_engine::controller::undeletion::SetAside;
+use quire_engine::controller::topics::undeletion::SetAside;
 use quire_engine::controller::{AlterTopic, CreateTopic, image};
 use quire_protocol::rpc::control::{
     self, AlterTopicRequest, AlterTopicResponse, CreateTopicRequest, CreateTopicResponse, DeleteTopicRequest,

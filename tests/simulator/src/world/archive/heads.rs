@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quire_archive::names::ObjectName;
 use quire_archive::read::read_frames;
 use quire_archive::{ArchiveError, ObjectEntry, load_manifest, load_page};
-use quire_engine::controller::archive::ArchiveChange;
+use quire_engine::controller::image::archive::ArchiveChange;
 use quire_engine::controller::{Image, Record, Request};
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::batch::RecordView;

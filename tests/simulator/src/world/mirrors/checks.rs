@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use quire_engine::controller::image::Topic;
-use quire_engine::controller::mirrors::{Halt, HaltKind, MirrorState, PartitionMirror};
+use quire_engine::controller::image::mirrors::{Halt, HaltKind, MirrorState, PartitionMirror};
 use quire_protocol::batch::{BatchHeader, CRC_AT, Marker};
 use quire_protocol::frame::FrameHeader;
 use quire_protocol::transaction::TransactionOutcome;

@@ -5,7 +5,8 @@ use std::time::Duration;
 use quire_engine::Time;
 use quire_engine::controller::Request;
 use quire_engine::controller::image::Topic;
-use quire_engine::controller::mirrors::{MirrorEvent, MirrorReport, MirrorState};
+use quire_engine::controller::image::mirrors::{MirrorEvent, MirrorState};
+use quire_engine::controller::mirrors::MirrorReport;
 use quire_engine::mirror::promotion::LocalCopy;
 use quire_engine::mirror::{
     CopyContext, CopyStep, CopyWrite, PartitionCopy, PromotedLog, SourceAnswer, WriteContent,

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use quire_engine::Time;
 use quire_engine::controller::image::Topic;
-use quire_engine::controller::mirrors::{MirrorRequest, MirrorState};
+use quire_engine::controller::image::mirrors::MirrorState;
+use quire_engine::controller::mirrors::MirrorRequest;
 use quire_engine::controller::{Image, Request};
 use quire_engine::restore_point::{CopiedEnd, PlannedPoints, PointTracker};
 use quire_protocol::cut::{CutOffset, GroupCut, Participants, SourcePoint, TransactionLinks};

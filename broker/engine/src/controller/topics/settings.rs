@@ -1,0 +1,220 @@
+//! Decides a topic's settings, and changes the cluster's defaults.
+
+use std::collections::BTreeMap;
+
+use quire_protocol::topic_config::kafka::{self, REQUESTED};
+use quire_protocol::topic_config::{self, KEY_INDEX, TopicConfig, TopicConfigError, archive, inert};
+use quire_protocol::{CollectBTree, is_internal_topic, limits};
+
+use crate::controller::image::features::Feature;
+use crate::controller::image::records::Record;
+use crate::controller::image::settings::{
+    ConfigNotes, RETENTION_KEYS, TopicDefaults, UNLIMITED, is_count_setting, requested_value_key,
+};
+use crate::controller::image::{Image, Topic};
+use crate::controller::{Refusal, features};
+
+/// The most overrides that a topic may have; more than there are keys.
+const OVERRIDES_MAX: usize = 64;
+const CLEANUP_POLICY: &str = "cleanup.policy";
+
+#[derive(Debug)]
+pub(crate) struct SettingsBuilder {
+    config: BTreeMap<String, String>,
+    notes: ConfigNotes,
+    replicas: u32,
+}
+
+impl SettingsBuilder {
+    pub(crate) fn of_new_topic(image: &Image, name: &str, replicas: u32) -> SettingsBuilder {
+        let config = defaults_for(image, name).of_new_topic(replicas);
+        let inert = defaults_for(image, name).archive_settings();
+        let notes = ConfigNotes {
+            inherited: config.keys().chain(inert.keys()).cloned().collect_set(),
+            inert,
+            is_auto_created: false,
+        };
+        SettingsBuilder { config, notes, replicas }
+    }
+
+    pub(crate) fn of(topic: &Topic) -> SettingsBuilder {
+        let notes = ConfigNotes {
+            inert: topic.ineffective_settings().collect_map(),
+            inherited: topic.notes.inherited.clone(),
+            is_auto_created: topic.notes.is_auto_created,
+        };
+        let mut settings =
+            SettingsBuilder { config: topic.overrides.clone(), notes, replicas: topic.replicas };
+        // `finish` turns retention off again if the cleanup policy is still empty.
+        for name in RETENTION_KEYS {
+            if let Some(value) = topic.requested_value(name) {
+                settings.note_requested_value(name, value.to_owned());
+            }
+        }
+        settings
+    }
+
+    pub(crate) fn set(&mut self, set: BTreeMap<String, String>) -> Result<(), Refusal> {
+        for (name, value) in topic_config::in_plain_numbers(set) {
+            if let Some(key) = inert::find(&name) {
+                self.notes.inherited.remove(&name);
+                self.notes.inert.insert(name, key.read(&value)?);
+            } else if let Some(name) = name.strip_suffix(REQUESTED) {
+                self.notes.inherited.remove(name);
+                self.note_requested_value(name, kafka::read(name, &value)?);
+            } else {
+                self.notes.inherited.remove(&name);
+                self.notes.inert.remove(&requested_value_key(&name));
+                self.config.insert(name, value);
+            }
+        }
+        Ok(())
+    }
+
+    fn note_requested_value(&mut self, name: &str, value: String) {
+        let effect = kafka::nearest_effect(name, &value, self.replicas);
+        match effect == value {
+            true => self.notes.inert.remove(&requested_value_key(name)),
+            false => self.notes.inert.insert(requested_value_key(name), value),
+        };
+        self.config.insert(name.to_owned(), effect);
+    }
+
+    /// Returns the overrides and the notes to store. An empty cleanup policy keeps every record, so it turns retention off.
+    pub(crate) fn finish(mut self) -> Result<(BTreeMap<String, String>, ConfigNotes), Refusal> {
+        let effective = parse_topic_config(&self.config, self.replicas)?;
+        if effective.has_key_index {
+            self.notes.inert.remove(KEY_INDEX);
+        } else if let Some((name, value)) = self.config.remove_entry(KEY_INDEX) {
+            self.notes.inert.insert(name, value);
+        }
+        if self.notes.inert.contains_key(&requested_value_key(CLEANUP_POLICY)) {
+            let limits = effective
+                .entries()
+                .filter(|(name, value)| RETENTION_KEYS.contains(name) && value != UNLIMITED);
+            for (name, value) in limits {
+                self.notes.inert.insert(requested_value_key(name), value);
+                if self.config.insert(name.to_owned(), UNLIMITED.to_owned()).is_none() {
+                    self.notes.inherited.insert(name.to_owned());
+                }
+            }
+        }
+        Ok((self.config, self.notes))
+    }
+
+    /// Resets settings to the cluster's defaults, or else to the built-in ones.
+    pub(crate) fn unset(&mut self, image: &Image, topic: &Topic, names: &[String]) -> Result<(), Refusal> {
+        let defaults = defaults_for(image, &topic.name).topic_settings(topic.replicas);
+        for name in names {
+            self.notes.inert.remove(&requested_value_key(name));
+            self.notes.inert.remove(name);
+            if inert::find(name).is_some() {
+                self.notes.inherited.remove(name);
+                if let Some(value) = defaults_for(image, &topic.name).0.get(name) {
+                    self.notes.inert.insert(name.clone(), value.clone());
+                    self.notes.inherited.insert(name.clone());
+                }
+                continue;
+            }
+            if let Some(value) = defaults.get(name) {
+                self.config.insert(name.clone(), value.clone());
+                self.notes.inherited.insert(name.clone());
+            } else {
+                check_setting_name(name)?;
+                self.config.remove(name);
+                self.notes.inherited.remove(name);
+            }
+        }
+        Ok(())
+    }
+}
+
+pub(crate) fn change_defaults(
+    image: &Image,
+    set: BTreeMap<String, String>,
+    unset: &[String],
+) -> Result<Vec<Record>, Refusal> {
+    let mut defaults = image.topic_defaults().clone();
+    for name in unset {
+        if !is_count_setting(name) && !archive::is_setting(name) {
+            check_setting_name(name)?;
+        }
+        defaults.0.remove(name);
+    }
+    defaults.0.extend(topic_config::in_plain_numbers(set));
+    for key in inert::KEYS.iter().filter(|key| archive::is_setting(key.name)) {
+        let Some(value) = defaults.0.get_mut(key.name) else { continue };
+        image.archive().ok_or(Refusal::ArchiveDefault { key: key.name })?;
+        *value = key.read(value)?;
+    }
+    for (key, max) in [
+        (TopicDefaults::PARTITIONS, limits::TOPIC_PARTITIONS_MAX),
+        (TopicDefaults::REPLICAS, limits::REPLICAS_MAX as u32),
+    ] {
+        let Some(value) = defaults.0.get_mut(key) else { continue };
+        let count = value.parse().ok().filter(|count| (1..=max).contains(count));
+        let refusal = || TopicConfigError::Value {
+            key,
+            value: value.chars().take(64).collect(),
+            expected: format!("a whole number from 1 to {max}"),
+        };
+        *value = count.ok_or_else(refusal)?.to_string();
+    }
+    if !parse_topic_config(&defaults.topic_settings(u32::MAX), defaults.replicas(limits::REPLICAS_MAX))?
+        .has_key_index
+    {
+        defaults.0.remove(KEY_INDEX);
+    }
+    let mut records = raise_level_for(image, &defaults.0)?;
+    records.extend(defaults_record(image, defaults));
+    Ok(records)
+}
+
+/// Returns the records that must precede these overrides, because older brokers cannot parse `key.index.enable`.
+///
+/// That setting is an override only while it is on; `false` is stored among the settings without effect. Some Kafka clients send back
+/// every default with an alteration, and that must not prevent a rollback.
+pub(crate) fn raise_level_for(
+    image: &Image,
+    config: &BTreeMap<String, String>,
+) -> Result<Vec<Record>, Refusal> {
+    match config.contains_key(KEY_INDEX) {
+        true => features::raise_level(image, Feature::KeyIndex.level()),
+        false => Ok(Vec::new()),
+    }
+}
+
+/// Repeats the defaults when a broker registers: it may have skipped that record while it ran at level 0.
+pub(crate) fn rewrite_defaults_record(image: &Image) -> Option<Record> {
+    let defaults = Some(image.topic_defaults()).filter(|defaults| !defaults.0.is_empty())?;
+    defaults_record(image, defaults.clone())
+}
+
+fn parse_topic_config(config: &BTreeMap<String, String>, replicas: u32) -> Result<TopicConfig, Refusal> {
+    if config.len() > OVERRIDES_MAX {
+        return Err(Refusal::TooManySettings { given: config.len(), max: OVERRIDES_MAX });
+    }
+    let effective = TopicConfig::with_overrides(config)?;
+    effective.check()?;
+    if effective.min_insync_replicas > replicas {
+        return Err(Refusal::MinInsyncReplicas { given: effective.min_insync_replicas, replicas });
+    }
+    Ok(effective)
+}
+
+fn defaults_record(image: &Image, defaults: TopicDefaults) -> Option<Record> {
+    Some(Record::TopicDefaultsChanged { cluster_id: image.cluster_id.clone()?, defaults })
+}
+
+/// Returns a topic's defaults. Internal topics get none: `sync` or `replicas` could weaken committed offsets.
+pub(crate) fn defaults_for<'a>(image: &'a Image, topic: &str) -> &'a TopicDefaults {
+    static NONE: TopicDefaults = TopicDefaults(BTreeMap::new());
+    if is_internal_topic(topic) { &NONE } else { image.topic_defaults() }
+}
+
+fn check_setting_name(name: &str) -> Result<(), TopicConfigError> {
+    if topic_config::KEYS.iter().any(|key| key.name == name) {
+        return Ok(());
+    }
+    TopicConfig::with_overrides(&[(name.to_owned(), String::new())].collect_map()).map(drop)
+}
