@@ -31,6 +31,7 @@ jobs:
           - { kind: repairs, upper: 2 }
           - { kind: mirrors, upper: 3 }
           - { kind: archive, upper: 4 }
+          - { kind: deletions, upper: 5 }
     steps:
       - uses: actions/checkout@v5
         with:

@@ -166,6 +166,9 @@ pub struct SoftDelete {
     pub keep_ms: u64,
     #[prost(message, optional, tag = "3")]
     pub size: ::core::option::Option<crate::rpc::metadata::TopicSize>,
+    /// If set, a topic with another id is not deleted. A controller below level 6 ignores it.
+    #[prost(bytes = "vec", optional, tag = "4")]
+    pub topic_id: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
 }
 /// A controller below level 5 ignores the fields from 3 on, and refuses a name that is taken.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -395,6 +398,9 @@ pub struct AlterTopic {
     pub set_config: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "4")]
     pub unset_config: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The settings among those that are set which are stored as defaults. A controller below level 6 ignores it.
+    #[prost(string, repeated, tag = "200")]
+    pub inherited: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfirmTopicDeletion {
@@ -693,6 +699,9 @@ pub struct StartMirror {
     pub is_tracked: bool,
     #[prost(string, optional, tag = "7")]
     pub prefix: ::core::option::Option<::prost::alloc::string::String>,
+    /// The settings that the source's topic has as defaults. A controller below level 6 ignores it.
+    #[prost(string, repeated, tag = "8")]
+    pub inherited: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FollowMirrorSettings {
@@ -701,6 +710,9 @@ pub struct FollowMirrorSettings {
     /// All settings of the source's topic that a mirror copies.
     #[prost(btree_map = "string, string", tag = "2")]
     pub settings: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    /// Those of them that the source's topic has as defaults.
+    #[prost(string, repeated, tag = "3")]
+    pub inherited: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddMirrorPartitions {

@@ -197,7 +197,7 @@ pub struct TopicDefaultsChanged {
 /// Separate from a topic's config, in which the first release rejects unknown keys.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ConfigNotes {
-    /// Kafka's settings that have no effect.
+    /// The settings that are not among the overrides, and requested values.
     #[prost(btree_map = "string, string", tag = "1")]
     pub inert: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
     /// Keys of the config that the topic got as defaults.
@@ -345,6 +345,38 @@ pub struct TopicCreated {
     /// The user whose quota the partitions count against; empty if there is none. Older brokers skip it.
     #[prost(string, tag = "75")]
     pub creator: ::prost::alloc::string::String,
+    /// Brokers below level 6 skip it.
+    #[prost(enumeration = "TopicOrigin", tag = "200")]
+    pub origin: i32,
+}
+/// A name that a purged, expired or renamed topic had.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FormerName {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Counts the names that were given up.
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+    /// The highest of all partitions that had the name.
+    #[prost(uint32, tag = "3")]
+    pub leader_epoch: u32,
+    #[prost(message, optional, tag = "4")]
+    pub mirror: ::core::option::Option<FormerMirror>,
+}
+/// The last mirror that had a name.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FormerMirror {
+    #[prost(bytes = "vec", tag = "1")]
+    pub public_id: ::prost::alloc::vec::Vec<u8>,
+    /// These two are the source's.
+    #[prost(string, tag = "2")]
+    pub cluster_id: ::prost::alloc::string::String,
+    #[prost(bytes = "vec", tag = "3")]
+    pub source_topic_id: ::prost::alloc::vec::Vec<u8>,
+    #[prost(sint64, tag = "4")]
+    pub started_at: i64,
+    #[prost(bool, tag = "5")]
+    pub was_promoted: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TopicPartitionsAdded {
@@ -572,13 +604,15 @@ pub struct Snapshot {
     pub selections: ::prost::alloc::vec::Vec<MirrorSelection>,
     #[prost(message, repeated, tag = "112")]
     pub copied_topics: ::prost::alloc::vec::Vec<CopiedTopic>,
-    /// Brokers below feature level 6 drop these three.
+    /// Brokers below feature level 6 drop these four.
     #[prost(message, repeated, tag = "200")]
     pub events: ::prost::alloc::vec::Vec<Event>,
     #[prost(uint64, tag = "201")]
     pub last_event_number: u64,
     #[prost(message, optional, tag = "202")]
     pub broker_marks: ::core::option::Option<BrokerMarks>,
+    #[prost(message, repeated, tag = "203")]
+    pub former_names: ::prost::alloc::vec::Vec<FormerName>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TopicImage {
@@ -609,6 +643,8 @@ pub struct TopicImage {
     pub public_id: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
     #[prost(message, optional, tag = "172")]
     pub undeletion: ::core::option::Option<Undeletion>,
+    #[prost(enumeration = "TopicOrigin", tag = "200")]
+    pub origin: i32,
 }
 /// The topic's name is free, and its logs stay.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -958,6 +994,9 @@ pub struct SourceTracking {
     /// The source's settings when they were last read.
     #[prost(btree_map = "string, string", tag = "2")]
     pub settings: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    /// Those of them that the source's topic has as defaults. Brokers below level 6 skip it.
+    #[prost(string, repeated, tag = "3")]
+    pub inherited: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PartitionMirror {
@@ -1188,6 +1227,46 @@ impl BrokerState {
             "UNFENCED" => Some(Self::Unfenced),
             "FENCED" => Some(Self::Fenced),
             "DRAINING" => Some(Self::Draining),
+            _ => None,
+        }
+    }
+}
+/// How a topic came to its name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum TopicOrigin {
+    /// An older release created the topic, or wrote the snapshot.
+    Unknown = 0,
+    New = 1,
+    Successor = 2,
+    Undeleted = 3,
+    Restored = 4,
+    Returned = 5,
+}
+impl TopicOrigin {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unknown => "TOPIC_ORIGIN_UNKNOWN",
+            Self::New => "TOPIC_ORIGIN_NEW",
+            Self::Successor => "TOPIC_ORIGIN_SUCCESSOR",
+            Self::Undeleted => "TOPIC_ORIGIN_UNDELETED",
+            Self::Restored => "TOPIC_ORIGIN_RESTORED",
+            Self::Returned => "TOPIC_ORIGIN_RETURNED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "TOPIC_ORIGIN_UNKNOWN" => Some(Self::Unknown),
+            "TOPIC_ORIGIN_NEW" => Some(Self::New),
+            "TOPIC_ORIGIN_SUCCESSOR" => Some(Self::Successor),
+            "TOPIC_ORIGIN_UNDELETED" => Some(Self::Undeleted),
+            "TOPIC_ORIGIN_RESTORED" => Some(Self::Restored),
+            "TOPIC_ORIGIN_RETURNED" => Some(Self::Returned),
             _ => None,
         }
     }

@@ -583,6 +583,9 @@ pub struct Topic {
     /// Unset for a topic that is or was a mirror, because its records are older.
     #[prost(int64, optional, tag = "10")]
     pub created_at_ms: ::core::option::Option<i64>,
+    /// Those of `overrides` that the topic got as defaults.
+    #[prost(string, repeated, tag = "11")]
+    pub inherited: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Partition {
@@ -2182,6 +2185,9 @@ pub struct ResetOffsetsRequest {
     /// The group must be a share group, and is created as one. Otherwise an existing group keeps its type.
     #[prost(bool, tag = "4")]
     pub is_share_group: bool,
+    /// The reset takes back the last one in these partitions. The other partitions can still be undone afterwards.
+    #[prost(bool, tag = "5")]
+    pub is_undo: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ResetOffsetsResponse {
@@ -2221,6 +2227,9 @@ pub struct LiveReset {
     pub offsets: ::prost::alloc::vec::Vec<CommittedOffset>,
     #[prost(message, repeated, tag = "4")]
     pub forget: ::prost::alloc::vec::Vec<TopicPartitions>,
+    /// As in ResetOffsetsRequest.
+    #[prost(bool, tag = "5")]
+    pub is_undo: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HoldGroupResponse {

@@ -116,6 +116,8 @@ pub const BROKER_PARTITIONS_MAX: u32 = 20_000;
 pub const SOFT_DELETED_TOPICS_MAX: usize = 1000;
 /// The most partitions that those topics have together, unless a single one has more.
 pub const SOFT_DELETED_PARTITIONS_MAX: usize = 10_000;
+/// The most names of purged, expired and renamed topics that the metadata remember. The oldest are forgotten first.
+pub const FORMER_NAMES_MAX: usize = 4096;
 /// Most series of one metric on one broker.
 pub const METRIC_SERIES_MAX: usize = 4096;
 

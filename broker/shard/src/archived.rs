@@ -1,9 +1,10 @@
 //! Applies the archive's head to a partition: the log start that clients see, and the deletion of local copies.
 
+use std::ops::Range;
 use std::sync::Arc;
 
-use quire_engine::controller::brokers::recovery::EPOCHS_SKIPPED;
 use quire_engine::controller::image::mirrors::MirrorState;
+use quire_engine::controller::image::origin::EPOCHS_SKIPPED;
 use quire_engine::mutant::{self, Mutant};
 use quire_engine::replication::{ArchiveAssignment, ArchiveCheck, LogAtHead};
 use quire_protocol::archive::ArchiveHead;
@@ -46,6 +47,14 @@ impl PartitionHandle {
     /// Whether [`PartitionHandle::trim`] stops at the head's start, which the controller must raise first.
     pub fn is_trimmed_by_archive(&self) -> bool {
         self.archive().is_some_and(|archive| archive.deletable_end().is_some())
+    }
+}
+
+impl Assignment {
+    /// Returns the archived offsets, if the topic is whole on disk. A salvage must leave no gap in them.
+    pub(super) fn refillable_offsets(&self) -> Range<Offset> {
+        let whole = self.archive.as_ref().filter(|archive| archive.policy.is_whole_on_disk);
+        whole.map_or(Offset::ZERO..Offset::ZERO, |archive| archive.start()..archive.end())
     }
 }
 

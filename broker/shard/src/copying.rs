@@ -73,15 +73,19 @@ impl CopyQueue {
         let count = fitting.count().max(1);
         let group: Vec<_> = queued.drain(..count).collect();
         let records = group.iter().map(|batch| u64::from(batch.header.record_count)).sum();
-        let recorded = group.iter().filter(|_| mutant::is_on(Mutant::CopiesOutsideProducerState));
-        let recorded: Vec<_> =
-            recorded.map(|batch| ProducerBatch::parse(&batch.header, &batch.bytes)).collect();
+        // After a return, a copied marker ends the transaction of a local producer that was open at the failover.
+        let recorded = group.iter().enumerate().filter(|(_, batch)| {
+            batch.header.is_control || mutant::is_on(Mutant::CopiesOutsideProducerState)
+        });
+        let recorded: Vec<_> = recorded
+            .filter_map(|(at, batch)| Some((at, ProducerBatch::parse(&batch.header, &batch.bytes)?)))
+            .collect();
         let frames = core.log.append_copied(group, at).map_err(|AppendError { kind, batches }| {
             batches.into_iter().rev().for_each(|batch| queued.push_front(batch));
             kind
         })?;
-        for (batch, frame) in recorded.iter().zip(&frames) {
-            batch.iter().for_each(|batch| core.producers.record(batch, frame));
+        for (at, batch) in recorded {
+            core.producers.record(&batch, &frames[at]);
         }
         core.metrics.appended_records.increment(records);
         core.metrics.appended_bytes.increment(frames.iter().map(|frame| frame.frame_len() as u64).sum());

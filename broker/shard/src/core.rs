@@ -10,6 +10,7 @@ use quire_engine::controller::image::mirrors::MirrorState;
 use quire_engine::controller::image::undeletion::Undeletion;
 use quire_engine::mutant::{self, Mutant};
 use quire_engine::producer::{ProducerStates, TruncationOutcome};
+use quire_engine::replication::ArchiveCheck;
 use quire_engine::replication::{
     ArchiveAssignment, Completeness, CopyOrigin, ElectionKind, Health, IsrProposal, Progress,
 };
@@ -95,6 +96,8 @@ pub(super) struct PartitionCore {
     pub(super) outbound: Vec<Outbound>,
     /// The log start offset or the high watermark changed since they were last published.
     pub(super) offsets_changed: bool,
+    /// A salvage has stopped at a gap that the archive can fill, and continues after the download.
+    pub(super) has_unfinished_salvage: bool,
     /// At the last retention check the replica was in the ISR, or had no records.
     was_in_sync: bool,
     /// An earlier time, and the high watermark at that time.
@@ -194,6 +197,7 @@ impl PartitionCore {
             shared,
             config,
             earlier_end: None,
+            has_unfinished_salvage: false,
             was_in_sync: log.end_offset() == Offset::ZERO,
             log,
             producers: ProducerStates::default(),
@@ -259,7 +263,8 @@ impl PartitionCore {
             Election::Clean if assignment.membership.replicas.len() != 1 => ElectionKind::Clean,
             _ => ElectionKind::OnlyCopy,
         };
-        self.health.on_elected(mandate, is_whole, self.log.has_records_aside());
+        let awaits_download = self.has_unfinished_salvage && self.check_archive() == ArchiveCheck::Refill;
+        self.health.on_elected(mandate, is_whole, self.log.has_records_aside() && !awaits_download);
     }
 
     pub(super) fn on_metadata(&mut self, assignment: &Assignment) {

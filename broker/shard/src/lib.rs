@@ -126,7 +126,7 @@ pub use resuming::{RefillData, RefillRequest};
 pub use router::Router;
 pub use scrubbing::ScrubOptions;
 use scrubbing::ScrubSchedule;
-pub use task::{OpenedLog, ScrubDone, ScrubStep, Task, TaskDone};
+pub use task::{OpenedLog, SalvageEnd, ScrubDone, ScrubStep, Task, TaskDone};
 
 /// The most logs whose retention one round checks, so that requests are served in between.
 const RETENTION_ROUND_LOGS: usize = 256;
@@ -531,7 +531,7 @@ impl Shard {
             unreachable!("only a partition being opened has its log opened");
         };
         let slot = match opened {
-            Ok(OpenedLog { log, report, producers, is_salvaged }) => {
+            Ok(OpenedLog { log, report, producers, salvage }) => {
                 report_recovery(&shared, &report);
                 shared.unseen_epochs.on_opened(log.leader_epoch());
                 // A reopened log may have had no room to persist that it is suspect.
@@ -544,11 +544,11 @@ impl Shard {
                 let metrics = self.metrics.clone();
                 let trust = match is_suspect {
                     false => Completeness::Trusted,
-                    true if is_salvaged || !shared.is_replicated() => Completeness::Suspect,
+                    true if salvage.is_some() || !shared.is_replicated() => Completeness::Suspect,
                     true => Completeness::Unreported(None),
                 };
-                let opened =
-                    OpenedPartition { log, producers, trust, shortage: self.shortages.get(&id).copied() };
+                let shortage = self.shortages.get(&id).copied();
+                let opened = OpenedPartition { log, producers, trust, shortage, salvage };
                 let mut partition = Box::new(Partition::open(now, broker, limits, shared, opened, metrics));
                 partition.check_producers_complete(now);
                 if let Some(end) = &end {
@@ -631,7 +631,9 @@ impl Shard {
             let dir = self.store.partition_dir(id);
             let options = self.open_options(&shared);
             let readers = shared.reader();
-            tasks.push((id, Task::Replace { disk, dir, partition: id, options, readers, salvages }));
+            let archived = assignment.refillable_offsets();
+            tasks
+                .push((id, Task::Replace { disk, dir, partition: id, options, readers, salvages, archived }));
             self.slots.insert(id, Slot::Opening { shared, end: None });
         }
     }

@@ -38,6 +38,7 @@ use super::producers::LoadedProducers;
 use super::repair::{Repair, RepairFrames, RepairProgress};
 use super::request::{CopyReply, CopyRequest, ProduceRequest};
 use super::resuming::{RefillData, RefillRequest, ResumingRole};
+use super::task::SalvageEnd;
 use super::task::Task;
 use crate::ShardMetrics;
 use crate::clock::Now;
@@ -79,6 +80,7 @@ pub(super) struct OpenedPartition {
     pub(super) trust: Completeness,
     /// The shortage that failed the log before it was reopened. It counts against the broker until it ends.
     pub(super) shortage: Option<ResourceShortage>,
+    pub(super) salvage: Option<SalvageEnd>,
 }
 
 #[derive(Debug)]
@@ -111,7 +113,7 @@ impl Partition {
         opened: OpenedPartition,
         metrics: Arc<ShardMetrics>,
     ) -> Partition {
-        let OpenedPartition { mut log, producers, trust, shortage } = opened;
+        let OpenedPartition { mut log, producers, trust, shortage, salvage } = opened;
         let config = shared.config();
         let assignment = shared.assignment();
         // The settings may have changed while the log was being opened.
@@ -152,6 +154,7 @@ impl Partition {
             scheduled: None,
             producer_bytes: 0,
         };
+        partition.core.has_unfinished_salvage = salvage == Some(SalvageEnd::AtArchivedGap);
         partition.core.set_producers(producers);
         partition.apply_role(now);
         partition.core.publish_offsets();
@@ -202,6 +205,15 @@ impl Partition {
 
     pub(super) fn awaits_salvage(&self) -> bool {
         self.core.health.completeness() == Completeness::Salvaging
+    }
+
+    /// The offsets whose gaps a salvage leaves to the archive. The second salvage leaves none, so that the two cannot alternate forever.
+    pub(super) fn offsets_left_to_archive(&self) -> std::ops::Range<Offset> {
+        if self.core.has_unfinished_salvage {
+            Offset::ZERO..Offset::ZERO
+        } else {
+            self.assignment.refillable_offsets()
+        }
     }
 
     pub(super) fn followed_leader(&self) -> Option<BrokerId> {

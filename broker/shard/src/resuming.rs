@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quire_engine::Time;
-use quire_engine::controller::brokers::recovery::EPOCHS_SKIPPED;
+use quire_engine::controller::image::origin::EPOCHS_SKIPPED;
 use quire_engine::producer::ProducerBatch;
 use quire_engine::replication::ArchiveCheck;
 use quire_protocol::archive::ArchiveHead;
@@ -115,6 +115,12 @@ impl ResumingRole {
         while !core.log.is_truncating() {
             match core.check_archive() {
                 ArchiveCheck::Continues => return true,
+                // The lost markers may be among the records that the salvage has yet to append.
+                ArchiveCheck::EndTransactions
+                    if core.has_unfinished_salvage && core.log.has_records_aside() =>
+                {
+                    return true;
+                }
                 ArchiveCheck::Restart => core.log.restart_for_archive(self.head.end, None),
                 _ if self.awaits_space || self.retry_at.is_some() || self.requested.is_some() => break,
                 _ if !self.received.frames.is_empty() => self.append_frames(core, now),

@@ -50,9 +50,14 @@ impl Shard {
         shared.mark_suspect();
         tracing::warn!(partition = %shared, "this replica was elected uncleanly: rebuilding its log from its intact records");
         shared.publish_state(PartitionState::Opening);
+        let archived = partition.offsets_left_to_archive();
         tasks.push((
             id,
-            Task::Salvage { dir: self.store.partition_dir(id), log: Box::new(partition.into_log()) },
+            Task::Salvage {
+                dir: self.store.partition_dir(id),
+                log: Box::new(partition.into_log()),
+                archived,
+            },
         ));
         self.slots.insert(id, Slot::Opening { shared, end: None });
     }

@@ -1,5 +1,6 @@
 //! Blocking disk work as values: a shard creates them, and another thread runs them.
 
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
@@ -63,6 +64,8 @@ pub enum Task {
         readers: Option<LogReader>,
         /// Whether the new log is filled with the intact records of those segments.
         salvages: bool,
+        /// The offsets that the archive can supply.
+        archived: Range<Offset>,
     },
     /// Rebuild a log from its intact records.
     Salvage {
@@ -70,6 +73,8 @@ pub enum Task {
         dir: PathBuf,
         /// The log, which has no running job.
         log: Box<Log>,
+        /// The offsets that the archive can supply.
+        archived: Range<Offset>,
     },
     /// Run a file job of a log.
     Job(Job),
@@ -99,8 +104,17 @@ pub struct OpenedLog {
     pub report: RecoveryReport,
     /// The producer state, loaded from the log.
     pub producers: LoadedProducers,
-    /// Whether the log was salvaged. Its records define the partition from now on.
-    pub is_salvaged: bool,
+    /// The outcome of the log's salvage, if it had one. Its records define the partition from now on.
+    pub salvage: Option<SalvageEnd>,
+}
+
+/// How far a salvage has got.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SalvageEnd {
+    /// The log has every intact record.
+    Complete,
+    /// The log ends before a gap that the archive can fill. Its later records are still set aside.
+    AtArchivedGap,
 }
 
 /// A task's result.
@@ -162,22 +176,24 @@ impl Task {
                         source,
                     })
                     .and_then(open);
-                opened_log(opened, readers.as_ref(), false)
+                opened_log(opened, readers.as_ref(), None)
             }
             Task::OpenRepaired { disk, dir, partition, options, readers } => {
-                opened_log(Log::open_existing(disk, &dir, partition, options), readers.as_ref(), false)
+                opened_log(Log::open_existing(disk, &dir, partition, options), readers.as_ref(), None)
             }
-            Task::Replace { disk, dir, partition, options, readers, salvages } => {
+            Task::Replace { disk, dir, partition, options, readers, salvages, archived } => {
                 if let Some(journal) = &options.journal {
                     journal.complete_segments(partition, &dir);
                 }
                 let created = set_log_aside(&*disk, &dir)
                     .map_err(|source| OpenError::Io { operation: "emptying", path: dir.clone(), source })
                     .and_then(|()| Log::open(disk, &dir, partition, options));
-                let opened = if salvages { created.and_then(|(log, _)| salvage(log, dir)) } else { created };
-                opened_log(opened, readers.as_ref(), salvages)
+                match created {
+                    Ok((log, _)) if salvages => salvage(log, dir, archived, readers.as_ref()),
+                    created => opened_log(created, readers.as_ref(), None),
+                }
             }
-            Task::Salvage { dir, log } => opened_log(salvage(*log, dir), None, true),
+            Task::Salvage { dir, log, archived } => salvage(*log, dir, archived, None),
             Task::Job(job) => TaskDone::Job(job.run()),
             Task::RebuildAndTruncate { job, reader, to } => {
                 let producers = producers::load_before(&reader, to);
@@ -193,23 +209,35 @@ impl Task {
     }
 }
 
-fn salvage(mut log: Log, dir: PathBuf) -> Result<(Log, RecoveryReport), OpenError> {
-    let gaps = log.salvage().map_err(|source| OpenError::Io { operation: "salvaging", path: dir, source })?;
-    tracing::warn!(start = %log.start_offset(), end = %log.end_offset(), gaps = gaps.len(), "the log was rebuilt from its intact records");
-    Ok((log, RecoveryReport { was_clean: true, ..RecoveryReport::default() }))
+fn salvage(mut log: Log, dir: PathBuf, archived: Range<Offset>, readers: Option<&LogReader>) -> TaskDone {
+    let end = match log.salvage_unless_archived(archived) {
+        Ok(Some(gaps)) => {
+            let (start, end) = (log.start_offset(), log.end_offset());
+            tracing::warn!(%start, %end, gaps = gaps.len(), "the log was rebuilt from its intact records");
+            SalvageEnd::Complete
+        }
+        Ok(None) => {
+            tracing::warn!(from = %log.end_offset(), "the log has lost records that the archive has; downloading them");
+            SalvageEnd::AtArchivedGap
+        }
+        Err(source) => {
+            return opened_log(Err(OpenError::Io { operation: "salvaging", path: dir, source }), None, None);
+        }
+    };
+    opened_log(Ok((log, RecoveryReport { was_clean: true, ..RecoveryReport::default() })), readers, Some(end))
 }
 
 fn opened_log(
     opened: Result<(Log, RecoveryReport), OpenError>,
     readers: Option<&LogReader>,
-    is_salvaged: bool,
+    salvage: Option<SalvageEnd>,
 ) -> TaskDone {
     TaskDone::Opened(Box::new(opened.map(|(mut log, report)| {
         if let Some(readers) = readers {
             log.adopt_readers(readers);
         }
         let producers = producers::load(&log);
-        OpenedLog { log, report, producers, is_salvaged }
+        OpenedLog { log, report, producers, salvage }
     })))
 }
 

@@ -113,6 +113,9 @@ pub(crate) async fn survey_replicas(peers: &Peers, image: &Image, id: TopicParti
             true => election::plan_giving_up_holes(partition, &logs),
             false => election::plan_unclean_election(partition, &logs),
         };
+        if let Some(head) = image.archive_head(id) {
+            survey.plan = survey.plan.map(|plan| plan.without_archived(head.start..head.end));
+        }
     }
     Some(survey)
 }

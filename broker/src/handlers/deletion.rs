@@ -52,22 +52,26 @@ pub(crate) fn undelete_time(context: &Context) -> Duration {
 /// Deletes a topic. Its records are unreadable when this returns; its files are removed later.
 pub(crate) async fn delete(caller: &Caller, name: &str) -> Result<()> {
     authorize_deletion(caller, name)?;
-    let request = plan_deletion(caller, name).await;
+    let request = plan_deletion(caller, name, None).await;
     propose_deletion(caller, name, request).await
+}
+
+/// Deletes this topic, and no other that has taken its name meanwhile.
+pub(crate) async fn delete_by_id(caller: &Caller, topic: &Topic) -> Result<()> {
+    authorize_deletion(caller, &topic.name)?;
+    let request = plan_deletion(caller, &topic.name, Some(topic.id)).await;
+
+    // A controller below feature level 6 deletes by name, and so does a deletion that cannot be undone.
+    if caller.context.image().topic(topic.id).is_none() {
+        return Err(ProposeError::Refused(Refusal::UnknownTopicId(topic.id)).into());
+    }
+    propose_deletion(caller, &topic.name, request).await
 }
 
 /// Deletes a topic, unless another request deletes it first.
 pub(super) async fn ensure_deleted(caller: &Caller, topic: &Topic) -> Result<()> {
-    authorize_deletion(caller, &topic.name)?;
-    let request = plan_deletion(caller, &topic.name).await;
-
-    // The controller deletes by name, and a new topic may have taken the name by now.
     let is_deleted = |image: &Arc<Image>| image.topic(topic.id).is_none();
-    if is_deleted(&caller.context.image()) {
-        return Ok(());
-    }
-
-    match propose_deletion(caller, &topic.name, request).await {
+    match delete_by_id(caller, topic).await {
         Err(error) if error.code == ErrorCode::UnknownTopic => {
             // The refusal can arrive before this broker has applied the other deletion.
             let _ = timeout(WAIT_MAX, caller.context.metadata.changes().wait_for(is_deleted)).await;
@@ -220,7 +224,7 @@ async fn wait_for_epochs(context: &Context, topic: &Topic) {
     }
 }
 
-async fn plan_deletion(caller: &Caller, name: &str) -> Request {
+async fn plan_deletion(caller: &Caller, name: &str, id: Option<TopicId>) -> Request {
     match undelete_time(&caller.context) {
         Duration::ZERO => Request::DeleteTopic { name: name.to_owned() },
         keep_for => {
@@ -228,7 +232,7 @@ async fn plan_deletion(caller: &Caller, name: &str) -> Request {
                 Some(topic) => TopicLogs::collect(&caller.context.cluster.peers, &[topic]).await.size(topic),
                 None => None,
             };
-            Request::Deletion(DeletionRequest::SoftDelete { name: name.to_owned(), keep_for, size })
+            Request::Deletion(DeletionRequest::SoftDelete { name: name.to_owned(), id, keep_for, size })
         }
     }
 }

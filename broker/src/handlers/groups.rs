@@ -330,10 +330,10 @@ pub(crate) async fn reset(caller: &Caller, reset: ResetOffsets, as_share_group: 
     prepare_undo(caller).await;
     let request = if as_share_group || authorized.is_share_group().await? {
         share::offsets::prepare_reset(caller, &group).await?;
-        let ResetOffsets { group, offsets, forget, principal } = reset;
+        let ResetOffsets { group, offsets, forget, is_undo, principal } = reset;
         let starts = Vec::from_iter(offsets.iter().map(|it| (it.partition, it.offset)));
         let epochs = share::offsets::current_epochs(caller, &starts);
-        Request::Share(ShareRequest::Reset { group, starts, epochs, forget, principal })
+        Request::Share(ShareRequest::Reset { group, starts, epochs, forget, is_undo, principal })
     } else {
         Request::ResetOffsets(reset)
     };

@@ -99,6 +99,17 @@ pub(crate) fn topic_report(caller: &Caller, standby_id: &str, copied: &BTreeSet<
             is_deleted: topic.soft_deletion.is_some(),
         })
     });
+    let former_copies = image.former_names().filter_map(|(name, former)| {
+        let mirror =
+            former.mirror.as_ref().filter(|mirror| *mirror.cluster_id == *standby_id && is_readable(name))?;
+        Some(ReportedCopy {
+            topic_id: mirror.id.0.to_vec(),
+            source_topic_id: mirror.source_id.0.to_vec(),
+            started_at: mirror.started_at.0,
+            is_writable: mirror.was_promoted,
+            is_deleted: true,
+        })
+    });
     let promoted = image
         .selections()
         .iter()
@@ -106,7 +117,7 @@ pub(crate) fn topic_report(caller: &Caller, standby_id: &str, copied: &BTreeSet<
     TopicReport {
         cluster_id: image.cluster_id().unwrap_or_default().to_owned(),
         deleted_ids: deleted.map(|id| id.0.to_vec()).collect(),
-        copies: copies.collect(),
+        copies: copies.chain(former_copies).collect(),
         has_hidden_topics: image.topics().any(|topic| {
             !is_internal_topic(&topic.name) && !access::may_describe(&image, caller.requester(), &topic.name)
         }),

@@ -19,7 +19,7 @@ use super::admin::{MirrorAdmin, active_sources, topic_names};
 use super::omissions;
 use super::reconcile::{Failures, list_topics};
 use super::settings::copy_settings;
-use super::source::{HiddenTopics, Source, SourceError, SourceMetadata, explain};
+use super::source::{HiddenTopics, Source, SourceError, SourceMetadata, SourceTopicSettings, explain};
 
 /// The pause between rounds grows with the source, because each round lists all of its topics.
 const INTERVAL_MIN: Duration = Duration::from_secs(3);
@@ -146,7 +146,7 @@ impl MirrorAdmin {
         changes.topics = Some(Arc::new(listed));
 
         let topics = Vec::from_iter(topics.iter().filter(|topic| is_same_topic(topic, &metadata)).cloned());
-        let described = source.topic_settings(&topic_names(&topics)).await?;
+        let described = source.describe_topic_settings(&topic_names(&topics)).await?;
         for topic in &topics {
             let warning = match &described[&*topic.name] {
                 Ok(settings) => self.follow_settings(source, topic, settings).await?,
@@ -183,18 +183,20 @@ impl MirrorAdmin {
         &self,
         source: &Source,
         topic: &Topic,
-        described: &BTreeMap<String, String>,
+        described: &SourceTopicSettings,
     ) -> Result<Option<String>, SourceError> {
-        let settings = copy_settings(described).settings;
+        let copied = copy_settings(&described.values);
+        let inherited = copied.inherited(described);
+        let settings = copied.settings;
         let tracking = topic.mirror.as_ref().and_then(|mirror| mirror.tracking.as_ref());
-        if tracking.is_none_or(|tracking| tracking.settings == settings) {
+        if tracking.is_none_or(|tracking| tracking.settings == settings && tracking.inherited == inherited) {
             let mut differences = find_differences(&topic.config, &settings).into_iter();
             return Ok(differences.find(|it| it.keeps_less).map(|it| it.describe(&topic.name)));
         }
         // The source's brokers take turns to respond, and one with outdated metadata must not undo a change.
-        let confirmed = source.topic_settings(&[topic.name.to_string()]).await?;
-        if confirmed[&*topic.name].as_ref().is_ok_and(|it| copy_settings(it).settings == settings) {
-            let request = MirrorRequest::FollowSettings { id: topic.id, settings };
+        let confirmed = source.describe_topic_settings(&[topic.name.to_string()]).await?;
+        if confirmed[&*topic.name].as_ref() == Ok(described) {
+            let request = MirrorRequest::FollowSettings { id: topic.id, settings, inherited };
             match self.mirrors.cluster.metadata.propose(Request::Mirror(request)).await {
                 Ok(_) => {
                     tracing::info!(topic = %topic.name, "the source's settings changed, and the mirror follows")

@@ -1,15 +1,17 @@
 //! Translates the effective settings of a source topic into those of its mirror.
 //!
-//! Every setting that has an effect is set explicitly, because the clusters' defaults differ. Settings about the source's own
-//! brokers, such as replicas, throttles and syncing, are left out.
+//! Every setting that has an effect is stored, because the clusters' defaults differ. A default of the source is stored as inherited.
+//! Settings about the source's own brokers, such as replicas, throttles and syncing, are left out.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quire_engine::mirror::SourceLog;
 use quire_engine::mirror::settings::{CLEANUP_POLICY as POLICY, compacts};
 use quire_protocol::CollectBTree;
 use quire_protocol::topic_config::values::Values;
-use quire_protocol::topic_config::{KEY_INDEX, TopicConfig, inert, kafka};
+use quire_protocol::topic_config::{self, KEY_INDEX, TopicConfig, inert, kafka};
+
+use super::source::SourceTopicSettings;
 
 const RETENTION_MS: &str = "retention.ms";
 const LAG_MAX: &str = "max.compaction.lag.ms";
@@ -18,19 +20,6 @@ const UNLIMITED: &str = "-1";
 const FOREVER_MS: i64 = i64::MAX / 1_000_000;
 /// The default of `message.timestamp.after.max.ms` since Kafka 4.0.
 const TIMESTAMP_AFTER_MS_DEFAULT: &str = "3600000";
-/// The prefixes of settings that Quire accepts, but that describe the source's brokers.
-const LEFT_OUT: [&str; 10] = [
-    "archive.",
-    "flush.",
-    "follower.",
-    "internal.",
-    "leader.",
-    "local.",
-    "message.downconversion.",
-    "message.format.",
-    "min.insync.",
-    "remote.",
-];
 /// The most characters of a source's value that a note repeats.
 const SHOWN_CHARS_MAX: usize = 64;
 
@@ -88,11 +77,16 @@ pub(super) fn describe_source_log(source: &BTreeMap<String, String>) -> SourceLo
 }
 
 impl CopiedSettings {
+    /// Returns the settings that were not set on the source's topic.
+    pub(super) fn inherited(&self, source: &SourceTopicSettings) -> BTreeSet<String> {
+        self.settings.keys().filter(|name| !source.own.contains(*name)).cloned().collect_set()
+    }
+
     fn add(&mut self, name: &str, value: &str) {
         if let Some(consequence) = lost_behaviour(name, value) {
             self.note(name, value, &format!("does not carry over: {consequence}"));
         }
-        if LEFT_OUT.iter().any(|prefix| name.starts_with(prefix)) {
+        if topic_config::find(name).is_none_or(|setting| !setting.is_mirrored) {
             return;
         }
         if let Some(key) = inert::find(name) {

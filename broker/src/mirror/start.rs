@@ -125,7 +125,8 @@ impl MirrorAdmin {
         metadata: &SourceMetadata,
         names: &[String],
     ) -> Result<Vec<Result<PlannedStart, String>>> {
-        let mut settings = self.source(&request.source)?.topic_settings(names).await.map_err(not_possible)?;
+        let mut settings =
+            self.source(&request.source)?.describe_topic_settings(names).await.map_err(not_possible)?;
         let plan = |name: &String| {
             let topic = &metadata.topics[name];
             if is_internal(name, topic) {
@@ -138,8 +139,9 @@ impl MirrorAdmin {
             let settings = settings.map_err(|error| {
                 format!("the source does not return the settings of topic {name:?}: {}", explain(error))
             })?;
-            let copied = copy_settings(&settings);
+            let copied = copy_settings(&settings.values);
             let request = StartMirror {
+                inherited: copied.inherited(&settings),
                 topic: CreateTopic {
                     name: name.clone(),
                     partitions: topic.partitions.len() as u32,

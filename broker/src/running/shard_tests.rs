@@ -202,7 +202,7 @@ async fn a_topic_can_grow_and_change_while_it_is_used() {
         name: "flights".into(),
         partitions: Some(2),
         set_config: BTreeMap::from([("max.message.bytes".to_owned(), "2048".to_owned())]),
-        unset_config: Vec::new(),
+        ..AlterTopic::default()
     };
     broker.metadata.propose(Request::AlterTopic(request)).await.expect("it can be changed");
     broker.shards.partitions().wait_topic_open(topic).await;

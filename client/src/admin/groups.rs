@@ -417,7 +417,22 @@ impl Admin {
         offsets: &BTreeMap<TopicPartition, Offset>,
         forget: &BTreeSet<TopicPartition>,
     ) -> Result<(), Error> {
-        self.send_reset(name, offsets, forget, false).await
+        self.send_reset(encode_reset(name, offsets, forget)).await
+    }
+
+    /// Like [`Admin::reset_group`], with offsets from the group's [last reset](crate::LastReset). If these are only some of its partitions,
+    /// the last reset keeps the others, so that they can still be undone.
+    ///
+    /// # Errors
+    /// As [`Admin::reset_group`].
+    pub async fn undo_group_reset(
+        &self,
+        name: &str,
+        offsets: &BTreeMap<TopicPartition, Offset>,
+        forget: &BTreeSet<TopicPartition>,
+    ) -> Result<(), Error> {
+        self.send_reset(control::ResetOffsetsRequest { is_undo: true, ..encode_reset(name, offsets, forget) })
+            .await
     }
 
     /// Sets the start offsets of an empty share group, and creates the group if it does not exist. All later records are delivered again.
@@ -432,7 +447,8 @@ impl Admin {
         // An older broker would ignore the type and create a consumer group. It refuses this request, which is as new as share groups.
         let probe = control::ListGroupConfigsRequest {};
         ask_about!(self, "share groups", "check for share groups", ListGroupConfigs, probe);
-        self.send_reset(name, offsets, &BTreeSet::new(), true).await?;
+        let reset = encode_reset(name, offsets, &BTreeSet::new());
+        self.send_reset(control::ResetOffsetsRequest { is_share_group: true, ..reset }).await?;
         // During an upgrade, the coordinator may be older than the broker that answered.
         let is_older = || {
             Error::broker(
@@ -443,20 +459,10 @@ impl Admin {
         self.group_report(name).await?.share.map(drop).ok_or_else(is_older)
     }
 
-    async fn send_reset(
-        &self,
-        name: &str,
-        offsets: &BTreeMap<TopicPartition, Offset>,
-        forget: &BTreeSet<TopicPartition>,
-        is_share_group: bool,
-    ) -> Result<(), Error> {
+    async fn send_reset(&self, reset: control::ResetOffsetsRequest) -> Result<(), Error> {
+        let name = &reset.group.clone();
         group_name::check(name).map_err(|error| Error::InvalidRequest(error.to_string()))?;
-        let body = request::Body::ResetOffsets(control::ResetOffsetsRequest {
-            group: name.to_owned(),
-            offsets: offsets.iter().map(|(id, offset)| encode_offset(*id, (*offset).into())).collect(),
-            forget: membership::encode_partitions(forget.iter().copied()),
-            is_share_group,
-        });
+        let body = request::Body::ResetOffsets(reset);
         match self.call_coordinator(name, "reset offsets", body).await? {
             response::Body::ResetOffsets(_) => Ok(()),
             _ => Err(wrong_response_error("reset offsets")),
@@ -573,6 +579,19 @@ impl Admin {
     /// Returns the topic's `retention.ms`; `None` if it has none, or the lookup fails.
     async fn topic_retention(&self, name: &str) -> Option<Duration> {
         retention(&self.describe_topic_metadata(name).await.ok()?)
+    }
+}
+
+fn encode_reset(
+    name: &str,
+    offsets: &BTreeMap<TopicPartition, Offset>,
+    forget: &BTreeSet<TopicPartition>,
+) -> control::ResetOffsetsRequest {
+    control::ResetOffsetsRequest {
+        group: name.to_owned(),
+        offsets: offsets.iter().map(|(id, offset)| encode_offset(*id, (*offset).into())).collect(),
+        forget: membership::encode_partitions(forget.iter().copied()),
+        ..control::ResetOffsetsRequest::default()
     }
 }
 

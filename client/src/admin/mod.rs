@@ -219,7 +219,7 @@ pub struct TopicDescription {
     pub replicas: u32,
     /// The topic's partitions, in the order of their numbers.
     pub partitions: Vec<PartitionDescription>,
-    /// The configuration keys that were set.
+    /// The configuration keys that were set on this topic. Inherited values are only in `config`.
     pub overrides: BTreeMap<String, String>,
     /// Every configuration key with its effective value. If a Kafka client set a value outside the key's range, that value is under
     /// `KEY.requested`.
@@ -512,6 +512,7 @@ fn decode_topic(connection: &Connection, topic: Option<control::Topic>) -> Resul
             .overrides
             .into_iter()
             .chain(topic.has_key_index.then(|| (KEY_INDEX.into(), "true".into())))
+            .filter(|(name, _)| !topic.inherited.contains(name))
             .collect_map(),
         config: topic.config.into_iter().collect_map(),
     })

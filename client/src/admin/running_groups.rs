@@ -72,6 +72,8 @@ pub struct LiveReset {
     pub forget: BTreeSet<TopicPartition>,
     /// Whether an offset stays if the group commits a later one before its members have given up the partition.
     pub is_skip: bool,
+    /// Whether the reset takes back the last one, as [`Admin::undo_group_reset`] does.
+    pub is_undo: bool,
 }
 
 /// A change that the coordinator has stored, and finishes even if this is dropped.
@@ -137,6 +139,7 @@ impl Admin {
         let reset = control::LiveReset {
             id,
             is_skip: reset.is_skip,
+            is_undo: reset.is_undo,
             offsets: reset.offsets.iter().map(|(id, offset)| encode_offset(*id, (*offset).into())).collect(),
             forget: membership::encode_partitions(reset.forget.iter().copied()),
         };

@@ -1,8 +1,9 @@
 //! The topic settings of the archive. They take effect once the cluster's archive is enabled.
-//!
-//! They are stored with the [`super::inert`] settings, because released clients reject an unknown key among a topic's overrides.
 
 use std::collections::BTreeMap;
+
+use super::setting::select_settings;
+use super::{Effect, SETTINGS, Setting};
 
 /// Whether the topic is archived.
 pub const ENABLE: &str = "remote.storage.enable";
@@ -18,29 +19,11 @@ pub const LOCAL_RETENTION_BYTES: &str = "local.retention.bytes";
 pub const INTERVAL_MS: &str = "archive.interval.ms";
 
 /// Each setting with its effect, for users, in alphabetical order.
-pub const KEYS: &[(&str, &str)] = &[
-    (
-        INTERVAL_MS,
-        "The longest time that a committed record waits for its upload. Shorter times cost more requests to the bucket.",
-    ),
-    (
-        LOCAL_RETENTION_BYTES,
-        "Archived segments leave the disk when a partition exceeds this size there; -2 is retention.bytes.",
-    ),
-    (
-        LOCAL_RETENTION_MS,
-        "An archived segment leaves the disk this long after the append of its newest record; -2 is retention.ms.",
-    ),
-    (COPY_DISABLE, "true: uploads stop. Archived records stay readable until retention deletes them."),
-    (
-        DELETE_ON_DISABLE,
-        "true: remote.storage.enable can be turned off, which deletes the topic's records from the archive.",
-    ),
-    (
-        ENABLE,
-        "true: committed records are uploaded to the archive, and retention.ms and retention.bytes apply to them there.",
-    ),
-];
+pub const KEYS: &[(&str, &str)] = select_settings!(as_key);
+
+const fn as_key(setting: &Setting) -> Option<(&'static str, &'static str)> {
+    if matches!(setting.effect, Effect::Archive) { Some((setting.name, setting.doc)) } else { None }
+}
 
 /// Returns the effect of a setting of the archive; `None` for other settings.
 pub fn doc(name: &str) -> Option<&'static str> {

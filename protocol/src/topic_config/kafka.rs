@@ -4,34 +4,17 @@
 //! name, beside the value in effect.
 
 use super::values::Values;
-use super::{MESSAGE_BYTES_MIN, SEGMENT_MS_MIN, TopicConfigError, inert};
-use crate::limits;
+use super::{InKafka, TopicConfigError};
 
 /// `segment.ms.requested=100` sets `segment.ms` to the nearest value in its range.
 pub const REQUESTED: &str = ".requested";
 
 /// The smallest `segment.bytes` of Kafka 4. Kafka 3 accepts smaller ones.
 const SEGMENT_BYTES_MIN_OF_KAFKA_4: i32 = 1024 * 1024;
-const REMOVED_IN_KAFKA_4: &[&str] =
-    &["message.downconversion.enable", "message.format.version", "message.timestamp.difference.max.ms"];
 
 /// The values that Kafka 3 or Kafka 4 accepts for a setting; `None` if neither has the setting.
 pub fn values(name: &str) -> Option<Values> {
-    Some(match name {
-        "cleanup.policy" => Values::AnyOf(&["compact", "delete"]),
-        "delete.retention.ms" | "min.compaction.lag.ms" => Values::Long(0),
-        "max.compaction.lag.ms" | "segment.ms" => Values::Long(1),
-        "max.message.bytes" => Values::Int(0, i32::MAX),
-        "message.timestamp.type" => Values::OneOf(&["CreateTime", "LogAppendTime"]),
-        "min.cleanable.dirty.ratio" => Values::Ratio,
-        "min.insync.replicas" => Values::Int(1, i32::MAX),
-        "retention.bytes" => Values::Long(i64::MIN),
-        "retention.ms" => Values::Long(-1),
-        "segment.bytes" => Values::Int(14, i32::MAX),
-        "unclean.leader.election.enable" => Values::Flag,
-        super::archive::INTERVAL_MS | super::DELETION_PROTECTION => return None,
-        _ => inert::find(name)?.values,
-    })
+    super::find(name).filter(|setting| setting.kafka != InKafka::Absent)?.values
 }
 
 /// Returns the value as Kafka normalizes it.
@@ -57,12 +40,11 @@ pub fn nearest_effect(name: &str, value: &str, replicas: u32) -> String {
         ("cleanup.policy", "") => return "delete".to_owned(),
         // No ratio is above NaN, and none is above 1.
         ("min.cleanable.dirty.ratio", "NaN") => return "1".to_owned(),
-        ("max.message.bytes", _) => (MESSAGE_BYTES_MIN as i64, limits::BATCH_BYTES_MAX as i64),
         ("min.insync.replicas", _) => (1, replicas.max(1).into()),
-        ("retention.bytes", _) => (-1, i64::MAX),
-        ("segment.bytes", _) => (limits::SEGMENT_BYTES_MIN as i64, limits::SEGMENT_BYTES_MAX as i64),
-        ("segment.ms", _) => (SEGMENT_MS_MIN as i64, i64::MAX),
-        _ => return value.to_owned(),
+        _ => match super::find(name).and_then(|setting| setting.clamp) {
+            Some(range) => range,
+            None => return value.to_owned(),
+        },
     };
     value.parse().map_or_else(|_| value.to_owned(), |number: i64| number.clamp(min, max).to_string())
 }
@@ -87,7 +69,8 @@ pub fn describe(name: &str, value: &str) -> String {
 pub fn is_portable(name: &str, value: &str) -> bool {
     let values = match name {
         "segment.bytes" => Some(Values::Int(SEGMENT_BYTES_MIN_OF_KAFKA_4, i32::MAX)),
-        _ => values(name).filter(|_| !REMOVED_IN_KAFKA_4.contains(&name)),
+        _ if super::find(name).is_some_and(|setting| setting.kafka == InKafka::BeforeVersion4) => None,
+        _ => values(name),
     };
     values.is_some_and(|values| values.read(value).is_some())
 }

@@ -3,6 +3,8 @@
 pub mod archive;
 pub mod inert;
 pub mod kafka;
+mod setting;
+mod table;
 pub mod values;
 
 use std::collections::BTreeMap;
@@ -12,11 +14,13 @@ use crate::CollectBTree;
 use crate::limits;
 use crate::nearest::nearest;
 use crate::quantity::{self, Unit};
+use setting::select_settings;
+pub use setting::{Effect, InKafka, Setting, Storage, find};
+pub use table::SETTINGS;
 
 /// The setting that turns the key index on. Brokers and clients of 0.1.1 and earlier cannot parse it.
 pub const KEY_INDEX: &str = "key.index.enable";
-/// The setting with which a topic refuses deletion, trims and lower retention. Kafka does not have it. It is stored with the [`inert`]
-/// settings, because released clients reject an unknown key among a topic's overrides.
+/// The setting with which a topic refuses deletion, trims and lower retention. Kafka does not have it.
 pub const DELETION_PROTECTION: &str = "deletion.protection.enable";
 /// The effect of [`DELETION_PROTECTION`], for users.
 pub const DELETION_PROTECTION_DOC: &str =
@@ -189,7 +193,7 @@ pub enum TopicConfigError {
     },
 }
 
-/// One key a topic can be configured with.
+/// A setting that is parsed into [`TopicConfig`].
 #[derive(Debug, Clone, Copy)]
 pub struct Key {
     /// The setting's name.
@@ -200,153 +204,8 @@ pub struct Key {
     show: fn(&TopicConfig) -> String,
 }
 
-/// Every key, in alphabetical order.
-pub const KEYS: &[Key] = &[
-    Key {
-        name: "catch.up.bytes.per.second",
-        doc: "The highest rate at which a replica that is not in sync copies a partition; -1 is no limit. At a rate below \
-              that of the producers, the replica never gets in sync.",
-        set: |c, v| {
-            parse_or_unlimited(v, limits::CATCH_UP_BYTES_PER_SECOND_MIN, LONG_MAX)
-                .map(|n| c.catch_up_bytes_per_second = n)
-        },
-        show: |c| c.catch_up_bytes_per_second.map_or("-1".into(), |n| n.to_string()),
-    },
-    Key {
-        name: "cleanup.policy",
-        doc: "delete: retention deletes segments by age and size. compact: only the last record of each key is kept, and \
-              records without a key. compact,delete: both. Compaction rewrites segments.",
-        set: |c, v| {
-            c.cleanup = CleanupPolicy::parse(v).ok_or("delete, compact or compact,delete")?;
-            Ok(())
-        },
-        show: |c| match c.cleanup {
-            CleanupPolicy::Delete => "delete".into(),
-            CleanupPolicy::Compact => "compact".into(),
-            CleanupPolicy::CompactAndDelete => "compact,delete".into(),
-        },
-    },
-    Key {
-        name: "delete.retention.ms",
-        doc: "How long a tombstone (a record without a value) is kept after its first compaction. A consumer that starts at \
-              the beginning must reach the end within this time, or it can miss deletions. A tombstone also stays until every \
-              in-sync replica has compacted past it.",
-        set: |c, v| parse_in_range(v, 0, LONG_MAX).map(|n| c.delete_retention = Duration::from_millis(n)),
-        show: |c| c.delete_retention.as_millis().to_string(),
-    },
-    Key {
-        name: KEY_INDEX,
-        doc: "true: each replica keeps an index by key, for reading one key and for appends with a condition on a key. It \
-              costs disk space and some work for each record. Partitions cannot be added while it is on.",
-        set: |c, v| parse_flag(v).map(|is_on| c.has_key_index = is_on),
-        show: |c| c.has_key_index.to_string(),
-    },
-    Key {
-        name: "max.compaction.lag.ms",
-        doc: "A record is due for compaction this long after its append, whatever the dirty ratio; -1 is no limit.",
-        set: |c, v| {
-            parse_or_unlimited(v, 1, LONG_MAX).map(|n| c.compaction_lag_max = n.map(Duration::from_millis))
-        },
-        show: |c| c.compaction_lag_max.map_or("-1".into(), |d| d.as_millis().to_string()),
-    },
-    Key {
-        name: "max.message.bytes",
-        doc: "The largest batch that the topic accepts, after compression. Larger batches cost memory in every client.",
-        set: |c, v| {
-            parse_in_range(v, MESSAGE_BYTES_MIN, limits::BATCH_BYTES_MAX as u64)
-                .map(|n| c.message_bytes_max = n as usize)
-        },
-        show: |c| c.message_bytes_max.to_string(),
-    },
-    Key {
-        name: "message.timestamp.type",
-        doc: "CreateTime keeps the producer's timestamps. LogAppendTime replaces them with the time of the append.",
-        set: |c, v| {
-            c.timestamp_type = match v {
-                "CreateTime" => MessageTimestampType::CreateTime,
-                "LogAppendTime" => MessageTimestampType::LogAppendTime,
-                _ => return Err("CreateTime or LogAppendTime".into()),
-            };
-            Ok(())
-        },
-        show: |c| format!("{:?}", c.timestamp_type),
-    },
-    Key {
-        name: "min.cleanable.dirty.ratio",
-        doc: "A partition is compacted once this fraction of it has not been compacted yet. Lower values cost more I/O.",
-        set: |c, v| parse_ratio(v).map(|millionths| c.dirty_millionths_min = millionths),
-        show: |c| (f64::from(c.dirty_millionths_min) / f64::from(MILLION)).to_string(),
-    },
-    Key {
-        name: "min.compaction.lag.ms",
-        doc: "A record is not compacted until this long after its append.",
-        set: |c, v| parse_in_range(v, 0, LONG_MAX).map(|n| c.compaction_lag_min = Duration::from_millis(n)),
-        show: |c| c.compaction_lag_min.as_millis().to_string(),
-    },
-    Key {
-        name: "min.insync.replicas",
-        doc: "With fewer in-sync replicas than this, a partition refuses records with acks=all, and its high watermark stops.",
-        set: |c, v| {
-            parse_in_range(v, 1, limits::REPLICAS_MAX as u64).map(|n| c.min_insync_replicas = n as u32)
-        },
-        show: |c| c.min_insync_replicas.to_string(),
-    },
-    Key {
-        name: "retention.bytes",
-        doc: "The oldest segments of a partition are deleted when it exceeds this size; -1 is no limit.",
-        set: |c, v| parse_or_unlimited(v, 0, LONG_MAX).map(|n| c.retention_bytes = n),
-        show: |c| c.retention_bytes.map_or("-1".into(), |n| n.to_string()),
-    },
-    Key {
-        name: "retention.ms",
-        doc: "A segment is deleted this long after the append of its newest record; -1 keeps it forever.",
-        set: |c, v| parse_or_unlimited(v, 0, LONG_MAX).map(|n| c.retention = n.map(Duration::from_millis)),
-        show: |c| c.retention.map_or("-1".into(), |d| d.as_millis().to_string()),
-    },
-    Key {
-        name: "segment.bytes",
-        doc: "The size at which a segment is sealed. Retention deletes whole segments.",
-        set: |c, v| {
-            parse_in_range(v, limits::SEGMENT_BYTES_MIN, limits::SEGMENT_BYTES_MAX)
-                .map(|n| c.segment_bytes = n)
-        },
-        show: |c| c.segment_bytes.to_string(),
-    },
-    Key {
-        name: "segment.ms",
-        doc: "The age at which a segment is sealed even if it is not full, so that retention and compaction reach it.",
-        set: |c, v| {
-            parse_in_range(v, SEGMENT_MS_MIN, LONG_MAX).map(|n| c.segment_age = Duration::from_millis(n))
-        },
-        show: |c| c.segment_age.as_millis().to_string(),
-    },
-    Key {
-        name: "sync",
-        doc: "always: records are acknowledged once they are on disk. interval: once they are in the page cache. That is \
-              faster, and a power loss takes the last sync.interval.ms, or more if producers outrun the disk.",
-        set: |c, v| {
-            c.sync = match v {
-                "always" => Sync::Always,
-                "interval" => Sync::Interval,
-                _ => return Err("always or interval".into()),
-            };
-            Ok(())
-        },
-        show: |c| format!("{:?}", c.sync).to_lowercase(),
-    },
-    Key {
-        name: "sync.interval.ms",
-        doc: "The time between syncs with sync=interval.",
-        set: |c, v| parse_in_range(v, 1, 3_600_000).map(|n| c.sync_interval = Duration::from_millis(n)),
-        show: |c| c.sync_interval.as_millis().to_string(),
-    },
-    Key {
-        name: "unclean.leader.election.enable",
-        doc: "true: if no replica with every acknowledged record is available, another one is elected. Records can be lost.",
-        set: |c, v| parse_flag(v).map(|is_on| c.is_unclean_election_enabled = is_on),
-        show: |c| c.is_unclean_election_enabled.to_string(),
-    },
-];
+/// The settings that are parsed into [`TopicConfig`], in alphabetical order.
+pub const KEYS: &[Key] = select_settings!(Setting::as_key);
 
 impl Key {
     fn unit(&self) -> Option<Unit> {

@@ -470,6 +470,7 @@ fn metadata_records_are_frozen() {
         body: Some(metadata::metadata_record::Body::TopicCreated(metadata::TopicCreated {
             topic_id: PARTITION.topic.as_bytes().to_vec(),
             name: "flights".into(),
+            origin: 0,
             replicas: 1,
             partitions: vec![metadata::PartitionAssignment {
                 partition: 0,

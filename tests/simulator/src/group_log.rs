@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quire_engine::group::records::{
-    CurrentAssignment, DecodeError, GroupRecord, Hold, KeyValue, NO_OP_KEY, Protocol,
+    CurrentAssignment, DecodeError, GroupRecord, KeyValue, NO_OP_KEY, Protocol,
 };
 use quire_engine::group::request::MemberRef;
 use quire_engine::group::{Generation, GroupSettings, Groups, Partitions, Record, Topics};
 use quire_engine::machine::ReplicatedMachine;
 use quire_protocol::batch::{BatchHeader, RecordView, Records};
 use quire_protocol::frame::{FrameHeader, HEADER_LEN};
-use quire_protocol::{Offset, PartitionIndex, TopicPartition};
+use quire_protocol::{Offset, PartitionIndex, TopicId, TopicPartition};
 use quire_shard::PartitionHandle;
 use quire_storage::{ReadError, Residency};
 
@@ -29,6 +29,8 @@ pub struct GroupLog {
     /// For each log: the offset read so far, and the highest high watermark.
     read: BTreeMap<TopicPartition, (Offset, Offset)>,
     groups: BTreeMap<Arc<str>, GroupState>,
+    /// The topics of the offsets that were removed.
+    pub forgotten_topics: BTreeSet<TopicId>,
 }
 
 #[derive(Debug, Default)]
@@ -44,28 +46,6 @@ struct GroupState {
     offsets: Offsets,
     /// The offsets that a coordinator reported as committed.
     reported: Offsets,
-    /// The partitions that a pending reset may move back to offset 0.
-    restarting: Partitions,
-    /// The offsets that such a reset has replaced, until the next commit.
-    replaced: Offsets,
-}
-
-impl GroupState {
-    /// A classic assignment has only names, so the coordinator cannot tell a new topic from one that was created again. It may move a
-    /// classic group to the start of a topic in which the group has committed nothing (`docs/known-issues.md`).
-    fn apply_hold(&mut self, hold: Option<&Hold>) {
-        let Some(reset) = hold.and_then(Hold::pending_reset) else {
-            self.restarting.clear();
-            return;
-        };
-        for partition in reset.positions.keys() {
-            let has_progress =
-                self.offsets.iter().any(|(id, offset)| id.topic == partition.topic && *offset > 0);
-            if self.is_classic && !has_progress {
-                self.restarting.insert(*partition);
-            }
-        }
-    }
 }
 
 impl GroupLog {
@@ -117,19 +97,19 @@ impl GroupLog {
                 Record::Offset { partition, value: Some(committed), .. } => {
                     let offset = committed.offset.0;
                     let before = state.offsets.insert(partition, offset).unwrap_or(0);
-                    if offset == 0 && state.restarting.contains(&partition) {
-                        state.replaced.insert(partition, before);
-                    } else if !state.is_classic && before > offset {
+                    if !state.is_classic && before > offset {
                         return Err(format!(
                             "the offset of {partition} goes back in the log, from {before} to {offset}"
                         ));
-                    } else if offset > 0 {
-                        state.replaced.remove(&partition);
                     }
                 }
-                Record::Hold { value, .. } => state.apply_hold(value.as_deref()),
+                // No operator resets a group here, and members with topic ids need no reset after a deletion.
+                Record::Hold { group, value: Some(_) } => {
+                    return Err(format!("the coordinator moves {group}"));
+                }
                 // The offset was removed because its topic was deleted.
                 Record::Offset { partition, value: None, .. } => {
+                    self.forgotten_topics.insert(partition.topic);
                     state.offsets.remove(&partition);
                     state.reported.remove(&partition);
                 }
@@ -206,19 +186,13 @@ impl GroupLog {
             read >= shown
         });
         let is_missing = state.offsets.get(&partition).is_none_or(|committed| *committed < offset);
-        // The response may arrive after the reset.
-        if is_missing && state.replaced.get(&partition).is_some_and(|replaced| offset <= *replaced) {
-            return Ok(());
-        }
         if is_known && is_missing {
             let what = format!("{group} was told that {offset} of {partition} is committed, and it is not");
             return Err(Violation::Group { what });
         }
 
-        if !state.restarting.contains(&partition) {
-            let reported = state.reported.entry(partition).or_default();
-            *reported = offset.max(*reported);
-        }
+        let reported = state.reported.entry(partition).or_default();
+        *reported = offset.max(*reported);
         Ok(())
     }
 }

@@ -629,7 +629,10 @@ impl Invariants {
 
     /// Checks that every acknowledged record exists exactly once, and no unsent one does. `logs` has the
     /// leader's log of every online partition.
-    pub fn check_final(&self, logs: &[PartitionHandle]) -> Result<u64, Violation> {
+    ///
+    /// With `shares_names`, topics take each other's names. A retry then cannot know whether the earlier topic has stored its batch,
+    /// so a record may be in both (see docs/known-issues.md).
+    pub fn check_final(&self, logs: &[PartitionHandle], shares_names: bool) -> Result<u64, Violation> {
         let mut seen = BTreeMap::new();
         let mut there = BTreeMap::new();
         for handle in logs {
@@ -647,7 +650,9 @@ impl Invariants {
                 let found = record_values(&batch).map_err(unreadable)?;
                 for (at, value) in found.into_iter().enumerate() {
                     let again = Offset(frame.base_offset.0 + at as u64);
-                    if let Some(offset) = seen.insert(value, again) {
+                    if let Some(offset) =
+                        seen.insert((shares_names.then_some(handle.id().topic), value), again)
+                    {
                         let partition = handle.id();
                         return Err(Violation::Duplicated { value, partition, offset, again });
                     }

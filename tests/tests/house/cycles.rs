@@ -1,4 +1,4 @@
-//! The top-level modules of the client and of the command line have no import cycles.
+//! The top-level modules of the client and of the command line have no import cycles, and the image does not import the controller.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,6 +24,18 @@ fn modules_have_no_import_cycles() {
             }
         }
         assert!(imports.is_empty(), "these parts of {folder} import each other: {imports:#?}");
+    }
+}
+
+#[test]
+fn the_image_imports_none_of_the_controllers_decisions() {
+    let files = shipped_files("broker/engine/src/controller/image/");
+    assert!(files.len() > 10);
+    for file in &files {
+        for (_, line) in file.code_lines() {
+            let mut imported = line.split("crate::controller::").skip(1).map(first_ident);
+            assert!(imported.all(|module| module == "image"), "{}: {line}", file.path);
+        }
     }
 }
 

@@ -2,10 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use quire_protocol::topic_config::{
-    DELETION_PROTECTION, KEYS, TopicConfig, TopicConfigError, archive, inert,
-};
-use quire_protocol::{ErrorCode, dead_letter};
+use quire_protocol::ErrorCode;
+use quire_protocol::topic_config::{Effect, KEYS, SETTINGS, TopicConfig, TopicConfigError, archive, inert};
 use quire_tests::repository::shipped_files;
 
 use crate::generated::{assert_generated, read, table};
@@ -29,10 +27,9 @@ fn the_manual_has_each_topic_setting() {
         "archive settings",
         &table(["setting", "default", "meaning"], rows),
     );
-    let inert: Vec<_> = inert::KEYS
+    let inert: Vec<_> = SETTINGS
         .iter()
-        .filter(|key| !archive::is_setting(key.name))
-        .filter(|key| ![dead_letter::TOPIC_SETTING, DELETION_PROTECTION].contains(&key.name))
+        .filter(|key| matches!(key.effect, Effect::None | Effect::Throttle))
         .map(|key| format!("`{}`", key.name))
         .collect();
     assert_generated("docs/topic-settings.md", "settings without effect", &(inert.join(",\n") + ".\n"));

@@ -326,7 +326,9 @@ fn check_names_what_is_missing_and_acls_are_copied_once() {
         &found,
         &["start of 2 partitions", "compression.type=zstd", "user create [billing]", "[user=billing"],
     );
-    assert!(!found.contains("cover every"), "{found}");
+    assert!(!found.contains("cover every") && !found.contains("the default of"), "{found}");
+    b.run("cluster defaults --set retention.ms=1h");
+    assert_contains(&b.check("old", 0), &["warning: the default of retention.ms is", "and 3600000 here"]);
     b.run("topic create t --partitions 1");
     assert_contains(&b.check("old", 1), &["problem: other topics of this cluster have these names [t]"]);
     b.output("mirror start old t", 1);

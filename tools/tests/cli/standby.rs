@@ -48,6 +48,36 @@ fn fail_with_one_topic_behind() -> (Site, Site) {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
+fn a_producer_whose_transaction_was_open_at_the_failover_commits_after_the_failback() {
+    let (mut primary, standby) = Site::pair();
+    for topic in ["debits", "credits"] {
+        primary.run(&format!("topic create {topic} --partitions 1"));
+    }
+    transfer(&primary, 0..1);
+    standby.run("mirror start old --all");
+    Runtime::new().expect("a runtime").block_on(async {
+        let client = primary.connect().await;
+        let mut producer = client.producer().transactional("bank").start().await.expect("it starts");
+        let transaction = producer.transaction().await.expect("it begins");
+        transaction.send("debits", Record::new("k", "open")).await.expect("it is sent");
+        standby.await_status("debits", "/0/copied_to", 3);
+        // Dropping the transaction would abort it.
+        std::mem::forget(transaction);
+    });
+    primary.broker = None;
+    standby.run("mirror promote --all --force --yes");
+
+    standby.admit_mirrors();
+    primary.configure(Some(&standby.kafka));
+    primary.resume();
+    primary.run("mirror return old --all --save lost --yes");
+    primary.run("mirror promote --all");
+    transfer(&primary, 1..2);
+    block_until("the marker is written", || primary.run("consume debits") == numbered(0..2));
+}
+
+#[test]
 fn failover_keeps_transactions_whole_and_the_return_saves_the_lost_ones() {
     let (mut primary, mut standby) = fail_with_one_topic_behind();
     standby.broker = None;

@@ -124,6 +124,34 @@ fn a_return_takes_the_selection_over() {
     assert!(!has_topic(&primary, "deleted"));
 }
 
+#[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
+fn a_purged_topic_and_a_deleted_group_stay_deleted_after_the_failback() {
+    let (mut primary, standby) = start_pair(&["orders", "customers"], "--all --follow");
+    for group in ["search", "billing"] {
+        primary.run(&format!("consume orders --group {group} -n 1"));
+    }
+    primary.run("group reset workers --share --topic orders --to beginning");
+    primary.run("consume orders --share-group workers -n 1");
+    fail_over(&mut primary, &standby);
+    standby.run("topic delete customers --purge --yes");
+    standby.run("group delete search --yes");
+    standby.run("group delete workers --yes");
+
+    assert_contains(
+        &primary.output("mirror return old --all --save lost --yes", 0).1,
+        &["customers: deleted, as at old"],
+    );
+    assert!(!has_topic(&primary, "customers"));
+    block_until("the groups are deleted", || {
+        let groups = primary.run("group list");
+        !groups.contains("search") && !groups.contains("workers")
+    });
+    primary.run("mirror promote --all");
+    assert_eq!(primary.run("consume orders --group search -n 1"), "old\n");
+    assert_contains(&primary.run("group list"), &["billing"]);
+}
+
 /// A repeated return overlapped the request of the interrupted one, and failed on a topic that the latter
 /// had just deleted (seed 18876089 of `tests/kafka/operate`).
 #[test]

@@ -251,8 +251,8 @@ impl Controller {
                 let (id, record) = topics::delete(image, now, &name)?;
                 Ok(Decision { records: vec![record], response: Response::TopicDeleted { id } })
             }
-            Request::Deletion(DeletionRequest::SoftDelete { name, keep_for, size }) => {
-                let (id, records) = soft_deletion::soft_delete(image, now, &name, keep_for, size)?;
+            Request::Deletion(DeletionRequest::SoftDelete { name, id, keep_for, size }) => {
+                let (id, records) = soft_deletion::soft_delete(image, now, &name, id, keep_for, size)?;
                 Ok(Decision { records, response: Response::TopicDeleted { id } })
             }
             Request::Deletion(DeletionRequest::Undelete(request)) => {

@@ -376,6 +376,8 @@ pub struct AlterTopic {
     pub set_config: BTreeMap<String, String>,
     /// Settings to return to their default.
     pub unset_config: Vec<String>,
+    /// The settings in `set_config` that are stored as inherited, because no user has chosen their values.
+    pub inherited: BTreeSet<String>,
 }
 
 /// The controller's response, sent once the change is applied.

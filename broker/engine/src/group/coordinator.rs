@@ -11,9 +11,12 @@ use quire_protocol::{CollectBTree, Offset, TopicId};
 use super::classic::{ClassicTimers, TransitionOutput};
 use super::description::{GroupDescription, GroupState, MemberState};
 use super::expiry::ExpirySchedule;
+use super::hold::Initiator;
 use super::hold_timers::{HoldStep, HoldTimers};
 use super::markers::RecentMarkers;
-use super::records::{DecodeError, Generation, HoldPhase, MemberKind, NO_OP_KEY, Phase, Positions, Record};
+use super::records::{
+    DecodeError, Generation, HoldPhase, LastReset, MemberKind, NO_OP_KEY, Phase, Positions, Record,
+};
 use super::refresh::{RecentGrowth, RefreshQueue};
 use super::request::{Heartbeat, HoldRequest, Request};
 use super::sessions::Sessions;
@@ -185,6 +188,7 @@ impl StateMachine for GroupMachine {
         let principal = request.principal().cloned();
         let before_reset =
             now.remembers_resets.then(|| self.groups.positions_before_reset(&request)).flatten();
+        let is_undo = request.is_undo();
         let share_epoch = match &request {
             Request::Heartbeat(heartbeat) if heartbeat.kind == MemberKind::Share => Some(heartbeat.epoch),
             _ => None,
@@ -239,7 +243,8 @@ impl StateMachine for GroupMachine {
             Err(error) => (Vec::new(), Err(error)),
         };
         if let (Some(previous), Some(first), Some(by)) = (before_reset, records.first(), &principal) {
-            records.extend(self.groups.remember_reset(now.wall, &first.group().clone(), by, previous));
+            let applied = LastReset { id: 0, by: Arc::clone(by), at: now.wall, previous };
+            records.extend(self.groups.remember_reset(&first.group().clone(), applied, is_undo));
         }
         self.append(now, &records, output);
         if let Some((changed, principal)) = records.first().map(Record::group).zip(principal) {
@@ -387,7 +392,7 @@ impl GroupMachine {
 
     fn decide_hold(&mut self, now: Now, id: RequestId, request: HoldRequest, output: &mut Output) {
         let (group, principal) = (request.group.clone(), request.principal.clone());
-        match self.groups.decide_hold(now.wall, request) {
+        match self.groups.decide_hold(now.wall, request, Initiator::Client) {
             Ok(records) if records.is_empty() => output.respond(id, Ok(Response::Done), false),
             Ok(records) => {
                 self.append_with_rebalance(now, &group, records, output);

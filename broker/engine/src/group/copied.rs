@@ -12,6 +12,7 @@ use super::error::Result;
 use super::records::{CommittedOffset, Record, ShareRecord};
 use super::request::{CopyOffsets, NotCopied, Response, SourceOffset};
 use super::share::STATE_BYTES_MIN;
+use super::state::Group;
 use super::{GroupUpdate, Groups};
 
 impl Groups {
@@ -23,6 +24,33 @@ impl Groups {
             (id.clone(), copied.map(|(id, it)| (*id, SourceOffset::of(it))).collect_map())
         });
         groups.filter(|(_, offsets)| !offsets.is_empty()).collect()
+    }
+
+    /// Returns the offsets that groups without members reached before their topics returned, and that the source's have not replaced.
+    pub fn offsets_before_return(&self) -> Vec<(Arc<str>, BTreeMap<TopicPartition, SourceOffset>)> {
+        let groups =
+            self.groups.iter().filter(|(_, state)| state.member_count() == 0).map(|(group, state)| {
+                let topics = state.committed_topics().filter(|topic| self.topics.is_copying(*topic));
+                let committed = topics
+                    .flat_map(|topic| state.topic_offsets(topic))
+                    .map(|(id, offset)| (*id, SourceOffset::of(offset)));
+                let starts = state.shares.iter().map(|(id, share)| {
+                    (*id, SourceOffset { offset: share.state.start, metadata: Arc::default() })
+                });
+                (
+                    group.clone(),
+                    committed.chain(starts).filter(|(id, _)| self.is_before_return(state, id)).collect_map(),
+                )
+            });
+        groups.filter(|(_, offsets)| !offsets.is_empty()).collect()
+    }
+
+    /// Whether the group has committed this offset, or read this share partition, before the topic returned.
+    fn is_before_return(&self, state: &Group, id: &TopicPartition) -> bool {
+        let read_at = state.shares.get(id).filter(|share| !is_unread(share)).map(|share| share.written_at);
+        let reached_at = state.offsets.get(id).map(|offset| offset.committed_at).or(read_at);
+        self.topics.is_copying(id.topic)
+            && reached_at.is_some_and(|at| self.topics.is_before_return(id.topic, at))
     }
 
     /// Like [`Groups::copied_offsets`], for the start offsets of share groups that have not read those partitions here.
@@ -49,6 +77,9 @@ impl Groups {
         group_name::check_len(&request.group)?;
         let names = self.group(&request.group).map(|state| state.subscribed_names()).unwrap_or_default();
         let subscribed = self.topics.ids(&names).collect_set();
+        let has_returned = self
+            .group(&request.group)
+            .is_some_and(|state| request.offsets.iter().any(|(id, _)| self.is_before_return(state, id)));
         let mut change = GroupUpdate::of(self, &request.group, now);
         let refused = request.offsets.into_iter().filter_map(|(partition, offset)| {
             let topics = &change.groups.topics;
@@ -65,10 +96,11 @@ impl Groups {
         });
         let response = Response::OffsetsCopied { refused: refused.collect() };
         let state = change.state();
+        // An owner keeps its group, unless the source has deleted that group since the failover.
         let is_unused = state.offsets.is_empty()
             && state.shares.is_empty()
             && state.unused_since().is_some()
-            && state.owner().is_none();
+            && (state.owner().is_none() || has_returned);
         if is_unused && !change.records.is_empty() {
             change.remove_group_record();
         }
@@ -96,14 +128,22 @@ impl GroupUpdate<'_> {
         is_subscribed: bool,
     ) -> std::result::Result<(), NotCopied> {
         let (state, topics) = (self.state(), &self.groups.topics);
-        let known = state.offsets.get(&partition);
-        if known.filter(|it| it.negative.is_none()).map(SourceOffset::of) == offset {
+        let is_old_share =
+            state.shares.contains_key(&partition) && self.groups.is_before_return(state, &partition);
+        if is_old_share && offset.is_none() && !is_subscribed {
+            self.put_share(partition, None);
             return Ok(());
         }
-        let is_own = |it: &CommittedOffset| {
-            !it.is_copied && !topics.is_before_return(partition.topic, it.committed_at)
-        };
-        let has_own = known.is_some_and(is_own);
+
+        let known = state.offsets.get(&partition);
+        let is_same = known.filter(|it| it.negative.is_none()).map(SourceOffset::of) == offset;
+        let is_before_return =
+            known.is_some_and(|known| topics.is_before_return(partition.topic, known.committed_at));
+        // An equal offset from before the return is stored again, so that it counts as copied from then on.
+        if is_same && (!is_before_return || is_subscribed || state.pending.has_partition(partition)) {
+            return Ok(());
+        }
+        let has_own = known.is_some_and(|known| !known.is_copied && !is_before_return);
         // A transaction with offsets may still abort, so a promotion must wait for it as for a member.
         let is_consumed = is_subscribed || state.pending.has_partition(partition);
         let offset = match offset {

@@ -25,7 +25,6 @@ use super::offsets::check_offset_count;
 use super::records::{CommittedOffset, Hold, HoldPhase, LastReset, LiveReset, MemberKind, Pause, Record};
 use super::request::{HoldAction, HoldRequest, ResetOffsets};
 use super::state::{Group, positions_bytes};
-use super::undeleted::UNDELETION_PRINCIPAL;
 use super::{CoordinatorError, GroupUpdate, Groups, Partitions, Topics};
 use crate::mutant::{self, Mutant};
 
@@ -35,14 +34,28 @@ const OTHER_RESET_RUNS: &str =
 /// The client ids of the consumers that Kafka Connect runs for its sinks begin with this.
 const CONNECT_CLIENT_PREFIX: &str = "connector-consumer-";
 
+/// The source of a request for a hold.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Initiator {
+    Client,
+    /// The coordinator moves the group, because a topic was undeleted or created again.
+    Coordinator,
+}
+
 impl Groups {
     /// Stores the group's next hold. Returns no records for a repeated request. The caller must rebalance a classic group.
-    pub(super) fn decide_hold(&mut self, now: Timestamp, request: HoldRequest) -> Result<Vec<Record>> {
+    pub(super) fn decide_hold(
+        &mut self,
+        now: Timestamp,
+        request: HoldRequest,
+        initiator: Initiator,
+    ) -> Result<Vec<Record>> {
         let HoldRequest { group, principal: by, action, starts } = request;
         let state = self.existing_group(&group)?;
         let mut hold = state.hold.as_deref().cloned().unwrap_or_default();
         let paused_at = hold.pause.as_ref().map(|pause| pause.at);
-        let follows_undeletion = hold.pending_reset().is_some_and(|reset| *reset.by == *UNDELETION_PRINCIPAL);
+        let follows_undeletion = hold.pending_reset().is_some_and(|reset| reset.by.is_none());
+        let mut undone = None;
         match action {
             HoldAction::Pause if hold.pause.is_some() => return Ok(Vec::new()),
             HoldAction::Pause => {
@@ -67,9 +80,10 @@ impl Groups {
             }
             HoldAction::CancelReset { .. } => hold.reset = None,
             HoldAction::Reset { id, .. } if state.has_reset(id) => return Ok(Vec::new()),
-            HoldAction::Reset { id, is_skip, offsets, forget } => {
+            HoldAction::Reset { id, is_skip, is_undo, offsets, forget } => {
                 state.check_can_hold(&group)?;
-                let request = ResetOffsets { group: group.clone(), offsets, forget, principal: by.clone() };
+                let request =
+                    ResetOffsets { group: group.clone(), offsets, forget, is_undo, principal: by.clone() };
                 self.check_reset(&request)?;
                 let positions = request.positions();
                 if hold
@@ -88,6 +102,13 @@ impl Groups {
                 // The last reset has as many positions.
                 self.check_quota(&group, &by, 2 * positions_bytes(&positions))?;
                 hold.phase = HoldPhase::Revoking;
+                if is_undo {
+                    undone = state
+                        .last_reset
+                        .clone()
+                        .map(|last| LastReset { id: LastReset::id_during_undo(id), ..*last });
+                }
+                let by = (initiator == Initiator::Client).then_some(by);
                 hold.reset = Some(LiveReset { id, by, is_skip, is_applied: false, positions });
             }
         }
@@ -96,6 +117,9 @@ impl Groups {
         }
         let mut change = GroupUpdate::of(self, &group, now);
         change.store_first_offsets(&starts, paused_at);
+        if let Some(undone) = undone {
+            change.put_last_reset(undone);
+        }
         change.put_hold(Some(hold));
         change.reassign();
         Ok(change.finish())
@@ -265,20 +289,22 @@ impl GroupUpdate<'_> {
                 Some(_) if reset.is_skip && previous[&partition] >= position => {}
                 Some(start) if self.state().is_share() => self.store_share_start(partition, start),
                 None if self.state().is_share() => self.put_share(partition, None),
-                Some(_) if *reset.by == *UNDELETION_PRINCIPAL && previous[&partition] == position => {
+                Some(_) if reset.by.is_none() && previous[&partition] == position => {
                     self.renew_offset(partition)
                 }
                 Some(offset) => self.store_offset(partition, CommittedOffset::at(offset, self.now)),
                 None => self.remove_offset(partition),
             }
         }
-        match self.state().last_reset.clone().filter(|_| self.state().positions(previous.keys()) == previous)
-        {
-            // This reset has moved nothing, so the one before it can still be undone.
-            Some(earlier) => self.put_last_reset(LastReset { id: reset.id, ..*earlier }),
-            None => {
-                self.put_last_reset(LastReset { id: reset.id, by: reset.by.clone(), at: self.now, previous })
-            }
-        }
+
+        // The offsets before the coordinator's reset are positions in another topic, so an undo must not restore them.
+        let Some(by) = reset.by.clone() else { return };
+        let is_undo = self
+            .state()
+            .last_reset
+            .as_ref()
+            .is_some_and(|last| last.id == LastReset::id_during_undo(reset.id));
+        let applied = LastReset { id: reset.id, by, at: self.now, previous };
+        self.put_last_reset(self.state().last_reset_after(applied, is_undo));
     }
 }

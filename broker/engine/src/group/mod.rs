@@ -250,7 +250,9 @@ impl Groups {
                 (Vec::new(), Response::Groups(summaries.collect()))
             }
             Request::ResetOffsets(request) => (self.reset_offsets(now, request)?, Response::Done),
-            Request::Hold(request) => (self.decide_hold(now, request)?, Response::Done),
+            Request::Hold(request) => {
+                (self.decide_hold(now, request, hold::Initiator::Client)?, Response::Done)
+            }
             Request::CopyOffsets(request) => self.copy_offsets(now, request)?,
             Request::RestoreOffsets { group, cut } => self.restore_offsets(now, &group, cut)?,
             Request::DeleteOffsets(request) => self.delete_offsets(now, &request)?,

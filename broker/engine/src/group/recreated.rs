@@ -9,9 +9,11 @@ use quire_protocol::{CollectBTree, Offset};
 
 use super::records::Positions;
 use super::{AddedPartitions, Groups, Partitions};
+use crate::controller::image::origin::Origin;
 
 impl Groups {
-    /// Returns the start of each new topic in which a member may have an old position. Call it before the group gets its first offsets.
+    /// Returns the start of each successor topic in which a member may have an old position.
+    /// Call it before the group gets its first offsets.
     pub(super) fn recreated_starts(&self, group: &Arc<str>, added: &AddedPartitions) -> Positions {
         let Some(state) = self.group(group) else { return Positions::new() };
         if added.is_empty() || state.is_share() {
@@ -24,7 +26,8 @@ impl Groups {
         };
         let mut new = Vec::from_iter(self.topics.ids(&state.subscribed_names()));
         new.retain(|id| {
-            added.get(id).is_some_and(|growth| growth.partitions.start == 0 && created_at <= growth.at)
+            self.topics.topic(*id).is_some_and(|topic| topic.origin == Origin::Successor)
+                && added.get(id).is_some_and(|growth| growth.partitions.start == 0 && created_at <= growth.at)
                 && state.topic_offsets(*id).next().is_none()
                 && !self.topics.is_copying(*id)
         });

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use quire_protocol::{BrokerId, CollectBTree, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
 use crate::controller::image::mirrors::MirrorState;
+use crate::controller::image::origin::Origin;
 use crate::controller::image::undeletion::Undeletion;
 use crate::controller::{Image, image};
 use crate::shared_map::SharedMap;
@@ -36,8 +37,8 @@ pub struct Topic {
     pub awaits_offsets: bool,
     /// When the topic became the mirror of its former standby. Earlier offsets refer to records that may have been dropped.
     pub returned_at: Option<Timestamp>,
-    /// Whether the topic is older than the cluster. Its partitions then are not new when it appears.
-    pub is_restored: bool,
+    /// How the topic came to its name.
+    pub origin: Origin,
     /// The topic's last undeletion.
     pub undeletion: Option<Arc<Undeletion>>,
 }
@@ -138,7 +139,7 @@ impl Topics {
             let [had, has] = [change.before, change.after].map(|topic| topic.map_or(0, |it| it.partitions));
             let is_back = before.is_soft_deleted(*change.key)
                 || latest.is_some()
-                || change.after.is_some_and(|it| it.is_restored);
+                || change.after.is_some_and(|topic| !matches!(topic.origin, Origin::New | Origin::Successor));
             if had < has && !(had == 0 && is_back) {
                 changes.added.insert(*change.key, TopicGrowth { partitions: had..has, at });
             }
@@ -226,7 +227,7 @@ impl Topic {
             is_copying: topic.mirror_state() == MirrorState::Copying,
             awaits_offsets: topic.active_mirror().is_some_and(|mirror| mirror.awaits_offsets()),
             returned_at: topic.active_mirror().filter(|it| it.has_returned).map(|mirror| mirror.started_at),
-            is_restored: topic.is_restored(),
+            origin: topic.origin(),
             undeletion: topic.undeletion.clone(),
         }
     }

@@ -7,15 +7,13 @@ use std::sync::Arc;
 
 use quire_protocol::{CollectBTree, Offset, Timestamp, TopicId, TopicPartition, limits};
 
+use super::hold::Initiator;
 use super::records::{CommittedOffset, Positions, Record};
 use super::request::{HoldAction, HoldRequest, OffsetChange, OffsetToCommit};
 use super::state::Group;
 use super::topics::Topic;
 use super::{GroupUpdate, Groups};
 use crate::controller::image::undeletion::Undeletion;
-
-/// The principal of these resets.
-pub(super) const UNDELETION_PRINCIPAL: &str = "(an undeletion)";
 
 impl Groups {
     /// Returns the group's records; `None` if no member subscribes to the topic. The caller must rebalance a classic group, whose leader
@@ -71,7 +69,7 @@ impl Groups {
         if let Some(pending) = hold.reset.as_mut().filter(|reset| !reset.is_applied) {
             positions.append(&mut pending.positions);
             (pending.positions, pending.is_skip) = (positions, false);
-            pending.by = UNDELETION_PRINCIPAL.into();
+            pending.by = None;
             let mut change = GroupUpdate::of(self, group, now);
             change.put_hold(Some(hold));
             if !change.state().native().members.is_empty() {
@@ -88,15 +86,11 @@ impl Groups {
                 None => forget.push(partition),
             }
         }
-        let action = HoldAction::Reset { id: now.0 as u64, is_skip: false, offsets, forget };
-        let request = HoldRequest {
-            group: group.clone(),
-            principal: UNDELETION_PRINCIPAL.into(),
-            action,
-            starts: Vec::new(),
-        };
+        let action = HoldAction::Reset { id: now.0 as u64, is_skip: false, is_undo: false, offsets, forget };
+        let request =
+            HoldRequest { group: group.clone(), principal: Arc::default(), action, starts: Vec::new() };
         // Some frameworks cannot be moved. They still get the rebalance.
-        self.decide_hold(now, request).unwrap_or_default()
+        self.decide_hold(now, request, Initiator::Coordinator).unwrap_or_default()
     }
 }
 

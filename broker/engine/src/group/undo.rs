@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
-use quire_protocol::{CollectBTree, Timestamp, TopicPartition};
+use quire_protocol::{CollectBTree, TopicPartition};
 
 use super::records::{CommittedOffset, Generation, LastReset, Positions, Record};
 use super::request::{Commit, OffsetChange, OffsetToCommit, Request, ResetOffsets};
 use super::state::Group;
-use super::undeleted::UNDELETION_PRINCIPAL;
 use super::{GroupUpdate, Groups, ShareRequest};
 
 impl Groups {
@@ -28,16 +27,16 @@ impl Groups {
         }
     }
 
-    /// Stores the `previous` positions, unless the reset has moved nothing: a repeated request must not replace them.
+    /// Stores a reset without members, unless it has moved nothing: a repeated request must not replace them.
     pub(super) fn remember_reset(
         &mut self,
-        now: Timestamp,
         group: &Arc<str>,
-        by: &Arc<str>,
-        previous: Positions,
+        applied: LastReset,
+        is_undo: bool,
     ) -> Vec<Record> {
-        let mut change = GroupUpdate::of(self, group, now);
-        if change.state().positions(previous.keys()) != previous {
+        let mut change = GroupUpdate::of(self, group, applied.at);
+        let previous = &applied.previous;
+        if change.state().positions(previous.keys()) != *previous {
             // A live reset that still waits for a transaction must not replace this later one.
             let mut hold = change.state().hold.as_deref().cloned().unwrap_or_default();
             if let Some(mut reset) = hold.reset.take().filter(|reset| !reset.is_applied) {
@@ -45,13 +44,26 @@ impl Groups {
                 hold.reset = Some(reset).filter(|reset| !reset.positions.is_empty());
                 change.put_hold(Some(hold));
             }
-            change.put_last_reset(LastReset { id: 0, by: by.clone(), at: now, previous });
+            change.put_last_reset(change.state().last_reset_after(applied, is_undo));
         }
         change.finish()
     }
 }
 
 impl Group {
+    /// Returns the reset that the next undo takes back, after the offsets of `applied` were written.
+    pub(super) fn last_reset_after(&self, applied: LastReset, is_undo: bool) -> LastReset {
+        let Some(earlier) = self.last_reset.as_deref() else { return applied };
+        let mut earlier = LastReset { id: applied.id, ..earlier.clone() };
+        if self.positions(applied.previous.keys()) == applied.previous {
+            return earlier;
+        }
+
+        // After an undo of some partitions, the others can still be undone. An undo of all partitions is a reset like any other.
+        earlier.previous.retain(|id, _| !applied.previous.contains_key(id));
+        if is_undo && !earlier.previous.is_empty() { earlier } else { applied }
+    }
+
     pub(super) fn positions<'a>(&self, partitions: impl Iterator<Item = &'a TopicPartition>) -> Positions {
         let position = |id| match self.shares.get(id) {
             Some(share) => Some(share.state.start),
@@ -75,11 +87,17 @@ impl Group {
 
 impl GroupUpdate<'_> {
     pub(super) fn put_last_reset(&mut self, reset: LastReset) {
-        // The offsets before such a reset are positions in another topic, so an undo must not restore them.
-        if *reset.by == *UNDELETION_PRINCIPAL {
-            return;
-        }
         self.add(Record::LastReset { group: self.id.clone(), value: Some(Box::new(reset)) });
+    }
+}
+
+impl Request {
+    pub(super) fn is_undo(&self) -> bool {
+        matches!(
+            self,
+            Request::ResetOffsets(ResetOffsets { is_undo: true, .. })
+                | Request::Share(ShareRequest::Reset { is_undo: true, .. })
+        )
     }
 }
 

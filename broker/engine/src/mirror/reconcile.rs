@@ -46,7 +46,7 @@ pub struct ReportedCopy {
     pub started_at: Timestamp,
     /// Whether it was promoted.
     pub is_writable: bool,
-    /// Whether it is soft-deleted.
+    /// Whether it was deleted, purged or renamed.
     pub is_deleted: bool,
 }
 
@@ -139,7 +139,7 @@ impl SourceTopics {
         let outlived = image.topics().filter(|topic| {
             topic.active_mirror().is_none()
                 && !self.listed.contains_key(&*topic.name)
-                && (image.was_copied_by(topic, &self.cluster_id) || self.has_deleted_successor(topic))
+                && (self.may_have_taken_over(image, topic) || self.has_deleted_successor(topic))
         });
         listed.chain(outlived.map(|topic| (topic.name.to_string(), Omission::Outlived))).collect_map()
     }
@@ -164,6 +164,14 @@ impl SourceTopics {
     pub fn has_standby(&self, image: &Image) -> bool {
         image.followed_selections().any(|selection| selection.is_of(&self.source, &self.cluster_id))
             || self.mirrors(image).flat_map(|topic| &topic.mirror).any(|mirror| mirror.has_returned)
+    }
+
+    /// Whether the source had copied this topic, and does not report that it deleted the copy before any promotion. A standby does
+    /// that if the topic is deleted here, and undeleted just before the failover.
+    fn may_have_taken_over(&self, image: &Image, topic: &Topic) -> bool {
+        let was_never_promoted = self.copies_of(topic).next().is_some()
+            && self.copies_of(topic).all(|copy| copy.is_deleted && !copy.is_writable);
+        image.was_copied_by(topic, &self.cluster_id) && !was_never_promoted
     }
 
     /// The listed topics, without deleted ones and without the source's mirrors of this cluster.

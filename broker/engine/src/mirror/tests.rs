@@ -384,7 +384,8 @@ fn compacted_copy_halts_when_its_source_stops_compacting() {
     for (policy, halt) in [("compact,delete", None), ("delete", Some((HaltKind::CompactionEnded, 3)))] {
         let mut leader = Leader::after_first_batch(CleanupPolicy::Compact, 3);
         let settings = [("cleanup.policy".to_owned(), policy.to_owned())].into();
-        leader.local.mirror.tracking = Some(SourceTracking { prefix: None, settings }.into());
+        leader.local.mirror.tracking =
+            Some(SourceTracking { prefix: None, settings, ..SourceTracking::default() }.into());
         leader.fetch(3, 0..3, &[]);
         assert_eq!(leader.halt(), halt);
     }

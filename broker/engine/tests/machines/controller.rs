@@ -69,6 +69,7 @@ fn script_requests() -> Vec<(&'static str, Request)> {
             partitions,
             set_config: settings_map(set),
             unset_config: unset.iter().map(|key| (*key).to_owned()).collect(),
+            ..AlterTopic::default()
         })
     };
     let foreign = RegisterBroker { cluster_id: "c-2".into(), is_alone: true, ..registration(BrokerId(1)) };
@@ -300,7 +301,7 @@ fn any_request() -> impl Strategy<Value = Request> {
             })
         ),
         3 => (name.clone(), prop::option::of(0..6u32), config).prop_map(|(name, partitions, set_config)| {
-            Request::AlterTopic(AlterTopic { name, partitions, set_config, unset_config: Vec::new() })
+            Request::AlterTopic(AlterTopic { name, partitions, set_config, ..AlterTopic::default() })
         }),
         2 => name.prop_map(|name| Request::DeleteTopic { name }),
     ]

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use quire_archive::catalog::{self, Catalog, CatalogPartition, CatalogTopic};
 use quire_archive::{ArchiveError, Bucket, BucketError, names};
-use quire_engine::controller::brokers::recovery::EPOCHS_SKIPPED;
 use quire_engine::controller::image::archive::OUTDATED_CUT_TIME;
+use quire_engine::controller::image::origin::EPOCHS_SKIPPED;
 use quire_engine::controller::image::{Acl, Topic};
 use quire_engine::controller::{Image, Record, Request};
 use quire_engine::restore_point::{archived_start, carry_forward};

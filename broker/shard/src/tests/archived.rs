@@ -2,8 +2,8 @@
 
 use futures_util::FutureExt;
 use quire_archive::{Bucket, Manifest, MemoryBucket, ObjectBuilder, store_manifest};
-use quire_engine::controller::brokers::recovery::EPOCHS_SKIPPED;
 use quire_engine::controller::image::archive::ArchivePolicy;
+use quire_engine::controller::image::origin::EPOCHS_SKIPPED;
 use quire_engine::replication::ArchiveAssignment;
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::batch::{self, Marker, ProducerIdentity};

@@ -252,6 +252,7 @@ impl RestoreJob {
             notes: ConfigNotes { inert, inherited, is_auto_created: false },
             created_at,
             creator,
+            origin: None,
         };
         [creation, Record::Archive(ArchiveChange::Heads(heads))]
     }

@@ -19,8 +19,8 @@ use quire_engine::group::request::{
 };
 use quire_protocol::acl::AclBinding;
 use quire_protocol::quota::{CLIENT_KEYS_WITHOUT_EFFECT, IP_KEY, QuotaChange, QuotaKind};
+use quire_protocol::topic_config;
 use quire_protocol::topic_config::kafka::REQUESTED;
-use quire_protocol::topic_config::{self, inert};
 use quire_protocol::{BrokerId, TopicPartition};
 use serde_json::{Value, json};
 
@@ -37,7 +37,7 @@ pub(super) fn of_metadata(image: &Image, request: &Request) -> Vec<Event> {
         }
         Request::CreateTopic(topic) => topic_creation(topic),
         Request::CreateTopicOn { topic, replicas } => with_assignment(topic_creation(topic), replicas),
-        Request::AlterTopic(AlterTopic { name, partitions, set_config, unset_config }) => {
+        Request::AlterTopic(AlterTopic { name, partitions, set_config, unset_config, .. }) => {
             let event = Event::change("topic.alter").on(name).with_detail("partitions", *partitions);
             with_settings(event, set_config, unset_config)
         }
@@ -290,8 +290,7 @@ fn with_settings(event: Event, set: &BTreeMap<String, String>, unset: &[String])
 
 fn known_setting(name: &str) -> Option<&str> {
     let name = name.strip_suffix(REQUESTED).unwrap_or(name);
-    let is_known = topic_config::KEYS.iter().any(|key| key.name == name)
-        || inert::find(name).is_some()
+    let is_known = topic_config::find(name).is_some()
         || [TopicDefaults::PARTITIONS, TopicDefaults::REPLICAS].contains(&name);
     is_known.then_some(name)
 }

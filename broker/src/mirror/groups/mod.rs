@@ -7,6 +7,7 @@
 mod changes;
 mod from_points;
 mod peer;
+mod returned;
 mod share_settings;
 mod snapshot;
 
@@ -103,6 +104,7 @@ impl GroupCopier {
                     () = copier.run(&source, RoundKind::Source) => {}
                     () = copier.run(&source, RoundKind::Points) => {}
                     () = copier.run(&source, RoundKind::ShareSettings) => {}
+                    () = copier.remove_deleted_groups(&source) => {}
                     () = super::point_task::follow(&copier, &source) => {}
                     () = stopping.wait_for_stop() => {}
                 }

@@ -77,6 +77,10 @@ impl GroupCopier {
         let mut partitions = matching_partitions(&topics, &before);
         // An operator may have set a share group's start offsets, so none of them is removed.
         let mut stored = self.coordinators.inspect_all(Groups::copied_offsets).await.collect_map();
+        let before_return = self.coordinators.inspect_all(Groups::offsets_before_return).await.collect_map();
+        for (group, offsets) in &before_return {
+            stored.entry(Arc::clone(group)).or_default().extend(offsets.clone());
+        }
         stored.retain(|_, offsets| offsets.keys().any(|id| partitions.contains(id)));
 
         let listed = source.groups(&before).await;
@@ -101,6 +105,7 @@ impl GroupCopier {
         let mut snapshot = Snapshot { read_at, led, partitions, error, ..Snapshot::new(purpose, topics) };
         snapshot.check_topics();
         snapshot.add_groups(best_responses(groups, fetched), &stored);
+        snapshot.log_removals(&before_return);
         snapshot.share_groups = share_groups.iter().map(|group| group.name.as_str().into()).collect_set();
         snapshot.add_groups(best_responses(share_groups, starts), &OffsetsByGroup::new());
         Ok(snapshot)
@@ -143,6 +148,21 @@ impl Snapshot {
             0 | 1 => format!("\"{first}\""),
             2 => format!("\"{first}\" and 1 more topic"),
             count => format!("\"{first}\" and {} more topics", count - 1),
+        }
+    }
+
+    /// Logs the offsets from before a return that the source lacks. An operator needs them if the standby had never got the group.
+    fn log_removals(&self, before_return: &OffsetsByGroup) {
+        for (group, offsets) in before_return {
+            let is_removed = |id| self.groups.get(group).and_then(|offsets| offsets.get(id)) == Some(&None);
+            let removed =
+                Vec::from_iter(offsets.iter().filter(|(id, _)| is_removed(id)).map(|(id, old)| {
+                    format!("{}-{}:{}", self.topics[&id.topic].name, id.partition, old.offset)
+                }));
+            if !removed.is_empty() {
+                let offsets = removed.join(",");
+                tracing::warn!(%group, offsets, "removing offsets from before the return, because the source lacks them");
+            }
         }
     }
 

@@ -1,6 +1,6 @@
 //! A source's topic settings, permissions, users and quotas.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::describe_configs_response::DescribeConfigsResult;
@@ -17,13 +17,24 @@ use super::{NO_VALID_RESULT, ResponseError, Source, SourceError, check_code, wir
 
 const TOPIC_RESOURCE: i8 = 2;
 const GROUP_RESOURCE: i8 = 32;
-/// The source of a setting that was set for its group.
+/// The sources of settings that were set for their topic or group.
+const TOPIC_OVERRIDE: i8 = 1;
 const GROUP_OVERRIDE: i8 = 8;
 /// The value of each field of an ACL filter that matches everything.
 const ANY: i8 = 1;
 const TOPICS_AT_ONCE: usize = 500;
 
 type SettingsByName = BTreeMap<String, Result<BTreeMap<String, String>, ResponseError>>;
+
+/// The settings of a source's topic.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SourceTopicSettings {
+    /// The effective value of each setting that has one.
+    pub values: BTreeMap<String, String>,
+    /// The settings that were set on the topic. The other values are the source's defaults.
+    pub own: BTreeSet<String>,
+}
 
 /// An ACL, with the numbers of Kafka's protocol.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,15 +70,27 @@ impl Source {
         &self,
         topics: &[String],
     ) -> Result<BTreeMap<String, Result<BTreeMap<String, String>, ResponseError>>, SourceError> {
+        self.describe_topic_settings(topics).await.map(values_only)
+    }
+
+    /// Like [`Source::topic_settings`], and also says which values are the topic's own.
+    pub async fn describe_topic_settings(
+        &self,
+        topics: &[String],
+    ) -> Result<BTreeMap<String, Result<SourceTopicSettings, ResponseError>>, SourceError> {
         self.settings_of(TOPIC_RESOURCE, topics).await
     }
 
     /// Returns the settings that were set for each group.
     pub(crate) async fn group_settings(&self, groups: &[String]) -> Result<SettingsByName, SourceError> {
-        self.settings_of(GROUP_RESOURCE, groups).await
+        self.settings_of(GROUP_RESOURCE, groups).await.map(values_only)
     }
 
-    async fn settings_of(&self, kind: i8, names: &[String]) -> Result<SettingsByName, SourceError> {
+    async fn settings_of(
+        &self,
+        kind: i8,
+        names: &[String],
+    ) -> Result<BTreeMap<String, Result<SourceTopicSettings, ResponseError>>, SourceError> {
         let mut results = names.iter().map(|name| (name.clone(), Err(NO_VALID_RESULT))).collect_map();
         let resource =
             DescribeConfigsResource::default().with_resource_type(kind).with_configuration_keys(None);
@@ -164,11 +187,19 @@ impl Source {
     }
 }
 
-fn parse_settings(described: &DescribeConfigsResult) -> Result<BTreeMap<String, String>, ResponseError> {
+fn values_only(all: BTreeMap<String, Result<SourceTopicSettings, ResponseError>>) -> SettingsByName {
+    all.into_iter().map(|(name, settings)| (name, settings.map(|settings| settings.values))).collect_map()
+}
+
+fn parse_settings(described: &DescribeConfigsResult) -> Result<SourceTopicSettings, ResponseError> {
     check_code(described.error_code)?;
     let settings = described
         .configs
         .iter()
         .filter_map(|config| Some((config.name.to_string(), config.value.as_ref()?.to_string())));
-    Ok(settings.collect_map())
+    let own = described.configs.iter().filter(|config| config.config_source == TOPIC_OVERRIDE);
+    Ok(SourceTopicSettings {
+        values: settings.collect_map(),
+        own: own.map(|config| config.name.to_string()).collect_set(),
+    })
 }

@@ -36,7 +36,7 @@ use quire_protocol::Offset;
 
 pub use crate::config::mirror::{SourceSettings, load_sources};
 pub use connection::Connection;
-pub use describe::{SourceAcl, SourceQuota};
+pub use describe::{SourceAcl, SourceQuota, SourceTopicSettings};
 pub use error::{SourceError, explain};
 pub use fetch::{FetchLimits, FetchResult, Fetched};
 pub use groups::{GroupOffset, SourceGroup, SourceGroups};

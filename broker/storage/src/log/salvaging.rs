@@ -30,18 +30,39 @@ impl Log {
     /// # Errors
     /// On an I/O error. Neither that nor a crash loses an intact frame.
     pub fn salvage(&mut self) -> io::Result<Vec<Range<Offset>>> {
+        Ok(self.salvage_unless_archived(Offset::ZERO..Offset::ZERO)?.expect("no offset is archived"))
+    }
+
+    /// Like [`Log::salvage`], but stops before the first gap in the `archived` offsets, and then returns `None`. The later frames stay set
+    /// aside, so that another salvage can append them once the log has got the archive's frames.
+    ///
+    /// # Errors
+    /// As [`Log::salvage`].
+    pub fn salvage_unless_archived(
+        &mut self,
+        archived: Range<Offset>,
+    ) -> io::Result<Option<Vec<Range<Offset>>>> {
         let shared = Arc::clone(&self.shared);
         let (disk, dir, seed) = (&*shared.disk, shared.dir.as_path(), shared.seed);
         let (mut committed, removed_to) = (self.high_watermark(), self.removed_to());
         let live = aside::listed_segments(&self.manifest, Offset::ZERO..self.end_offset());
         let start = IntactFrames::new(disk, dir, seed, self.start_offset(), live, &self.aside).start_offset();
-        self.restart_at(start);
+        let is_archived = |gap: Range<Offset>| gap.start.max(archived.start) < gap.end.min(archived.end);
+        let lacks_start = is_archived(Offset::ZERO..start);
+        self.restart_at(if lacks_start { archived.start } else { start });
         self.run_jobs_and_sync()?;
+        if lacks_start {
+            return Ok(None);
+        }
 
         let mut frames = IntactFrames::new(disk, dir, seed, start, Vec::new(), &self.aside);
         let (mut gaps, mut next) = (Vec::new(), start);
         let (mut group, mut group_bytes) = (Vec::new(), 0);
         while let Some(intact) = frames.next_frame()? {
+            if is_archived(next..intact.covers_from) {
+                self.append_synced(group)?;
+                return Ok(None);
+            }
             if group_bytes + intact.bytes.len() as u64 > APPEND_GROUP_BYTES.min(self.options.segment_bytes) {
                 self.append_synced(std::mem::take(&mut group))?;
                 group_bytes = 0;
@@ -67,7 +88,7 @@ impl Log {
         self.aside.mark_log_complete_at(next);
         self.request_checkpoint();
         self.run_jobs_and_sync()?;
-        Ok(gaps)
+        Ok(Some(gaps))
     }
 
     /// The frame to append at `next`. After a gap it is marked compacted: no other frame may follow one.

@@ -130,6 +130,21 @@ fn a_salvage_takes_each_frame_from_whichever_copy_has_it() {
 }
 
 #[test]
+fn a_salvage_stops_at_an_archived_gap_and_continues_after_the_download() {
+    let mut harness = filled_log();
+    corrupt_frame(&mut harness, 3, 100);
+    corrupt_frame(&mut harness, 12, 100);
+    let Harness { disk, mut log, frames, .. } = harness;
+    let archived = Offset::ZERO..frames[8].header.base_offset;
+    assert_eq!(log.salvage_unless_archived(archived).expect("the disk works"), None);
+    assert_eq!((log.end_offset(), log.has_records_aside()), (frames[3].header.base_offset, true));
+
+    replicate_frames(&mut log, &frames[3..8]);
+    let expected = Vec::from_iter(frames.iter().filter(|frame| **frame != frames[12]));
+    assert_eq!(check_salvage(&disk, log, &expected), offset_ranges([&frames[12]]));
+}
+
+#[test]
 fn a_history_that_the_leader_replaced_is_not_salvaged() {
     let Harness { disk, mut log, frames, .. } = filled_log();
     let mut other = leader_log(&[300; 4]);

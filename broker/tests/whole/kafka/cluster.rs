@@ -102,8 +102,9 @@ async fn every_broker_directs_clients_to_leaders_and_coordinators() -> Result<()
 
     clients[0].alter_configs(&["min.insync.replicas=3".to_owned()]).await?;
     clients[0].alter_configs(&[]).await?;
-    let settings = clients[0].describe_settings(TOPIC_RESOURCE, 1).await?;
-    assert_eq!(settings, ["min.insync.replicas=2"], "a reset does not weaken acks=all");
+    let defaults = clients[0].describe_settings(TOPIC_RESOURCE, 5).await?;
+    assert!(defaults.contains(&"min.insync.replicas=2".to_owned()), "a reset does not weaken acks=all");
+    assert!(clients[0].describe_settings(TOPIC_RESOURCE, 1).await?.is_empty());
 
     let found = clients[0].call(3, &FindCoordinatorRequest::default().with_key(str_bytes(GROUP))).await?;
     let at = found.node_id.0 as usize - 1;
@@ -127,7 +128,7 @@ async fn every_broker_directs_clients_to_leaders_and_coordinators() -> Result<()
             "{rack}"
         );
     }
-    assert_eq!(only_partition(clients[2].call(13, &from("c", 5)).await?)?.error_code, 78);
+    assert_eq!(only_partition(clients[2].call(13, &from("c", 5)).await?)?.error_code, 1);
     assert_eq!(clients[2].list_offset(7, -1).await?.0, 6);
 
     // Only the leader accepts DeleteRecords, and followers then delete the same records.

@@ -133,17 +133,44 @@ async fn a_session_tells_a_recreated_topic_from_the_deleted_one() -> Result<()> 
     let old = client.create_topic(TOPIC, &[]).await?.topic_id;
     let id = client.call(13, &fetch_request(13, old, 0).with_session_epoch(0)).await?.session_id;
     client.call(5, &DeleteTopicsRequest::default().with_topic_names(vec![topic_name(TOPIC)])).await?;
+    let deleted = fetch_request(13, old, 0).with_session_id(id).with_session_epoch(1).with_topics(Vec::new());
+    assert_eq!(client.call(13, &deleted).await?.responses[0].partitions[0].error_code, 3);
+
     let new = client.create_topic(TOPIC, &[]).await?.topic_id;
     let adding = fetch_request(13, new, 0).with_session_id(id);
     let unchanged = adding.clone().with_topics(Vec::new());
     let forgotten = ForgottenTopic::default().with_topic_id(old).with_partitions(vec![0]);
     let forgetting = unchanged.clone().with_forgotten_topics_data(vec![forgotten]);
-    let steps = [(unchanged, vec![(old, 100)]), (adding, vec![(old, 100), (new, 0)]), (forgetting, vec![])];
-    for ((request, expected), epoch) in steps.into_iter().zip(1..) {
+    let steps = [(unchanged, vec![(old, 103)]), (adding, vec![(old, 103), (new, 0)]), (forgetting, vec![])];
+    for ((request, expected), epoch) in steps.into_iter().zip(2..) {
         let response = client.call(13, &request.with_session_epoch(epoch)).await?;
         let listed = response.responses.iter().map(|topic| (topic.topic_id, topic.partitions[0].error_code));
         assert_eq!((response.session_id, listed.collect()), (id, expected), "epoch {epoch}");
     }
+    Ok(())
+}
+
+/// The order of reading interleaves the topics' partitions. franz-go had to fix a panic at a topic that is named twice.
+#[tokio::test]
+async fn an_incremental_response_names_each_topic_once() -> Result<()> {
+    let (_broker, mut client) = start_with_topic(&[]).await?;
+    client.call(3, &create_partitions_request(2)).await?;
+    client.create_topic("other", &[]).await?;
+    let (_, id, _) = client.fetch_in_session(&session_request(0, 0, [(0, 0)])).await?;
+    let mut adding = session_request(id, 1, [(9, 0)]);
+    adding.topics[0].topic = topic_name("other");
+    client.fetch_in_session(&adding).await?;
+    client.fetch_in_session(&session_request(id, 2, [(1, 0)])).await?;
+
+    client.produce_to(0).await?;
+    client.produce_to(1).await?;
+    let response = client.call(11, &session_request(id, 3, [])).await?;
+    let mut listed =
+        Vec::from_iter(response.responses.iter().map(|topic| (topic.topic.as_str(), topic.partitions.len())));
+    listed.sort_unstable();
+    let mut expected = [(TOPIC, 2), ("other", 1)];
+    expected.sort_unstable();
+    assert_eq!(listed, expected);
     Ok(())
 }
 

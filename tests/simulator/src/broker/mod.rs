@@ -426,9 +426,14 @@ impl RunningBroker {
         self.held.values().filter(|held| held.shared.is_open()).map(|held| (&held.handle, &*held.config))
     }
 
-    /// The `Debug` output of the shard with its follower streams, and of the coordinators.
-    pub fn debug_dump(&self) -> (String, String) {
-        (format!("{:?}", (&self.shard, &self.downs)), format!("{:?}", self.coordinators))
+    /// The `Debug` output of the shard with its follower streams.
+    pub fn debug_dump(&self) -> String {
+        format!("{:?}", (&self.shard, &self.downs))
+    }
+
+    /// The number of streams to leaders.
+    pub fn leader_link_count(&self) -> usize {
+        self.ups.len()
     }
 
     /// Whether a removal of files has failed and awaits a retry.
@@ -511,7 +516,7 @@ impl RunningBroker {
         let image = Arc::clone(self.image());
         self.topics = Arc::new(Topics::from_image(&image));
         let mut is_replicated = BTreeSet::new();
-        for topic in image.topics() {
+        for topic in image.replicated_topics() {
             for partition in &topic.partitions {
                 let id = TopicPartition { topic: topic.id, partition: partition.index };
                 let is_leaving =
@@ -636,7 +641,7 @@ impl RunningBroker {
     /// Reports to the controller which logs are on disk.
     fn report_logs(&mut self, image: &Image, effects: &mut Vec<Effect>) {
         let broker = self.id;
-        for topic in image.topics().filter(|topic| !topic.has_all_logs(broker)) {
+        for topic in image.replicated_topics().filter(|topic| !topic.has_all_logs(broker)) {
             let own = topic.partitions.iter().filter(|partition| partition.replicas.contains(&broker));
             let ids: Vec<_> =
                 own.map(|partition| TopicPartition { topic: topic.id, partition: partition.index }).collect();

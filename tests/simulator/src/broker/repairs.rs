@@ -14,8 +14,11 @@ impl RunningBroker {
     /// Returns a replica's assignment. Without repairs, the brokers act as they do beside one of an older release.
     pub(super) fn assignment(&self, image: &Image, topic: TopicId, partition: &Partition) -> Assignment {
         let assignment = Assignment::of(image, partition, self.id, self.registration);
-        let assignment =
-            assignment.in_topic(image, image.topic(topic).expect("it has this partition"), partition.index);
+        let assignment = assignment.in_topic(
+            image,
+            image.replicated_topic(topic).expect("it has this partition"),
+            partition.index,
+        );
         Assignment { repairs_holes: assignment.repairs_holes && self.repairs_holes, ..assignment }
     }
 

@@ -205,6 +205,7 @@ impl RunningBroker {
 
     fn open_produce_stream(&mut self, stream: StreamId, header: ProduceHeader, effects: &mut Vec<Effect>) {
         let handle = match self.partition(header.partition) {
+            _ if self.image().is_soft_deleted(header.partition.topic) => Err(ErrorCode::UnknownTopic),
             Some(handle) if handle.role().is_leading && self.closing.is_none() => Ok(handle),
             Some(_) => Err(ErrorCode::NotLeader),
             None if self.image().topic(header.partition.topic).is_none() => Err(ErrorCode::UnknownTopic),

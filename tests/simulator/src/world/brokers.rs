@@ -272,7 +272,6 @@ impl World {
         }
         self.check_mirrored_reset(id, partition, &task)?;
         self.record_archive_reset(id, partition, &task);
-        self.record_archive_gaps(id, partition, &task);
         self.record_reset_task(id, partition, &task);
         self.record_repair_task(id, partition, &task);
         self.forget_replaced_replay(id, partition, &task);
@@ -281,6 +280,7 @@ impl World {
         let is_replaced = matches!(task, Task::Replace { .. });
         let at_risk = self.frames_at_risk(id, partition, &task);
         let done = task.run();
+        self.record_archive_gap(&done);
         self.check_intact_copy_remains(id, partition, at_risk)?;
         self.with_broker(id, |running, effects| {
             if is_replaced {

@@ -77,8 +77,8 @@ impl Consumers {
     /// Creates the classic group's members from a seed; some runs have none.
     pub(super) fn new(seed: u64) -> Consumers {
         let mut rng = Rng::new(seed ^ 0x6b61_666b);
-        let count =
-            if seed < super::FIRST_ARCHIVE_SEED && rng.chance(300) { rng.between(2, 3) as usize } else { 0 };
+        let may_have_members = !(super::FIRST_ARCHIVE_SEED..super::FIRST_DELETION_SEED).contains(&seed);
+        let count = if may_have_members && rng.chance(300) { rng.between(2, 3) as usize } else { 0 };
         Consumers::of(count, rng)
     }
 

@@ -367,8 +367,10 @@ impl World {
             .is_some_and(|(known, index)| *known == epoch && *index <= applied);
         let is_draining =
             known.is_some_and(|known| known.state != quire_engine::controller::image::BrokerState::Unfenced);
-        let leads_anything =
-            image.topics().flat_map(|topic| &topic.partitions).any(|known| known.leader == Some(broker));
+        let leads_anything = image
+            .replicated_topics()
+            .flat_map(|topic| &topic.partitions)
+            .any(|known| known.leader == Some(broker));
         if let Some(due) = self.network.call_arrival_time(now, at, broker_node(broker)) {
             let (is_stale, may_stop) = (known.is_none(), wants_drain && is_draining && !leads_anything);
             let answered = SimEvent::HeartbeatResponse { sent, is_stale, may_stop, clock };
@@ -413,7 +415,7 @@ impl World {
                 committed.map_err(|conflict| Violation::Metadata { what: conflict.to_string() })?;
             }
             *applied += entries.len();
-            for topic in metadata.image().topics() {
+            for topic in metadata.image().replicated_topics() {
                 let is_synced = topic.config.sync == quire_protocol::topic_config::Sync::Always;
                 for partition in &topic.partitions {
                     let id = TopicPartition { topic: topic.id, partition: partition.index };
@@ -427,8 +429,10 @@ impl World {
                     }
                     self.registrations.check_record(record)?;
                     self.check_heads(&before, record)?;
+                    self.check_topic_record(&before, record)?;
                 }
             }
+            self.check_epochs_of_names()?;
             self.track_temporary_topic();
             self.check_new_suspects(&before)?;
             self.check_electable_replicas()?;

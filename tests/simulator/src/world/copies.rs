@@ -139,7 +139,7 @@ impl World {
         // A broker with a damaged log is not killed, and so would not come back after this one.
         let ends = copy.ends.as_ref().filter(|_| self.options.damaged.is_none())?;
         let mut lacks = BTreeMap::new();
-        for topic in self.metadata.0.image().topics() {
+        for topic in self.metadata.0.image().replicated_topics() {
             for known in topic.partitions.iter().filter(|known| known.replicas.contains(&id)) {
                 let partition = TopicPartition { topic: topic.id, partition: known.index };
                 let copied = ends.get(&partition).copied().unwrap_or_default();

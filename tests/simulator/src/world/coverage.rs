@@ -77,6 +77,16 @@ pub struct Coverage {
     pub snapshots: u64,
     /// Topics created, altered and deleted.
     pub topic_changes: u64,
+    /// Topics that were deleted, and could be undeleted.
+    pub soft_deletions: u64,
+    /// Topics that were undeleted.
+    pub undeletions: u64,
+    /// Topics that were set aside, or undeleted under another name.
+    pub renames: u64,
+    /// Soft-deleted topics that were purged or expired.
+    pub purges: u64,
+    /// Salvages that left a gap to the archive.
+    pub gaps_refilled: u64,
     /// Reassignments started.
     pub reassignments: u64,
     /// Blocks of producer ids allocated.
@@ -219,6 +229,7 @@ impl Coverage {
             reliefs, slow_reliefs, flips,
             replicas_damaged, malformed_found, unclean_elections, cuts, in_sync_changes, controller_elections, snapshots,
             segments_damaged, compacted_damaged, segments_repaired, reopened_after_repair, holes_given_up, topic_changes, reassignments,
+            soft_deletions, undeletions, renames, purges, gaps_refilled,
             id_blocks, with_groups, with_coordinator_move, with_fenced_member, with_rebalance, coordinator_moves, members_fenced,
             members_removed, rebalances, commits, stale_commits, classic_assignments, conversions, conditions_met, conflicts,
             abandoned_attempts, clock_jumps, tombstone_releases, truncations, ended_offline, partitions, partitions_offline,

@@ -197,7 +197,7 @@ impl World {
     }
 
     pub(super) fn is_compacted(&self, partition: TopicPartition) -> bool {
-        self.image().topic(partition.topic).is_some_and(|topic| topic.config.cleanup.compacts())
+        self.image().replicated_topic(partition.topic).is_some_and(|topic| topic.config.cleanup.compacts())
     }
 
     /// The intact, committed frames anywhere in a broker's files of a partition, by their ends.

@@ -154,7 +154,7 @@ impl World {
         match self.disks.handover {
             HandoverTest::ToCome(fault) => {
                 let image = self.metadata.0.image();
-                let partitions = image.topics().flat_map(|topic| &topic.partitions);
+                let partitions = image.replicated_topics().flat_map(|topic| &topic.partitions);
                 let leaders: Vec<BrokerId> = partitions.filter_map(|partition| partition.leader).collect();
                 let Some(id) = self.disks.rng.pick(&leaders).copied() else { return Ok(true) };
                 self.inject_disk_fault(id, fault, HANDOVER_TIME_MAX + Duration::from_millis(1));
@@ -191,7 +191,7 @@ impl World {
             return Ok(());
         }
         self.coverage.slow_reliefs += 1;
-        for topic in self.metadata.0.image().topics() {
+        for topic in self.metadata.0.image().replicated_topics() {
             let has_spare = |count| count > topic.config.min_insync_replicas as usize;
             let mut partitions = topic.partitions.iter();
             if let Some(partition) =
@@ -222,7 +222,7 @@ impl World {
     /// Checks that an unfit broker leads no partition that has another in-sync replica.
     pub(super) fn check_handed_over(&self, id: BrokerId, why: &str) -> Result<(), Violation> {
         let image = self.metadata.0.image();
-        for topic in image.topics() {
+        for topic in image.replicated_topics() {
             for partition in &topic.partitions {
                 let other = partition.in_sync.iter().find(|other| **other != id);
                 if let (true, Some(other)) = (partition.leader == Some(id), other) {

@@ -315,7 +315,7 @@ impl World {
     pub(super) fn end_drains(&mut self) -> Result<(), Violation> {
         let image = self.metadata.0.image();
         let drains = |id: &BrokerId| self.running_broker(*id).is_some_and(|running| running.wants_drain);
-        let partitions = image.topics().flat_map(|topic| &topic.partitions);
+        let partitions = image.replicated_topics().flat_map(|topic| &topic.partitions);
         let stuck =
             partitions.filter(|partition| !partition.in_sync.iter().any(|id| image.is_fully_active(*id)));
         let ids: BTreeSet<BrokerId> =

@@ -1,6 +1,4 @@
-//! Measures the brokers' disk and memory use.
-//!
-//! Memory is counted in `Debug` output, so that new collections are included automatically.
+//! Measures the brokers' disk use, and the sizes of their logs.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -25,52 +23,13 @@ impl World {
         };
         let removed = u64::from(self.options.brokers) - self.image().brokers().len() as u64;
         note("ids of removed brokers", removed);
-        // The indexes by id and by name share each topic, but both print it.
-        let shared: u64 = self.image().topics().map(|topic| count_debug_values(&format!("{topic:?}"))).sum();
-        note(
-            "other values in the metadata",
-            count_debug_values(&format!("{:?}", self.image())) - shared - removed,
-        );
+        note("former names of topics", self.image().former_names().len() as u64);
         for broker in self.brokers.values() {
             let running = broker.running.as_ref().expect("the cluster is whole");
             let (names, bytes) = count_files_and_bytes(&broker.disk, Path::new(TOPICS_DIR));
             note("files and directories", names);
             note("bytes in files", bytes);
-            let (shard, coordinators) = running.debug_dump();
-            // Leader epochs and index entries, with their fields, are bounded by the sizes of the logs below.
-            let of_logs = [("EpochStart {", 2), ("OffsetEntry {", 2), ("TimeEntry {", 3)];
-            let of_logs = of_logs.map(|(name, fields)| fields * shard.matches(name).count() as u64);
-            // Every partition has these flags, and its other fields already count it.
-            let flags = [
-                ", is_deleted: ",
-                ", undeletion: None",
-                ", has_partial_producers: ",
-                ", unseen_epochs: ",
-                ", floor: None",
-                ", was_below_floor: ",
-                ", may_use_floor: ",
-                ", handover_announced_at: ",
-                ", handover: None",
-                ", leader_queued_end: ",
-                ", leader_acknowledged_end: ",
-            ];
-            let flags = flags.map(|flag| shard.matches(flag).count() as u64);
-            let counted_elsewhere: u64 = of_logs.iter().chain(&flags).sum();
-            note("other values in a shard", count_debug_values(&shard) - counted_elsewhere);
-            // Every offset and topic has flags for mirrors and restores, and every group for resets. Their other fields already count them.
-            let flags = [
-                ", is_copied: ",
-                ", is_copying: ",
-                ", awaits_offsets: ",
-                ", returned_at: ",
-                ", is_restored: ",
-                ", undeletion: None",
-                ", hold: None",
-                ", last_reset: None",
-            ]
-            .map(|it| coordinators.matches(it).count() as u64);
-            note("values in coordinators", count_debug_values(&coordinators) - flags.iter().sum::<u64>());
-            note("links to leaders", shard.matches("Uplink").count() as u64);
+            note("links to leaders", running.leader_link_count() as u64);
             for (handle, _) in running.partitions() {
                 let reader = handle.reader();
                 let epochs = reader.epochs().entries().len() as u64;
@@ -97,11 +56,6 @@ impl World {
 
 pub(super) fn all_batches(handle: &PartitionHandle) -> Vec<Vec<KeyValue>> {
     read_batches(handle, handle.reader().log_start(), handle.reader().end_offset()).expect("it is intact")
-}
-
-/// How many fields and elements a `Debug` output has.
-fn count_debug_values(shown: &str) -> u64 {
-    shown.matches(',').count() as u64
 }
 
 /// Counts the files and directories under `path`, and their bytes.

@@ -28,7 +28,7 @@ impl World {
     }
 
     pub(super) fn partitions(&self) -> Vec<TopicPartition> {
-        let topics = self.metadata.0.image().topics();
+        let topics = self.metadata.0.image().replicated_topics();
         topics
             .flat_map(|topic| topic.partitions.iter().map(|known| (topic.id, known.index)))
             .map(|(topic, partition)| TopicPartition { topic, partition })
@@ -41,7 +41,7 @@ impl World {
 
     /// The number of records on all replicas of topics with throttled replication.
     pub(super) fn throttled_records(&self) -> u64 {
-        let topics = self.metadata.0.image().topics();
+        let topics = self.metadata.0.image().replicated_topics();
         let paced = topics.filter(|topic| topic.config.catch_up_bytes_per_second.is_some());
         let partitions = paced.flat_map(|topic| {
             topic
@@ -176,10 +176,11 @@ impl World {
         self.coverage.partitions_offline = offline.len() as u64;
         self.coverage.truncations = self.invariants.truncations();
         self.coverage.trimmed_batches_copied = self.invariants.trimmed_batches_copied;
-        self.invariants.check_final(&logs)?;
+        self.invariants.check_final(&logs, self.options.has_deletions)?;
         self.coverage.with_coordinator_move = u64::from(self.coverage.coordinator_moves > 0);
         self.coverage.with_fenced_member = u64::from(self.coverage.members_fenced > 0);
         self.coverage.with_rebalance = u64::from(self.coverage.rebalances > self.members.len() as u64);
+        self.check_offsets_kept()?;
         self.check_groups_rebuilt()?;
         self.check_mirror_healed()?;
         self.check_transactions_healed()

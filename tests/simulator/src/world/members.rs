@@ -614,9 +614,9 @@ impl World {
         self.image().topic(partition.topic).is_some_and(|topic| is_internal_topic(&topic.name))
     }
 
-    /// Whether a partition's topic has not been deleted.
+    /// Whether a partition's topic exists, or can be undeleted.
     fn partition_exists(&self, partition: TopicPartition) -> bool {
-        self.metadata.0.image().topic(partition.topic).is_some()
+        self.metadata.0.image().replicated_topic(partition.topic).is_some()
     }
 
     fn check_commit(
@@ -677,7 +677,11 @@ impl World {
             if self.needs_unclean_election(place) {
                 continue;
             }
-            let mut free: Partitions = self.consumable_partitions().into_iter().collect_set();
+            let mut free: Partitions = self
+                .consumable_partitions()
+                .into_iter()
+                .filter(|id| self.has_subscribed_name(*id))
+                .collect_set();
             let own = self.members.iter().filter(|member| member.group == *group);
             let known = match self.options.mixes_protocols {
                 true => match self.assignments_of_mixed_group(group, &mut free) {

@@ -12,6 +12,7 @@ mod controllers;
 mod copies;
 mod coverage;
 mod damage;
+mod deletions;
 mod disks;
 mod elections;
 mod extra_faults;
@@ -62,6 +63,7 @@ use clocks::WallClocks;
 use controllers::{Controller, Requester};
 pub use copies::LAST_RECORDS_SEED_BIT;
 pub use coverage::Coverage;
+pub use deletions::FIRST_DELETION_SEED;
 use disks::{DiskFault, DiskFaults};
 use extra_faults::ExtraFault;
 use first_copies::FirstCopies;
@@ -106,6 +108,8 @@ pub struct Options {
     has_first_copies: bool,
     /// Whether a topic is mirrored from another cluster.
     has_mirror: bool,
+    /// Whether topics are soft-deleted, undeleted and purged.
+    has_deletions: bool,
     archive: Option<archive::ArchiveOptions>,
     /// The settings of the initial topics.
     topics: Vec<BTreeMap<String, String>>,
@@ -137,12 +141,17 @@ impl Options {
             false => rng.between(60, 500),
         });
         let mut topics: Vec<_> = (0..rng.between(1, 2)).map(|_| topic_settings(&mut rng)).collect();
-        let (is_quiet, has_archive) = (seed >= FIRST_MIRROR_SEED, seed >= FIRST_ARCHIVE_SEED);
+        let has_deletions = seed >= FIRST_DELETION_SEED;
+        let is_quiet = seed >= FIRST_MIRROR_SEED && !has_deletions;
+        let has_archive = seed >= FIRST_ARCHIVE_SEED && !has_deletions;
         let writers = if is_quiet { 0 } else { writers::draw_writers(seed, &mut topics) };
         let damaged = rng.chance(250).then(|| BrokerId(rng.between(1, brokers.into()) as u32));
         let clients = rng.between(1, 3) as u32;
-        let groups =
+        let mut groups =
             if is_quiet { Vec::new() } else { members::draw_groups(&mut Rng::new(seed ^ 0x9709_b5a3)) };
+        if has_deletions && groups.is_empty() {
+            groups.push(2);
+        }
         let extra_faults = extra_faults::draw_extra_faults(seed, brokers, damaged);
         let options = Options {
             seed,
@@ -152,6 +161,7 @@ impl Options {
             transactions: TransactionOptions::draw(seed).filter(|_| !is_quiet),
             has_first_copies: !is_quiet && first_copies::draw_first_copies(seed),
             has_mirror: is_quiet && !has_archive,
+            has_deletions,
             archive: None,
             topics,
             fault_every,
@@ -405,6 +415,7 @@ enum SimEvent {
         request: quire_engine::group::Request,
     },
     Operate,
+    DeleteOrUndelete,
     /// Leadership returns from `between` to `leader`.
     LeadAgain {
         partition: TopicPartition,
@@ -488,6 +499,7 @@ pub struct World {
     damage_rng: Rng,
     repairs: repairs::Repairs,
     operator: Operator,
+    deletions: deletions::Deletions,
     invariants: Invariants,
     next_value: u64,
     next_attempt: u64,
@@ -548,6 +560,7 @@ impl World {
             metadata: (Proposals::new(), 0),
             invariants: Invariants::default(),
             operator,
+            deletions: deletions::Deletions::default(),
             options,
             schedule: Schedule::default(),
             rng,
@@ -593,7 +606,7 @@ impl World {
         let ran = self.run_catching_panics();
         if ran.is_err() {
             for id in Vec::from_iter(self.brokers.keys().copied()) {
-                let shard = self.running_broker(id).map(|running| running.debug_dump().0);
+                let shard = self.running_broker(id).map(|running| running.debug_dump());
                 self.log(format_args!("broker {id}: ends with {}", shard.as_deref().unwrap_or("no process")));
             }
         }
@@ -658,6 +671,9 @@ impl World {
             self.schedule.after(Duration::from_millis(1500), SimEvent::DisturbConsumer);
         }
         self.schedule.after(Duration::from_millis(150), SimEvent::Operate);
+        if self.options.has_deletions {
+            self.schedule.after(Duration::from_millis(400), SimEvent::DeleteOrUndelete);
+        }
         self.schedule.after(Duration::from_millis(700), SimEvent::Fault);
         for fault in self.options.extra_faults.clone() {
             self.start_extra_fault(fault);
@@ -810,6 +826,7 @@ impl World {
             SimEvent::LateRequest { number, incarnation, request } => {
                 self.send_delayed_request(number, incarnation, request)
             }
+            SimEvent::DeleteOrUndelete => self.delete_or_undelete(),
             SimEvent::Operate => self.run_operator_step()?,
             SimEvent::LeadAgain { partition, leader, between } => {
                 self.restore_leader(partition, leader, between);

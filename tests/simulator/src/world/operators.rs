@@ -94,7 +94,7 @@ impl World {
         Ok(())
     }
 
-    fn submit_create_topic(&mut self, topic: usize, config: BTreeMap<String, String>) {
+    pub(super) fn submit_create_topic(&mut self, topic: usize, config: BTreeMap<String, String>) {
         let partitions = self.rng.between(1, 2) as u32;
         let name = topic_name(topic);
         self.submit(Request::CreateTopic(CreateTopic {
@@ -123,11 +123,7 @@ impl World {
 
     fn submit_random_change(&mut self) {
         let image = self.metadata.0.image().clone();
-        let partitions: Vec<TopicPartition> = image
-            .topics()
-            .flat_map(|topic| topic.partitions.iter().map(|known| (topic.id, known.index)))
-            .map(|(topic, partition)| TopicPartition { topic, partition })
-            .collect();
+        let partitions = self.partitions();
         let Some(id) = self.rng.pick(&partitions).copied() else { return };
         match self.rng.below(10) {
             0..=2 => self.reassign(id),
@@ -144,7 +140,7 @@ impl World {
                 self.coverage.topic_changes += 1;
             }
             // The partition count of an internal topic determines where groups and transactional ids are stored.
-            8 if image.topic(id.topic).is_some_and(|topic| is_internal_topic(&topic.name)) => {}
+            8 if image.topic(id.topic).is_none_or(|topic| is_internal_topic(&topic.name)) => {}
             8 => {
                 let topic = image.topic(id.topic).expect("its partition was listed");
                 let name = topic.name.to_string();
@@ -156,7 +152,7 @@ impl World {
                     name,
                     partitions,
                     set_config,
-                    unset_config: vec![],
+                    ..AlterTopic::default()
                 }));
                 self.coverage.topic_changes += 1;
             }

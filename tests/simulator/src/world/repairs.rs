@@ -286,7 +286,7 @@ impl World {
     /// Returns the leader and the end of its unfillable holes, if an in-sync replica without holes has deleted those offsets.
     fn interrupted_trim(&self, partition: TopicPartition) -> Option<(BrokerId, Offset)> {
         let image = self.image();
-        let topic = image.topic(partition.topic)?;
+        let topic = image.replicated_topic(partition.topic)?;
         let known = image.partition(partition)?;
         // A mirror refuses an operator's trim, and an archive may have the records.
         if topic.active_mirror().is_some() || image.is_archived(topic) {

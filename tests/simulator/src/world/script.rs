@@ -34,6 +34,7 @@ impl World {
             transactions: None,
             has_first_copies: false,
             has_mirror: false,
+            has_deletions: false,
             archive: None,
             topics: Vec::new(),
             fault_every: Duration::MAX,

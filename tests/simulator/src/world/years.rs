@@ -16,9 +16,9 @@ use std::time::Duration;
 
 use quire_engine::controller::{Reassign, Request};
 use quire_protocol::{BrokerId, OFFSETS_TOPIC, limits};
-use quire_storage::disk::Disk;
+use quire_storage::disk::{Disk, SimDisk};
 
-use super::super::broker::TOPICS_DIR;
+use super::super::broker::{RunningBroker, TOPICS_DIR};
 use super::super::invariants::Violation;
 use super::super::member::Member;
 use super::footprint::{Footprint, all_batches};
@@ -49,6 +49,16 @@ pub struct Measurements {
     pub removals_retried: u64,
     /// Everything else that happened.
     pub coverage: Coverage,
+    /// The process of the broker that was never restarted. Dropping it frees the memory that the broker has kept.
+    pub oldest_process: Option<Process>,
+    /// That broker's disk, which therefore does not count as memory.
+    pub oldest_disk: Option<SimDisk>,
+}
+
+/// A broker's shard, coordinators and metadata.
+#[derive(Debug)]
+pub struct Process {
+    _running: RunningBroker,
 }
 
 /// The cost of a killed leader, until records are acknowledged, read and committed by a group again.
@@ -82,7 +92,15 @@ pub fn run(days: usize, seed: u64) -> Result<Measurements, String> {
         world.restart_ended_member(JOB_MEMBER);
         world.members[SERVICE_MEMBER].topics = world.members[JOB_MEMBER].topics.clone();
         world.run_final_checks()?;
-        Ok(Measurements { coverage: world.coverage.clone(), ..measurements })
+
+        let oldest = world.brokers.remove(&FIRST_BROKER).expect("it is never replaced");
+        let oldest_process = oldest.running.map(|running| Process { _running: running });
+        Ok(Measurements {
+            coverage: world.coverage.clone(),
+            oldest_process,
+            oldest_disk: Some(oldest.disk),
+            ..measurements
+        })
     })
 }
 

@@ -25,7 +25,8 @@ use quire_command::topic::partitions::{
     unresponsive_warning,
 };
 use quire_command::topic::settings::{
-    CLEANUP_POLICY_KEY, format_value, is_compacted, is_protected, setting_note, setting_of, special_value,
+    CLEANUP_POLICY_KEY, format_value, is_compacted, is_inherited, is_protected, setting_note, setting_of,
+    special_value,
 };
 use quire_protocol::topic_config::archive as archive_config;
 use quire_protocol::topic_config::kafka::REQUESTED;
@@ -347,7 +348,8 @@ fn format_headline(topic: &TopicDescription, palette: Palette) -> String {
         parts.push("protected".to_owned());
     }
     let shown = ["min.insync.replicas", "sync", "retention.ms", CLEANUP_POLICY_KEY];
-    let others = topic.overrides.iter().filter(|(key, _)| !shown.contains(&key.as_str()));
+    let inherited = topic.config.iter().filter(|(key, _)| is_inherited(topic, key));
+    let others = topic.overrides.iter().chain(inherited).filter(|(key, _)| !shown.contains(&key.as_str()));
     parts.extend(others.map(|(key, value)| format!("{key} {value}")));
     if archive_config::is_on(&topic.config, archive_config::ENABLE) {
         parts.push(format!("{} true", archive_config::ENABLE));

@@ -310,8 +310,13 @@ pub async fn commit(
     group: &str,
     offsets: &BTreeMap<TopicPartition, Offset>,
     forget: &BTreeSet<TopicPartition>,
+    target: Target,
 ) -> Result<(), Failure> {
-    client.admin().reset_group(group, offsets, forget).await.map_err(|error| group_failure(group, error))
+    let committed = match target {
+        Target::Undo => client.admin().undo_group_reset(group, offsets, forget).await,
+        _ => client.admin().reset_group(group, offsets, forget).await,
+    };
+    committed.map_err(|error| group_failure(group, error))
 }
 
 fn select_topics(request: &Request, group: Option<&GroupDescription>) -> Result<BTreeSet<String>, Failure> {

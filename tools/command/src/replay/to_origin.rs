@@ -468,7 +468,7 @@ fn describe_key_state(topic: &TopicDescription) -> Option<&'static str> {
     if topic.config.get("cleanup.policy").is_some_and(|policy| policy.contains("compact")) {
         return Some("is compacted");
     }
-    topic.overrides.get("key.index.enable").is_some_and(|value| value == "true").then_some("has a key index")
+    topic.config.get("key.index.enable").is_some_and(|value| value == "true").then_some("has a key index")
 }
 
 /// Returns the record that a letter has in place of its original.

@@ -28,8 +28,10 @@ pub async fn value_after_reset(admin: &Admin, topic: &TopicDescription, key: &st
 
 /// Says how many records the settings would delete, and how many of those a group has not read. Returns `None` if they delete none.
 pub async fn describe(admin: &Admin, topic: &TopicDescription, new: &NewSettings) -> Option<String> {
+    let policy = effective(topic, new, CLEANUP_POLICY_KEY);
     let is_risky = |key: &str| {
-        new.get(key).is_some_and(|value| may_delete_records(key, setting_of(topic, key), value.as_deref()))
+        new.get(key)
+            .is_some_and(|value| may_delete_records(key, setting_of(topic, key), value.as_deref(), policy))
     };
     let risky = Vec::from_iter(new.keys().map(String::as_str).filter(|key| is_risky(key)));
     if risky.is_empty()

@@ -1,7 +1,7 @@
 //! Changes a topic's replication factor, spreads its leaders over new replicas, and adjusts `min.insync.replicas`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quire_client::{
     BrokerId, BrokerState, BrokerStatus, Client, Error, PartitionDescription, PartitionIndex,
@@ -17,6 +17,9 @@ use crate::failure::Failure;
 
 /// From this replication factor on, `min.insync.replicas` becomes 2, as for new topics.
 const MIN_IN_SYNC_FROM_REPLICAS: usize = 3;
+/// How long a change waits for the controller to raise `min.insync.replicas`.
+const RAISE_TIME_MAX: Duration = Duration::from_secs(5);
+const RAISE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often to check whether new replicas are in sync.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -70,13 +73,18 @@ impl ReplicaPlan {
         spread_leaders(&mut changes, &brokers);
         changes.retain(|change| change.before != change.after);
         let min_in_sync: usize = setting_of(topic, MIN_IN_SYNC).parse().unwrap_or(1);
-        let is_default = min_in_sync == 1 && !topic.overrides.contains_key(MIN_IN_SYNC);
+        let default = match topic.overrides.contains_key(MIN_IN_SYNC) {
+            true => min_in_sync,
+            false => default_min_in_sync(client, wanted).await,
+        };
         Ok(ReplicaPlan {
             topic: topic.name.clone(),
             wanted,
             changes,
             lowered_min_in_sync: (min_in_sync > wanted).then_some(wanted),
-            raised_min_in_sync: (wanted >= MIN_IN_SYNC_FROM_REPLICAS && is_default).then_some(2),
+            raised_min_in_sync: (default > min_in_sync
+                && (min_in_sync == 1 || wanted > topic.replicas as usize))
+                .then_some(default),
         })
     }
 
@@ -113,7 +121,7 @@ impl ReplicaPlan {
         }
         // Raise the minimum only now, or appends would wait for replicas that are still copying.
         if let Some(replicas) = self.raised_min_in_sync {
-            report(&self.set_min_in_sync(client, replicas).await?);
+            report(&self.raise_min_in_sync(client, replicas).await?);
         }
         if self.changes.iter().any(|change| change.grows() && change.before.first() != change.after.first()) {
             admin.elect_preferred_leaders(Some(&self.topic)).await.map_err(about)?;
@@ -122,17 +130,38 @@ impl ReplicaPlan {
         Ok(())
     }
 
+    /// Waits for the controller, which keeps the value inherited. Controllers of 0.1.5 and earlier do not raise it.
+    async fn raise_min_in_sync(&self, client: &Client, replicas: usize) -> Result<String, Failure> {
+        let deadline = Instant::now() + RAISE_TIME_MAX;
+        while !self.changes.is_empty() && Instant::now() < deadline {
+            let topic = client.admin().describe_topic_metadata(&self.topic).await?;
+            if setting_of(&topic, MIN_IN_SYNC) == replicas.to_string() {
+                return Ok(format!("{MIN_IN_SYNC} is {replicas} now"));
+            }
+            tokio::time::sleep(RAISE_POLL_INTERVAL).await;
+        }
+        self.set_min_in_sync(client, replicas).await
+    }
+
     /// Returns the sentence that reports the change.
     async fn set_min_in_sync(&self, client: &Client, replicas: usize) -> Result<String, Failure> {
         let alteration = TopicAlteration::new(&self.topic);
-        let alteration = match replicas {
-            // Unset it, so that adding replicas later raises it again.
-            1 => alteration.unset(MIN_IN_SYNC),
-            _ => alteration.set(MIN_IN_SYNC, replicas.to_string()),
-        };
+        // A value that is unset rises again when replicas are added. With a default of the cluster, it would not become 1.
+        let alteration =
+            match replicas == 1 && default_min_in_sync(client, MIN_IN_SYNC_FROM_REPLICAS - 1).await == 1 {
+                true => alteration.unset(MIN_IN_SYNC),
+                false => alteration.set(MIN_IN_SYNC, replicas.to_string()),
+            };
         client.admin().alter_topic(alteration).await?;
         Ok(format!("{MIN_IN_SYNC} is {replicas} now"))
     }
+}
+
+/// Returns the `min.insync.replicas` of a new topic. A user who may not read the cluster's defaults gets the built-in one.
+async fn default_min_in_sync(client: &Client, replicas: usize) -> usize {
+    let defaults = client.admin().topic_defaults().await.ok();
+    let of_cluster = defaults.and_then(|defaults| defaults.overrides.get(MIN_IN_SYNC)?.parse().ok());
+    of_cluster.unwrap_or(if replicas >= MIN_IN_SYNC_FROM_REPLICAS { 2 } else { 1 }).min(replicas)
 }
 
 impl ReplicaChange {

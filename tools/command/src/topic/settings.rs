@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use quire_client::TopicDescription;
+use quire_protocol::CollectBTree;
 use quire_protocol::quantity::Unit;
 use quire_protocol::topic_config::kafka::REQUESTED;
 use quire_protocol::topic_config::{
-    DELETION_PROTECTION, KEY_INDEX, KEYS, TopicConfig, TopicConfigError, archive, in_plain_numbers, inert,
+    self, DELETION_PROTECTION, Effect, KEY_INDEX, KEYS, TopicConfig, TopicConfigError, archive,
+    in_plain_numbers, inert,
 };
-use quire_protocol::{CollectBTree, dead_letter};
 
 use crate::failure::Failure;
 use crate::{output, time};
@@ -28,21 +29,26 @@ pub fn is_compacted(topic: &TopicDescription) -> bool {
     setting_of(topic, CLEANUP_POLICY_KEY).contains("compact")
 }
 
-/// Says where a setting's value comes from, or why it has no effect. The note is empty for a default.
+/// Says where a setting's value comes from, or why it has no effect. The note is empty for a built-in default.
 pub fn setting_note(topic: &TopicDescription, key: &str) -> &'static str {
-    let is_listed_only_if_set =
-        archive::is_setting(key) || [dead_letter::TOPIC_SETTING, DELETION_PROTECTION].contains(&key);
-    if topic.overrides.contains_key(key) || is_listed_only_if_set {
-        "set for this topic"
-    } else if key.ends_with(REQUESTED) {
-        "the nearest possible value is in effect"
-    } else if [inert::THROTTLED_FOLLOWERS, inert::THROTTLED_LEADERS].contains(&key) {
-        "applies while brokers have a throttle rate"
-    } else if inert::find(key).is_some() {
-        "has no effect"
-    } else {
-        ""
+    match topic_config::find(key).map(|setting| (setting.effect, setting.is_noted())) {
+        _ if topic.overrides.contains_key(key) => "set for this topic",
+        None if key.ends_with(REQUESTED) => "the nearest possible value is in effect",
+        Some((Effect::Throttle, _)) => "applies while brokers have a throttle rate",
+        Some((Effect::None, _)) => "has no effect",
+        // A description does not say where a noted value comes from. Only the archive's settings can be defaults of a cluster.
+        Some((Effect::Archive, _)) => "set for this topic, or inherited",
+        Some((_, true)) => "set for this topic",
+        _ if is_inherited(topic, key) => "inherited",
+        _ => "",
     }
+}
+
+/// Whether the topic got another value than the built-in one, from the defaults of this cluster or of a mirror's source.
+pub fn is_inherited(topic: &TopicDescription, key: &str) -> bool {
+    !topic.overrides.contains_key(key)
+        && value_in(&TopicConfig::default(), key)
+            .is_some_and(|built_in| topic.config.get(key).is_some_and(|value| *value != built_in))
 }
 
 /// Returns the warning for setting `key` to `value`, if that turns on the key index of several partitions.
@@ -91,7 +97,8 @@ pub fn check_value(topic: &TopicDescription, key: &str, value: &str) -> Result<S
     if let Some(inert) = inert::find(key) {
         return inert.read(value).map_err(invalid);
     }
-    let mut overrides = topic.overrides.clone();
+    let mut overrides = topic.config.clone();
+    overrides.extend(topic.overrides.clone());
     // A newer broker may have settings that this version cannot parse.
     overrides.retain(|other, _| meaning(other).is_some());
     overrides.insert(key.to_owned(), value.to_owned());
@@ -116,17 +123,19 @@ pub fn value_after_reset(key: &str, cluster_default: Option<String>, replicas: u
     value_in(&config, key)
 }
 
-/// Whether changing a setting from `old` to `new` lets retention or compaction delete records that they keep now.
-/// `None` is an unknown new value.
-pub fn may_delete_records(key: &str, old: &str, new: Option<&str>) -> bool {
+/// Whether changing a setting from `old` to `new` lets retention or compaction delete records that they keep now. `policy` is the
+/// cleanup policy after the change. `None` is an unknown new value or policy.
+pub fn may_delete_records(key: &str, old: &str, new: Option<&str>, policy: Option<&str>) -> bool {
     // -1 is no limit.
     let limit = |value: &str| value.parse().unwrap_or(u64::MAX);
-    match key {
-        "retention.ms" | "retention.bytes" | "delete.retention.ms" | "min.compaction.lag.ms" => {
-            new.is_none_or(|new| limit(new) < limit(old))
-        }
-        archive::ENABLE => old == "true" && new != Some("true"),
-        CLEANUP_POLICY_KEY => new.is_none_or(|new| new.split(',').any(|policy| !old.contains(policy))),
+    let is_lowered_under = |needed: &str| {
+        policy.is_none_or(|policy| policy.contains(needed)) && new.is_none_or(|new| limit(new) < limit(old))
+    };
+    match (key, topic_config::find(key).map(|setting| setting.effect)) {
+        (_, Some(Effect::RetentionLimit)) => is_lowered_under("delete"),
+        (_, Some(Effect::CompactionDelay)) => is_lowered_under("compact"),
+        (archive::ENABLE, _) => old == "true" && new != Some("true"),
+        (CLEANUP_POLICY_KEY, _) => new.is_none_or(|new| new.split(',').any(|policy| !old.contains(policy))),
         _ => false,
     }
 }
@@ -138,12 +147,8 @@ pub fn is_protected(topic: &TopicDescription) -> bool {
 
 /// Whether the brokers refuse this value because the topic is protected.
 pub fn is_refused_by_protection(topic: &TopicDescription, key: &str, new: Option<&str>) -> bool {
-    let is_guarded = match key {
-        "retention.ms" | "retention.bytes" => setting_of(topic, CLEANUP_POLICY_KEY).contains("delete"),
-        "delete.retention.ms" | "min.compaction.lag.ms" => is_compacted(topic),
-        key => [CLEANUP_POLICY_KEY, archive::ENABLE].contains(&key),
-    };
-    is_protected(topic) && is_guarded && may_delete_records(key, setting_of(topic, key), new)
+    is_protected(topic)
+        && may_delete_records(key, setting_of(topic, key), new, Some(setting_of(topic, CLEANUP_POLICY_KEY)))
 }
 
 fn value_in(config: &TopicConfig, key: &str) -> Option<String> {
@@ -214,8 +219,21 @@ mod tests {
             (CLEANUP_POLICY_KEY, "compact,delete", Some("delete"), false),
             ("segment.ms", "2000", Some("1000"), false),
         ] {
-            assert_eq!(may_delete_records(key, old, new), expected, "{key} from {old} to {new:?}");
+            assert_eq!(
+                may_delete_records(key, old, new, Some("delete")),
+                expected,
+                "{key} from {old} to {new:?}"
+            );
         }
+    }
+
+    #[test]
+    fn a_lower_limit_deletes_records_only_under_its_cleanup_policy() {
+        let policies = [Some("delete"), Some("compact"), Some("compact,delete"), None];
+        let under_each = |key| policies.map(|policy| may_delete_records(key, "1000", Some("10"), policy));
+        assert_eq!(under_each("delete.retention.ms"), [false, true, true, true]);
+        assert_eq!(under_each("min.compaction.lag.ms"), [false, true, true, true]);
+        assert_eq!(under_each("retention.ms"), [true, false, true, true]);
     }
 
     #[test]

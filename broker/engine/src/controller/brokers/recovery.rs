@@ -9,11 +9,10 @@ use quire_protocol::topic_config::TopicConfig;
 use quire_protocol::{BrokerId, CollectBTree, PartitionIndex, limits};
 
 use crate::controller::image::marks::BrokerMarks;
+use crate::controller::image::origin::EPOCHS_SKIPPED;
 use crate::controller::image::settings::requested_value_key;
 use crate::controller::image::{Broker, BrokerState, Image, Partition, Topic};
 
-/// How many broker, leader and partition epochs, and blocks of producer ids, are skipped.
-pub const EPOCHS_SKIPPED: u32 = 1 << 16;
 const BROKER_IDS_SKIPPED: u32 = 10;
 const MIN_ISR_KEY: &str = "min.insync.replicas";
 

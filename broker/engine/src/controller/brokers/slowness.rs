@@ -7,8 +7,8 @@
 //! - Every leader that waits for it must see it as slow, because the slow end of a link may be the leader's.
 //! - A broker that writes much more than its peers, or as much as a basic volume can, is busy, and not slow.
 //!
-//! The verdict becomes the flag [`Broker::is_slow`](crate::controller::image::Broker::is_slow) only while [`may_relieve`] holds. The controller
-//! then relieves the broker, and leaders take it out of their ISRs. It keeps following, so its times keep arriving.
+//! The verdict becomes the flag [`Broker::is_slow`](crate::controller::image::Broker::is_slow) only while [`may_relieve`] holds.
+//! The controller then relieves the broker, and leaders take it out of their ISRs. It keeps following, so its times keep arriving.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

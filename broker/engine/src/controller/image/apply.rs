@@ -7,6 +7,8 @@ use quire_protocol::topic_config::TopicConfig;
 use quire_protocol::{BrokerId, CollectBTree, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
 use super::archive::ArchiveChange;
+use super::mirrors::MirrorChange;
+use super::origin::Origin;
 use super::records::Record;
 use super::{Broker, BrokerState, Conflict, DeletedTopic, Image, Partition, PartitionList, Token, Topic};
 
@@ -37,7 +39,17 @@ impl Image {
             Record::TopicDefaultsChanged { defaults, .. } => self.topic_defaults = defaults.clone(),
             Record::ThrottlesChanged { broker, rates } => self.set_throttles(*broker, rates.clone()),
             Record::BrokerRemoved { broker } => self.remove_broker(*broker),
-            Record::TopicCreated { id, name, replicas, partitions, config, notes, created_at, creator } => {
+            Record::TopicCreated {
+                id,
+                name,
+                replicas,
+                partitions,
+                config,
+                notes,
+                created_at,
+                creator,
+                origin,
+            } => {
                 let mut topic = Topic {
                     id: *id,
                     name: name.clone(),
@@ -53,6 +65,7 @@ impl Image {
                     soft_deletion: None,
                     renamed_id: None,
                     undeletion: None,
+                    stored_origin: *origin,
                 };
                 topic.add_partitions(partitions)?;
                 return self.create_topic(topic);
@@ -75,6 +88,9 @@ impl Image {
                 self.forget_promoted_standby(*id, change);
                 return self.change_topic(*id, |topic| {
                     Arc::make_mut(topic.mirror.get_or_insert_default()).apply(change);
+                    if matches!(change, MirrorChange::Returned(_)) {
+                        topic.replace_origin(Origin::Returned);
+                    }
                     Ok(())
                 });
             }
@@ -95,6 +111,7 @@ impl Image {
                 return self.change_topic(*id, |topic| {
                     (topic.name, topic.soft_deletion) = (name.clone(), None);
                     topic.undeletion.clone_from(undeletion);
+                    topic.replace_origin(Origin::Undeleted);
                     // An operator wants this topic, so it does not give way to another undeletion.
                     topic.notes.is_auto_created = false;
                     Ok(())
@@ -104,6 +121,8 @@ impl Image {
                 if self.topic_named(name).is_some() {
                     return Err(Conflict::TopicExists(name.clone()));
                 }
+                let renamed = self.replicated_topic(*id).cloned().ok_or(Conflict::NoSuchTopic(*id))?;
+                self.remember_name(&renamed);
                 return self.change_topic(*id, |topic| {
                     (topic.name, topic.renamed_id) = (name.clone(), Some(*public_id));
                     Ok(())
@@ -264,6 +283,8 @@ impl Image {
             self.apply_archive_change(&ArchiveChange::Dropped(id));
         }
         let topic = self.topics.remove(id).ok_or(Conflict::NoSuchTopic(id))?;
+        self.remember_name(&topic);
+
         let holders = topic.partitions.iter().flat_map(|p| &p.replicas).chain(topic.held.keys());
         let unconfirmed = holders.copied().filter(|id| self.brokers.contains_key(id)).collect_set();
         let partitions = topic.partitions.len() as u32;

@@ -97,6 +97,8 @@ pub enum Feature {
     BrokerMarks,
     /// The replacement of a leader whose peer port is closed. An older broker would continue to acknowledge records with `acks=1`.
     UnreachableLeaders,
+    /// The stored origin of topics. Older brokers skip it and guess, so the level is not raised.
+    TopicOrigins,
 }
 
 impl Level {
@@ -154,7 +156,9 @@ impl Feature {
             | Feature::GroupHolds
             | Feature::StandbyPoints => Level(4),
             Feature::FollowingStandby | Feature::TopicRenames | Feature::UndeletionNotes => Level(5),
-            Feature::Events | Feature::BrokerMarks | Feature::UnreachableLeaders => Level(6),
+            Feature::Events | Feature::BrokerMarks | Feature::UnreachableLeaders | Feature::TopicOrigins => {
+                Level(6)
+            }
         }
     }
 }

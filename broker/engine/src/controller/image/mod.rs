@@ -12,6 +12,7 @@ mod legacy;
 pub mod logins;
 pub mod marks;
 pub mod mirrors;
+pub mod origin;
 mod partition_list;
 pub mod quotas;
 pub mod records;
@@ -40,6 +41,7 @@ use group_configs::StoredGroupConfig;
 use logins::Logins;
 use marks::BrokerMarks;
 use mirrors::{CopiedTopic, Selection, TopicMirror};
+use origin::{FormerNames, Origin};
 pub use partition_list::PartitionList;
 use quotas::Quotas;
 use records::Record;
@@ -77,6 +79,7 @@ pub struct Image {
     pub(super) copied_topics: SharedMap<TopicId, Arc<CopiedTopic>>,
     pub(super) events: Arc<Events>,
     pub(super) marks: BrokerMarks,
+    pub(super) former_names: FormerNames,
 }
 
 /// A registered broker.
@@ -152,9 +155,9 @@ pub struct Topic {
     pub replicas: u32,
     /// The topic's partitions.
     pub partitions: PartitionList,
-    /// The settings that were set explicitly.
+    /// The parsed settings that were set for the topic or inherited.
     pub overrides: BTreeMap<String, String>,
-    /// Settings without effect, and which overrides came from defaults.
+    /// The other settings, and which values are inherited.
     pub notes: ConfigNotes,
     /// The effective value of every setting.
     pub config: Arc<TopicConfig>,
@@ -172,6 +175,8 @@ pub struct Topic {
     pub renamed_id: Option<TopicId>,
     /// The topic's last undeletion.
     pub undeletion: Option<Arc<Undeletion>>,
+    /// `None` if the topic was created before every broker had feature level 6. See [`Topic::origin`].
+    pub stored_origin: Option<Origin>,
 }
 
 /// The partition logs of a topic that a broker has, or once had, on disk.

@@ -18,6 +18,7 @@ use super::features::Level;
 use super::logins::LoginRecord;
 use super::marks::BrokerMarks;
 use super::mirrors::{CopyNote, MirrorChange, Selection};
+use super::origin::Origin;
 use super::settings::{ConfigNotes, TopicDefaults};
 use super::soft_deletion::SoftDeletion;
 use super::throttles::Rates;
@@ -125,12 +126,14 @@ pub enum Record {
         partitions: Vec<Partition>,
         /// The settings that were set explicitly.
         config: BTreeMap<String, String>,
-        /// Settings without effect, and which overrides came from defaults.
+        /// The other settings, and which values are inherited.
         notes: ConfigNotes,
         /// The creation time.
         created_at: Timestamp,
         /// The user whose quota the partitions count against.
         creator: Option<Arc<str>>,
+        /// `None` if a broker is below feature level 6.
+        origin: Option<Origin>,
     },
     /// Partitions were added to a topic.
     TopicPartitionsAdded {
@@ -152,7 +155,7 @@ pub enum Record {
         id: TopicId,
         /// The whole set of overrides after the change.
         config: BTreeMap<String, String>,
-        /// Settings without effect, and which overrides came from defaults.
+        /// The other settings, and which values are inherited.
         notes: ConfigNotes,
     },
     /// A topic's mirror changed.
@@ -348,18 +351,27 @@ impl Record {
             Record::BrokerRemoved { broker } => {
                 Body::BrokerRemoved(stored::BrokerRemoved { broker_id: broker.0 })
             }
-            Record::TopicCreated { id, name, replicas, partitions, config, notes, created_at, creator } => {
-                Body::TopicCreated(stored::TopicCreated {
-                    topic_id: id.0.to_vec(),
-                    name: name.to_string(),
-                    replicas,
-                    partitions: partitions.iter().map(Partition::to_stored).collect(),
-                    config,
-                    notes: notes.to_stored(),
-                    created_at: created_at.0,
-                    creator: creator.as_deref().unwrap_or_default().to_owned(),
-                })
-            }
+            Record::TopicCreated {
+                id,
+                name,
+                replicas,
+                partitions,
+                config,
+                notes,
+                created_at,
+                creator,
+                origin,
+            } => Body::TopicCreated(stored::TopicCreated {
+                topic_id: id.0.to_vec(),
+                name: name.to_string(),
+                replicas,
+                partitions: partitions.iter().map(Partition::to_stored).collect(),
+                config,
+                notes: notes.to_stored(),
+                created_at: created_at.0,
+                creator: creator.as_deref().unwrap_or_default().to_owned(),
+                origin: Origin::to_stored(origin),
+            }),
             Record::TopicPartitionsAdded { id, partitions } => {
                 let partitions = partitions.iter().map(Partition::to_stored).collect();
                 Body::TopicPartitionsAdded(stored::TopicPartitionsAdded {
@@ -475,6 +487,7 @@ impl Record {
                 notes: ConfigNotes::from_stored(record.notes),
                 created_at: Timestamp(record.created_at),
                 creator: decode_creator(record.creator),
+                origin: Origin::from_stored(record.origin),
             },
             Body::TopicPartitionsAdded(record) => Record::TopicPartitionsAdded {
                 id: decode_topic_id(&record.topic_id)?,

@@ -30,9 +30,9 @@ pub(crate) const UNLIMITED: &str = "-1";
 /// Information stored beside a topic's effective settings.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ConfigNotes {
-    /// Kafka's settings that were set and have no effect, and requested values that differ from those in effect.
+    /// The settings that are stored as text, and requested values that differ from those in effect.
     pub inert: BTreeMap<String, String>,
-    /// The overrides that the topic got as defaults.
+    /// The settings that were not set on the topic: defaults of this cluster, or of a mirror's source.
     pub inherited: BTreeSet<String>,
     /// Whether a client's request for metadata created the topic.
     pub is_auto_created: bool,
@@ -68,6 +68,12 @@ impl TopicDefaults {
         config
     }
 
+    /// Returns the `min.insync.replicas` of a topic with this replica count and without its own value. It may exceed that count.
+    pub fn min_in_sync(&self, replicas: u32) -> Option<&str> {
+        let built_in = (replicas >= REPLICAS_FOR_DEFAULT_MIN_ISR).then_some(MIN_IN_SYNC_DEFAULT);
+        self.0.get(MIN_ISR_KEY).map(String::as_str).or(built_in)
+    }
+
     /// Returns the defaults for the archive, which are not stored among a topic's overrides.
     pub fn archive_settings(&self) -> BTreeMap<String, String> {
         self.0.clone().into_iter().filter(|(key, _)| archive::is_setting(key)).collect_map()
@@ -87,6 +93,12 @@ impl TopicDefaults {
 }
 
 impl Topic {
+    /// Whether a user has set this value on the topic. Every other value is inherited.
+    pub fn has_own_value(&self, name: &str) -> bool {
+        (self.overrides.contains_key(name) || self.notes.inert.contains_key(name))
+            && !self.notes.inherited.contains(name)
+    }
+
     /// The value that was requested for a setting, if another one is in effect.
     pub fn requested_value(&self, name: &str) -> Option<&str> {
         let requested = self.notes.inert.get(&requested_value_key(name))?;
@@ -100,7 +112,7 @@ impl Topic {
         is_current.then_some(requested)
     }
 
-    /// The settings without effect, and the requested values as `NAME.requested`.
+    /// The noted settings, and the requested values as `NAME.requested`.
     pub fn ineffective_settings(&self) -> impl Iterator<Item = (String, String)> {
         let is_current =
             |name: &str| name.strip_suffix(REQUESTED).is_none_or(|name| self.requested_value(name).is_some());

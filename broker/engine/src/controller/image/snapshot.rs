@@ -16,6 +16,7 @@ use super::features::Level;
 use super::logins::Logins;
 use super::marks::BrokerMarks;
 use super::mirrors::{CopiedTopic, Selection, TopicMirror};
+use super::origin::{FormerNames, Origin};
 use super::records::{DecodeError, decode_acl_binding, decode_array, decode_creator, decode_topic_id};
 use super::settings::{ConfigNotes, TopicDefaults};
 use super::soft_deletion::SoftDeletion;
@@ -92,6 +93,7 @@ impl Image {
             copied_topics: self.copied_topics.iter().map(|(id, topic)| topic.to_stored(*id)).collect(),
             events: self.events.open.iter().cloned().map(Event::into_stored).collect(),
             last_event_number: self.events.last_number,
+            former_names: self.former_names.to_stored(),
             broker_marks: (self.marks != BrokerMarks::default()).then(|| self.marks.to_stored()),
             revoked_certificates: self.revoked.iter().map(|serial| serial.to_vec()).collect(),
         };
@@ -132,6 +134,7 @@ impl Image {
                 last_number: snapshot.last_event_number,
             }),
             marks: snapshot.broker_marks.map(BrokerMarks::from_stored).unwrap_or_default(),
+            former_names: FormerNames::from_stored(snapshot.former_names)?,
             ..Image::default()
         };
         for broker in snapshot.brokers {
@@ -201,6 +204,7 @@ impl Topic {
             soft_deletion: self.soft_deletion.map(SoftDeletion::to_stored),
             public_id: self.renamed_id.map(|id| id.0.to_vec()),
             undeletion: self.undeletion.as_deref().map(Undeletion::to_stored),
+            origin: Origin::to_stored(self.stored_origin),
         }
     }
 
@@ -232,6 +236,7 @@ impl Topic {
             soft_deletion: stored.soft_deletion.map(SoftDeletion::from_stored),
             renamed_id: stored.public_id.as_deref().map(decode_topic_id).transpose()?,
             undeletion: stored.undeletion.map(Undeletion::from_stored).transpose()?.map(Arc::new),
+            stored_origin: Origin::from_stored(stored.origin),
         })
     }
 }

@@ -38,9 +38,9 @@ pub(in crate::controller) fn decide(
         MirrorRequest::CopyGroupSettings { group, settings, principal } => {
             group_configs::copy(image, group, settings, principal)
         }
-        MirrorRequest::FollowSettings { id, settings } => {
+        MirrorRequest::FollowSettings { id, settings, inherited } => {
             let (topic, mirror) = find_mirror(image, id)?;
-            tracking::follow(image, topic, mirror, settings)
+            tracking::follow(image, topic, mirror, settings, inherited)
         }
         MirrorRequest::AddPartitions { id, partitions } => {
             let (topic, mirror) = find_mirror(image, id)?;
@@ -161,7 +161,7 @@ fn create(
     random: &mut dyn Random,
     request: StartMirror,
 ) -> Result<Vec<Record>> {
-    let StartMirror { mut topic, source, cluster_id, topic_id, .. } = request;
+    let StartMirror { mut topic, source, cluster_id, topic_id, inherited, .. } = request;
     if is_internal_topic(&topic.name) {
         return Err(refusal(&topic.name, "is internal, and each cluster keeps its own"));
     }
@@ -171,7 +171,12 @@ fn create(
     topic.config.insert("sync".to_owned(), "always".to_owned());
     let mut records = features::raise_level(image, Feature::Mirrors.level())?;
     let (id, created) = topics::create(image, now, random, topic, None)?;
-    records.extend(created);
+    records.extend(created.into_iter().map(|mut record| {
+        if let Record::TopicCreated { notes, .. } = &mut record {
+            notes.inherited.extend(inherited.iter().cloned());
+        }
+        record
+    }));
     let mirror = TopicMirror { source, cluster_id, topic_id, started_at: now, ..TopicMirror::default() };
     records.push(Record::MirrorChanged { id, change: MirrorChange::Started(mirror) });
     records.extend(skip_to_distant_producer_ids(image, random));

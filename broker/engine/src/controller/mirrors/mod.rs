@@ -8,7 +8,7 @@ mod stored_point;
 mod tracking;
 mod wire;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,6 +57,8 @@ pub enum MirrorRequest {
         id: TopicId,
         /// All settings of the source's topic that a mirror copies.
         settings: BTreeMap<String, String>,
+        /// Those of them that the source's topic has as defaults.
+        inherited: BTreeSet<String>,
     },
     /// Begins to promote topics with at most [`limits::TOPIC_PARTITIONS_MAX`] partitions in all.
     Promote {
@@ -134,4 +136,6 @@ pub struct StartMirror {
     pub is_tracked: bool,
     /// The prefix by which the topic was selected.
     pub prefix: Option<String>,
+    /// The settings that the source's topic has as defaults. The mirror inherits their values.
+    pub inherited: BTreeSet<String>,
 }

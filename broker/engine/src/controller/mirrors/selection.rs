@@ -12,6 +12,7 @@ use super::decide::{self, check_count, refusal};
 use super::{StartMirror, tracking};
 use crate::Random;
 use crate::controller::image::Image;
+use crate::controller::image::mirrors::SourceTracking;
 use crate::controller::image::mirrors::{Halt, HaltKind, MirrorChange, MirrorEvent, MirrorState, Selection};
 use crate::controller::image::soft_deletion::TopicSize;
 use crate::controller::image::undeletion::LogOffsets;
@@ -121,9 +122,10 @@ pub(super) fn delete(
     }
 
     // The source has lifted its protection, maybe too briefly for the mirror to notice. One that was set here stays.
-    let mut settings = mirror.tracking.as_ref().map(|tracking| tracking.settings.clone()).unwrap_or_default();
+    let SourceTracking { mut settings, inherited, .. } =
+        mirror.tracking.as_deref().cloned().unwrap_or_default();
     settings.remove(DELETION_PROTECTION);
-    let mut records = tracking::follow(image, topic, mirror, settings)?;
+    let mut records = tracking::follow(image, topic, mirror, settings, inherited)?;
 
     let indexes = Vec::from_iter(topic.partitions.iter().map(|partition| partition.index));
     let intact = indexes
@@ -147,8 +149,14 @@ pub(super) fn delete(
     let changes = [MirrorChange::Reported(halts.collect()), MirrorChange::Point(None)];
     records.extend(changes.map(|change| Record::MirrorChanged { id, change }));
 
-    let (_, deletion) =
-        soft_deletion::soft_delete(&image.with_records(&records), now, &topic.name, keep_for, size)?;
+    let (_, deletion) = soft_deletion::soft_delete(
+        &image.with_records(&records),
+        now,
+        &topic.name,
+        Some(id),
+        keep_for,
+        size,
+    )?;
     records.extend(deletion);
     Ok(records)
 }

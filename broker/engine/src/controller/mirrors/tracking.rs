@@ -3,7 +3,7 @@
 //! A mirror stores the source's last settings, and applies only their changes. So an operator's own value stays until the source
 //! changes that setting.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quire_protocol::topic_config::{KEY_INDEX, inert};
@@ -28,9 +28,10 @@ pub(super) fn start(image: &Image, topic: &Topic, request: &StartMirror) -> Resu
     let tracking = SourceTracking {
         prefix: prefixes.min_by_key(|prefix| prefix.len()).cloned(),
         settings: request.topic.config.clone(),
+        inherited: request.inherited.clone(),
     };
     // A partition that resumes must not halt again for the settings that the source had before.
-    let mut records = follow(image, topic, mirror, tracking.settings.clone())?;
+    let mut records = follow(image, topic, mirror, tracking.settings.clone(), tracking.inherited.clone())?;
     if stored.is_none_or(|stored| stored.prefix != tracking.prefix) {
         records.extend(features::raise_level(image, Feature::MirrorTracking.level())?);
         records
@@ -45,25 +46,36 @@ pub(super) fn follow(
     topic: &Topic,
     mirror: &TopicMirror,
     settings: BTreeMap<String, String>,
+    inherited: BTreeSet<String>,
 ) -> Result<Vec<Record>> {
     let stored = mirror.tracking.as_deref().filter(|_| mirror.state == MirrorState::Copying);
-    let Some(stored) = stored.filter(|stored| stored.settings != settings) else { return Ok(Vec::new()) };
+    let Some(stored) =
+        stored.filter(|stored| (&stored.settings, &stored.inherited) != (&settings, &inherited))
+    else {
+        return Ok(Vec::new());
+    };
     let mut changed = settings.clone();
     // Each cluster decides whether it pays for a key index.
-    changed.retain(|name, value| stored.settings.get(name) != Some(value) && name != KEY_INDEX);
+    changed.retain(|name, value| {
+        // A value that only becomes a default, or stops being one, must not replace an operator's own.
+        let has_new_source = stored.inherited.contains(name) != inherited.contains(name)
+            && topic.overrides.get(name).or(topic.notes.inert.get(name)) == Some(value);
+        (stored.settings.get(name) != Some(value) || has_new_source) && name != KEY_INDEX
+    });
     if topic.config.cleanup.compacts() && !compacts(&settings) {
         // The mirror may have removed records that the source now keeps. Its leaders see the stored policy, and halt.
         changed.remove(CLEANUP_POLICY);
     }
-    // A setting without effect is copied only while it differs from its default.
+    // A noted setting is copied only while it differs from its default.
     let reset =
         stored.settings.keys().filter(|name| !settings.contains_key(*name) && inert::find(name).is_some());
     let mut builder = SettingsBuilder::of(topic);
     builder.unset(image, topic, &Vec::from_iter(reset.cloned()))?;
-    builder.set(changed)?;
+    builder.set(changed.clone())?;
+    builder.mark_inherited(changed.into_keys().filter(|name| inherited.contains(name)));
     let (config, notes) = builder.finish()?;
     let mut records = topics::change_settings(image, topic, config, notes)?;
-    let tracking = Arc::new(SourceTracking { prefix: stored.prefix.clone(), settings });
+    let tracking = Arc::new(SourceTracking { prefix: stored.prefix.clone(), settings, inherited });
     records.push(Record::MirrorChanged { id: topic.id, change: MirrorChange::Tracked(tracking) });
     Ok(records)
 }

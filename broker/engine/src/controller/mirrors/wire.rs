@@ -53,8 +53,12 @@ impl MirrorRequest {
             MirrorRequest::OffsetsSet(ids) => SentBody::OffsetsSet(sent::MirrorTopics {
                 topic_ids: ids.iter().map(|id| id.0.to_vec()).collect(),
             }),
-            MirrorRequest::FollowSettings { id, settings } => {
-                SentBody::FollowSettings(sent::FollowMirrorSettings { topic_id: id.0.to_vec(), settings })
+            MirrorRequest::FollowSettings { id, settings, inherited } => {
+                SentBody::FollowSettings(sent::FollowMirrorSettings {
+                    topic_id: id.0.to_vec(),
+                    settings,
+                    inherited: inherited.into_iter().collect(),
+                })
             }
             MirrorRequest::AddPartitions { id, partitions } => {
                 SentBody::AddPartitions(sent::AddMirrorPartitions { topic_id: id.0.to_vec(), partitions })
@@ -103,9 +107,11 @@ impl MirrorRequest {
             SentBody::OffsetsSet(it) => MirrorRequest::OffsetsSet(
                 it.topic_ids.iter().map(|id| decode_topic_id(id)).collect::<Result<_>>()?,
             ),
-            SentBody::FollowSettings(it) => {
-                MirrorRequest::FollowSettings { id: decode_topic_id(&it.topic_id)?, settings: it.settings }
-            }
+            SentBody::FollowSettings(it) => MirrorRequest::FollowSettings {
+                id: decode_topic_id(&it.topic_id)?,
+                settings: it.settings,
+                inherited: it.inherited.into_iter().collect_set(),
+            },
             SentBody::AddPartitions(it) => {
                 MirrorRequest::AddPartitions { id: decode_topic_id(&it.topic_id)?, partitions: it.partitions }
             }
@@ -131,6 +137,7 @@ impl StartMirror {
             accepts_gaps: self.accepts_gaps,
             is_tracked: self.is_tracked,
             prefix: self.prefix,
+            inherited: self.inherited.into_iter().collect(),
         }
     }
 
@@ -143,6 +150,7 @@ impl StartMirror {
             accepts_gaps: sent.accepts_gaps,
             is_tracked: sent.is_tracked,
             prefix: sent.prefix,
+            inherited: sent.inherited.into_iter().collect_set(),
         })
     }
 }

@@ -23,6 +23,14 @@ pub struct UncleanElectionPlan {
 }
 
 impl UncleanElectionPlan {
+    /// Leaves out the offsets that the partition's archive has, because readers still get them.
+    #[must_use]
+    pub fn without_archived(self, archived: Range<Offset>) -> UncleanElectionPlan {
+        let lost =
+            self.lost.into_iter().flat_map(|lost| subtract_ranges(lost, std::slice::from_ref(&archived)));
+        UncleanElectionPlan { lost: lost.collect(), ..self }
+    }
+
     /// How many offsets are lost.
     pub fn lost_offsets(&self) -> u64 {
         self.lost.iter().map(|lost| lost.end.since(lost.start)).sum()

@@ -81,6 +81,7 @@ fn uncap_min_isr(topic: &Topic) -> Option<Request> {
     let requested = topic.pending_min_isr()?;
     topic.partitions.iter().all(|partition| !partition.is_reassigning()).then(|| {
         Request::AlterTopic(AlterTopic {
+            inherited: topic.notes.inherited.get(MIN_ISR_KEY).cloned().into_iter().collect_set(),
             name: topic.name.to_string(),
             set_config: [(requested_value_key(MIN_ISR_KEY), requested.to_owned())].collect_map(),
             ..AlterTopic::default()
@@ -133,6 +134,7 @@ fn set_default_min_isr(topic: &Topic) -> Option<Request> {
         Request::AlterTopic(AlterTopic {
             name: topic.name.to_string(),
             set_config: [(MIN_ISR_KEY.to_owned(), MIN_IN_SYNC_DEFAULT.to_owned())].collect_map(),
+            inherited: [MIN_ISR_KEY.to_owned()].collect_set(),
             ..AlterTopic::default()
         })
     })

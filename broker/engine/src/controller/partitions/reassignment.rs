@@ -27,7 +27,13 @@ pub(crate) fn reassign(image: &Image, request: Reassign) -> Result<Vec<Record>> 
     {
         return Err(Refusal::NobodyToLead { partition: image.partition_name(request.partition) });
     }
-    Ok(partitions_record(topic.id, changed.into_iter().collect()).into_iter().collect())
+    let mut records = Vec::from_iter(partitions_record(topic.id, changed.into_iter().collect()));
+
+    let after = image.with_records(&records);
+    if let Some(resized) = after.topic(topic.id).filter(|resized| resized.replicas != topic.replicas) {
+        records.extend(topics::settings::follow_replica_count(&after, resized));
+    }
+    Ok(records)
 }
 
 /// Whether a partition without a leader loses a replica and keeps no eligible one. The removed log may be the most complete.

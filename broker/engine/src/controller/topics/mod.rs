@@ -27,6 +27,7 @@ use super::partitions::throttles;
 use super::refusal::Result;
 use super::{AlterTopic, CreateTopic, Feature, Refusal, archive, mirrors};
 use crate::Random;
+use crate::controller::image::origin::{EPOCHS_SKIPPED, Origin};
 use settings::SettingsBuilder;
 
 /// Creates a topic. `chosen` is a manual replica assignment.
@@ -55,6 +56,7 @@ pub(super) fn create(
     let id = random_topic_id(image, random);
     let mut partitions = assign_replicas(image, random, None, 0..request.partitions, replicas, chosen)?;
     inherit_leader_epochs(image, &request.name, &mut partitions);
+    let origin = image.supports(Feature::TopicOrigins).then(|| origin_of_new_topic(image, &request.name));
     let name = request.name.into();
     let mut records = settings::raise_level_for(image, &config)?;
     records.extend(protection::raise_level_for(image, &notes)?);
@@ -67,6 +69,7 @@ pub(super) fn create(
         notes,
         created_at: now,
         creator,
+        origin,
     });
     if image.archive().is_some() {
         archive::check_settings(
@@ -89,6 +92,7 @@ pub(super) fn alter(
     let mut settings = SettingsBuilder::of(topic);
     settings.unset(image, topic, &request.unset_config)?;
     settings.set(request.set_config)?;
+    settings.mark_inherited(request.inherited);
     let (config, notes) = settings.finish()?;
     throttles::check_lists(&notes, topic.partitions.len() as u32)?;
     mirrors::check_alteration(topic, &config, request.partitions)?;
@@ -145,16 +149,25 @@ pub(super) fn add_partitions(
     Ok(Record::TopicPartitionsAdded { id: topic.id, partitions })
 }
 
-/// Starts new partitions at the leader epochs of the deleted topics with this name. librdkafka ignores a leader with a lower epoch
+fn origin_of_new_topic(image: &Image, name: &str) -> Origin {
+    let was_used =
+        image.former_name(name).is_some() || image.soft_deleted_topics().any(|topic| *topic.name == *name);
+    if was_used { Origin::Successor } else { Origin::New }
+}
+
+/// Starts new partitions at the leader epochs of the earlier topics with this name. librdkafka ignores a leader with a lower epoch
 /// than it has seen for the name, so its running clients would stall.
 fn inherit_leader_epochs(image: &Image, name: &str, partitions: &mut [Partition]) {
-    // The epochs of a restored topic would mark the new one as restored too, and its groups would not move to its start.
-    for deleted in image.soft_deleted_topics().filter(|topic| *topic.name == *name && !topic.is_restored()) {
-        for partition in &mut *partitions {
-            if let Some(earlier) = deleted.partition(partition.index) {
-                partition.leader_epoch = partition.leader_epoch.max(earlier.leader_epoch);
-            }
-        }
+    let deleted = Vec::from_iter(image.soft_deleted_topics().filter(|topic| *topic.name == *name));
+    let former = image.former_name(name).map(|former| former.leader_epoch);
+    // Older brokers would treat a topic with the epochs of a restore as restored, and its groups would not move to its start.
+    let epoch_limit = if image.supports(Feature::TopicOrigins) { u32::MAX } else { EPOCHS_SKIPPED };
+
+    for partition in partitions {
+        let earlier = deleted.iter().filter_map(|topic| topic.partition(partition.index));
+        let epochs =
+            earlier.map(|earlier| earlier.leader_epoch).chain(former).filter(|epoch| epoch.0 < epoch_limit);
+        partition.leader_epoch = epochs.fold(partition.leader_epoch, Ord::max);
     }
 }
 

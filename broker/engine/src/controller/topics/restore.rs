@@ -6,24 +6,17 @@ use quire_protocol::{LeaderEpoch, PartitionIndex, is_internal_topic, limits};
 
 use super::protection;
 use crate::Random;
-use crate::controller::brokers::recovery::EPOCHS_SKIPPED;
 use crate::controller::image::archive::ArchiveChange;
+use crate::controller::image::origin::EPOCHS_SKIPPED;
+use crate::controller::image::origin::Origin;
 use crate::controller::image::settings::{MIN_ISR_KEY, requested_value_key};
-use crate::controller::image::{Image, Partition, Topic};
+use crate::controller::image::{Image, Partition};
 use crate::controller::partitions::placement::new_partition;
 use crate::controller::refusal::Result;
-use crate::controller::{Record, Refusal, archive, topics};
+use crate::controller::{Feature, Record, Refusal, archive, topics};
 
 /// A restore skips this many producer ids. A broker drops a block that lies this far behind.
 pub const PRODUCER_IDS_SKIPPED: u64 = 1 << 32;
-
-impl Topic {
-    /// Whether the topic comes from a lost cluster. The result is exact only for a topic that has just been created,
-    /// because a recovery skips as many leader epochs.
-    pub fn is_restored(&self) -> bool {
-        self.partition(PartitionIndex(0)).is_some_and(|first| first.leader_epoch.0 >= EPOCHS_SKIPPED)
-    }
-}
 
 /// Returns the partitions of a lost topic with these leader epochs, for [`super::Request::Restore`].
 pub fn unplaced_partitions(epochs: impl IntoIterator<Item = LeaderEpoch>) -> Vec<Partition> {
@@ -71,7 +64,7 @@ fn adapt(
 ) -> Result<Option<Record>> {
     let is_new = match &mut record {
         Record::TopicCreated { id, .. } if image.topic(*id).is_some() => false,
-        Record::TopicCreated { id, name, replicas, partitions, config, notes, .. } => {
+        Record::TopicCreated { id, name, replicas, partitions, config, notes, origin, .. } => {
             topics::check_name(name)?;
             if is_internal_topic(name) || image.topic_named(name).is_some() {
                 return Err(Refusal::TopicExists { name: name.to_string() });
@@ -96,6 +89,8 @@ fn adapt(
                     .map_err(|_| refusal(format!("topic \"{name}\" has no leader epochs left")))?;
                 *partition = placed;
             }
+            topics::inherit_leader_epochs(image, name, partitions);
+            *origin = image.supports(Feature::TopicOrigins).then_some(Origin::Restored);
             if let Some(min) =
                 config.get_mut(MIN_ISR_KEY).filter(|min| min.parse().is_ok_and(|min: u32| min > *replicas))
             {

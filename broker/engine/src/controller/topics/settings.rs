@@ -9,7 +9,7 @@ use quire_protocol::{CollectBTree, is_internal_topic, limits};
 use crate::controller::image::features::Feature;
 use crate::controller::image::records::Record;
 use crate::controller::image::settings::{
-    ConfigNotes, RETENTION_KEYS, TopicDefaults, UNLIMITED, is_count_setting, requested_value_key,
+    ConfigNotes, MIN_ISR_KEY, RETENTION_KEYS, TopicDefaults, UNLIMITED, is_count_setting, requested_value_key,
 };
 use crate::controller::image::{Image, Topic};
 use crate::controller::{Refusal, features};
@@ -34,7 +34,9 @@ impl SettingsBuilder {
             inert,
             is_auto_created: false,
         };
-        SettingsBuilder { config, notes, replicas }
+        let mut settings = SettingsBuilder { config, notes, replicas };
+        settings.note_capped_default(defaults_for(image, name));
+        settings
     }
 
     pub(crate) fn of(topic: &Topic) -> SettingsBuilder {
@@ -69,6 +71,19 @@ impl SettingsBuilder {
             }
         }
         Ok(())
+    }
+
+    /// Marks the values of these settings as inherited, so that Kafka's clients see them as defaults.
+    pub(crate) fn mark_inherited(&mut self, names: impl IntoIterator<Item = String>) {
+        let is_stored = |name: &String| self.config.contains_key(name) || self.notes.inert.contains_key(name);
+        self.notes.inherited.extend(Vec::from_iter(names.into_iter().filter(is_stored)));
+    }
+
+    /// Notes the cluster's `min.insync.replicas` as requested, if the topic has too few replicas for it.
+    fn note_capped_default(&mut self, defaults: &TopicDefaults) {
+        if let Some(default) = defaults.0.get(MIN_ISR_KEY) {
+            self.note_requested_value(MIN_ISR_KEY, default.clone());
+        }
     }
 
     fn note_requested_value(&mut self, name: &str, value: String) {
@@ -119,6 +134,9 @@ impl SettingsBuilder {
             if let Some(value) = defaults.get(name) {
                 self.config.insert(name.clone(), value.clone());
                 self.notes.inherited.insert(name.clone());
+                if name == MIN_ISR_KEY {
+                    self.note_capped_default(defaults_for(image, &topic.name));
+                }
             } else {
                 check_setting_name(name)?;
                 self.config.remove(name);
@@ -127,6 +145,26 @@ impl SettingsBuilder {
         }
         Ok(())
     }
+}
+
+/// Returns the record that requests the default `min.insync.replicas` for a topic's new replica count, unless the topic has its own value.
+///
+/// The value takes effect after the reassignments, because appends would otherwise wait for replicas that are still copying.
+pub(crate) fn follow_replica_count(image: &Image, topic: &Topic) -> Option<Record> {
+    if topic.has_own_value(MIN_ISR_KEY) || is_internal_topic(&topic.name) {
+        return None;
+    }
+
+    let (mut config, mut notes) = (topic.overrides.clone(), topic.notes.clone());
+    let current = topic.config.min_insync_replicas;
+    let default = image.topic_defaults().min_in_sync(topic.replicas);
+    notes.inert.remove(&requested_value_key(MIN_ISR_KEY));
+    if let Some(default) = default.filter(|default| default.parse().is_ok_and(|min: u32| min > current)) {
+        config.insert(MIN_ISR_KEY.to_owned(), current.to_string());
+        notes.inert.insert(requested_value_key(MIN_ISR_KEY), default.to_owned());
+        notes.inherited.insert(MIN_ISR_KEY.to_owned());
+    }
+    (notes != topic.notes).then_some(Record::TopicConfigChanged { id: topic.id, config, notes })
 }
 
 pub(crate) fn change_defaults(
@@ -172,7 +210,7 @@ pub(crate) fn change_defaults(
 
 /// Returns the records that must precede these overrides, because older brokers cannot parse `key.index.enable`.
 ///
-/// That setting is an override only while it is on; `false` is stored among the settings without effect. Some Kafka clients send back
+/// That setting is an override only while it is on; `false` is stored among the notes. Some Kafka clients send back
 /// every default with an alteration, and that must not prevent a rollback.
 pub(crate) fn raise_level_for(
     image: &Image,

@@ -23,6 +23,8 @@ pub enum DeletionRequest {
     SoftDelete {
         /// The topic's name.
         name: String,
+        /// If set, only the topic with this id is deleted. A request that arrives late then spares a new topic with the name.
+        id: Option<TopicId>,
         /// How long the topic can be undeleted.
         keep_for: Duration,
         /// The size that its leaders have reported.
@@ -41,10 +43,14 @@ pub(crate) fn soft_delete(
     image: &Image,
     now: Timestamp,
     name: &str,
+    id: Option<TopicId>,
     keep_for: Duration,
     size: Option<TopicSize>,
 ) -> Result<(TopicId, Vec<Record>)> {
     let topic = topics::find_topic(image, name)?;
+    if let Some(id) = id.filter(|id| *id != topic.id) {
+        return Err(Refusal::UnknownTopicId(id));
+    }
     protection::check_deletion(topic)?;
     let mut records = features::raise_level(image, Feature::SoftDeletion.level())?;
     let keep_ms = i64::try_from(keep_for.as_millis()).unwrap_or(i64::MAX);
@@ -147,8 +153,9 @@ impl DeletionRequest {
     pub(crate) fn into_wire(self) -> sent::DeletionRequest {
         let encode = |ids: Vec<TopicId>| sent::TopicIds { ids: ids.iter().map(|id| id.0.to_vec()).collect() };
         let body = match self {
-            DeletionRequest::SoftDelete { name, keep_for, size } => Body::SoftDelete(sent::SoftDelete {
+            DeletionRequest::SoftDelete { name, id, keep_for, size } => Body::SoftDelete(sent::SoftDelete {
                 name,
+                topic_id: id.map(|id| id.0.to_vec()),
                 keep_ms: keep_for.as_millis() as u64,
                 size: size.map(TopicSize::to_stored),
             }),
@@ -164,11 +171,14 @@ impl DeletionRequest {
             sent.ids.iter().map(|id| decode_topic_id(id)).collect()
         };
         Ok(match sent.body.ok_or(DecodeError::Unknown)? {
-            Body::SoftDelete(sent::SoftDelete { name, keep_ms, size }) => DeletionRequest::SoftDelete {
-                name,
-                keep_for: Duration::from_millis(keep_ms),
-                size: size.map(TopicSize::from_stored),
-            },
+            Body::SoftDelete(sent::SoftDelete { name, topic_id, keep_ms, size }) => {
+                DeletionRequest::SoftDelete {
+                    name,
+                    id: topic_id.as_deref().map(decode_topic_id).transpose()?,
+                    keep_for: Duration::from_millis(keep_ms),
+                    size: size.map(TopicSize::from_stored),
+                }
+            }
             Body::Undelete(sent) => DeletionRequest::Undelete(Undelete::from_wire(sent)?),
             Body::Expire(ids) => DeletionRequest::Expire(decode(ids)?),
             Body::Purge(ids) => DeletionRequest::Purge(decode(ids)?),

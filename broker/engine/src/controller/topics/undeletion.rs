@@ -72,14 +72,16 @@ pub(crate) fn undelete(
     };
     quotas::check_partitions(image, topic.creator.as_deref(), topic.partitions.len() as u32)?;
 
-    // A free name proves nothing: a newcomer may have had the clients, and have been purged since.
+    // A free name proves nothing: a newcomer may have had the clients, and its name may have been forgotten since its purge.
     let mut first_epochs = Vec::new();
     if keeps_name && image.supports(Feature::UndeletionNotes) {
         let namesakes = Vec::from_iter(
             image.soft_deleted_topics().filter(|other| other.name == topic.name).chain(newcomer),
         );
-        let raised =
-            Vec::from_iter(topic.partitions.iter().map(|partition| in_first_epoch(partition, &namesakes)));
+        let former = image.former_name(&name).map(|former| former.leader_epoch).unwrap_or_default();
+        let raised = Vec::from_iter(
+            topic.partitions.iter().map(|partition| in_first_epoch(partition, &namesakes, former)),
+        );
         first_epochs.extend(raised.iter().map(|partition| partition.leader_epoch));
         records.extend(leadership::partitions_record(id, raised));
     }
@@ -125,9 +127,10 @@ fn rename(image: &Image, random: &mut dyn Random, topic: &Topic, name: &str) -> 
 }
 
 /// The epoch exceeds those of all topics with the name, because librdkafka ignores a lower epoch for a name, even under another id.
-fn in_first_epoch(partition: &Partition, namesakes: &[&Arc<Topic>]) -> Partition {
+fn in_first_epoch(partition: &Partition, namesakes: &[&Arc<Topic>], former: LeaderEpoch) -> Partition {
     let others = namesakes.iter().filter_map(|topic| topic.partition(partition.index));
-    let highest = others.map(|other| other.leader_epoch.0).fold(partition.leader_epoch.0, u32::max);
+    let highest =
+        others.map(|other| other.leader_epoch.0).fold(partition.leader_epoch.max(former).0, u32::max);
     Partition {
         leader_epoch: LeaderEpoch(highest + 1),
         partition_epoch: partition.partition_epoch + 1,

@@ -15,6 +15,9 @@ use quire_protocol::{CollectBTree, Offset, Timestamp, TopicPartition, limits};
 
 use super::{DecodeError, FieldReader, VERSION, Writer};
 
+/// The stored author of a reset that the coordinator has started.
+const COORDINATOR_AUTHOR: &str = "(an undeletion)";
+
 /// Committed offsets, or a share group's start offsets. `None` stands for a partition without one.
 pub type Positions = BTreeMap<TopicPartition, Option<Offset>>;
 
@@ -55,8 +58,8 @@ pub struct Pause {
 pub struct LiveReset {
     /// The client's random number, by which a repeated request is recognized.
     pub id: u64,
-    /// The principal.
-    pub by: Arc<str>,
+    /// The principal; `None` if the coordinator moves the group, because a topic was undeleted or created again.
+    pub by: Option<Arc<str>>,
     /// Whether an offset stays if the group has committed a later one meanwhile.
     pub is_skip: bool,
     /// Whether the offsets have been written.
@@ -68,7 +71,7 @@ pub struct LiveReset {
 /// The offsets that the last reset replaced.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LastReset {
-    /// [`LiveReset::id`], or 0 for a reset without members.
+    /// [`LiveReset::id`], or 0 for a reset without members. See also [`LastReset::id_during_undo`].
     pub id: u64,
     /// The principal.
     pub by: Arc<str>,
@@ -78,11 +81,30 @@ pub struct LastReset {
     pub previous: Positions,
 }
 
+impl LiveReset {
+    /// Returns the text that names the reset's author. No principal gets the coordinator's text, because a certificate can have any name.
+    pub fn author(&self) -> &str {
+        match self.by.as_deref() {
+            None => COORDINATOR_AUTHOR,
+            Some(COORDINATOR_AUTHOR) => "User:(an undeletion)",
+            Some(principal) => principal,
+        }
+    }
+}
+
+impl LastReset {
+    /// Returns the id that marks the last reset while the live reset `undo` takes it back. Older coordinators can read this mark, which
+    /// a new field would prevent. It differs from `undo`, because clients treat that id as proof that the offsets are written.
+    pub fn id_during_undo(undo: u64) -> u64 {
+        !undo
+    }
+}
+
 pub(super) fn encode_hold(hold: &Hold) -> Vec<u8> {
     let mut out = Writer(vec![VERSION, hold.phase as u8]);
     out.put_option(hold.pause.as_ref(), |out, pause| out.put_text(&pause.by).put_i64(pause.at.0));
     out.put_option(hold.reset.as_ref(), |out, reset| {
-        out.put_bytes(&reset.id.to_le_bytes()).put_text(&reset.by);
+        out.put_bytes(&reset.id.to_le_bytes()).put_text(reset.author());
         put_positions(out.put_u8(reset.is_skip.into()).put_u8(reset.is_applied.into()), &reset.positions)
     });
     out.0
@@ -105,7 +127,8 @@ pub(super) fn decode_hold(fields: &mut FieldReader<'_>) -> Result<Hold, DecodeEr
         reset: fields.read_option(|fields| {
             Ok(LiveReset {
                 id: u64::from_le_bytes(fields.read_array()?),
-                by: fields.read_text(limits::PRINCIPAL_BYTES_MAX)?,
+                by: Some(fields.read_text(limits::PRINCIPAL_BYTES_MAX)?)
+                    .filter(|by| **by != *COORDINATOR_AUTHOR),
                 is_skip: read_flag(fields)?,
                 is_applied: read_flag(fields)?,
                 positions: read_positions(fields)?,

@@ -223,7 +223,7 @@ mod tests {
             is_copying: false,
             awaits_offsets: false,
             returned_at: None,
-            is_restored: false,
+            origin: crate::controller::image::origin::Origin::New,
             undeletion: None,
         };
         let everything = BTreeMap::from([(Arc::from("a"), topic.partitions().collect())]);

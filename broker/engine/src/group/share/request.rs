@@ -61,6 +61,8 @@ pub enum ShareRequest {
         epochs: BTreeMap<TopicPartition, LeaderEpoch>,
         /// The states of these partitions are removed.
         forget: Vec<TopicPartition>,
+        /// Whether the reset takes back the last one in these partitions.
+        is_undo: bool,
         /// The principal that sends the request.
         principal: Arc<str>,
     },

@@ -13,19 +13,19 @@ use super::*;
 
 const PROTECTION: &str = "deletion.protection.enable";
 
-fn upgraded(brokers: u32) -> Cluster {
+pub(super) fn upgraded(brokers: u32) -> Cluster {
     let mut cluster = Cluster::empty(1);
     (0..brokers).for_each(|broker| add_broker(&mut cluster, broker, Level::CURRENT));
     cluster
 }
 
-fn add_broker(cluster: &mut Cluster, broker: u32, level: Level) {
+pub(super) fn add_broker(cluster: &mut Cluster, broker: u32, level: Level) {
     let registration = RegisterBroker { level, ..cluster.registration(broker) };
     cluster.request(Request::RegisterBroker(registration));
     cluster.unfence(broker);
 }
 
-fn soft_delete(name: &str) -> Request {
+pub(super) fn soft_delete(name: &str) -> Request {
     soft_delete_with(name, 1000)
 }
 
@@ -33,12 +33,13 @@ fn soft_delete_with(name: &str, offsets: u64) -> Request {
     let size = Some(TopicSize { offsets, bytes: 100 * offsets });
     Request::Deletion(DeletionRequest::SoftDelete {
         name: name.into(),
+        id: None,
         keep_for: Duration::from_secs(60),
         size,
     })
 }
 
-fn undelete(id: TopicPartition, name: &str) -> Request {
+pub(super) fn undelete(id: TopicPartition, name: &str) -> Request {
     Request::Deletion(DeletionRequest::Undelete(Undelete {
         id: id.topic,
         name: name.into(),

@@ -1,6 +1,7 @@
 //! The controller's rules for mirrors, and the check before a planned promotion.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use quire_engine::controller::Level;
 use quire_engine::controller::image::Topic;
@@ -134,7 +135,13 @@ fn start_creates_the_topic_once_and_leaves_the_sources_producer_ids() {
 fn mirror_applies_the_sources_changes_and_keeps_an_operators_own_value() {
     let mut cluster = Cluster::with_mirror(1);
     let id = cluster.mirrored().id;
-    let follow = |text| Request::Mirror(MirrorRequest::FollowSettings { id, settings: settings(text) });
+    let follow = |text| {
+        Request::Mirror(MirrorRequest::FollowSettings {
+            id,
+            settings: settings(text),
+            inherited: BTreeSet::new(),
+        })
+    };
     let current = |cluster: &Cluster| {
         let entries = BTreeMap::from_iter(cluster.mirrored().config.entries());
         ["cleanup.policy", "retention.ms", "retention.bytes"].map(|name| entries[name].clone()).join(" ")
@@ -369,4 +376,30 @@ fn planned_promotion_needs_a_complete_copy_of_a_quiet_source() {
     );
     cluster.report_mirror(0, 1, halt(HaltKind::Diverged));
     assert!(check(&cluster, |_, _| ()).starts_with("refuse: flights-0 has halted"));
+}
+
+#[test]
+fn the_sources_defaults_are_inherited_values_of_the_mirror() {
+    let names = |text: &str| BTreeSet::from_iter(text.split_whitespace().map(str::to_owned));
+    let own = |cluster: &Cluster| {
+        ["retention.ms", "retention.bytes"].map(|name| cluster.mirrored().has_own_value(name))
+    };
+    let source = "retention.ms=-1 retention.bytes=7000";
+    let mut cluster = super::deleted_topics::upgraded(1);
+    cluster.forward(&start(|it| {
+        it.is_tracked = true;
+        it.topic.config = settings(source);
+        it.inherited = names("retention.ms");
+    }));
+    assert_eq!(own(&cluster), [false, true]);
+
+    let id = cluster.mirrored().id;
+    let inherited = names("retention.bytes");
+    assert!(cluster.forward(&Request::Mirror(MirrorRequest::FollowSettings {
+        id,
+        settings: settings(source),
+        inherited
+    })));
+    assert_eq!(own(&cluster), [true, false], "only the values' sources have changed");
+    assert_eq!(cluster.mirrored().overrides["retention.ms"], "-1");
 }

@@ -10,6 +10,7 @@ mod group_configs;
 mod membership;
 mod mirrors;
 mod operators;
+mod origins;
 mod point_schedule;
 mod quotas;
 mod reassignments;

@@ -2,6 +2,7 @@
 
 use quire_engine::controller::Level;
 use quire_engine::controller::image::archive::ArchiveChange;
+use quire_engine::controller::image::origin::Origin;
 use quire_engine::controller::topics::restore::unplaced_partitions;
 use quire_protocol::archive::{ArchiveHead, ObjectRef};
 use quire_protocol::frame::Chain;
@@ -22,6 +23,7 @@ fn new_cluster() -> Cluster {
 
 fn restore_topic(partitions: u32, end: u64) -> Request {
     let creation = Record::TopicCreated {
+        origin: None,
         id: FIRST.topic,
         name: "flights".into(),
         replicas: 1,
@@ -58,8 +60,8 @@ fn the_largest_topic_is_restored_in_one_decision_and_only_once() {
     let (topic, partition) =
         (cluster.image().topic(FIRST.topic).expect("it keeps its id"), cluster.partition(FIRST));
     assert_eq!(
-        (partition.leader, partition.leader_epoch, topic.is_restored()),
-        (Some(BrokerId(0)), LeaderEpoch(65_541), true)
+        (partition.leader, partition.leader_epoch, topic.origin()),
+        (Some(BrokerId(0)), LeaderEpoch(65_541), Origin::Restored)
     );
     assert_eq!(
         (topic.config.min_insync_replicas, topic.requested_value("min.insync.replicas")),

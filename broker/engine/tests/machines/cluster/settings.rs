@@ -63,7 +63,7 @@ impl Cluster {
     fn alter_config(&mut self, set: &[(&str, &str)], unset: &[&str]) -> String {
         let unset_config = unset.iter().map(|name| (*name).to_owned()).collect();
         let set_config = settings_map(set);
-        let alter = AlterTopic { name: "flights".into(), set_config, unset_config, partitions: None };
+        let alter = AlterTopic { name: "flights".into(), set_config, unset_config, ..AlterTopic::default() };
         self.send_encoded(Request::AlterTopic(alter)).expect("valid");
         let topic = self.topic_named("flights");
         let all = topic.overrides.clone().into_iter().chain(topic.ineffective_settings());
@@ -164,4 +164,24 @@ fn additions_are_stored_so_that_the_first_release_can_skip_them() {
     }
     assert_eq!(&skipping, cluster.image());
     assert_eq!(Image::decode_snapshot(&skipping.encode_snapshot()), Ok(skipping));
+}
+
+#[test]
+fn more_replicas_raise_an_inherited_min_isr_but_not_the_topics_own() {
+    for (config, requested) in [(&[][..], Some("2")), (&[("min.insync.replicas", "1")], None)] {
+        let mut cluster = Cluster::with_brokers(3, 1);
+        let topic = CreateTopic { replicas: Some(1), config: settings_map(config), ..small_topic("flights") };
+        let partition = cluster.create_topic(topic);
+        cluster.request(Request::Reassign(Reassign { partition, replicas: Some(broker_ids(&[0, 1, 2])) }));
+        assert_eq!(
+            cluster.topic_named("flights").config.min_insync_replicas,
+            1,
+            "the new replicas still copy"
+        );
+
+        cluster.expand_isr_to_all(partition);
+        let topic = cluster.topic_named("flights");
+        assert_eq!(topic.requested_value("min.insync.replicas"), requested);
+        assert_eq!(topic.has_own_value("min.insync.replicas"), requested.is_none());
+    }
 }

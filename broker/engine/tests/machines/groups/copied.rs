@@ -4,13 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::group::coordinator::Input;
-use quire_engine::group::request::{Commit, CopyOffsets, FetchOffsets, NotCopied, SourceOffset};
+use quire_engine::group::request::{
+    Commit, CopyOffsets, FetchOffsets, NotCopied, ResetOffsets, SourceOffset,
+};
 use quire_engine::group::topics::Topic;
 use quire_engine::group::{GroupSettings, Request, Response, Topics};
 use quire_protocol::transaction::TransactionOutcome;
 use quire_protocol::{Offset, Timestamp, limits};
 
-use crate::groups::rig::{GROUP, Rig, commit_request, offset, partition, topic, topics, without_no_ops};
+use crate::groups::rig::{
+    GROUP, Rig, commit_request, offset, partition, reset_request, topic, topics, without_no_ops,
+};
 use crate::groups::transactions::{end, stage, transaction};
 
 /// Topic "a" is a mirror, and "b" is not.
@@ -162,4 +166,36 @@ fn a_group_with_an_open_transaction_counts_as_consumed_until_its_outcome_is_know
         assert_eq!(copy(&mut rig, 0, 8), refusal);
         assert_eq!(rig.offsets()[&partition("a", 0)], expected);
     }
+}
+
+#[test]
+fn an_offset_from_before_a_return_is_listed_until_the_source_confirms_or_lacks_it() {
+    let mut rig = Rig::with_topics(mirrored(2));
+    let offsets = vec![offset(partition("a", 0), 40), offset(partition("a", 1), 50)];
+    rig.request(Request::Commit(commit_request(GROUP, None, offsets))).expect("the group is empty");
+    assert_eq!(rig.coordinator().groups().offsets_before_return(), []);
+
+    rig.wait(Duration::from_secs(1));
+    let returned = Topic { is_copying: true, returned_at: Some(rig.now.wall), ..topic("a", 2) };
+    rig.handle(Input::Topics(Arc::new(Topics::new([returned], []))));
+    rig.wait(Duration::from_secs(1));
+    assert_eq!(rig.coordinator().groups().offsets_before_return()[0].1.len(), 2);
+
+    assert_eq!([copy(&mut rig, 0, 40), copy_to(&mut rig, GROUP, 1, None)], [None, None]);
+    assert_eq!(rig.coordinator().groups().offsets_before_return(), []);
+    assert_eq!(rig.offsets(), [(partition("a", 0), 40)].into());
+}
+
+#[test]
+fn a_group_that_the_source_has_deleted_since_the_failover_is_removed_despite_its_owner() {
+    let mut rig = Rig::with_topics(topics(&[("a", 1)]));
+    rig.now.remembers_resets = true;
+    let reset =
+        ResetOffsets { principal: "ada".into(), ..reset_request(GROUP, vec![offset(partition("a", 0), 40)]) };
+    rig.request(Request::ResetOffsets(reset)).expect("the group is empty");
+
+    let returned = Topic { is_copying: true, returned_at: Some(Timestamp(i64::MAX)), ..topic("a", 1) };
+    rig.handle(Input::Topics(Arc::new(Topics::new([returned], []))));
+    assert_eq!(copy_to(&mut rig, GROUP, 0, None), None);
+    assert_eq!(rig.coordinator().groups().ids().count(), 0);
 }

@@ -256,7 +256,13 @@ fn any_request() -> impl Strategy<Value = Request> {
         }),
         offsets().prop_map(|offsets| {
             let forget = vec![partition("a", 1)];
-            Request::ResetOffsets(ResetOffsets { group: GROUP.into(), offsets, forget, principal: "".into() })
+            Request::ResetOffsets(ResetOffsets {
+                group: GROUP.into(),
+                offsets,
+                forget,
+                is_undo: false,
+                principal: "".into(),
+            })
         }),
     ]
 }

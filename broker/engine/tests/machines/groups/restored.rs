@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quire_engine::controller::image::origin::Origin;
 use quire_engine::group::coordinator::Input;
 use quire_engine::group::topics::Topic;
 use quire_engine::group::{Request, Response, Topics};
@@ -26,7 +27,10 @@ fn a_restored_topic_appears_with_exactly_the_restored_offsets() {
     restore(&mut rig, 7);
     rig.become_leader();
     let restored = |partitions| {
-        Input::Topics(Arc::new(Topics::new([Topic { is_restored: true, ..topic("a", partitions) }], [])))
+        Input::Topics(Arc::new(Topics::new(
+            [Topic { origin: Origin::Restored, ..topic("a", partitions) }],
+            [],
+        )))
     };
     rig.handle(restored(2));
     restore(&mut rig, 3);
@@ -48,6 +52,9 @@ fn a_restored_share_group_keeps_its_type_and_start_offset() {
         assert!(matches!(response, Ok(Response::OffsetsCopied { refused }) if refused.len() == count));
     }
     rig.become_leader();
-    rig.handle(Input::Topics(Arc::new(Topics::new([Topic { is_restored: true, ..topic("a", 1) }], []))));
+    rig.handle(Input::Topics(Arc::new(Topics::new(
+        [Topic { origin: Origin::Restored, ..topic("a", 1) }],
+        [],
+    ))));
     assert_eq!(rig.replay_log(topics(&[("a", 1)])).offsets_for_point(), [(GROUP.into(), cut)]);
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quire_engine::controller::image::origin::Origin;
 use quire_engine::coordination::{AppendSerial, Command, Driver, Event, Leadership, Now, RequestId};
 use quire_engine::group::coordinator::{Coordinator, GroupMachine, Input, Notice};
 use quire_engine::group::description::GroupDescription;
@@ -49,7 +50,7 @@ pub fn topic(name: &str, partitions: u32) -> Topic {
         is_copying: false,
         awaits_offsets: false,
         returned_at: None,
-        is_restored: false,
+        origin: Origin::Successor,
         undeletion: None,
     }
 }
@@ -111,7 +112,7 @@ pub fn commit_request(group: &str, sender: Option<MemberRef>, offsets: Vec<Offse
 }
 
 pub fn reset_request(group: &str, offsets: Vec<OffsetToCommit>) -> ResetOffsets {
-    ResetOffsets { group: group.into(), offsets, forget: Vec::new(), principal: "".into() }
+    ResetOffsets { group: group.into(), offsets, forget: Vec::new(), is_undo: false, principal: "".into() }
 }
 
 pub fn commit(member: &str, epoch: i32, offsets: Vec<OffsetToCommit>) -> Request {

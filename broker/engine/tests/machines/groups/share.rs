@@ -89,7 +89,14 @@ fn reset_in_epoch(rig: &mut Rig, group: &str, start: u64, epoch: Option<u32>) ->
     let epochs = epoch.iter().map(|epoch| (partition("a", 0), LeaderEpoch(*epoch))).collect();
     send(
         rig,
-        ShareRequest::Reset { group: group.into(), starts, epochs, forget: Vec::new(), principal: "".into() },
+        ShareRequest::Reset {
+            group: group.into(),
+            starts,
+            epochs,
+            forget: Vec::new(),
+            is_undo: false,
+            principal: "".into(),
+        },
     )
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quire_engine::controller::image::origin::Origin;
 use quire_engine::controller::image::undeletion::Undeletion;
 use quire_engine::coordination::Event;
 use quire_engine::group::Topics;
@@ -157,6 +158,36 @@ fn a_position_in_a_deleted_topic_does_not_become_the_offset_of_its_successor() {
         classic.leave(vec![leaving_member(&member)]);
         classic.wait(SECOND);
         assert_eq!(classic.rig.offsets(), [(partition("b", 0), 0)].into());
+    }
+}
+
+/// A classic assignment has only names, so a new coordinator cannot tell which topic the member has read. Only the origin can.
+#[test]
+fn a_group_is_not_rewound_in_a_topic_with_a_new_name() {
+    for (origin, is_rewound) in [(Origin::New, false), (Origin::Successor, true)] {
+        let mut classic = ClassicRig::with_topics(topics(&[("a", 1)]));
+        classic.rig.now.remembers_resets = true;
+        let member = classic.join_now(consumer_join("c0")).member;
+        let generation = classic.rig.describe().summary.generation.0;
+        let assignments = vec![(member.clone(), assignment(&[("a", &[0])]))];
+        classic
+            .request(ClassicRequest::Sync(sync_group(&member, generation, assignments)))
+            .expect("it leads");
+
+        // The new coordinator sees the topic as added, and the member as assigned to it.
+        classic.rig.handle_event(Event::Partition(None));
+        let added = Topic { name: "a".into(), origin, ..topic("b", 1) };
+        classic.handle(Input::Topics(Arc::new(Topics::new([added], []))));
+        classic.rig.become_leader();
+
+        let _ = classic.commit(Some(member_ref(&member, generation)), vec![offset(partition("b", 0), 900)]);
+        classic.leave(vec![leaving_member(&member)]);
+        classic.wait(SECOND);
+        assert_eq!(
+            classic.rig.offsets(),
+            [(partition("b", 0), if is_rewound { 0 } else { 900 })].into(),
+            "{origin:?}"
+        );
     }
 }
 

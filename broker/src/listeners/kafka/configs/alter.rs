@@ -186,7 +186,10 @@ async fn alter_topic(
     let defaults = image.topic_defaults();
     let implied =
         defaults.of_new_topic(topic.replicas).into_iter().filter(|(key, _)| !defaults.0.contains_key(key));
-    alter.set_config.extend(implied.filter(|(key, _)| alter.unset_config.contains(key)));
+    for (key, value) in implied.filter(|(key, _)| alter.unset_config.contains(key)) {
+        alter.inherited.insert(key.clone());
+        alter.set_config.insert(key, value);
+    }
     alter.set_config = alter
         .set_config
         .into_iter()

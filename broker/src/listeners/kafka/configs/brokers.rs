@@ -3,8 +3,8 @@
 use quire_engine::controller::image::throttles::{FOLLOWER_RATE, LEADER_RATE, RATE_NAMES};
 use quire_engine::controller::{Image, TopicDefaults};
 use quire_protocol::topic_config::values::Values;
-use quire_protocol::topic_config::{TopicConfig, kafka};
-use quire_protocol::{BrokerId, command, limits};
+use quire_protocol::topic_config::{SETTINGS, TopicConfig, kafka};
+use quire_protocol::{BrokerId, CollectBTree, command, limits};
 
 use super::entry::{
     self, ConfigEntry, ConfigType, SOURCE_BROKER, SOURCE_CLUSTER, SOURCE_DEFAULT, SOURCE_FILE,
@@ -13,25 +13,6 @@ use crate::config::Settings;
 use crate::handlers::broker_config::AlterBrokerConfig;
 use crate::listeners::kafka::client::Client;
 use crate::listeners::kafka::errors::{self, Failure};
-
-/// Defaults for new topics: Kafka's name, and ours.
-const TOPIC_DEFAULT_NAMES: &[(&str, &str)] = &[
-    ("default.replication.factor", TopicDefaults::REPLICAS),
-    ("log.cleaner.delete.retention.ms", "delete.retention.ms"),
-    ("log.cleaner.max.compaction.lag.ms", "max.compaction.lag.ms"),
-    ("log.cleaner.min.cleanable.ratio", "min.cleanable.dirty.ratio"),
-    ("log.cleaner.min.compaction.lag.ms", "min.compaction.lag.ms"),
-    ("log.cleanup.policy", "cleanup.policy"),
-    ("log.message.timestamp.type", "message.timestamp.type"),
-    ("log.retention.bytes", "retention.bytes"),
-    ("log.retention.ms", "retention.ms"),
-    ("log.roll.ms", "segment.ms"),
-    ("log.segment.bytes", "segment.bytes"),
-    ("message.max.bytes", "max.message.bytes"),
-    ("min.insync.replicas", "min.insync.replicas"),
-    ("num.partitions", TopicDefaults::PARTITIONS),
-    ("unclean.leader.election.enable", "unclean.leader.election.enable"),
-];
 
 /// An option of `quire.toml`: Kafka's name, our name, its type, and a getter for its value.
 type FileOption = (&'static str, &'static str, ConfigType, fn(&Settings) -> String);
@@ -111,7 +92,8 @@ pub(super) fn set(alter: &mut AlterBrokerConfig, name: &str, value: &str) -> Res
         format!("{name} cannot be changed here; set {ours} in quire.toml")
     } else {
         let name: String = name.chars().take(64).collect();
-        let defaults = Vec::from_iter(TOPIC_DEFAULT_NAMES.iter().map(|(theirs, _)| *theirs)).join(", ");
+        let defaults =
+            Vec::from_iter(topic_default_names().map(|(theirs, _)| theirs).collect_set()).join(", ");
         format!(
             "{name} cannot be changed here: brokers are configured in quire.toml, except for throttle rates and {defaults}"
         )
@@ -130,11 +112,20 @@ pub(super) fn unset(alter: &mut AlterBrokerConfig, name: &str) {
 
 /// Returns Kafka's name for the default of a topic's setting.
 pub(super) fn kafka_default_name(setting: &str) -> Option<&'static str> {
-    TOPIC_DEFAULT_NAMES.iter().find(|(_, ours)| *ours == setting).map(|(theirs, _)| *theirs)
+    topic_default_names().find(|(_, ours)| *ours == setting).map(|(theirs, _)| theirs)
 }
 
 fn topic_default_name(name: &str) -> Option<&'static str> {
-    TOPIC_DEFAULT_NAMES.iter().find(|(theirs, _)| *theirs == name).map(|(_, ours)| *ours)
+    topic_default_names().find(|(theirs, _)| *theirs == name).map(|(_, ours)| ours)
+}
+
+/// Returns the defaults for new topics: Kafka's name, and ours.
+fn topic_default_names() -> impl Iterator<Item = (&'static str, &'static str)> {
+    let counts = [
+        ("default.replication.factor", TopicDefaults::REPLICAS),
+        ("num.partitions", TopicDefaults::PARTITIONS),
+    ];
+    SETTINGS.iter().filter_map(|setting| Some((setting.kafka_default_name?, setting.name))).chain(counts)
 }
 
 /// Returns the rates of a broker or, with `None`, the defaults for all.

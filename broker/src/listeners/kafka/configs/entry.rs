@@ -2,9 +2,8 @@
 
 use quire_engine::controller::TopicDefaults;
 use quire_engine::controller::image::Topic;
-use quire_protocol::dead_letter;
 use quire_protocol::topic_config::values::Values;
-use quire_protocol::topic_config::{self, DELETION_PROTECTION, TopicConfig, archive, inert, kafka};
+use quire_protocol::topic_config::{self, InKafka, Storage, TopicConfig, kafka};
 
 use crate::listeners::kafka::errors::{self, Failure};
 
@@ -23,9 +22,6 @@ pub(super) const SOURCE_FILE: i8 = 4;
 pub(super) const SOURCE_DEFAULT: i8 = 5;
 pub(super) const SOURCE_GROUP: i8 = 8;
 pub(super) const NO_EFFECT: &str = "Kept and shown; it has no effect.";
-/// Kafka does not describe these defaults, and tools may send every described setting to a Kafka cluster.
-const DESCRIBED_IF_SET: [&str; 3] =
-    [inert::INTERNAL_SEGMENT_BYTES, archive::INTERVAL_MS, DELETION_PROTECTION];
 
 pub(in crate::listeners::kafka) struct ConfigEntry {
     pub name: &'static str,
@@ -89,18 +85,14 @@ pub(in crate::listeners::kafka) fn topic_entries(topic: &Topic) -> Vec<ConfigEnt
             false => entry.override_value(value, SOURCE_TOPIC),
         }
     }
-    for key in inert::KEYS {
+    for key in topic_config::SETTINGS {
+        let (Storage::Noted { default }, Some(values)) = (key.storage, key.values) else { continue };
         let mut entry = ConfigEntry {
             name: key.name,
-            value: key.default.to_owned(),
+            value: default.to_owned(),
             source: SOURCE_DEFAULT,
-            kind: ConfigType::of(key.values),
-            doc: match key.values {
-                Values::Replicas => "The replicas to which the brokers' throttle rates apply.",
-                _ if key.name == dead_letter::TOPIC_SETTING => "Share groups may write dead letters here.",
-                _ if key.name == DELETION_PROTECTION => topic_config::DELETION_PROTECTION_DOC,
-                _ => archive::doc(key.name).unwrap_or(NO_EFFECT),
-            },
+            kind: ConfigType::of(values),
+            doc: key.doc,
             overridden: None,
         };
         match topic.notes.inert.get(key.name) {
@@ -108,7 +100,8 @@ pub(in crate::listeners::kafka) fn topic_entries(topic: &Topic) -> Vec<ConfigEnt
                 entry.override_value(value.clone(), SOURCE_CLUSTER)
             }
             Some(value) => entry.override_value(kafka::describe(key.name, value), SOURCE_TOPIC),
-            None if DESCRIBED_IF_SET.contains(&key.name) => continue,
+            // Kafka does not describe these defaults, and tools may send every described setting to a Kafka cluster.
+            None if matches!(key.kafka, InKafka::Hidden | InKafka::Absent) => continue,
             None => {}
         }
         entries.push(entry);

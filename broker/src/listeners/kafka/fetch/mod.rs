@@ -118,6 +118,9 @@ pub(super) async fn respond<'a>(
     let throttle_time = fetch_throttle_time_ms(throttle.delay());
     state.throttle = Some(throttle);
     parts.iter_mut().flatten().for_each(|part| part.store_cursor(&mut state));
+    if kind != FetchKind::Sessionless {
+        session.report_deleted_topics(client, &topics, &mut parts);
+    }
     let session_id = session.finish(kind, &mut topics, &mut parts);
     FetchEncoder::new(head, errors::NONE, session_id, throttle_time)
         .encode_response(&topics, parts, cold_read)

@@ -23,11 +23,12 @@ use uuid::Uuid;
 
 use super::part::PartitionRead;
 use crate::listeners::kafka::client::Client;
-use crate::listeners::kafka::errors;
 use crate::listeners::kafka::metadata::str_bytes;
+use crate::listeners::kafka::{errors, partitions};
 
 const FETCH_SESSION_ID_NOT_FOUND: i16 = 70;
 const INVALID_FETCH_SESSION_EPOCH: i16 = 71;
+const INCONSISTENT_TOPIC_ID: i16 = 103;
 const FETCH_SESSION_TOPIC_ID_ERROR: i16 = 106;
 /// The session id of a request or a response without a session.
 pub(super) const NO_SESSION: i32 = 0;
@@ -92,6 +93,8 @@ struct SessionPartition {
     turn: u64,
     /// Its entry in [`Session::resolved`].
     id: Option<TopicPartition>,
+    /// The name of a topic that the request gave by id, from its first read.
+    topic_name: Option<Arc<str>>,
     fetch_offset: i64,
     leader_epoch: i32,
     bytes_max: i32,
@@ -223,6 +226,37 @@ impl SessionSlot {
         topics
     }
 
+    /// Reports a topic id that has vanished during the session as Kafka does, which remembers the topic's name: the partition is
+    /// unknown, or its name has another id by now.
+    pub(super) fn report_deleted_topics(
+        &mut self,
+        client: &Client,
+        topics: &[FetchTopic],
+        parts: &mut [Vec<PartitionRead<'_>>],
+    ) {
+        let Some(session) = self.session.as_mut().filter(|session| session.uses_topic_ids) else { return };
+        let image = client.caller.image();
+        for (topic, parts) in topics.iter().zip(parts) {
+            let topic = topic_key(&topic.topic, topic.topic_id);
+            for part in parts {
+                let key = PartitionKey { index: part.index, topic: Arc::clone(&topic) };
+                let Some(partition) = session.partitions.get_mut(&key) else { continue };
+                match &partition.topic_name {
+                    None => {
+                        partition.topic_name = part
+                            .topic_partition()
+                            .and_then(|id| Some(Arc::clone(&image.topic(id.topic)?.name)))
+                    }
+                    Some(name) if part.error == errors::UNKNOWN_TOPIC_ID => {
+                        let found = partitions::authorize_consume(client, &TopicName(str_bytes(name)));
+                        part.error = found.err().unwrap_or(INCONSISTENT_TOPIC_ID);
+                    }
+                    Some(_) => {}
+                }
+            }
+        }
+    }
+
     /// Stores the reported offsets, and drops unchanged partitions from an incremental response. Returns its session id.
     pub(super) fn finish(
         &mut self,
@@ -242,9 +276,7 @@ impl SessionSlot {
         }
 
         if kind == FetchKind::Incremental {
-            let mut has_changed = parts.iter().map(|parts| !parts.is_empty());
-            topics.retain(|_| has_changed.next() == Some(true));
-            parts.retain(|parts| !parts.is_empty());
+            keep_each_changed_topic_once(topics, parts);
         }
         session.id
     }
@@ -352,6 +384,23 @@ impl SessionPartition {
                     .with_topic_id(*id)
                     .with_partitions(vec![request]),
             ),
+        }
+    }
+}
+
+/// Drops the topics without partitions, and joins those that the order of reading has split. Kafka's responses name a topic once.
+fn keep_each_changed_topic_once(topics: &mut Vec<FetchTopic>, parts: &mut Vec<Vec<PartitionRead<'_>>>) {
+    let mut positions = BTreeMap::new();
+    for (topic, changed) in std::mem::take(topics).into_iter().zip(std::mem::take(parts)) {
+        if changed.is_empty() {
+            continue;
+        }
+        let position = *positions.entry((topic.topic.clone(), topic.topic_id)).or_insert(topics.len());
+        if position == topics.len() {
+            topics.push(topic);
+            parts.push(changed);
+        } else {
+            parts[position].extend(changed);
         }
     }
 }

@@ -145,7 +145,11 @@ async fn alter_topics(
     }
     let (group, principal) = (request.group_id.as_str().into(), client.caller.principal.as_str().into());
     let epochs = offsets::current_epochs(&client.caller, &starts);
-    send_share_request(client, ShareRequest::Reset { group, starts, epochs, forget, principal }).await?;
+    send_share_request(
+        client,
+        ShareRequest::Reset { group, starts, epochs, forget, is_undo: false, principal },
+    )
+    .await?;
     Ok(topics)
 }
 

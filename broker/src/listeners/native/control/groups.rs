@@ -227,7 +227,7 @@ pub(super) async fn reset_offsets(
     let principal = caller.principal.as_str().into();
     groups::reset(
         caller,
-        ResetOffsets { group: request.group.into(), offsets, forget, principal },
+        ResetOffsets { group: request.group.into(), offsets, forget, is_undo: request.is_undo, principal },
         request.is_share_group,
     )
     .await?;
@@ -245,6 +245,7 @@ pub(super) async fn hold(
         Some(Action::Reset(reset)) if reset.id != 0 => HoldAction::Reset {
             id: reset.id,
             is_skip: reset.is_skip,
+            is_undo: reset.is_undo,
             offsets: decode_offsets(&reset.offsets)?,
             forget: decode_partitions(&reset.forget)?.into_iter().collect(),
         },

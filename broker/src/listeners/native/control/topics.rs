@@ -59,6 +59,7 @@ pub(super) async fn alter(caller: &Caller, request: AlterTopicRequest) -> Result
         partitions: Some(request.partitions).filter(|partitions| *partitions != 0),
         set_config: request.set_config.into_iter().collect_map(),
         unset_config: request.unset_config,
+        ..AlterTopic::default()
     };
     let topic = topics::alter(caller, wanted).await?;
     Ok(AlterTopicResponse { topic: Some(encode_topic(&topic, Some(&*caller.context))) })
@@ -169,6 +170,7 @@ fn encode_topic(topic: &image::Topic, logs: Option<&Context>) -> control::Topic 
         partitions: described.collect(),
         overrides: topic.overrides.clone().into_iter().filter(|(key, _)| key != KEY_INDEX).collect_map(),
         has_key_index: topic.config.has_key_index,
+        inherited: topic.notes.inherited.iter().cloned().collect(),
         created_at_ms: topic.mirror.is_none().then_some(topic.created_at.0),
         config: topic
             .config

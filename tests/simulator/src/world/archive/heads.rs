@@ -17,6 +17,7 @@ use quire_protocol::frame::Chain;
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{BrokerId, CollectBTree, Offset, TopicPartition};
 use quire_shard::{PartitionHandle, Task};
+use quire_shard::{SalvageEnd, TaskDone};
 use quire_storage::{Residency, Slice};
 
 use super::bucket::at_once;
@@ -35,9 +36,6 @@ pub(super) struct ArchiveHistory {
     records: BTreeMap<Offset, RecordView>,
     /// The chain at the end of each frame that was not compacted.
     pub(super) chains: BTreeMap<Offset, Chain>,
-    /// The records that an unclean election gave up inside a log that is whole on disk. The archive fills no such gap
-    /// (docs/known-issues.md).
-    given_up: BTreeSet<Offset>,
     trimmed_to: Offset,
     /// The shortest retention that the topic ever had.
     retention: Option<Duration>,
@@ -59,20 +57,8 @@ impl ArchiveHistory {
         let expected =
             visible_offsets(self.records.range(span.clone()).map(|(_, record)| record), is_compacted);
         let read = visible_offsets(read.iter().filter(|record| span.contains(&record.offset)), is_compacted);
-        // A key whose last record was given up has an earlier value, or none.
-        let is_given_up = |record: &RecordView| match is_compacted {
-            true => self
-                .records
-                .range(span.clone())
-                .rfind(|(_, it)| it.key == record.key)
-                .is_some_and(|(at, _)| self.given_up.contains(at)),
-            false => self.given_up.contains(&record.offset),
-        };
-        let is_excused =
-            |at: &Offset, record: &RecordView| is_given_up(record) && self.records.get(at) == Some(record);
-        let mut records = expected.iter().chain(&read);
-        match records.find(|&(at, record)| expected.get(at) != read.get(at) && !is_excused(at, record)) {
-            Some((at, _)) => {
+        match expected.keys().chain(read.keys()).find(|at| expected.get(*at) != read.get(*at)) {
+            Some(at) => {
                 Err(format!("a read of {span:?} has {:?} in place of {:?}", read.get(at), expected.get(at)))
             }
             None => Ok(()),
@@ -147,32 +133,13 @@ impl World {
         }
     }
 
-    /// Notes the archived records that are damaged in the middle of a log, before a task salvages it.
-    pub(in super::super) fn record_archive_gaps(
-        &mut self,
-        broker: BrokerId,
-        id: TopicPartition,
-        task: &Task,
-    ) {
-        let (dir, end) = match task {
-            Task::Salvage { dir, log } => (dir, Some(log.end_offset())),
-            Task::Replace { dir, salvages: true, .. } => (dir, None),
-            _ => return,
-        };
-        let policy = self.image().topic(id.topic).and_then(|topic| self.image().archive_policy(topic));
-        if !policy.is_some_and(|policy| policy.is_whole_on_disk) {
-            return;
+    /// Counts a salvage that leaves a gap to the archive.
+    pub(in super::super) fn record_archive_gap(&mut self, done: &TaskDone) {
+        if let TaskDone::Opened(opened) = done
+            && let Ok(opened) = &**opened
+        {
+            self.coverage.gaps_refilled += u64::from(opened.salvage == Some(SalvageEnd::AtArchivedGap));
         }
-
-        // Reads of the broker's own disk would change the run.
-        let disk = self.brokers[&broker].disk.fork(0);
-        disk.heal();
-        let Ok(contents) = quire_storage::survey_intact_ranges(&disk, dir, id, end) else { return };
-        let intact = contents.ranges();
-        let Some(last) = intact.last() else { return };
-        let ArchiveHistory { records, given_up, .. } = self.history(id);
-        let offsets = records.range(..last.start).map(|(at, _)| *at).filter(|at| *at >= contents.start);
-        given_up.extend(offsets.filter(|at| !intact.iter().any(|range| range.contains(at))));
     }
 
     /// Asks the controller to raise the head's start, as the handler of a trim does.

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use quire_client::{NewTopic, TopicAlteration, TopicDescription};
 use quire_command::output::counted;
 use quire_command::topic::settings::{
-    MIN_IN_SYNC, is_protected, is_refused_by_protection, key_index_warning, may_delete_records, meaning,
+    CLEANUP_POLICY_KEY, MIN_IN_SYNC, is_protected, is_refused_by_protection, key_index_warning,
+    may_delete_records, meaning,
 };
 use quire_protocol::limits;
 use quire_protocol::topic_config::inert::{self, THROTTLED_FOLLOWERS, THROTTLED_LEADERS};
@@ -138,8 +139,13 @@ impl Planner<'_> {
         }
         self.plan.changes.extend(replica_change);
         if !fields.is_empty() {
+            let new_policy = fields.iter().find(|field| field.key == CLEANUP_POLICY_KEY);
+            let policy =
+                new_policy.map_or(current_value(topic, CLEANUP_POLICY_KEY), |field| field.to.as_ref());
             let may_lose_data = fields.iter().any(|it| {
-                it.from.as_ref().is_some_and(|from| may_delete_records(&it.key, from, it.to.as_deref()))
+                it.from.as_ref().is_some_and(|from| {
+                    may_delete_records(&it.key, from, it.to.as_deref(), policy.map(String::as_str))
+                })
             });
             self.plan
                 .changes

@@ -81,11 +81,11 @@ async fn check(
     // Further requests to an unreachable broker would only repeat its finding.
     let unreachable = brokers::check_brokers(source, &metadata, findings).await;
     metadata.brokers.retain(|id, _| !unreachable.contains(id));
-    topics::check_settings(source, &names, findings).await;
+    let defaults = topics::check_settings(source, &names, findings).await;
     access::check_groups(source, &metadata, findings).await;
     access::check_quotas(source, findings).await;
     let mut users = access::check_permissions(source, findings).await;
-    destination::check_destination(choice, source, &metadata, &mut users, findings).await;
+    destination::check_destination(choice, source, &metadata, &defaults, &mut users, findings).await;
     for user in &users {
         let message = match quire_broker::checks::check_user_name(user) {
             Ok(()) => {

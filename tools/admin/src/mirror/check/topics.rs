@@ -1,5 +1,7 @@
 //! Checks the names and settings of a source's topics.
 
+use std::collections::BTreeMap;
+
 use quire_broker::checks::check_topic_name;
 use quire_broker::mirror_source::{
     PROBE_NAME, ResponseError, Source, SourceMetadata, SourceTopic, copy_settings, explain,
@@ -42,10 +44,19 @@ pub(super) async fn select(
     findings.passed(Subject::Topics, "found", metadata.topics.len(), "topic");
 }
 
-pub(super) async fn check_settings(source: &Source, topics: &[String], findings: &mut Findings) {
-    let all = match source.topic_settings(topics).await {
+/// Returns the source's defaults, as far as these topics use them.
+pub(super) async fn check_settings(
+    source: &Source,
+    topics: &[String],
+    findings: &mut Findings,
+) -> BTreeMap<String, String> {
+    let mut defaults = BTreeMap::new();
+    let all = match source.describe_topic_settings(topics).await {
         Ok(all) => all,
-        Err(error) => return findings.add(Level::Problem, Subject::Settings, error),
+        Err(error) => {
+            findings.add(Level::Problem, Subject::Settings, error);
+            return defaults;
+        }
     };
     findings.passed(Subject::Settings, "read the settings of", all.values().flatten().count(), "topic");
     for (topic, settings) in &all {
@@ -61,7 +72,17 @@ pub(super) async fn check_settings(source: &Source, topics: &[String], findings:
                 continue;
             }
         };
+        let (own, settings) = (&settings.own, &settings.values);
         let copied = copy_settings(settings);
+        let inherited =
+            copied.settings.iter().filter(|(name, _)| settings.contains_key(*name) && !own.contains(*name));
+        // An empty cleanup policy replaces the retention limits, which are then no defaults.
+        if settings
+            .get("cleanup.policy")
+            .is_some_and(|policy| policy.contains("delete") || policy.contains("compact"))
+        {
+            defaults.extend(inherited.map(|(name, value)| (name.clone(), value.clone())));
+        }
         for note in copied.notes {
             findings.add_for(topic, Level::Warning, Subject::Settings, note);
         }
@@ -81,6 +102,7 @@ pub(super) async fn check_settings(source: &Source, topics: &[String], findings:
             findings.add_for(topic, Level::Warning, Subject::Records, message);
         }
     }
+    defaults
 }
 
 /// Explains the error of a request that needs `operation` on its topic.

@@ -188,18 +188,20 @@ impl Change for ResetGroup {
             "Reset the offsets of {}.",
             counted((reset.offsets.len() + reset.forget.len()) as u64, "partition")
         );
+        let target = self.parse_target(time::now())?.0;
         if self.live {
             let moves = self
                 .planned
                 .split('*')
                 .filter_map(decode_change)
                 .filter_map(|(_, from, to)| Some((from, to?)));
-            reset.is_skip = self.parse_target(time::now())?.0.is_skip(moves);
+            reset.is_skip = target.is_skip(moves);
+            reset.is_undo = target == Target::Undo;
             let change = context.client.admin().reset_running_group(&self.name, &reset).await;
             return wait_for_members(&change.map_err(|error| group_failure(&self.name, error))?, message)
                 .await;
         }
-        reset::commit(&context.client, &self.name, &reset.offsets, &reset.forget).await?;
+        reset::commit(&context.client, &self.name, &reset.offsets, &reset.forget, target).await?;
         Ok(Outcome { message, address: None })
     }
 

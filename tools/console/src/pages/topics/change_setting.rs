@@ -55,7 +55,12 @@ impl Change for ChangeSetting {
                 record_loss::value_after_reset(&admin, &topic, key).await,
             ),
         };
-        let is_destructive = may_delete_records(key, old, new.as_deref());
+        let is_destructive = may_delete_records(
+            key,
+            old,
+            new.as_deref(),
+            Some(setting_of(&topic, settings::CLEANUP_POLICY_KEY)),
+        );
         let loss =
             record_loss::describe(&admin, &topic, &[(key.to_owned(), new.clone())].collect_map()).await;
         let effect = html! {

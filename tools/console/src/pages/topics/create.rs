@@ -10,6 +10,7 @@ use quire_client::{NewTopic, TopicDefaults};
 use quire_command::failure::Failure;
 use quire_command::flags::parse_key_value;
 use quire_command::output::counted;
+use quire_command::topic::settings::is_inherited;
 use quire_command::topic::settings::{CLEANUP_POLICY_KEY, format_value};
 use serde::{Deserialize, Serialize};
 
@@ -129,7 +130,9 @@ impl Change for CreateTopic {
     async fn preview(&mut self, context: &Arc<Context>) -> Result<Preview, Failure> {
         let topic = context.client.admin().create_topic(self.request()?.validate_only(true)).await?;
         let settings = self.settings()?;
-        let is_set = |key: &str| topic.overrides.contains_key(key) || settings.contains_key(key);
+        let is_set = |key: &str| {
+            topic.overrides.contains_key(key) || settings.contains_key(key) || is_inherited(&topic, key)
+        };
         let set: Vec<_> = topic.config.iter().filter(|(key, _)| is_set(key)).collect();
         let rows = html! { @for (key, value) in &set { tr { td.mono { (view::text(key)) } td { (value_with_unit(key, value)) } } } };
         let effect = html! {

@@ -13,7 +13,7 @@ mod selection;
 mod stored_point;
 pub(crate) mod wire;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -362,6 +362,8 @@ pub struct SourceTracking {
     pub prefix: Option<String>,
     /// The source's settings when they were last read, as a mirror copies them.
     pub settings: BTreeMap<String, String>,
+    /// Those of the settings that the source's topic has as defaults.
+    pub inherited: BTreeSet<String>,
 }
 
 impl Topic {

@@ -64,11 +64,19 @@ impl TopicMirror {
 
 impl SourceTracking {
     fn to_stored(&self) -> stored::SourceTracking {
-        stored::SourceTracking { prefix: self.prefix.clone(), settings: self.settings.clone() }
+        stored::SourceTracking {
+            prefix: self.prefix.clone(),
+            settings: self.settings.clone(),
+            inherited: self.inherited.iter().cloned().collect(),
+        }
     }
 
     fn from_stored(stored: stored::SourceTracking) -> Arc<SourceTracking> {
-        Arc::new(SourceTracking { prefix: stored.prefix, settings: stored.settings })
+        Arc::new(SourceTracking {
+            prefix: stored.prefix,
+            settings: stored.settings,
+            inherited: stored.inherited.into_iter().collect_set(),
+        })
     }
 }
 

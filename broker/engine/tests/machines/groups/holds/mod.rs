@@ -11,7 +11,7 @@ use std::time::Duration;
 use quire_engine::group::classic::request::{ClassicRequest, JoinGroup};
 use quire_engine::group::records::{HoldPhase, MemberKind};
 use quire_engine::group::request::{
-    HoldAction, HoldRequest, OffsetChange, OffsetToCommit, TransactionalCommit,
+    HoldAction, HoldRequest, OffsetChange, OffsetToCommit, ResetOffsets, TransactionalCommit,
 };
 use quire_engine::group::{
     CoordinatorError, Generation, GroupSettings, Heartbeat, Partitions, Request, Response,
@@ -33,7 +33,7 @@ fn hold(action: HoldAction) -> Request {
 
 fn live_reset(id: u64, indexes: Range<u32>, to: u64) -> HoldAction {
     let offsets = indexes.map(|index| offset(partition("a", index), to)).collect();
-    HoldAction::Reset { id, is_skip: false, offsets, forget: Vec::new() }
+    HoldAction::Reset { id, is_skip: false, is_undo: false, offsets, forget: Vec::new() }
 }
 
 impl Rig {
@@ -85,7 +85,7 @@ fn a_reset_takes_only_its_partitions_and_remembers_the_commit_on_revocation() {
 fn a_skip_does_not_set_a_group_back_that_has_passed_the_record() {
     let mut rig = Rig::with_one_member();
     let offsets = [0, 1].map(|index| offset(partition("a", index), 11)).into();
-    rig.hold(HoldAction::Reset { id: 1, is_skip: true, offsets, forget: Vec::new() });
+    rig.hold(HoldAction::Reset { id: 1, is_skip: true, is_undo: false, offsets, forget: Vec::new() });
     rig.commit("m1", 1, vec![offset(partition("a", 0), 10), offset(partition("a", 1), 30)])
         .expect("it is a member");
     rig.follow("m1", 1);
@@ -255,6 +255,36 @@ fn the_commits_of_kafkas_tools_can_be_undone_and_those_of_a_consumer_are_no_rese
     rig.leave_group("m1", Generation::LEAVE_EPOCH).expect("it is a member");
     assert_eq!(commit(&mut rig, 40, OffsetChange::Set), Some(5), "it replaces the offset of the members");
     assert_eq!(commit(&mut rig, 41, OffsetChange::Set), Some(5));
+}
+
+#[test]
+fn an_undo_of_some_partitions_leaves_the_others_to_the_next_undo() {
+    for is_live in [false, true] {
+        let mut rig = Rig::with_topics(topics(&[("a", 2)]));
+        rig.now.remembers_resets = true;
+        let offsets =
+            |indexes: Range<u32>, to| Vec::from_iter(indexes.map(|index| offset(partition("a", index), to)));
+        rig.request(Request::Commit(kafka_commit(None, offsets(0..2, 40)))).expect("the group is empty");
+        let mut reset = |id, offsets, is_undo| {
+            let forget = Vec::new();
+            let request = match is_live {
+                true => hold(HoldAction::Reset { id, is_skip: false, is_undo, offsets, forget }),
+                false => Request::ResetOffsets(ResetOffsets { is_undo, ..reset_request(GROUP, offsets) }),
+            };
+            assert_eq!(rig.request(request), Ok(Response::Done));
+            while rig.phase().is_some() {}
+            rig.become_leader();
+            let previous = rig.describe().last_reset.expect("the group was reset").previous;
+            Vec::from_iter(
+                previous.iter().map(|(id, offset)| (id.partition.0, offset.map(|offset| offset.0))),
+            )
+        };
+
+        assert_eq!(reset(1, offsets(0..2, 100), false), [(0, Some(40)), (1, Some(40))]);
+        assert_eq!(reset(2, offsets(0..1, 40), true), [(1, Some(40))]);
+        assert_eq!(reset(3, offsets(0..1, 40), true), [(1, Some(40))], "a repetition moves nothing");
+        assert_eq!(reset(4, offsets(1..2, 40), true), [(1, Some(100))], "the last undo can be undone");
+    }
 }
 
 #[test]
