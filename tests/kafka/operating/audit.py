@@ -86,7 +86,7 @@ def check_protection(topic: Topic) -> None:
 
 
 def check_records(topic: Topic) -> list[Stored]:
-    """Every acknowledged record is readable under the name that it was sent to. Returns the topic's records."""
+    """Every acknowledged record is readable under the name that it was sent to, in its place. Returns the topic's records."""
     ledger = topic.ledger
     began = time.monotonic()
     records: list[Stored] = []
@@ -109,6 +109,12 @@ def check_records(topic: Topic) -> list[Stored]:
 
     if returned := [record for record in records if record.value in ledger.purged_values]:
         topic.transcript.find(f"{topic.name} has {summarize(returned)} that were purged")
+    if moved := [write.record for write in ledger.moved(records)]:
+        topic.transcript.find(f"{topic.name} has {summarize(moved)} at other offsets than the acknowledged ones")
+    if reordered := ledger.reordered(records):
+        topic.transcript.find(f"{topic.name} has {summarize(reordered)} before records that were acknowledged earlier")
+    if duplicated := ledger.duplicated(records):
+        topic.transcript.find(f"{topic.name} has {summarize(duplicated)} of idempotent producers twice")
     return records
 
 
@@ -130,16 +136,24 @@ def offsets_in(topic: Topic, description: Any) -> dict[int, int]:
 
 
 def check_group(topic: Topic, group: Group, records: list[Stored], committed: dict[int, int]) -> None:
-    """A group has received every record between its position and its committed offset."""
+    """A group has received every record between its position and its committed offset, and has not moved back."""
     progress = group.progress
     passed = [record for record in records if record.offset < committed.get(record.partition, 0)]
     if skipped := never_received(group, passed):
         topic.transcript.find(f"{group.name} has skipped {summarize(skipped)} of {topic.name}")
 
-    ends = {record.partition: record.offset + 1 for record in records}
+    if fallen := progress.fallen(committed):
+        topic.transcript.find(f"{group.name} had committed {fallen} in {topic.name}, and now has {committed}")
+        progress.forget_commits()
+    if ignored := progress.received_after_skip():
+        topic.transcript.find(f"{group.name} has received {summarize(ignored)}, which its reset had skipped")
+        progress.skips.clear()
+
+    ends = topic.ledger.log_starts | {record.partition: record.offset + 1 for record in records}
     for partition, offset in committed.items():
-        log_start = topic.ledger.log_starts.get(partition, 0)
-        if log_start <= offset <= ends.get(partition, log_start):
+        if offset > ends.get(partition, 0):
+            topic.transcript.find(f"{group.name} has committed {partition}:{offset}, beyond the end of {topic.name}")
+        elif offset >= topic.ledger.log_starts.get(partition, 0):
             progress.advance(partition, offset)
 
     if early := topic.ledger.received_during_pause(progress):
@@ -159,8 +173,7 @@ def check_services_continue(topic: Topic) -> None:
     insist(lambda: topic.terminal.run("produce", topic.name, "--input", "ndjson", "--keep-partitions", input=lines))
 
     records = check_records(topic)
-    if topic.has_grown:
-        topic.for_each([group for group in topic.groups if group.library != "rust"], topic.restart)
+    topic.for_each([group for group in topic.groups if group.unnoticed_partitions], topic.restart)
     topic.for_each(topic.groups, lambda group: wait_for_group(topic, group, records))
     wait_for_traffic(topic)
 
@@ -179,7 +192,7 @@ def wait_for_acknowledgement(topic: Topic, service: Service) -> None:
 
 def wait_for_running_groups(topic: Topic) -> None:
     """A later reset or restart would hide that a group has skipped records, or has stalled."""
-    if topic.ledger.is_deleted or topic.has_grown:
+    if topic.ledger.is_deleted:
         return
     topic.burst()
     records = topic.terminal.read(topic.name)
@@ -187,6 +200,7 @@ def wait_for_running_groups(topic: Topic) -> None:
 
 
 def wait_for_group(topic: Topic, group: Group, records: list[Stored]) -> None:
+    records = [record for record in records if record.partition not in group.unnoticed_partitions]
     # A group that has not reached the end may still wait for the session of an earlier member.
     last = {record.partition: record for record in records}.values()
     owed = never_received(group, records)
@@ -196,13 +210,13 @@ def wait_for_group(topic: Topic, group: Group, records: list[Stored]) -> None:
 
 
 def wait_for_traffic(topic: Topic) -> None:
-    """Every group receives a new record, also one for which the ledger has no position."""
+    """Every running group receives a new record, also one for which the ledger has no position."""
     began = time.monotonic()
 
     def has_received(group: Group) -> bool:
         return any(topic.ledger.sent_at[record.value] > began for record in list(group.progress.received_at))
 
-    for group in topic.groups:
+    for group in (group for group in topic.groups if group.is_consuming):
         wait_for(f"{group.name} to receive a new record", lambda: has_received(group), PATIENCE_SECONDS)
 
 

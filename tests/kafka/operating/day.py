@@ -81,6 +81,7 @@ class Day:
         for turn, failover in enumerate([*self.failovers, None]):
             with job.running(pair.active.terminal) as running_job, traffic(topics):
                 in_parallel(start_services, topics)
+                job.check_first_transaction(pair.active.terminal)
                 if turn > 0:
                     schedule.work(next(periods), topics, random)
                     pair.bring_back()

@@ -2,6 +2,7 @@
 import contextlib
 from collections import Counter
 from collections.abc import Iterator
+from pathlib import Path
 
 from harness import installs
 from harness.processes import Process, kill, start, wait_for
@@ -18,11 +19,23 @@ TOPICS = [INPUT, *OUTPUTS]
 def running(terminal: Terminal) -> Iterator[Process]:
     script = installs.HERE / "operating/services/job.py"
     command = installs.python_command(installs.python(), script, terminal.quire.address, GROUP, *TOPICS)
-    process = start(command, terminal.quire.folder / "job.log")
+    process = start(command, log_file(terminal))
     try:
         yield process
     finally:
         kill(process)
+
+
+def log_file(terminal: Terminal) -> Path:
+    return terminal.quire.folder / "job.log"
+
+
+def check_first_transaction(terminal: Terminal) -> None:
+    """Whatever a failover has left open, the job's first transaction commits. No chore has begun yet."""
+    wait_for_commit(terminal)
+    for line in log_file(terminal).read_text(errors="replace").splitlines():
+        if line.startswith("the first transaction fails"):
+            terminal.transcript.find(f"{terminal.prompt}{line}")
 
 
 def stop(process: Process) -> None:

@@ -4,6 +4,7 @@ The services enter acknowledgements and deliveries. The operator enters only the
 Every record has a value of its own, which identifies it. Times are seconds of the monotonic clock.
 """
 import math
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
@@ -11,6 +12,8 @@ from typing import Any, NamedTuple
 # A broker applies a deletion later than the controller, and accepts records until then.
 METADATA_LAG_SECONDS_MAX = 10
 LATE_SECONDS = 5
+# These libraries' producers are idempotent by default. A value begins with its library's name.
+IDEMPOTENT = ("java-", "rust-")
 
 
 class Stored(NamedTuple):
@@ -46,6 +49,13 @@ class Position(NamedTuple):
     rewound_at: float = 0
 
 
+class Skip(NamedTuple):
+    """After `ended_at`, a group must receive no record before `offset`."""
+
+    offset: int
+    ended_at: float
+
+
 @dataclass
 class Progress:
     """One group's part of the ledger.
@@ -56,6 +66,11 @@ class Progress:
     positions: dict[int, Position] = field(default_factory=dict)
     received_at: dict[Stored, float] = field(default_factory=dict)
     paused_at: float = math.inf
+    # The highest committed offsets that were seen since the last announced rewind.
+    commits: dict[int, int] = field(default_factory=dict)
+    skips: dict[int, Skip] = field(default_factory=dict)
+    # An undo must move the group at least to these offsets. The ledger knows them only after a rewind.
+    undoable: dict[int, int] = field(default_factory=dict)
 
     @property
     def is_paused(self) -> bool:
@@ -64,11 +79,24 @@ class Progress:
     def advance(self, partition: int, committed: int) -> None:
         known = self.positions.get(partition, Position(committed))
         self.positions[partition] = known._replace(offset=max(known.offset, committed))
+        self.commits[partition] = max(self.commits.get(partition, 0), committed)
 
-    def reset(self, partition: int, *, before: int | None, to: int, at: float) -> None:
-        """A rewound group receives its records again."""
+    def reset(self, partition: int, *, before: int | None, to: int, during: Period) -> None:
+        """A rewound group receives its records again, and no group receives those before its new offset."""
         is_rewind = before is not None and to < before
-        self.positions[partition] = Position(to, at if is_rewind else 0)
+        self.positions[partition] = Position(to, during.start if is_rewind else 0)
+        self.commits[partition] = to
+        self.skips[partition] = Skip(to, during.end)
+
+    def forget(self, partition: int) -> None:
+        """An undo has removed the partition's offset."""
+        for by_partition in (self.positions, self.commits, self.skips):
+            by_partition.pop(partition, None)
+
+    def forget_commits(self) -> None:
+        """The offsets are gone, or a command with an unknown outcome may have moved them back."""
+        for by_partition in (self.commits, self.skips, self.undoable):
+            by_partition.clear()
 
     def pause(self, ends: Mapping[int, int], at: float) -> None:
         """Records that arrive during a pause are never skipped."""
@@ -81,10 +109,12 @@ class Progress:
 
     def delete(self) -> None:
         self.positions.clear()
+        self.forget_commits()
         self.resume()
 
     def fail_over(self, committed: Mapping[int, int]) -> None:
         """A group continues at its copied offsets, because new records reuse those of lost ones. It skips nothing."""
+        self.forget_commits()
         for partition, position in list(self.positions.items()):
             if partition not in committed:
                 del self.positions[partition]
@@ -96,6 +126,14 @@ class Progress:
             position = self.positions.get(record.partition)
             if position and record.offset >= position.offset and self.received_at.get(record, -1) < position.rewound_at:
                 yield record
+
+    def fallen(self, committed: Mapping[int, int]) -> dict[int, int]:
+        """The earlier commits of the partitions whose offset has fallen or vanished, although no command has announced that."""
+        return {partition: offset for partition, offset in self.commits.items() if committed.get(partition, -1) < offset}
+
+    def received_after_skip(self) -> list[Stored]:
+        skipped = ((record, at, self.skips.get(record.partition)) for record, at in list(self.received_at.items()))
+        return [record for record, at, skip in skipped if skip and record.offset < skip.offset and at > skip.ended_at]
 
 
 @dataclass
@@ -111,6 +149,10 @@ class Ledger:
     purges: list[Period] = field(default_factory=list)
     purged_values: set[str] = field(default_factory=set)
     renamed: dict[str, Period] = field(default_factory=dict)
+    # The times from a deletion to its undeletion.
+    absences: list[Period] = field(default_factory=list)
+    # The operator has appended copies of these values.
+    copied_values: set[str] = field(default_factory=set)
 
     def acknowledge(self, record: Stored, at: float) -> None:
         self.acknowledged[record.value] = Acknowledged(record, self.sent_at[record.value], at)
@@ -133,6 +175,13 @@ class Ledger:
         self.purges.append(Period(self.created_at, ended))
         self.purged_values |= {write.record.value for write in self.acknowledged_before(began)}
 
+    def undelete(self, absence: Period) -> None:
+        """Meanwhile the groups have read another topic, from its start."""
+        self.absences.append(absence)
+        self.is_deleted = False
+        for group in self.groups.values():
+            group.skips.clear()
+
     def create_again(self, at: float) -> None:
         """A new topic inherits only the name."""
         self.created_at = at
@@ -140,11 +189,14 @@ class Ledger:
         self.log_starts = {}
         for group in self.groups.values():
             group.positions.clear()
+            group.forget_commits()
 
-    def lose(self, kept: Iterable[Stored], *, since: float) -> list[Stored]:
+    def lose(self, kept: list[Stored], *, since: float) -> list[Stored]:
         """A forced promotion may lose the newest records. Returns them."""
         lost = [write.record for write in self.missing(kept, math.inf) if write.acknowledged_at >= since]
-        for record in lost:
+        # A producer that is not idempotent may have stored an earlier copy of a lost record.
+        retried = [write.record for write in self.moved(kept) if write.acknowledged_at >= since]
+        for record in lost + retried:
             del self.acknowledged[record.value]
         return lost
 
@@ -156,6 +208,39 @@ class Ledger:
         values = {record.value for record in records}
         absent = (write for write in self.acknowledged_before(read_at) if write.record.value not in values)
         return [write for write in absent if not self.is_dropped(write)]
+
+    def moved(self, records: Iterable[Stored]) -> list[Acknowledged]:
+        """The acknowledged records that a read has, but not at their acknowledged offsets."""
+        stored = set(records)
+        values = {record.value for record in stored}
+        # The response to a retry of an older batch has no offset.
+        placed = (write for write in self.certain_writes() if write.record.offset >= 0)
+        return [write for write in placed if write.record.value in values and write.record not in stored]
+
+    def reordered(self, records: Iterable[Stored]) -> list[Stored]:
+        """The records that were sent after the acknowledgement of a later record in their partition."""
+        stored = set(records)
+        first_acknowledged: dict[int, float] = {}
+        found = []
+        for record, sent_at, acknowledged_at in sorted(self.certain_writes(), reverse=True):
+            if record in stored:
+                later = first_acknowledged.get(record.partition, math.inf)
+                first_acknowledged[record.partition] = min(later, acknowledged_at)
+                if later < sent_at:
+                    found.append(record)
+        return found
+
+    def duplicated(self, records: Iterable[Stored]) -> list[Stored]:
+        """The records of idempotent producers that a read has more than once."""
+        copies = Counter(record.value for record in records if record.value.startswith(IDEMPOTENT))
+        originals = (write.record for write in self.certain_writes() if write.record.value not in self.copied_values)
+        return [record for record in originals if copies[record.value] > 1]
+
+    def certain_writes(self) -> list[Acknowledged]:
+        """Leaves out the writes that were dropped, and those that another topic with this name may have acknowledged."""
+        others = [*self.renamed.values(), *self.absences]
+        kept = (write for write in self.acknowledged_before(math.inf) if not self.is_dropped(write))
+        return [write for write in kept if not any(period.overlaps(write) for period in others)]
 
     def is_dropped(self, write: Acknowledged) -> bool:
         partition, offset, _ = write.record

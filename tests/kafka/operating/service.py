@@ -5,7 +5,6 @@
     start MEMBER GROUP TOPIC PROTOCOL     received MEMBER VALUE PARTITION OFFSET, and warning MEMBER ERROR
     handled MEMBER
     stop MEMBER                           ended MEMBER [ERROR], also if the library's loop ends by itself
-    renew TOPIC                           (only librdkafka: later records go through a new producer)
 
 A member's handler waits for `handled` after each record, so this side decides which handlers are slow or hang.
 """

@@ -32,6 +32,9 @@ class Site(NamedTuple):
         names = list(self.terminal.topic_ids())
         return dict(zip(names, in_parallel(self.terminal.read, names)))
 
+    def auditors(self) -> set[str]:
+        return {row["name"] for row in self.terminal.query("group", "list") if row["name"].startswith("auditor")}
+
 
 @dataclass
 class Pair:
@@ -41,6 +44,8 @@ class Pair:
     random: Random
     # Topics without services.
     reports: list[str] = field(default_factory=list)
+    # A group without members, which the operator replaces with the reports.
+    auditor: str = ""
     # These describe the last failover.
     promoted_ids: dict[str, str] = field(default_factory=dict)
     lost: Contents = field(default_factory=dict)
@@ -63,11 +68,14 @@ class Pair:
             self.active.terminal.must("topic", "alter", name, "--config", "remote.storage.enable=true")
 
     def change_reports(self) -> None:
-        """Deletes the topics without services, and creates one of them again and a new one."""
+        """Deletes or purges the topics without services, and creates one of them again and a new one. Also replaces a group."""
         terminal = self.active.terminal
         new = self.topics[0].new_name("report")
         if self.reports:
-            terminal.must("topic", "delete", *self.reports, "--if-exists", "--yes")
+            terminal.must("topic", "delete", *self.reports, "--if-exists", "--yes", *self.random.choice([(), ("--purge",)]))
+            terminal.must("group", "delete", self.auditor, has_happened=lambda: not self.active.auditors())
+        self.auditor = self.topics[0].new_name("auditor")
+        terminal.must("group", "reset", self.auditor, "--topic", job.INPUT, "--to", "end")
         self.reports = [self.random.choice(self.reports), new] if self.reports else [new]
 
         for name in self.reports:
@@ -107,6 +115,8 @@ class Pair:
 
         if keys := lasting(different):
             self.find(f"{self.standby.name} does not follow the offsets of {keys}")
+        if names := lasting(lambda: self.standby.auditors() ^ {self.auditor}):
+            self.find(f"{self.standby.name} lacks or keeps the groups {sorted(names)}")
 
     def accept_trims(self) -> None:
         """A trim can overtake the copy, which then halts."""
@@ -190,7 +200,6 @@ class Pair:
             topic.cluster = self.active.cluster
             topic.terminal = terminal
             topic.standby = None
-            topic.has_grown = False
             for group, committed in audit.all_committed_offsets(topic).items():
                 topic.ledger.groups[group].fail_over(committed)
             # A chore expects only its own deletions.
@@ -238,6 +247,7 @@ class Pair:
             self.find(f"the return has not saved {summarize(unsaved)} of {topic.name}")
 
         if saved:
+            topic.ledger.copied_values |= saved
             assert self.lost, f"the return after a planned promotion has saved {sorted(saved)[:3]} of {topic.name}"
             result = topic.terminal.must("produce", topic.name, "--input", "ndjson", "--keep-partitions", "--file", files[-1])
             missing = lasting(lambda: saved - {record.value for record in topic.terminal.read(topic.name)})

@@ -8,6 +8,7 @@ import shlex
 import signal
 import subprocess
 import time
+from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
@@ -16,12 +17,11 @@ from harness.quire import Quire, binary
 from moving.side import library
 
 from .ledger import Stored
-from .transcript import Transcript
+from .positions import Log
+from .transcript import REFUSALS_MAX, Transcript
 
 # This deadline only ends a run that hangs. It outlasts several sessions of a group's member.
 PATIENCE_SECONDS = 180
-# A broker with outdated metadata can refuse a command that is valid.
-REFUSALS_MAX = 10
 SLOW_SECONDS = 10
 UNREACHABLE = 3
 INTERRUPTED = (130, -signal.SIGINT)
@@ -36,6 +36,9 @@ class Result:
     code: int
     output: str
     messages: str
+    transcript: Transcript
+    # An earlier attempt may have taken effect.
+    is_retry: bool = False
 
     def __str__(self) -> str:
         return f"`{self.command}` exits with {self.code}: {' '.join((self.messages or self.output).split())[-500:]}"
@@ -63,23 +66,29 @@ Attempt = Callable[[], Result]
 
 def settle(attempt: Attempt) -> Result:
     """Repeats a command until it succeeds or is refused."""
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    began = failed_at = time.monotonic()
     while (result := attempt()).is_temporary:
-        assert time.monotonic() < deadline, f"for {PATIENCE_SECONDS} s, {result}"
+        failed_at = time.monotonic()
+        assert failed_at < began + PATIENCE_SECONDS, f"for {PATIENCE_SECONDS} s, {result}"
         time.sleep(1)
+    result.is_retry = failed_at > began
+    result.transcript.count_retries(result.command, 0, failed_at - began)
     return result
 
 
 def insist(attempt: Attempt, has_happened: Callable[[], object] = lambda: False) -> Result:
     """Repeats a command that must succeed. After an error, `has_happened` checks whether an attempt took effect anyway."""
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    began = failed_at = time.monotonic()
     refusals = 0
     while (result := attempt()).code != 0:
+        failed_at = time.monotonic()
         time.sleep(1)
         if has_happened():
             break
         refusals += not result.is_temporary
-        assert refusals < REFUSALS_MAX and time.monotonic() < deadline, str(result)
+        assert refusals <= REFUSALS_MAX and failed_at < began + PATIENCE_SECONDS, str(result)
+    result.is_retry = failed_at > began
+    result.transcript.count_retries(result.command, refusals, failed_at - began)
     return result
 
 
@@ -113,7 +122,7 @@ class Terminal:
         error = future.exception(PATIENCE_SECONDS)
         is_unreachable = error and re.search("_TRANSPORT|_WAIT_COORD|NOT_(CONTROLLER|COORDINATOR|LEADER|AVAILABLE)", str(error))
         code = UNREACHABLE if is_unreachable else int(error is not None)
-        return self.enter(Result(f"AdminClient.{method} {label}", code, "", str(error or "")), began)
+        return self.enter(Result(f"AdminClient.{method} {label}", code, "", str(error or ""), self.transcript), began)
 
     def query(self, *words: object) -> list[Any]:
         """The rows of a command that changes nothing. The transcript has it only if it fails or is slow."""
@@ -127,6 +136,15 @@ class Terminal:
 
     def read(self, topic: str) -> list[Stored]:
         return sorted(map(Stored.of, self.query("consume", topic, "--no-follow")))
+
+    def read_logs(self, topic: str) -> defaultdict[int, Log]:
+        """The logs by partition. Those of empty partitions have no records."""
+        rows = self.query("consume", topic, "--no-follow")
+        read_at = time.time() * 1000
+        records = defaultdict(list)
+        for row in rows:
+            records[row["partition"]].append((row["offset"], row["timestamp"]))
+        return defaultdict(lambda: Log([], read_at), {partition: Log(log, read_at) for partition, log in records.items()})
 
     def topic_ids(self) -> dict[str, str]:
         return {row["name"]: row["id"] for row in self.query("topic", "list") if not row["name"].startswith("__")}
@@ -151,7 +169,7 @@ class Terminal:
             while time.monotonic() < deadline:
                 try:
                     output, messages = process.communicate(unsent, 0.05 if interrupt_if else PATIENCE_SECONDS)
-                    return Result(command, process.returncode, output.decode(), messages.decode())
+                    return Result(command, process.returncode, output.decode(), messages.decode(), self.transcript)
                 except subprocess.TimeoutExpired:
                     unsent = None
                 if interrupt_if and interrupt_if():

@@ -30,6 +30,12 @@ class Group:
     library: str
     members: list[Member]
     progress: Progress
+    # A classic group's leader assigns the partitions, and notices new ones after up to five minutes. kafka-go needs a rebalance.
+    unnoticed_partitions: set[int] = field(default_factory=set)
+
+    @property
+    def is_classic(self) -> bool:
+        return self.members[0].subscription[2] == "classic"
 
     @property
     def is_consuming(self) -> bool:
@@ -47,8 +53,6 @@ class Topic:
     busy_producers: list[Service]
     groups: list[Group] = field(default_factory=list)
     ledger: Ledger = field(default_factory=Ledger)
-    # Kafka's clients take up to five minutes to notice new partitions, and kafka-go needs a rebalance.
-    has_grown: bool = False
     last_deleted_at: float = -math.inf
     names_used: int = 0
     # The terminal of the cluster that follows this one now.
@@ -57,6 +61,11 @@ class Topic:
     def new_name(self, purpose: str) -> str:
         self.names_used += 1
         return f"{purpose}-{self.name}-{self.names_used}"
+
+    def add_partition(self, partition: int) -> None:
+        for group in self.groups:
+            if group.is_classic:
+                group.unnoticed_partitions.add(partition)
 
     def trickle(self) -> None:
         """One key leaves most partitions quiet. The traffic waits for a group that catches up, so that it fits a slow machine."""
@@ -91,6 +100,7 @@ class Topic:
 
     def start(self, group: Group) -> None:
         self.transcript.note(f"the members of {group.name} start")
+        group.unnoticed_partitions.clear()
         for member in group.members:
             member.start()
 

@@ -7,10 +7,10 @@ from typing import NamedTuple
 
 from harness.processes import wait_for
 
-from ..audit import lasting, wait_for_running_groups
+from ..audit import lasting, wait_for_acknowledgement, wait_for_running_groups, wait_for_traffic
 from ..ledger import Period
 from ..terminal import PATIENCE_SECONDS, Result, Terminal, insist
-from ..topic import Group, Topic
+from ..topic import Topic, in_parallel
 from .topics import remove_protection
 
 
@@ -136,7 +136,7 @@ def take_name_back(topic: Topic, deletion: Deletion, random: Random) -> None:
             topic.ledger.renamed[name] = meanwhile
     keep_newer_deletions(topic, meanwhile)
     topic.last_deleted_at = time.monotonic()
-    topic.ledger.is_deleted = False
+    topic.ledger.undelete(meanwhile)
 
     for advice in result.advice:
         if advice[0] == "replay":
@@ -150,6 +150,7 @@ def paste_replay(topic: Topic, advice: list[str]) -> None:
     """The replay appends the records that were set aside, and a second one appends none."""
     terminal = topic.terminal
     set_aside = {record.value for record in terminal.read(advice[1])}
+    topic.ledger.copied_values |= set_aside
 
     def copies() -> Counter[str]:
         return Counter(record.value for record in terminal.read(topic.name) if record.value in set_aside)
@@ -185,17 +186,10 @@ def rename(topic: Topic, id: str, period: Period) -> None:
 
 
 def create_again(topic: Topic, deleted_at: float) -> None:
-    """Kafka's consumers can keep the old topic's positions, so the operator restarts them."""
-
-    def restart(group: Group) -> None:
-        topic.restart(group)
-        # A client that the coordinator cannot move can store its old offset for the new topic.
-        if any((row["committed"] or 0) > (row["end"] or 0) for row in topic.describe(group)["partitions"]):
-            topic.terminal.must("group", "reset", group.name, "--topic", topic.name, "--to", "beginning", "--live")
-
+    """The running services continue in the new topic, without a restart."""
     topic.terminal.must("topic", "create", topic.name, "--partitions", 4, "--if-not-exists")
-    topic.for_each(topic.groups, restart)
-    # librdkafka ignores a leader whose epoch is lower than in the old topic, also with Kafka. The other producers keep running.
-    next(service for service in topic.producers if service.library == "librdkafka").write("renew", topic.name)
     topic.last_deleted_at = time.monotonic()
     topic.ledger.create_again(deleted_at)
+    with topic.transcript.catching():
+        in_parallel(lambda service: wait_for_acknowledgement(topic, service), topic.producers)
+        wait_for_traffic(topic)

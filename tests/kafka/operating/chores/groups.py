@@ -1,13 +1,15 @@
 """Chores that pause, move and delete the groups of a topic."""
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from itertools import pairwise
 from random import Random
 
 from harness.processes import wait_for
 
 from ..audit import committed_offsets, lasting, wait_for_running_groups
+from ..ledger import LATE_SECONDS, Period
+from ..positions import Log, is_requested
 from ..terminal import INTERRUPTED, PATIENCE_SECONDS, Result, settle
 from ..topic import Group, Topic
 
@@ -60,27 +62,71 @@ def resume_group(topic: Topic, group: Group) -> None:
 
 def reset(topic: Topic, random: Random) -> Iterator[None]:
     groups = some_groups(topic, random)
-    target = ("--topic", topic.name, *random.choice(TARGETS))
+    flag, position = random.choice(TARGETS)
+    target = ("--topic", topic.name, flag, position)
     manner = random.choice(["plain", "plain", "forgetful", "interrupted", "repeated"])
     seconds = random.uniform(0, 2)
+    results: list[Result] = []
 
     def move(group: Group) -> None:
         # A shift needs a committed offset.
-        if topic.ledger.is_deleted or not committed_offsets(topic, group):
+        if not committed_offsets(topic, group):
             return
         if manner == "forgetful":
             paste_advice(topic, group, reset_group(topic, group, *target))
         elif manner == "interrupted":
             topic.terminal.interrupt(seconds, "group", "reset", group.name, *target, "--live")
         for _ in range(2 if manner == "repeated" else 1):
-            reset_group(topic, group, *target, "--live", may_be_refused=False)
+            results.append(reset_group(topic, group, *target, "--live", may_be_refused=False))
+        # The interrupted reset may have been written after the second one had read the offsets.
+        if manner == "interrupted":
+            group.progress.undoable = dict.fromkeys(group.progress.undoable, 0)
 
-    topic.for_each(groups, move)
+    if not topic.ledger.is_deleted:
+        before = topic.terminal.read_logs(topic.name)
+        topic.for_each(groups, move)
+        after = topic.terminal.read_logs(topic.name)
+        for result in results:
+            check_request(result, position, before, after)
     yield
 
-    if random.random() < 0.5 and not topic.ledger.is_deleted:
-        topic.for_each(groups, lambda group: reset_group(topic, group, "--undo", "--live"))
+    undo = random.choice([None, undo_all, undo_in_parts])
+    if undo and not topic.ledger.is_deleted:
+        topic.for_each(groups, lambda group: undo(topic, group))
     yield
+
+
+def check_request(result: Result, position: str, before: Mapping[int, Log], after: Mapping[int, Log]) -> None:
+    """A reset prints the offsets that were requested."""
+    for row in result.rows:
+        partition = row["partition"]
+        if before[partition].records and not is_requested(position, row["to"], before[partition], after[partition], row["from"]):
+            result.transcript.find(f"`{result.command}` moves partition {partition} from {row['from']} to {row['to']}")
+
+
+def undo_all(topic: Topic, group: Group) -> None:
+    undo(topic, group, group.progress.undoable)
+
+
+def undo_in_parts(topic: Topic, group: Group) -> None:
+    """The undo of one partition leaves the others to the next undo."""
+    undoable = dict(group.progress.undoable)
+    if len(undoable) > 1:
+        first = min(undoable)
+        if undo(topic, group, {first: undoable.pop(first)}, "--partition", str(first)).is_retry:
+            return
+    undo(topic, group, undoable)
+
+
+def undo(topic: Topic, group: Group, expected: dict[int, int], *options: str) -> Result:
+    """An undo returns to where the group was. Only a reset that may have moved nothing excuses a refusal."""
+    result = reset_group(topic, group, "--undo", "--live", *options)
+    # After an unknown outcome, the second attempt can take back the first.
+    if not result.is_retry:
+        reached = {row["partition"]: row["to"] for row in result.rows if row.get("topic") == topic.name and row["to"] is not None}
+        lacking = {partition: offset for partition, offset in expected.items() if reached.get(partition, -1) < offset}
+        assert not lacking and (result.code == 0 or not expected), f"{group.name} does not return to {expected}: {result}"
+    return result
 
 
 def reset_group(topic: Topic, group: Group, *options: str, may_be_refused: bool = True) -> Result:
@@ -88,16 +134,24 @@ def reset_group(topic: Topic, group: Group, *options: str, may_be_refused: bool 
     began = time.monotonic()
     run = topic.terminal.may if may_be_refused else topic.terminal.must
     result = run("group", "reset", group.name, *options, "--json")
+    if result.is_retry:
+        group.progress.forget_commits()
     if result.code != 0:
         return result
 
-    for row in result.rows:
-        if row["topic"] != topic.name or row["dry_run"]:
-            continue
+    # kafka-go rebalances while its handler works.
+    during = Period(began, time.monotonic() + (LATE_SECONDS if group.library == "kafka-go" else 0))
+    moves = [row for row in result.rows if row["topic"] == topic.name and not row["dry_run"]]
+    for row in moves:
         if row["to"] is None:
-            group.progress.positions.pop(row["partition"], None)
+            group.progress.forget(row["partition"])
         else:
-            group.progress.reset(row["partition"], before=row["from"], to=row["to"], at=began)
+            group.progress.reset(row["partition"], before=row["from"], to=row["to"], during=during)
+
+    # The members can commit up to a forward reset's offsets before it is written, but a rewind always moves the group.
+    known = [row for row in moves if row["from"] is not None and row["to"] is not None and not result.is_retry]
+    if moves:
+        group.progress.undoable = {row["partition"]: row["from"] for row in known if row["to"] < row["from"]}
     topic.ledger.forget_trimmed_positions()
     return result
 
@@ -131,14 +185,20 @@ def cancel_reset(topic: Topic, group: Group) -> None:
         release(group)
 
     # A repeated command would change what the undo refers to, so an unknown outcome ends the check.
+    group.progress.undoable.clear()
     if result.code != 0:
+        assert result.is_temporary, f"{group.name} cannot undo its interrupted reset: {result}"
         topic.terminal.must("group", "resume", group.name)
+        group.progress.forget_commits()
         return
+
+    # The reset may have been written, and the members may have read again.
+    group.progress.skips.clear()
     moves = [row for row in result.rows if row.get("topic") == topic.name and row["to"] is not None]
     if any(row["to"] < before.get(row["partition"], 0) for row in moves):
         topic.transcript.find(f"{group.name} was at {before}, and the undo of an interrupted reset takes back an older one")
         for row in moves:
-            group.progress.reset(row["partition"], before=row["from"], to=row["to"], at=began)
+            group.progress.reset(row["partition"], before=row["from"], to=row["to"], during=Period(began, time.monotonic()))
 
 
 def stall(topic: Topic, _random: Random) -> Iterator[None]:

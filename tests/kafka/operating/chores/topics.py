@@ -7,6 +7,7 @@ from harness.processes import wait_for
 from moving.side import library
 
 from ..audit import lasting, summarize
+from ..positions import is_requested
 from ..terminal import PATIENCE_SECONDS, insist, settle
 from ..topic import Topic
 
@@ -19,7 +20,7 @@ def grow(topic: Topic, random: Random) -> Iterator[None]:
 
     if not topic.ledger.is_deleted:
         wanted = count() + 1
-        topic.has_grown = True
+        topic.add_partition(wanted - 1)
         if random.random() < 0.5:
             topic.terminal.must("topic", "alter", topic.name, "--partitions", wanted, has_happened=lambda: count() >= wanted)
         else:
@@ -84,11 +85,19 @@ def remove_protection(topic: Topic, *refused: object) -> None:
 
 def trim(topic: Topic, random: Random) -> Iterator[None]:
     if not topic.ledger.is_deleted:
-        command = ("topic", "trim", topic.name, "--before", random.choice([2, 10, "10s", "end"]), "--yes", "--json")
+        position = random.choice(["2", "10", "10s", "end"])
         # A trim that would delete nothing need not be refused.
         remove_protection(topic, "topic", "delete", topic.name)
-        starts = {row["partition"]: row["to"] for row in topic.terminal.must(*command).rows}
+        before = topic.terminal.read_logs(topic.name)
+        result = topic.terminal.must("topic", "trim", topic.name, "--before", position, "--yes", "--json")
+        starts = {row["partition"]: row["to"] for row in result.rows}
         topic.ledger.trim(starts, time.monotonic())
+
+        after = topic.terminal.read_logs(topic.name)
+        for partition, log in list(before.items()):
+            start = starts.get(partition, log.records[0][0])
+            assert is_requested(position, start, log, after[partition]), f"partition {partition} starts at {start}, after {result}"
+            assert all(offset >= start for offset, _ in after[partition].records), f"partition {partition} is whole after {result}"
     yield
 
 

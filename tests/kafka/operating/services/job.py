@@ -2,6 +2,7 @@
 import select
 import sys
 import uuid
+from collections.abc import Iterator
 
 from confluent_kafka import Consumer, KafkaException, Producer
 
@@ -16,7 +17,8 @@ def continues_after(seconds: float) -> bool:
     return not select.select([sys.stdin], [], [], seconds)[0]
 
 
-def copy(feeder: Producer, consumer: Consumer) -> None:
+def copy(feeder: Producer, consumer: Consumer) -> Iterator[None]:
+    """Yields after each commit."""
     producer = Producer(BROKERS | {"transactional.id": GROUP})
     producer.init_transactions(CALL_SECONDS_MAX)
     consumer.subscribe([INPUT])
@@ -36,17 +38,20 @@ def copy(feeder: Producer, consumer: Consumer) -> None:
         positions = consumer.position(consumer.assignment())
         producer.send_offsets_to_transaction(positions, consumer.consumer_group_metadata(), CALL_SECONDS_MAX)
         producer.commit_transaction(CALL_SECONDS_MAX)
+        yield
 
 
 def main() -> None:
     feeder = Producer(BROKERS | {"enable.idempotence": True})
+    has_committed = False
     while continues_after(PAUSE_SECONDS):
         # After an error, new clients end the open transaction, and continue at the committed offsets.
         try:
             with Consumer(BROKERS | CONSUMER) as consumer:
-                copy(feeder, consumer)
+                for _ in copy(feeder, consumer):
+                    has_committed = True
         except KafkaException as error:
-            print(error, flush=True)
+            print("a transaction fails:" if has_committed else "the first transaction fails:", error, flush=True)
     feeder.flush(CALL_SECONDS_MAX)
 
 

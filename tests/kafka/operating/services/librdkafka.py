@@ -73,8 +73,6 @@ def main() -> None:
                 if topic not in senders:
                     senders[topic] = Sender()
                 senders[topic].send(topic, key, value)
-            case ["renew", topic]:
-                senders[topic] = Sender()
             case ["start", name, *subscription]:
                 members[name] = Member(name)
                 threading.Thread(target=members[name].consume, args=subscription).start()
