@@ -710,7 +710,7 @@ pub struct FollowMirrorSettings {
     /// All settings of the source's topic that a mirror copies.
     #[prost(btree_map = "string, string", tag = "2")]
     pub settings: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
-    /// Those of them that the source's topic has as defaults.
+    /// The settings that the source's topic has as defaults.
     #[prost(string, repeated, tag = "3")]
     pub inherited: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }

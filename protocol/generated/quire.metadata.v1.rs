@@ -994,7 +994,7 @@ pub struct SourceTracking {
     /// The source's settings when they were last read.
     #[prost(btree_map = "string, string", tag = "2")]
     pub settings: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
-    /// Those of them that the source's topic has as defaults. Brokers below level 6 skip it.
+    /// The settings that the source's topic has as defaults. Brokers below level 6 skip it.
     #[prost(string, repeated, tag = "3")]
     pub inherited: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }

@@ -78,14 +78,14 @@ impl CopyQueue {
             batch.header.is_control || mutant::is_on(Mutant::CopiesOutsideProducerState)
         });
         let recorded: Vec<_> = recorded
-            .filter_map(|(at, batch)| Some((at, ProducerBatch::parse(&batch.header, &batch.bytes)?)))
+            .filter_map(|(index, batch)| Some((index, ProducerBatch::parse(&batch.header, &batch.bytes)?)))
             .collect();
         let frames = core.log.append_copied(group, at).map_err(|AppendError { kind, batches }| {
             batches.into_iter().rev().for_each(|batch| queued.push_front(batch));
             kind
         })?;
-        for (at, batch) in recorded {
-            core.producers.record(&batch, &frames[at]);
+        for (index, batch) in recorded {
+            core.producers.record(&batch, &frames[index]);
         }
         core.metrics.appended_records.increment(records);
         core.metrics.appended_bytes.increment(frames.iter().map(|frame| frame.frame_len() as u64).sum());

@@ -10,9 +10,8 @@ use quire_engine::controller::image::mirrors::MirrorState;
 use quire_engine::controller::image::undeletion::Undeletion;
 use quire_engine::mutant::{self, Mutant};
 use quire_engine::producer::{ProducerStates, TruncationOutcome};
-use quire_engine::replication::ArchiveCheck;
 use quire_engine::replication::{
-    ArchiveAssignment, Completeness, CopyOrigin, ElectionKind, Health, IsrProposal, Progress,
+    ArchiveAssignment, ArchiveCheck, Completeness, CopyOrigin, ElectionKind, Health, IsrProposal, Progress,
 };
 use quire_protocol::topic_config::{Sync, TopicConfig};
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, command, limits};
@@ -437,6 +436,8 @@ impl PartitionCore {
         // A span formats the partition's name, which costs more than applying a sync.
         let span = if done.is_successful_sync() { tracing::Span::none() } else { self.shared.span() };
         let mut completed = span.in_scope(|| self.log.complete(done));
+        // A download or a leader can supply all records that were set aside. The next salvage is then a first one.
+        self.has_unfinished_salvage = self.has_unfinished_salvage && self.log.has_records_aside();
         if let Some(DeletedRange { from, to, reason }) = completed.retained {
             let what = if self.log_start() < to { "local copies of archived records" } else { "records" };
             tracing::info!(partition = %self.shared, from = from.0, to = to.0, %reason, "{what} were deleted");

@@ -125,7 +125,10 @@ impl Admin {
 
         // The reset may have moved the group just before the request arrived.
         let after = self.group_report(name).await?;
-        let is_cancelled = after.last_reset.map(|reset| reset.at) == before.last_reset.map(|reset| reset.at);
+        // A partial undo keeps the time of the last reset, but not its partitions.
+        let [before, after] =
+            [before.last_reset, after.last_reset].map(|last| last.map(|last| (last.at, last.previous.len())));
+        let is_cancelled = before == after;
         Ok(is_cancelled.then_some(change))
     }
 

@@ -26,7 +26,7 @@ pub struct Setting {
     pub is_mirrored: bool,
 }
 
-/// What a setting changes.
+/// The effect of a setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effect {
     /// It applies to every topic.

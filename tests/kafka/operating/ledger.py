@@ -69,7 +69,7 @@ class Progress:
     # The highest committed offsets that were seen since the last announced rewind.
     commits: dict[int, int] = field(default_factory=dict)
     skips: dict[int, Skip] = field(default_factory=dict)
-    # An undo must move the group at least to these offsets. The ledger knows them only after a rewind.
+    # An undo must move the group at least to these offsets. They are known if the last reset has moved the group for certain.
     undoable: dict[int, int] = field(default_factory=dict)
 
     @property

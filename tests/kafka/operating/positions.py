@@ -24,6 +24,8 @@ class Log(NamedTuple):
 def is_requested(position: str, offset: int, before: Log, after: Log, committed: int | None = None) -> bool:
     """Whether the position stood for this offset at some time between two reads. A signed number shifts the committed offset."""
     all_records = Log(sorted({*before.records, *after.records}), after.read_at)
-    # A trim can delete records that arrived after the first read, and leave none for the second.
-    highest = all_records.resolve(position, committed) if after.records or position.isdigit() else offset
+    highest = all_records.resolve(position, committed)
+    # A trim of everything can also delete records that arrived after the first read, and leave none for the second.
+    if not after.records and highest > all_records.records[-1][0]:
+        highest = max(highest, offset)
     return before.resolve(position, committed) <= offset <= highest

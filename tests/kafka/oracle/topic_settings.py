@@ -18,6 +18,7 @@ from harness.report import Report
 
 from .connection import Connection
 
+SEEDS = 12
 STEPS = 25
 TOPIC, BROKER = 2, 4
 SET, DELETE = 0, 1
@@ -112,6 +113,8 @@ class Comparison:
     defaults: dict[str, str] = field(default_factory=dict)
     # For each topic, the settings whose default has changed since the topic inherited it.
     outdated: dict[str, set[str]] = field(default_factory=dict)
+    # The topics that have got more replicas since the last change of a default.
+    grown: set[str] = field(default_factory=set)
     steps: list[str] = field(default_factory=list)
     reasons: set[str] = field(default_factory=set)
 
@@ -164,7 +167,10 @@ class Comparison:
         if code == INVALID_REPLICA_ASSIGNMENT and is_too_few:
             self.reasons.add(FEWER_REPLICAS)
         else:
+            has_grown = replicas > len(self.kafka.replicas(topic))
             assert code == self.kafka.reassign(topic, replicas) == 0, f"Quire responds with error {code}"
+            if has_grown:
+                self.grown.add(topic)
 
     def change_default(self, _: str, random: Random) -> None:
         name = random.choice(list(DEFAULTS))
@@ -174,6 +180,7 @@ class Comparison:
         operation = SET if value else DELETE
         assert self.on_both(f"default {name}={value}", lambda side: side.change(BROKER, "", synonym, operation, value))
         self.defaults[name] = value or ""
+        self.grown.clear()
         for outdated in self.outdated.values():
             outdated.add(name)
 
@@ -186,6 +193,8 @@ class Comparison:
     def explain(self, topic: str, name: str, kafka: Entry, quire: Entry) -> str:
         difference = f"{name} of {topic} is {kafka} in Kafka, and {quire} in Quire"
         assert OWN not in (kafka.source, quire.source), difference
+        if name == MIN_ISR and topic in self.grown:
+            assert int(quire.value) >= int(kafka.value), difference
         if name in self.outdated[topic]:
             return CHANGED_DEFAULT
         if kafka.value == quire.value and (kafka.source, quire.source) == (CLUSTER, BUILT_IN):
@@ -206,7 +215,7 @@ def documented_reasons() -> set[str]:
 
 def run(_: object, folder: Path, report: Report) -> None:
     first = int(os.environ.get("QUIRE_SEED", 0))
-    seeds = range(first, first + int(os.environ.get("QUIRE_CASES", 12)))
+    seeds = range(first, first + int(os.environ.get("QUIRE_CASES", SEEDS)))
     with ApacheKafka(folder / "apache-settings", replicas=3) as kafka, Cluster(folder / "settings") as quire:
         kafka.launch()
         kafka.wait_until_listening()
@@ -219,5 +228,8 @@ def run(_: object, folder: Path, report: Report) -> None:
                     report.fail(f"settings, seed {seed}", "\n".join([str(error), *comparison.steps]))
 
     print(f"settings: {len(seeds) * STEPS} steps compared")
-    for reason in comparison.reasons ^ documented_reasons():
-        report.fail("DIFFERENCES.md", f"{'no row for' if reason in comparison.reasons else 'no longer a difference'}: {reason}")
+    for reason in comparison.reasons - documented_reasons():
+        report.fail("DIFFERENCES.md", f"no row for: {reason}")
+    # Fewer seeds need not meet every difference.
+    for reason in documented_reasons() - comparison.reasons if len(seeds) >= SEEDS else ():
+        report.fail("DIFFERENCES.md", f"no longer a difference: {reason}")

@@ -329,6 +329,8 @@ fn check_names_what_is_missing_and_acls_are_copied_once() {
     assert!(!found.contains("cover every") && !found.contains("the default of"), "{found}");
     b.run("cluster defaults --set retention.ms=1h");
     assert_contains(&b.check("old", 0), &["warning: the default of retention.ms is", "and 3600000 here"]);
+    a.run("cluster defaults --set retention.ms=2h");
+    assert_contains(&b.check("old", 0), &["retention.ms is 7200000 at the source"]);
     b.run("topic create t --partitions 1");
     assert_contains(&b.check("old", 1), &["problem: other topics of this cluster have these names [t]"]);
     b.output("mirror start old t", 1);

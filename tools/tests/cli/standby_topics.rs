@@ -152,6 +152,17 @@ fn a_purged_topic_and_a_deleted_group_stay_deleted_after_the_failback() {
     assert_contains(&primary.run("group list"), &["billing"]);
 }
 
+#[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
+fn the_purge_of_a_trial_promotion_does_not_delete_the_topic_at_a_return() {
+    let (mut primary, standby) = start_pair(&["orders"], "--all --follow");
+    standby.run("mirror promote orders --force --yes");
+    standby.run("topic delete orders --purge --yes");
+    fail_over(&mut primary, &standby);
+    primary.run("mirror return old --all --save lost --yes");
+    assert_eq!(primary.run("consume orders"), "old\n");
+}
+
 /// A repeated return overlapped the request of the interrupted one, and failed on a topic that the latter
 /// had just deleted (seed 18876089 of `tests/kafka/operate`).
 #[test]

@@ -358,7 +358,7 @@ impl GroupMachine {
     }
 
     fn follow_recreation(&mut self, now: Now, group: &Arc<str>, starts: Positions, output: &mut Output) {
-        // A hold needs the feature level of stored resets. A deletion that can be undone has raised it.
+        // A hold needs the feature level of stored resets. The creation of a successor has raised it, unless a broker is older.
         if starts.is_empty() || !now.remembers_resets {
             return;
         }

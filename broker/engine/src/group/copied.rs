@@ -77,7 +77,7 @@ impl Groups {
         group_name::check_len(&request.group)?;
         let names = self.group(&request.group).map(|state| state.subscribed_names()).unwrap_or_default();
         let subscribed = self.topics.ids(&names).collect_set();
-        let has_returned = self
+        let has_offsets_before_return = self
             .group(&request.group)
             .is_some_and(|state| request.offsets.iter().any(|(id, _)| self.is_before_return(state, id)));
         let mut change = GroupUpdate::of(self, &request.group, now);
@@ -100,7 +100,7 @@ impl Groups {
         let is_unused = state.offsets.is_empty()
             && state.shares.is_empty()
             && state.unused_since().is_some()
-            && (state.owner().is_none() || has_returned);
+            && (state.owner().is_none() || has_offsets_before_return);
         if is_unused && !change.records.is_empty() {
             change.remove_group_record();
         }

@@ -27,7 +27,7 @@ impl Groups {
         }
     }
 
-    /// Stores a reset without members, unless it has moved nothing: a repeated request must not replace them.
+    /// Stores a reset without members, unless it has moved nothing: a repeated request must not replace the previous offsets.
     pub(super) fn remember_reset(
         &mut self,
         group: &Arc<str>,

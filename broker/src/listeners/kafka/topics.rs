@@ -254,9 +254,9 @@ async fn delete_one(client: &Client, request: DeleteTopicState) -> Result<(Strin
         return Err(Failure::new(errors::UNKNOWN_TOPIC_OR_PARTITION, "no topic has this name"));
     }
     let id = image.topic_named(&name).map_or(request.topic_id, |topic| public_uuid(topic));
-    let deleted = match image.topic_named(&name).filter(|_| request.name.is_none()) {
-        Some(topic) => deletion::delete_by_id(&client.caller, topic).await,
-        None => deletion::delete(&client.caller, &name).await,
+    let deleted = match image.topic_named(&name) {
+        Some(topic) if request.name.is_none() => deletion::delete_by_id(&client.caller, topic).await,
+        _ => deletion::delete(&client.caller, &name).await,
     };
     match deleted {
         Ok(()) => Ok((name, id)),

@@ -75,7 +75,7 @@ impl GroupCopier {
             topics.iter().map(|it| &*it.name).chain(offsets_topic).map(str::to_owned).collect();
         let before = source.metadata(Some(&names)).await.map_err(|error| error.to_string())?;
         let mut partitions = matching_partitions(&topics, &before);
-        // An operator may have set a share group's start offsets, so none of them is removed.
+        // An operator may have set a share group's start offsets, so only those from before a return are removed.
         let mut stored = self.coordinators.inspect_all(Groups::copied_offsets).await.collect_map();
         let before_return = self.coordinators.inspect_all(Groups::offsets_before_return).await.collect_map();
         for (group, offsets) in &before_return {

@@ -11,11 +11,12 @@ use kafka_protocol::messages::{
 use quire_engine::controller::image::logins::ScramMechanism;
 use quire_kafka::Call;
 use quire_kafka::SaslMechanism;
-use quire_protocol::{CollectBTree, limits};
+use quire_protocol::{CollectBTree, limits, topic_config};
 
 use super::{NO_VALID_RESULT, ResponseError, Source, SourceError, check_code, wire_name};
 
 const TOPIC_RESOURCE: i8 = 2;
+const BROKER_RESOURCE: i8 = 4;
 const GROUP_RESOURCE: i8 = 32;
 /// The sources of settings that were set for their topic or group.
 const TOPIC_OVERRIDE: i8 = 1;
@@ -81,6 +82,17 @@ impl Source {
         self.settings_of(TOPIC_RESOURCE, topics).await
     }
 
+    /// Returns the defaults that were set for the whole cluster, under the names of their topic settings.
+    /// The result is empty if the user may not read them.
+    pub async fn topic_defaults(&self) -> Result<BTreeMap<String, String>, SourceError> {
+        let mut described = self.settings_of(BROKER_RESOURCE, &[String::new()]).await?;
+        let values = described.remove("").and_then(Result::ok).unwrap_or_default().values;
+        let defaults = topic_config::SETTINGS.iter().filter_map(|setting| {
+            Some((setting.name.to_owned(), values.get(setting.kafka_default_name?)?.clone()))
+        });
+        Ok(defaults.collect_map())
+    }
+
     /// Returns the settings that were set for each group.
     pub(crate) async fn group_settings(&self, groups: &[String]) -> Result<SettingsByName, SourceError> {
         self.settings_of(GROUP_RESOURCE, groups).await.map(values_only)
@@ -99,7 +111,7 @@ impl Source {
                 chunk.iter().map(|name| resource.clone().with_resource_name(wire_name(name))).collect();
             let request = DescribeConfigsRequest::default().with_resources(resources);
             for mut described in self.describe(&request, "read settings", |_| 0).await?.results {
-                described.configs.retain(|it| kind == TOPIC_RESOURCE || it.config_source == GROUP_OVERRIDE);
+                described.configs.retain(|it| kind != GROUP_RESOURCE || it.config_source == GROUP_OVERRIDE);
                 if let Some(result) = results.get_mut(described.resource_name.as_str()) {
                     *result = parse_settings(&described);
                 }

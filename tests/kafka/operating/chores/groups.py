@@ -90,7 +90,7 @@ def reset(topic: Topic, random: Random) -> Iterator[None]:
             check_request(result, position, before, after)
     yield
 
-    undo = random.choice([None, undo_all, undo_in_parts])
+    undo = random.choice([None, undo_all, undo_in_parts, undo_in_parts])
     if undo and not topic.ledger.is_deleted:
         topic.for_each(groups, lambda group: undo(topic, group))
     yield
@@ -148,10 +148,12 @@ def reset_group(topic: Topic, group: Group, *options: str, may_be_refused: bool 
         else:
             group.progress.reset(row["partition"], before=row["from"], to=row["to"], during=during)
 
-    # The members can commit up to a forward reset's offsets before it is written, but a rewind always moves the group.
+    # Running members can commit up to a forward reset's offsets before it is written. Any other reset moves the group for certain.
     known = [row for row in moves if row["from"] is not None and row["to"] is not None and not result.is_retry]
+    is_stopped = not group.members[0].should_run
+    certain = [row for row in known if row["to"] < row["from"] or (is_stopped and row["to"] > row["from"])]
     if moves:
-        group.progress.undoable = {row["partition"]: row["from"] for row in known if row["to"] < row["from"]}
+        group.progress.undoable = {row["partition"]: row["from"] for row in certain}
     topic.ledger.forget_trimmed_positions()
     return result
 

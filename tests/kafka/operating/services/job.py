@@ -32,7 +32,8 @@ def copy(feeder: Producer, consumer: Consumer) -> Iterator[None]:
 
         producer.begin_transaction()
         for topic in OUTPUTS:
-            producer.produce(topic, message.value())
+            # The first transaction after a failback must meet the partition in which an earlier one was open.
+            producer.produce(topic, message.value(), partition=0)
             # A failover usually meets an open transaction.
             continues_after(PAUSE_SECONDS)
         positions = consumer.position(consumer.assignment())

@@ -69,7 +69,8 @@ struct Saved {
 pub(super) async fn run(client: &Client, args: &ReturnArgs) -> Result<Exit, Failure> {
     if !args.yes {
         let question = format!(
-            "make the topics read-only, and then mirrors of \"{}\"? Groups and followed topics that it has deleted are deleted here too.",
+            "make the topics read-only, and then mirrors of \"{}\"? Followed topics that it has deleted are deleted here too, \
+             and groups that it lacks lose their offsets.",
             args.source
         );
         question::require_confirmation(&question, "nothing changed")?;

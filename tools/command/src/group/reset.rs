@@ -394,7 +394,7 @@ async fn plan_undo(
         ));
     } else if plan.changes.is_empty() {
         return Err(Failure::failed(format!(
-            "the last reset of group \"{group}\" moved none of these partitions"
+            "the last reset of group \"{group}\" moved none of these partitions, or an undo has already taken them back"
         )));
     }
     Ok(())

@@ -87,7 +87,7 @@ impl Topic {
 }
 
 impl Image {
-    /// Returns what is remembered of the purged, expired or renamed topics that had this name.
+    /// Returns the last leader epoch and mirror of the purged, expired or renamed topics that had this name.
     pub fn former_name(&self, name: &str) -> Option<&FormerName> {
         self.former_names.by_name.get(name).map(Arc::as_ref)
     }
@@ -99,19 +99,27 @@ impl Image {
 
     /// Remembers the name of a topic that is removed or renamed.
     pub(super) fn remember_name(&mut self, topic: &Topic) {
-        if self.supports(Feature::TopicOrigins) {
-            self.former_names.add(topic);
+        if !self.supports(Feature::TopicOrigins) {
+            return;
         }
+
+        // A mirror that was promoted while the others still follow may be a trial.
+        // Its removal must not delete the source's topic at a return.
+        let is_trial = |mirror: &FormerMirror| {
+            self.followed_selections().any(|selection| selection.promoted_topics.contains(&mirror.source_id))
+        };
+        let mirror = FormerMirror::of(topic).filter(|mirror| !is_trial(mirror));
+        self.former_names.add(topic, mirror);
     }
 }
 
 impl FormerNames {
-    fn add(&mut self, topic: &Topic) {
+    fn add(&mut self, topic: &Topic, mirror: Option<FormerMirror>) {
         let earlier = self.by_name.get(&topic.name);
         let epochs = topic.partitions.iter().map(|partition| partition.leader_epoch);
         let name = FormerName {
             leader_epoch: epochs.chain(earlier.map(|earlier| earlier.leader_epoch)).max().unwrap_or_default(),
-            mirror: FormerMirror::of(topic).or_else(|| earlier?.mirror.clone()),
+            mirror: mirror.or_else(|| earlier?.mirror.clone()),
             number: self.last_number + 1,
         };
         self.insert(Arc::clone(&topic.name), name);

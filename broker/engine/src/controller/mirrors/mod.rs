@@ -57,7 +57,7 @@ pub enum MirrorRequest {
         id: TopicId,
         /// All settings of the source's topic that a mirror copies.
         settings: BTreeMap<String, String>,
-        /// Those of them that the source's topic has as defaults.
+        /// The settings that the source's topic has as defaults.
         inherited: BTreeSet<String>,
     },
     /// Begins to promote topics with at most [`limits::TOPIC_PARTITIONS_MAX`] partitions in all.

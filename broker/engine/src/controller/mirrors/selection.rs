@@ -12,8 +12,9 @@ use super::decide::{self, check_count, refusal};
 use super::{StartMirror, tracking};
 use crate::Random;
 use crate::controller::image::Image;
-use crate::controller::image::mirrors::SourceTracking;
-use crate::controller::image::mirrors::{Halt, HaltKind, MirrorChange, MirrorEvent, MirrorState, Selection};
+use crate::controller::image::mirrors::{
+    Halt, HaltKind, MirrorChange, MirrorEvent, MirrorState, Selection, SourceTracking,
+};
 use crate::controller::image::soft_deletion::TopicSize;
 use crate::controller::image::undeletion::LogOffsets;
 use crate::controller::partitions::leadership::raise_leader_epochs;

@@ -31,7 +31,11 @@ pub(crate) fn reassign(image: &Image, request: Reassign) -> Result<Vec<Record>> 
 
     let after = image.with_records(&records);
     if let Some(resized) = after.topic(topic.id).filter(|resized| resized.replicas != topic.replicas) {
-        records.extend(topics::settings::follow_replica_count(&after, resized));
+        records.extend(topics::settings::follow_replica_count(
+            &after,
+            resized,
+            resized.replicas > topic.replicas,
+        ));
     }
     Ok(records)
 }

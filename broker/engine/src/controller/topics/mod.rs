@@ -25,7 +25,7 @@ use super::partitions::leadership::{self, ReconcileContext, reconcile_partition}
 use super::partitions::placement::{Placement, new_partition};
 use super::partitions::throttles;
 use super::refusal::Result;
-use super::{AlterTopic, CreateTopic, Feature, Refusal, archive, mirrors};
+use super::{AlterTopic, CreateTopic, Feature, Refusal, archive, features, mirrors};
 use crate::Random;
 use crate::controller::image::origin::{EPOCHS_SKIPPED, Origin};
 use settings::SettingsBuilder;
@@ -60,6 +60,10 @@ pub(super) fn create(
     let name = request.name.into();
     let mut records = settings::raise_level_for(image, &config)?;
     records.extend(protection::raise_level_for(image, &notes)?);
+    if origin == Some(Origin::Successor) {
+        // Running groups need a hold to move to the successor's start. A purge has not raised that level.
+        records.extend(features::raise_level(&image.with_records(&records), Feature::GroupHolds.level())?);
+    }
     records.push(Record::TopicCreated {
         id,
         name,

@@ -150,14 +150,16 @@ impl SettingsBuilder {
 /// Returns the record that requests the default `min.insync.replicas` for a topic's new replica count, unless the topic has its own value.
 ///
 /// The value takes effect after the reassignments, because appends would otherwise wait for replicas that are still copying.
-pub(crate) fn follow_replica_count(image: &Image, topic: &Topic) -> Option<Record> {
+pub(crate) fn follow_replica_count(image: &Image, topic: &Topic, has_grown: bool) -> Option<Record> {
     if topic.has_own_value(MIN_ISR_KEY) || is_internal_topic(&topic.name) {
         return None;
     }
 
     let (mut config, mut notes) = (topic.overrides.clone(), topic.notes.clone());
     let current = topic.config.min_insync_replicas;
-    let default = image.topic_defaults().min_in_sync(topic.replicas);
+    // With fewer replicas, a higher minimum could leave none to spare for a restart.
+    let may_rise = has_grown || topic.requested_value(MIN_ISR_KEY).is_some();
+    let default = image.topic_defaults().min_in_sync(topic.replicas).filter(|_| may_rise);
     notes.inert.remove(&requested_value_key(MIN_ISR_KEY));
     if let Some(default) = default.filter(|default| default.parse().is_ok_and(|min: u32| min > current)) {
         config.insert(MIN_ISR_KEY.to_owned(), current.to_string());

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use quire_engine::controller::Level;
 use quire_engine::controller::image::origin::Origin;
 use quire_engine::controller::topics::soft_deletion::DeletionRequest;
+use quire_engine::controller::{Feature, Level};
 use quire_protocol::{LeaderEpoch, limits};
 
 use super::deleted_topics::{add_broker, soft_delete, undelete, upgraded};
@@ -48,6 +48,17 @@ fn a_topic_knows_whether_its_name_was_used_before() {
     cluster.create_topic(small_topic("flights"));
     assert_eq!(cluster.origin("flights"), Origin::Successor, "no topic with the name is left");
     (0..cluster.log.len() as u64).for_each(|seed| check_replay(&cluster, seed));
+}
+
+/// Without that level, running groups kept their positions in the purged topic, and skipped the successor's first records.
+#[test]
+fn the_successor_of_a_purged_topic_enables_the_move_of_groups() {
+    let mut cluster = upgraded(1);
+    let id = cluster.create_topic(small_topic("flights"));
+    cluster.purge(id);
+    assert!(!cluster.image().is_enabled(Feature::GroupHolds));
+    cluster.create_topic(small_topic("flights"));
+    assert!(cluster.image().is_enabled(Feature::GroupHolds));
 }
 
 /// librdkafka ignores a leader whose epoch is lower than one that it has seen for the name.

@@ -167,6 +167,18 @@ fn additions_are_stored_so_that_the_first_release_can_skip_them() {
 }
 
 #[test]
+fn fewer_replicas_do_not_raise_min_isr() {
+    let mut cluster = Cluster::with_brokers(3, 1);
+    cluster.request(set_defaults(&[("min.insync.replicas", "1")]));
+    let partition = cluster.create_topic(CreateTopic { replicas: Some(3), ..small_topic("flights") });
+    cluster.request(set_defaults(&[("min.insync.replicas", "2")]));
+    cluster.request(Request::Reassign(Reassign { partition, replicas: Some(broker_ids(&[0, 1])) }));
+    let topic = cluster.topic_named("flights");
+    assert_eq!((topic.replicas, topic.config.min_insync_replicas), (2, 1));
+    assert_eq!(topic.requested_value("min.insync.replicas"), None);
+}
+
+#[test]
 fn more_replicas_raise_an_inherited_min_isr_but_not_the_topics_own() {
     for (config, requested) in [(&[][..], Some("2")), (&[("min.insync.replicas", "1")], None)] {
         let mut cluster = Cluster::with_brokers(3, 1);

@@ -198,7 +198,8 @@ impl<'a> PartitionRead<'a> {
         }
         partition.check_readable().map_err(error_code)?;
         partitions::check_epoch(&partition, self.known_epoch)?;
-        let is_beyond_follower = self.next > partition.log_end().0 as i64 && self.knows_follower(fetch, id);
+        let is_beyond_follower =
+            self.next > partition.log_end().0 as i64 && self.may_report_out_of_range(fetch, id);
         if self.next > self.high_watermark && !is_beyond_follower && partition.check_end_known().is_err() {
             return Err(errors::OFFSET_NOT_AVAILABLE);
         }
@@ -218,7 +219,7 @@ impl<'a> PartitionRead<'a> {
 
     /// Whether this broker follows another, and may report an offset as out of range. A client that still treats it as the leader
     /// would reset its position, so the client must have the current leader epoch, or this replica must have all committed records.
-    fn knows_follower(&self, fetch: &FetchContext<'_, '_>, id: TopicPartition) -> bool {
+    fn may_report_out_of_range(&self, fetch: &FetchContext<'_, '_>, id: TopicPartition) -> bool {
         let context = &fetch.client.caller.context;
         let own = context.identity.broker;
         context.image().partition(id).is_some_and(|partition| {

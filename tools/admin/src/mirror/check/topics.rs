@@ -44,7 +44,7 @@ pub(super) async fn select(
     findings.passed(Subject::Topics, "found", metadata.topics.len(), "topic");
 }
 
-/// Returns the source's defaults, as far as these topics use them.
+/// Returns the source's defaults: those that were set for its cluster, and those that these topics inherit.
 pub(super) async fn check_settings(
     source: &Source,
     topics: &[String],
@@ -102,6 +102,11 @@ pub(super) async fn check_settings(
             findings.add_for(topic, Level::Warning, Subject::Records, message);
         }
     }
+
+    // A topic of a Quire source keeps the defaults from the time of its creation.
+    let current = source.topic_defaults().await.unwrap_or_default();
+    defaults
+        .extend(copy_settings(&current).settings.into_iter().filter(|(name, _)| current.contains_key(name)));
     defaults
 }
 

@@ -10,8 +10,7 @@ use quire_client::{NewTopic, TopicDefaults};
 use quire_command::failure::Failure;
 use quire_command::flags::parse_key_value;
 use quire_command::output::counted;
-use quire_command::topic::settings::is_inherited;
-use quire_command::topic::settings::{CLEANUP_POLICY_KEY, format_value};
+use quire_command::topic::settings::{CLEANUP_POLICY_KEY, format_value, is_inherited};
 use serde::{Deserialize, Serialize};
 
 use super::settings::value_with_unit;
