@@ -77,7 +77,7 @@ def purge(topic: Topic, random: Random) -> Iterator[None]:
 def purge_standby(topic: Topic, standby: Terminal, result: Result) -> None:
     """The purge names the standby, and the command that erases the records there."""
     advice = ["topic", "delete", topic.name, "--purge"]
-    assert "standby" in result.text and advice in result.advice, f"a purge is silent about the standby: {result}"
+    assert f"quire {' '.join(advice)} --profile STANDBY" in result.text, f"a purge is silent about the standby: {result}"
     pasted = standby.must(*advice)
 
     def has_records() -> bool:

@@ -92,7 +92,11 @@ impl World {
             } else if let Some(log) = logs.find(|log| frees_space && log.reader().log_start() < head.end) {
                 format!("is archived to {}, and a log starts at {}", head.end, log.reader().log_start())
             } else {
-                format!("keeps {} under {head:?}", self.find_unreferenced(id).filter(|_| !keeps_objects)?)
+                // While a partition is offline, a new controller may be unable to store a catalog, and removals wait for one.
+                let awaits_catalog =
+                    !can_cut && self.image().archive()?.catalog_index < self.image().archive_head_index(id);
+                let kept = self.find_unreferenced(id).filter(|_| !keeps_objects && !awaits_catalog)?;
+                format!("keeps {kept} under {head:?}")
             };
             Some(format!("{id} {what}"))
         })

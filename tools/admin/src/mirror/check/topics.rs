@@ -105,8 +105,11 @@ pub(super) async fn check_settings(
 
     // A topic of a Quire source keeps the defaults from the time of its creation.
     let current = source.topic_defaults().await.unwrap_or_default();
+    // Without a cleanup policy, the copy would have no retention.
+    let mut complete = current.clone();
+    complete.entry("cleanup.policy".to_owned()).or_insert_with(|| "delete".to_owned());
     defaults
-        .extend(copy_settings(&current).settings.into_iter().filter(|(name, _)| current.contains_key(name)));
+        .extend(copy_settings(&complete).settings.into_iter().filter(|(name, _)| current.contains_key(name)));
     defaults
 }
 
