@@ -21,8 +21,8 @@ const FOOTPRINT_MAX: [(&str, u64); 9] = [
 ];
 /// The heap memory of a broker's shard, coordinators and metadata, without the parts that grow (bytes).
 const MEMORY_BYTES_MAX: u64 = 256 << 10;
-/// The memory of a remembered topic name (bytes).
-const FORMER_NAME_BYTES: u64 = 300;
+/// The memory of a remembered topic name, in both of its maps, with an allowance for the leader epochs of that day (bytes).
+const FORMER_NAME_BYTES: u64 = 500;
 /// A compacted log keeps the first frame of each leadership, without its records (bytes).
 const EMPTY_FRAME_BYTES: u64 = 200;
 

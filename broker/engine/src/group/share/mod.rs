@@ -71,6 +71,10 @@ impl Groups {
             Request::Share(
                 ShareRequest::Load { .. } | ShareRequest::Reset { .. } | ShareRequest::DeleteOffsets { .. },
             ) => true,
+            // The source no longer has a group that it has deleted, so a removal cannot name the type.
+            Request::CopyOffsets(copy) if copy.offsets.iter().all(|(_, offset)| offset.is_none()) => {
+                return Ok(());
+            }
             Request::CopyOffsets(copy) => copy.is_share,
             Request::Classic(_)
             | Request::Rematch(_)
