@@ -1,4 +1,4 @@
-//! The settings that are stored as text among a topic's notes ([`Storage::Noted`]). [`Setting::effect`] says which have an effect.
+//! The settings that are stored as text among a topic's notes ([`Storage::Noted`]). `Setting::effect` says which have an effect.
 
 use super::setting::select_settings;
 use super::values::Values;

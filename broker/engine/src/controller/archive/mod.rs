@@ -21,6 +21,6 @@ pub struct HeadProposal {
     pub leader_epoch: LeaderEpoch,
     /// The next generation. Neither its start nor its end may be lower than the current one.
     pub head: ArchiveHead,
-    /// Ends [`Image::must_adopt`]. The head is then of any later generation, or the current head, or the default if there is none.
+    /// Ends `Image::must_adopt`. The head is then of any later generation, or the current head, or the default if there is none.
     pub is_adopted: bool,
 }

@@ -60,7 +60,7 @@ pub enum MirrorRequest {
         /// The settings that the source's topic has as defaults.
         inherited: BTreeSet<String>,
     },
-    /// Begins to promote topics with at most [`limits::TOPIC_PARTITIONS_MAX`] partitions in all.
+    /// Begins to promote topics with at most [`quire_protocol::limits::TOPIC_PARTITIONS_MAX`] partitions in all.
     Promote {
         /// Each local topic, with the source's end of each partition. Only a forced promotion may lack ends.
         topics: Vec<(TopicId, Vec<(PartitionIndex, Offset)>)>,
@@ -132,7 +132,7 @@ pub struct StartMirror {
     pub topic_id: Option<TopicId>,
     /// Whether partitions continue after records that the source has removed.
     pub accepts_gaps: bool,
-    /// Whether the mirror gets a [`SourceTracking`], if every broker can read one.
+    /// Whether the mirror gets a `SourceTracking`, if every broker can read one.
     pub is_tracked: bool,
     /// The prefix by which the topic was selected.
     pub prefix: Option<String>,

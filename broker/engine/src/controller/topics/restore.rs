@@ -17,7 +17,7 @@ use crate::controller::{Feature, Record, Refusal, archive, topics};
 /// A restore skips this many producer ids. A broker drops a block that lies this far behind.
 pub const PRODUCER_IDS_SKIPPED: u64 = 1 << 32;
 
-/// Returns the partitions of a lost topic with these leader epochs, for [`super::Request::Restore`].
+/// Returns the partitions of a lost topic with these leader epochs, for [`crate::controller::Request::Restore`].
 pub fn unplaced_partitions(epochs: impl IntoIterator<Item = LeaderEpoch>) -> Vec<Partition> {
     let empty = new_partition(&Image::default(), PartitionIndex(0), Vec::new());
     epochs
