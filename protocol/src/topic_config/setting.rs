@@ -10,7 +10,7 @@ pub struct Setting {
     pub name: &'static str,
     /// The setting's effect and its cost, for users.
     pub doc: &'static str,
-    /// What the setting changes.
+    /// The effect of this setting.
     pub effect: Effect,
     /// Where a topic's metadata keep the value.
     pub storage: Storage,
