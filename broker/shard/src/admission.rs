@@ -5,11 +5,13 @@ use quire_engine::producer::{
     AppendedBatch, MarkerCheck, ProducerBatch, ProducerStates, SequenceCheck, SequenceError,
     UnknownProducerPolicy,
 };
+use quire_protocol::Sequence;
 use quire_protocol::batch::{BatchHeader, Marker, Numbering};
 use quire_protocol::topic_config::{Sync, TopicConfig};
 use quire_protocol::transaction::{TransactionNumber, TransactionOutcome};
 use quire_protocol::{ErrorCode, LeaderEpoch, command};
 use quire_storage::NewBatch;
+use quire_storage::Residency;
 
 use super::core::PartitionCore;
 use crate::error::RequestError;
@@ -74,7 +76,7 @@ pub(super) fn admit(
     unknown: UnknownProducerPolicy,
     enlisted: Option<TransactionNumber>,
 ) -> Result<(), NotAppended> {
-    let first_epoch = epoch_of_undeletion(core);
+    let first_epoch = epoch_of_undeletion(core).filter(|_| !repeats_first_batch(core, &batch.header));
     let producers = &mut core.producers;
     let checked = match ProducerBatch::parse(&batch.header, &batch.bytes) {
         None => return Ok(()),
@@ -136,6 +138,23 @@ pub(super) fn admit(
 /// Returns the first leader epoch after an undeletion, if producers may have used another topic of this name before it.
 fn epoch_of_undeletion(core: &PartitionCore) -> Option<LeaderEpoch> {
     core.undeletion.as_ref()?.first_epochs.get(core.shared.id.partition.0 as usize).copied()
+}
+
+/// Whether the log has this batch as its producer's first. After an undeletion, only the checksum tells such a retry from a producer
+/// that starts at 0 again.
+fn repeats_first_batch(core: &PartitionCore, header: &BatchHeader) -> bool {
+    let first = producer_sequence(header).filter(|numbering| numbering.base_sequence == Sequence::ZERO);
+    let Some(original) = first.and_then(|numbering| core.producers.find_same_numbering(&numbering)) else {
+        return false;
+    };
+    let reader = core.log.reader();
+    let Ok(slice) = reader.read(original.base_offset, 1, reader.end_offset(), Residency::Any) else {
+        return false;
+    };
+    slice
+        .batches()
+        .next()
+        .is_some_and(|(_, stored)| BatchHeader::parse(stored).is_ok_and(|it| it.crc == header.crc))
 }
 
 /// After a retriable error, makes the producer's later batches wait for the retry of this one.

@@ -74,6 +74,11 @@ impl ProducerSequence {
         Some((ProducerIdentity { id: self.id?, epoch: self.epoch }, self.next))
     }
 
+    /// Returns the topic of the last stream.
+    pub(super) fn topic(&self) -> Option<TopicId> {
+        self.topic.map(|stream| stream.topic)
+    }
+
     /// Continues with the identity of a transaction. Each one starts at sequence 0.
     pub(super) fn adopt(&mut self, producer: ProducerIdentity) {
         if (self.id, self.epoch) != (Some(producer.id), producer.epoch) {

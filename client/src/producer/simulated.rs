@@ -160,7 +160,16 @@ impl SimulatedPipeline {
         ));
         self.under_way.push((Arc::clone(completer.completion()), tag));
         let created_at = self.origin + now;
-        ReadyBatch { bytes, completer, memory: 0, created_at, records: 1, numbered: None, times_sent: 0 }
+        ReadyBatch {
+            bytes,
+            completer,
+            memory: 0,
+            created_at,
+            records: 1,
+            numbered: None,
+            times_sent: 0,
+            earlier_topics: Vec::new(),
+        }
     }
 
     fn convert_action(&mut self, action: pipeline::Action) -> Vec<Action> {

@@ -367,10 +367,16 @@ impl Worker {
             match builder.finish_numbered(self.pipeline.next_sequence()) {
                 Ok(bytes) => {
                     let bytes = if self.transactional.is_some() { into_transactional(bytes) } else { bytes };
-                    let numbered = None;
-                    let times_sent = 0;
-                    let batch =
-                        ReadyBatch { bytes, completer, memory, created_at, records, numbered, times_sent };
+                    let batch = ReadyBatch {
+                        bytes,
+                        completer,
+                        memory,
+                        created_at,
+                        records,
+                        numbered: None,
+                        times_sent: 0,
+                        earlier_topics: Vec::new(),
+                    };
                     self.handle(Input::Batch(batch), io);
                 }
                 Err(error) => {

@@ -205,8 +205,6 @@ pub struct Invariants {
     writes: BTreeMap<Value, WriteState>,
     /// The pending writes, with their start times.
     open: BTreeMap<Value, Time>,
-    /// The writes that were pending at an undeletion.
-    pending_at_undeletion: BTreeSet<Value>,
     /// The longest latency of a write.
     pub longest_wait: Duration,
     truncations: u64,
@@ -629,11 +627,6 @@ impl Invariants {
         }
     }
 
-    /// A producer that has tried the newer topic meanwhile renumbers its batches, so it may store them twice (see docs/known-issues.md).
-    pub fn on_undeletion(&mut self) {
-        self.pending_at_undeletion.extend(self.open.keys());
-    }
-
     /// Checks that every acknowledged record exists exactly once, and no unsent one does. `logs` has the
     /// leader's log of every online partition.
     ///
@@ -659,7 +652,6 @@ impl Invariants {
                     let again = Offset(frame.base_offset.0 + at as u64);
                     if let Some(offset) =
                         seen.insert((shares_names.then_some(handle.id().topic), value), again)
-                        && !self.pending_at_undeletion.contains(&value)
                     {
                         let partition = handle.id();
                         return Err(Violation::Duplicated { value, partition, offset, again });

@@ -9,7 +9,7 @@ use quire_protocol::BrokerId;
 use tracing::subscriber::DefaultGuard;
 
 /// How many lines of the trace are kept; the trace's hash covers older lines too.
-const LINES_KEPT: usize = 20_000;
+pub const LINES_KEPT: usize = 200_000;
 
 #[derive(Debug)]
 pub struct Trace {

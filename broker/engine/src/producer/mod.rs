@@ -402,7 +402,8 @@ impl ProducerStates {
     }
 
     /// Admits a producer's first batch after an undeletion, if the producer has sent batches to another topic of this name meanwhile.
-    /// Kafka's producers then leave a gap, and native ones start at 0 again. Returns `false` if the usual rules apply.
+    /// Kafka's producers then leave a gap, and older native ones start at 0 again. The caller rules out a retry of the producer's
+    /// first batch, which has the same numbers. Returns `false` if the usual rules apply.
     pub fn admit_after_undeletion(
         &mut self,
         batch: &Numbering,
@@ -414,6 +415,14 @@ impl ProducerStates {
             self.admitted.insert(batch.producer.id, AdmittedFrames::Plain(batch.into()));
         }
         is_admitted
+    }
+
+    /// Returns the remembered batch that has the same producer, epoch and sequence numbers.
+    pub fn find_same_numbering(&self, batch: &Numbering) -> Option<AppendedBatch> {
+        match self.check_batch(batch, UnknownProducerPolicy::Reject) {
+            Ok(SequenceCheck::Duplicate(original)) => Some(original),
+            _ => None,
+        }
     }
 
     fn returns_from_other_topic(

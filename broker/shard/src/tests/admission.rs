@@ -347,3 +347,21 @@ fn the_first_transaction_after_an_undeletion_may_leave_a_gap() {
     assert!(rig.submit_and_run([rig.transactional_batch(12, Some(5))])[0].is_err());
     assert_eq!(rig.last_stable_offset(), 2);
 }
+
+/// Simulator seed 0x50000014b: the retry of a producer's first batch was taken for a producer that starts at 0 again.
+#[test]
+fn first_batch_is_appended_again_after_an_undeletion_only_if_its_records_differ() {
+    for (value, offset) in [("first", 0), ("other", 1)] {
+        let mut rig = Rig::new(TopicConfig::default());
+        let first_batch = |rig: &Rig, value| {
+            let Event::Produce(_, mut request) = rig.produce_event(&Stream::new(Acks::All), value) else {
+                unreachable!()
+            };
+            batch::number(&mut request.batch, PRODUCER, Sequence::ZERO);
+            ProduceRequest { header: BatchHeader::check(&request.batch).expect("just sealed"), ..request }
+        };
+        assert_eq!(rig.submit_and_run([first_batch(&rig, "first")]), [Ok(0)]);
+        rig.undelete();
+        assert_eq!(rig.submit_and_run([first_batch(&rig, value)]), [Ok(offset)]);
+    }
+}

@@ -51,6 +51,8 @@ pub(super) struct ReadyBatch {
     pub numbered: Option<SequenceRange>,
     /// On how many streams the batch was written.
     pub times_sent: u32,
+    /// The topics of this name that may have stored the batch, under earlier sequence numbers.
+    pub earlier_topics: Vec<TopicId>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -292,6 +294,7 @@ impl Pipeline {
                     && let Some(sequences) = &mut self.sequences
                 {
                     sequences.bump_epoch();
+                    self.note_sent_batches();
                 }
                 actions.push(Action::Abandon);
                 let message = format!("the broker leads a topic that was deleted, {topic}");
@@ -299,6 +302,7 @@ impl Pipeline {
                 self.back_off(now);
             }
             Input::Opened(AcceptedStream { opened, topic, producer }) => {
+                self.fail_batches_sent_to(topic, actions);
                 self.renumber(topic, opened.leader_epoch, producer);
                 let window = (opened.window as usize).max(1);
                 self.stream =
@@ -335,8 +339,31 @@ impl Pipeline {
         self.sequences.as_ref()?.find_earlier(topic, leader_epoch)
     }
 
+    /// Records which batches the last stream's topic may have stored, before another topic of the same name causes their renumbering.
+    fn note_sent_batches(&mut self) {
+        let Some(topic) = self.sequences.as_ref().and_then(ProducerSequence::topic) else { return };
+        for batch in self.unsent.iter_mut().filter(|batch| batch.times_sent > 0) {
+            if !batch.earlier_topics.contains(&topic) {
+                batch.earlier_topics.push(topic);
+            }
+        }
+    }
+
+    /// Fails the batches that this topic may have stored under other sequence numbers, because its leader could not detect the duplicates.
+    fn fail_batches_sent_to(&mut self, topic: TopicId, actions: &mut Vec<Action>) {
+        // Batches are sent in order, so these are the oldest.
+        while let Some(batch) = self.unsent.pop_front_if(|batch| batch.earlier_topics.contains(&topic)) {
+            let message = "it was sent to this topic while the name moved to another topic and back, and whether it was appended is unknown";
+            actions
+                .push(complete_action(batch, Err(Error::broker(ErrorCode::LeadershipLost, message).into())));
+        }
+    }
+
     /// Renumbers the pending batches after a new epoch or a re-created topic.
     fn renumber(&mut self, topic: TopicId, leader_epoch: LeaderEpoch, producer: Option<ProducerId>) {
+        if self.sequences.as_ref().and_then(ProducerSequence::topic).is_some_and(|known| known != topic) {
+            self.note_sent_batches();
+        }
         let (Some(sequences), Some(id)) = (&mut self.sequences, producer) else { return };
         if !sequences.on_stream_opened(id, topic, leader_epoch) {
             return;

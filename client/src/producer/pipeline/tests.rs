@@ -51,6 +51,7 @@ impl PipelineFixture {
             records: 1,
             numbered: None,
             times_sent: 0,
+            earlier_topics: Vec::new(),
         })
     }
 
@@ -208,6 +209,54 @@ fn stream_to_a_deleted_topic_is_abandoned() {
     script.wait_for_deadline();
     let again = opened_for_topic(8, TopicId([2; 16]));
     assert_eq!(written_sequences(&mut script, again), ["7.0:0", "7.0:2", "7.0:5"]);
+}
+
+fn opened_after_undeletion() -> Input {
+    let Input::Opened(mut stream) = opened_input(8) else { unreachable!() };
+    stream.opened.leader_epoch = LeaderEpoch(1);
+    Input::Opened(stream)
+}
+
+/// A refused stream to an undeleted topic begins a new producer epoch. If the next stream leads to the previous topic again, that topic
+/// cannot recognize its batches.
+#[test]
+fn new_epoch_for_another_topic_does_not_repeat_batches() {
+    let mut script = with_three_batches_sent();
+    script.lose_stream();
+    script.step(opened_for_topic(8, TopicId([2; 16])));
+    script.lose_stream();
+    assert_eq!(script.step(opened_after_undeletion()), ["abandon"]);
+    script.wait_for_deadline();
+    let actions = script.step(opened_for_topic(8, TopicId([2; 16])));
+    assert_eq!(actions.len(), 3);
+    assert!(
+        actions.iter().all(|action| action.contains("whether it was appended is unknown")),
+        "{actions:?}"
+    );
+}
+
+#[test]
+fn batch_is_not_sent_to_one_topic_under_two_numbers() {
+    let mut script = with_three_batches_sent();
+    script.lose_stream();
+    script.step(opened_for_topic(8, TopicId([2; 16])));
+    assert_eq!(script.step(ack_input(0)), ["acked at 0"]);
+    let batch = real_batch(&script, 1);
+    script.step(batch);
+    script.lose_stream();
+
+    assert_eq!(
+        script.step(opened_after_undeletion()),
+        ["abandon"],
+        "the next stream has a new producer epoch"
+    );
+    script.wait_for_deadline();
+    let actions = written_sequences(&mut script, opened_after_undeletion());
+    assert!(
+        actions[..2].iter().all(|action| action.contains("whether it was appended is unknown")),
+        "{actions:?}"
+    );
+    assert_eq!(actions[2..], ["7.1:0"], "only the newest batch was never sent to this topic");
 }
 
 #[test]

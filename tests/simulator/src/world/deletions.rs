@@ -96,10 +96,7 @@ impl World {
     pub(super) fn check_topic_record(&mut self, before: &Image, record: &Record) -> Result<(), Violation> {
         match record {
             Record::TopicSoftDeleted { .. } => self.coverage.soft_deletions += 1,
-            Record::TopicUndeleted { .. } => {
-                self.coverage.undeletions += 1;
-                self.invariants.on_undeletion();
-            }
+            Record::TopicUndeleted { .. } => self.coverage.undeletions += 1,
             Record::TopicRenamed { .. } => self.coverage.renames += 1,
             Record::TopicDeleted { id, .. } => self.coverage.purges += u64::from(before.is_soft_deleted(*id)),
             Record::TopicCreated { id, name, origin, partitions, .. } => {

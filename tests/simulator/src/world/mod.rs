@@ -613,7 +613,11 @@ impl World {
         let trace = self.trace.unwrap_or_default();
         match ran {
             Ok(()) => Ok((self.coverage, trace.digest())),
-            Err(what) => Err(Box::new(Failure { seed: self.options.seed, what, trace: trace.tail(20_000) })),
+            Err(what) => Err(Box::new(Failure {
+                seed: self.options.seed,
+                what,
+                trace: trace.tail(crate::trace::LINES_KEPT),
+            })),
         }
     }
 
