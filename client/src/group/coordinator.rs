@@ -106,12 +106,15 @@ impl Coordinator {
             None => self.find(&body).await?,
         };
         let metadata = self.client.metadata();
+        let lost = |why: &str| Error::ConnectionLost { address: format!("broker {broker}"), why: why.into() };
+        let sending = async {
+            let connection = metadata.try_broker(broker).await?;
+            connection.ok_or_else(|| lost("it was removed from the cluster"))?.rpc(what, body).await
+        };
         let response = tokio::select! {
             biased;
-            response = async { metadata.broker(broker).await?.rpc(what, body).await } => response,
-            () = metadata.wait_until_fenced(broker), if ends_if_fenced => {
-                Err(Error::ConnectionLost { address: format!("broker {broker}"), why: "it is fenced".into() })
-            }
+            response = sending => response,
+            () = metadata.wait_until_fenced(broker), if ends_if_fenced => Err(lost("it is fenced")),
         };
         // A broker that reports `CoordinatorLoading` may have lost the leadership without knowing it yet.
         let may_be_another = |error: &Error| {

@@ -257,7 +257,7 @@ impl Metadata {
     }
 
     /// Returns a connection to the broker; `None` if the cluster has no such broker.
-    async fn try_broker(&self, id: BrokerId) -> Result<Option<Arc<Connection>>, Error> {
+    pub(crate) async fn try_broker(&self, id: BrokerId) -> Result<Option<Arc<Connection>>, Error> {
         match self.connect(id).await {
             Some(Err(error)) if error.is_unreachable() => {
                 // Refreshes the addresses for the next attempt: the broker may have moved.

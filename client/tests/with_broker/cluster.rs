@@ -6,11 +6,14 @@ use std::time::Duration;
 use quire_client::{
     BrokerId, Client, Consumer, ErrorCode, GroupConsumer, NewTopic, Offset, PartitionIndex, Position, Record,
 };
-use quire_test_support::wait_until;
+use quire_test_support::{EmbeddedCluster, wait_until};
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
-use crate::support::{TIMEOUT, ThreeBrokers, create_when_ready, fast_retry_config, partition, record};
+use crate::support::{
+    TIMEOUT, ThreeBrokers, admin_profile, create_when_ready, fast_retry_config, partition, record,
+    wait_until_any_broker_may_stop,
+};
 
 /// The index of broker 3.
 const LAST_BROKER: usize = 2;
@@ -273,4 +276,41 @@ async fn admin_request_avoids_an_unresponsive_broker() {
     client.admin().list_topics().await.expect("listed");
     relay.set_cut(true);
     client.admin().create_topic(NewTopic::new("t").replicas(1)).await.expect("another broker creates it");
+}
+
+/// A member looks up offsets only when it gets partitions, so it can remember a coordinator long after that broker's removal.
+#[tokio::test(flavor = "multi_thread")]
+async fn member_reads_new_partitions_after_its_coordinator_was_removed() {
+    let mut nodes = EmbeddedCluster::start_nodes(4, |_, builder| builder).await.expect("they start");
+    let addresses: Vec<_> = nodes.iter().map(|node| node.address.to_string()).collect();
+    let profile = admin_profile(nodes[0].broker().expect("it runs")).at(addresses.join(","));
+    let client = Client::connect_configured(profile, fast_retry_config()).await.expect("it connects");
+    let admin = client.admin();
+    wait_until_any_broker_may_stop(&client).await;
+    let produce = async |topic: &str| {
+        create_when_ready(&client, NewTopic::new(topic).partitions(1).replicas(3)).await;
+        client.producer().build().send(topic, record(topic.to_owned())).await.expect("acknowledged");
+    };
+    produce("early").await;
+    let member =
+        client.consumer().group("g").topics(["early", "late"]).commit_interval(Duration::from_secs(3600));
+    let mut member = member.build().expect("valid settings");
+    assert!(read_distinct_values(&mut member, 1).await.contains("early"));
+
+    let coordinator = admin.describe_group("g").await.expect("described").coordinator;
+    wait_until("the coordinator is removed", async || {
+        for moved in admin.begin_rebalance(&[coordinator]).await.ok()?.moves {
+            admin.reassign(&moved.topic, moved.partition, Some(&moved.to)).await.ok()?;
+        }
+        admin.remove_broker(coordinator).await.ok()
+    })
+    .await;
+    nodes[coordinator.0 as usize - 1].kill();
+    wait_until("the client forgets the broker", async || {
+        admin.cluster_status().await.ok().filter(|status| status.brokers.len() == 3)
+    })
+    .await;
+
+    produce("late").await;
+    while !read_distinct_values(&mut member, 1).await.contains("late") {}
 }
