@@ -79,7 +79,9 @@ static ALLOCATOR: cap::Cap<std::alloc::System> = cap::Cap::new(std::alloc::Syste
 pub mod checks {
     pub use quire_engine::controller::access::quotas::check_change as check_quota;
     pub use quire_engine::controller::image::acls::{Acl, Role};
-    pub use quire_engine::controller::{check_acl, check_acl_binding, check_topic_name, check_user_name};
+    pub use quire_engine::controller::{
+        check_acl, check_acl_binding, check_outside_principal, check_topic_name, check_user_name,
+    };
     pub use quire_engine::group_config::check_timing as check_group_timing;
     pub use quire_engine::group_config::keys::find as find_group_setting;
 }
@@ -95,8 +97,11 @@ pub mod http_client {
 /// The client of a mirror's source, which the command line shares.
 #[doc(hidden)]
 pub mod mirror_source {
+    pub use crate::config::external::load_mapping_rules;
     pub use crate::mirror::settings::{CopiedSettings, copy_settings};
     pub use crate::mirror::source::*;
+    pub use crate::tls::mapping_rules::MappingRules;
+    pub use crate::tls::subjects::{common_name_of, is_subject};
 }
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -129,6 +134,8 @@ pub use progress::{StartPhase, StartProgress};
 pub use quire_base::{tcp, whole_file};
 #[doc(hidden)]
 pub use quire_transport::CongestionControl;
+#[doc(hidden)]
+pub use running::check_tls_files;
 pub use running::{ClientCredentials, StartError, TokenError};
 pub use shutdown::ShutdownReport;
 pub use tls::certificates::CertificatesError;

@@ -167,6 +167,13 @@ mod traces;
 mod transaction;
 mod warning_limit;
 
+/// Descriptions of principals, join tokens, and previews of changes to users and permissions.
+pub mod access {
+    pub use crate::admin::principals::{
+        AccessChanges, AccessPreview, JoinToken, OpenConnections, Principal, UserAction,
+    };
+}
+
 /// Access control entries in Kafka's model, for [`Admin::add_acl_bindings`].
 pub mod acl {
     pub use quire_protocol::acl::{AclBinding, Operation, PatternType, PermissionType, ResourceType};

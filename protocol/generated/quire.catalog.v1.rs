@@ -32,6 +32,14 @@ pub struct Catalog {
     /// The revision of the metadata's heads up to which all of this catalog's heads were current.
     #[prost(uint64, optional, tag = "13")]
     pub revision: ::core::option::Option<u64>,
+    /// Absent before 0.1.6.
+    #[prost(message, optional, tag = "14")]
+    pub revoked_users: ::core::option::Option<RevokedUsers>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevokedUsers {
+    #[prost(string, repeated, tag = "1")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RestorePoint {
@@ -185,7 +193,7 @@ pub struct GroupOffset {
 /// From another Quire cluster, in the request QuireStandby of the Kafka listener.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StandbyRequest {
-    #[prost(oneof = "standby_request::Body", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "standby_request::Body", tags = "1, 2, 3, 4, 5")]
     pub body: ::core::option::Option<standby_request::Body>,
 }
 /// Nested message and enum types in `StandbyRequest`.
@@ -204,6 +212,9 @@ pub mod standby_request {
         /// For the topics that were deleted or promoted. Before 0.1.5, the error is INVALID_REQUEST.
         #[prost(message, tag = "4")]
         TopicReport(super::TopicReportRequest),
+        /// For a page of users, from this name on. Before 0.1.6, the error is INVALID_REQUEST.
+        #[prost(string, tag = "5")]
+        UsersFrom(::prost::alloc::string::String),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -233,6 +244,12 @@ pub struct StandbyResponse {
     /// The ids of the readable topics that were not requested and are in the restore point's links, by name.
     #[prost(btree_map = "string, bytes", tag = "22")]
     pub linked_topics: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, ::prost::alloc::vec::Vec<u8>>,
+    /// Whether each user is revoked, by name.
+    #[prost(btree_map = "string, bool", tag = "23")]
+    pub users: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, bool>,
+    /// The start of the next page of users, if there is one.
+    #[prost(string, optional, tag = "24")]
+    pub next_user: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SourcePoint {

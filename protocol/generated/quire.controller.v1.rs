@@ -8,7 +8,7 @@ pub struct PartitionId {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Request {
-    #[prost(oneof = "request::Body", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 70, 71, 75, 160, 19, 20, 21, 22, 40, 30, 52, 50, 51, 31, 32, 85, 33, 34, 41, 42, 140, 43, 110, 111, 120, 121, 122, 123, 124, 170, 200, 201, 202, 203")]
+    #[prost(oneof = "request::Body", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 70, 71, 75, 160, 19, 20, 210, 21, 22, 40, 30, 52, 50, 51, 31, 32, 85, 33, 34, 41, 42, 140, 43, 110, 111, 120, 121, 122, 123, 124, 170, 200, 201, 202, 203")]
     pub body: ::core::option::Option<request::Body>,
 }
 /// Nested message and enum types in `Request`.
@@ -64,6 +64,9 @@ pub mod request {
         IssueToken(super::IssueToken),
         #[prost(message, tag = "20")]
         RedeemToken(super::RedeemToken),
+        /// The hash of the token's secret. Needs feature level 6.
+        #[prost(bytes, tag = "210")]
+        WithdrawToken(::prost::alloc::vec::Vec<u8>),
         #[prost(bytes, tag = "21")]
         SetAuthority(::prost::alloc::vec::Vec<u8>),
         #[prost(bytes, tag = "22")]
@@ -427,6 +430,8 @@ pub struct IssueToken {
     pub secret_hash: ::prost::alloc::vec::Vec<u8>,
     #[prost(sint64, tag = "2")]
     pub expires_at: i64,
+    #[prost(message, optional, tag = "3")]
+    pub issuer: ::core::option::Option<crate::rpc::metadata::TokenIssuer>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RedeemToken {
@@ -506,7 +511,7 @@ pub struct LoginRequest {
     /// Empty in requests about the authority.
     #[prost(string, tag = "1")]
     pub user: ::prost::alloc::string::String,
-    #[prost(oneof = "login_request::Body", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 95, 96")]
+    #[prost(oneof = "login_request::Body", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 95, 96, 97, 98, 99")]
     pub body: ::core::option::Option<login_request::Body>,
 }
 /// Nested message and enum types in `LoginRequest`.
@@ -539,7 +544,23 @@ pub mod login_request {
         /// The mechanism. Needs feature level 2.
         #[prost(int32, tag = "96")]
         DeleteCredential(i32),
+        /// The following need feature level 6.
+        #[prost(message, tag = "97")]
+        RotatePassword(super::RotatePassword),
+        /// The new series.
+        #[prost(fixed64, tag = "98")]
+        RevokePrincipal(u64),
+        /// The series of a new entry.
+        #[prost(fixed64, tag = "99")]
+        Reserve(u64),
     }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RotatePassword {
+    #[prost(message, optional, tag = "1")]
+    pub password: ::core::option::Option<crate::rpc::metadata::Password>,
+    #[prost(uint64, tag = "2")]
+    pub keep_old_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetScramCredential {

@@ -526,6 +526,17 @@ pub struct TokenIssued {
     pub secret_hash: ::prost::alloc::vec::Vec<u8>,
     #[prost(sint64, tag = "2")]
     pub expires_at: i64,
+    /// Older brokers skip it.
+    #[prost(message, optional, tag = "3")]
+    pub issuer: ::core::option::Option<TokenIssuer>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TokenIssuer {
+    #[prost(string, tag = "1")]
+    pub principal: ::prost::alloc::string::String,
+    /// The IP address that the request came from; empty if the broker made the token itself.
+    #[prost(string, tag = "2")]
+    pub host: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TokenRedeemed {
@@ -756,6 +767,8 @@ pub struct JoinToken {
     pub redeemer: ::prost::alloc::vec::Vec<u8>,
     #[prost(uint32, tag = "4")]
     pub broker_id: u32,
+    #[prost(message, optional, tag = "5")]
+    pub issuer: ::core::option::Option<TokenIssuer>,
 }
 /// A change of the users or of the authority's rotation.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -793,6 +806,19 @@ pub struct User {
     pub seen_at: ::core::option::Option<i64>,
     #[prost(message, optional, tag = "6")]
     pub password: ::core::option::Option<Password>,
+    /// Older brokers skip both of the following. They refuse the old password, and treat a reserved name as revoked.
+    #[prost(message, optional, tag = "7")]
+    pub old_password: ::core::option::Option<OldPassword>,
+    #[prost(bool, tag = "8")]
+    pub is_reserved: bool,
+}
+/// A replaced password that is still valid. It has the salts and iteration counts of the current one.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct OldPassword {
+    #[prost(message, optional, tag = "1")]
+    pub password: ::core::option::Option<Password>,
+    #[prost(int64, tag = "2")]
+    pub valid_until: i64,
 }
 /// The stored SCRAM credentials (RFC 5802).
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -410,6 +410,8 @@ pub const USER_SEEN_INTERVAL: Duration = Duration::from_secs(3600);
 pub const CERTIFICATE_WARNING_TIME: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Most join tokens that a cluster stores, including used ones until they expire.
 pub const TOKENS_MAX: usize = 1024;
+/// The longest time for which a replaced password can stay valid.
+pub const OLD_PASSWORD_TIME_MAX: Duration = Duration::from_secs(90 * 24 * 3600);
 /// Longest validity of a join token.
 pub const TOKEN_AGE_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Largest encrypted certificate authority in the metadata (bytes).

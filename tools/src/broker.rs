@@ -88,7 +88,7 @@ pub struct BrokerArgs {
     /// Read the members' shared secret, at least 32 characters, from this file [default: the variable QUIRE_JOIN_SECRET]
     #[arg(long, value_name = "FILE", requires = "members", value_parser = path_parser())]
     secret_file: Option<PathBuf>,
-    /// Only check the configuration, and the keys of its OAuth issuer
+    /// Only check the configuration, its certificates and keys, and the keys of its OAuth issuer
     #[arg(long)]
     check: bool,
     /// Log in JSON, one object a line
@@ -196,7 +196,10 @@ pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
     if args.check {
         let checked = args.config.as_ref().map_or("the environment".into(), |file| file.to_string_lossy());
         config.additions().archive.open().map_err(Failure::usage)?;
-        let mut warnings = quire_broker::check_issuer(config).await.map_err(Failure::usage)?;
+        let mut warnings = quire_broker::check_tls_files(config.clone())
+            .await
+            .map_err(|error| Failure::usage(error.to_string()))?;
+        warnings.extend(quire_broker::check_issuer(config).await.map_err(Failure::usage)?);
         let traces = quire_broker::traces::variables_error();
         warnings.extend(traces.map(|why| format!("the broker would start, but export no traces: {why}")));
         for warning in &warnings {
@@ -241,7 +244,7 @@ pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
         why = broker.failed() => failure = Some(why),
         () = stop.stop() => {}
         () = wait_for_stdin_eof(), if args.stop_on_eof => {}
-        () = LocalProfile::keep_updated(profile) => {}
+        () = LocalProfile::keep_updated(profile, &broker) => {}
     }
     notify_systemd(&[NotifyState::Stopping]);
     stop.exit_on_next_ctrl_c();
@@ -302,10 +305,18 @@ impl LocalProfile {
         embedded::save_profile(&profile, &self.file);
     }
 
-    /// Rewrites the file whenever the brokers' addresses change. Never returns.
-    async fn keep_updated(mut kept: LocalProfile) {
+    /// Rewrites the file whenever the brokers' addresses, the certificate or the authorities change. Never returns.
+    async fn keep_updated(mut kept: LocalProfile, broker: &Broker) {
+        const CHECK_INTERVAL: Duration = Duration::from_secs(1);
         loop {
-            kept.written = kept.addresses.others_than(&kept.written).await;
+            let changed =
+                tokio::time::timeout(CHECK_INTERVAL, kept.addresses.others_than(&kept.written)).await;
+            let profile = embedded::profile(broker);
+            if changed.is_err() && profile == kept.profile {
+                continue;
+            }
+            kept.written = changed.unwrap_or(kept.written);
+            kept.profile = profile;
             kept.write();
         }
     }

@@ -46,6 +46,8 @@ pub struct Catalog {
     pub earlier: Vec<RestorePoint>,
     /// The names of the users. A restore cannot bring them back, because the bucket has no credentials.
     pub users: Vec<Arc<str>>,
+    /// The revoked ones among `users`; `None` if the writer did not record them.
+    pub revoked_users: Option<BTreeSet<Arc<str>>>,
     /// The revision of the metadata's heads up to which all of this catalog's heads were current; `None` from 0.1.3.
     pub revision: Option<u64>,
     /// Whether a controller of 0.1.3 wrote it. Such a controller does not show in the bucket that it runs.
@@ -195,7 +197,7 @@ impl Catalog {
     /// Reduces the catalog to one topic with its groups' offsets. Returns whether it has that topic.
     pub fn keep_only(&mut self, name: &str) -> bool {
         self.topics.retain(|topic| *topic.name == *name);
-        (self.unarchived, self.users) = (Vec::new(), Vec::new());
+        (self.unarchived, self.users, self.revoked_users) = (Vec::new(), Vec::new(), None);
         let Some(topic) = self.topics.first() else { return false };
         if let Some(cut) = &mut self.cut {
             cut.retain(|id, _| id.topic == topic.id);
@@ -247,6 +249,10 @@ impl Stored for Catalog {
             is_checkpoint: self.is_checkpoint,
             earlier: self.earlier.iter().map(RestorePoint::to_stored).collect(),
             users: self.users.iter().map(ToString::to_string).collect(),
+            revoked_users: self
+                .revoked_users
+                .as_ref()
+                .map(|names| stored::RevokedUsers { names: names.iter().map(ToString::to_string).collect() }),
         };
         catalog.encode(out).expect("a vector grows");
     }
@@ -272,6 +278,9 @@ impl Stored for Catalog {
             is_checkpoint: catalog.is_checkpoint,
             earlier: catalog.earlier.into_iter().map(RestorePoint::from_stored).collect::<Option<_>>()?,
             users: catalog.users.into_iter().map(Arc::from).collect(),
+            revoked_users: catalog
+                .revoked_users
+                .map(|users| users.names.into_iter().map(Arc::from).collect_set()),
             transactional_groups: committed.map(|participants| participants.groups.clone()),
             torn_topics: notes.iter().flat_map(|notes| &notes.transactional).copied().collect_set(),
             cut: notes.map(|notes| notes.cut),
@@ -388,7 +397,8 @@ mod tests {
                 dropped: vec![(TopicId([9; 16]), "a".into())],
                 ..RestorePoint::default()
             }],
-            users: vec!["shop".into()],
+            users: vec!["bob".into(), "shop".into()],
+            revoked_users: Some(["bob".into()].into()),
             revision: Some(4),
             is_from_older_release: false,
             transactional_groups: Some(["job".into()].into()),

@@ -20,6 +20,7 @@ mod error;
 pub mod group_rewind;
 pub mod inventory;
 pub mod jobs;
+pub mod lost_users;
 mod manifest;
 #[cfg(feature = "mutants")]
 pub mod mutant;

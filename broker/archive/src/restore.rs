@@ -19,9 +19,7 @@ use quire_protocol::topic_config::archive::{COPY_DISABLE, is_on};
 use quire_protocol::transaction::{
     AbortedTransaction, OpenTransaction, TransactionNumber, TransactionOutcome,
 };
-use quire_protocol::{
-    CollectBTree, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, command,
-};
+use quire_protocol::{CollectBTree, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
 use quire_storage::Slice;
 
 use crate::catalog::{Catalog, CatalogTopic};
@@ -270,19 +268,6 @@ fn describe_times(cut: &Cut, topics: &BTreeMap<TopicId, &CatalogTopic>) -> Optio
         others.unwrap_or_default(),
         show_time(cut.newest_time())
     ))
-}
-
-/// Names the users for which `exists` is false, with the command that creates each.
-pub fn list_lost_users(catalog: &Catalog, exists: impl Fn(&str) -> bool) -> Vec<String> {
-    let lost = catalog.users.iter().filter(|name| !exists(name));
-    let advice = "its permissions are restored; create it again, with --password if it had one";
-    lost.map(|name| {
-        format!(
-            "user {name:?} cannot log in; {advice}: {}",
-            command!("user create {} -o {}.toml", name, name)
-        )
-    })
-    .collect()
 }
 
 fn first_partition(topic: &CatalogTopic) -> TopicPartition {

@@ -13,10 +13,19 @@ pub const SALT_LEN: usize = 24;
 
 /// Derives the credentials of both mechanisms, with one new salt. Takes some milliseconds.
 pub fn derive(password: &[u8]) -> Password {
-    let salt = random::<SALT_LEN>();
+    derive_like(&Password::default(), password)
+}
+
+/// Like [`derive()`], but keeps the salts and iteration counts of `current`, so that one SCRAM challenge serves both passwords.
+pub fn derive_like(current: &Password, password: &[u8]) -> Password {
+    let new_salt = random::<SALT_LEN>();
     let credential = |mechanism| {
-        let (_, keys) = derive_keys(mechanism, &salt_password(mechanism, password, &salt, ITERATIONS));
-        (mechanism, ScramCredential { salt: salt.to_vec(), iterations: ITERATIONS, keys })
+        let (salt, iterations) = match current.0.get(&mechanism) {
+            Some(known) => (known.salt.clone(), known.iterations),
+            None => (new_salt.to_vec(), ITERATIONS),
+        };
+        let (_, keys) = derive_keys(mechanism, &salt_password(mechanism, password, &salt, iterations));
+        (mechanism, ScramCredential { salt, iterations, keys })
     };
     Password(ScramMechanism::ALL.map(credential).collect_map())
 }
@@ -55,7 +64,18 @@ pub fn derive_keys(mechanism: ScramMechanism, salted: &[u8]) -> (hmac::Tag, Scra
 
 /// Whether a credential was derived from this password. Takes some milliseconds.
 pub fn matches(mechanism: ScramMechanism, known: &ScramCredential, password: &[u8]) -> bool {
-    let (_, keys) =
-        derive_keys(mechanism, &salt_password(mechanism, password, &known.salt, known.iterations));
-    constant_time::verify_slices_are_equal(&keys.stored, &known.keys.stored).is_ok()
+    find_matching(mechanism, std::slice::from_ref(known), password).is_some()
+}
+
+/// Returns the credential that was derived from this password. All have one salt, so the time does not reveal their number.
+pub fn find_matching<'a>(
+    mechanism: ScramMechanism,
+    known: &'a [ScramCredential],
+    password: &[u8],
+) -> Option<&'a ScramCredential> {
+    let ScramCredential { salt, iterations, .. } = known.first()?;
+    let (_, keys) = derive_keys(mechanism, &salt_password(mechanism, password, salt, *iterations));
+    known
+        .iter()
+        .find(|known| constant_time::verify_slices_are_equal(&keys.stored, &known.keys.stored).is_ok())
 }

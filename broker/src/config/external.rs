@@ -1,11 +1,12 @@
 //! The options of `[tls]` that name files of an external authority.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use super::load::ConfigError;
+use super::load::{self, ConfigError};
 use super::paths::from_home;
 use super::raw::{Tls, invalid_value};
-use crate::tls::external::ExternalTls;
+use crate::tls::external::{ExternalTls, PrincipalRule};
+use crate::tls::mapping_rules::MappingRules;
 
 pub(super) fn check_external_tls(tls: &Tls) -> Result<ExternalTls, ConfigError> {
     let identity = match (
@@ -21,7 +22,26 @@ pub(super) fn check_external_tls(tls: &Tls) -> Result<ExternalTls, ConfigError> 
         (certificate, key) => certificate.zip(key),
     };
     let client_authorities = parse_file_option("tls.client_authorities", &tls.client_authorities)?;
-    Ok(ExternalTls { identity, client_authorities, principal: tls.principal })
+    parse_mapping_rules(tls)?;
+    let principal_mapping_rules = tls.principal_mapping_rules.trim().to_owned();
+    Ok(ExternalTls { identity, client_authorities, principal: tls.principal, principal_mapping_rules })
+}
+
+/// Reads `tls.principal_mapping_rules` from a broker's file and the environment. The values of other options are not checked.
+pub fn load_mapping_rules(file: Option<&Path>) -> Result<Option<MappingRules>, ConfigError> {
+    parse_mapping_rules(&load::read_for_section(file, "QUIRE_TLS_")?.tls)
+}
+
+fn parse_mapping_rules(tls: &Tls) -> Result<Option<MappingRules>, ConfigError> {
+    let given = tls.principal_mapping_rules.trim();
+    let invalid = |expected: &str| invalid_value("tls.principal_mapping_rules", given, expected);
+    if given.is_empty() {
+        return Ok(None);
+    }
+    if tls.principal != PrincipalRule::default() {
+        return Err(invalid("either these rules or tls.principal, not both"));
+    }
+    given.parse().map(Some).map_err(|expected: String| invalid(&expected))
 }
 
 /// Rejects a value that looks like a key instead of a path, because errors quote the path.

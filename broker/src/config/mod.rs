@@ -10,7 +10,7 @@
 mod additions;
 mod archive;
 mod budgets;
-mod external;
+pub(crate) mod external;
 mod kafka;
 mod load;
 mod members;

@@ -80,6 +80,7 @@ pub(super) struct Tls {
     pub(super) key: String,
     pub(super) client_authorities: String,
     pub(super) principal: super::PrincipalRule,
+    pub(super) principal_mapping_rules: String,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

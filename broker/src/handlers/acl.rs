@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use quire_engine::controller::image::acls::{Acl, AclChange, Acls};
+use quire_engine::controller::image::acls::{Acl, AclChange, Acls, address_in};
 use quire_engine::controller::{Feature, Refusal, Request, check_acl_binding};
 use quire_protocol::acl::AclBinding;
 use quire_protocol::{CollectBTree, ErrorCode, command, is_internal_topic, limits};
@@ -141,10 +141,7 @@ pub(crate) fn check(
 fn hosts_with_denials(acls: &Acls, principal: &str) -> BTreeSet<IpAddr> {
     let entries =
         [principal, AclBinding::WILDCARD].into_iter().flat_map(|name| acls.bindings_from(Some(name), None));
-    entries
-        .filter(|entry| entry.is_denial())
-        .filter_map(|entry| entry.host.split(['/', '%']).next()?.parse().ok())
-        .collect_set()
+    entries.filter(|entry| entry.is_denial()).filter_map(|entry| address_in(&entry.host)).collect_set()
 }
 
 pub(crate) fn check_may_change(caller: &Caller) -> Result<()> {

@@ -25,6 +25,9 @@ use super::{describe, topics};
 use crate::audit::Event;
 use crate::usage::topic_logs::TopicLogs;
 
+/// The names that the command line and the console give to topics that are set aside have this part.
+const SET_ASIDE_INFIX: &str = "-set-aside-";
+
 /// How long a request waits for the bucket, or for replicas to move. It is below the request timeout of clients.
 const WAIT_MAX: Duration = Duration::from_secs(8);
 const EPOCH_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -88,6 +91,9 @@ pub(crate) async fn purge(caller: &Caller, name: &str) -> Result<PurgeRemains> {
         return delete(caller, name).await.map(|()| PurgeRemains::default());
     }
     let by_id = image.soft_deleted_topics().find(|topic| topic.id.to_string() == name);
+    if let Some(topic) = by_id {
+        access::authorize_by_id(caller, &image, Operation::Delete, topic)?;
+    }
     let name = by_id.map_or(name, |topic| &topic.name);
     authorize_deletion(caller, name)?;
     let mut ids = Vec::from_iter(by_id.map(|topic| topic.id));
@@ -136,7 +142,7 @@ pub(crate) async fn undelete(
         image.replicated_topic(id).filter(|topic| !is_internal_topic(&topic.name)).ok_or_else(|| {
             RequestError::new(ErrorCode::UnknownTopic, format!("the deleted topic {id} is no longer kept"))
         })?;
-    access::authorize(caller, Operation::Delete, Resource::Topic(&topic.name))?;
+    access::authorize_by_id(caller, &image, Operation::Delete, topic)?;
     access::authorize(caller, Operation::Create, Resource::Topic(&name))?;
     if *topic.name != name {
         // The permissions on the new name give access to the records.
@@ -152,10 +158,12 @@ pub(crate) async fn undelete(
             needed.into_iter().try_for_each(|(operation, name)| {
                 access::authorize(caller, operation, Resource::Topic(name))
             })?;
+            check_denials_can_follow(caller, &image, &name, &aside.name)?;
         } else if !needed.into_iter().all(|(operation, name)| {
             access::is_allowed(&image, caller.requester(), operation, Resource::Topic(name))
-        }) {
-            // The undeletion needs these permissions only if a newcomer appears before the decision.
+        }) || check_denials_can_follow(caller, &image, &name, &aside.name).is_err()
+        {
+            // The undeletion needs all this only if a newcomer appears before the decision.
             set_aside = None;
         }
     }
@@ -170,6 +178,24 @@ pub(crate) async fn undelete(
     tracing::info!(topic = %topic.name, %id, principal = caller.principal, "topic undeleted");
     let _ = timeout(EPOCH_WAIT_MAX, wait_for_epochs(&caller.context, &topic)).await;
     Ok(topic)
+}
+
+/// Fails if a topic needs denials under the name `to`, and the controller would not add them or the caller may not cause them.
+fn check_denials_can_follow(caller: &Caller, image: &Image, from: &str, to: &str) -> Result<()> {
+    if image.acls().denials_for_new_name(from, to).is_empty() {
+        return Ok(());
+    }
+    image.require_support(Feature::CredentialLifecycle)?;
+
+    // The denials outlast the topic. So only an administrator may put them on a name that another team might want.
+    let is_administrator = access::is_allowed(image, caller.requester(), Operation::Alter, Resource::Cluster);
+    if is_administrator || to.contains(SET_ASIDE_INFIX) {
+        return Ok(());
+    }
+    let message = format!(
+        "the topic that is set aside needs denials, so its new name must contain \"{SET_ASIDE_INFIX}\""
+    );
+    Err(RequestError::new(ErrorCode::NotAuthorized, message))
 }
 
 /// Returns the soft-deleted topics that the caller may describe, the oldest deletion first.
@@ -238,7 +264,7 @@ async fn plan_deletion(caller: &Caller, name: &str, id: Option<TopicId>) -> Requ
 }
 
 async fn propose_deletion(caller: &Caller, name: &str, request: Request) -> Result<()> {
-    match topics::propose(caller, request).await? {
+    match topics::propose(caller, request).await.map_err(|error| topics::hide_suggestion(caller, error))? {
         Response::TopicDeleted { id } => {
             tracing::info!(topic = name, %id, principal = caller.principal, "topic deleted");
             Ok(())

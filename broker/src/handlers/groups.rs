@@ -22,7 +22,7 @@ pub(crate) use super::access::GroupAction;
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::ProposeError;
 
-use super::access::{self, Operation, Resource};
+use super::access::{self, Operation, Resource, group_topics};
 use super::audit::{self, PendingChange};
 use super::caller::Caller;
 use super::group_lag::find_starts;
@@ -286,7 +286,7 @@ pub(crate) async fn list(caller: &Caller) -> (Vec<GroupSummary>, Vec<PartitionIn
     (visible.map(shown).collect(), loading)
 }
 
-/// Describes a group's members, assignments and offsets. The caller must have `describe` on all its topics.
+/// Describes a group's members, assignments and offsets, without the topics that the caller may not describe.
 pub(crate) async fn describe<'a>(
     caller: &'a Caller,
     group: &'a str,
@@ -294,12 +294,18 @@ pub(crate) async fn describe<'a>(
     let group = AuthorizedGroup::open(caller, GroupAction::Describe, group)?;
     let mut description = group.description().await?;
     let image = caller.image();
-    check_topics(caller, &image, Operation::Describe, &description)?;
-    description.pending.retain(|(id, ..)| may_describe_id(caller, &image, id.topic));
+    group_topics::check_visible(caller, &image, &description)?;
+    description.remove_topics(
+        |name| !access::may_describe(&image, caller.requester(), name),
+        |id| {
+            image
+                .topic(id)
+                .is_some_and(|topic| !access::may_describe(&image, caller.requester(), &topic.name))
+        },
+    );
+    description.pending.retain(|(id, ..)| !image.is_soft_deleted(id.topic));
     if let Some(reset) = &mut description.last_reset {
-        reset
-            .previous
-            .retain(|id, _| image.topic(id.topic).is_some() && may_describe_id(caller, &image, id.topic));
+        reset.previous.retain(|id, _| image.topic(id.topic).is_some());
     }
     Ok((group, description))
 }
@@ -308,7 +314,7 @@ pub(crate) async fn describe<'a>(
 pub(crate) async fn describe_members(caller: &Caller, group: &str) -> Result<Box<GroupDescription>> {
     let mut description = AuthorizedGroup::open(caller, GroupAction::Describe, group)?.description().await?;
     if access::is_granted_by_join(caller, Operation::Describe, group) {
-        check_topics(caller, &caller.image(), Operation::Describe, &description)?;
+        group_topics::check_visible(caller, &caller.image(), &description)?;
     }
     description.offsets.clear();
     description.pending.clear();
@@ -357,7 +363,7 @@ pub(crate) async fn hold(caller: &Caller, group: &str, action: HoldAction) -> Re
             offsets.iter().map(|it| it.partition).chain(forget.iter().copied()),
         )?;
     } else {
-        check_topics(caller, &caller.image(), Operation::Read, &description)?;
+        group_topics::check_all(caller, &caller.image(), Operation::Read, &description)?;
     }
     if matches!(action, HoldAction::Pause | HoldAction::Reset { .. })
         && !caller.image().is_enabled(Feature::GroupHolds)
@@ -393,13 +399,13 @@ async fn prepare_undo(caller: &Caller) {
     }
 }
 
-/// Deletes a group without members. The caller must also be allowed to consume every topic it has offsets for.
+/// Deletes a group without members. The caller must also be allowed to consume the topics that it reads for others.
 ///
 /// Kafka asks only for Delete. Under that rule, removing Read from the role `join` would let its holder delete more groups.
 pub(crate) async fn delete(caller: &Caller, group: &str) -> Result<()> {
     let authorized = AuthorizedGroup::open(caller, GroupAction::Delete, group)?;
     let description = authorized.description().await?;
-    check_partitions(caller, Operation::Read, description.offsets.iter().map(|(id, _)| *id))?;
+    group_topics::check_all(caller, &caller.image(), Operation::Read, &description)?;
     match authorized.send(Request::DeleteGroup { group: group.into() }).await? {
         Response::Done => {
             tracing::info!(group, principal = caller.principal, "group deleted");
@@ -458,18 +464,6 @@ pub(super) fn check_partitions(
         }
     }
     Ok(())
-}
-
-/// Fails unless the caller has this permission on every topic of the group.
-fn check_topics(
-    caller: &Caller,
-    image: &Image,
-    operation: Operation,
-    group: &GroupDescription,
-) -> Result<()> {
-    let committed = group.offsets.iter().filter_map(|(id, _)| image.topic(id.topic)).map(|topic| &topic.name);
-    let mut names = group.summary.topics.iter().chain(committed);
-    names.try_for_each(|name| access::authorize_in(caller, image, operation, Resource::Topic(name)))
 }
 
 fn may_describe_id(caller: &Caller, image: &Image, topic: TopicId) -> bool {

@@ -2,16 +2,20 @@
 
 use std::time::Duration;
 
-use quire_protocol::{BrokerId, ErrorCode};
+use quire_engine::controller::image::tokens::{Token, TokenIssuer, token_id};
+use quire_engine::controller::{Image, Request};
+use quire_protocol::{BrokerId, ErrorCode, command, limits};
 use quire_shard::error::RequestError;
 
+use super::access::{self, Operation, Resource};
 use super::audit::{self, PendingChange};
 use super::caller::Caller;
 use super::context::Context;
+use super::users;
 use crate::audit::{Event, Origin};
 use crate::cluster;
 use crate::cluster::join::admit::JoinHandler;
-use crate::tls::authority::{PublicKey, Subject};
+use crate::tls::authority::{self, PublicKey, Subject};
 use crate::tls::certificates::ADMINISTRATOR;
 use crate::tls::live::SignedCert;
 use crate::tls::signer::SignError;
@@ -27,9 +31,46 @@ pub(crate) async fn create_token(caller: &Caller, age: Duration) -> Result<JoinT
         let message = format!("{principal} is no administrator, and may not let brokers into the cluster");
         return change.finish(Err(RequestError::new(ErrorCode::NotAuthorized, message)));
     }
-    let token = change.finish(cluster::issue_token(&*context.metadata, age).await)?;
-    tracing::info!(principal, "made a join token");
+    let issuer = TokenIssuer { principal: principal.as_str().into(), host: Some(caller.host) };
+    let token =
+        change.finish_on(cluster::issue_token(&*context.metadata, age, issuer).await, JoinToken::id)?;
+    tracing::info!(principal, id = token.id(), "made a join token");
     Ok(token)
+}
+
+/// A token that has not expired.
+pub(crate) struct ListedToken {
+    pub(crate) id: String,
+    pub(crate) token: Token,
+    pub(crate) is_suspended: bool,
+}
+
+pub(crate) fn list_tokens(caller: &Caller) -> Result<Vec<ListedToken>, RequestError> {
+    access::authorize(caller, Operation::Describe, Resource::Cluster)?;
+    Ok(unexpired_tokens(&caller.image()).collect())
+}
+
+pub(super) fn unexpired_tokens(image: &Image) -> impl Iterator<Item = ListedToken> {
+    let now = authority::now();
+    image.tokens().filter(move |(_, token)| now < token.expires_at).map(|(hash, token)| ListedToken {
+        id: token_id(hash),
+        token: token.clone(),
+        is_suspended: token.is_suspended(image),
+    })
+}
+
+pub(crate) async fn withdraw_token(caller: &Caller, id: &str) -> Result<(), RequestError> {
+    users::authorize_lifecycle_change(caller)?;
+    caller.context.cluster.catch_up_within(limits::PROPOSE_TIME_MAX).await?;
+    let hash = caller.image().tokens().map(|(hash, _)| *hash).find(|hash| token_id(hash) == id);
+    // The error does not repeat the id, which may be a whole token by mistake.
+    let hash = hash.ok_or_else(|| {
+        let message = format!("no join token has this id; '{}' shows them", command!("cluster token --list"));
+        RequestError::new(ErrorCode::NotPossible, message)
+    })?;
+    audit::propose(caller, Request::WithdrawToken { hash }).await?;
+    tracing::info!(principal = caller.principal, id, "withdrew a join token");
+    Ok(())
 }
 
 /// A connection that presents a join token or proves the members' secret.
@@ -39,9 +80,15 @@ pub(crate) struct Joiner<'a> {
 }
 
 impl JoinHandler for Joiner<'_> {
-    fn record_join(&self, result: Result<BrokerId, ErrorCode>) {
+    fn record_join(&self, secret_hash: Option<[u8; 32]>, result: Result<BrokerId, ErrorCode>) {
         self.context.audit(|| {
-            let event = Event::change("broker.join").by(self.client.clone());
+            let image = self.context.image();
+            let known = image.tokens().find(|(hash, _)| Some(**hash) == secret_hash);
+            let issuer = known.and_then(|(_, token)| token.issuer.as_ref());
+            let event = Event::change("broker.join")
+                .by(self.client.clone())
+                .with_detail("token", known.map(|(hash, _)| token_id(hash)))
+                .with_detail("issuer", issuer.map(|issuer| &*issuer.principal));
             match result {
                 Ok(broker) => event.on(&broker.to_string()),
                 Err(code) => audit::mark_failed(event, code),

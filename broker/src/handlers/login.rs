@@ -7,20 +7,23 @@ use std::time::Duration;
 use quire_base::budget::Budget;
 use quire_base::tasks::spawn;
 use quire_engine::controller::image::logins::{
-    IssuedCertificate, LoginRequest, ScramCredential, ScramMechanism, Series, UserChange,
+    IssuedCertificate, LoginRequest, ScramCredential, ScramMechanism, Series, User, UserChange,
 };
-use quire_engine::controller::{Image, Request};
+use quire_engine::controller::{Image, Request, check_outside_principal};
 use quire_protocol::stream::PASSWORD_REVOKED;
 use quire_protocol::{Timestamp, limits};
 use quire_shard::error::Result;
+use quire_shard::metadata_log::Metadata;
 use rustls_pki_types::{CertificateDer, UnixTime};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
-use super::audit::record_login;
+use super::audit::{record_login, record_refused_certificate};
 use super::context::Context;
 use super::passwords;
+use super::principals::connections::{ConnectionList, CredentialKind};
 use crate::audit::Origin;
+use crate::cluster::ClusterView;
 use crate::shutdown::Stopping;
 use crate::tls::authority::{self, LEAF_LIFETIME, PublicKey, Subject};
 use crate::tls::certificates::ADMINISTRATOR;
@@ -36,6 +39,8 @@ const USER_UPDATES_AT_ONCE: usize = 4;
 
 pub(crate) const REVOKED_MESSAGE: &str = "the certificate is revoked; an administrator makes a new profile \
     with 'quire user renew', and gets its own with 'quire cluster profile --data DIR'";
+
+const NAME_OF_CLUSTER: &str = "only the cluster's authority may name its users, admin, anonymous and brokers";
 
 /// The name in the audit log for a login by TLS.
 pub(crate) const CERTIFICATE_MECHANISM: &str = "certificate";
@@ -53,8 +58,8 @@ enum Credential {
     None,
     /// A certificate from the cluster's certificate authority.
     Cluster(Arc<CertificateInfo>),
-    /// A certificate from an external certificate authority, with its expiry.
-    External(Timestamp),
+    /// A certificate from an external certificate authority, with its expiry and the name of its issuer.
+    External(Timestamp, Arc<str>),
     Password(ScramMechanism, Arc<ScramCredential>),
     /// An OAuth token, with the series that its principal had at the login. The listener enforces its expiry.
     Token(Series),
@@ -66,6 +71,7 @@ pub(crate) struct LoginState {
     pub(super) access: watch::Receiver<Arc<Image>>,
     /// Limits concurrent checks of passwords across all listeners, by client address.
     pub(super) password_checks: Arc<Budget>,
+    pub(crate) connections: Arc<ConnectionList>,
     user_updates: Arc<UserUpdates>,
 }
 
@@ -97,16 +103,28 @@ impl Login {
             .ok_or_else(|| refuse(None, "a client certificate of the cluster's authority is needed"))?;
         let holder = context.features.certificates.tls.trust.verify_client(leaf, rest, UnixTime::now());
         let holder = holder.map_err(|_| refuse(None, "the certificate's authority is not trusted"))?;
-        let principal = holder
-            .principal
-            .ok_or_else(|| refuse(None, "the certificate lacks the name that tls.principal asks for"))?;
+        let CertificateInfo { subject, issuer, expires_at, .. } = &holder.certificate;
+        let refuse_subject = |principal: Option<&str>, why: &'static str| {
+            let client = principal.map_or_else(|| client.clone(), |name| client.with_principal(name));
+            record_refused_certificate(context, &client, subject, issuer, why);
+            why
+        };
+        let principal = holder.principal.ok_or_else(|| {
+            let why = "the certificate lacks the name that tls.principal asks for, or matches none of tls.principal_mapping_rules";
+            refuse_subject(None, why)
+        })?;
         if holder.is_external {
             // Any client of the external certificate authority could request a certificate with such a name.
-            if context.metadata.image().logins().user(&principal).is_some() || is_reserved(&principal) {
-                let why = "only the cluster's authority may name its users, admin, anonymous and brokers";
-                return Err(refuse(Some(&principal), why));
+            let why = match context.metadata.image().logins().user(&principal) {
+                Some(user) if user.is_revoked() => Some("the certificate's principal is revoked"),
+                Some(_) => Some(NAME_OF_CLUSTER),
+                None if is_reserved(&principal) => Some(NAME_OF_CLUSTER),
+                None => check_outside_principal(&principal).err(),
+            };
+            if let Some(why) = why {
+                return Err(refuse_subject(Some(&principal), why));
             }
-            return Ok(Login { principal, proof: Credential::External(holder.certificate.expires_at) });
+            return Ok(Login { principal, proof: Credential::External(*expires_at, issuer.as_str().into()) });
         }
         let login = Login { principal, proof: Credential::Cluster(Arc::new(holder.certificate)) };
         // Another broker may have created the user a moment ago.
@@ -144,14 +162,7 @@ impl Login {
 
     /// Creates the login of a client whose verified token names this principal. The error is the message for the client.
     pub(crate) fn by_token(image: &Image, principal: String) -> Result<Login, &'static str> {
-        if !(1..=limits::PRINCIPAL_BYTES_MAX).contains(&principal.len())
-            || principal.contains(char::is_control)
-        {
-            return Err("the token's principal is empty, too long, or has control characters");
-        }
-        if is_reserved(&principal) || principal == "*" {
-            return Err("a token cannot name admin, anonymous, a broker or *");
-        }
+        check_outside_principal(&principal)?;
         let proof = Credential::Token(image.logins().series(&principal));
         Some(Login { principal, proof })
             .filter(|login| login.is_valid(image))
@@ -172,7 +183,30 @@ impl Login {
         match &self.proof {
             Credential::None | Credential::Password(..) | Credential::Token(_) => None,
             Credential::Cluster(certificate) => Some(certificate.expires_at),
-            Credential::External(expires_at) => Some(*expires_at),
+            Credential::External(expires_at, _) => Some(*expires_at),
+        }
+    }
+
+    /// Returns how the client has logged in. A password that is not the user's current one counts as old.
+    pub(super) fn credential_kind(&self, image: &Image) -> CredentialKind {
+        let current = |mechanism| image.logins().user(&self.principal)?.credential(mechanism);
+        match &self.proof {
+            Credential::None => CredentialKind::None,
+            Credential::Cluster(_) => CredentialKind::Profile,
+            Credential::External(..) => CredentialKind::OutsideCertificate,
+            Credential::Password(mechanism, used) if current(*mechanism) == Some(&**used) => {
+                CredentialKind::Password
+            }
+            Credential::Password(..) => CredentialKind::OldPassword,
+            Credential::Token(_) => CredentialKind::Token,
+        }
+    }
+
+    /// The issuer of an outside certificate; empty for other credentials.
+    pub(super) fn outside_issuer(&self) -> &str {
+        match &self.proof {
+            Credential::External(_, issuer) => issuer,
+            _ => "",
         }
     }
 
@@ -200,8 +234,16 @@ impl Login {
             {
                 self.update_user(context, UserChange::Seen);
             }
+            // No change of the metadata marks the end of an old password.
+            let now = authority::now();
+            let old = image.logins().user(&self.principal).and_then(|user| user.old_password.as_ref());
+            let time_left = match old.filter(|_| self.credential_kind(&image) == CredentialKind::OldPassword)
+            {
+                Some(old) => Duration::from_millis(old.valid_until.0.saturating_sub(now.0).max(1) as u64),
+                None => Duration::MAX,
+            };
             drop(image);
-            if let Ok(Err(_)) = timeout(limits::USER_SEEN_INTERVAL, changes.changed()).await {
+            if let Ok(Err(_)) = timeout(time_left.min(limits::USER_SEEN_INTERVAL), changes.changed()).await {
                 return std::future::pending().await;
             }
         }
@@ -212,6 +254,9 @@ impl Login {
         match self.proof {
             Credential::Password(..) => PASSWORD_REVOKED,
             Credential::Token(_) => "the user that the token names was revoked, deleted or created",
+            Credential::External(..) => {
+                "the certificate has expired, or its principal was revoked or became a user"
+            }
             _ => REVOKED_MESSAGE,
         }
     }
@@ -249,10 +294,13 @@ impl Login {
     pub(crate) fn is_valid(&self, image: &Image) -> bool {
         match &self.proof {
             Credential::None => true,
-            Credential::External(_) => !self.has_expired() && image.logins().user(&self.principal).is_none(),
+            Credential::External(..) => !self.has_expired() && image.logins().user(&self.principal).is_none(),
             Credential::Password(mechanism, credential) => {
-                image.logins().user(&self.principal).and_then(|user| user.credential(*mechanism))
-                    == Some(&**credential)
+                let is_valid = |user: &Arc<User>| {
+                    user.credential(*mechanism) == Some(&**credential)
+                        || user.old_credential(*mechanism, authority::now()) == Some(&**credential)
+                };
+                image.logins().user(&self.principal).is_some_and(is_valid)
             }
             Credential::Token(series) => {
                 *series == image.logins().series(&self.principal)
@@ -298,7 +346,8 @@ fn is_reserved(principal: &str) -> bool {
 
 /// Starts to follow the metadata. Only images that can revoke a login or a permission, or that change a quota, count as changes,
 /// because each wakes every connection and stream.
-pub(crate) fn start(mut images: watch::Receiver<Arc<Image>>, mut stopping: Stopping) -> LoginState {
+pub(crate) fn start(cluster: &ClusterView, mut stopping: Stopping) -> LoginState {
+    let mut images = cluster.metadata.changes();
     let (sender, access) = watch::channel(Arc::clone(&images.borrow_and_update()));
     let follow = async move {
         while images.changed().await.is_ok() {
@@ -319,6 +368,7 @@ pub(crate) fn start(mut images: watch::Receiver<Arc<Image>>, mut stopping: Stopp
     let updates = UserUpdates { pending: Mutex::default(), proposals: Semaphore::new(USER_UPDATES_AT_ONCE) };
     LoginState {
         access,
+        connections: ConnectionList::start(cluster),
         password_checks: Budget::new(passwords::CHECKS_MAX, 1),
         user_updates: Arc::new(updates),
     }

@@ -37,6 +37,7 @@ pub(crate) mod mirrors;
 pub(crate) mod offsets;
 pub(crate) mod outages;
 pub(crate) mod passwords;
+pub(crate) mod principals;
 pub(crate) mod produce;
 pub(crate) mod producer_ids;
 pub(crate) mod quotas;

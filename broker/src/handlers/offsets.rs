@@ -13,7 +13,7 @@ use quire_shard::{PartitionHandle, not_leader_error};
 use quire_storage::{ReadError, Residency};
 use tokio::time::{Instant, timeout};
 
-use super::access::{self, Operation, Resource};
+use super::access::{self, Operation};
 use super::authorized::AuthorizedPartition;
 use super::caller::Caller;
 use super::leadership;
@@ -193,9 +193,7 @@ pub(crate) async fn look_up_all<T, F: Future>(requests: Vec<T>, look_up: impl Fn
 fn check_topic_exists(caller: &Caller, topic: TopicId) -> Result<()> {
     let image = caller.image();
     match image.topic(topic) {
-        Some(known) => {
-            access::authorize_in(caller, &image, Operation::Describe, Resource::Topic(&known.name))
-        }
+        Some(known) => access::authorize_by_id(caller, &image, Operation::Describe, known),
         None => access::check_not_deleted(&image, topic),
     }
 }

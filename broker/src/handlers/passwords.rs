@@ -11,6 +11,7 @@ use quire_kafka::password::{self, ITERATIONS, SALT_LEN};
 
 use super::context::Context;
 use super::login::Login;
+use crate::tls::authority;
 
 /// The maximum number of concurrent checks of passwords. Each takes milliseconds of CPU time.
 pub(super) const CHECKS_MAX: usize = 4;
@@ -28,13 +29,13 @@ pub(crate) async fn log_in(
     wait_for_new_passwords(context).await;
     let permit = context.features.logins.password_checks.open_account(&peer.to_string()).reserve(1).await;
     let credentials =
-        ScramMechanism::ALL.map(|mechanism| (mechanism, credential_of(&context.image(), user, mechanism)));
+        ScramMechanism::ALL.map(|mechanism| (mechanism, credentials_of(&context.image(), user, mechanism)));
     let matching = blocking(move || {
         // The check holds the permit, because it continues if the client disconnects.
         let _permit = permit;
-        credentials
-            .into_iter()
-            .find(|(mechanism, known)| password::matches(*mechanism, known, given.as_bytes()))
+        credentials.into_iter().find_map(|(mechanism, known)| {
+            Some((mechanism, password::find_matching(mechanism, &known, given.as_bytes())?.clone()))
+        })
     });
     let (mechanism, credential) = matching.await.ok_or(WRONG_CREDENTIALS)?;
     Login::by_password(&context.image(), user, mechanism, credential).ok_or(WRONG_CREDENTIALS)
@@ -51,9 +52,11 @@ pub(crate) fn existing_name(image: &Image, name: &str) -> Option<Arc<str>> {
     image.logins().user(name).map(|user| Arc::clone(&user.name))
 }
 
-/// Returns a user's stored credential. A name without one gets a decoy that nothing matches, with a salt that is equal each time
+/// Returns a user's stored credential, followed by the old one while that is valid.
+///
+/// A name without a credential gets a decoy that nothing matches, with a salt that is equal each time
 /// and on all brokers. So neither responses nor timing tell it from a user with a password of `quire user password`.
-pub(crate) fn credential_of(image: &Image, name: &str, mechanism: ScramMechanism) -> ScramCredential {
+pub(crate) fn credentials_of(image: &Image, name: &str, mechanism: ScramMechanism) -> Vec<ScramCredential> {
     let secret =
         blake3::derive_key("quire salts of unknown users", image.authority().map_or(&[], |sealed| sealed));
     let salt = blake3::keyed_hash(&secret, name.as_bytes()).as_bytes()[..SALT_LEN].to_vec();
@@ -63,5 +66,8 @@ pub(crate) fn credential_of(image: &Image, name: &str, mechanism: ScramMechanism
         iterations: ITERATIONS,
         keys: ScramKeys { stored: zeros.clone(), server: zeros },
     };
-    image.logins().user(name).and_then(|user| user.credential(mechanism).cloned()).unwrap_or(decoy)
+    let user = image.logins().user(name);
+    let current = user.and_then(|user| user.credential(mechanism).cloned()).unwrap_or(decoy);
+    let old = user.and_then(|user| user.old_credential(mechanism, authority::now()).cloned());
+    [current].into_iter().chain(old).collect()
 }

@@ -4,19 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::time::Duration;
 
-use quire_engine::controller::image::Topic;
 use quire_engine::controller::image::mirrors::{CopyNote, HaltKind, MirrorState};
+use quire_engine::controller::image::{Acl, Topic};
 use quire_engine::controller::mirrors::MirrorRequest;
 use quire_engine::controller::{Feature, Image, Request};
 use quire_protocol::cut::SourcePoint;
 use quire_protocol::rpc::catalog::{PromotedPartition, Promotion, ReportedCopy, TopicReport};
-use quire_protocol::{CollectBTree, ErrorCode, Offset, TopicId, TopicPartition, is_internal_topic};
+use quire_protocol::{CollectBTree, ErrorCode, Offset, TopicId, TopicPartition, is_internal_topic, limits};
 use quire_shard::error::{RequestError, Result};
 use tokio::time::timeout;
 
 use super::access::{self, Operation, Resource};
-use super::audit;
 use super::caller::Caller;
+use super::{audit, users};
 
 const NOTE_TIME_MAX: Duration = Duration::from_secs(2);
 
@@ -139,6 +139,18 @@ pub(crate) fn promotions(caller: &Caller, topics: BTreeSet<TopicId>) -> Vec<Prom
 pub(crate) fn copy_user(caller: &Caller, group: &str) -> Result<String> {
     access::authorize(caller, Operation::DescribeConfigs, Resource::Group(group))?;
     Ok(caller.image().copy_user(group).unwrap_or_default().to_owned())
+}
+
+/// Returns whether each user of a page is revoked, and the start of the next page.
+pub(crate) fn list_users(caller: &Caller, first: &str) -> Result<(BTreeMap<String, bool>, Option<String>)> {
+    let logins = users::list(caller)?;
+    let mut rest = logins.users_from(first).filter(|user| *user.name != *Acl::ADMINISTRATOR);
+    let page = rest
+        .by_ref()
+        .take(limits::ACCESS_ITEMS_AT_ONCE)
+        .map(|user| (user.name.to_string(), user.is_revoked()))
+        .collect_map();
+    Ok((page, rest.next().map(|user| user.name.to_string())))
 }
 
 /// Returns the other topics in a point's links, and removes those that the caller cannot get points of.

@@ -7,7 +7,7 @@ use quire_engine::SplitMix64;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::{AlterTopic, Controller, CreateTopic, Image, Request, Response};
 use quire_engine::machine::ReplicatedMachine;
-use quire_protocol::{BrokerId, Timestamp, TopicId, limits};
+use quire_protocol::{BrokerId, ErrorCode, Timestamp, TopicId, limits};
 use quire_shard::error::{RequestError, unexpected_response};
 use quire_shard::metadata_log::ProposeError;
 use tokio::time::timeout;
@@ -73,7 +73,7 @@ pub(crate) async fn alter(caller: &Caller, alter: AlterTopic) -> Result<Arc<Topi
 /// Returns the topic as [`alter`] would leave it.
 pub(crate) fn preview_alter(caller: &Caller, alter: AlterTopic) -> Result<Arc<Topic>, RequestError> {
     check_alteration(caller, &alter)?;
-    dry_run(&caller.context, Request::AlterTopic(alter))
+    dry_run(caller, Request::AlterTopic(alter))
 }
 
 /// Raises a topic's partition count to `partitions`, with the new partitions' replicas if given.
@@ -90,7 +90,7 @@ pub(crate) async fn add_partitions(
         Some(replicas) => Request::AddPartitionsOn { name: alter.name, partitions, replicas },
         None => Request::AlterTopic(alter),
     };
-    if validate_only { dry_run(&caller.context, request) } else { propose_and_open(caller, request).await }
+    if validate_only { dry_run(caller, request) } else { propose_and_open(caller, request).await }
 }
 
 fn check_alteration(caller: &Caller, alter: &AlterTopic) -> Result<(), RequestError> {
@@ -131,8 +131,21 @@ pub(super) fn decide_on_copy(context: &Context, request: Request) -> Result<Resp
     Ok(decided.map_err(ProposeError::Refused)?.response)
 }
 
-fn dry_run(context: &Context, request: Request) -> Result<Arc<Topic>, RequestError> {
-    match decide_on_copy(context, request)? {
+/// Removes the similar name that the controller suggests for an unknown topic, unless the caller may describe that topic.
+/// It works on the message, because the refusal of a controller on another broker arrives as text.
+pub(super) fn hide_suggestion(caller: &Caller, error: impl Into<RequestError>) -> RequestError {
+    let mut error = error.into();
+    if error.code == ErrorCode::UnknownTopic
+        && let Some((cause, suggestion)) = error.message.rsplit_once("; did you mean \"")
+        && !access::may_describe(&caller.image(), caller.requester(), suggestion.trim_end_matches("\"?"))
+    {
+        error.message = cause.to_owned();
+    }
+    error
+}
+
+fn dry_run(caller: &Caller, request: Request) -> Result<Arc<Topic>, RequestError> {
+    match decide_on_copy(&caller.context, request).map_err(|error| hide_suggestion(caller, error))? {
         Response::Topic(topic) => Ok(topic),
         other => Err(unexpected_response(&other)),
     }
@@ -152,7 +165,7 @@ pub(super) async fn propose(caller: &Caller, request: Request) -> Result<Respons
 }
 
 pub(super) async fn propose_topic(caller: &Caller, request: Request) -> Result<Arc<Topic>, RequestError> {
-    match propose(caller, request).await? {
+    match propose(caller, request).await.map_err(|error| hide_suggestion(caller, error))? {
         Response::Topic(topic) => Ok(topic),
         other => Err(unexpected_response(&other)),
     }

@@ -13,7 +13,7 @@ use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::ProposeError;
 use tokio::time::{Instant, timeout};
 
-use super::access::{self, Operation, Resource};
+use super::access::{self, Operation};
 use super::audit::{self, PendingChange};
 use super::caller::Caller;
 use super::internal_topics::{self, TopicChange};
@@ -48,7 +48,7 @@ pub(crate) async fn trim(caller: &Caller, request: TrimRequest) -> Result<Vec<Re
     let Some(known) = image.topic(topic) else {
         return Err(RequestError::new(ErrorCode::UnknownTopic, format!("no topic has the id {topic}")));
     };
-    access::authorize(caller, Operation::Delete, Resource::Topic(&known.name))?;
+    access::authorize_by_id(caller, &image, Operation::Delete, known)?;
     internal_topics::check(caller, &known.name, TopicChange::Trim)?;
     mirrors::check_writable(known)?;
     known.check_trim().map_err(ProposeError::Refused)?;

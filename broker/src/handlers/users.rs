@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quire_base::random::random;
 use quire_base::tasks::blocking;
@@ -40,7 +41,13 @@ pub(crate) async fn certify_key(caller: &Caller, name: &str, key: &[u8]) -> Resu
     update_user(caller, name, UserChange::Certify(issued), "certificate signed").await.map(|()| signed)
 }
 
-pub(crate) async fn set_password(caller: &Caller, name: &str, password: String) -> Result<()> {
+/// Sets a password. The current one stays valid for `keep_old`, or else ends at once.
+pub(crate) async fn set_password(
+    caller: &Caller,
+    name: &str,
+    password: String,
+    keep_old: Option<Duration>,
+) -> Result<()> {
     access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     if password.is_empty()
         || password.len() > limits::PASSWORD_BYTES_MAX
@@ -51,8 +58,28 @@ pub(crate) async fn set_password(caller: &Caller, name: &str, password: String) 
             "a password has 1 to {max} bytes and no control characters"
         )));
     }
-    let derived = blocking(move || password::derive(password.as_bytes())).await;
-    update_user(caller, name, UserChange::SetPassword(Arc::new(derived)), "password set").await
+    if keep_old.is_some() {
+        caller.image().require_support(Feature::CredentialLifecycle)?;
+        // The salts must be the current ones. The controller checks that too, so a failure here is no danger.
+        let _ = caller.context.cluster.catch_up().await;
+    }
+
+    let current =
+        caller.image().logins().user(name).and_then(|user| user.password.clone()).unwrap_or_default();
+    let derive = move || {
+        let with_same_salts = password::derive_like(&current, password.as_bytes());
+        // An unchanged password keeps its credentials, so that its connections stay open.
+        match keep_old.is_some() || with_same_salts == *current {
+            true => with_same_salts,
+            false => password::derive(password.as_bytes()),
+        }
+    };
+    let derived = Arc::new(blocking(derive).await);
+    let change = match keep_old {
+        Some(time) => UserChange::RotatePassword(derived, time),
+        None => UserChange::SetPassword(derived),
+    };
+    update_user(caller, name, change, "password set").await
 }
 
 /// Whether a user has this password for every mechanism. Only a caller that could replace the password may ask.
@@ -109,6 +136,25 @@ pub(crate) fn authorize_credential_change(caller: &Caller) -> Result<()> {
 /// Invalidates a user's certificates and password.
 pub(crate) async fn revoke(caller: &Caller, name: &str) -> Result<()> {
     update_user(caller, name, UserChange::Revoke(new_certificate_series()), "user revoked").await
+}
+
+/// Like [`revoke`], but also refuses a name that only tokens or outside certificates have.
+pub(crate) async fn revoke_principal(caller: &Caller, name: &str) -> Result<()> {
+    authorize_lifecycle_change(caller)?;
+    update_user(caller, name, UserChange::RevokePrincipal(new_certificate_series()), "principal revoked")
+        .await
+}
+
+/// Keeps a name for a user that is not created yet.
+pub(crate) async fn reserve(caller: &Caller, name: &str) -> Result<()> {
+    authorize_lifecycle_change(caller)?;
+    update_user(caller, name, UserChange::Reserve(new_certificate_series()), "name reserved").await
+}
+
+/// Checks the caller's permission and the brokers' level: an older controller cannot decode the change.
+pub(super) fn authorize_lifecycle_change(caller: &Caller) -> Result<()> {
+    access::authorize(caller, Operation::Alter, Resource::Cluster)?;
+    Ok(caller.image().require_support(Feature::CredentialLifecycle)?)
 }
 
 pub(crate) async fn delete(caller: &Caller, name: &str) -> Result<()> {

@@ -13,10 +13,10 @@ use quire_storage::disk::{Disk, OsDisk};
 
 use super::error::StartError;
 use crate::cluster::{self, Cluster, ClusterError, WaitLogger};
-use crate::config::Settings;
+use crate::config::{Config, Settings};
 use crate::identity::{BrokerIdentity, DataDirectory};
 use crate::raft::offline;
-use crate::tls::authority::{Authority, Subject};
+use crate::tls::authority::{self, Authority, Subject};
 use crate::tls::certificates::{ADMINISTRATOR, CertificatesError, Identity};
 use crate::tls::external::External;
 use crate::tls::live::{Certificates, Tls};
@@ -116,11 +116,31 @@ fn certificate_names(settings: &Settings) -> Vec<String> {
 
 pub(super) async fn set_up_tls(settings: &Settings, member: &BrokerCredentials) -> Result<Tls, StartError> {
     let tls = Tls::new(member)?;
-    let files = settings.tls.external.clone();
-    let external =
-        blocking(move || External::load(&files).inspect(External::warn_of_incomplete_chain)).await?;
+    let (external, warnings) = load_external_files(settings).await?;
+    for warning in warnings {
+        tracing::warn!("{warning}");
+    }
     tls.trust.external.store(Arc::new(external));
     Ok(tls)
+}
+
+/// Loads the files of `[tls]` as a start does, and returns warnings.
+///
+/// # Errors
+/// If the broker would not start with these files.
+pub async fn check_tls_files(config: Config) -> Result<Vec<String>, CertificatesError> {
+    load_external_files(&Settings::new(config)).await.map(|(_, warnings)| warnings)
+}
+
+async fn load_external_files(settings: &Settings) -> Result<(External, Vec<String>), CertificatesError> {
+    let files = settings.tls.external.clone();
+    let names = certificate_names(settings);
+    blocking(move || {
+        let external = External::load(&files)?;
+        let warnings = external.list_warnings(&names, authority::now());
+        Ok((external, warnings))
+    })
+    .await
 }
 
 /// Moves the authority's key from local disk into the metadata, encrypted, if this broker still has it.

@@ -149,7 +149,7 @@ pub(super) fn start(
             stopping,
         ),
         transactions,
-        logins: login::start(metadata.changes(), stopping.clone()),
+        logins: login::start(cluster, stopping.clone()),
         audit: settings.is_audit_enabled.then(|| AuditLog::start(cluster.broker, clock.clone(), metrics)),
         producer_ids: ProducerIds::new(metadata, cluster.broker),
         kept_positions: KeptPositions::new(cluster.broker, cluster.findings.clone()),

@@ -28,6 +28,8 @@ use std::time::{Duration, Instant};
 use quire_base::tasks::{blocking, spawn};
 use quire_base::threads;
 use quire_engine::controller::Image;
+use quire_engine::controller::image::Acl;
+use quire_engine::controller::image::tokens::TokenIssuer;
 use quire_protocol::{BrokerId, limits};
 use quire_shard::clock::{Clock, SystemClock};
 use quire_shard::metadata_log::{Metadata, ProposalThrottle};
@@ -52,7 +54,7 @@ use credentials::{open_data_directory, set_up_tls};
 use listening::{bind_admin, bind_kafka};
 use opening::{ClosedLogs, LogOpener, OpenStorage};
 
-pub use credentials::ClientCredentials;
+pub use credentials::{ClientCredentials, check_tls_files};
 pub use error::{StartError, TokenError};
 
 /// How long a failed start waits for the admin server's requests.
@@ -225,9 +227,13 @@ impl Running {
 
     pub(crate) async fn join_token(&self, age: Duration) -> Result<JoinToken, TokenError> {
         let cluster = &self.components().logs.cluster;
-        let issued = cluster::issue_token(&cluster.metadata, age).await;
+        // The data directory gives the permissions of `admin`.
+        let issuer = TokenIssuer { principal: Acl::ADMINISTRATOR.into(), host: None };
+        let issued = cluster::issue_token(&cluster.metadata, age, issuer).await;
         let token = issued.map_err(|error| TokenError::NotKept(error.to_string()))?;
-        self.context().audit(|| Event::change("token.create").with_detail("valid_seconds", age.as_secs()));
+        self.context().audit(|| {
+            Event::change("token.create").on(&token.id()).with_detail("valid_seconds", age.as_secs())
+        });
         Ok(token)
     }
 

@@ -18,6 +18,8 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::certificates::Identity;
 use super::issuers::{TlsError, provider};
+use super::live::Tls;
+use super::refusals::RefusalSlot;
 use super::trust::Trust;
 use super::verifier::Verifier;
 
@@ -36,9 +38,23 @@ pub(crate) fn server_configs(
     trust: Arc<Trust>,
     certificate: Arc<BrokerCertificate>,
 ) -> Result<ServerConfigs, TlsError> {
+    build_configs(trust, certificate, None)
+}
+
+/// Returns the server configs for one connection. If they refuse the client's certificate, `refusal` has the cause.
+pub(crate) fn connection_configs(tls: &Tls, refusal: &RefusalSlot) -> ServerConfigs {
+    build_configs(Arc::clone(&tls.trust), Arc::clone(&tls.certificate), Some(Arc::clone(refusal)))
+        .expect("the broker built the same configuration at its start")
+}
+
+fn build_configs(
+    trust: Arc<Trust>,
+    certificate: Arc<BrokerCertificate>,
+    refusal: Option<RefusalSlot>,
+) -> Result<ServerConfigs, TlsError> {
     let mut config = rustls::ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
-        .with_client_cert_verifier(build_verifier(Arc::clone(&trust), false))
+        .with_client_cert_verifier(build_verifier(Arc::clone(&trust), false, refusal))
         .with_cert_resolver(Arc::new(CertificateResolver { trust, certificate }));
     config.alpn_protocols = vec![ALPN_CLIENT.to_vec(), ALPN_PASSWORD.to_vec()];
     config.max_early_data_size = 0;
@@ -56,8 +72,12 @@ pub(crate) fn is_joining(connection: &quinn::Connection) -> bool {
     data.and_then(|data| data.protocol).is_some_and(|protocol| protocol == ALPN_JOIN)
 }
 
-pub(super) fn build_verifier(trust: Arc<Trust>, is_mandatory: bool) -> Arc<Verifier> {
-    Verifier::new(is_mandatory, move |chain| {
+pub(super) fn build_verifier(
+    trust: Arc<Trust>,
+    is_mandatory: bool,
+    refusal: Option<RefusalSlot>,
+) -> Arc<Verifier> {
+    Verifier::with_refusal_slot(is_mandatory, refusal, move |chain| {
         trust.verify_client(chain.leaf, chain.intermediates, chain.now).map(drop)
     })
 }

@@ -1,23 +1,22 @@
 //! Certificates from an external authority, such as a company's, in files that the operator maintains.
 
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::{fs, io};
 
+use quire_protocol::{Timestamp, command};
 use rustls::client::verify_server_name;
 use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls_pki_types::{CertificateDer, ServerName};
 
 use super::certificates::CertificatesError;
 use super::issuers::{Issuers, provider};
+use super::mapping_rules::MappingRules;
 use super::parsed::CertificateInfo;
+use super::pem_files::{read_certificates, read_key, unusable_file_error};
 use super::roots::Bundle;
-
-const CERTIFICATE_END: &str = "-----END CERTIFICATE-----\n";
-const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The files of an external certificate authority. They are reloaded when they change.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -29,6 +28,8 @@ pub struct ExternalTls {
     pub client_authorities: Option<PathBuf>,
     /// The field of such a certificate that names the principal.
     pub principal: PrincipalRule,
+    /// Kafka's `ssl.principal.mapping.rules`. Unless they are empty, they replace `principal`.
+    pub principal_mapping_rules: String,
 }
 
 /// The field of a certificate that names its principal.
@@ -36,7 +37,7 @@ pub struct ExternalTls {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum PrincipalRule {
-    /// The common name of the subject.
+    /// The most specific common name of the subject.
     #[default]
     CommonName,
     /// The first host among the subject alternative names.
@@ -51,22 +52,39 @@ pub enum PrincipalRule {
 #[derive(Debug, Default)]
 pub(crate) struct External {
     identity: Option<Arc<CertifiedKey>>,
-    /// The issuers in the identity's chain. New client profiles trust them.
+    /// The issuers in the identity's file. New client profiles trust them.
     pub(crate) issuers_pem: String,
+    /// The roots among them that are not part of the chain. Clients learn them before a certificate of theirs is presented.
+    pub(crate) next_roots_pem: String,
     pub(super) client_issuers: Option<Issuers>,
     principal: PrincipalRule,
+    mapping_rules: Option<MappingRules>,
 }
 
 impl External {
     /// Loads the files. No error quotes one, because any of them may hold a key. Blocking.
     pub(crate) fn load(files: &ExternalTls) -> Result<External, CertificatesError> {
         let mut external = External { principal: files.principal, ..External::default() };
+        if !files.principal_mapping_rules.is_empty() {
+            let invalid =
+                |why| unusable_file_error("tls.principal_mapping_rules".as_ref(), &format!("expected {why}"));
+            external.mapping_rules = Some(files.principal_mapping_rules.parse().map_err(invalid)?);
+        }
         if let Some((certificate, key)) = &files.identity {
             let blocks = read_certificates(certificate)?;
-            let chain: Result<_, _> =
+            let chain: Result<Vec<_>, _> =
                 blocks.iter().map(|pem| CertificateDer::from_pem_slice(pem.as_bytes())).collect();
-            let chain =
+            let mut chain =
                 chain.map_err(|_| unusable_file_error(certificate, "a certificate in it is damaged"))?;
+            if ParsedCertificate::try_from(&chain[0]).is_err() {
+                let why = "its first certificate is damaged, has X.509 version 1, or has a critical extension that Quire does not \
+                           evaluate: reissue it with a subjectAltName, and no other critical extensions than its key usages";
+                return Err(unusable_file_error(certificate, why));
+            }
+            let next_roots = Bundle::from_der(&chain).unused_roots();
+            chain.retain(|der| !next_roots.contains(der));
+            external.next_roots_pem = next_roots.to_pem();
+
             let certified = CertifiedKey::from_der(chain, read_key(key)?, &provider());
             let why = format!(
                 "it is not the key of the first certificate in {}, or of a kind that TLS cannot use",
@@ -83,23 +101,63 @@ impl External {
         Ok(external)
     }
 
-    /// Warns if clients cannot verify the chain with the certificates of a new profile. Blocking.
-    pub(crate) fn warn_of_incomplete_chain(&self) {
-        let Some(identity) = &self.identity else { return };
+    /// Returns the reasons why clients would not get the certificate, or would refuse it. `names` are the broker's. Blocking.
+    pub(crate) fn list_warnings(&self, names: &[String], now: Timestamp) -> Vec<String> {
+        let Some((identity, leaf)) = self.identity.as_ref().zip(self.certificate()) else {
+            return Vec::new();
+        };
+        let mut warnings = Vec::new();
+        let has_host_name = leaf.hosts.iter().any(|host| host.parse::<IpAddr>().is_err());
+        if leaf.hosts.is_empty() {
+            warnings.push(
+                "no client is shown tls.certificate, because it has no subject alternative name, and a name in its subject does not \
+                 count: reissue it with subjectAltName=DNS:HOST"
+                    .to_owned(),
+            );
+        } else if !has_host_name && !has_all_addresses(&leaf.hosts, names) {
+            warnings.push(
+                "no client is shown tls.certificate, because it has no host name, and lacks one of the broker's IP addresses: reissue it \
+                 with all of them in its subjectAltName"
+                    .to_owned(),
+            );
+        }
+        if !(leaf.valid_from..=leaf.expires_at).contains(&now) {
+            warnings.push(
+                "tls.certificate has expired or is not valid yet, so clients refuse it: replace the file"
+                    .to_owned(),
+            );
+        }
+
         let chain = Bundle::from_der(&identity.cert);
-        if self.issuers_pem.is_empty() {
-            tracing::warn!(
+        if identity.cert.len() == 1 {
+            warnings.push(
                 "tls.certificate lacks its issuer, so new profiles cannot verify it: append the certificates of its issuers to the \
                  file, up to the root"
+                    .to_owned(),
             );
         } else if let Some(issuer) = chain.missing_root(&chain)
             && chain.missing_root(&Bundle::of_system()).is_some()
         {
-            tracing::warn!(
+            warnings.push(format!(
                 "the chain in tls.certificate lacks its root certificate: it ends before \"{issuer}\". librdkafka and Node.js \
                  cannot verify it without the root: append the root to the file"
-            );
+            ));
         }
+        warnings
+    }
+
+    /// Returns a warning if the certificate comes from an authority that the file did not have `before`.
+    pub(crate) fn check_authority_is_known(&self, before: &External) -> Option<String> {
+        let chain = Bundle::from_der(&self.identity.as_ref()?.cert);
+        if before.issuers_pem.is_empty() || chain.has_issuer_in(&Bundle::from_pem(&before.issuers_pem)) {
+            return None;
+        }
+        Some(format!(
+            "tls.certificate now comes from another authority, so the profiles and the Kafka clients that do not trust that authority \
+             can no longer connect. Put the previous certificate back, and follow \"A new authority\" in security.md; or replace each \
+             profile, beginning with an administrator's: {}",
+            command!("cluster profile --data DIR")
+        ))
     }
 
     /// Returns whether `self` and `other` present the same certificate chain to clients.
@@ -120,22 +178,18 @@ impl External {
                 let certificate = ParsedCertificate::try_from(identity.cert.first()?).ok()?;
                 verify_server_name(&certificate, &ServerName::try_from(name).ok()?).is_ok()
             }
-            None => {
-                let addresses = |parsed: CertificateInfo| -> Vec<IpAddr> {
-                    parsed.hosts.iter().filter_map(|host| host.parse().ok()).collect()
-                };
-                let (named, own) = (
-                    addresses(self.certificate()?),
-                    addresses(CertificateInfo::from_der(own.cert.first()?)?),
-                );
-                !named.is_empty()
-                    && own.iter().all(|address| address.is_loopback() || named.contains(address))
-            }
+            None => has_all_addresses(
+                &self.certificate()?.hosts,
+                &CertificateInfo::from_der(own.cert.first()?)?.hosts,
+            ),
         };
         is_named.then(|| Arc::clone(identity))
     }
 
     pub(super) fn principal(&self, certificate: &CertificateInfo) -> Option<String> {
+        if let Some(rules) = &self.mapping_rules {
+            return rules.apply(&certificate.subject);
+        }
         match self.principal {
             PrincipalRule::CommonName => certificate.common_name.clone(),
             PrincipalRule::Dns => certificate.hosts.first().cloned(),
@@ -145,48 +199,9 @@ impl External {
     }
 }
 
-/// Reads at least one certificate, each as PEM. Skips a key in the same file.
-fn read_certificates(path: &Path) -> Result<Vec<String>, CertificatesError> {
-    let text = read(path)?;
-    let blocks = text.split_inclusive(CERTIFICATE_END).filter(|block| block.ends_with(CERTIFICATE_END));
-    let blocks: Vec<_> = blocks
-        .filter_map(|block| Some(block[block.rfind("-----BEGIN CERTIFICATE-----\n")?..].to_owned()))
-        .collect();
-    if blocks.is_empty() {
-        return Err(unusable_file_error(
-            path,
-            "it holds no certificate as PEM, with BEGIN and END on lines of their own",
-        ));
-    }
-    Ok(blocks)
-}
-
-fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, CertificatesError> {
-    let text = read(path)?;
-    if text.contains("BEGIN ENCRYPTED") || text.contains("4,ENCRYPTED") {
-        return Err(unusable_file_error(
-            path,
-            "the key is protected by a passphrase; remove it with: openssl pkey -in FILE -out NEW",
-        ));
-    }
-    PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|_| {
-        unusable_file_error(path, "it holds no private key as PEM, with BEGIN and END on lines of their own")
-    })
-}
-
-/// Reads a text file, and strips byte-order mark, indentation and carriage returns.
-fn read(path: &Path) -> Result<String, CertificatesError> {
-    let failed = |source| CertificatesError::File { path: path.to_owned(), source };
-    let about = fs::metadata(path).map_err(failed)?;
-    if !about.is_file() || about.len() > FILE_BYTES_MAX {
-        return Err(unusable_file_error(path, "it is not a file of at most 1 MiB"));
-    }
-    let text = String::from_utf8(fs::read(path).map_err(failed)?);
-    let text =
-        text.map_err(|_| unusable_file_error(path, "it is not PEM text; openssl converts DER and PKCS #12"))?;
-    Ok(text.trim_start_matches('\u{feff}').lines().flat_map(|line| [line.trim(), "\n"]).collect())
-}
-
-fn unusable_file_error(path: &Path, why: &str) -> CertificatesError {
-    CertificatesError::File { path: path.to_owned(), source: io::Error::new(io::ErrorKind::InvalidData, why) }
+/// Whether `named` has an IP address, and each one in `own` except those of loopback.
+fn has_all_addresses(named: &[String], own: &[String]) -> bool {
+    let [named, own] =
+        [named, own].map(|hosts| Vec::from_iter(hosts.iter().filter_map(|host| host.parse::<IpAddr>().ok())));
+    !named.is_empty() && own.iter().all(|address| address.is_loopback() || named.contains(address))
 }

@@ -8,7 +8,9 @@ use quire_protocol::Timestamp;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use x509_parser::extensions::GeneralName;
-use x509_parser::prelude::{FromDer, X509Certificate, X509Name};
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+use super::subjects::{common_name_of, format_subject};
 
 /// A serial number of this length ends in the user's [`Series`], by which certificates are revoked.
 pub(super) const SERIAL_WITH_SERIES_LEN: usize = 20;
@@ -16,6 +18,9 @@ pub(super) const SERIAL_WITH_SERIES_LEN: usize = 20;
 /// The fields of a certificate that brokers use.
 #[derive(Debug, Clone)]
 pub(crate) struct CertificateInfo {
+    /// In the form of RFC 2253.
+    pub(crate) subject: String,
+    /// The most specific one.
     pub(crate) common_name: Option<String>,
     /// The common name of the issuing authority.
     pub(crate) issuer: String,
@@ -34,9 +39,11 @@ impl CertificateInfo {
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
         let extension = parsed.subject_alternative_name().ok()?;
         let names = extension.map_or(&[][..], |extension| &extension.value.general_names);
+        let subject = format_subject(parsed.subject());
         Some(CertificateInfo {
-            common_name: common_name(parsed.subject()),
-            issuer: common_name(parsed.issuer()).unwrap_or_default(),
+            common_name: common_name_of(&subject),
+            subject,
+            issuer: common_name_of(&format_subject(parsed.issuer())).unwrap_or_default(),
             hosts: names.iter().filter_map(alt_name_host).collect(),
             email: names.iter().find_map(|name| match name {
                 GeneralName::RFC822Name(email) => Some((*email).to_owned()),
@@ -68,10 +75,6 @@ impl CertificateInfo {
     pub(crate) fn expires_within(&self, time: Duration, now: Timestamp) -> bool {
         self.expires_at.0.saturating_sub(now.0) < time.as_millis() as i64
     }
-}
-
-fn common_name(name: &X509Name<'_>) -> Option<String> {
-    name.iter_common_name().next()?.as_str().ok().map(str::to_owned)
 }
 
 fn alt_name_host(name: &GeneralName<'_>) -> Option<String> {

@@ -150,9 +150,14 @@ impl<S: RemoteSigner> CertificateRenewal<S> {
         if self.external != ExternalTls::default() {
             let files = self.external.clone();
             let before = self.certificates.tls.trust.external.load_full();
+            let names = self.names.clone();
             let warn_if_new = move |loaded: &External| {
                 if !loaded.has_same_chain(&before) {
-                    loaded.warn_of_incomplete_chain();
+                    tracing::info!("loaded a new tls.certificate");
+                    let warnings = loaded.list_warnings(&names, authority::now());
+                    for warning in warnings.into_iter().chain(loaded.check_authority_is_known(&before)) {
+                        tracing::warn!("{warning}");
+                    }
                 }
             };
             let external = blocking(move || External::load(&files).inspect(warn_if_new)).await?;

@@ -63,6 +63,29 @@ impl Bundle {
         roots.concat()
     }
 
+    /// Returns the roots that have issued none of the other certificates. The leaf must be first.
+    pub(crate) fn unused_roots(&self) -> Bundle {
+        let has_issued = |root: &ParsedCert| {
+            self.0
+                .iter()
+                .any(|it| it.der != root.der && !it.is_self_signed() && root.subject.matches(&it.issuer))
+        };
+        Bundle(self.0.iter().skip(1).filter(|it| it.is_self_signed() && !has_issued(it)).cloned().collect())
+    }
+
+    pub(crate) fn contains(&self, certificate: &[u8]) -> bool {
+        self.0.iter().any(|it| it.der == certificate)
+    }
+
+    /// Whether one of `trusted` has issued a certificate of this chain.
+    pub(crate) fn has_issuer_in(&self, trusted: &Bundle) -> bool {
+        self.0.iter().any(|it| trusted.0.iter().any(|issuer| issuer.subject.matches(&it.issuer)))
+    }
+
+    pub(crate) fn to_pem(&self) -> String {
+        self.0.iter().map(ParsedCert::pem).collect()
+    }
+
     /// Looks for a root in `trusted` at each issuer, because a chain may continue with a cross-signed copy.
     fn follow_to_root<'a>(
         &'a self,

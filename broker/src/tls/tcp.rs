@@ -9,20 +9,21 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::clients::{BrokerCertificate, CertificateResolver, build_verifier};
 use super::issuers::{Issuers, TlsError};
+use super::refusals::RefusalSlot;
 use super::trust::Trust;
 
-/// Returns the server configuration. Each handshake uses the current certificate and trust.
+/// Returns the server configuration of one connection. With `refusal` the client needs a certificate, whose refusal is explained there.
 pub(crate) fn server_config(
     trust: &Arc<Trust>,
     certificate: &Arc<BrokerCertificate>,
-    is_mutual: bool,
+    refusal: Option<RefusalSlot>,
 ) -> Arc<ServerConfig> {
     let builder = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .expect("there are suites for both versions");
-    let builder = match is_mutual {
-        true => builder.with_client_cert_verifier(build_verifier(Arc::clone(trust), true)),
-        false => builder.with_no_client_auth(),
+    let builder = match refusal {
+        Some(_) => builder.with_client_cert_verifier(build_verifier(Arc::clone(trust), true, refusal)),
+        None => builder.with_no_client_auth(),
     };
     let mut config = builder.with_cert_resolver(Arc::new(CertificateResolver {
         trust: Arc::clone(trust),

@@ -7,6 +7,7 @@ use std::str::FromStr;
 
 use quire_base::hex::{hex, unhex};
 use quire_base::random::random;
+use quire_engine::controller::image::tokens::token_id;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
@@ -52,6 +53,11 @@ impl Fingerprint {
 impl JoinToken {
     pub(crate) fn generate(fingerprint: Fingerprint) -> JoinToken {
         JoinToken { fingerprint, secret: random() }
+    }
+
+    /// Returns the id by which the token is listed and withdrawn. The id is not secret.
+    pub fn id(&self) -> String {
+        token_id(&self.hash())
     }
 
     /// Returns the hash that the metadata stores.

@@ -12,6 +12,7 @@ use rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, Sig
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use super::issuers::provider;
+use super::refusals::{RefusalSlot, RefusedCertificate};
 
 /// The certificates that the other side presents in a handshake.
 pub(crate) struct PresentedChain<'a> {
@@ -38,6 +39,8 @@ pub(crate) struct Verifier {
     algorithms: WebPkiSupportedAlgorithms,
     is_mandatory: bool,
     check: Box<ChainCheck>,
+    /// Set if the verifier serves one client's connection.
+    refusal: Option<RefusalSlot>,
 }
 
 impl Verifier {
@@ -46,8 +49,23 @@ impl Verifier {
         is_mandatory: bool,
         check: impl Fn(PresentedChain<'_>) -> Result<(), Error> + Send + Sync + 'static,
     ) -> Arc<Verifier> {
+        Verifier::with_refusal_slot(is_mandatory, None, check)
+    }
+
+    /// Like [`Verifier::new`], but explains the refusal of a client's certificate in `refusal`.
+    pub(crate) fn with_refusal_slot(
+        is_mandatory: bool,
+        refusal: Option<RefusalSlot>,
+        check: impl Fn(PresentedChain<'_>) -> Result<(), Error> + Send + Sync + 'static,
+    ) -> Arc<Verifier> {
         let algorithms = provider().signature_verification_algorithms;
-        Arc::new(Verifier { algorithms, is_mandatory, check: Box::new(check) })
+        Arc::new(Verifier { algorithms, is_mandatory, check: Box::new(check), refusal })
+    }
+
+    fn note_refusal(&self, leaf: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>], error: &Error) {
+        if let Some(slot) = &self.refusal {
+            slot.get_or_init(|| RefusedCertificate::new(leaf, intermediates, error));
+        }
     }
 }
 
@@ -61,6 +79,7 @@ macro_rules! signature_methods {
             dss: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
             verify_tls12_signature(message, cert, dss, &self.algorithms)
+                .inspect_err(|error| self.note_refusal(cert, &[], error))
         }
 
         fn verify_tls13_signature(
@@ -70,6 +89,7 @@ macro_rules! signature_methods {
             dss: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
             verify_tls13_signature(message, cert, dss, &self.algorithms)
+                .inspect_err(|error| self.note_refusal(cert, &[], error))
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -96,7 +116,8 @@ impl ClientCertVerifier for Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        (self.check)(PresentedChain { leaf, intermediates, server_name: None, now })?;
+        (self.check)(PresentedChain { leaf, intermediates, server_name: None, now })
+            .inspect_err(|error| self.note_refusal(leaf, intermediates, error))?;
         Ok(ClientCertVerified::assertion())
     }
 }

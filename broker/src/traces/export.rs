@@ -246,7 +246,11 @@ mod tests {
         });
         let certificate = Arc::new(BrokerCertificate::new(&own.broker, &own.authority_pem).expect("usable"));
         let trust = Arc::new(Trust::new(&own.authority_pem).expect("usable"));
-        let tls = tokio_rustls::TlsAcceptor::from(crate::tls::tcp::server_config(&trust, &certificate, true));
+        let tls = tokio_rustls::TlsAcceptor::from(crate::tls::tcp::server_config(
+            &trust,
+            &certificate,
+            Some(Default::default()),
+        ));
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("bound");
         tokio::spawn(async move {

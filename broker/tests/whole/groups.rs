@@ -337,7 +337,11 @@ async fn joining_needs_group_and_topic_permissions() -> Result<()> {
         list_groups(&anonymous).await? == [(GROUP.to_owned(), Vec::new())],
         "listing a topic needs a permission on it"
     );
-    ensure!(anonymous.rpc_error(describe_request()).await? == ErrorCode::NotAuthorized);
+    let described = anonymous.rpc(describe_request()).await?;
+    ensure!(
+        matches!(described, response::Body::DescribeGroup(_)) && !format!("{described:?}").contains(TOPIC),
+        "the owner sees its group, without the topic: {described:?}"
+    );
     change_acl(&admin, AclOperation::Join, "bill", true).await?;
     let rejected = send_heartbeat(&anonymous, member_heartbeat("m1", joined.member_epoch))
         .await?

@@ -4,6 +4,7 @@ mod access;
 mod addresses;
 mod cluster;
 mod groups;
+mod hidden_names;
 mod kafka;
 mod lifecycle;
 mod members;

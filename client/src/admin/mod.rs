@@ -45,6 +45,7 @@ mod groups;
 mod logs;
 pub(crate) mod mirrors;
 mod open_transactions;
+pub(crate) mod principals;
 mod quota_usage;
 mod quotas;
 mod reports;

@@ -1,17 +1,19 @@
 //! Users and the certificate authority. Only administrators may manage them.
 
+use std::time::Duration;
+
 use quire_protocol::rpc::control::change_user_request::Change;
 use quire_protocol::rpc::control::{self, RotationStep, request, response};
 use quire_protocol::{ErrorCode, Timestamp};
 
-use super::acls::PAGE_ITEMS;
+use super::acls::{PAGE_ITEMS, explain_unsupported};
 use super::user_key::UserKey;
 use super::{Admin, unexpected_response};
 use crate::error::Error;
 use crate::leader_requests::old_broker_error;
 use crate::profile::Profile;
 
-/// A principal that the cluster gave a certificate.
+/// A principal that the cluster gave a certificate or a password, or that was revoked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct User {
@@ -41,6 +43,13 @@ pub struct Authority {
     pub pem: String,
 }
 
+impl User {
+    /// Whether the user has neither a certificate nor a password. Tokens and outside certificates with its name are refused too.
+    pub fn is_revoked(&self) -> bool {
+        self.expires_at.is_none() && !self.has_password
+    }
+}
+
 impl Admin {
     /// Creates a user without permissions, and returns its profile. The key is made here and is not sent to the cluster.
     ///
@@ -58,12 +67,22 @@ impl Admin {
         self.issue_profile(name, false).await
     }
 
-    /// Sets a user's password. Connections that used the one before end.
+    /// Sets a user's password. Connections that used another one end.
     ///
     /// # Errors
     /// If there is no such user, the password is empty, or the request fails.
     pub async fn set_password(&self, name: &str, password: &str) -> Result<(), Error> {
         self.change_user(name, Change::Password(password.to_owned())).await
+    }
+
+    /// Sets a user's password, and keeps the current one valid for `keep_old`, at most 90 days. A repetition only moves that time.
+    ///
+    /// # Errors
+    /// As [`Admin::set_password`], or if a broker is too old.
+    pub async fn rotate_password(&self, name: &str, password: &str, keep_old: Duration) -> Result<(), Error> {
+        let keep_old_ms = u64::try_from(keep_old.as_millis()).unwrap_or(u64::MAX);
+        let rotation = control::PasswordRotation { password: password.to_owned(), keep_old_ms };
+        self.change_principal(name, Change::RotatePassword(rotation), "rotation of passwords").await
     }
 
     /// Returns whether a user has this password. It is not a login, and ends no connection.
@@ -92,6 +111,23 @@ impl Admin {
     /// If there is no such user, or the request fails.
     pub async fn revoke_user(&self, name: &str) -> Result<(), Error> {
         self.change_user(name, Change::Revoke(true)).await
+    }
+
+    /// Like [`Admin::revoke_user`], but also refuses a name that only tokens or outside certificates have.
+    ///
+    /// # Errors
+    /// If no client can have this name, a broker is too old, or the request fails.
+    pub async fn revoke_principal(&self, name: &str) -> Result<(), Error> {
+        self.change_principal(name, Change::RevokePrincipal(true), "revocation of outside principals").await
+    }
+
+    /// Keeps a name for a user that is not created yet, so that no outside certificate gets its permissions.
+    /// An existing user stays as it is.
+    ///
+    /// # Errors
+    /// If the name is invalid, a broker is too old, or the request fails.
+    pub async fn reserve_user_name(&self, name: &str) -> Result<(), Error> {
+        self.change_principal(name, Change::Reserve(true), "reserved names").await
     }
 
     /// Revokes a user, and deletes it with its grants. Its denials stay, because a token or another certificate can have its name.
@@ -136,12 +172,7 @@ impl Admin {
         let response::Body::ListUsers(answer) = answer else {
             return Err(unexpected_response(&connection, "list users"));
         };
-        users.extend(answer.users.into_iter().map(|user| User {
-            name: user.name,
-            expires_at: user.expires_at.map(Timestamp),
-            seen_at: user.seen_at.map(Timestamp),
-            has_password: user.has_password,
-        }));
+        users.extend(answer.users.into_iter().map(decode_user));
         Ok(answer.next)
     }
 
@@ -183,6 +214,12 @@ impl Admin {
         Ok(())
     }
 
+    async fn change_principal(&self, name: &str, change: Change, feature: &str) -> Result<(), Error> {
+        let request = control::ChangeUserRequest { name: name.to_owned(), change: Some(change) };
+        ask_about!(self, feature, "change user", ChangePrincipal, request);
+        Ok(())
+    }
+
     async fn request_authority(&self, step: RotationStep) -> Result<Authority, Error> {
         let (answer, _) = ask!(self, "authority", Authority, control::AuthorityRequest { step: step.into() });
         Ok(Authority {
@@ -192,5 +229,14 @@ impl Admin {
             users_behind: answer.users_behind,
             pem: answer.authority_pem,
         })
+    }
+}
+
+pub(super) fn decode_user(user: control::User) -> User {
+    User {
+        name: user.name,
+        expires_at: user.expires_at.map(Timestamp),
+        seen_at: user.seen_at.map(Timestamp),
+        has_password: user.has_password,
     }
 }

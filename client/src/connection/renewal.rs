@@ -35,22 +35,21 @@ pub(super) fn hello(config: &ClientConfig) -> control::HelloRequest {
     }
 }
 
-/// Applies a renewal in the first hello response, and repeats the hello while the connection is open.
+/// Applies a renewal in the first hello response, and repeats the hello while the connection is open. A client without a certificate
+/// repeats it too, to learn the brokers' next authority.
 pub(super) async fn start_renewal(connection: &Arc<Connection>, connector: &Arc<Connector>) {
-    if connection.greeting.certificate_expires_at.is_some() {
-        let mut renewal = CertificateRenewer { connector: Arc::downgrade(connector), warned_days_left: None };
-        let connection = Arc::clone(connection);
-        let (applied, is_applied) = oneshot::channel();
-        // A task does both, because the caller may be cancelled after the connection is stored.
-        tokio::spawn(async move {
-            renewal.apply_renewal(&connection, &connection.greeting).await;
-            let weak = Arc::downgrade(&connection);
-            drop(connection);
-            let _ = applied.send(());
-            renewal.repeat_hello(weak).await;
-        });
-        let _ = is_applied.await;
-    }
+    let mut renewal = CertificateRenewer { connector: Arc::downgrade(connector), warned_days_left: None };
+    let connection = Arc::clone(connection);
+    let (applied, is_applied) = oneshot::channel();
+    // A task does both, because the caller may be cancelled after the connection is stored.
+    tokio::spawn(async move {
+        renewal.apply_renewal(&connection, &connection.greeting).await;
+        let weak = Arc::downgrade(&connection);
+        drop(connection);
+        let _ = applied.send(());
+        renewal.repeat_hello(weak).await;
+    });
+    let _ = is_applied.await;
 }
 
 /// Holds only weak references, so that a dropped client is freed.
@@ -82,6 +81,20 @@ impl CertificateRenewer {
                 Err(error) => tracing::warn!(%error, "the renewed certificate cannot be used"),
             }
         }
+        let next = &greeting.next_authorities_pem;
+        if !next.is_empty()
+            && let Some(connector) = self.connector.upgrade()
+            && !connector.profile().trusts(next)
+        {
+            let (profile, next) = (connector.profile().with_further_authorities(next), next.clone());
+            match connector.replace(&profile, &connection.config) {
+                Ok(()) => {
+                    drop(tokio::task::spawn_blocking(move || profile.store_further_authorities(&next)).await)
+                }
+                Err(error) => tracing::warn!(%error, "the brokers' next authority cannot be used"),
+            }
+        }
+
         let left_ms =
             greeting.certificate_expires_at.map_or(i64::MAX, |at| at.saturating_sub(clock::now().0));
         let days_left = left_ms / DAY_MS;

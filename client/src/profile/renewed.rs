@@ -1,4 +1,4 @@
-//! A profile that gets a new certificate from its cluster.
+//! A profile that gets a new certificate, or a further authority, from its cluster.
 
 use std::panic::AssertUnwindSafe;
 use std::path::Path;
@@ -17,7 +17,8 @@ use super::{Origin, Profile, pem};
 pub(super) type RenewalCallback = Arc<AssertUnwindSafe<Box<dyn Fn(&Profile) + Send + Sync>>>;
 
 impl Profile {
-    /// Calls `keep` with the new profile after each certificate renewal, on a thread that may block. Use it
+    /// Calls `keep` with the new profile after each certificate renewal, and when the brokers announce another authority.
+    /// It runs on a thread that may block. Use it
     /// to store a profile that has no file; a profile loaded from a file rewrites that file.
     #[must_use]
     pub fn on_renewal(mut self, keep: impl Fn(&Profile) + Send + Sync + 'static) -> Profile {
@@ -50,6 +51,23 @@ impl Profile {
         renewed
     }
 
+    /// Whether the profile trusts all of these authorities (PEM).
+    pub(crate) fn trusts(&self, authorities: &str) -> bool {
+        self.find_untrusted(authorities).is_empty()
+    }
+
+    /// With these authorities (PEM) beside its own.
+    pub(crate) fn with_further_authorities(mut self, authorities: &str) -> Profile {
+        self.authority = format!("{}\n{}", self.authority.trim_end(), self.find_untrusted(authorities));
+        self
+    }
+
+    fn find_untrusted(&self, authorities: &str) -> String {
+        let trusted = self.authority().unwrap_or_default();
+        let given = pem::parse_certificates(authorities).unwrap_or_default();
+        given.iter().filter(|der| !trusted.contains(der)).map(|der| write_pem("CERTIFICATE", der)).collect()
+    }
+
     /// For the same cluster, with another user's certificate and key (PKCS #8). The transport is left out, because that user may
     /// have another network, or a release that rejects the field.
     pub(crate) fn with_user_identity(self, signed: &Certificate, key: &[u8]) -> Profile {
@@ -65,30 +83,43 @@ impl Profile {
 
     /// Stores a renewed profile where it was loaded from, blocking on file I/O.
     pub(crate) fn store_renewal(&self, signed: &Certificate) {
-        let rewritten = self.file().map(|path| {
-            self.rewrite(path, signed)
-                .map_err(|error| format!("{} cannot be rewritten: {error}", path.display()))
-        });
-        let why = match (&self.origin.on_renewal, rewritten) {
-            (Some(_), _) | (_, Some(Ok(()))) => None,
-            (None, Some(Err(why))) => Some(why),
-            (None, None) => Some("the profile has no file and no on_renewal callback".to_owned()),
-        };
-        match why {
-            None => tracing::info!("the certificate was renewed"),
-            Some(why) => tracing::warn!(
+        match self.store(|stored| stored.with_certificate(signed)) {
+            Ok(()) => tracing::info!("the certificate was renewed"),
+            Err(why) => tracing::warn!(
                 why,
                 "the certificate was renewed for this process only; replace the profile with one from '{}'",
                 command!("user renew")
             ),
         }
-        if let Some(keep) = &self.origin.on_renewal {
-            (keep.0)(self);
+    }
+
+    /// Like [`Profile::store_renewal`], for further authorities.
+    pub(crate) fn store_further_authorities(&self, authorities: &str) {
+        match self.store(|stored| stored.with_further_authorities(authorities)) {
+            Ok(()) => tracing::info!("the profile now also trusts the brokers' next authority"),
+            Err(why) => tracing::warn!(
+                why,
+                "only this process trusts the brokers' next authority; replace the profile with one from '{}'",
+                command!("user renew")
+            ),
         }
     }
 
+    /// Makes a change in the profile's file, and passes this profile to the callback. The error says why neither has stored it.
+    fn store(&self, change: impl FnOnce(Profile) -> Profile) -> Result<(), String> {
+        let rewritten = match self.file() {
+            Some(path) => self
+                .rewrite(path, change)
+                .map_err(|error| format!("{} cannot be rewritten: {error}", path.display())),
+            None => Err("the profile has no file and no on_renewal callback".to_owned()),
+        };
+        let Some(keep) = &self.origin.on_renewal else { return rewritten };
+        (keep.0)(self);
+        Ok(())
+    }
+
     /// Starts from the file, whose address may differ from the one in use. Links, owner and mode stay.
-    fn rewrite(&self, path: &Path, signed: &Certificate) -> io::Result<()> {
+    fn rewrite(&self, path: &Path, change: impl FnOnce(Profile) -> Profile) -> io::Result<()> {
         let path = fs::canonicalize(path)?;
         let before = fs::metadata(&path)?;
         if !before.is_file() {
@@ -98,7 +129,7 @@ impl Profile {
         if stored.key != self.key {
             return Err(io::Error::other("it has another key by now"));
         }
-        super::replace_file_with(&path, &stored.with_certificate(signed).to_toml(), |file| {
+        super::replace_file_with(&path, &change(stored).to_toml(), |file| {
             #[cfg(unix)]
             {
                 use std::os::unix::fs::{MetadataExt, fchown};

@@ -25,7 +25,7 @@ from programs.schemas import envelope, serializers, team
 from sharing import commands, faults, workers
 from tools import operators, transactions
 
-from . import clients, logins
+from . import certificates, clients, logins, rotation
 from .clients import Install
 from .security import SecuredCluster
 
@@ -42,6 +42,7 @@ class Program(NamedTuple):
 COUNTS = "counts by a new key, and restores the counts from its changelog"
 FOLLOWS = "is rewound and paused under traffic, skipped and moved back, alone and with a second member"
 INVOICES = "lists all topics, creates one, copies records to it in a group, and restarts with an offset out of range"
+RECIPES = "presents 20 kinds of certificates: Quire gives each the principal that Apache Kafka does, or logs why it refuses"
 RESTORES = "holds an archive, from which one topic returns to an earlier restore point, and a killed cluster is restored"
 TOKENS = "produces and consumes with client credentials, while tokens expire and the issuer changes its key"
 
@@ -315,6 +316,30 @@ PROGRAMS = [
         "changes defaults and lists features; on a cluster also throttles, cancels and verifies a move, and elects leaders",
         operators.install,
         operators.operate,
+    ),
+    Program(
+        "certificates-java",
+        "Apache's kafka-clients 4.4.0",
+        RECIPES,
+        clients.java,
+        certificates.with_java,
+        certificates.CompanyBroker,
+    ),
+    Program(
+        "certificates-librdkafka",
+        "confluent-kafka 2.16.1 on librdkafka 2.16",
+        RECIPES,
+        clients.python("drive_confluent.py"),
+        certificates.with_librdkafka,
+        certificates.CompanyBroker,
+    ),
+    Program(
+        "rotation",
+        "Apache's kafka-clients 4.4.0, librdkafka 2.16 and the Rust client",
+        "run without a failed login through a change of password and a change of the company's authority",
+        clients.java,
+        rotation.rotate,
+        rotation.CompanyCluster,
     ),
     Program("oauth-java", "Apache's kafka-clients 4.4.0", TOKENS, clients.java, logins.with_java, logins.OAuthCluster),
     Program(

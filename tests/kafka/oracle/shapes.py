@@ -19,23 +19,23 @@ REQUESTS_PER_VERSION = 20
 UNLISTED = {"Produce": {0, 1, 2}, "OffsetCommit": {1}}
 
 
-def generate(field, dice, nulls, is_element=False):
-    """`nulls` is the share of nullable fields that are null, and of tagged fields that are absent."""
+def generate(field, dice, nulls, is_element=False, choices={}):
+    """`nulls` is the share of nullable fields that are null, and of tagged fields that are absent. `choices` has values by type."""
     if field.is_nullable and not is_element and dice.random() < nulls:
         return None
     if field.is_array and not is_element:
-        return [generate(field, dice, nulls, True) for _ in range(dice.randrange(3) if 0 < nulls < 1 else 2)]
+        return [generate(field, dice, nulls, True, choices) for _ in range(dice.randrange(3) if 0 < nulls < 1 else 2)]
     if field.is_struct:
         present = [one for one in field.fields if one.tag is None or dice.random() >= nulls]
         unknown = {UNKNOWN_TAGS: [(200, b"of a later version")]} if dice.random() < 0.2 else {}
-        return {one.name: generate(one, dice, nulls) for one in present} | unknown
+        return {one.name: generate(one, dice, nulls, choices=choices) for one in present} | unknown
     choices = {
         "bool": [False, True],
         "string": ["shapes", "shapes", "", "größe", "long " * 30],
         "bytes": [b"", dice.randbytes(200)],
         "records": [batch()],
         "uuid": [bytes(16), dice.randbytes(16)],
-    }
+    } | choices
     # Numbers are small, because some are times to wait. acks=0 has no answer.
     return dice.choice([-1, 1] if field.name == "Acks" else choices.get(field.type, [-1, 0, 1, 2, 4]))
 

@@ -18,6 +18,7 @@ pub mod transaction;
 pub mod user;
 
 mod election;
+mod preview;
 mod question;
 mod retry;
 mod waiting;

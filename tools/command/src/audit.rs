@@ -64,7 +64,8 @@ impl AuditFilter {
             && !matches!(self.until, Some(PositionArg(Position::Timestamp(until))) if first >= Some(until))
             && is_among("principal", &self.user)
             && (self.action.is_empty() || self.action.iter().any(is_action))
-            && is_among("resource", &self.resource)
+            && (is_among("resource", &self.resource)
+                || record.other_names().any(|name| self.resource.iter().any(|it| it == name)))
             && is_among("result", &self.result)
     }
 }
@@ -75,6 +76,16 @@ impl AuditRecord {
         let mut fields = Map::from_iter([("offset".to_owned(), offset.0.into())]);
         fields.extend(serde_json::from_slice::<Map<String, Value>>(value).ok()?);
         Some(AuditRecord(fields)).filter(|it| it.time("time").is_some() && it.text("action").is_some())
+    }
+
+    /// Returns the further names that a restore or an undeletion gives to a topic's records, or takes them from.
+    fn other_names(&self) -> impl Iterator<Item = &str> {
+        let details: &[&str] = match self.text("action") {
+            Some("archive.restore") => &["topic", "as"],
+            Some("topic.undelete") => &["deleted_as", "set_aside_as"],
+            _ => &[],
+        };
+        details.iter().filter_map(|detail| self.0.get("details")?.get(detail)?.as_str())
     }
 
     /// Returns a field that is a string.

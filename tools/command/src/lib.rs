@@ -5,6 +5,7 @@
 //! [`record`], [`schema`], [`replay`], [`mirror`], [`transaction`] and [`audit`].
 #![forbid(unsafe_code)]
 
+pub mod access_preview;
 pub mod admin;
 pub mod archive;
 pub mod audit;

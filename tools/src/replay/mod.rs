@@ -22,6 +22,7 @@ use quire_client::{
     Client, ConsumedRecord, DeadLetter, ErrorCode, Extent, Position, Replay, ReplayBuilder, ReplayControl,
     SendError, Speed,
 };
+use quire_command::access_preview;
 use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
@@ -302,6 +303,13 @@ async fn replay(
     continuation: &mut Option<Continuation>,
 ) -> Result<Exit, Failure> {
     let explain = |error| consume::consume_failure("replay", &args.topic, error);
+    // `--skip-copied` continues a copy, or returns the records that an undeletion has set aside.
+    if let Some(into) = &args.into
+        && args.skip_copied.is_none()
+        && client.cluster_id() == other.cluster_id()
+    {
+        access_preview::print(client, access_preview::copy_of(&args.topic, into), false).await;
+    }
     let producing = match &args.into {
         Some(into) => Some(Sink::Copy(Box::new(Copy::start(other, into).await?))),
         None => args.to_origin.then(|| {

@@ -1,5 +1,6 @@
 //! A company's certificate chain, and the clients that need its root.
 
+use quire_test_support::block_until;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 
 use crate::support::{Home, error_text, path, text};
@@ -8,6 +9,7 @@ fn certificate_params(name: &str, is_ca: IsCa) -> (CertificateParams, KeyPair) {
     let mut params = CertificateParams::new([name.to_owned()]).expect("a host name");
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = is_ca;
+    params.use_authority_key_identifier_extension = true;
     (params, KeyPair::generate().expect("a key"))
 }
 
@@ -70,4 +72,85 @@ fn a_missing_root_is_named_or_taken_from_a_file_or_the_system() {
     }
     home.expect_failure(&[&check[..], &["--ca-file", path(&config)]].concat(), 2);
     home.expect_failure(&["kafka", "check", &at, "--ca-file", path(&root)], 2);
+}
+
+/// Regression: the check read none of the files.
+#[test]
+fn the_check_names_a_certificate_that_cannot_be_used() {
+    let (home, (root, identity)) = (Home::new(), company_ca_chain());
+    let check = |bytes: &[u8], code| {
+        let file = home.file("identity.pem", bytes);
+        let config = home.file("quire.toml", format!("[tls]\ncertificate = {file:?}\nkey = {file:?}\n"));
+        home.output(&["broker", "-c", path(&config), "--check"], code).1
+    };
+    let joined = format!("{}{root}", identity.replace("-----\n-----", "----------").trim_end());
+    let utf16 = Vec::from_iter(format!("\u{feff}{joined}").encode_utf16().flat_map(u16::to_le_bytes));
+    assert!(check(joined.as_bytes(), 0).contains("fine") && check(&utf16, 0).contains("fine"));
+    assert!(
+        check(joined.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY").as_bytes(), 2).contains("passphrase")
+    );
+    assert!(check(&[0x30, 0x82, 9, 9, 2, 1, 3], 2).contains("openssl pkcs12"));
+
+    let key = KeyPair::generate().expect("a key");
+    let nameless = CertificateParams::default().self_signed(&key).expect("it can be signed");
+    assert!(
+        check((key.serialize_pem() + &nameless.pem()).as_bytes(), 0)
+            .contains("no client is shown tls.certificate")
+    );
+}
+
+/// Regression: after an unannounced change, the profile from the data directory was refused too.
+#[test]
+fn profiles_follow_a_change_of_the_companys_authority() {
+    let home = Home::new();
+    let [first, second, third] = [(); 3].map(|()| company_ca_chain());
+    let install = |(root, identity): &(String, String), next_root: &str| {
+        let written = home.file("next.pem", format!("{identity}{root}{next_root}"));
+        std::fs::rename(written, home.path().join("tls.pem")).expect("renamed");
+    };
+    install(&first, &second.0);
+    let config = home.file(
+        "quire.toml",
+        "[tls]\ncertificate = 'tls.pem'\nkey = 'tls.pem'\n"
+            .replace("tls.pem", path(&home.path().join("tls.pem"))),
+    );
+    let data = home.path().join("broker");
+    let mut broker = home.spawn(&[
+        "broker",
+        "-c",
+        path(&config),
+        "--data",
+        path(&data),
+        "--no-admin",
+        "--listen",
+        "127.0.0.1:0",
+    ]);
+    let mut wait_for_log =
+        |words: &str| std::iter::repeat_with(|| broker.error_line()).find(|line| line.contains(words));
+    let ready = wait_for_log("serves clients on 127.0.0.1:").expect("it is logged");
+    let port: String =
+        ready.split("127.0.0.1:").nth(1).expect("a port").chars().take_while(char::is_ascii_digit).collect();
+    let address = format!("localhost:{port}");
+    let write_profile = || home.stdout(&["cluster", "profile", "--data", path(&data), "--address", &address]);
+    write_profile();
+
+    // The user's profile lacks the announced root at first.
+    let profile = home.stdout(&["user", "create", "billing"]);
+    assert!(profile.contains(&second.0));
+    let profile = home.file("billing.toml", profile.replace(&second.0, ""));
+    let ping = ["ping", "--profile", path(&profile), "--broker", &address];
+    home.stdout(&ping);
+    install(&second, "");
+    wait_for_log("loaded a new tls.certificate");
+    home.stdout(&ping);
+
+    install(&third, "");
+    wait_for_log("now comes from another authority");
+    home.quire(&ping).assert().failure();
+    let local = data.join("client-profile.toml");
+    block_until("the data directory's profile", || {
+        std::fs::read_to_string(&local).is_ok_and(|text| text.contains(&third.0))
+    });
+    write_profile();
+    home.stdout(&["topic", "list", "--broker", &address]);
 }

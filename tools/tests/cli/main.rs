@@ -40,6 +40,7 @@ mod mirrors;
 mod offset_lists;
 mod operations;
 mod outages;
+mod principals;
 mod profiles;
 mod quotas;
 mod records;

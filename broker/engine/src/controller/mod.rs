@@ -28,7 +28,7 @@ use quire_protocol::{Timestamp, TopicId, TopicPartition};
 
 use crate::Random;
 use crate::machine::{Decision, ReplicatedMachine};
-pub use access::users::check_name as check_user_name;
+pub use access::users::{check_name as check_user_name, check_outside_principal};
 pub use access::{check_acl, check_acl_binding};
 use access::{quotas, users};
 use brokers::{marks, producers, removal};
@@ -199,11 +199,12 @@ impl Controller {
             Request::ChangeAcls(change) => empty_response(access::change_acls(image, change)?),
             Request::ChangeGroupConfig(change) => empty_response(group_configs::change(image, change)?),
             Request::ChangeQuotas(changes) => empty_response(quotas::change(image, changes)?),
-            Request::IssueToken { hash, expires_at } => {
-                empty_response(access::issue_token(image, now, hash, expires_at)?)
+            Request::IssueToken { hash, expires_at, issuer } => {
+                empty_response(access::tokens::issue(image, now, hash, expires_at, issuer)?)
             }
+            Request::WithdrawToken { hash } => empty_response(access::tokens::withdraw(image, hash)),
             Request::RedeemToken { hash, redeemer } => {
-                let (broker, records) = access::redeem_token(image, now, hash, redeemer)?;
+                let (broker, records) = access::tokens::redeem(image, now, hash, redeemer)?;
                 Ok(Decision { records, response: Response::TokenRedeemed { broker } })
             }
             Request::SetAuthority { sealed } => empty_response(access::set_authority(image, sealed)?),

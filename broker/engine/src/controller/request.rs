@@ -11,6 +11,7 @@ use super::group_configs::ChangeGroupConfig;
 use super::image::acls::AclChange;
 use super::image::events::Event;
 use super::image::logins::LoginRequest;
+use super::image::tokens::TokenIssuer;
 use super::image::{Acl, KafkaAddress, Partition, Topic};
 use super::mirrors::{MirrorReport, MirrorRequest};
 use super::partitions::throttles::ChangeThrottles;
@@ -259,6 +260,13 @@ pub enum Request {
         hash: [u8; 32],
         /// When the token expires.
         expires_at: Timestamp,
+        /// The administrator that creates the token.
+        issuer: Option<TokenIssuer>,
+    },
+    /// Remove a join token, if it exists.
+    WithdrawToken {
+        /// The hash of the token's secret.
+        hash: [u8; 32],
     },
     /// Redeem a join token. A retry by the same redeemer gets the same response.
     RedeemToken {

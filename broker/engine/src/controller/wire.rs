@@ -24,6 +24,7 @@ use super::image::records::{
     DecodeError, decode_acl_binding, decode_array, decode_creator, decode_id_or_zeros, decode_topic_id,
 };
 use super::image::snapshot::SnapshotError;
+use super::image::tokens::TokenIssuer;
 use super::image::{Acl, KafkaAddress, Partition, Topic};
 use super::mirrors::{MirrorReport, MirrorRequest};
 use super::partitions::throttles::ChangeThrottles;
@@ -207,9 +208,12 @@ impl Request {
             }
             Request::AddAcl(acl) => Body::AddAcl(acl.to_stored()),
             Request::RemoveAcl(acl) => Body::RemoveAcl(acl.to_stored()),
-            Request::IssueToken { hash, expires_at } => {
-                Body::IssueToken(sent::IssueToken { secret_hash: hash.to_vec(), expires_at: expires_at.0 })
-            }
+            Request::IssueToken { hash, expires_at, issuer } => Body::IssueToken(sent::IssueToken {
+                secret_hash: hash.to_vec(),
+                expires_at: expires_at.0,
+                issuer: issuer.as_ref().map(TokenIssuer::to_stored),
+            }),
+            Request::WithdrawToken { hash } => Body::WithdrawToken(hash.to_vec()),
             Request::RedeemToken { hash, redeemer } => Body::RedeemToken(sent::RedeemToken {
                 secret_hash: hash.to_vec(),
                 redeemer: redeemer.to_vec(),
@@ -376,7 +380,9 @@ impl Request {
             Body::IssueToken(sent) => Request::IssueToken {
                 hash: decode_array(&sent.secret_hash, "secret hash")?,
                 expires_at: Timestamp(sent.expires_at),
+                issuer: sent.issuer.map(TokenIssuer::from_stored),
             },
+            Body::WithdrawToken(hash) => Request::WithdrawToken { hash: decode_array(&hash, "secret hash")? },
             Body::RedeemToken(sent) => Request::RedeemToken {
                 hash: decode_array(&sent.secret_hash, "secret hash")?,
                 redeemer: decode_array(&sent.redeemer, "redeemer")?,

@@ -73,6 +73,8 @@ pub struct GroupOffsets {
 pub struct GroupDescription {
     /// The fields that a list of groups also shows.
     pub summary: GroupSummary,
+    /// The principal that created the group; `None` for a group from before owners were stored.
+    pub owner: Option<Arc<str>>,
     /// How partitions are assigned to members.
     pub assignor: Assignor,
     /// When the group was created.
@@ -123,6 +125,36 @@ pub struct MemberDescription {
 }
 
 impl GroupDescription {
+    /// Removes these topics, with their offsets and partitions.
+    pub fn remove_topics(
+        &mut self,
+        is_hidden: impl Fn(&str) -> bool,
+        is_hidden_id: impl Fn(TopicId) -> bool,
+    ) {
+        let is_shown = |id: &TopicPartition| !is_hidden_id(id.topic);
+        self.summary.topics.retain(|name| !is_hidden(name));
+        self.unassigned.retain(is_shown);
+        self.offsets.retain(|(id, _)| is_shown(id));
+        self.pending.retain(|(id, ..)| is_shown(id));
+        self.shares.retain(|(id, _)| is_shown(id));
+        if let Some(reset) = &mut self.last_reset {
+            reset.previous.retain(|id, _| is_shown(id));
+        }
+
+        for member in &mut self.members {
+            if member.record.topics.iter().any(|name| is_hidden(name)) {
+                Arc::make_mut(&mut member.record.topics).retain(|name| !is_hidden(name));
+            }
+            member.assigned.retain(is_shown);
+            member.target.retain(is_shown);
+            match &mut member.state {
+                MemberState::Revoking { partitions, .. } => partitions.retain(is_shown),
+                MemberState::Waiting { partitions } => partitions.retain(|(id, _)| is_shown(id)),
+                MemberState::Stable | MemberState::Behind | MemberState::Away => {}
+            }
+        }
+    }
+
     /// Returns the protocol of all members as users see it, or `mixed`.
     pub fn protocol_name(&self) -> &'static str {
         let mut names = self.members.iter().map(MemberDescription::protocol_name);
@@ -270,6 +302,7 @@ impl Group {
         });
         GroupDescription {
             summary: self.summary(group),
+            owner: self.owner().cloned(),
             assignor: record.map_or_else(Assignor::default, |record| record.assignor),
             created_at: record.map_or(Timestamp::NONE, |record| record.created_at),
             empty_since: record.and_then(|record| record.empty_since),

@@ -396,6 +396,7 @@ fn build_catalog(image: &Image, mut cut: Option<Cut>) -> Catalog {
         cluster_id: cluster_id.into(),
         defaults: image.topic_defaults().clone(),
     };
+    let users = || image.logins().users().filter(|user| *user.name != *Acl::ADMINISTRATOR);
     if let Some(cut) = &mut cut {
         carry_forward(cut, image);
     }
@@ -411,12 +412,10 @@ fn build_catalog(image: &Image, mut cut: Option<Cut>) -> Catalog {
             .map(|record| record.encode())
             .collect(),
         next_producer_id: image.next_producer_id(),
-        users: image
-            .logins()
-            .users()
-            .map(|user| Arc::from(&*user.name))
-            .filter(|name: &Arc<str>| **name != *Acl::ADMINISTRATOR)
-            .collect(),
+        users: users().map(|user| Arc::clone(&user.name)).collect(),
+        revoked_users: Some(
+            users().filter(|user| user.is_revoked()).map(|user| Arc::clone(&user.name)).collect_set(),
+        ),
         cut,
         ..Catalog::default()
     }

@@ -8,14 +8,16 @@ use futures_util::{StreamExt, stream};
 use quire_archive::catalog::{Catalog, CatalogTopic};
 use quire_archive::erased::drop_erased;
 use quire_archive::group_rewind::rewind_groups;
-use quire_archive::restore::{PartitionPlan, list_lost_users, list_warnings};
+use quire_archive::lost_users::{RestoredUser, add_later_revocations, list_lost_users};
+use quire_archive::restore::{PartitionPlan, list_warnings};
 use quire_archive::salvage::skip_damage;
 use quire_archive::select::find_whole_point;
 use quire_archive::{ArchiveError, names};
 use quire_base::random::random;
 use quire_engine::controller::image::archive::ArchiveChange;
+use quire_engine::controller::image::logins::{LoginRecord, Series, User};
 use quire_engine::controller::topics::restore::unplaced_partitions;
-use quire_engine::controller::{ConfigNotes, Record, Request};
+use quire_engine::controller::{ConfigNotes, Feature, Record, Request};
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::{CollectBTree, PartitionIndex, TopicId, TopicPartition, limits};
 use quire_shard::clock::Clock;
@@ -78,7 +80,12 @@ impl RestoreJob {
         }
         match self.options.topic {
             Some(_) => Box::pin(self.copy_topic()).await,
-            None => Box::pin(self.restore_cluster()).await,
+            None => {
+                add_later_revocations(&**self.archive.bucket()?, &mut self.catalog)
+                    .await
+                    .map_err(|error| not_possible(error.message))?;
+                Box::pin(self.restore_cluster()).await
+            }
         }
     }
 
@@ -135,7 +142,12 @@ impl RestoreJob {
         let mut report = self.count_restored(catalog);
         report.errors = errors.into_iter().flatten().collect();
         report.warnings.extend(refused.into_iter().chain(list_warnings(catalog)));
-        report.warnings.extend(list_lost_users(catalog, |name| image.logins().user(name).is_some()));
+        let logins = Arc::clone(archive.cluster.metadata.image().logins());
+        report.warnings.extend(list_lost_users(catalog, |name| match logins.user(name) {
+            Some(user) if user.is_revoked() => RestoredUser::Revoked,
+            Some(user) if !user.is_reserved => RestoredUser::Active,
+            _ => RestoredUser::Missing,
+        }));
         let unmarked = unmarked.iter().map(|topic| topic.id).collect_set();
         for topic in
             catalog.topics.iter().filter(|it| !unmarked.contains(&it.id) && image.topic(it.id).is_none())
@@ -147,7 +159,7 @@ impl RestoreJob {
         Ok(report)
     }
 
-    /// Restores the permissions, quotas, defaults and groups' settings, and skips the lost cluster's producer ids.
+    /// Restores the permissions, revocations, quotas, defaults and groups' settings, and skips the lost cluster's producer ids.
     async fn restore_settings(&self) -> Result<()> {
         let broker = self.archive.cluster.broker;
         let next = self.catalog.next_producer_id;
@@ -158,9 +170,12 @@ impl RestoreJob {
                     .map_err(|why| not_possible(format!("a record of the catalog is unreadable: {why}")))?,
             );
         }
+        records.extend(self.user_records());
         // No state between two requests may allow more than the result.
-        records
-            .sort_by_key(|record| !matches!(record, Record::AclBindingAdded(binding) if binding.is_denial()));
+        records.sort_by_key(|record| match record {
+            Record::AclBindingAdded(binding) => !binding.is_denial(),
+            other => !matches!(other, Record::Login(_)),
+        });
         // The settings of a group can be several times as large as a permission.
         let (groups, others): (Vec<_>, Vec<_>) =
             records.into_iter().partition(|record| matches!(record, Record::GroupConfigChanged { .. }));
@@ -169,6 +184,23 @@ impl RestoreJob {
             self.propose(records).await?;
         }
         Ok(())
+    }
+
+    /// Returns an entry for each user, so that tokens and outside certificates get no permission that they lacked in the lost cluster.
+    fn user_records(&self) -> Vec<Record> {
+        // An older controller refuses these records. The report then names each revocation that is missing.
+        if !self.archive.cluster.metadata.supports(Feature::CredentialLifecycle) {
+            return Vec::new();
+        }
+        let now = self.archive.clock.now().timestamp;
+        let entry = |name: &Arc<str>| {
+            let user = User::without_credentials(name, Series(u64::from_le_bytes(random()).max(1)), now);
+            Record::Login(LoginRecord::UserSet(Arc::new(User {
+                is_reserved: !self.catalog.is_revoked(name),
+                ..user
+            })))
+        };
+        self.catalog.users.iter().map(entry).collect()
     }
 
     /// Returns each topic's heads, or a damaged object that it needs.

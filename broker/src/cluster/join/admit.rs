@@ -56,8 +56,8 @@ pub(crate) trait JoinStore: fmt::Debug + Send + Sync + 'static {
 
 /// The work for one connection that needs a running broker.
 pub(crate) trait JoinHandler: Sync {
-    /// Records the decision. It is called before the response is sent.
-    fn record_join(&self, result: Result<BrokerId, ErrorCode>);
+    /// Records the decision. It is called before the response is sent, with the hash of the presented token.
+    fn record_join(&self, secret_hash: Option<[u8; 32]>, result: Result<BrokerId, ErrorCode>);
 
     /// Records that a request for an administrator's certificate was refused.
     fn record_refused_administrator(&self, code: ErrorCode);
@@ -76,8 +76,10 @@ pub(crate) enum RedeemError {
     Expired,
     #[error("the token was used by another broker; make a new one with '{}'", command!("cluster token"))]
     Used,
+    #[error("the token's issuer is no longer an administrator; make a new one with '{}'", command!("cluster token"))]
+    Suspended,
     #[error(
-        "the cluster knows no such token: it was mistyped, or forgotten after it expired; make a new one with '{}'",
+        "the cluster knows no such token: it was mistyped, has expired, was withdrawn, or ended with its issuer; make a new one with '{}'",
         command!("cluster token")
     )]
     Unknown,
@@ -159,6 +161,7 @@ impl JoinServer {
         let proved = self.secret.as_ref().filter(is_proved);
         let proof = proved.iter().flat_map(|it| *it.prove(Prover::Server, connection).as_bytes()).collect();
         let is_administrator = request.as_ref().is_ok_and(|request| request.is_administrator);
+        let secret_hash = request.as_ref().ok().map(|request| token::hash(&request.secret));
         let result = match request {
             Ok(request) if request.is_administrator => self
                 .certify_administrator(&request, proved, handler)
@@ -167,7 +170,7 @@ impl JoinServer {
             Ok(request) => {
                 let is_here = connection.local_ip() == Some(address.ip());
                 self.admit(request, proved, address.ip(), is_here).await.map(|admission| {
-                    handler.record_join(Ok(BrokerId(admission.broker_id)));
+                    handler.record_join(secret_hash, Ok(BrokerId(admission.broker_id)));
                     tracing::info!(%address, broker = admission.broker_id, "a broker joins the cluster");
                     join_response::Result::Admission(admission)
                 })
@@ -179,7 +182,7 @@ impl JoinServer {
                 handler.record_refused_administrator(refusal_code(&refusal));
                 tracing::warn!(%address, why = refusal.message, "refused to sign an administrator's certificate");
             } else {
-                handler.record_join(Err(refusal_code(&refusal)));
+                handler.record_join(secret_hash, Err(refusal_code(&refusal)));
                 tracing::warn!(%address, why = refusal.message, "refused to let a broker join the cluster");
             }
             join_response::Result::Refusal(refusal)

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use quire_engine::controller::image::tokens::TokenIssuer;
 use quire_engine::controller::{Request, Response};
 use quire_protocol::rpc::join::Seed;
 use quire_protocol::{BrokerId, ErrorCode, Timestamp};
@@ -27,7 +28,11 @@ pub(crate) struct MetadataJoinStore {
     pub(crate) clock: Arc<dyn Clock>,
 }
 
-pub(crate) async fn issue_token(metadata: &dyn Metadata, age: Duration) -> Result<JoinToken, ProposeError> {
+pub(crate) async fn issue_token(
+    metadata: &dyn Metadata,
+    age: Duration,
+    issuer: TokenIssuer,
+) -> Result<JoinToken, ProposeError> {
     let fingerprint =
         metadata.image().authority().and_then(|sealed| Fingerprint::of_pem(seal::certificate(sealed)?));
     let what = "the cluster has no authority yet".to_owned();
@@ -36,7 +41,7 @@ pub(crate) async fn issue_token(metadata: &dyn Metadata, age: Duration) -> Resul
     let now = SystemClock::new().now().timestamp;
     let age_ms = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
     let expires_at = Timestamp(now.0.saturating_add(age_ms));
-    metadata.propose(Request::IssueToken { hash: token.hash(), expires_at }).await?;
+    metadata.propose(Request::IssueToken { hash: token.hash(), expires_at, issuer: Some(issuer) }).await?;
     Ok(token)
 }
 
@@ -76,7 +81,7 @@ impl JoinStore for MetadataJoinStore {
         let metadata = self.metadata.clone();
         let redeemed = self.redeem_token(hash, redeemer);
         async move {
-            let issued = metadata.propose(Request::IssueToken { hash, expires_at }).await;
+            let issued = metadata.propose(Request::IssueToken { hash, expires_at, issuer: None }).await;
             issued.map_err(|error| RedeemError::Unavailable(error.to_string()))?;
             // An image with the token has every earlier registration. An older one could give a known broker a second id.
             let image = metadata.image();
@@ -112,6 +117,7 @@ fn invalid_token_reason(metadata: &RaftMetadata, hash: [u8; 32], now: Timestamp)
     match known {
         None => RedeemError::Unknown,
         Some(token) if token.expires_at <= now => RedeemError::Expired,
+        Some(token) if token.is_suspended(&image) => RedeemError::Suspended,
         Some(_) => RedeemError::Used,
     }
 }

@@ -77,7 +77,7 @@ impl JoinStore for MemoryJoinStore {
 struct NoSecret;
 
 impl JoinHandler for NoSecret {
-    fn record_join(&self, _: Result<BrokerId, ErrorCode>) {}
+    fn record_join(&self, _: Option<[u8; 32]>, _: Result<BrokerId, ErrorCode>) {}
 
     fn record_refused_administrator(&self, _: ErrorCode) {}
 

@@ -6,16 +6,18 @@
 //! The functions that fail record the refusal in the audit log. Those that return a `bool` do not: they filter lists.
 
 mod advice;
+pub(super) mod group_topics;
 #[cfg(test)]
 mod tests;
 
 use std::sync::Arc;
 
 use quire_engine::controller::Image;
+use quire_engine::controller::image::Topic;
 use quire_engine::controller::image::acls::{Authorization, Role};
 use quire_engine::group::ShareRequest;
 use quire_engine::group::request::{Commit, Request};
-use quire_protocol::{ErrorCode, TopicId, TopicPartition, is_internal_topic};
+use quire_protocol::{ErrorCode, TopicId, TopicPartition, command, is_internal_topic};
 use quire_shard::error::{RequestError, Result};
 use tokio::sync::watch;
 
@@ -47,6 +49,8 @@ pub(crate) struct StreamPermission<'a> {
     caller: &'a Caller,
     operation: Operation,
     partition: TopicPartition,
+    /// The topic's name when the stream was authorized.
+    name: Option<Arc<str>>,
     changes: watch::Receiver<Arc<Image>>,
 }
 
@@ -57,14 +61,17 @@ impl<'a> StreamPermission<'a> {
         partition: TopicPartition,
     ) -> Result<StreamPermission<'a>> {
         let changes = caller.permission_changes();
+        let name = caller.image().topic(partition.topic).map(|topic| Arc::clone(&topic.name));
         check_partition(caller, operation, partition)?;
-        Ok(StreamPermission { caller, operation, partition, changes })
+        Ok(StreamPermission { caller, operation, partition, name, changes })
     }
 
     /// Fails if the permission was revoked. Costs one atomic load while nothing has changed.
     pub(crate) fn check(&mut self) -> Result<()> {
         if self.changes.has_changed().unwrap_or(false) {
-            *self = StreamPermission::acquire(self.caller, self.operation, self.partition)?;
+            let changes = self.caller.permission_changes();
+            self.check_again()?;
+            self.changes = changes;
         }
         Ok(())
     }
@@ -72,12 +79,21 @@ impl<'a> StreamPermission<'a> {
     /// Waits until the permission is revoked, and returns the error to send. Cancel-safe.
     pub(crate) async fn wait_until_revoked(&mut self) -> RequestError {
         while self.changes.changed().await.is_ok() {
-            if let Err(error) = check_partition(self.caller, self.operation, self.partition) {
+            if let Err(error) = self.check_again() {
                 return error;
             }
         }
         // The broker is stopping; streams detect that separately.
         std::future::pending().await
+    }
+
+    /// The client knows the name under which it opened the stream, so the error can have that name and its advice.
+    fn check_again(&self) -> Result<()> {
+        let image = self.caller.image();
+        match image.topic(self.partition.topic).filter(|topic| self.name.as_ref() == Some(&topic.name)) {
+            Some(topic) => authorize_in(self.caller, &image, self.operation, Resource::Topic(&topic.name)),
+            None => check_partition(self.caller, self.operation, self.partition),
+        }
     }
 }
 
@@ -205,10 +221,27 @@ pub(super) fn check_partition(caller: &Caller, operation: Operation, id: TopicPa
             let message = format!("only brokers write to \"{}\"", topic.name);
             Err(RequestError::new(ErrorCode::NotAuthorized, message))
         }
-        Some(topic) => authorize_in(caller, &image, operation, Resource::Topic(&topic.name)),
+        Some(topic) => authorize_by_id(caller, &image, operation, topic),
         // A client that knows the id may learn that the topic was deleted.
         None => check_not_deleted(&image, id.topic),
     }
+}
+
+/// Like [`authorize`], for a topic that the request names by its id. The error has the name only if the caller may describe the topic.
+pub(super) fn authorize_by_id(
+    caller: &Caller,
+    image: &Image,
+    operation: Operation,
+    topic: &Topic,
+) -> Result<()> {
+    authorize_in(caller, image, operation, Resource::Topic(&topic.name)).map_err(|named| {
+        if may_describe(image, caller.requester(), &topic.name) {
+            return named;
+        }
+        let what = format!("{} the topic with the id {}", verb_of(operation, Resource::Topic("")), topic.id);
+        let advice = format!("'{}' shows the permissions", command!("user describe {}", caller.principal));
+        refusal(caller.requester(), &what, &advice)
+    })
 }
 
 /// Fails for a soft-deleted topic. Its logs are still open, and no permission is checked for an id without a topic.
@@ -240,7 +273,18 @@ fn refusal(requester: Requester, what: &str, advice: &str) -> RequestError {
 
 /// Returns the words that follow "may not".
 fn describe_operation(operation: Operation, resource: Resource) -> String {
-    let verb = match (operation, resource) {
+    let verb = verb_of(operation, resource);
+    match resource {
+        Resource::Cluster => format!("{verb} the cluster"),
+        Resource::Topic(name) => format!("{verb} topic {name:?}"),
+        Resource::Group(name) => format!("{verb} group {name:?}"),
+        Resource::TransactionalId(name) => format!("{verb} transactional id {name:?}"),
+    }
+}
+
+/// Returns the operation as the verb of a sentence.
+pub(super) fn verb_of(operation: Operation, resource: Resource) -> &'static str {
+    match (operation, resource) {
         (Operation::Alter, Resource::Cluster) => "administer",
         (Operation::Alter, Resource::Group(_)) => "reset",
         (Operation::Read, Resource::Group(_)) => "join",
@@ -250,11 +294,5 @@ fn describe_operation(operation: Operation, resource: Resource) -> String {
         (Operation::DescribeConfigs, _) => "look at the settings of",
         (Operation::AlterConfigs, _) => "change the settings of",
         _ => operation.name(),
-    };
-    match resource {
-        Resource::Cluster => format!("{verb} the cluster"),
-        Resource::Topic(name) => format!("{verb} topic {name:?}"),
-        Resource::Group(name) => format!("{verb} group {name:?}"),
-        Resource::TransactionalId(name) => format!("{verb} transactional id {name:?}"),
     }
 }

@@ -1,12 +1,13 @@
 //! Describes changes for the audit log.
 //!
 //! The matches are exhaustive, so a new request does not compile until it is described. Each detail is picked by name, and none comes
-//! from `Debug`, so credentials, keys and the hashes of tokens stay out.
+//! from `Debug`, so credentials, keys and the whole hashes of tokens stay out.
 
 use std::collections::BTreeMap;
 
 use quire_engine::controller::image::acls::{Acl, AclChange, Role};
 use quire_engine::controller::image::logins::{LoginRequest, ScramMechanism, UserChange};
+use quire_engine::controller::image::tokens::token_id;
 use quire_engine::controller::mirrors::MirrorRequest;
 use quire_engine::controller::partitions::throttles::ChangeThrottles;
 use quire_engine::controller::topics::soft_deletion::DeletionRequest;
@@ -140,6 +141,13 @@ pub(super) fn of_metadata(image: &Image, request: &Request) -> Vec<Event> {
         }
         Request::ChangeQuotas(changes) => return changes.iter().map(quota_change).collect(),
         Request::Login(LoginRequest::User(name, change)) => return Vec::from_iter(user_change(name, change)),
+        Request::WithdrawToken { hash } => {
+            let issuer =
+                image.tokens().find(|(known, _)| *known == hash).and_then(|(_, token)| token.issuer.as_ref());
+            Event::change("token.withdraw")
+                .on(&token_id(hash))
+                .with_detail("issuer", issuer.map(|it| &*it.principal))
+        }
         // `cluster` builds these from secrets. Their handlers record them.
         Request::Login(
             LoginRequest::BeginRotation(_) | LoginRequest::SwitchAuthority | LoginRequest::EndRotation,
@@ -362,7 +370,11 @@ fn user_change(name: &str, change: &UserChange) -> Option<Event> {
         UserChange::SetPassword(_) => Event::change("user.set-password"),
         UserChange::SetCredential(mechanism, ..) => with_mechanism("user.set-password", mechanism),
         UserChange::DeleteCredential(mechanism) => with_mechanism("user.delete-password", mechanism),
-        UserChange::Revoke(_) => Event::change("user.revoke"),
+        UserChange::RotatePassword(_, keep_old) => {
+            Event::change("user.set-password").with_detail("keep_old_seconds", keep_old.as_secs())
+        }
+        UserChange::Revoke(_) | UserChange::RevokePrincipal(_) => Event::change("user.revoke"),
+        UserChange::Reserve(_) => Event::change("user.reserve"),
         UserChange::Delete => Event::change("user.delete"),
         UserChange::Seen => return None,
     };

@@ -14,7 +14,9 @@ use quire_shard::metadata_log::ProposeError;
 use super::access::{Operation, Resource};
 use super::caller::Caller;
 use super::context::Context;
+use super::login::CERTIFICATE_MECHANISM;
 use crate::audit::{Event, Kind, Origin, Outcome};
+use crate::tls::refusals::RefusedCertificate;
 
 /// A change in progress. If it is dropped, as when its client disconnects, it is recorded with an unknown result.
 #[must_use]
@@ -73,6 +75,44 @@ pub(crate) fn record_login(
     });
 }
 
+/// Records the refusal of a certificate. The subject is the event's resource, so that it also stays in the counts of a flood.
+pub(super) fn record_refused_certificate(
+    context: &Context,
+    client: &Origin,
+    subject: &str,
+    issuer: &str,
+    why: &'static str,
+) {
+    context.audit(|| {
+        let event = Event::new(Kind::Login, "login").by(client.clone()).on(subject);
+        event
+            .with_detail("mechanism", CERTIFICATE_MECHANISM)
+            .with_detail("issuer", issuer)
+            .with_failure(Outcome::Refused, why)
+    });
+}
+
+/// Records a handshake that failed on a listener that takes certificates. `cause` applies if no certificate was `refused`.
+pub(crate) fn record_failed_handshake(
+    context: &Context,
+    client: &Origin,
+    refused: Option<&RefusedCertificate>,
+    cause: Option<&'static str>,
+) {
+    match refused {
+        Some(refused) => {
+            record_refused_certificate(context, client, &refused.subject, &refused.issuer, refused.why)
+        }
+        None => record_login(
+            context,
+            client,
+            None,
+            CERTIFICATE_MECHANISM,
+            Err(cause.unwrap_or("the TLS handshake failed")),
+        ),
+    }
+}
+
 /// Gives an event the result of a request that failed with this code.
 pub(crate) fn mark_failed(event: Event, code: ErrorCode) -> Event {
     event.with_failure(outcome_of(code), code.name())
@@ -117,6 +157,20 @@ impl<'a> PendingChange<'a> {
             });
         }
         result
+    }
+
+    /// Like [`PendingChange::finish`], for a resource that only the change's result names.
+    pub(super) fn finish_on<T, E: Clone + Into<RequestError>>(
+        mut self,
+        result: Result<T, E>,
+        resource: fn(&T) -> String,
+    ) -> Result<T, E> {
+        if let Ok(created) = &result
+            && let Some(event) = self.events.pop()
+        {
+            self.events.push(event.on(&resource(created)));
+        }
+        self.finish(result)
     }
 
     /// Like [`PendingChange::finish`]. A failed change names only a user that exists: any other name may be a misplaced password.

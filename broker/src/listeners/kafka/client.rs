@@ -11,7 +11,6 @@ use quire_engine::controller::image::KafkaAddress;
 use quire_storage::disk::Disk;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::Instant;
-use tokio_rustls::TlsAcceptor;
 
 use super::fetch::session::SessionSlot;
 use super::fetch::state::FetchState;
@@ -29,7 +28,6 @@ use crate::oauth::Issuer;
 pub(super) struct ListenerState {
     pub(super) listen: KafkaListen,
     pub(super) advertised: KafkaAddress,
-    pub(super) tls: Option<TlsAcceptor>,
     /// Verifies tokens, if the listener offers OAUTHBEARER.
     pub(super) issuer: Option<Arc<Issuer>>,
     /// Memory for requests without records (bytes). Each listener has its own, so that its clients cannot delay those of another.

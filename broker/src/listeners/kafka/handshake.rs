@@ -1,5 +1,6 @@
 //! Authenticates an accepted socket: TLS, then SASL, as the listener requires.
 
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -9,10 +10,11 @@ use quire_base::tcp::detect_dead_peer;
 use quire_protocol::command;
 use quire_protocol::limits;
 use quire_transport::AdaptiveTcpStream;
+use rustls::AlertDescription::{BadCertificate, CertificateUnknown, UnknownCA};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
-use tokio_rustls::TlsStream;
+use tokio_rustls::{TlsAcceptor, TlsStream};
 
 use super::client::{Client, ListenerState};
 use super::frames::CloseReason;
@@ -20,11 +22,13 @@ use super::oauthbearer::TokenSession;
 use super::{connection, sasl};
 use crate::audit::{Origin, Protocol};
 use crate::config::KafkaSecurity;
-use crate::handlers::audit::record_login;
+use crate::handlers::audit::record_failed_handshake;
 use crate::handlers::context::Context;
-use crate::handlers::login::{CERTIFICATE_MECHANISM, Login};
+use crate::handlers::login::Login;
 use crate::listeners::slots::{EVICTED_REASON, Slot};
 use crate::tls::peers::parse_broker_name;
+use crate::tls::refusals::{NO_CERTIFICATE, RefusalSlot};
+use crate::tls::tcp;
 
 const TLS_HELLO_BYTE: u8 = 0x16;
 /// A shorter request takes one system call and not three. Longer bodies bypass the buffer, and TLS has its own.
@@ -32,6 +36,9 @@ const READ_BUFFER_BYTES: usize = 2048;
 
 pub(super) const LISTENER_FULL_REASON: &str =
     "the listener is full: raise kafka.connections_max, or the limit of open files";
+
+const BROKER_NOT_TRUSTED: &str = "the client refused the broker's certificate: let it trust the authority, and connect by a name in \
+    that certificate";
 
 /// A connection, with or without TLS.
 pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {
@@ -107,6 +114,7 @@ async fn log_in_and_serve(
         return Err(CloseReason::rejected(LISTENER_FULL_REASON));
     }
     tracing::debug!(%address, principal = login.principal, "Kafka client connected");
+    let _listed = context.features.logins.connections.add(&login, address.ip(), Protocol::Kafka);
     let client =
         Client::new(Arc::clone(context), Arc::clone(listener), login.principal.clone(), address, host);
     // The set polls these rare events only when one of them fires, and not for each request.
@@ -145,22 +153,17 @@ async fn authenticate(
     let security = listener.listen.security;
     let mut login = Login::without_credentials(&listener.listen.principal);
     let socket = AdaptiveTcpStream::new(socket);
-    let mut stream: Box<dyn Stream> = match &listener.tls {
-        None => Box::new(BufReader::with_capacity(READ_BUFFER_BYTES, socket)),
-        Some(acceptor) => {
+    let mut stream: Box<dyn Stream> = match security.has_tls() {
+        false => Box::new(BufReader::with_capacity(READ_BUFFER_BYTES, socket)),
+        true => {
             expect_tls(socket.get_ref()).await?;
-            let stream = acceptor.accept(socket).await.map_err(|error| {
-                if security == KafkaSecurity::Mtls {
-                    record_login(
-                        context,
-                        &client,
-                        None,
-                        CERTIFICATE_MECHANISM,
-                        Err("the TLS handshake failed"),
-                    );
-                }
-                CloseReason::rejected(format!("the TLS handshake failed: {error}"))
-            })?;
+            let own = &context.features.certificates.tls;
+            let refusal = (security == KafkaSecurity::Mtls).then(RefusalSlot::default);
+            let acceptor =
+                TlsAcceptor::from(tcp::server_config(&own.trust, &own.certificate, refusal.clone()));
+            let accepted = acceptor.accept(socket).await;
+            let stream = accepted
+                .map_err(|error| explain_failed_handshake(context, &client, refusal.as_ref(), &error))?;
             let session = stream.get_ref().1;
             // Prefer the SNI name: the client accepts the certificate for it, but may not for an address.
             host = session.server_name().map_or(host, str::to_owned);
@@ -195,6 +198,31 @@ async fn authenticate(
         login.record(context, &client, Ok(()));
     }
     Ok(AuthenticatedStream { stream, login, session, host })
+}
+
+/// `refusal` is set if the listener needs a certificate. The failure is then a refused login.
+fn explain_failed_handshake(
+    context: &Context,
+    client: &Origin,
+    refusal: Option<&RefusalSlot>,
+    error: &io::Error,
+) -> CloseReason {
+    let cause = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(rustls::Error::NoCertificatesPresented) => Some(NO_CERTIFICATE),
+        Some(rustls::Error::AlertReceived(UnknownCA | CertificateUnknown | BadCertificate)) => {
+            Some(BROKER_NOT_TRUSTED)
+        }
+        _ => None,
+    };
+    let refused = refusal.and_then(|slot| slot.get());
+    if refusal.is_some() {
+        record_failed_handshake(context, client, refused, cause);
+    }
+    CloseReason::rejected(match (refused, cause) {
+        (Some(refused), _) => format!("the TLS handshake failed: {refused}"),
+        (None, Some(cause)) => format!("the TLS handshake failed: {cause} ({error})"),
+        (None, None) => format!("the TLS handshake failed: {error}"),
+    })
 }
 
 /// Rejects a client without TLS. It gets no TLS alert, which it would read as the length of a huge response.

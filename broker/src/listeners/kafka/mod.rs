@@ -86,12 +86,11 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinHandle;
 
 use super::slots::Slots;
-use crate::config::{KafkaListen, KafkaSecurity, Settings};
+use crate::config::{KafkaListen, Settings};
 use crate::descriptors;
 use crate::handlers::cluster;
 use crate::handlers::context::Context;
 use crate::oauth::Issuer;
-use crate::tls::tcp;
 
 /// The accept backlog. It is large because all clients reconnect at once after a restart.
 const ACCEPT_BACKLOG: u32 = 4096;
@@ -144,23 +143,16 @@ pub(crate) fn serve(
         cluster::advertise_kafka(Arc::clone(context), advertised),
     )];
     tasks.extend(issuer.clone().map(|issuer| threads::spawn_task("oauth-keys", issuer.refresh_keys())));
-    let own = &context.features.certificates.tls;
     let connections_max =
         descriptors::connections_max(context.settings.kafka.connections_max, listeners.len());
     let memory = || Budget::new(context.memory.budgets.rpc_bytes, limits::RPC_BYTES_MAX);
     for KafkaListener { listener: socket, listen, advertised } in listeners {
         let metrics =
             api::served_apis().map(|api| (api.key, context.metrics.kafka_api(api.name))).collect_map();
-        let is_mutual = listen.security == KafkaSecurity::Mtls;
-        let tls = listen
-            .security
-            .has_tls()
-            .then(|| tcp::server_config(&own.trust, &own.certificate, is_mutual).into());
         let listener = Arc::new(client::ListenerState {
             issuer: issuer.clone().filter(|_| may_carry_tokens(&listen)),
             listen,
             advertised,
-            tls,
             requests: memory(),
             responses: memory(),
             waiting_responses: memory(),

@@ -154,7 +154,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'a, S> {
             (scram_name(ScramMechanism::Sha512), Mechanism::Scram(ScramMechanism::Sha512)),
             (scram_name(ScramMechanism::Sha256), Mechanism::Scram(ScramMechanism::Sha256)),
         ];
-        offered.extend(listener.tls.is_some().then_some(("PLAIN", Mechanism::Plain)));
+        offered.extend(listener.listen.security.has_tls().then_some(("PLAIN", Mechanism::Plain)));
         offered
             .extend(listener.issuer.as_deref().map(|issuer| ("OAUTHBEARER", Mechanism::OAuthBearer(issuer))));
         let found = offered.iter().find(|(name, _)| *name == message.mechanism.as_str());
@@ -215,11 +215,15 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'a, S> {
         let first = ClientFirst::parse(&token)?;
         passwords::wait_for_new_passwords(self.context).await;
         self.user = passwords::existing_name(&self.context.image(), &first.user);
-        let credential = passwords::credential_of(&self.context.image(), &first.user, mechanism);
-        let challenge = Challenge::new(&first, &credential, &generate_nonce());
+        let credentials = passwords::credentials_of(&self.context.image(), &first.user, mechanism);
+        let challenge = Challenge::new(&first, &credentials[0], &generate_nonce());
         self.send_token(challenge.message.clone(), Duration::ZERO).await?;
-        let signature = challenge.verify(mechanism, &self.read_token().await?)?;
-        let login = Login::by_password(&self.context.image(), &first.user, mechanism, credential)
+        let last = self.read_token().await?;
+        let (signature, credential) = match (challenge.verify(mechanism, &last), credentials.get(1)) {
+            (Err(_), Some(old)) => (challenge.for_old_credential(old).verify(mechanism, &last)?, old),
+            (verified, _) => (verified?, &credentials[0]),
+        };
+        let login = Login::by_password(&self.context.image(), &first.user, mechanism, credential.clone())
             .ok_or(WRONG_CREDENTIALS)?;
         self.send_token(signature, Duration::ZERO).await?;
         Ok(login)

@@ -64,6 +64,11 @@ impl<'a> Challenge<'a> {
         Challenge { message, first, credential, nonce }
     }
 
+    /// Returns the same challenge for the password that a rotation has replaced, which has the same salt.
+    pub(super) fn for_old_credential(self, credential: &'a ScramCredential) -> Challenge<'a> {
+        Challenge { credential, ..self }
+    }
+
     /// Checks the client's last message, and returns the broker's.
     pub(super) fn verify(&self, mechanism: ScramMechanism, last: &str) -> Result<String, &'static str> {
         let (proven, proof) = last.rsplit_once(",p=").ok_or(MALFORMED_TEXT)?;

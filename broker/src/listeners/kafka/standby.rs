@@ -49,6 +49,9 @@ async fn dispatch(client: &Client, StandbyMessage(bytes): StandbyMessage) -> Res
         Body::Promotions(topics) => {
             response.promotions = standby::promotions(&client.caller, decode_ids(&topics))
         }
+        Body::UsersFrom(first) => {
+            (response.users, response.next_user) = standby::list_users(&client.caller, &first)?
+        }
         Body::CopyUser(group) => response.copy_user = standby::copy_user(&client.caller, &group)?,
     }
     Ok(response)

@@ -28,12 +28,13 @@ use super::{consume, message, password, produce};
 use crate::audit::{Origin, Protocol};
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
-use crate::handlers::login::{CERTIFICATE_MECHANISM, Login, REVOKED_MESSAGE};
+use crate::handlers::login::{Login, REVOKED_MESSAGE};
 use crate::handlers::produce::StreamMode;
 use crate::handlers::{audit, join};
 use crate::listeners::slots::{EVICTED_REASON, Slot, Slots};
 use crate::net::endpoint::close_code;
 use crate::tls::clients;
+use crate::tls::refusals::RefusalSlot;
 
 /// A revoked client can start nothing new, but gets responses for this long, as it may have revoked itself.
 const REVOCATION_GRACE: Duration = Duration::from_millis(500);
@@ -97,6 +98,7 @@ async fn serve_connection(connection: Connection, address: SocketAddr, context: 
     }
     tracing::debug!(%address, login.principal, "client connected");
     let _alive = context.connections.enter();
+    let _listed = context.features.logins.connections.add(&login, address.ip(), Protocol::Native);
     let _by_transport = match connection {
         Connection::Tcp(_) => context.tcp_connections.enter(),
         Connection::Quic(_) => context.quic_connections.enter(),
@@ -143,6 +145,7 @@ async fn authenticate(
 /// Completes a handshake within its deadline, and records its failure.
 pub(super) async fn shake_hands<T>(
     connecting: impl Future<Output = Result<T, ConnectionError>>,
+    refusal: RefusalSlot,
     address: SocketAddr,
     context: &Context,
 ) -> Option<T> {
@@ -167,14 +170,8 @@ pub(super) async fn shake_hands<T>(
             if (0x100..0x200).contains(&u64::from(error.code)) =>
         {
             let client = Origin::unknown(address.ip(), Protocol::Native);
-            audit::record_login(
-                context,
-                &client,
-                None,
-                CERTIFICATE_MECHANISM,
-                Err("the TLS handshake failed"),
-            );
-            error.to_string()
+            audit::record_failed_handshake(context, &client, refusal.get(), None);
+            refusal.get().map_or_else(|| error.to_string(), ToString::to_string)
         }
         Ok(Err(error)) => error.to_string(),
         Err(_) => "it took too long".to_owned(),

@@ -63,6 +63,10 @@ pub(super) async fn respond(
         broker_version: env!("CARGO_PKG_VERSION").to_owned(),
         principal: session.caller.principal.clone(),
         has_lost_controller: session.caller.context.cluster.has_lost_controller(),
+        next_authorities_pem: match request.renews_certificate {
+            true => caller.context.features.certificates.tls.trust.external.load().next_roots_pem.clone(),
+            false => String::new(),
+        },
         renewed: renewed.ok().flatten().map(Into::into),
         certificate_expires_at: login.expires_at().filter(|_| request.renews_certificate).map(|at| at.0),
     })

@@ -31,7 +31,6 @@ pub(crate) struct NativeListener {
     quic_config: quinn::ServerConfig,
     udp_socket: SocketGuard,
     tcp_socket: Option<TcpListener>,
-    tcp_config: Arc<rustls::ServerConfig>,
 }
 
 /// The serving listener.
@@ -59,14 +58,7 @@ impl NativeListener {
             let tcp_socket = picks_port.then(|| endpoint::listen_tcp(address).ok()).flatten();
             attempts_left -= 1;
             if tcp_socket.is_some() || !picks_port || attempts_left == 0 {
-                return Ok(NativeListener {
-                    address,
-                    quic,
-                    quic_config,
-                    udp_socket,
-                    tcp_socket,
-                    tcp_config: tls.tcp,
-                });
+                return Ok(NativeListener { address, quic, quic_config, udp_socket, tcp_socket });
             }
         }
     }
@@ -93,12 +85,7 @@ impl NativeListener {
             quic::accept_all(self.quic.clone(), self.quic_config, Arc::clone(&slots), Arc::clone(context));
         threads::spawn_task("accept", accept);
         let tcp = quire_transport::tcp::Endpoint::default();
-        let acceptor = tcp::Acceptor {
-            endpoint: tcp.clone(),
-            tls: self.tcp_config,
-            slots,
-            context: Arc::clone(context),
-        };
+        let acceptor = tcp::Acceptor { endpoint: tcp.clone(), slots, context: Arc::clone(context) };
         let tcp_task =
             self.tcp_socket.map(|socket| threads::spawn_task("accept-tcp", acceptor.accept_all(socket)));
         NativeServer { quic: self.quic, udp_socket: self.udp_socket, tcp, tcp_task }

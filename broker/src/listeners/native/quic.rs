@@ -12,6 +12,8 @@ use super::connection;
 use crate::handlers::context::Context;
 use crate::listeners::slots::Slots;
 use crate::net::endpoint;
+use crate::tls::clients;
+use crate::tls::refusals::RefusalSlot;
 
 /// Accepts connections until the endpoint is closed.
 pub(super) async fn accept_all(
@@ -61,8 +63,16 @@ async fn serve(
     transport
         .receive_window(budgets.connection_window_bytes.into())
         .stream_receive_window(budgets.stream_window_bytes.into());
-    let Some(connecting) = endpoint::accept(incoming, &server, transport) else { return };
-    let Some(connection) = connection::shake_hands(connecting, address, &context).await else { return };
+    let refusal = RefusalSlot::default();
+    let connecting = {
+        let mut server = ServerConfig::clone(&server);
+        server.crypto = clients::connection_configs(&context.features.certificates.tls, &refusal).quic;
+        endpoint::accept(incoming, &server, transport)
+    };
+    let Some(connecting) = connecting else { return };
+    let Some(connection) = connection::shake_hands(connecting, refusal, address, &context).await else {
+        return;
+    };
     drop(handshake);
     connection::serve(Connection::Quic(connection), address, context, &slots).await;
 }

@@ -8,19 +8,19 @@ use quire_base::log_throttle::LogThrottle;
 use quire_base::tasks::spawn;
 use quire_protocol::limits;
 use quire_transport::tcp::{Endpoint, Settings};
-use rustls::ServerConfig;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::connection;
 use crate::descriptors;
 use crate::handlers::context::Context;
 use crate::listeners::slots::Slots;
+use crate::tls::clients;
+use crate::tls::refusals::RefusalSlot;
 
 /// The state that the listener's connections share.
 #[derive(Clone)]
 pub(super) struct Acceptor {
     pub(super) endpoint: Endpoint,
-    pub(super) tls: Arc<ServerConfig>,
     pub(super) slots: Arc<Slots>,
     pub(super) context: Arc<Context>,
 }
@@ -73,10 +73,12 @@ impl Acceptor {
             idle_timeout: limits::IDLE_TIME_MAX,
         };
         let mut stopping = self.context.stopping.clone();
+        let refusal = RefusalSlot::default();
+        let tls = clients::connection_configs(&self.context.features.certificates.tls, &refusal).tcp;
         // Boxed, so that an established connection does not keep the handshake's memory.
-        let accepting = Box::pin(self.endpoint.accept(stream, self.tls, settings));
+        let accepting = Box::pin(self.endpoint.accept(stream, tls, settings));
         let accepted = tokio::select! {
-            accepted = connection::shake_hands(accepting, address, &self.context) => accepted,
+            accepted = connection::shake_hands(accepting, refusal, address, &self.context) => accepted,
             () = stopping.wait_for_stop() => None,
         };
         drop(handshake);

@@ -92,6 +92,28 @@ impl Source {
         }
     }
 
+    /// Returns whether each user of a Quire cluster is revoked, by name. Kafka has no revocations, so its list is empty.
+    ///
+    /// # Errors
+    /// With the code `InvalidRequest` if the source runs a release before 0.1.6, or if the request fails.
+    pub async fn revocations(&self) -> Result<BTreeMap<String, bool>, SourceError> {
+        let mut users = BTreeMap::new();
+        let mut next = Some(String::new());
+        while let Some(first) = next {
+            let page = match self.ask(Body::UsersFrom(first)).await {
+                Err(error) if error.code() == Some(ResponseError::UnsupportedVersion) => break,
+                page => page?,
+            };
+            let known = users.len();
+            users.extend(page.users);
+            if users.len() > quire_protocol::limits::USERS_MAX {
+                return Err(self.error("it lists more users than a cluster can have", None));
+            }
+            next = page.next_user.filter(|_| users.len() > known);
+        }
+        Ok(users)
+    }
+
     async fn ask(&self, body: Body) -> Result<StandbyResponse, SourceError> {
         let request = &StandbyMessage(StandbyRequest { body: Some(body) }.encode_to_vec().into());
         let attempt = |at| async move { self.call(&at, &|_| request.clone()).await };

@@ -13,6 +13,7 @@ use quire_protocol::acl::Operation::{
     self, Alter, AlterConfigs, Delete, Describe, DescribeConfigs, Read, Write,
 };
 use quire_protocol::acl::{AclBinding, ResourceType};
+use quire_protocol::rpc::control;
 use quire_protocol::rpc::control::{
     Acl, AclOperation, ChangeAclBindingsRequest, ChangeAclRequest, HelloRequest, ListAclsRequest,
     ListAclsResponse, request, response,
@@ -200,7 +201,21 @@ async fn removing_read_from_join_does_not_allow_deleting_more_groups() -> Result
     let consume = entry(Read, ResourceType::Topic, TOPIC);
     setup.change(&consume, false).await?;
     let mut client = connect_to_coordinator(&setup.broker).await?;
-    assert_eq!(client.call(7, &commit_request(1)).await?.topics[0].partitions[0].error_code, 0);
+    // The group belongs to another user. Its owner could delete it in any case.
+    let topic_id = client
+        .call(12, &MetadataRequest::default().with_topics(None))
+        .await?
+        .topics
+        .iter()
+        .find(|it| it.name == Some(topic_name(TOPIC)))
+        .map(|it| it.topic_id.as_bytes().to_vec());
+    let offset = control::CommittedOffset { topic_id: topic_id.expect("it is listed"), ..Default::default() };
+    let reset =
+        control::ResetOffsetsRequest { group: GROUP.into(), offsets: vec![offset], ..Default::default() };
+    assert!(matches!(
+        setup.admin.rpc(request::Body::ResetOffsets(reset)).await?,
+        response::Body::ResetOffsets(_)
+    ));
     setup.change(&consume, true).await?;
 
     let administer = entry(Alter, ResourceType::Cluster, AclBinding::CLUSTER_NAME);

@@ -273,7 +273,7 @@ async fn logins_and_refusals_are_recorded_without_secrets() -> Result<()> {
             "admin native user.set-password admin ok",
             "admin kafka user.set-password audit ok",
             "admin kafka topic.create misplaced failed INVALID_CONFIG",
-            "admin native token.create ok",
+            &format!("admin native token.create {} ok", join.token.parse::<quire_broker::JoinToken>()?.id()),
             "admin native user.set-password failed NOT_POSSIBLE",
             "admin native user.revoke billing ok",
         ]
@@ -360,13 +360,17 @@ async fn follower_forwards_each_record_once_while_the_leader_stops() -> Result<(
     let records = leader.audit_until("admin kafka topic.trim __quire_audit refused NOT_POSSIBLE").await?;
     let creations = records.iter().filter(|it| it["action"] == "topic.create" && it["broker"] == 3);
     assert_eq!(Vec::from_iter(creations.filter_map(|it| it["resource"].as_str())), created);
+    let token_of = |broker: &str| {
+        let join = records.iter().find(|it| it["action"] == "broker.join" && it["resource"] == broker);
+        join.and_then(|join| join["details"]["token"].as_str()).unwrap_or_default()
+    };
     assert_eq!(
         lines(&records, |it| it["broker"] == 1),
         [
             "audit.start ok",
-            "token.create ok",
+            &format!("token.create {} ok", token_of("2")),
             "native broker.join 2 ok",
-            "token.create ok",
+            &format!("token.create {} ok", token_of("3")),
             "native broker.join 3 ok",
             "audit.stop ok"
         ]

@@ -13,6 +13,7 @@ use kafka_protocol::messages::{
     DescribeUserScramCredentialsRequest, SaslAuthenticateRequest, SaslHandshakeRequest,
 };
 use quire_broker::{Broker, Config, KafkaProbe};
+use quire_protocol::rpc::control::PasswordRotation;
 use quire_protocol::rpc::control::{
     CertifyUserRequest, ChangeUserRequest, change_user_request::Change, request, response,
 };
@@ -345,4 +346,32 @@ async fn each_scram_credential_is_set_and_deleted_by_itself() -> Result<()> {
     ensure!(audit.is_closed().await);
     assert_eq!(log_in(256, "audit", "second").await?.0, 0);
     Ok(())
+}
+
+#[tokio::test]
+async fn an_old_password_and_its_connections_last_until_the_stated_time() -> Result<()> {
+    let broker = start("sasl_plaintext").await?;
+    let rotate = async |keep_old_ms| {
+        let change = Change::RotatePassword(PasswordRotation { password: "pen".into(), keep_old_ms });
+        let request = ChangeUserRequest { name: "billing".into(), change: Some(change) };
+        send_admin_request(&broker, request::Body::ChangePrincipal(request)).await
+    };
+    let log_in = async |bits, password| -> Result<_> {
+        let mut client = Client::connect(&broker).await?;
+        Ok((client.log_in_scram(1, bits, ("billing", password), "").await?.0 == 0).then_some(client))
+    };
+
+    let mut before = log_in(512, "pencil").await?.context("the first password")?;
+    rotate(3_600_000).await?;
+    before.topic_metadata(TOPIC).await?;
+    let mut with_old = log_in(256, "pencil").await?.context("the old password")?;
+    let mut with_new = log_in(512, "pen").await?.context("the new password")?;
+    ensure!(log_in(512, "crayon").await?.is_none());
+
+    // No change of the metadata follows this one.
+    rotate(200).await?;
+    ensure!(before.is_closed().await && with_old.is_closed().await);
+    ensure!(log_in(512, "pencil").await?.is_none());
+    set_password(&broker, "billing", "pen").await?;
+    with_new.topic_metadata(TOPIC).await.map(drop)
 }

@@ -353,7 +353,8 @@ impl Pipeline {
     fn fail_batches_sent_to(&mut self, topic: TopicId, actions: &mut Vec<Action>) {
         // Batches are sent in order, so these are the oldest.
         while let Some(batch) = self.unsent.pop_front_if(|batch| batch.earlier_topics.contains(&topic)) {
-            let message = "it was sent to this topic while the name moved to another topic and back, and whether it was appended is unknown";
+            let message = "it was sent to this topic while the name moved to another topic and back, \
+                           and whether it was appended is unknown";
             actions
                 .push(complete_action(batch, Err(Error::broker(ErrorCode::LeadershipLost, message).into())));
         }

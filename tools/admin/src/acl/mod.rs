@@ -6,18 +6,20 @@ mod permission;
 pub mod spelling;
 
 use clap::{Args, Subcommand};
+use quire_client::access::AccessChanges;
 use quire_client::acl::{AclBinding, PermissionType, ResourceType};
 use quire_client::{Acl, AclOperation, Client};
 use quire_command::CommandFuture;
-use quire_command::advice;
 use quire_command::choice::ClusterChoice;
 use quire_command::cluster::users::{operation_name, permission_rows, permissions_for, permissions_naming};
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, Align, Palette, Table};
+use quire_command::{access_preview, advice};
 use serde::Serialize;
 
+use crate::preview::PreviewArgs;
 pub use check::CheckArgs;
 pub use operation::PermissionOperation;
 pub use permission::{Permission, PermissionArgs};
@@ -26,13 +28,22 @@ pub use permission::{Permission, PermissionArgs};
 #[derive(Debug, Subcommand)]
 pub enum AclCommand {
     /// Grant a permission, or deny it
-    Add(PermissionArgs),
+    Add(ChangeArgs),
     /// List all permissions
     List(ListArgs),
     /// Show why a user is allowed or refused an operation
     Check(CheckArgs),
     /// Revoke a permission, or lift a denial
-    Remove(PermissionArgs),
+    Remove(ChangeArgs),
+}
+
+/// A permission to add or remove.
+#[derive(Debug, Args)]
+pub struct ChangeArgs {
+    #[command(flatten)]
+    permission: PermissionArgs,
+    #[command(flatten)]
+    preview: PreviewArgs,
 }
 
 /// The permissions to list.
@@ -56,8 +67,8 @@ pub fn run<'a>(choice: &'a ClusterChoice, command: &'a AclCommand) -> CommandFut
 async fn execute(choice: &ClusterChoice, command: &AclCommand) -> Result<Exit, Failure> {
     let done = match command {
         AclCommand::Add(args) => {
-            let permission = args.permission()?;
-            let work = async |client: &Client| add(client, &permission, args.output.json).await;
+            let permission = args.permission.permission()?;
+            let work = async |client: &Client| add(client, &permission, args).await;
             connect::with_client(choice, work).await
         }
         AclCommand::List(args) => {
@@ -69,20 +80,55 @@ async fn execute(choice: &ClusterChoice, command: &AclCommand) -> Result<Exit, F
             return connect::with_client(choice, work).await;
         }
         AclCommand::Remove(args) => {
-            args.check_flags()?;
+            args.permission.check_flags()?;
             connect::with_client(choice, async |client: &Client| remove(client, args).await).await
         }
     };
     done.map(|()| Exit::Done)
 }
 
-async fn add(client: &Client, permission: &Permission, json: bool) -> Result<(), Failure> {
+async fn add(
+    client: &Client,
+    permission: &Permission,
+    ChangeArgs { permission: args, preview }: &ChangeArgs,
+) -> Result<(), Failure> {
+    let mut changes = AccessChanges::default();
+    permission.add_to(&mut changes.added);
+    let effects = access_preview::print(client, changes, preview.dry_run).await;
+    if !effects.has_mapping_rules {
+        spelling::check_plain_name(&args.principal)?;
+    }
+    if !preview.decide(&effects)? {
+        return Ok(());
+    }
+
     permission.grant(client).await?;
-    print_permission(permission, "", json)
+    print_permission(permission, "", args.output.json)
 }
 
-async fn remove(client: &Client, args: &PermissionArgs) -> Result<(), Failure> {
-    let permission = args.find_existing(&permissions_naming(client, &args.principal).await?)?;
+async fn remove(
+    client: &Client,
+    ChangeArgs { permission: args, preview }: &ChangeArgs,
+) -> Result<(), Failure> {
+    let stored = permissions_naming(client, &args.principal).await?;
+    let permission = args.find_existing(&stored)?;
+    let is_stored = match &permission {
+        Permission::Role(role) => stored.acls.contains(role),
+        Permission::Entries(entries) => entries.iter().any(|entry| stored.bindings.contains(entry)),
+    };
+    if preview.dry_run && !is_stored {
+        let list = advice!("acl list --principal {}", args.principal);
+        return Err(
+            Failure::failed("no such permission was granted").hint(format!("to see the permissions: {list}"))
+        );
+    }
+
+    let mut changes = AccessChanges::default();
+    permission.add_to(&mut changes.removed);
+    if !preview.review(client, changes).await? {
+        return Ok(());
+    }
+
     let (on_groups, only_denials) = match &permission {
         Permission::Role(acl) => {
             client.admin().remove_acl(acl.clone()).await?;
@@ -174,7 +220,7 @@ impl<'a> From<&'a AclBinding> for EntryJson<'a> {
 }
 
 #[derive(Serialize)]
-struct AclJson<'a> {
+pub(crate) struct AclJson<'a> {
     principal: &'a str,
     operation: &'static str,
     /// The topic name prefix that the permission covers; null for `join`.

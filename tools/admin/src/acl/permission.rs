@@ -96,6 +96,14 @@ impl Permission {
         }
     }
 
+    /// Adds the permission to a list.
+    pub(crate) fn add_to(&self, permissions: &mut Permissions) {
+        match self {
+            Permission::Role(acl) => permissions.acls.push(acl.clone()),
+            Permission::Entries(entries) => permissions.bindings.extend_from_slice(entries),
+        }
+    }
+
     /// Returns one sentence for each entry, such as `billing may consume all topics`.
     pub fn sentences(&self) -> Vec<String> {
         match self {

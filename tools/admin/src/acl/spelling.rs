@@ -1,13 +1,26 @@
 //! Detects principals and prefixes in other systems' syntax. Brokers compare exactly, so these never match.
 
+use quire_broker::mirror_source::is_subject;
 use quire_command::failure::Failure;
 use quire_command::output::shell_quote;
 
-/// Rejects Kafka's `User:alice`, a certificate's `CN=alice,O=shop`, and spaces around a name.
+/// Rejects Kafka's `User:alice`, a subject as OpenSSL writes it, and spaces around a name.
 ///
 /// # Errors
 /// A usage error that shows the correct spelling.
 pub fn check_principal(given: &str) -> Result<(), Failure> {
+    // Mapping rules can make a whole subject a principal, and only a broker knows whether it has any.
+    match is_subject(given) && given.trim() == given {
+        true => Ok(()),
+        false => check_plain_name(given),
+    }
+}
+
+/// Like [`check_principal`], but also rejects a certificate's `CN=alice,O=shop`.
+///
+/// # Errors
+/// A usage error that shows the correct spelling.
+pub fn check_plain_name(given: &str) -> Result<(), Failure> {
     let name = strip_label("User:", given).unwrap_or(given);
     let common_name = name.split([',', '/']).find_map(|part| strip_label("=", strip_label("CN", part)?));
     match common_name.unwrap_or(name).trim() {
@@ -67,7 +80,8 @@ mod tests {
             " alice",
             "alice\r",
         ] {
-            let failure = check_principal(given).expect_err(given).to_string();
+            let failure = check_plain_name(given).expect_err(given).to_string();
+            assert_eq!(check_principal(given).is_ok(), given == "CN=alice", "{given}");
             assert!(failure.ends_with("write the name alone: alice"), "{failure}");
         }
         for given in ["alice", "*", "cnc-mill", "users", "Zoë Müller", "spiffe://shop/billing"] {

@@ -155,7 +155,7 @@ impl Declaration {
 
     fn add_user(&mut self, entry: &Fields, read_secret: ReadSecret) -> Result<(), Problem> {
         let name = entry.required("name")?;
-        spelling::check_principal(name).map_err(|failure| entry.refusal("name", &failure))?;
+        spelling::check_plain_name(name).map_err(|failure| entry.refusal("name", &failure))?;
         checks::check_user_name(name).map_err(|why| entry.problem("name", why))?;
         for given in entry.texts("may")? {
             let permission = parse_permission(name, given).map_err(|failure| entry.refusal("", &failure));

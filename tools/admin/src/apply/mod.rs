@@ -10,6 +10,7 @@
 mod change;
 mod declaration;
 mod document;
+mod effects;
 mod fields;
 mod plan;
 mod requests;
@@ -74,6 +75,9 @@ pub struct ApplyArgs {
     /// Allow deleting topics, lowering their retention or replicas, and adding a cleanup policy
     #[arg(long)]
     allow_data_loss: bool,
+    /// Keep each replaced password valid for this long, up to 90 days [default: it ends at once]
+    #[arg(long, value_name = "TIME", value_parser = time::parse_duration)]
+    keep_old_password: Option<Duration>,
     /// Retry for up to this long while the cluster is unreachable, or lacks a controller or brokers
     #[arg(long, value_name = "TIME", value_parser = time::parse_duration)]
     wait: Option<Duration>,
@@ -144,6 +148,7 @@ impl Run<'_> {
         }
         if !self.has_sent_changes {
             plan.warnings.iter().for_each(|warning| output::note(&format!("warning: {warning}")));
+            effects::print(client, &plan.changes, args).await?;
         }
         if args.dry_run {
             plan.changes.iter().for_each(|change| self.report(change));
@@ -156,7 +161,10 @@ impl Run<'_> {
         }
         requests::check_allowed(client, &plan.changes).await?;
         self.has_sent_changes = true;
-        requests::execute(client, declared, &plan.changes, |change| self.report(change)).await
+        requests::execute(client, declared, &plan.changes, args.keep_old_password, |change| {
+            self.report(change)
+        })
+        .await
     }
 
     fn report(&mut self, change: &Change) {

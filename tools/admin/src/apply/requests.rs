@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use quire_client::acl::AclBinding;
@@ -98,6 +99,7 @@ pub(super) async fn execute(
     client: &Client,
     declared: &Declaration,
     changes: &[Change],
+    keep_old_password: Option<Duration>,
     mut report: impl FnMut(&Change),
 ) -> Result<(), RunError> {
     for step in changes.chunk_by(|a, b| a.step() == b.step()) {
@@ -112,7 +114,7 @@ pub(super) async fn execute(
         let (has_failed, mut outcome) = (Cell::new(false), Ok(()));
         let batches = stream::iter(step.chunks(batch_len).take_while(|_| !has_failed.get()));
         let mut responses = batches
-            .map(|batch| async move { (batch, send(client, declared, batch).await) })
+            .map(|batch| async move { (batch, send(client, declared, batch, keep_old_password).await) })
             .buffered(at_once);
         while let Some((batch, response)) = responses.next().await {
             match response {
@@ -166,7 +168,12 @@ async fn read_users(client: &Client, declared: &Declaration) -> Result<BTreeMap<
 }
 
 /// Sends one change, or several entries of permissions.
-async fn send(client: &Client, declared: &Declaration, batch: &[Change]) -> Result<(), RunError> {
+async fn send(
+    client: &Client,
+    declared: &Declaration,
+    batch: &[Change],
+    keep_old_password: Option<Duration>,
+) -> Result<(), RunError> {
     let (admin, Change { name, request, fields, .. }) = (client.admin(), &batch[0]);
     let entries = Vec::from_iter(batch.iter().filter_map(|change| match &change.request {
         Request::AddEntry(entry) | Request::RemoveEntry(entry) => Some(entry.clone()),
@@ -188,7 +195,7 @@ async fn send(client: &Client, declared: &Declaration, batch: &[Change]) -> Resu
                 drop(admin.create_user(name).await?);
             }
             if let Some(Some(password)) = declared.users.get(name) {
-                admin.set_password(name, &password.text).await?;
+                password.store(client, name, keep_old_password).await?;
             }
         }
         Request::DeleteUser => admin.delete_user(name).await?,

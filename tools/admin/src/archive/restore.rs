@@ -8,7 +8,8 @@ use futures_util::{StreamExt, stream};
 use quire_archive::catalog::Catalog;
 use quire_archive::erased::drop_erased;
 use quire_archive::group_rewind::rewind_groups;
-use quire_archive::restore::{PartitionPlan, list_lost_users, list_warnings};
+use quire_archive::lost_users::{RestoredUser, add_later_revocations, list_lost_users};
+use quire_archive::restore::{PartitionPlan, list_warnings};
 use quire_archive::salvage::skip_damage;
 use quire_archive::select::{find_whole_point, select_cluster, select_point};
 use quire_archive::{ArchiveError, Bucket, BucketUrl};
@@ -18,14 +19,16 @@ use quire_command::choice::ClusterChoice;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::{JsonArg, path_parser};
 use quire_command::output::{self, Align, Palette, Table, counted, one_line, thousands};
-use quire_command::{advice, connect, time};
+use quire_command::{access_preview, advice, connect, time};
 use quire_protocol::{Timestamp, limits};
 use serde_json::json;
 
 use super::location::{archive_failure, open_bucket};
+use crate::preview::PreviewArgs;
 use crate::waiting::Waiting;
 
 const PARTITIONS_AT_ONCE: usize = 16;
+const BROKER_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Compacted topics are downloaded first, which can take longer. The cluster then takes the checkpoint by itself.
 const CHECKPOINT_TIME_MAX: Duration = Duration::from_secs(60);
 
@@ -67,18 +70,44 @@ pub struct RestoreArgs {
     /// With --dry-run: a broker's configuration, for the bucket's endpoint and keys
     #[arg(long, value_name = "FILE", requires = "dry_run", value_parser = path_parser())]
     config: Option<PathBuf>,
+    /// Do not ask if the name of --as opens the records to more users
+    #[arg(short, long)]
+    yes: bool,
     #[command(flatten)]
     output: JsonArg,
 }
 
 pub(super) async fn run(choice: &ClusterChoice, args: &RestoreArgs) -> Result<Exit, Failure> {
     match args.dry_run {
-        true => preview(args).await,
+        true => {
+            preview_new_name(choice, args).await;
+            preview(args).await
+        }
         false => connect::with_client(choice, async |client| restore(client, args).await).await,
     }
 }
 
+/// Only a broker has the current permissions, but a dry run must also work without one.
+async fn preview_new_name(choice: &ClusterChoice, args: &RestoreArgs) {
+    let Some((topic, name)) = args.topic.as_ref().zip(args.new_name.as_ref()) else { return };
+    let print = async |client: &Client| {
+        Ok(access_preview::print(client, access_preview::copy_of(topic, name), true).await)
+    };
+    if !matches!(tokio::time::timeout(BROKER_WAIT_MAX, connect::with_client(choice, print)).await, Ok(Ok(_)))
+    {
+        output::note(
+            "note: no broker was reached, so it was not checked to whom the new name opens the records",
+        );
+    }
+}
+
 async fn restore(client: &Client, args: &RestoreArgs) -> Result<Exit, Failure> {
+    if let Some((topic, name)) = args.topic.as_ref().zip(args.new_name.as_ref()) {
+        PreviewArgs { dry_run: false, yes: args.yes }
+            .review(client, access_preview::copy_of(topic, name))
+            .await?;
+    }
+
     let (admin, url, mut waiting) = (client.admin(), args.url.to_string(), Waiting::new(None));
     let mut options = RestoreOptions::default();
     (options.cluster_id, options.replicas, options.at) = (args.cluster.clone(), args.replicas, args.at);
@@ -136,7 +165,7 @@ fn print_report(args: &RestoreArgs, report: &RestoreReport) -> Result<(), Failur
             advice!("archive prune")
         ));
         output::note(
-            "next: create the users again, and restart the applications; permissions and quotas are restored",
+            "next: create the users again, and restart the applications; permissions, revocations and quotas are restored",
         );
     }
     Ok(())
@@ -159,6 +188,9 @@ async fn choose_catalog(bucket: &dyn Bucket, args: &RestoreArgs) -> Result<(Cata
     {
         catalog = whole;
         warnings.push(warning);
+    }
+    if args.topic.is_none() {
+        add_later_revocations(bucket, &mut catalog).await.map_err(|error| Failure::failed(error.message))?;
     }
     let erased = drop_erased(bucket, &mut catalog).await.map_err(archive_failure)?;
     if let (Some(_), Some(why)) = (&args.topic, erased.first()) {
@@ -218,7 +250,9 @@ async fn preview(args: &RestoreArgs) -> Result<Exit, Failure> {
         table.row(vec![one_line(topic), index.to_string(), first, last, appended, open.to_string()]);
     }
     let moment = catalog.cut.as_ref().map(|cut| cut.time);
-    warnings.extend(list_warnings(catalog).into_iter().chain(list_lost_users(catalog, |_| false)));
+    let restored_as =
+        |name: &str| if catalog.is_revoked(name) { RestoredUser::Revoked } else { RestoredUser::Missing };
+    warnings.extend(list_warnings(catalog).into_iter().chain(list_lost_users(catalog, restored_as)));
     if args.output.json {
         output::print_json(&json!({
             "cluster_id": &*catalog.cluster_id,

@@ -10,6 +10,7 @@ pub mod operations;
 pub mod ready;
 pub mod rebalance;
 pub mod recover;
+pub mod tokens;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -25,8 +26,6 @@ use quire_command::failure::{Exit, Failure};
 use quire_command::flags::{JsonArg, path_parser};
 use quire_command::local::{self, CLIENT_PROFILE};
 use quire_command::output;
-use quire_protocol::limits;
-use serde::Serialize;
 use tokio::time::timeout;
 
 /// The default name of the profile that `quire cluster profile` writes.
@@ -44,8 +43,8 @@ pub enum ClusterCommand {
     Ready(ready::ReadyArgs),
     /// Remove events, such as a possible loss of records, from the status and the alerts
     Dismiss(dismiss::DismissArgs),
-    /// Make a token with which one broker can join
-    Token(TokenArgs),
+    /// Make a token with which one broker can join; or list or withdraw tokens
+    Token(tokens::TokenArgs),
     /// Write a profile that reaches the cluster through any of its brokers
     Profile(ProfileArgs),
     /// Show or replace the authority that signs certificates
@@ -63,16 +62,6 @@ pub enum ClusterCommand {
     Elect(elect::ElectArgs),
     /// Make one broker the whole cluster, after the others were lost for good
     Recover(recover::RecoverArgs),
-}
-
-/// A new token.
-#[derive(Debug, Args)]
-pub struct TokenArgs {
-    /// How many hours it is valid [default: 24]
-    #[arg(long, value_name = "HOURS", value_parser = clap::value_parser!(u64).range(1..=720))]
-    hours: Option<u64>,
-    #[command(flatten)]
-    output: JsonArg,
 }
 
 /// A profile from a data directory, or one that there is.
@@ -106,7 +95,7 @@ pub fn run<'a>(choice: &'a ClusterChoice, command: &'a ClusterCommand) -> Comman
 
 async fn execute(choice: &ClusterChoice, command: &ClusterCommand) -> Result<Exit, Failure> {
     let work = async |client: &Client| match command {
-        ClusterCommand::Token(args) => create_join_token(client, args).await,
+        ClusterCommand::Token(args) => tokens::run(client, args).await,
         ClusterCommand::Profile(_) | ClusterCommand::Recover(_) => Ok(()),
         ClusterCommand::Status(_) | ClusterCommand::Ready(_) => Ok(()),
         ClusterCommand::Authority(command) => authority::run(client, command).await,
@@ -135,26 +124,6 @@ async fn execute(choice: &ClusterChoice, command: &ClusterCommand) -> Result<Exi
         return written.map(|()| Exit::Done);
     }
     connect::with_client(choice, work).await.map(|()| Exit::Done)
-}
-
-#[derive(Serialize)]
-struct TokenJson {
-    token: String,
-    expires_in_seconds: u64,
-}
-
-async fn create_join_token(client: &Client, args: &TokenArgs) -> Result<(), Failure> {
-    let age = args.hours.map_or(limits::TOKEN_AGE_DEFAULT, |hours| Duration::from_secs(hours * 3600));
-    let token = client.admin().create_join_token(age).await?;
-    match args.output.json {
-        true => output::print_json(&TokenJson { token, expires_in_seconds: age.as_secs() })?,
-        false => output::print(&format!("{token}\n"))?,
-    }
-    output::note(&format!(
-        "once the broker has joined: {}   (the profile then names it too)",
-        advice!("cluster profile")
-    ));
-    Ok(())
 }
 
 async fn write_profile(choice: &ClusterChoice, data: &Path, args: &ProfileArgs) -> Result<(), Failure> {

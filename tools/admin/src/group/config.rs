@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use quire_client::{Client, GroupSetting};
-use quire_command::advice;
 use quire_command::failure::Failure;
 use quire_command::flags::JsonArg;
 use quire_command::group::dead_letters;
 use quire_command::output::{self, Align, Palette, Table};
+use quire_command::{access_preview, advice};
 use quire_protocol::CollectBTree;
 use quire_protocol::quantity::Unit;
 use serde_json::json;
@@ -16,6 +16,8 @@ use serde_json::json;
 use crate::topic::parse_key_value;
 
 pub(crate) const OFFSET_RESET: &str = "share.auto.offset.reset";
+const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
+const COPIES_RECORDS: &str = "errors.deadletterqueue.copy.record.enable";
 
 /// Changes to a group's settings; without any they are only shown.
 #[derive(Debug, Args)]
@@ -41,6 +43,7 @@ pub struct ConfigArgs {
 pub(super) async fn run(client: &Client, args: &ConfigArgs) -> Result<(), Failure> {
     let Some(group) = &args.group else { return list(client, args.output.json).await };
     if !args.set.is_empty() || !args.unset.is_empty() {
+        preview_dead_letters(client, group, &args.set).await;
         client.admin().alter_group_config(group, convert_units(&args.set)?, args.unset.clone()).await?;
     }
     if args.set.iter().any(|(name, _)| name == OFFSET_RESET)
@@ -50,8 +53,7 @@ pub(super) async fn run(client: &Client, args: &ConfigArgs) -> Result<(), Failur
     }
     let mut settings = client.admin().group_config(group).await?;
     settings.retain(|setting| setting.has_effect || setting.is_set);
-    if let Some(topic) =
-        settings.iter().find(|it| it.name == "errors.deadletterqueue.topic.name" && !it.value.is_empty())
+    if let Some(topic) = settings.iter().find(|it| it.name == DEAD_LETTER_TOPIC && !it.value.is_empty())
         && let Some(problem) = dead_letters::find_problem(&client.admin(), &topic.value).await
     {
         output::note(&format!("warning: {}   next: {}", problem.what, problem.todo));
@@ -111,4 +113,27 @@ fn convert_units(given: &[(String, String)]) -> Result<BTreeMap<String, String>,
         }
     }
     Ok(set)
+}
+
+/// Warns if the new settings have records copied into a dead-letter topic that more users may read.
+async fn preview_dead_letters(client: &Client, group: &str, set: &[(String, String)]) {
+    if !set.iter().any(|(key, _)| [DEAD_LETTER_TOPIC, COPIES_RECORDS].contains(&key.as_str())) {
+        return;
+    }
+    let admin = client.admin();
+    let current = admin
+        .group_config(group)
+        .await
+        .unwrap_or_default()
+        .into_iter()
+        .map(|setting| (setting.name, setting.value));
+    let settings = current.chain(set.iter().cloned()).collect_map();
+    let has_copies = settings.get(COPIES_RECORDS).is_some_and(|value| value.eq_ignore_ascii_case("true"));
+    if let Some(letters) = settings.get(DEAD_LETTER_TOPIC).filter(|name| has_copies && !name.is_empty())
+        && let Ok(described) = admin.describe_group(group).await
+    {
+        for topic in &described.summary.topics {
+            access_preview::print(client, access_preview::copy_of(topic, letters), false).await;
+        }
+    }
 }

@@ -3,7 +3,9 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use quire_broker::mirror_source::{ResponseError, Source, SourceError, SourceGroup, load_sources};
+use quire_broker::mirror_source::{
+    MappingRules, ResponseError, Source, SourceError, SourceGroup, load_mapping_rules, load_sources,
+};
 use quire_command::failure::Failure;
 use quire_command::flags::path_parser;
 use quire_protocol::limits;
@@ -17,6 +19,11 @@ pub(super) struct ConfigArg {
 }
 
 impl ConfigArg {
+    /// Returns this cluster's `tls.principal_mapping_rules`, if it has any.
+    pub(super) fn mapping_rules(&self) -> Result<Option<MappingRules>, Failure> {
+        load_mapping_rules(self.config.as_deref()).map_err(|error| Failure::usage(error.to_string()))
+    }
+
     pub(super) fn source(&self, name: &str) -> Result<Source, Failure> {
         let mut sources =
             load_sources(self.config.as_deref()).map_err(|error| Failure::usage(error.to_string()))?;

@@ -2,7 +2,6 @@
 
 use clap::Args;
 use quire_client::{Admin, Client, DeletedTopic, DeletedTopics, ErrorCode, TopicDescription, UndeletedTopic};
-use quire_command::advice;
 use quire_command::failure::Failure;
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, Align, Palette, Table, counted, one_line, thousands};
@@ -10,11 +9,13 @@ use quire_command::time;
 use quire_command::topic::partitions::{is_count_known, record_count, total_offsets};
 use quire_command::topic::settings::is_compacted;
 use quire_command::topic::undeletion;
+use quire_command::{access_preview, advice};
 use quire_protocol::command;
 use serde::Serialize;
 use serde_json::json;
 
 use super::{TopicJson, format_headline};
+use crate::preview::PreviewArgs;
 use crate::retry::retry_if_outcome_unknown;
 
 fn list_hint() -> String {
@@ -24,8 +25,9 @@ fn list_hint() -> String {
 /// A deleted topic.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Records, offsets, settings and the archive return, and each group continues at its next record.
+Records, offsets, settings and the archive return, and each group continues at its committed offsets.
 If clients have created the topic again, that newer topic gets another name, and the command prints the replay of its records.
+Denials follow those records. With --as, the command first lists the users to whom the new name opens the records.
 
 Examples:
   quire topic undelete flights
@@ -39,6 +41,8 @@ pub struct UndeleteArgs {
     /// Rename a newer topic that has its name, even if that one was created on purpose
     #[arg(long, conflicts_with = "new_name")]
     set_aside: bool,
+    #[command(flatten)]
+    preview: PreviewArgs,
     #[command(flatten)]
     output: JsonArg,
 }
@@ -67,9 +71,20 @@ pub(super) async fn run(client: &Client, args: &UndeleteArgs) -> Result<(), Fail
     let topic = match args.find_undeleted(&before) {
         Some(done) => {
             output::note("it was undeleted already, so nothing changes");
+            if args.preview.dry_run {
+                return Ok(());
+            }
             admin.describe_topic_metadata(&done.name).await?
         }
-        None => undelete(&admin, args, &before).await?,
+        None => {
+            let deleted = args.find_deleted(&before)?;
+            let name = args.new_name.as_deref().unwrap_or(&deleted.name);
+            check_name(&admin, args, deleted).await?;
+            if !args.preview.review(client, access_preview::copy_of(&deleted.name, name)).await? {
+                return Ok(());
+            }
+            undelete(&admin, args, deleted).await?
+        }
     };
     if !args.output.json {
         output::print(&format!("undeleted {}\n", format_headline(&topic, Palette::stdout())))?;
@@ -114,24 +129,48 @@ impl UndeleteArgs {
             None => topic.id.to_string() == self.topic || topic.name == self.topic,
         })
     }
+
+    fn find_deleted<'a>(&self, deleted: &'a DeletedTopics) -> Result<&'a DeletedTopic, Failure> {
+        let is_named = |topic: &&DeletedTopic| topic.name == self.topic || topic.id.to_string() == self.topic;
+        deleted.topics.iter().rfind(is_named).ok_or_else(|| {
+            let failure = Failure::failed(format!("no deleted topic \"{}\" is kept", one_line(&self.topic)));
+            match deleted.undelete_time.is_zero() {
+                true => failure
+                    .hint("deletions are final here: broker.undelete_ms is 0, or a broker is not upgraded"),
+                false => failure.hint(list_hint()),
+            }
+        })
+    }
+}
+
+/// Checks the name before the preview, whose advice would otherwise be about another topic.
+async fn check_name(admin: &Admin, args: &UndeleteArgs, topic: &DeletedTopic) -> Result<(), Failure> {
+    let name = args.new_name.as_deref().unwrap_or(&topic.name);
+    if args.preview.dry_run {
+        quire_broker::checks::check_topic_name(name).map_err(|error| Failure::usage(error.to_string()))?;
+    }
+    let is_taken = admin.list_topics().await?.iter().any(|other| other.name == name && other.id != topic.id);
+    if is_taken && args.new_name.is_some() {
+        return Err(taken_name_failure(admin, args, topic).await);
+    }
+
+    if is_taken && args.preview.dry_run {
+        let condition = if args.set_aside {
+            ""
+        } else {
+            " if clients have created it; otherwise the undeletion needs --set-aside"
+        };
+        let aside = undeletion::set_aside_name(topic);
+        output::note(&format!("note: a newer topic has the name, and is renamed to {aside}{condition}"));
+    }
+    Ok(())
 }
 
 async fn undelete(
     admin: &Admin,
     args: &UndeleteArgs,
-    deleted: &DeletedTopics,
+    topic: &DeletedTopic,
 ) -> Result<TopicDescription, Failure> {
-    let is_named = |topic: &&DeletedTopic| topic.name == args.topic || topic.id.to_string() == args.topic;
-    let Some(topic) = deleted.topics.iter().rfind(is_named) else {
-        let failure = Failure::failed(format!("no deleted topic \"{}\" is kept", one_line(&args.topic)));
-        return Err(match deleted.undelete_time.is_zero() {
-            true => {
-                failure.hint("deletions are final here: broker.undelete_ms is 0, or a broker is not upgraded")
-            }
-            false => failure.hint(list_hint()),
-        });
-    };
-
     let aside = undeletion::set_aside_name(topic);
     let result = match &args.new_name {
         Some(name) => retry_if_outcome_unknown(|| admin.undelete_topic(topic.id, name)).await,

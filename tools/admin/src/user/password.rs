@@ -3,10 +3,13 @@
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use clap::Args;
+use quire_client::access::UserAction;
+use quire_client::{Client, Error};
 use quire_command::failure::Failure;
 use quire_command::flags::path_parser;
 use quire_protocol::{CollectBTree, limits};
@@ -34,7 +37,29 @@ pub(crate) struct Password {
     pub(crate) is_generated: bool,
 }
 
+/// Returns the effect of a password's change on the user's clients.
+pub(crate) fn action_of(is_unchanged: bool, keep_old: Option<Duration>) -> UserAction {
+    match (is_unchanged, keep_old) {
+        (true, Some(_)) => UserAction::AddCredential,
+        (false, None) => UserAction::ReplacePassword,
+        (true, None) | (false, Some(_)) => UserAction::EndOldPassword,
+    }
+}
+
 impl Password {
+    /// Gives a user this password. The current one stays valid for `keep_old`.
+    pub(crate) async fn store(
+        &self,
+        client: &Client,
+        user: &str,
+        keep_old: Option<Duration>,
+    ) -> Result<(), Error> {
+        match keep_old {
+            Some(time) => client.admin().rotate_password(user, &self.text, time).await,
+            None => client.admin().set_password(user, &self.text).await,
+        }
+    }
+
     /// Whether it is short, repetitive, or little more than the user's name.
     pub(crate) fn is_weak(&self, user: &str) -> bool {
         let rest = self.text.to_lowercase().replacen(&user.to_lowercase(), "?", 1);

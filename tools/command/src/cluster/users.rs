@@ -194,12 +194,18 @@ pub fn describe_acl(acl: &Acl) -> String {
 
 /// Says when a user was last connected.
 pub fn describe_last_seen(user: &User, now: Timestamp) -> String {
-    user.seen_at.map_or("never".to_owned(), |at| last_seen(at, now))
+    // The logins of tokens and outside certificates are not stored, and a revoked name may have had those.
+    let without_login = if user.is_revoked() { "unknown" } else { "never" };
+    user.seen_at.map_or(without_login.to_owned(), |at| last_seen(at, now))
 }
 
-/// Says when a user's newest certificate expires.
+/// Says when a user's newest certificate expires, or that the user is revoked.
 pub fn describe_expiry(user: &User) -> String {
-    user.expires_at.map_or("no certificate".to_owned(), time::format_relative)
+    match user.expires_at {
+        Some(at) => time::format_relative(at),
+        None if user.is_revoked() => "revoked".to_owned(),
+        None => "no certificate".to_owned(),
+    }
 }
 
 /// Formats a permission as `quire user create --may` takes it.

@@ -1,13 +1,14 @@
-//! Handles requests about ACLs, join tokens, the certificate authority and revoked certificates.
+//! Handles requests about ACLs, the certificate authority and revoked certificates.
 
 pub mod quotas;
+pub(super) mod tokens;
 pub(super) mod users;
 
 use std::sync::Arc;
 
 use quire_protocol::acl::{AclBinding, ResourceType, Subnet};
 use quire_protocol::group_name::control_character;
-use quire_protocol::{BrokerId, Timestamp, is_internal_topic, limits};
+use quire_protocol::{is_internal_topic, limits};
 
 use super::image::acls::AclChange;
 use super::image::records::Record;
@@ -68,7 +69,7 @@ pub(super) fn remove_acl(image: &Image, acl: Acl) -> Result<Vec<Record>, Refusal
 }
 
 /// Stores and removes entries. Only storing one raises the feature level.
-pub(super) fn change_acls(image: &Image, change: AclChange) -> Result<Vec<Record>, Refusal> {
+pub(crate) fn change_acls(image: &Image, change: AclChange) -> Result<Vec<Record>, Refusal> {
     let AclChange { mut add, mut remove, mut remove_roles } = change;
     add.iter().try_for_each(check_acl_binding)?;
     let (wanted_entries, wanted_roles) = (remove.len(), remove_roles.len());
@@ -123,49 +124,6 @@ pub fn check_acl_binding(binding: &AclBinding) -> Result<(), Refusal> {
         return Ok(());
     };
     Err(Refusal::InvalidAcl { why })
-}
-
-/// Issues a join token, and removes expired ones.
-pub(super) fn issue_token(
-    image: &Image,
-    now: Timestamp,
-    hash: [u8; 32],
-    expires_at: Timestamp,
-) -> Result<Vec<Record>, Refusal> {
-    let age_max = limits::TOKEN_AGE_MAX.as_millis() as i64;
-    if expires_at <= now || expires_at.0 > now.0.saturating_add(age_max) {
-        return Err(Refusal::TokenAge);
-    }
-    if image.tokens.contains_key(&hash) {
-        return Ok(Vec::new());
-    }
-    let expired = image.tokens.iter().filter(|(_, token)| token.expires_at <= now);
-    let mut records: Vec<_> = expired.map(|(hash, _)| Record::TokenRemoved { hash: *hash }).collect();
-    if image.tokens.len() - records.len() >= limits::TOKENS_MAX {
-        return Err(Refusal::TooMany { what: "tokens", max: limits::TOKENS_MAX });
-    }
-    records.push(Record::TokenIssued { hash, expires_at });
-    Ok(records)
-}
-
-/// Redeems a join token, and returns the broker id assigned to the joiner.
-pub(super) fn redeem_token(
-    image: &Image,
-    now: Timestamp,
-    hash: [u8; 32],
-    redeemer: [u8; 32],
-) -> Result<(BrokerId, Vec<Record>), Refusal> {
-    // Every failure gives the same error, so that callers cannot probe for tokens.
-    let token =
-        image.tokens.get(&hash).filter(|token| now < token.expires_at).ok_or(Refusal::InvalidToken)?;
-    match token.redeemed {
-        Some((known, broker)) if known == redeemer => Ok((broker, Vec::new())),
-        Some(_) => Err(Refusal::InvalidToken),
-        None => {
-            let broker = image.next_broker;
-            Ok((broker, vec![Record::TokenRedeemed { hash, redeemer, broker }]))
-        }
-    }
 }
 
 pub(super) fn set_authority(image: &Image, sealed: Arc<[u8]>) -> Result<Vec<Record>, Refusal> {

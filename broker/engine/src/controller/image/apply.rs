@@ -144,8 +144,9 @@ impl Image {
             Record::QuotasChanged { entity, values } => {
                 Arc::make_mut(&mut self.quotas).replace(entity.clone(), values.clone());
             }
-            Record::TokenIssued { hash, expires_at } => {
-                self.tokens.insert(*hash, Token { expires_at: *expires_at, redeemed: None });
+            Record::TokenIssued { hash, expires_at, issuer } => {
+                self.tokens
+                    .insert(*hash, Token { expires_at: *expires_at, redeemed: None, issuer: issuer.clone() });
             }
             Record::TokenRedeemed { hash, redeemer, broker } => {
                 if let Some(token) = self.tokens.get_mut(hash) {

@@ -99,6 +99,8 @@ pub enum Feature {
     UnreachableLeaders,
     /// The stored origin of topics. Older brokers skip it and guess, so the level is not raised.
     TopicOrigins,
+    /// Old passwords that stay valid, reserved names, and the issuers of join tokens. Older brokers skip them, so the level is not raised.
+    CredentialLifecycle,
 }
 
 impl Level {
@@ -156,9 +158,11 @@ impl Feature {
             | Feature::GroupHolds
             | Feature::StandbyPoints => Level(4),
             Feature::FollowingStandby | Feature::TopicRenames | Feature::UndeletionNotes => Level(5),
-            Feature::Events | Feature::BrokerMarks | Feature::UnreachableLeaders | Feature::TopicOrigins => {
-                Level(6)
-            }
+            Feature::Events
+            | Feature::BrokerMarks
+            | Feature::UnreachableLeaders
+            | Feature::TopicOrigins
+            | Feature::CredentialLifecycle => Level(6),
         }
     }
 }

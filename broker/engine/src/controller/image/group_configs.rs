@@ -51,12 +51,16 @@ impl Image {
     /// Returns the user that had the group's records copied into dead letters, if that user may not read `topic`. Brokers copy
     /// with their own authority, so the user could otherwise read any topic of the group through a dead-letter topic.
     pub fn user_barring_copies(&self, group: &str, topic: &str) -> Option<&str> {
+        let requester = self.copy_requester(group)?;
+        let found = self.acls().authorize(requester, Operation::Read, Resource::Topic(topic));
+        (!found.is_allowed()).then_some(requester.principal)
+    }
+
+    /// Returns the user that had the group's records copied into dead letters, with the address of that request.
+    pub fn copy_requester(&self, group: &str) -> Option<Requester<'_>> {
         let overrides = self.group_overrides(group);
-        let principal = overrides.get(COPY_USER)?;
         let host = overrides.get(COPY_HOST).and_then(|host| host.parse().ok());
-        let found =
-            self.acls().authorize(Requester { principal, host }, Operation::Read, Resource::Topic(topic));
-        (!found.is_allowed()).then_some(principal)
+        Some(Requester { principal: overrides.get(COPY_USER)?, host })
     }
 
     /// Returns the names of a group's settings that `source` lacks.

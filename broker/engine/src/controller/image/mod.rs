@@ -20,6 +20,7 @@ pub(super) mod settings;
 pub mod snapshot;
 pub mod soft_deletion;
 pub mod throttles;
+pub mod tokens;
 mod topics;
 pub mod undeletion;
 
@@ -48,6 +49,7 @@ use records::Record;
 use settings::{ConfigNotes, TopicDefaults};
 use soft_deletion::SoftDeletion;
 use throttles::Rates;
+pub use tokens::Token;
 pub use topics::BrokerTotals;
 use topics::TopicTable;
 use undeletion::Undeletion;
@@ -240,15 +242,6 @@ pub struct DeletedTopic {
     pub partitions: u32,
     /// The brokers that have not yet confirmed that they removed it.
     pub unconfirmed: BTreeSet<BrokerId>,
-}
-
-/// A single-use token with which a broker joins the cluster.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Token {
-    /// When the join token expires.
-    pub expires_at: Timestamp,
-    /// The joiner that redeemed it and the broker id assigned, so that a retry gets the same response.
-    pub redeemed: Option<([u8; 32], BrokerId)>,
 }
 
 /// A committed record that contradicts the image. It indicates a bug, or the log of another cluster.

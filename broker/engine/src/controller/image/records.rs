@@ -22,6 +22,7 @@ use super::origin::Origin;
 use super::settings::{ConfigNotes, TopicDefaults};
 use super::soft_deletion::SoftDeletion;
 use super::throttles::Rates;
+use super::tokens::TokenIssuer;
 use super::undeletion::Undeletion;
 use super::{Acl, Broker, BrokerState, KafkaAddress, Partition, Role};
 use super::{quotas, throttles};
@@ -256,6 +257,8 @@ pub enum Record {
         hash: [u8; 32],
         /// When the token expires.
         expires_at: Timestamp,
+        /// The administrator that created the token.
+        issuer: Option<TokenIssuer>,
     },
     /// A join token was redeemed.
     TokenRedeemed {
@@ -438,7 +441,8 @@ impl Record {
             }
             Record::AclAdded(acl) => Body::AclAdded(stored::AclAdded { acl: Some(acl.to_stored()) }),
             Record::AclRemoved(acl) => Body::AclRemoved(stored::AclRemoved { acl: Some(acl.to_stored()) }),
-            Record::TokenIssued { hash, expires_at } => Body::TokenIssued(stored::TokenIssued {
+            Record::TokenIssued { hash, expires_at, issuer } => Body::TokenIssued(stored::TokenIssued {
+                issuer: issuer.as_ref().map(TokenIssuer::to_stored),
                 secret_hash: hash.to_vec(),
                 expires_at: expires_at.0,
             }),
@@ -556,6 +560,7 @@ impl Record {
             Body::TokenIssued(record) => Record::TokenIssued {
                 hash: decode_array(&record.secret_hash, "secret hash")?,
                 expires_at: Timestamp(record.expires_at),
+                issuer: record.issuer.map(TokenIssuer::from_stored),
             },
             Body::TokenRedeemed(record) => Record::TokenRedeemed {
                 hash: decode_array(&record.secret_hash, "secret hash")?,

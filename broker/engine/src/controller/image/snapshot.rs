@@ -57,12 +57,6 @@ impl From<prost::DecodeError> for SnapshotError {
 impl Image {
     /// Encodes the whole image.
     pub fn encode_snapshot(&self) -> Vec<u8> {
-        let token = |(hash, token): (&[u8; 32], &Token)| stored::JoinToken {
-            secret_hash: hash.to_vec(),
-            expires_at: token.expires_at.0,
-            redeemer: token.redeemed.map_or_else(Vec::new, |(redeemer, _)| redeemer.to_vec()),
-            broker_id: token.redeemed.map_or(0, |(_, broker)| broker.0),
-        };
         let snapshot = stored::Snapshot {
             version: self.level.0.max(VERSION_MIN),
             topic_defaults: self.topic_defaults.0.clone(),
@@ -85,7 +79,7 @@ impl Image {
                 .configured_groups()
                 .map(|(group, set)| stored::GroupConfig { group: group.to_owned(), overrides: set.clone() })
                 .collect(),
-            tokens: self.tokens.iter().map(token).collect(),
+            tokens: self.tokens.iter().map(|(hash, token)| token.to_stored(hash)).collect(),
             authority: self.authority.as_deref().unwrap_or_default().to_vec(),
             archive: self.archive().map(ArchiveState::to_stored),
             logins: self.logins.to_stored(),
@@ -168,7 +162,7 @@ impl Image {
         }
         for token in snapshot.tokens {
             let hash = decode_array(&token.secret_hash, "secret hash")?;
-            image.tokens.insert(hash, Token::from_stored(&token)?);
+            image.tokens.insert(hash, Token::from_stored(token)?);
         }
         Ok(image)
     }
@@ -261,16 +255,5 @@ impl DeletedTopic {
             partitions: stored.partitions,
             unconfirmed: stored.unconfirmed.into_iter().map(BrokerId).collect_set(),
         })
-    }
-}
-
-impl Token {
-    fn from_stored(stored: &stored::JoinToken) -> Result<Token, SnapshotError> {
-        let redeemed = if stored.redeemer.is_empty() {
-            None
-        } else {
-            Some((decode_array(&stored.redeemer, "redeemer")?, BrokerId(stored.broker_id)))
-        };
-        Ok(Token { expires_at: Timestamp(stored.expires_at), redeemed })
     }
 }

@@ -7,6 +7,7 @@ use quire_protocol::{LeaderEpoch, PartitionIndex, is_internal_topic, limits};
 use super::protection;
 use crate::Random;
 use crate::controller::image::archive::ArchiveChange;
+use crate::controller::image::logins::LoginRecord;
 use crate::controller::image::origin::{EPOCHS_SKIPPED, Origin};
 use crate::controller::image::settings::{MIN_ISR_KEY, requested_value_key};
 use crate::controller::image::{Image, Partition};
@@ -119,6 +120,10 @@ fn adapt(
         Record::AclAdded(acl) => !image.acls.has_role(acl),
         Record::AclBindingAdded(binding) => !image.acls.has_binding(binding),
         Record::QuotasChanged { .. } => true,
+        // A catalog has no credentials. A user that the operator has created here is newer, so it wins.
+        Record::Login(LoginRecord::UserSet(user)) if user.is_revoked() || user.is_reserved => {
+            image.logins().user(&user.name).is_none_or(|known| known.is_reserved && user.is_revoked())
+        }
         _ => return Err(refusal("the catalog has a kind of record that does not belong there")),
     };
     Ok(is_new.then_some(record))

@@ -10,18 +10,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_protocol::rpc::controller as sent;
-use quire_protocol::{LeaderEpoch, Timestamp, TopicId};
+use quire_protocol::{LeaderEpoch, Timestamp, TopicId, limits};
 
 use super::deleted_replicas;
 use crate::Random;
 use crate::controller::access::quotas;
+use crate::controller::image::acls::AclChange;
 use crate::controller::image::records::{DecodeError, Record, decode_topic_id};
 use crate::controller::image::soft_deletion::SoftDeletion;
 use crate::controller::image::undeletion::{LogOffsets, Undeletion, decode_offsets, elapsed, encode_offsets};
 use crate::controller::image::{Image, Partition, Topic};
 use crate::controller::partitions::leadership;
 use crate::controller::refusal::Result;
-use crate::controller::{Feature, Refusal, features, topics};
+use crate::controller::{Feature, Refusal, access, features, topics};
 
 /// A request to undelete a topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,7 +67,7 @@ pub(crate) fn undelete(
         _ if !keeps_name => rename(image, random, topic, &name)?,
         (None, _) => Vec::new(),
         (Some(newcomer), Some(aside)) if aside.is_forced || gives_way(newcomer) => {
-            rename(image, random, newcomer, &aside.name)?
+            set_newcomer_aside(image, random, newcomer, &aside.name)?
         }
         (Some(_), _) => return Err(Refusal::TopicExists { name }),
     };
@@ -104,6 +105,29 @@ pub(crate) fn undelete(
 
 fn gives_way(newcomer: &Topic) -> bool {
     newcomer.notes.is_auto_created && !newcomer.is_protected()
+}
+
+/// Permissions go by name. So the denials come first, and no client gains access to the records.
+fn set_newcomer_aside(
+    image: &Image,
+    random: &mut dyn Random,
+    newcomer: &Topic,
+    name: &str,
+) -> Result<Vec<Record>> {
+    let mut records = rename(image, random, newcomer, name)?;
+    let add = image.acls().denials_for_new_name(&newcomer.name, name);
+    if add.len() > limits::ACCESS_ITEMS_AT_ONCE {
+        return Err(Refusal::TooMany {
+            what: "denials for a topic that is set aside",
+            max: limits::ACCESS_ITEMS_AT_ONCE,
+        });
+    }
+
+    let renaming = records.iter().position(|record| matches!(record, Record::TopicRenamed { .. }));
+    let renaming = records.split_off(renaming.expect("a renaming has this record"));
+    let denials =
+        access::change_acls(&image.with_records(&records), AclChange { add, ..AclChange::default() })?;
+    Ok([records, denials, renaming].concat())
 }
 
 fn rename(image: &Image, random: &mut dyn Random, topic: &Topic, name: &str) -> Result<Vec<Record>> {

@@ -470,7 +470,8 @@ fn only_an_empty_broker_is_removed_and_it_cannot_register_again() {
 #[test]
 fn join_token_is_single_use_and_expires() {
     let mut cluster = Cluster::with_brokers(1, 4);
-    let issue = |hash, expires_at| Request::IssueToken { hash, expires_at: Timestamp(expires_at) };
+    let issue =
+        |hash, expires_at| Request::IssueToken { hash, expires_at: Timestamp(expires_at), issuer: None };
     let redeem = |hash, redeemer| Request::RedeemToken { hash, redeemer };
     cluster.request(issue([1; 32], NOW.0 + 1));
     let given = Response::TokenRedeemed { broker: BrokerId(1) };
@@ -878,7 +879,7 @@ fn frozen_image() -> Image {
     let acl = Acl { principal: "billing".into(), operation: Role::Consume, prefix: "bill.".into() };
     cluster.request(Request::AddAcl(acl));
     for hash in [[1; 32], [2; 32]] {
-        cluster.request(Request::IssueToken { hash, expires_at: Timestamp(NOW.0 + 5) });
+        cluster.request(Request::IssueToken { hash, expires_at: Timestamp(NOW.0 + 5), issuer: None });
     }
     cluster.request(Request::RedeemToken { hash: [2; 32], redeemer: [3; 32] });
     cluster.request(Request::SetAuthority { sealed: [7; 3].as_slice().into() });

@@ -2,15 +2,18 @@
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
+use std::time::Duration;
 
+use quire_engine::controller::image::acls::{Acl, Role};
 use quire_engine::controller::image::logins::{
     IssuedCertificate, LoginRequest, Password, ScramCredential, ScramKeys, ScramMechanism, Series, User,
     UserChange,
 };
+use quire_engine::controller::image::tokens::TokenIssuer;
 use quire_engine::controller::{Image, Level, Refusal, Request};
 use quire_protocol::{BrokerId, Timestamp};
 
-use super::Cluster;
+use super::{Cluster, NOW};
 
 fn submit(cluster: &mut Cluster, request: LoginRequest) -> Result<(), Refusal> {
     let request = Request::Login(request);
@@ -134,5 +137,90 @@ fn more_users_than_older_brokers_store_raise_the_level() {
         let before = Arc::clone(cluster.image().logins());
         cluster.request(Request::Login(LoginRequest::User("2000".into(), change)));
         assert_eq!(before.has_same_credentials(cluster.image().logins()), is_same);
+    }
+}
+
+fn change_user(cluster: &mut Cluster, name: &str, change: UserChange) -> Result<(), Refusal> {
+    submit(cluster, LoginRequest::User(name.into(), change))
+}
+
+const CREATE: UserChange =
+    UserChange::Create(IssuedCertificate { series: Series(7), expires_at: Timestamp(100) });
+
+#[test]
+fn a_rotation_keeps_one_old_password_and_can_be_repeated() {
+    let mut cluster = Cluster::with_upgraded_brokers();
+    change_user(&mut cluster, "billing", CREATE).expect("created");
+    let password =
+        |salt, key| Arc::new(Password(ScramMechanism::ALL.map(|one| (one, credential(salt, key))).into()));
+    let rotate = |salt, key, ms| UserChange::RotatePassword(password(salt, key), Duration::from_millis(ms));
+    // Returns the keys of the current password, and of the old one 10 ms later.
+    let mut change = |change| -> Result<_, Refusal> {
+        change_user(&mut cluster, "billing", change)?;
+        let user = cluster.image().logins().user("billing").expect("it exists");
+        let old = user.old_credential(ScramMechanism::Sha512, Timestamp(NOW.0 + 10));
+        Ok([user.credential(ScramMechanism::Sha512), old].map(|found| found.map(|it| it.keys.stored[0])))
+    };
+
+    assert_eq!(change(rotate(1, 1, 20)), Ok([Some(1), None]));
+    assert_eq!(change(rotate(1, 2, 20)), Ok([Some(2), Some(1)]));
+    assert_eq!(change(rotate(1, 2, 10)), Ok([Some(2), None]), "the old password ends at its time");
+    assert_eq!(change(rotate(1, 2, 11)), Ok([Some(2), Some(1)]), "a repetition only moves that time");
+    assert!(change(rotate(9, 3, 20)).is_err(), "one challenge cannot serve two salts");
+    assert!(change(rotate(1, 3, u64::MAX)).is_err());
+    assert_eq!(change(rotate(1, 3, 20)), Ok([Some(3), Some(2)]));
+    assert_eq!(change(UserChange::SetPassword(password(1, 3))), Ok([Some(3), None]));
+    assert_eq!(change(rotate(1, 4, 20)), Ok([Some(4), Some(3)]));
+    assert_eq!(change(UserChange::Revoke(Series(8))), Ok([None, None]));
+}
+
+#[test]
+fn a_name_without_a_user_can_be_revoked_or_reserved() {
+    let mut cluster = Cluster::with_upgraded_brokers();
+    let mut change = |name: &str, change| -> Result<_, Refusal> {
+        change_user(&mut cluster, name, change)?;
+        Ok(cluster.image().logins().user(name).map(|user| (user.is_revoked(), user.is_reserved)))
+    };
+    let certify = UserChange::Certify(IssuedCertificate { series: Series(1), expires_at: Timestamp(100) });
+
+    assert!(change("CN=bob,O=shop", UserChange::Revoke(Series(1))).is_err());
+    assert_eq!(change("CN=bob,O=shop", UserChange::RevokePrincipal(Series(1))), Ok(Some((true, false))));
+    assert!(change("CN=bob,O=shop", certify.clone()).is_err(), "no user can have this name");
+    for name in ["", "*", "anonymous", "broker-1", "a\nb"] {
+        assert!(change(name, UserChange::RevokePrincipal(Series(1))).is_err(), "{name}");
+    }
+
+    assert_eq!(change("ann", UserChange::Reserve(Series(1))), Ok(Some((false, true))));
+    assert_eq!(change("ann", certify), Err(Refusal::UnknownUser { name: "ann".into() }));
+    assert_eq!(change("ann", CREATE), Ok(Some((false, false))));
+    assert_eq!(change("ann", UserChange::Reserve(Series(1))), Ok(Some((false, false))));
+}
+
+/// Regression: a deleted administrator's token still admitted a broker, which gets a profile of `admin`.
+#[test]
+fn a_join_token_ends_with_its_issuer() {
+    let role = Acl { principal: "carl".into(), operation: Role::Administer, prefix: String::new() };
+    let of_carl = |change| Request::Login(LoginRequest::User("carl".into(), change));
+    for (change, ends) in [
+        (of_carl(UserChange::Seen), false),
+        (of_carl(UserChange::Delete), true),
+        (of_carl(UserChange::Revoke(Series(8))), true),
+        (Request::RemoveAcl(role.clone()), true),
+        (Request::WithdrawToken { hash: [1; 32] }, true),
+    ] {
+        let mut cluster = Cluster::with_upgraded_brokers();
+        change_user(&mut cluster, "carl", CREATE).expect("created");
+        cluster.request(Request::AddAcl(role.clone()));
+        let issuer = Some(TokenIssuer { principal: "carl".into(), host: Some([127, 0, 0, 1].into()) });
+        let issue = Request::IssueToken { hash: [1; 32], expires_at: Timestamp(NOW.0 + 1), issuer };
+        for request in [issue, change.clone()] {
+            cluster.request(Request::decode(&request.encode()).expect("it round-trips"));
+            assert_eq!(
+                Image::decode_snapshot(&cluster.image().encode_snapshot()).ok().as_ref(),
+                Some(cluster.image())
+            );
+        }
+        let redeemed = cluster.try_request(Request::RedeemToken { hash: [1; 32], redeemer: [2; 32] });
+        assert_eq!(redeemed.err(), ends.then_some(Refusal::InvalidToken), "{change:?}");
     }
 }

@@ -92,11 +92,11 @@ pub(super) fn check(caller: &Caller, request: &CheckAclRequest) -> Result<CheckA
     Ok(CheckAclResponse { allowed, reason })
 }
 
-fn unknown_code_error(error: UnknownAclCode) -> RequestError {
+pub(super) fn unknown_code_error(error: UnknownAclCode) -> RequestError {
     RequestError::invalid(error.to_string())
 }
 
-fn decode_acl(acl: Option<control::Acl>) -> Result<Acl> {
+pub(super) fn decode_acl(acl: Option<control::Acl>) -> Result<Acl> {
     let missing = |what| RequestError::new(ErrorCode::InvalidRequest, format!("the permission lacks {what}"));
     let acl = acl.ok_or_else(|| missing("everything"))?;
     let operation = match acl.operation() {
@@ -119,7 +119,7 @@ fn decode_acl(acl: Option<control::Acl>) -> Result<Acl> {
     Ok(Acl { principal: acl.principal, operation, prefix })
 }
 
-fn encode_acl(acl: &Acl) -> control::Acl {
+pub(super) fn encode_acl(acl: &Acl) -> control::Acl {
     let operation = match acl.operation {
         Role::Produce => AclOperation::Produce,
         Role::Consume => AclOperation::Consume,

@@ -10,6 +10,7 @@ mod keys;
 mod mirrors;
 mod offsets;
 mod page;
+mod principals;
 mod quotas;
 mod restore;
 mod throttle;
@@ -95,6 +96,17 @@ pub(super) async fn respond(session: &Session, request: Request) -> Result<Respo
             Response::CertifyUser(users::issue_certificate(caller, request).await?)
         }
         Request::ChangeUser(request) => Response::ChangeUser(users::change(caller, request).await?),
+        Request::ChangePrincipal(request) => Response::ChangePrincipal(users::change(caller, request).await?),
+        Request::DescribePrincipal(request) => {
+            Response::DescribePrincipal(principals::describe(caller, &request.name).await?)
+        }
+        Request::PreviewAccess(request) => {
+            Response::PreviewAccess(principals::preview(caller, request).await?)
+        }
+        Request::ListJoinTokens(_) => Response::ListJoinTokens(principals::list_join_tokens(caller)?),
+        Request::WithdrawJoinToken(request) => {
+            Response::WithdrawJoinToken(principals::withdraw_join_token(caller, &request.id).await?)
+        }
         Request::ListUsers(request) => Response::ListUsers(users::list(caller, &request)?),
         Request::Authority(request) => Response::Authority(users::manage_authority(caller, request).await?),
         Request::ChangeAclBindings(request) | Request::ChangeHostAclBindings(request) => {
@@ -222,7 +234,11 @@ pub(super) fn request_label(request: Option<&Request>) -> &'static str {
         Request::PlanElection(_) => "plan_election",
         Request::ChangeAcl(_) => "change_acl",
         Request::CertifyUser(_) => "certify_user",
-        Request::ChangeUser(_) => "change_user",
+        Request::ChangeUser(_) | Request::ChangePrincipal(_) => "change_user",
+        Request::DescribePrincipal(_) => "describe_principal",
+        Request::PreviewAccess(_) => "preview_access",
+        Request::ListJoinTokens(_) => "list_join_tokens",
+        Request::WithdrawJoinToken(_) => "withdraw_join_token",
         Request::ListUsers(_) => "list_users",
         Request::Authority(_) => "authority",
         Request::ChangeAclBindings(_) | Request::ChangeHostAclBindings(_) => "change_acl_bindings",

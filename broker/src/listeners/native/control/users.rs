@@ -1,5 +1,8 @@
 //! Messages about users and the certificate authority.
 
+use std::time::Duration;
+
+use quire_engine::controller::image::logins::User;
 use quire_protocol::rpc::control::change_user_request::Change;
 use quire_protocol::rpc::control::{
     self, AuthorityRequest, AuthorityResponse, Certificate, CertifyUserRequest, ChangeUserRequest,
@@ -23,7 +26,15 @@ pub(super) async fn issue_certificate(caller: &Caller, request: CertifyUserReque
 
 pub(super) async fn change(caller: &Caller, request: ChangeUserRequest) -> Result<ChangeUserResponse> {
     match request.change {
-        Some(Change::Password(password)) => users::set_password(caller, &request.name, password).await?,
+        Some(Change::Password(password)) => {
+            users::set_password(caller, &request.name, password, None).await?
+        }
+        Some(Change::RotatePassword(control::PasswordRotation { password, keep_old_ms })) => {
+            users::set_password(caller, &request.name, password, Some(Duration::from_millis(keep_old_ms)))
+                .await?
+        }
+        Some(Change::RevokePrincipal(true)) => users::revoke_principal(caller, &request.name).await?,
+        Some(Change::Reserve(true)) => users::reserve(caller, &request.name).await?,
         Some(Change::Revoke(true)) => users::revoke(caller, &request.name).await?,
         Some(Change::Delete(true)) => users::delete(caller, &request.name).await?,
         Some(Change::ComparePassword(password)) => {
@@ -37,14 +48,20 @@ pub(super) async fn change(caller: &Caller, request: ChangeUserRequest) -> Resul
 
 pub(super) fn list(caller: &Caller, request: &ListUsersRequest) -> Result<ListUsersResponse> {
     let logins = users::list(caller)?;
-    let (page, next) = take_page(logins.users_from(&request.from), request.limit, "users")?;
-    let users = page.into_iter().map(|user| control::User {
+    // A reserved name is no user yet.
+    let created = logins.users_from(&request.from).filter(|user| !user.is_reserved);
+    let (page, next) = take_page(created, request.limit, "users")?;
+    let users = page.into_iter().map(|user| encode_user(user));
+    Ok(ListUsersResponse { users: users.collect(), next: next.map(|user| user.name.to_string()) })
+}
+
+pub(super) fn encode_user(user: &User) -> control::User {
+    control::User {
         name: user.name.to_string(),
         expires_at: user.expires_at.map(|at| at.0),
         seen_at: user.seen_at.map(|at| at.0),
         has_password: user.password.is_some(),
-    });
-    Ok(ListUsersResponse { users: users.collect(), next: next.map(|user| user.name.to_string()) })
+    }
 }
 
 pub(super) async fn manage_authority(

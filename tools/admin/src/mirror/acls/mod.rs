@@ -1,27 +1,30 @@
 //! `quire mirror acls`: shows a source's permissions as this cluster would store them, and adds them.
 
 pub(super) mod plan;
+mod users;
 
 use std::collections::BTreeMap;
 
 use clap::Args;
-use quire_broker::mirror_source::{ResponseError, Source, SourceAcl};
-use quire_client::Client;
+use quire_broker::mirror_source::{ResponseError, Source, SourceAcl, is_subject};
+use quire_client::access::AccessChanges;
 use quire_client::acl::{AclBinding, ResourceType};
 use quire_client::mirror::TopicSelection;
-use quire_command::advice;
+use quire_client::{Client, ErrorCode};
 use quire_command::choice::ClusterChoice;
 use quire_command::cluster::users::{describe_binding, principal_of};
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, one_line};
-use quire_protocol::CollectBTree;
+use quire_command::{access_preview, advice};
+use quire_protocol::{CollectBTree, is_internal_topic};
 use serde_json::json;
 
 use super::sources::ConfigArg;
 use crate::acl::EntryJson;
 use plan::{PlannedAcl, plan_acls};
+use users::ClosedNames;
 
 pub(super) fn no_authorizer_note() -> String {
     format!(
@@ -35,7 +38,7 @@ pub(super) fn no_authorizer_note() -> String {
 pub struct AclsArgs {
     /// The source's name in the configuration
     source: String,
-    /// Add the entries that this cluster lacks; none is removed
+    /// Add the entries that this cluster lacks, and the revocations of a Quire source; nothing is removed
     #[arg(long)]
     execute: bool,
     #[command(flatten)]
@@ -66,13 +69,25 @@ pub(super) async fn run(choice: &ClusterChoice, args: &AclsArgs) -> Result<Exit,
 
 async fn copy(client: &Client, source: &Source, acls: &[SourceAcl], args: &AclsArgs) -> Result<(), Failure> {
     // Kafka lists its users since 2.7. Every renamed principal gets a note in any case.
-    let users = source.scram_users().await.unwrap_or_default();
-    let mut plan = plan_acls(acls, &users.into_keys().collect_set());
+    let scram_users = source.scram_users().await.unwrap_or_default().into_keys().collect_set();
+    let rules = args.config.mapping_rules()?;
+    check_rules_match_cluster(client, acls, rules.is_some()).await?;
+    let mut plan = plan_acls(acls, &scram_users, rules.as_ref());
+    let names = ClosedNames::find(client, source, rules.as_ref()).await?;
+    names.withhold_grants(&mut plan);
     note_other_topics(client, source, &mut plan).await?;
     let stored = client.admin().list_permissions().await?.bindings.collect_set();
     let copied =
         plan.iter().filter(|planned| !planned.is_left_out).filter_map(|planned| planned.entry.clone());
     let missing = copied.filter(|entry| !stored.contains(entry)).collect_set();
+    let mut changes = AccessChanges::default();
+    changes.added.bindings.extend(missing.iter().cloned());
+    names.add_to(&mut changes);
+    if changes != AccessChanges::default() {
+        access_preview::print(client, changes, !args.execute).await;
+    }
+    // The names are closed first, so that no grant is in force without its revocation.
+    names.close(client, args.execute).await?;
     if args.execute {
         client.admin().add_acl_bindings(&Vec::from_iter(missing.iter().cloned())).await?;
     }
@@ -98,15 +113,47 @@ async fn copy(client: &Client, source: &Source, acls: &[SourceAcl], args: &AclsA
     output::note(
         "Kafka's super.users and allow.everyone.if.no.acl.found are not entries, and do not carry over",
     );
-    if !args.execute && !missing.is_empty() {
+    let is_complete = missing.is_empty() && names.is_empty();
+    if !args.execute && !is_complete {
         output::note("nothing was changed; --execute adds the new entries");
     }
     Ok(())
 }
 
+/// With other rules than the brokers have, a denial would be stored for a name under which no client logs in.
+async fn check_rules_match_cluster(
+    client: &Client,
+    acls: &[SourceAcl],
+    has_rules: bool,
+) -> Result<(), Failure> {
+    if !acls.iter().filter_map(plan::user_of).any(is_subject) {
+        return Ok(());
+    }
+    // A broker without previews has no rules either.
+    let cluster_has_rules = match client.admin().preview_access(AccessChanges::default()).await {
+        Ok(preview) => preview.has_mapping_rules,
+        Err(error) if error.code() == Some(ErrorCode::UnsupportedVersion) => false,
+        Err(error) => return Err(error.into()),
+    };
+
+    let difference = match (cluster_has_rules, has_rules) {
+        (true, false) => {
+            "the brokers have tls.principal_mapping_rules, and this command's configuration has none"
+        }
+        (false, true) => {
+            "this command's configuration has tls.principal_mapping_rules, and the brokers have none"
+        }
+        _ => return Ok(()),
+    };
+    let hint = "pass a running broker's configuration with --config, or its rules in QUIRE_TLS_PRINCIPAL_MAPPING_RULES";
+    Err(Failure::failed(difference).hint(hint))
+}
+
 /// Notes the entries that also cover topics of this cluster that are not mirrors of the source.
 async fn note_other_topics(client: &Client, source: &Source, plan: &mut [PlannedAcl]) -> Result<(), Failure> {
     let mut others = client.admin().list_topics().await?.into_iter().map(|topic| topic.name).collect_set();
+    // No entry opens an internal topic by itself.
+    others.retain(|name| !is_internal_topic(name));
     let mirrors = client.admin().describe_mirrors(&TopicSelection::All).await?;
     for mirror in mirrors.iter().filter(|mirror| mirror.source == source.name()) {
         others.remove(&mirror.name);

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quire_broker::checks::{Acl, check_acl_binding, check_user_name};
-use quire_broker::mirror_source::SourceAcl;
+use quire_broker::checks::{Acl, check_acl_binding, check_outside_principal, check_user_name};
+use quire_broker::mirror_source::{MappingRules, SourceAcl, common_name_of, is_subject};
 use quire_client::acl::{AclBinding, Operation, PatternType, PermissionType, ResourceType};
 use quire_command::advice;
 use quire_protocol::command;
@@ -20,15 +20,19 @@ pub(in crate::mirror) struct PlannedAcl {
     pub notes: Vec<String>,
 }
 
-/// `scram_users` are the source's users with passwords, who need not have an entry.
-pub(in crate::mirror) fn plan_acls(acls: &[SourceAcl], scram_users: &BTreeSet<String>) -> Vec<PlannedAcl> {
+/// `scram_users` are the source's users with passwords, who need not have an entry. `rules` are this cluster's.
+pub(in crate::mirror) fn plan_acls(
+    acls: &[SourceAcl],
+    scram_users: &BTreeSet<String>,
+    rules: Option<&MappingRules>,
+) -> Vec<PlannedAcl> {
     let mut namesakes = BTreeMap::<_, BTreeSet<_>>::new();
     for user in acls.iter().filter_map(user_of).chain(scram_users.iter().map(String::as_str)) {
-        namesakes.entry(local_name(user)).or_default().insert(user);
+        namesakes.entry(local_name(user, rules)).or_default().insert(user);
     }
-    let is_ambiguous = |user| namesakes.get(&local_name(user)).is_some_and(|users| users.len() > 1);
+    let is_ambiguous = |user| namesakes.get(&local_name(user, rules)).is_some_and(|users| users.len() > 1);
     let mut plan =
-        Vec::from_iter(acls.iter().map(|acl| translate(acl, user_of(acl).is_some_and(is_ambiguous))));
+        Vec::from_iter(acls.iter().map(|acl| translate(acl, user_of(acl).is_some_and(is_ambiguous), rules)));
     let is_grant = |acl: &SourceAcl| acl.permission_type == PermissionType::Allow.code();
     let lost = acls.iter().zip(&plan).filter(|(acl, planned)| planned.is_left_out && !is_grant(acl));
     let lost_denials = Vec::from_iter(lost.map(|(acl, _)| acl));
@@ -45,7 +49,7 @@ pub(in crate::mirror) fn plan_acls(acls: &[SourceAcl], scram_users: &BTreeSet<St
     plan
 }
 
-fn translate(acl: &SourceAcl, is_ambiguous: bool) -> PlannedAcl {
+fn translate(acl: &SourceAcl, is_ambiguous: bool, rules: Option<&MappingRules>) -> PlannedAcl {
     let planned = |entry, is_left_out, notes| PlannedAcl {
         source_principal: acl.principal.clone(),
         entry,
@@ -59,7 +63,7 @@ fn translate(acl: &SourceAcl, is_ambiguous: bool) -> PlannedAcl {
         );
         return planned(None, true, vec![why]);
     };
-    let name = local_name(&entry.principal);
+    let name = local_name(&entry.principal, rules);
     let is_renamed = name != entry.principal;
     let renamed = || {
         let mut renamed = entry.clone();
@@ -78,7 +82,9 @@ fn translate(acl: &SourceAcl, is_ambiguous: bool) -> PlannedAcl {
             advice!("acl add anonymous")
         ))
     } else if is_renamed && is_ambiguous {
-        Some(format!("several principals of the source would become the user {name}"))
+        Some(format!(
+            "several principals of the source would become the user {name}; tls.principal_mapping_rules can keep them apart"
+        ))
     } else {
         None
     };
@@ -119,7 +125,7 @@ fn cautions(entry: &AclBinding) -> Vec<String> {
         (
             !is_everyone && user != ANONYMOUS && check_user_name(user).is_err(),
             &format!(
-                "{} does not accept this name: repeat the entry for the user that replaces it",
+                "{} does not accept this name, so only a token or an outside certificate can have it",
                 command!("user create")
             ),
         ),
@@ -136,27 +142,19 @@ fn cautions(entry: &AclBinding) -> Vec<String> {
     cautions.into_iter().filter(|(applies, _)| *applies).map(|(_, caution)| caution.to_owned()).collect()
 }
 
-fn user_of(acl: &SourceAcl) -> Option<&str> {
+pub(super) fn user_of(acl: &SourceAcl) -> Option<&str> {
     acl.principal.strip_prefix("User:")
 }
 
-/// Kafka names a certificate's holder by its whole subject, and Quire by its common name.
-fn local_name(user: &str) -> String {
-    if user == "ANONYMOUS" {
-        return ANONYMOUS.to_owned();
-    }
-    // Escaped and quoted commas do not separate attributes.
-    let (mut is_escaped, mut is_quoted) = (false, false);
-    let attributes = user.split(|c| {
-        let is_plain = !std::mem::take(&mut is_escaped);
-        is_escaped = is_plain && c == '\\';
-        is_quoted ^= is_plain && c == '"';
-        is_plain && !is_quoted && c == ','
-    });
-    match Vec::from_iter(attributes.filter_map(|attribute| attribute.trim_start().strip_prefix("CN=")))[..] {
-        [name] if check_user_name(name).is_ok() && name != Acl::ADMINISTRATOR => name.to_owned(),
-        _ => user.to_owned(),
-    }
+/// Kafka names a certificate's holder by its whole subject, and Quire by the mapping rules, or else by its common name.
+pub(super) fn local_name(user: &str, rules: Option<&MappingRules>) -> String {
+    let mapped = match rules {
+        _ if user == "ANONYMOUS" => return ANONYMOUS.to_owned(),
+        _ if !is_subject(user) => None,
+        Some(rules) => rules.apply(user),
+        None => common_name_of(user),
+    };
+    mapped.filter(|name| check_outside_principal(name).is_ok()).unwrap_or_else(|| user.to_owned())
 }
 
 /// Whether some request may match both entries. Any user may belong to a group or have a role.
@@ -193,7 +191,7 @@ mod tests {
     }
 
     fn copied(acls: &[SourceAcl]) -> Vec<AclBinding> {
-        let plan = plan_acls(acls, &BTreeSet::from(["scram".to_owned()]));
+        let plan = plan_acls(acls, &BTreeSet::from(["scram".to_owned()]), None);
         assert!(plan.iter().all(|planned| !planned.is_left_out || !planned.notes.is_empty()));
         plan.into_iter().filter(|planned| !planned.is_left_out).filter_map(|planned| planned.entry).collect()
     }
@@ -204,14 +202,28 @@ mod tests {
 
     #[test]
     fn subject_becomes_its_common_name_unless_that_is_special() {
-        for subject in ["CN=billing,O=shop", "O=shop\\, inc, CN=billing", "O=shop\\\\,CN=billing"] {
-            assert_eq!(local_name(subject), "billing");
+        for subject in [
+            "CN=billing,O=shop",
+            "O=shop\\, inc, CN=billing",
+            "O=shop\\\\,CN=billing",
+            "CN=billing,CN=Users,DC=corp",
+        ] {
+            assert_eq!(local_name(subject, None), "billing");
         }
-        for subject in
-            ["CN=*", "CN=admin", "CN=anonymous", "CN=a,CN=b", "O=a\\,CN=b", "O=\"a,CN=b,c\"", "CN=a\\,b"]
-        {
-            assert_eq!(local_name(subject), subject);
+        for subject in ["CN=*", "CN=admin", "CN=anonymous", "O=a\\,CN=b", "O=\"a,CN=b,c\""] {
+            assert_eq!(local_name(subject, None), subject);
         }
+    }
+
+    #[test]
+    fn mapping_rules_keep_namesakes_apart() {
+        let rules: MappingRules = "RULE:CN=(.*),OU=(.*)/$1.$2/".parse().expect("valid");
+        let acls = ["User:CN=a,OU=test", "User:CN=a,OU=prod", "User:b"]
+            .map(|user| acl(PermissionType::Allow, user, "t"));
+        let plan = plan_acls(&acls, &BTreeSet::new(), Some(&rules));
+        assert!(plan.iter().all(|planned| !planned.is_left_out));
+        let entries = Vec::from_iter(plan.into_iter().filter_map(|planned| planned.entry));
+        assert_eq!(entries, ["a.prod", "a.test", "b"].map(|user| read(user, "t")));
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use quire_broker::checks::Acl;
-use quire_broker::mirror_source::{ResponseError, Source, SourceError, SourceMetadata};
+use quire_broker::mirror_source::{MappingRules, ResponseError, Source, SourceError, SourceMetadata};
 use quire_client::acl::{AclBinding, Operation, ResourceType};
 use quire_command::advice;
 use quire_command::cluster::users::{describe_binding, principal_of};
@@ -68,14 +68,18 @@ pub(super) async fn check_groups(source: &Source, metadata: &SourceMetadata, fin
 }
 
 /// Returns the source's users, by the names that they would have here.
-pub(super) async fn check_permissions(source: &Source, findings: &mut Findings) -> BTreeSet<String> {
+pub(super) async fn check_permissions(
+    source: &Source,
+    rules: Option<&MappingRules>,
+    findings: &mut Findings,
+) -> BTreeSet<String> {
     let users =
         source.scram_users().await.map_err(|error| add_unknown(findings, Subject::Users, "Describe", &error));
     let mut users = users.unwrap_or_default().into_keys().collect_set();
     let acls =
         source.acls().await.map_err(|error| add_unknown(findings, Subject::Permissions, "Describe", &error));
     let (own, mut copied) = (source.settings().user(), 0);
-    for planned in plan_acls(&acls.unwrap_or_default(), &users) {
+    for planned in plan_acls(&acls.unwrap_or_default(), &users, rules) {
         let Some(entry) = planned.entry.filter(|_| !planned.is_left_out) else {
             let message = format!("an entry does not carry over: {}", planned.notes.concat());
             findings.add_for(&planned.source_principal, Level::Warning, Subject::Permissions, message);

@@ -7,6 +7,7 @@ mod findings;
 mod topics;
 
 use clap::Args;
+use quire_broker::mirror_source::MappingRules;
 use quire_broker::mirror_source::{Source, SourceError};
 use quire_command::choice::ClusterChoice;
 use quire_command::failure::{Exit, Failure};
@@ -40,7 +41,8 @@ pub struct CheckArgs {
 
 pub(super) async fn run(choice: &ClusterChoice, args: &CheckArgs) -> Result<Exit, Failure> {
     let (source, mut findings) = (args.config.source(&args.source)?, Findings::default());
-    let checked = check(choice, args, &source, &mut findings).await;
+    let rules = args.config.mapping_rules()?;
+    let checked = check(choice, args, &source, rules.as_ref(), &mut findings).await;
     let (cluster_id, topics) =
         checked.map_err(|error| findings.add(Level::Problem, Subject::Connection, error)).ok().unzip();
     let (problems, warnings) = (findings.count(Level::Problem), findings.count(Level::Warning));
@@ -73,6 +75,7 @@ async fn check(
     choice: &ClusterChoice,
     args: &CheckArgs,
     source: &Source,
+    rules: Option<&MappingRules>,
     findings: &mut Findings,
 ) -> Result<(String, Vec<String>), SourceError> {
     let mut metadata = source.metadata((!args.topics.is_empty()).then_some(&args.topics[..])).await?;
@@ -84,7 +87,7 @@ async fn check(
     let defaults = topics::check_settings(source, &names, findings).await;
     access::check_groups(source, &metadata, findings).await;
     access::check_quotas(source, findings).await;
-    let mut users = access::check_permissions(source, findings).await;
+    let mut users = access::check_permissions(source, rules, findings).await;
     destination::check_destination(choice, source, &metadata, &defaults, &mut users, findings).await;
     for user in &users {
         let message = match quire_broker::checks::check_user_name(user) {

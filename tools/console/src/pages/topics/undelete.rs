@@ -6,6 +6,7 @@ use std::time::Duration;
 use axum::extract::State;
 use maud::{Markup, html};
 use quire_client::{DeletedTopic, UndeletedTopic};
+use quire_command::access_preview;
 use quire_command::advice;
 use quire_command::failure::Failure;
 use quire_command::output::{bytes, counted, thousands};
@@ -149,6 +150,8 @@ impl Change for UndeleteTopic {
             None => context.client.admin().describe_topic_at_leaders(&topic.name).await.ok(),
         };
         self.sets_aside = newcomer.is_some();
+        let copy = access_preview::copy_of(&topic.name, new_name.unwrap_or(&topic.name));
+        let opened = context.client.admin().preview_access(copy).await.unwrap_or_default().warnings;
         let command = CommandLine::new(&context.options.choice, "topic undelete").argument(topic.id);
         Ok(Preview {
             title: format!("Undelete topic {}?", topic.name),
@@ -158,6 +161,7 @@ impl Change for UndeleteTopic {
                     @if let Some(name) = new_name { " as " strong { (view::text(name)) } }
                     ", with the records and settings. Each group continues at its committed offsets."
                 }
+                @for warning in &opened { p.notice.warning { (view::text(warning)) } }
                 @if let Some(newcomer) = &newcomer {
                     p {
                         "A newer topic has this name (" (record_count(newcomer)) "). It becomes "

@@ -6,6 +6,7 @@
 //! Images share all maps, so a change copies only the paths to its entries.
 
 mod change;
+mod effects;
 mod filter;
 mod index;
 #[cfg(test)]
@@ -19,6 +20,7 @@ use quire_protocol::{AUDIT_TOPIC, is_internal_topic};
 
 use crate::shared_map::SharedMap;
 pub use change::AclChange;
+pub use effects::{AclPreview, Loss, address_in};
 pub use filter::AclFilter;
 pub use index::Entry;
 use index::{Index, update};

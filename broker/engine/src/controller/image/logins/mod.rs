@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::num::NonZeroU32;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quire_protocol::{Timestamp, limits};
 
@@ -27,7 +28,7 @@ pub struct Logins {
     pub(crate) rotation: Option<Rotation>,
 }
 
-/// A principal that has or had a certificate of the cluster, or a password.
+/// A principal that has or had a certificate of the cluster or a password, or whose name was revoked or reserved.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct User {
     /// The principal.
@@ -42,6 +43,20 @@ pub struct User {
     pub seen_at: Option<Timestamp>,
     /// The SCRAM credentials, for Kafka's clients.
     pub password: Option<Arc<Password>>,
+    /// The password that a rotation has replaced. It may have expired.
+    pub old_password: Option<OldPassword>,
+    /// Whether the entry only keeps the name of another cluster's user, whose permissions were restored or copied. As in that cluster,
+    /// outside certificates cannot have the name. The user can still be created.
+    pub is_reserved: bool,
+}
+
+/// A replaced password. It has the salts of the current one, because a SCRAM client gets the salt before it proves a password.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OldPassword {
+    /// Its credentials.
+    pub password: Arc<Password>,
+    /// From this time on, the password is refused.
+    pub valid_until: Timestamp,
 }
 
 /// A random tag in a user's certificates, replaced at each revocation. Brokers have the default, and so does
@@ -124,6 +139,8 @@ pub enum UserChange {
     Certify(IssuedCertificate),
     /// Sets or replaces the password.
     SetPassword(Arc<Password>),
+    /// Replaces the password, and keeps the current one valid for this long.
+    RotatePassword(Arc<Password>, Duration),
     /// Sets or replaces the credential of one mechanism. A user that does not exist is created with this series.
     SetCredential(ScramMechanism, ScramCredential, Series),
     /// Deletes the credential of one mechanism. A user that is left without credentials and certificates is removed; its permissions stay.
@@ -132,6 +149,10 @@ pub enum UserChange {
     Seen,
     /// Its certificates and its password become invalid; later certificates carry this series.
     Revoke(Series),
+    /// Like `Revoke`, but also for a name that only tokens or outside certificates have.
+    RevokePrincipal(Series),
+    /// Adds a [reserved](User::is_reserved) entry with this series, unless the name has an entry.
+    Reserve(Series),
     /// Deletes the user and its grants.
     Delete,
 }
@@ -166,9 +187,9 @@ impl Logins {
     /// Whether both have the same users, with the same series and passwords. Reads only the users that differ.
     pub fn has_same_credentials(&self, other: &Logins) -> bool {
         self.users.diff(&other.users).all(|user| {
-            user.before
-                .zip(user.after)
-                .is_some_and(|(a, b)| (a.series, &a.password) == (b.series, &b.password))
+            user.before.zip(user.after).is_some_and(|(a, b)| {
+                (a.series, &a.password, &a.old_password) == (b.series, &b.password, &b.old_password)
+            })
         })
     }
 
@@ -192,6 +213,30 @@ impl Logins {
 }
 
 impl User {
+    /// Returns a revoked user.
+    pub fn without_credentials(name: &str, series: Series, now: Timestamp) -> User {
+        User {
+            name: name.into(),
+            series,
+            expires_at: None,
+            certified_at: now,
+            seen_at: None,
+            password: None,
+            old_password: None,
+            is_reserved: false,
+        }
+    }
+
+    /// The replaced password, while it is valid.
+    pub fn valid_old_password(&self, now: Timestamp) -> Option<&OldPassword> {
+        self.old_password.as_ref().filter(|old| now < old.valid_until)
+    }
+
+    /// The replaced credential for this mechanism, while it is valid.
+    pub fn old_credential(&self, mechanism: ScramMechanism, now: Timestamp) -> Option<&ScramCredential> {
+        self.valid_old_password(now)?.password.0.get(&mechanism)
+    }
+
     /// The user's credential for this mechanism.
     pub fn credential(&self, mechanism: ScramMechanism) -> Option<&ScramCredential> {
         self.password.as_ref()?.0.get(&mechanism)
@@ -199,7 +244,7 @@ impl User {
 
     /// Whether the user was revoked, and has got neither a certificate nor a password since.
     pub fn is_revoked(&self) -> bool {
-        self.expires_at.is_none() && self.password.is_none()
+        self.expires_at.is_none() && self.password.is_none() && !self.is_reserved
     }
 
     /// Whether `seen_at` is old enough to write a new record.

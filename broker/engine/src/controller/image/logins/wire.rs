@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quire_protocol::rpc::controller::login_request::Body as Asked;
 use quire_protocol::rpc::metadata::login_record::Body;
@@ -9,8 +10,8 @@ use quire_protocol::rpc::{controller as sent, metadata as stored};
 use quire_protocol::{CollectBTree, Timestamp};
 
 use super::{
-    IssuedCertificate, LoginRecord, LoginRequest, Logins, Password, Rotation, ScramCredential, ScramKeys,
-    ScramMechanism, Series, User, UserChange,
+    IssuedCertificate, LoginRecord, LoginRequest, Logins, OldPassword, Password, Rotation, ScramCredential,
+    ScramKeys, ScramMechanism, Series, User, UserChange,
 };
 use crate::controller::image::records::DecodeError;
 
@@ -40,6 +41,11 @@ impl LoginRecord {
                 certified_at: user.certified_at.0,
                 seen_at: user.seen_at.map(|at| at.0),
                 password: user.password.as_deref().map(encode_password),
+                old_password: user.old_password.as_ref().map(|old| stored::OldPassword {
+                    password: Some(encode_password(&old.password)),
+                    valid_until: old.valid_until.0,
+                }),
+                is_reserved: user.is_reserved,
             }),
             LoginRecord::UserRemoved(name) => Body::UserRemoved(name.to_string()),
             LoginRecord::RotationSet(Some(Rotation { other, is_switched, since })) => {
@@ -63,6 +69,8 @@ impl LoginRecord {
                 certified_at: Timestamp(user.certified_at),
                 seen_at: user.seen_at.map(Timestamp),
                 password: user.password.map(decode_password).transpose()?,
+                old_password: user.old_password.map(decode_old_password).transpose()?,
+                is_reserved: user.is_reserved,
             })),
             Body::UserRemoved(name) => LoginRecord::UserRemoved(name.into()),
             Body::RotationSet(stored::Rotation { other, is_switched, since }) => {
@@ -105,6 +113,12 @@ impl LoginRequest {
             Asked::DeleteCredential(number) => {
                 of_user(UserChange::DeleteCredential(decode_mechanism(number)?))
             }
+            Asked::RotatePassword(sent::RotatePassword { password, keep_old_ms }) => {
+                let password = decode_password(password.unwrap_or_default())?;
+                of_user(UserChange::RotatePassword(password, Duration::from_millis(keep_old_ms)))
+            }
+            Asked::RevokePrincipal(series) => of_user(UserChange::RevokePrincipal(Series(series))),
+            Asked::Reserve(series) => of_user(UserChange::Reserve(Series(series))),
             Asked::Seen(_) => of_user(UserChange::Seen),
             Asked::Revoke(series) => of_user(UserChange::Revoke(Series(series))),
             Asked::Delete(_) => of_user(UserChange::Delete),
@@ -129,6 +143,12 @@ fn encode_user_change(change: &UserChange) -> Asked {
             Asked::SetCredential(sent::SetScramCredential { credential, series: series.0 })
         }
         UserChange::DeleteCredential(mechanism) => Asked::DeleteCredential(*mechanism as i32),
+        UserChange::RotatePassword(password, keep_old) => Asked::RotatePassword(sent::RotatePassword {
+            password: Some(encode_password(password)),
+            keep_old_ms: keep_old.as_millis() as u64,
+        }),
+        UserChange::RevokePrincipal(series) => Asked::RevokePrincipal(series.0),
+        UserChange::Reserve(series) => Asked::Reserve(series.0),
         UserChange::Seen => Asked::Seen(true),
         UserChange::Revoke(series) => Asked::Revoke(series.0),
         UserChange::Delete => Asked::Delete(true),
@@ -174,6 +194,11 @@ fn decode_password(password: stored::Password) -> Result<Arc<Password>, DecodeEr
         false => password.credentials,
     };
     Ok(Arc::new(Password(credentials.into_iter().map(decode_credential).try_collect_map()?)))
+}
+
+fn decode_old_password(old: stored::OldPassword) -> Result<OldPassword, DecodeError> {
+    let password = decode_password(old.password.unwrap_or_default())?;
+    Ok(OldPassword { password, valid_until: Timestamp(old.valid_until) })
 }
 
 fn encode_credential(

@@ -1,0 +1,50 @@
+//! Says which running clients a plan would cut off, and to whom it would open records.
+
+use quire_client::Client;
+use quire_client::access::{AccessChanges, UserAction};
+use quire_command::failure::Failure;
+use quire_command::{access_preview, output};
+use quire_protocol::limits;
+
+use super::ApplyArgs;
+use super::change::{Change, Request};
+use crate::acl::spelling;
+use crate::user::password;
+
+/// Fails if a new permission names a certificate's subject, which no client of this cluster can have as its principal.
+pub(super) async fn print(client: &Client, plan: &[Change], args: &ApplyArgs) -> Result<(), Failure> {
+    let mut changes = AccessChanges::default();
+    for Change { request, name, .. } in plan {
+        match request {
+            Request::CreateUser => changes.users.push((name.clone(), UserAction::Create)),
+            Request::SetPassword => {
+                changes.users.push((name.clone(), password::action_of(false, args.keep_old_password)))
+            }
+            Request::DeleteUser => changes.users.push((name.clone(), UserAction::Delete)),
+            Request::AddRole(acl) => changes.added.acls.push(acl.clone()),
+            Request::RemoveRole(acl) => changes.removed.acls.push(acl.clone()),
+            Request::AddEntry(entry) => changes.added.bindings.push(entry.clone()),
+            Request::RemoveEntry(entry) => changes.removed.bindings.push(entry.clone()),
+            _ => {}
+        }
+    }
+
+    let permissions: usize =
+        [&changes.added, &changes.removed].iter().map(|list| list.acls.len() + list.bindings.len()).sum();
+    let count = permissions + changes.users.len();
+    if count == 0 {
+        return Ok(());
+    }
+    if count > limits::ACCESS_ITEMS_AT_ONCE {
+        output::note(
+            "note: the effect on clients was not checked, because the plan has over 4,096 changes of users and permissions",
+        );
+        changes = AccessChanges::default();
+    }
+    if access_preview::print(client, changes, args.dry_run).await.has_mapping_rules {
+        return Ok(());
+    }
+    let mut added =
+        plan.iter().filter(|change| matches!(change.request, Request::AddRole(_) | Request::AddEntry(_)));
+    added.try_for_each(|change| spelling::check_plain_name(&change.name))
+}

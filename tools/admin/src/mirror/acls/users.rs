@@ -1,0 +1,132 @@
+//! Keeps the names of a Quire source's users closed. Without that, their copied permissions would go to tokens and outside certificates
+//! that the source refuses.
+
+use std::collections::BTreeSet;
+
+use quire_broker::mirror_source::{MappingRules, ResponseError, Source};
+use quire_client::access::{AccessChanges, UserAction};
+use quire_client::{Client, Error, ErrorCode};
+use quire_command::advice;
+use quire_command::failure::Failure;
+use quire_command::output::{self, one_line};
+use quire_protocol::CollectBTree;
+
+use super::plan::{PlannedAcl, local_name};
+
+/// The source's users that this cluster treats differently.
+#[derive(Default)]
+pub(super) struct ClosedNames {
+    /// Revoked in the source, and no user here.
+    to_revoke: Vec<String>,
+    /// Active in the source, and no user here.
+    to_reserve: Vec<String>,
+    /// Revoked in the source, and active here. An operator has created these, so only an operator revokes them.
+    active_here: BTreeSet<String>,
+}
+
+impl ClosedNames {
+    pub(super) async fn find(
+        client: &Client,
+        source: &Source,
+        rules: Option<&MappingRules>,
+    ) -> Result<ClosedNames, Failure> {
+        let revocations = match source.revocations().await {
+            Ok(revocations) => revocations,
+            Err(error) if error.code() == Some(ResponseError::InvalidRequest) => {
+                output::note(&format!(
+                    "warning: the source is older than 0.1.6, and does not say which users are revoked; repeat each revocation here: {}",
+                    advice!("user revoke NAME")
+                ));
+                return Ok(ClosedNames::default());
+            }
+            Err(error) => return Err(Failure::failed(error.to_string())),
+        };
+
+        let mut names = ClosedNames::default();
+        let own = client
+            .admin()
+            .list_users()
+            .await?
+            .into_iter()
+            .map(|user| (user.name.clone(), user.is_revoked()))
+            .collect_map();
+        for (name, is_revoked) in revocations {
+            let name = local_name(&name, rules);
+            match (is_revoked, own.get(&name)) {
+                (true, None) => names.to_revoke.push(name),
+                (true, Some(false)) => _ = names.active_here.insert(name),
+                (false, None) => names.to_reserve.push(name),
+                (true, Some(true)) | (false, Some(_)) => {}
+            }
+        }
+        Ok(names)
+    }
+
+    /// Whether no revocation is missing.
+    pub(super) fn is_empty(&self) -> bool {
+        self.to_revoke.is_empty()
+    }
+
+    pub(super) fn withhold_grants(&self, plan: &mut [PlannedAcl]) {
+        for planned in plan {
+            if planned
+                .entry
+                .as_ref()
+                .is_some_and(|entry| !entry.is_denial() && self.active_here.contains(&entry.principal))
+            {
+                planned.is_left_out = true;
+                planned.notes = vec!["its user is revoked in the source, and not here".to_owned()];
+            }
+        }
+    }
+
+    pub(super) fn add_to(&self, changes: &mut AccessChanges) {
+        changes.users.extend(self.to_revoke.iter().map(|name| (name.clone(), UserAction::Revoke)));
+        changes.users.extend(self.to_reserve.iter().map(|name| (name.clone(), UserAction::Create)));
+    }
+
+    /// Prints the names that are revoked, and with `executes` closes all.
+    pub(super) async fn close(&self, client: &Client, executes: bool) -> Result<(), Failure> {
+        for name in &self.active_here {
+            let revoke = advice!("user revoke {}", name);
+            output::note(&format!(
+                "warning: {} is revoked in the source, but can log in here: {revoke}",
+                one_line(name)
+            ));
+        }
+        for name in &self.to_revoke {
+            if executes {
+                client.admin().revoke_principal(name).await?;
+            }
+            let verb = if executes { "revoked" } else { "--execute revokes" };
+            output::note(&format!("{verb} {}, as the source has", one_line(name)));
+        }
+        if self.to_reserve.is_empty() {
+            return Ok(());
+        }
+
+        if executes && let Err(error) = self.reserve(client).await {
+            // During an upgrade the permissions are still copied, as earlier releases did.
+            if !matches!(error.code(), Some(ErrorCode::UnsupportedVersion | ErrorCode::NotPossible)) {
+                return Err(error.into());
+            }
+            output::note(&format!(
+                "warning: outside certificates can have the names of the source's users until you create them: {error}"
+            ));
+            return Ok(());
+        }
+        let verb = if executes { "reserved" } else { "--execute reserves" };
+        let names = output::counted(self.to_reserve.len() as u64, "name");
+        output::note(&format!(
+            "{verb} {names} of the source's users, so that no outside certificate gets their permissions"
+        ));
+        Ok(())
+    }
+
+    async fn reserve(&self, client: &Client) -> Result<(), Error> {
+        for name in &self.to_reserve {
+            client.admin().reserve_user_name(name).await?;
+        }
+        Ok(())
+    }
+}
