@@ -1,6 +1,7 @@
 """Java, librdkafka and Rust services run through a change of password and of the company's authority, as in security.md."""
 import contextlib
 import shutil
+import tomllib
 from pathlib import Path
 
 from harness.company import SERVER, Company, for_driver, tls_settings
@@ -53,6 +54,10 @@ class CompanyCluster(Cluster):
     def logins(self, principal: str) -> set[str]:
         """The issuers of the principal's connections, or else their kinds of credentials."""
         return {one["issuer"] or one["credential"] for one in self.json("user", "describe", principal)[0]["connections"]}
+
+    def roots_of(self, number: int) -> str:
+        address = tomllib.loads((self.folder / f"{number}.toml").read_text())["network"]["listen"]
+        return self("cluster", "authority", "show", "--pem", "--broker", address)
 
     def count_in_logs(self, words: str) -> int:
         return sum(words in log.read_text() for log in self.folder.glob("broker*.log"))
@@ -163,9 +168,10 @@ def rotate(cluster: Quire, java: list[object]) -> None:
         cluster("user", "password", "billing", "--password-file", "-", input=NEW_PASSWORD)
         pass_records()
 
-        cluster.install("tls.pem", "broker-old.key", "broker-old.pem", "old.pem", "new.pem")
         cluster.install("authorities.pem", "old.pem", "new.pem")
+        cluster.install("tls.pem", "broker-old.key", "broker-old.pem", "old.pem", "new.pem")
         new_root = cluster.company.join("new.pem")
+        wait_for("every broker's reload", lambda: all(new_root in cluster.roots_of(number) for number in cluster.BROKERS))
         wait_for("the service's profile", lambda: new_root in rust.profile.read_text(), PROFILE_SECONDS_MAX)
         roots = cluster.folder / "both-roots.pem"
         roots.write_text(cluster("cluster", "authority", "show", "--pem"))
