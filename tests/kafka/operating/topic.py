@@ -15,8 +15,12 @@ from .service import Member, Service
 from .terminal import PATIENCE_SECONDS, TEMPORARY, Terminal, settle
 from .transcript import Transcript
 
-# kafka-go's loop ends if it meets a failover of its coordinator or of a leader, also with Kafka.
-FAILOVER = re.compile(r"\[(5|6|7|14|15|16)\]|EOF|broken pipe|connection re(set|fused)|closed network connection|i/o timeout")
+# kafka-go's loop ends if it meets a failover of its coordinator or of a leader, also with Kafka. After three failed attempts to
+# reach a leader it returns the error of the next attempt, which a rebalance may have cancelled.
+FAILOVER = re.compile(
+    r"\[(5|6|7|14|15|16)\]|EOF|broken pipe|connection re(set|fused)|closed network connection|i/o timeout"
+    r"|failed to dial.*operation was canceled"
+)
 # kafka-go's loop ends at a commit to a deleted topic, and the Rust crate's does not start without its topic.
 DELETED_TOPIC = re.compile(r"\[3\]|cannot start.*UNKNOWN_TOPIC")
 
