@@ -44,6 +44,9 @@ pub const AUDIT_TOPIC: &str = "__quire_audit";
 /// The internal topic that stores the state of transactional ids.
 pub const TRANSACTIONS_TOPIC: &str = "__transaction_state";
 
+/// Joins a topic's name and a time in the name of a topic that an undeletion has set aside.
+pub const SET_ASIDE_INFIX: &str = "-set-aside-";
+
 /// The name prefix of every certificate authority that a cluster creates.
 pub const AUTHORITY_NAME: &str = "Quire authority";
 

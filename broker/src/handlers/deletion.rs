@@ -11,7 +11,9 @@ use quire_engine::controller::topics::deleted_replicas;
 use quire_engine::controller::topics::soft_deletion::DeletionRequest;
 use quire_engine::controller::topics::undeletion::{SetAside, Undelete};
 use quire_engine::controller::{Feature, Image, Refusal, Request, Response};
-use quire_protocol::{BrokerId, CollectBTree, ErrorCode, TopicId, is_internal_topic, limits};
+use quire_protocol::{
+    BrokerId, CollectBTree, ErrorCode, SET_ASIDE_INFIX, TopicId, is_internal_topic, limits,
+};
 use quire_shard::error::{RequestError, Result, unexpected_response};
 use quire_shard::metadata_log::ProposeError;
 use tokio::time::timeout;
@@ -24,9 +26,6 @@ use super::internal_topics::{self, TopicChange};
 use super::{describe, topics};
 use crate::audit::Event;
 use crate::usage::topic_logs::TopicLogs;
-
-/// The names that the command line and the console give to topics that are set aside have this part.
-const SET_ASIDE_INFIX: &str = "-set-aside-";
 
 /// How long a request waits for the bucket, or for replicas to move. It is below the request timeout of clients.
 const WAIT_MAX: Duration = Duration::from_secs(8);

@@ -119,7 +119,8 @@ impl Replacement {
         }
 
         let subject = subject.as_bytes();
-        let (mut cache, mut groups) = (self.pattern.create_cache(), self.pattern.create_captures());
+        let mut cache = self.pattern.create_cache();
+        let mut groups = self.pattern.create_captures();
         let mut principal = Vec::new();
         let mut copied_to = 0;
         let mut search_from = 0;

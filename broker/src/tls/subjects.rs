@@ -100,7 +100,8 @@ fn unescape(value: &str) -> String {
 
 /// Returns at least one item. Escaped and quoted separators belong to their value.
 fn split_attributes(subject: &str) -> Vec<&str> {
-    let (mut is_escaped, mut is_quoted) = (false, false);
+    let mut is_escaped = false;
+    let mut is_quoted = false;
     let is_separator = |character| {
         let is_plain = !std::mem::take(&mut is_escaped);
         is_escaped = is_plain && character == '\\';

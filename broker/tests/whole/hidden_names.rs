@@ -46,8 +46,10 @@ struct Scene {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_response_reveals_a_hidden_name_or_record() -> Result<()> {
     let seed = std::env::var("QUIRE_SEED").map_or(Ok(1), |seed| seed.parse())?;
-    let (dir, bucket) = (tempfile::tempdir()?, tempfile::tempdir()?);
-    let (mut config, free) = (Config::new(dir.path()), "127.0.0.1:0".parse()?);
+    let dir = tempfile::tempdir()?;
+    let bucket = tempfile::tempdir()?;
+    let mut config = Config::new(dir.path());
+    let free = "127.0.0.1:0".parse()?;
     (config.network.listen, config.cluster.peer_listen, config.admin_listen) = (free, free, None);
     config.tls.anonymous = true;
     let url = bucket.path().display().to_string();
@@ -139,7 +141,8 @@ impl Scene {
     }
 
     async fn restore_copy(&self, url: &str) -> Result<()> {
-        let (topic, new_name) = (Some(FOREIGN.to_owned()), Some("hidden-copy".to_owned()));
+        let topic = Some(FOREIGN.to_owned());
+        let new_name = Some("hidden-copy".to_owned());
         let restore =
             control::RestoreArchiveRequest { url: url.into(), topic, new_name, ..Default::default() };
         eventually(async || {

@@ -86,7 +86,8 @@ impl CertificateRenewer {
             && let Some(connector) = self.connector.upgrade()
             && !connector.profile().trusts(next)
         {
-            let (profile, next) = (connector.profile().with_further_authorities(next), next.clone());
+            let profile = connector.profile().with_further_authorities(next);
+            let next = next.clone();
             match connector.replace(&profile, &connection.config) {
                 Ok(()) => {
                     drop(tokio::task::spawn_blocking(move || profile.store_further_authorities(&next)).await)

@@ -33,10 +33,8 @@ pub(super) async fn run(client: &Client, args: &DescribeArgs) -> Result<(), Fail
     }
 
     if principal.omitted_permissions > 0 {
-        let (omitted, list) = (
-            counted(principal.omitted_permissions, "more permission"),
-            advice!("acl list --principal {}", name),
-        );
+        let omitted = counted(principal.omitted_permissions, "more permission");
+        let list = advice!("acl list --principal {}", name);
         output::note(&format!(
             "not shown: {omitted}, such as denials of names that you may not see; an administrator lists all: {list}"
         ));

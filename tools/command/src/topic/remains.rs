@@ -2,9 +2,8 @@
 
 use quire_client::mirror::TopicSelection;
 use quire_client::{Admin, Error};
-use quire_protocol::command;
+use quire_protocol::{SET_ASIDE_INFIX, command};
 
-use super::undeletion::SET_ASIDE_INFIX;
 use crate::advice;
 use crate::archive;
 use crate::output::one_line;

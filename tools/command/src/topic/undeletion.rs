@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quire_client::{Admin, DeletedTopic, GroupReport, GroupState, TopicDescription, UndeletedTopic};
-use quire_protocol::{CollectBTree, limits};
+use quire_protocol::{CollectBTree, SET_ASIDE_INFIX, limits};
 use tokio::time::{Instant, sleep};
 
 use super::readers::is_unmovable;
@@ -14,8 +14,6 @@ use crate::offset_list::OffsetList;
 use crate::output::{counted, one_line};
 use crate::time;
 
-/// Joins a topic's name and a time in the name of a topic that was set aside.
-pub const SET_ASIDE_INFIX: &str = "-set-aside-";
 /// Long enough for the three heartbeats and two rebalances of a reset, at the default intervals.
 const GROUP_WAIT_MAX: Duration = Duration::from_secs(25);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
