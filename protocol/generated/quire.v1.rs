@@ -2020,6 +2020,9 @@ pub struct LastReset {
     pub at: i64,
     #[prost(message, repeated, tag = "4")]
     pub previous: ::prost::alloc::vec::Vec<PreviousOffset>,
+    /// How many partitions `previous` leaves out, because their topics are deleted or the caller may not describe them.
+    #[prost(uint32, tag = "5")]
+    pub omitted_partitions: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PreviousOffset {
@@ -2209,9 +2212,9 @@ pub struct ResetOffsetsRequest {
     /// The group must be a share group, and is created as one. Otherwise an existing group keeps its type.
     #[prost(bool, tag = "4")]
     pub is_share_group: bool,
-    /// The reset takes back the last one in these partitions. The other partitions can still be undone afterwards.
+    /// The reset removes these partitions from the last reset, instead of replacing it. Its other partitions can still be undone.
     #[prost(bool, tag = "5")]
-    pub is_undo: bool,
+    pub is_partial_undo: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ResetOffsetsResponse {
@@ -2253,7 +2256,7 @@ pub struct LiveReset {
     pub forget: ::prost::alloc::vec::Vec<TopicPartitions>,
     /// As in ResetOffsetsRequest.
     #[prost(bool, tag = "5")]
-    pub is_undo: bool,
+    pub is_partial_undo: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HoldGroupResponse {

@@ -295,6 +295,10 @@ pub(crate) async fn describe<'a>(
     let mut description = group.description().await?;
     let image = caller.image();
     group_topics::check_visible(caller, &image, &description)?;
+    let reset_partitions = description.last_reset.iter().flat_map(|reset| reset.previous.keys());
+    let undoable = reset_partitions
+        .filter(|id| image.topic(id.topic).is_some() || image.is_soft_deleted(id.topic))
+        .count();
     description.remove_topics(
         |name| !access::may_describe(&image, caller.requester(), name),
         |id| {
@@ -306,6 +310,7 @@ pub(crate) async fn describe<'a>(
     description.pending.retain(|(id, ..)| !image.is_soft_deleted(id.topic));
     if let Some(reset) = &mut description.last_reset {
         reset.previous.retain(|id, _| image.topic(id.topic).is_some());
+        description.omitted_reset_partitions = undoable - reset.previous.len();
     }
     Ok((group, description))
 }
@@ -336,10 +341,10 @@ pub(crate) async fn reset(caller: &Caller, reset: ResetOffsets, as_share_group: 
     prepare_undo(caller).await;
     let request = if as_share_group || authorized.is_share_group().await? {
         share::offsets::prepare_reset(caller, &group).await?;
-        let ResetOffsets { group, offsets, forget, is_undo, principal } = reset;
+        let ResetOffsets { group, offsets, forget, is_partial_undo, principal } = reset;
         let starts = Vec::from_iter(offsets.iter().map(|it| (it.partition, it.offset)));
         let epochs = share::offsets::current_epochs(caller, &starts);
-        Request::Share(ShareRequest::Reset { group, starts, epochs, forget, is_undo, principal })
+        Request::Share(ShareRequest::Reset { group, starts, epochs, forget, is_partial_undo, principal })
     } else {
         Request::ResetOffsets(reset)
     };

@@ -420,19 +420,22 @@ impl Admin {
         self.send_reset(encode_reset(name, offsets, forget)).await
     }
 
-    /// Like [`Admin::reset_group`], with offsets from the group's [last reset](crate::LastReset). If these are only some of its partitions,
-    /// the last reset keeps the others, so that they can still be undone.
+    /// Like [`Admin::reset_group`], with offsets from the group's [last reset](crate::LastReset). The last reset keeps its
+    /// other partitions, so that they can still be undone. This call itself cannot be undone.
     ///
     /// # Errors
     /// As [`Admin::reset_group`].
-    pub async fn undo_group_reset(
+    pub async fn undo_part_of_group_reset(
         &self,
         name: &str,
         offsets: &BTreeMap<TopicPartition, Offset>,
         forget: &BTreeSet<TopicPartition>,
     ) -> Result<(), Error> {
-        self.send_reset(control::ResetOffsetsRequest { is_undo: true, ..encode_reset(name, offsets, forget) })
-            .await
+        self.send_reset(control::ResetOffsetsRequest {
+            is_partial_undo: true,
+            ..encode_reset(name, offsets, forget)
+        })
+        .await
     }
 
     /// Sets the start offsets of an empty share group, and creates the group if it does not exist. All later records are delivered again.

@@ -47,6 +47,9 @@ pub struct LastReset {
     pub at: Timestamp,
     /// The offsets before it. A reset to these undoes it.
     pub previous: Vec<PreviousOffset>,
+    /// How many partitions `previous` leaves out, because their topics are deleted or this user may not describe them.
+    /// [`Admin::undo_part_of_group_reset`] keeps them for a later undo.
+    pub omitted_partitions: u32,
     id: u64,
 }
 
@@ -72,8 +75,8 @@ pub struct LiveReset {
     pub forget: BTreeSet<TopicPartition>,
     /// Whether an offset stays if the group commits a later one before its members have given up the partition.
     pub is_skip: bool,
-    /// Whether the reset takes back the last one, as [`Admin::undo_group_reset`] does.
-    pub is_undo: bool,
+    /// Whether the reset takes back a part of the last reset, as [`Admin::undo_part_of_group_reset`] does.
+    pub is_partial_undo: bool,
 }
 
 /// A change that the coordinator has stored, and finishes even if this is dropped.
@@ -142,7 +145,7 @@ impl Admin {
         let reset = control::LiveReset {
             id,
             is_skip: reset.is_skip,
-            is_undo: reset.is_undo,
+            is_partial_undo: reset.is_partial_undo,
             offsets: reset.offsets.iter().map(|(id, offset)| encode_offset(*id, (*offset).into())).collect(),
             forget: membership::encode_partitions(reset.forget.iter().copied()),
         };
@@ -249,5 +252,11 @@ pub(super) fn decode_last_reset(reset: control::LastReset) -> LastReset {
         };
         Some(PreviousOffset { topic: it.topic, id, offset: it.offset.map(Offset) })
     });
-    LastReset { by: reset.by, at: Timestamp(reset.at), previous: previous.collect(), id: reset.id }
+    LastReset {
+        by: reset.by,
+        at: Timestamp(reset.at),
+        previous: previous.collect(),
+        omitted_partitions: reset.omitted_partitions,
+        id: reset.id,
+    }
 }

@@ -54,7 +54,7 @@ async fn with_undeletion_hint(client: &Client, mut failure: Failure) -> Failure 
     {
         let command = advice!("topic undelete {}", topic.name);
         *hints = vec![format!(
-            "it was deleted at {}; to bring it back: {command}",
+            "it was deleted at {}; a user who may delete and create the topic can bring it back: {command}",
             crate::time::show_seconds(topic.deleted_at)
         )];
     }

@@ -225,6 +225,35 @@ fn an_undo_restores_the_offsets_of_a_stopped_group_and_can_be_undone() {
     assert_eq!(offsets("group reset billing --undo"), json!([0, 0]));
     dev.home.stdout(&words("topic trim orders --partition 0 --before 8 --yes"));
     assert_eq!(offsets("group reset billing --undo --partition 0"), json!([8, 0]));
+    assert_eq!(offsets("group reset billing --undo --partition 1"), json!([8, null]));
+    let repeated = dev.home.expect_failure(&words("group reset billing --undo --partition 1"), 1);
+    assert!(repeated.contains("has no reset left to undo"), "{repeated}");
+}
+
+/// Regression: an undo replaced the whole last reset, also its part for a topic that was deleted at that moment.
+#[test]
+fn an_undo_keeps_the_part_of_a_deleted_topic_for_its_undeletion() {
+    let dev = Dev::with_partitions("orders", "1");
+    let notes = |line: &str| dev.home.output(&words(line), 0).1;
+    let planned = |line: &str| {
+        let rows = dev.home.json(&words(&format!("{line} --dry-run --json")));
+        Vec::from_iter(rows.iter().map(|row| json!([row["topic"], row["from"], row["to"]])))
+    };
+    notes("topic create refunds --partitions 1");
+    notes("produce orders one");
+    notes("produce refunds one");
+    notes("group reset billing --topic orders --topic refunds --to beginning");
+    notes("group reset billing --to end");
+    notes("topic delete refunds --yes");
+
+    let undone = notes("group reset billing --undo");
+    assert!(undone.contains("also moved 1 partition of topics that are deleted"), "{undone}");
+    assert!(undone.contains("leaves 1 partition to a later undo"), "{undone}");
+    notes("topic undelete refunds");
+    assert_eq!(planned("group reset billing --undo"), [json!(["refunds", 1, 0])]);
+    notes("group reset billing --undo");
+    let repeated = notes("group reset billing --undo --dry-run");
+    assert!(repeated.contains("warning: this undo skips 1 record"), "{repeated}");
 }
 
 #[test]

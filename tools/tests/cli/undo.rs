@@ -162,7 +162,7 @@ fn a_deleted_topic_returns_after_a_restart_with_its_settings_and_groups() {
     assert!(
         dev.home
             .expect_failure(&words("topic describe t"), 1)
-            .contains("to bring it back: quire topic undelete t")
+            .contains("can bring it back: quire topic undelete t")
     );
     dev.create_topic("t", "1");
     dev.stop();
@@ -174,7 +174,9 @@ fn a_deleted_topic_returns_after_a_restart_with_its_settings_and_groups() {
         listed["expires_at"].as_i64().zip(listed["deleted_at"].as_i64()).map(|(until, from)| until - from);
     assert_eq!((&listed["id"], kept_ms), (&json!(id), Some(86_400_000)));
     assert!(home.expect_failure(&words("topic undelete t"), 1).contains("--as t-undeleted"));
-    assert!(home.stdout(&words("topic undelete t --as old")).contains("retention 30d"));
+    let (report, notes) = home.output(&words("topic undelete t --as old"), 0);
+    assert!(report.contains("retention 30d"), "{report}");
+    assert!(notes.contains("only if they subscribe to \"old\""), "{notes}");
     assert_eq!(home.stdout(&words("consume old --group g -n 6")), numbered(4..10));
     home.run_with_stdin(&words("produce old"), numbered(10..11));
     assert_eq!(

@@ -188,7 +188,7 @@ impl StateMachine for GroupMachine {
         let principal = request.principal().cloned();
         let before_reset =
             now.remembers_resets.then(|| self.groups.positions_before_reset(&request)).flatten();
-        let is_undo = request.is_undo();
+        let is_partial_undo = request.is_partial_undo();
         let share_epoch = match &request {
             Request::Heartbeat(heartbeat) if heartbeat.kind == MemberKind::Share => Some(heartbeat.epoch),
             _ => None,
@@ -244,7 +244,7 @@ impl StateMachine for GroupMachine {
         };
         if let (Some(previous), Some(first), Some(by)) = (before_reset, records.first(), &principal) {
             let applied = LastReset { id: 0, by: Arc::clone(by), at: now.wall, previous };
-            records.extend(self.groups.remember_reset(&first.group().clone(), applied, is_undo));
+            records.extend(self.groups.remember_reset(&first.group().clone(), applied, is_partial_undo));
         }
         self.append(now, &records, output);
         if let Some((changed, principal)) = records.first().map(Record::group).zip(principal) {

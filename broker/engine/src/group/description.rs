@@ -101,6 +101,8 @@ pub struct GroupDescription {
     pub awaited: Vec<Arc<str>>,
     /// The offsets that the last reset replaced.
     pub last_reset: Option<Box<LastReset>>,
+    /// How many partitions were removed from `last_reset`, although a later undo can still take them back.
+    pub omitted_reset_partitions: usize,
 }
 
 /// The description of a member.
@@ -312,6 +314,7 @@ impl Group {
             hold: self.hold.clone(),
             awaited: Vec::new(),
             last_reset: self.last_reset.clone(),
+            omitted_reset_partitions: 0,
             unassigned: Partitions::new(),
             members: native.chain(classic).collect(),
             offsets: self.offsets.iter().map(|(id, committed)| (*id, committed.clone())).collect(),

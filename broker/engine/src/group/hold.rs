@@ -80,10 +80,15 @@ impl Groups {
             }
             HoldAction::CancelReset { .. } => hold.reset = None,
             HoldAction::Reset { id, .. } if state.has_reset(id) => return Ok(Vec::new()),
-            HoldAction::Reset { id, is_skip, is_undo, offsets, forget } => {
+            HoldAction::Reset { id, is_skip, is_partial_undo, offsets, forget } => {
                 state.check_can_hold(&group)?;
-                let request =
-                    ResetOffsets { group: group.clone(), offsets, forget, is_undo, principal: by.clone() };
+                let request = ResetOffsets {
+                    group: group.clone(),
+                    offsets,
+                    forget,
+                    is_partial_undo,
+                    principal: by.clone(),
+                };
                 self.check_reset(&request)?;
                 let positions = request.positions();
                 if hold
@@ -102,7 +107,7 @@ impl Groups {
                 // The last reset has as many positions.
                 self.check_quota(&group, &by, 2 * positions_bytes(&positions))?;
                 hold.phase = HoldPhase::Revoking;
-                if is_undo {
+                if is_partial_undo {
                     undone = state
                         .last_reset
                         .clone()
@@ -299,12 +304,12 @@ impl GroupUpdate<'_> {
 
         // The offsets before the coordinator's reset are positions in another topic, so an undo must not restore them.
         let Some(by) = reset.by.clone() else { return };
-        let is_undo = self
+        let is_partial_undo = self
             .state()
             .last_reset
             .as_ref()
             .is_some_and(|last| last.id == LastReset::id_during_undo(reset.id));
         let applied = LastReset { id: reset.id, by, at: self.now, previous };
-        self.put_last_reset(self.state().last_reset_after(applied, is_undo));
+        self.put_last_reset(self.state().last_reset_after(applied, is_partial_undo));
     }
 }

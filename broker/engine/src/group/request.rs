@@ -248,8 +248,8 @@ pub struct ResetOffsets {
     pub offsets: Vec<OffsetToCommit>,
     /// The committed offsets of these partitions are removed.
     pub forget: Vec<TopicPartition>,
-    /// Whether the reset takes back the last one in these partitions.
-    pub is_undo: bool,
+    /// Whether the reset removes these partitions from the last reset, instead of replacing it.
+    pub is_partial_undo: bool,
     /// The principal that sends the request.
     pub principal: Arc<str>,
 }
@@ -285,8 +285,8 @@ pub enum HoldAction {
         id: u64,
         /// Whether an offset stays if the group commits a later one meanwhile.
         is_skip: bool,
-        /// Whether the reset takes back the last one in these partitions.
-        is_undo: bool,
+        /// Whether the reset removes these partitions from the last reset, instead of replacing it.
+        is_partial_undo: bool,
         /// The new offsets.
         offsets: Vec<OffsetToCommit>,
         /// The offsets of these partitions are removed.

@@ -86,7 +86,8 @@ impl Groups {
                 None => forget.push(partition),
             }
         }
-        let action = HoldAction::Reset { id: now.0 as u64, is_skip: false, is_undo: false, offsets, forget };
+        let action =
+            HoldAction::Reset { id: now.0 as u64, is_skip: false, is_partial_undo: false, offsets, forget };
         let request =
             HoldRequest { group: group.clone(), principal: Arc::default(), action, starts: Vec::new() };
         // Some frameworks cannot be moved. They still get the rebalance.

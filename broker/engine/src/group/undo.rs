@@ -32,11 +32,11 @@ impl Groups {
         &mut self,
         group: &Arc<str>,
         applied: LastReset,
-        is_undo: bool,
+        is_partial_undo: bool,
     ) -> Vec<Record> {
         let mut change = GroupUpdate::of(self, group, applied.at);
         let previous = &applied.previous;
-        if change.state().positions(previous.keys()) != *previous {
+        if is_partial_undo || change.state().positions(previous.keys()) != *previous {
             // A live reset that still waits for a transaction must not replace this later one.
             let mut hold = change.state().hold.as_deref().cloned().unwrap_or_default();
             if let Some(mut reset) = hold.reset.take().filter(|reset| !reset.is_applied) {
@@ -44,7 +44,7 @@ impl Groups {
                 hold.reset = Some(reset).filter(|reset| !reset.positions.is_empty());
                 change.put_hold(Some(hold));
             }
-            change.put_last_reset(change.state().last_reset_after(applied, is_undo));
+            change.put_last_reset(change.state().last_reset_after(applied, is_partial_undo));
         }
         change.finish()
     }
@@ -52,16 +52,21 @@ impl Groups {
 
 impl Group {
     /// Returns the reset that the next undo takes back, after the offsets of `applied` were written.
-    pub(super) fn last_reset_after(&self, applied: LastReset, is_undo: bool) -> LastReset {
-        let Some(earlier) = self.last_reset.as_deref() else { return applied };
-        let mut earlier = LastReset { id: applied.id, ..earlier.clone() };
-        if self.positions(applied.previous.keys()) == applied.previous {
-            return earlier;
+    pub(super) fn last_reset_after(&self, applied: LastReset, is_partial_undo: bool) -> LastReset {
+        let earlier =
+            self.last_reset.as_deref().map(|earlier| LastReset { id: applied.id, ..earlier.clone() });
+        if is_partial_undo {
+            // A partial undo leaves the other partitions to the next undo. It never becomes the last reset, even if it takes back the
+            // last partition, because repeating it would then apply the reset again.
+            let mut rest = earlier.unwrap_or_else(|| applied.clone());
+            rest.previous.retain(|id, _| !applied.previous.contains_key(id));
+            return rest;
         }
 
-        // After an undo of some partitions, the others can still be undone. An undo of all partitions is a reset like any other.
-        earlier.previous.retain(|id, _| !applied.previous.contains_key(id));
-        if is_undo && !earlier.previous.is_empty() { earlier } else { applied }
+        match earlier {
+            Some(earlier) if self.positions(applied.previous.keys()) == applied.previous => earlier,
+            _ => applied,
+        }
     }
 
     pub(super) fn positions<'a>(&self, partitions: impl Iterator<Item = &'a TopicPartition>) -> Positions {
@@ -92,11 +97,11 @@ impl GroupUpdate<'_> {
 }
 
 impl Request {
-    pub(super) fn is_undo(&self) -> bool {
+    pub(super) fn is_partial_undo(&self) -> bool {
         matches!(
             self,
-            Request::ResetOffsets(ResetOffsets { is_undo: true, .. })
-                | Request::Share(ShareRequest::Reset { is_undo: true, .. })
+            Request::ResetOffsets(ResetOffsets { is_partial_undo: true, .. })
+                | Request::Share(ShareRequest::Reset { is_partial_undo: true, .. })
         )
     }
 }

@@ -113,7 +113,7 @@ pub(super) async fn run(client: &Client, args: &ResetArgs) -> Result<(), Failure
         pause::note_if_empty(&pause::describe(client, &args.group).await?);
         let mut reset = LiveReset::to(plan.offsets());
         reset.forget = forget;
-        reset.is_undo = args.undo;
+        reset.is_partial_undo = plan.is_partial_undo;
         reset.is_skip = args.forward_only
             || request.target().is_skip(plan.changes.iter().map(|change| (change.from, change.to)));
         let change = admin.reset_running_group(&args.group, &reset).await;
@@ -123,7 +123,7 @@ pub(super) async fn run(client: &Client, args: &ResetArgs) -> Result<(), Failure
     } else if args.share && !args.undo {
         admin.reset_share_group(&args.group, &plan.offsets()).await?;
     } else {
-        reset::commit(client, &args.group, &plan.offsets(), &forget, request.target()).await?;
+        reset::commit(client, &args.group, &plan.offsets(), &forget, plan.is_partial_undo).await?;
     }
     let name = output::one_line(&args.group);
     output::note(&match plan.is_new_group {

@@ -98,6 +98,9 @@ pub(super) async fn run(client: &Client, args: &UndeleteArgs) -> Result<(), Fail
     let topic = admin.describe_topic_at_leaders(&topic.name).await.unwrap_or(topic);
     let mut warnings = undeletion::list_topic_warnings(&topic, undeleted);
     warnings.extend(undeletion::wait_for_groups(&admin, &topic).await);
+    if args.new_name.as_ref().is_some_and(|name| *name != args.topic) {
+        output::note(&format!("consumers read the topic only if they subscribe to \"{}\"", topic.name));
+    }
     let set_aside = describe_newcomer(&admin, undeleted).await;
     if is_compacted(&topic) && set_aside.as_ref().is_some_and(|newcomer| newcomer.replay.is_some()) {
         warnings.push(

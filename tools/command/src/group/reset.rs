@@ -85,6 +85,10 @@ impl Request {
     pub fn forward_only(self, is_forward_only: bool) -> Request {
         Request { is_forward_only, ..self }
     }
+
+    fn has_selection(&self) -> bool {
+        !self.topics.is_empty() || !self.partitions.is_empty()
+    }
 }
 
 impl Target {
@@ -113,6 +117,8 @@ pub struct Plan {
     pub is_paused: bool,
     /// Whether this undo moves nothing, and cancels a reset whose offsets are not written yet.
     pub cancels_reset: bool,
+    /// Whether this undo takes back only a part of the last reset, and is therefore final.
+    pub is_partial_undo: bool,
     /// The time of the group's last reset that moved an offset.
     pub last_reset_at: Option<Timestamp>,
 }
@@ -224,10 +230,11 @@ pub async fn plan(client: &Client, request: &Request) -> Result<Plan, Failure> {
         is_share_group: share.is_some(),
         is_paused: pause.is_some(),
         cancels_reset: request.target == Target::Undo && has_unfinished_reset,
+        is_partial_undo: false,
         last_reset_at: last_reset.as_ref().map(|reset| reset.at),
     };
     if plan.cancels_reset {
-        if !request.topics.is_empty() || !request.partitions.is_empty() {
+        if request.has_selection() {
             return Err(Failure::failed(
                 "the last reset has not finished, and can only be cancelled as a whole",
             )
@@ -310,11 +317,11 @@ pub async fn commit(
     group: &str,
     offsets: &BTreeMap<TopicPartition, Offset>,
     forget: &BTreeSet<TopicPartition>,
-    target: Target,
+    is_partial_undo: bool,
 ) -> Result<(), Failure> {
-    let committed = match target {
-        Target::Undo => client.admin().undo_group_reset(group, offsets, forget).await,
-        _ => client.admin().reset_group(group, offsets, forget).await,
+    let committed = match is_partial_undo {
+        true => client.admin().undo_part_of_group_reset(group, offsets, forget).await,
+        false => client.admin().reset_group(group, offsets, forget).await,
     };
     committed.map_err(|error| group_failure(group, error))
 }
@@ -348,11 +355,31 @@ async fn plan_undo(
     let group = output::one_line(&request.group);
     let reset =
         last_reset.ok_or_else(|| Failure::failed(format!("group \"{group}\" has no reset to undo")))?;
+    let omitted = (reset.omitted_partitions > 0).then(|| {
+        format!(
+            "the last reset also moved {} of topics that are deleted, or that you may not describe; \
+             an undo can take that back after the undeletion, or as another user",
+            counted(reset.omitted_partitions.into(), "partition")
+        )
+    });
+    if reset.previous.is_empty() && omitted.is_none() {
+        return Err(Failure::failed(format!("group \"{group}\" has no reset left to undo")));
+    }
+    plan.is_partial_undo = request.has_selection() || omitted.is_some();
     plan.notes.push(format!(
         "the last reset was made by {} at {}",
         output::one_line(&reset.by),
         time::show_seconds(reset.at)
     ));
+    plan.notes.extend(omitted.clone());
+    for topic in
+        request.topics.iter().filter(|topic| reset.previous.iter().all(|previous| previous.topic != **topic))
+    {
+        plan.notes
+            .push(format!("the last reset has nothing to undo in topic \"{}\"", output::one_line(topic)));
+    }
+
+    let undoable = reset.previous.len() + reset.omitted_partitions as usize;
     let mut by_topic = BTreeMap::<_, BTreeMap<_, _>>::new();
     for previous in reset.previous {
         let is_selected = (request.topics.is_empty() || request.topics.contains(&previous.topic))
@@ -387,17 +414,35 @@ async fn plan_undo(
             });
         }
     }
+    if plan.is_empty() {
+        return Err(Failure::failed(omitted.unwrap_or_else(|| {
+            format!("the last reset of group \"{group}\" moved none of these partitions, or an undo has already taken them back")
+        })));
+    }
+
+    note_effects_of_undo(plan, undoable);
+    Ok(())
+}
+
+/// `undoable` counts the partitions that an undo can still take back, now or later.
+fn note_effects_of_undo(plan: &mut Plan, undoable: usize) {
+    if plan.is_partial_undo {
+        let left = counted((undoable - plan.changes.len() - plan.forget.len()) as u64, "partition");
+        plan.notes.push(format!("this partial undo is final, and leaves {left} to a later undo"));
+    }
     if !plan.forget.is_empty() {
         plan.notes.push(format!(
             "the group had no offset in {} before that reset, and loses it there: its consumers then start as in a new group",
             counted(plan.forget.len() as u64, "partition")
         ));
-    } else if plan.changes.is_empty() {
-        return Err(Failure::failed(format!(
-            "the last reset of group \"{group}\" moved none of these partitions, or an undo has already taken them back"
-        )));
     }
-    Ok(())
+    let skipped: u64 = plan.changes.iter().map(OffsetChange::skipped).sum();
+    if skipped > 0 {
+        plan.notes.push(format!(
+            "warning: this undo skips {}, because the last reset or undo moved the group back",
+            counted(skipped, "record")
+        ));
+    }
 }
 
 async fn plan_topic(

@@ -61,8 +61,8 @@ pub enum ShareRequest {
         epochs: BTreeMap<TopicPartition, LeaderEpoch>,
         /// The states of these partitions are removed.
         forget: Vec<TopicPartition>,
-        /// Whether the reset takes back the last one in these partitions.
-        is_undo: bool,
+        /// Whether the reset removes these partitions from the last reset, instead of replacing it.
+        is_partial_undo: bool,
         /// The principal that sends the request.
         principal: Arc<str>,
     },

@@ -417,8 +417,13 @@ fn control_characters_in_names_are_rejected() {
     let group = || std::sync::Arc::from("two\nlines");
     let offsets = vec![offset(partition("a", 0), 7)];
     let commit = commit_request(&group(), None, offsets.clone());
-    let reset =
-        ResetOffsets { group: group(), offsets, forget: Vec::new(), is_undo: false, principal: "".into() };
+    let reset = ResetOffsets {
+        group: group(),
+        offsets,
+        forget: Vec::new(),
+        is_partial_undo: false,
+        principal: "".into(),
+    };
     for request in [Request::Commit(commit), Request::ResetOffsets(reset)] {
         assert_eq!(error_code(rig.request(request)), ErrorCode::InvalidRequest, "no group has the name");
     }

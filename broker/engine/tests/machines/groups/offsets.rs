@@ -252,8 +252,13 @@ fn reset_checks_offset_limit_against_its_result() {
     let other = vec![offset(partition("b", 0), 1)];
     assert_eq!(error_code(rig.request(reset_offsets(other.clone()))), ErrorCode::LimitExceeded, "one more");
     let forget = vec![partition("a", 7)];
-    let swap =
-        ResetOffsets { group: GROUP.into(), offsets: other, forget, is_undo: false, principal: "".into() };
+    let swap = ResetOffsets {
+        group: GROUP.into(),
+        offsets: other,
+        forget,
+        is_partial_undo: false,
+        principal: "".into(),
+    };
     assert_eq!(rig.request(Request::ResetOffsets(swap)), Ok(Response::Done), "one for another");
 }
 

@@ -260,7 +260,7 @@ fn any_request() -> impl Strategy<Value = Request> {
                 group: GROUP.into(),
                 offsets,
                 forget,
-                is_undo: false,
+                is_partial_undo: false,
                 principal: "".into(),
             })
         }),

@@ -112,7 +112,13 @@ pub fn commit_request(group: &str, sender: Option<MemberRef>, offsets: Vec<Offse
 }
 
 pub fn reset_request(group: &str, offsets: Vec<OffsetToCommit>) -> ResetOffsets {
-    ResetOffsets { group: group.into(), offsets, forget: Vec::new(), is_undo: false, principal: "".into() }
+    ResetOffsets {
+        group: group.into(),
+        offsets,
+        forget: Vec::new(),
+        is_partial_undo: false,
+        principal: "".into(),
+    }
 }
 
 pub fn commit(member: &str, epoch: i32, offsets: Vec<OffsetToCommit>) -> Request {

@@ -94,7 +94,7 @@ fn reset_in_epoch(rig: &mut Rig, group: &str, start: u64, epoch: Option<u32>) ->
             starts,
             epochs,
             forget: Vec::new(),
-            is_undo: false,
+            is_partial_undo: false,
             principal: "".into(),
         },
     )

@@ -147,7 +147,7 @@ async fn alter_topics(
     let epochs = offsets::current_epochs(&client.caller, &starts);
     send_share_request(
         client,
-        ShareRequest::Reset { group, starts, epochs, forget, is_undo: false, principal },
+        ShareRequest::Reset { group, starts, epochs, forget, is_partial_undo: false, principal },
     )
     .await?;
     Ok(topics)

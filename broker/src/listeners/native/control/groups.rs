@@ -227,7 +227,13 @@ pub(super) async fn reset_offsets(
     let principal = caller.principal.as_str().into();
     groups::reset(
         caller,
-        ResetOffsets { group: request.group.into(), offsets, forget, is_undo: request.is_undo, principal },
+        ResetOffsets {
+            group: request.group.into(),
+            offsets,
+            forget,
+            is_partial_undo: request.is_partial_undo,
+            principal,
+        },
         request.is_share_group,
     )
     .await?;
@@ -245,7 +251,7 @@ pub(super) async fn hold(
         Some(Action::Reset(reset)) if reset.id != 0 => HoldAction::Reset {
             id: reset.id,
             is_skip: reset.is_skip,
-            is_undo: reset.is_undo,
+            is_partial_undo: reset.is_partial_undo,
             offsets: decode_offsets(&reset.offsets)?,
             forget: decode_partitions(&reset.forget)?.into_iter().collect(),
         },
@@ -426,7 +432,10 @@ fn encode_description(
         since_ms: rebalancing_for.or(empty_for),
         share: None,
         hold: group.hold.as_deref().map(|hold| encode_hold(hold, &group.awaited)),
-        last_reset: group.last_reset.as_deref().map(|reset| encode_last_reset(image, reset)),
+        last_reset: group
+            .last_reset
+            .as_deref()
+            .map(|reset| encode_last_reset(image, reset, group.omitted_reset_partitions)),
         unassigned: encode_partitions(image, &group.unassigned),
         removed: departures.iter().map(encode_removed_member).collect(),
         rewound: rewinds
@@ -451,7 +460,7 @@ fn encode_hold(hold: &Hold, awaited: &[Arc<str>]) -> control::GroupHold {
     }
 }
 
-fn encode_last_reset(image: &Image, reset: &LastReset) -> control::LastReset {
+fn encode_last_reset(image: &Image, reset: &LastReset, omitted: usize) -> control::LastReset {
     let previous = reset.previous.iter().map(|(id, offset)| control::PreviousOffset {
         topic_id: id.topic.as_bytes().to_vec(),
         topic: topic_name(image, id.topic),
@@ -460,6 +469,7 @@ fn encode_last_reset(image: &Image, reset: &LastReset) -> control::LastReset {
     });
     control::LastReset {
         id: reset.id,
+        omitted_partitions: omitted as u32,
         by: reset.by.to_string(),
         at: reset.at.0,
         previous: previous.collect(),

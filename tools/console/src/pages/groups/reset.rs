@@ -42,6 +42,8 @@ pub struct ResetGroup {
     planned: String,
     /// Whether the dry run found an unfinished reset, which the undo cancels.
     cancels: bool,
+    /// Whether the dry run found that the undo takes back only a part of the last reset.
+    is_partial_undo: bool,
     /// The time of the group's last reset at the dry run (ms).
     last_reset_at: Option<i64>,
     /// Set by the button Undo: the time of the reset before the confirmed one, which the button must not take back (ms).
@@ -130,6 +132,7 @@ impl Change for ResetGroup {
         let command = command.flag("--live", self.live);
 
         self.cancels = plan.cancels_reset;
+        self.is_partial_undo = plan.is_partial_undo;
         self.last_reset_at = plan.last_reset_at.map(|at| at.0);
         if self.cancels {
             return Ok(Preview {
@@ -196,17 +199,18 @@ impl Change for ResetGroup {
                 .filter_map(decode_change)
                 .filter_map(|(_, from, to)| Some((from, to?)));
             reset.is_skip = target.is_skip(moves);
-            reset.is_undo = target == Target::Undo;
+            reset.is_partial_undo = self.is_partial_undo;
             let change = context.client.admin().reset_running_group(&self.name, &reset).await;
             return wait_for_members(&change.map_err(|error| group_failure(&self.name, error))?, message)
                 .await;
         }
-        reset::commit(&context.client, &self.name, &reset.offsets, &reset.forget, target).await?;
+        reset::commit(&context.client, &self.name, &reset.offsets, &reset.forget, self.is_partial_undo)
+            .await?;
         Ok(Outcome { message, address: None })
     }
 
     fn undo(&self) -> Option<ResetGroup> {
-        (!self.cancels).then(|| ResetGroup {
+        (!self.cancels && !self.is_partial_undo).then(|| ResetGroup {
             name: self.name.clone(),
             to: TargetKind::Undo,
             live: self.live,

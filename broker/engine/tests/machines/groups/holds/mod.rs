@@ -33,7 +33,7 @@ fn hold(action: HoldAction) -> Request {
 
 fn live_reset(id: u64, indexes: Range<u32>, to: u64) -> HoldAction {
     let offsets = indexes.map(|index| offset(partition("a", index), to)).collect();
-    HoldAction::Reset { id, is_skip: false, is_undo: false, offsets, forget: Vec::new() }
+    HoldAction::Reset { id, is_skip: false, is_partial_undo: false, offsets, forget: Vec::new() }
 }
 
 impl Rig {
@@ -85,7 +85,7 @@ fn a_reset_takes_only_its_partitions_and_remembers_the_commit_on_revocation() {
 fn a_skip_does_not_set_a_group_back_that_has_passed_the_record() {
     let mut rig = Rig::with_one_member();
     let offsets = [0, 1].map(|index| offset(partition("a", index), 11)).into();
-    rig.hold(HoldAction::Reset { id: 1, is_skip: true, is_undo: false, offsets, forget: Vec::new() });
+    rig.hold(HoldAction::Reset { id: 1, is_skip: true, is_partial_undo: false, offsets, forget: Vec::new() });
     rig.commit("m1", 1, vec![offset(partition("a", 0), 10), offset(partition("a", 1), 30)])
         .expect("it is a member");
     rig.follow("m1", 1);
@@ -265,11 +265,13 @@ fn an_undo_of_some_partitions_leaves_the_others_to_the_next_undo() {
         let offsets =
             |indexes: Range<u32>, to| Vec::from_iter(indexes.map(|index| offset(partition("a", index), to)));
         rig.request(Request::Commit(kafka_commit(None, offsets(0..2, 40)))).expect("the group is empty");
-        let mut reset = |id, offsets, is_undo| {
+        let mut reset = |id, offsets, is_partial_undo| {
             let forget = Vec::new();
             let request = match is_live {
-                true => hold(HoldAction::Reset { id, is_skip: false, is_undo, offsets, forget }),
-                false => Request::ResetOffsets(ResetOffsets { is_undo, ..reset_request(GROUP, offsets) }),
+                true => hold(HoldAction::Reset { id, is_skip: false, is_partial_undo, offsets, forget }),
+                false => {
+                    Request::ResetOffsets(ResetOffsets { is_partial_undo, ..reset_request(GROUP, offsets) })
+                }
             };
             assert_eq!(rig.request(request), Ok(Response::Done));
             while rig.phase().is_some() {}
@@ -283,7 +285,13 @@ fn an_undo_of_some_partitions_leaves_the_others_to_the_next_undo() {
         assert_eq!(reset(1, offsets(0..2, 100), false), [(0, Some(40)), (1, Some(40))]);
         assert_eq!(reset(2, offsets(0..1, 40), true), [(1, Some(40))]);
         assert_eq!(reset(3, offsets(0..1, 40), true), [(1, Some(40))], "a repetition moves nothing");
-        assert_eq!(reset(4, offsets(1..2, 40), true), [(1, Some(100))], "the last undo can be undone");
+        assert_eq!(reset(4, offsets(1..2, 40), true), [], "a repetition must find nothing to apply again");
+        assert_eq!(reset(5, offsets(0..2, 70), false), [(0, Some(40)), (1, Some(40))]);
+        assert_eq!(
+            reset(6, offsets(0..1, 70), true),
+            [(1, Some(40))],
+            "it is final even if it moves nothing"
+        );
     }
 }
 

@@ -467,7 +467,7 @@ impl World {
         let start = self.random.below(self.log_end + 1);
         let starts = vec![(partition("a", 0), Offset(start))];
         let reset = ShareRequest::Reset {
-            is_undo: false,
+            is_partial_undo: false,
             group: GROUP.into(),
             starts,
             epochs: [].into(),
