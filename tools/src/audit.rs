@@ -164,6 +164,7 @@ mod tests {
             ("--until 1970-01-02", false),
             ("--from 1970-01-05", false),
             ("--user bill", false),
+            ("--user User:billing", true),
             ("--resource a", false),
             ("--resource b --resource a\n\u{1b}[1m\u{202e}", true),
             ("--action top", false),
@@ -171,6 +172,24 @@ mod tests {
         ] {
             let line = Line::try_parse_from(["audit"].into_iter().chain(flags.split(' '))).expect("valid");
             assert_eq!(line.args.filter.matches(&counted_refusal()), matches, "{flags}");
+        }
+    }
+
+    #[test]
+    fn a_resource_selects_the_permissions_on_its_name_and_its_prefixes() {
+        let line = Line::try_parse_from(["audit", "--resource", "payroll"]).expect("valid");
+        for (details, matches) in [
+            (json!({"pattern_type": "literal", "name": "payroll"}), true),
+            (json!({"pattern_type": "literal", "name": "pay"}), false),
+            (json!({"pattern_type": "prefixed", "name": "pay"}), true),
+            (json!({"role": "consume", "prefix": "pay"}), true),
+            (json!({"role": "consume", "prefix": ""}), false),
+        ] {
+            let record =
+                json!({"time": 1, "action": "acl.add", "resource": "ann", "details": details}).to_string();
+            let record = AuditRecord::parse(quire_client::Offset(0), record.as_bytes())
+                .expect("it has a time and an action");
+            assert_eq!(line.args.filter.matches(&record), matches, "{details}");
         }
     }
 

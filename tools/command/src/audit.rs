@@ -58,14 +58,20 @@ impl AuditFilter {
         let is_among = |field: &str, wanted: &[String]| {
             wanted.is_empty() || wanted.iter().any(|it| record.text(field) == Some(it))
         };
+        // Kafka writes a principal as `User:alice`.
+        let is_user = |wanted: &String| {
+            let names = [Some(wanted.as_str()), wanted.strip_prefix("User:")];
+            record.text("principal").is_some_and(|principal| names.contains(&Some(principal)))
+        };
         // A record that counts repeated events covers the time from `since` to `time`.
         let first = record.time("since").or(time);
         !matches!(self.from.0, Position::Timestamp(from) if time < Some(from))
             && !matches!(self.until, Some(PositionArg(Position::Timestamp(until))) if first >= Some(until))
-            && is_among("principal", &self.user)
+            && (self.user.is_empty() || self.user.iter().any(is_user))
             && (self.action.is_empty() || self.action.iter().any(is_action))
             && (is_among("resource", &self.resource)
-                || record.other_names().any(|name| self.resource.iter().any(|it| it == name)))
+                || record.other_names().any(|name| self.resource.iter().any(|it| it == name))
+                || self.resource.iter().any(|name| record.changes_permission_on(name)))
             && is_among("result", &self.result)
     }
 }
@@ -86,6 +92,18 @@ impl AuditRecord {
             _ => &[],
         };
         details.iter().filter_map(|detail| self.0.get("details")?.get(detail)?.as_str())
+    }
+
+    /// Whether the record adds or removes a permission on this name, or on a prefix of it.
+    fn changes_permission_on(&self, resource: &str) -> bool {
+        if !matches!(self.text("action"), Some("acl.add" | "acl.remove")) {
+            return false;
+        }
+        let detail = |name: &str| self.0.get("details")?.get(name)?.as_str();
+        let prefix =
+            if detail("pattern_type") == Some("prefixed") { detail("name") } else { detail("prefix") };
+        detail("name") == Some(resource)
+            || prefix.is_some_and(|prefix| !prefix.is_empty() && resource.starts_with(prefix))
     }
 
     /// Returns a field that is a string.

@@ -97,6 +97,22 @@ fn a_change_that_cuts_off_a_running_client_says_so_first() {
         assert!(run(&home, &format!("{harmless} --dry-run")).contains("no warnings"), "{harmless}");
     }
     assert!(run(&home, "acl add * consume --topic flights --dry-run").contains("every client can then read"));
+    run(&home, "acl add billing member --group bill");
+    let warned = run(&home, "acl add * read --all-groups --deny --dry-run");
+    assert!(warned.contains("no longer join the groups that begin with \"bill\""), "{warned}");
+    run(&home, "acl add * read --topic flights-internal --deny");
+    let lifted = run(&home, "acl remove * read --topic flights-internal --deny");
+    assert!(lifted.contains("\"idle\" can then read these existing topics: flights-internal"), "{lifted}");
+    run(&home, "acl add idle describe --topic flights --deny");
+    assert!(home.output(&words("acl check idle consume --topic flights"), 1).0.contains("describe"));
+    let lifted = run(&home, "acl remove idle describe --topic flights --deny");
+    assert!(lifted.contains("\"idle\" can then read these existing topics: flights"), "{lifted}");
+    let warned =
+        run(&home, "acl add other alter --cluster --deny") + &run(&home, "acl add other all --cluster");
+    assert!(!warned.contains("is then an administrator"), "{warned}");
+    assert!(
+        run(&home, "acl remove other alter --cluster --deny").contains("\"other\" is then an administrator")
+    );
     assert!(run(&home, "acl add idle alter --cluster --dry-run").contains("is then an administrator"));
     for impossible in [
         "user delete bob",
@@ -248,7 +264,8 @@ fn a_restore_keeps_revocations_and_warns_of_a_new_name() {
 
 #[test]
 fn copied_permissions_come_with_their_revocations() {
-    let (source, standby) = (Dev::start(), Dev::with_topic("own"));
+    let source = Dev::start();
+    let standby = Dev::with_topic("own");
     for name in ["ann", "bob", "cy"] {
         create_user(&source.home, name, "--may consume:*");
     }

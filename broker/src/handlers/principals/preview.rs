@@ -183,7 +183,8 @@ impl Previewer<'_> {
         let rows = self.connections.get(name).into_iter().flatten().copied();
         let ended = Vec::from_iter(rows.filter(|row| kinds.contains(&row.credential)));
         if let Some(first) = ended.first() {
-            let (connections, kind) = (describe_connections(&ended), first.credential.name());
+            let connections = describe_connections(&ended);
+            let kind = first.credential.name();
             self.preview
                 .warnings
                 .push(format!("{name:?} loses {connections} (logged in by {kind}); {reason}"));
@@ -241,17 +242,25 @@ impl Previewer<'_> {
         }
     }
 
-    /// An entry is checked for each topic that it may cover, and an entry of `*` also for each principal that is in use.
+    /// An entry is checked for each topic and each grant of `*` that it may cover. An entry of `*` is also checked for each principal
+    /// that is in use, or for each grant if it is a lifted denial.
     fn check_cost(&self, changes: &PlannedChanges) -> Result<()> {
         let topics = self.image.topics().count().max(1);
+        let acls = self.image.acls();
+        let everyone = Some(AclBinding::WILDCARD);
+        let shared_entries =
+            acls.roles_from(everyone, None).count() + acls.bindings_from(everyone, None).count();
         let principals = 1 + self.connections.len() + self.image.configured_groups().count();
         let cost = |principal: &str, is_one_name: bool| {
-            let names = if is_one_name { 1 } else { topics };
+            let names = shared_entries + if is_one_name { 1 } else { topics };
             names * if principal == AclBinding::WILDCARD { principals } else { 1 }
         };
         let roles = changes.roles.iter().map(|(role, _)| cost(&role.principal, false));
-        let bindings = changes.bindings.iter().map(|(entry, _)| {
-            cost(&entry.principal, entry.pattern_type == PatternType::Literal && !entry.is_wildcard())
+        let bindings = changes.bindings.iter().map(|(entry, is_added)| {
+            let is_one_name = entry.pattern_type == PatternType::Literal && !entry.is_wildcard();
+            let lifts_denial_of_all =
+                entry.is_denial() && !is_added && entry.principal == AclBinding::WILDCARD;
+            cost(&entry.principal, is_one_name) + if lifts_denial_of_all { acls.count() } else { 0 }
         });
 
         if roles.chain(bindings).sum::<usize>() > CHECKS_MAX {
@@ -306,7 +315,8 @@ impl Previewer<'_> {
                 losses.extend(lost);
             }
             if !losses.is_empty() {
-                let (connections, losses) = (describe_connections(&affected), describe_losses(&losses));
+                let connections = describe_connections(&affected);
+                let losses = describe_losses(&losses);
                 self.preview
                     .warnings
                     .push(format!("{principal:?} has {connections}, and can then no longer {losses}"));
@@ -315,14 +325,14 @@ impl Previewer<'_> {
         self.check_dead_letters(&acls, &topics);
 
         for (principal, opened) in acls.opened_topics(&topics) {
-            let (who, names) = (describe_principal(principal), list_names(opened.iter()));
+            let who = describe_principal(principal);
+            let names = list_names(opened.iter());
             self.preview.notes.push(format!("{who} can then read these existing topics: {names}"));
         }
-        for (entry, is_added) in &changes.bindings {
-            let administers = entry.resource_type == ResourceType::Cluster
-                && matches!(entry.operation, Operation::Alter | Operation::All);
-            if administers && *is_added && !entry.is_denial() {
-                let who = describe_principal(&entry.principal);
+        // The role `administer` needs no note, because its name says what it does.
+        if changes.bindings.iter().any(|(entry, _)| entry.resource_type == ResourceType::Cluster) {
+            for principal in acls.new_administrators() {
+                let who = describe_principal(principal);
                 self.preview
                     .notes
                     .push(format!("{who} is then an administrator, and can grant itself every permission"));
@@ -396,7 +406,7 @@ fn describe_connections(rows: &[&Connections]) -> String {
 /// Returns the words that follow "can no longer".
 fn describe_losses(losses: &BTreeSet<Loss>) -> String {
     let mut by_verb = BTreeMap::<_, Vec<_>>::new();
-    for &Loss { operation, resource_type, name, is_prefix } in losses {
+    for &Loss { operation, resource_type, name, is_prefix, is_partial } in losses {
         let kind = resource_type.name();
         let (resource, shown) = match (resource_type, name, is_prefix) {
             (ResourceType::Cluster, ..) => (Resource::Cluster, "the cluster".to_owned()),
@@ -408,11 +418,27 @@ fn describe_losses(losses: &BTreeSet<Loss>) -> String {
             (_, _, true) => (Resource::Topic(name), format!("{kind} \"{}*\"", name.escape_debug())),
             _ => (Resource::Topic(name), format!("{kind} {name:?}")),
         };
+        let shown =
+            if is_partial { format!("{shown} (except where it has a narrower permission)") } else { shown };
         by_verb.entry(access::verb_of(operation, resource)).or_default().push(shown);
     }
     let parts =
         by_verb.into_iter().map(|(verb, resources)| format!("{verb} {}", list_names(resources.into_iter())));
-    Vec::from_iter(parts).join(", or ")
+    let mut words = Vec::from_iter(parts).join(", or ");
+
+    if losses
+        .iter()
+        .any(|loss| loss.operation == Operation::Describe && loss.resource_type != ResourceType::Cluster)
+    {
+        words += "; running producers and consumers may continue, but fail at their next start";
+    }
+    if losses
+        .iter()
+        .any(|loss| loss.operation == Operation::Alter && loss.resource_type == ResourceType::Group)
+    {
+        words += "; a consumer that assigns its own partitions can then no longer commit";
+    }
+    words
 }
 
 fn list_names(names: impl ExactSizeIterator<Item = impl Display>) -> String {

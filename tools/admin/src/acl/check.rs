@@ -100,10 +100,22 @@ pub(super) async fn run(
     // Users may check only their own permissions.
     let with_flags = if principal == client.principal() { with_cluster_flags } else { with_own_flags };
     let mut exit = Exit::Done;
-    for &operation in operations {
+    // A client describes its topic or group when it starts. These roles include that, so only a denial is worth a line.
+    let needs_describe = matches!(
+        args.operation,
+        PermissionOperation::Produce
+            | PermissionOperation::Consume
+            | PermissionOperation::Join
+            | PermissionOperation::Member
+    );
+    for &operation in operations.iter().chain(needs_describe.then_some(&Operation::Describe)) {
+        let is_implied = needs_describe && operation == Operation::Describe;
         let check =
             client.admin().check_acl_from(principal, args.host, operation, resource_type, name).await?;
         let (allowed, reason) = (check.is_allowed, check.reason.as_str());
+        if is_implied && (allowed || exit == Exit::Failed) {
+            continue;
+        }
         if !allowed {
             exit = Exit::Failed;
         }

@@ -1,12 +1,14 @@
 //! Finds who gains or loses access when records get another name, or when permissions change.
 
+use core::cell::LazyCell;
 use core::net::IpAddr;
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quire_protocol::CollectBTree;
 use quire_protocol::acl::{AclBinding, Operation, PatternType, ResourceType};
 
-use super::{Acl, Acls, Requester, Resource};
+use super::{Acl, Acls, Requester, Resource, lowest_binding};
 
 /// The operations on an existing topic.
 const TOPIC_OPERATIONS: [Operation; 7] = [
@@ -41,6 +43,8 @@ pub struct Loss<'a> {
     pub name: &'a str,
     /// Whether `name` is a prefix.
     pub is_prefix: bool,
+    /// Whether another permission still allows the operation for some names with this prefix.
+    pub is_partial: bool,
 }
 
 impl Acls {
@@ -97,6 +101,14 @@ impl Acls {
         denials
     }
 
+    /// The grants that name this principal, including those of roles.
+    fn grants_of<'a>(&'a self, principal: &str) -> impl Iterator<Item = &'a AclBinding> {
+        let entries = self.entries.iter_from(&lowest_binding(principal)).map(|(entry, _)| &**entry);
+        entries
+            .take_while(move |entry| entry.principal == principal)
+            .filter(|entry| !entry.is_denial() && is_for_clients(entry))
+    }
+
     /// The entries on topics that can apply to a client, including those of roles.
     fn topic_entries(&self) -> impl Iterator<Item = &AclBinding> {
         let entries = self.entries.keys().map(|entry| &**entry);
@@ -128,13 +140,22 @@ impl<'a> AclPreview<'a> {
     /// Returns the operations that a client loses. `topics` are the names of the existing topics.
     pub fn losses<'b>(&'b self, requester: Requester, topics: &BTreeSet<&'b str>) -> BTreeSet<Loss<'b>> {
         let principals = [requester.principal, AclBinding::WILDCARD];
+        let grants = LazyCell::new(|| {
+            Vec::from_iter(principals.into_iter().flat_map(|name| self.before.grants_of(name)))
+        });
         let mut losses = BTreeSet::new();
         for entry in principals.into_iter().filter_map(|principal| self.narrowing.get(principal)).flatten() {
             let AclBinding { resource_type, operation, .. } = *entry;
-            let names = match resource_type {
+            // Groups and transactional ids are not listed here. The entry can affect its own names, and those of the grants that it covers.
+            let patterns = match resource_type {
                 ResourceType::Topic => Vec::from_iter(covered(entry, topics).map(|name| (name, false))),
-                _ if entry.is_wildcard() => vec![("", true)],
-                _ => vec![(entry.name.as_str(), entry.pattern_type == PatternType::Prefixed)],
+                _ => {
+                    let narrower = grants
+                        .iter()
+                        .copied()
+                        .filter(|grant| grant.resource_type == resource_type && entry.covers(&grant.name));
+                    Vec::from_iter(narrower.chain([entry]).map(pattern_of))
+                }
             };
             let operations: &[Operation] = match (operation, resource_type) {
                 (Operation::All, ResourceType::Topic) => &[Operation::Read, Operation::Write],
@@ -144,18 +165,21 @@ impl<'a> AclPreview<'a> {
                 _ => &[operation],
             };
 
-            for (name, is_prefix) in names {
-                let resource = match resource_type {
-                    ResourceType::Topic => Resource::Topic(name),
-                    ResourceType::Group => Resource::Group(name),
-                    ResourceType::TransactionalId => Resource::TransactionalId(name),
-                    ResourceType::Cluster => Resource::Cluster,
-                    _ => continue,
-                };
-                for &operation in operations {
-                    if self.is_allowed(requester, operation, resource) == (true, false) {
-                        losses.insert(Loss { operation, resource_type, name, is_prefix });
-                    }
+            for &operation in operations {
+                let outcomes = Vec::from_iter(patterns.iter().map(|pattern| {
+                    (*pattern, self.is_allowed_for(requester, operation, resource_type, *pattern))
+                }));
+                let kept = outcomes
+                    .iter()
+                    .filter(|(_, (_, after))| *after)
+                    .map(|((name, _), _)| *name)
+                    .collect_set();
+                for &((name, is_prefix), _) in
+                    outcomes.iter().filter(|(_, outcome)| *outcome == (true, false))
+                {
+                    let is_partial =
+                        is_prefix && kept.range(name..).next().is_some_and(|kept| kept.starts_with(name));
+                    losses.insert(Loss { operation, resource_type, name, is_prefix, is_partial });
                 }
             }
         }
@@ -165,21 +189,72 @@ impl<'a> AclPreview<'a> {
     /// Returns the existing topics that each principal can newly read. A grant that names both a user and the topic is left out.
     pub fn opened_topics<'b>(&'b self, topics: &BTreeSet<&'b str>) -> BTreeMap<&'b str, BTreeSet<&'b str>> {
         let mut opened = BTreeMap::<_, BTreeSet<_>>::new();
-        for entry in &self.widening {
-            if entry.resource_type != ResourceType::Topic
-                || !matches!(entry.operation, Operation::Read | Operation::All)
-            {
+        let mut check = |requester: Requester<'b>, name: &'b str| {
+            // A client describes a topic before it reads.
+            let [read, describe] = [Operation::Read, Operation::Describe]
+                .map(|operation| self.is_allowed(requester, operation, Resource::Topic(name)));
+            if read.1 && describe.1 && !(read.0 && describe.0) {
+                opened.entry(requester.principal).or_default().insert(name);
+            }
+        };
+        for entry in self.widening.iter().filter(|entry| is_about_reading_topics(entry)) {
+            let requester = Requester { principal: &entry.principal, host: address_in(&entry.host) };
+            let is_for_all = entry.principal == AclBinding::WILDCARD;
+            if !entry.is_denial() {
+                covered(entry, topics)
+                    .filter(|name| is_for_all || *name != entry.name)
+                    .for_each(|name| check(requester, name));
                 continue;
             }
-            let requester = Requester { principal: &entry.principal, host: address_in(&entry.host) };
-            let is_for_one_user = !entry.is_denial() && entry.principal != AclBinding::WILDCARD;
-            for name in covered(entry, topics).filter(|name| !is_for_one_user || *name != entry.name) {
-                if self.is_allowed(requester, Operation::Read, Resource::Topic(name)) == (false, true) {
-                    opened.entry(requester.principal).or_default().insert(name);
+
+            // A lifted denial opens a topic to the principals and hosts of the grants that it has overruled.
+            let undenied = covered(entry, topics).collect_set();
+            let grants = match is_for_all {
+                true => Vec::from_iter(self.after.topic_entries().filter(|grant| !grant.is_denial())),
+                false => Vec::from_iter(
+                    self.after.grants_of(&entry.principal).chain(self.after.grants_of(AclBinding::WILDCARD)),
+                ),
+            };
+            for grant in grants.into_iter().filter(|grant| is_about_reading_topics(grant)) {
+                let principal = if is_for_all { &grant.principal } else { &entry.principal };
+                for host in [requester.host, address_in(&grant.host)].into_iter().collect_set() {
+                    covered(grant, &undenied).for_each(|name| check(Requester { principal, host }, name));
                 }
             }
         }
         opened
+    }
+
+    /// Returns the principals that can newly alter the cluster, by a grant or by a lifted denial.
+    pub fn new_administrators(&self) -> BTreeSet<&str> {
+        let entries = self.after.entries.keys().map(|entry| &**entry).chain(&self.widening);
+        let on_cluster =
+            entries.filter(|entry| entry.resource_type == ResourceType::Cluster && is_for_clients(entry));
+        let requesters =
+            on_cluster.map(|entry| Requester { principal: &entry.principal, host: address_in(&entry.host) });
+        let promoted = requesters.filter(|requester| {
+            self.is_allowed(*requester, Operation::Alter, Resource::Cluster) == (false, true)
+        });
+        promoted.map(|requester| requester.principal).collect_set()
+    }
+
+    /// Like [`AclPreview::is_allowed`], for a name or for the names with a prefix that no narrower entry covers.
+    fn is_allowed_for(
+        &self,
+        requester: Requester,
+        operation: Operation,
+        resource_type: ResourceType,
+        (name, is_prefix): (&str, bool),
+    ) -> (bool, bool) {
+        let name = if is_prefix { Cow::Owned(format!("{name}{}", char::MAX)) } else { Cow::Borrowed(name) };
+        let resource = match resource_type {
+            ResourceType::Topic => Resource::Topic(&name),
+            ResourceType::Group => Resource::Group(&name),
+            ResourceType::TransactionalId => Resource::TransactionalId(&name),
+            ResourceType::Cluster => Resource::Cluster,
+            _ => return (false, false),
+        };
+        self.is_allowed(requester, operation, resource)
     }
 
     /// Whether the operation is allowed before the changes, and after them.
@@ -206,6 +281,17 @@ fn covered<'a>(entry: &AclBinding, topics: &BTreeSet<&'a str>) -> impl Iterator<
     rest.copied().take_while(|name| entry.covers(name))
 }
 
+/// Returns the entry's name, and whether that is a prefix. An empty prefix stands for all names.
+fn pattern_of(entry: &AclBinding) -> (&str, bool) {
+    if entry.is_wildcard() { ("", true) } else { (&entry.name, entry.pattern_type == PatternType::Prefixed) }
+}
+
+fn is_about_reading_topics(entry: &AclBinding) -> bool {
+    let denies_describe = entry.is_denial() && entry.operation == Operation::Describe;
+    entry.resource_type == ResourceType::Topic
+        && (denies_describe || matches!(entry.operation, Operation::Read | Operation::All))
+}
+
 fn is_for_clients(entry: &AclBinding) -> bool {
     entry.principal_type == AclBinding::USER_TYPE && (!entry.has_host() || address_in(&entry.host).is_some())
 }
@@ -226,7 +312,8 @@ mod tests {
 
     fn random_entry(random: &mut SplitMix64) -> AclBinding {
         let mut pick = |choices: &[&'static str]| choices[random.below(choices.len() as u64) as usize];
-        let (principal, name) = (pick(&["ann", "bob", "*"]), pick(&["*", "p", FROM, "pay-", TO]));
+        let principal = pick(&["ann", "bob", "*"]);
+        let name = pick(&["*", "p", FROM, "pay-", TO]);
         let host = pick(&["*", "*", "*", "10.0.0.1", "10.0.0.0/24"]);
         let operation = [Operation::Read, Operation::All, Operation::Write][random.below(3) as usize];
         let entry = AclBinding::new(principal, operation, ResourceType::Topic, name).with_host(host);
@@ -255,6 +342,53 @@ mod tests {
                         assert!(may(&acls, FROM) || !may(&after, TO), "{case}");
                         assert!(may(&acls, FROM) || !may(&acls, TO) || has_warning, "{case}");
                     }
+                }
+            }
+        }
+    }
+
+    /// Regression: a denial that was wider than a user's grant on groups cut the user off without a warning, and a lifted denial of `*`
+    /// opened topics without a note.
+    #[test]
+    fn a_preview_names_every_client_that_loses_a_group_or_gains_a_topic() {
+        let topics = [FROM, TO, "other"].into_iter().collect_set();
+        for seed in 0..3000 {
+            let mut random = SplitMix64::new(seed);
+            let resource_type = [ResourceType::Group, ResourceType::Topic][seed as usize % 2];
+            let entries = Vec::from_iter((0..1 + random.below(5)).map(|_| {
+                let mut entry = random_entry(&mut random).with_host(AclBinding::WILDCARD);
+                entry.resource_type = resource_type;
+                entry
+            }));
+            let is_added = random.below(2) == 0;
+            let mut acls = Acls::default();
+            entries[usize::from(is_added)..].iter().for_each(|entry| acls.add_binding(entry));
+            let mut preview = AclPreview::new(&acls);
+            preview.set_binding(&entries[0], is_added);
+
+            let opened = preview.opened_topics(&topics);
+            for principal in ["ann", "bob", "cy"] {
+                let requester = Requester::without_host(principal);
+                let losses = preview.losses(requester, &topics);
+                for name in [FROM, TO, "p", "pay-x", "other"] {
+                    let is_lost = preview.is_allowed(requester, Operation::Read, Resource::Group(name))
+                        == (true, false);
+                    let covers =
+                        |loss: &Loss| loss.name == name || loss.is_prefix && name.starts_with(loss.name);
+                    assert!(!is_lost || losses.iter().any(covers), "seed {seed}: {principal} loses {name}");
+                }
+                for name in &topics {
+                    let is_gained = preview.is_allowed(requester, Operation::Read, Resource::Topic(name))
+                        == (false, true);
+                    let is_granted_by_name =
+                        is_added && entries[0].principal == principal && entries[0].name == *name;
+                    let is_named = [principal, "*"]
+                        .iter()
+                        .any(|who| opened.get(who).is_some_and(|names| names.contains(name)));
+                    assert!(
+                        !is_gained || is_granted_by_name || is_named,
+                        "seed {seed}: {principal} gains {name}"
+                    );
                 }
             }
         }
