@@ -62,7 +62,8 @@ impl FollowerState {
         let reached = match self.lag.mark {
             Some(mark) if self.followed_as.is_none() || safe_end < mark.end => return,
             Some(mark) => mark.at,
-            None => self.lag.caught_up_at,
+            // The follower had everything until now. A new follow request or a new `sync` setting has lowered its safe end.
+            None => now,
         };
         self.lag.caught_up_at = self.lag.caught_up_at.max(reached);
         self.lag.mark = Some(LogEndSample { at: now, end: log_end });
@@ -112,6 +113,15 @@ mod tests {
         assert_eq!(peer.lag_deadline(LAG_MAX), Some(time_at_ms(5100)), "more does not give it more time");
         report_progress(&mut peer, 5060, 12, 12);
         assert_eq!(peer.lag_deadline(LAG_MAX), None);
+    }
+
+    /// Regression: a change of the metadata between a follow request and its first report counted the whole idle time as lag.
+    #[test]
+    fn a_new_follow_request_of_an_idle_partition_starts_no_earlier_lag() {
+        let mut peer = caught_up_follower();
+        peer.progress.durable_end = Offset::ZERO;
+        peer.update_lag(time_at_ms(5000), Sync::Always, Offset(10));
+        assert_eq!(peer.lag_deadline(LAG_MAX), Some(time_at_ms(5100)));
     }
 
     #[test]
