@@ -56,6 +56,13 @@ pub(crate) fn native_sockets_max() -> usize {
     limit.map_or(usize::MAX, |limit| limit / 16)
 }
 
+/// Returns how many logs may have a file open before idle ones close theirs. The rest of the logs' share is for readers, new logs,
+/// and other brokers in the same process.
+pub(crate) fn open_logs_max() -> usize {
+    let limit = getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit).ok());
+    limit.map_or(usize::MAX, |limit| limit / 8)
+}
+
 fn listener_share(limit: usize, listeners: usize) -> usize {
     let each = (limit / 2).saturating_sub(limits::ADMIN_CONNECTIONS_MAX) / listeners;
     each.saturating_sub(limits::CONNECTIONS_SPARE).max(limits::CONNECTIONS_SPARE)

@@ -38,8 +38,6 @@ const APPEND_BYTES_MAX: usize = 8 * 1024 * 1024;
 pub struct Limits {
     /// A follower that lags by more than this leaves the ISR.
     pub replica_lag: Duration,
-    /// Maximum bytes that leaders have sent to a shard and that it has not appended yet.
-    pub fetch_bytes: usize,
     /// When small old segments are merged.
     pub merging: MergeSettings,
     /// The entries that a key index keeps in memory. The sizes of its files and steps scale with it.
@@ -50,18 +48,20 @@ pub struct Limits {
     pub linger_max: Duration,
     /// The shortest time between the checkpoints of two idle logs of a shard.
     pub idle_checkpoint_pause: Duration,
+    /// Idle logs close their files while more of a shard's logs than this have one open.
+    pub open_logs_max: usize,
 }
 
 impl Default for Limits {
     fn default() -> Limits {
         Limits {
             replica_lag: limits::REPLICA_LAG_DEFAULT,
-            fetch_bytes: limits::REPLICA_MEMORY_BYTES,
             merging: MergeSettings::default(),
             key_index_run_entries: limits::KEY_INDEX_RUN_ENTRIES,
             producer_hold: limits::PRODUCER_IDLE_TIME,
             linger_max: super::linger::LINGER_MAX,
             idle_checkpoint_pause: Duration::ZERO,
+            open_logs_max: 0,
         }
     }
 }
@@ -109,6 +109,8 @@ pub(super) struct PartitionCore {
     /// Whether records were appended since the last retention check, and in the interval before it.
     is_used: bool,
     was_used: bool,
+    /// The last retention check that found new records.
+    used_at: Time,
 }
 
 /// A message from a partition to its leader or to the controller.
@@ -214,6 +216,7 @@ impl PartitionCore {
             sync_due: None,
             is_used: true,
             was_used: false,
+            used_at: Time::ZERO,
         }
     }
 
@@ -557,12 +560,25 @@ impl PartitionCore {
         self.log.is_compacting()
     }
 
-    /// Closes the log's files if nothing was appended since the last call. A log that needs a checkpoint for that waits for its turn.
+    /// Frees the resources of a log to which nothing was appended since the last call. `idle` decides whether that is worth a checkpoint.
     pub(super) fn check_use(&mut self, now: Now, idle: &mut IdleLogs) {
         self.was_used = std::mem::take(&mut self.is_used);
-        if !self.was_used && (self.log.is_checkpointed() || idle.request_turn(now.time, self.shared.id)) {
-            self.log.close_idle_files();
+        if self.was_used {
+            self.used_at = now.time;
+            return;
         }
+
+        if self.log.is_checkpointed() {
+            idle.count_closing(&self.log);
+            return self.log.close_idle_files();
+        }
+        if idle.should_checkpoint(&self.log, now.time.since(self.used_at)) {
+            idle.count_closing(&self.log);
+            if idle.request_turn(now.time, self.shared.id) {
+                return self.log.close_idle_files();
+            }
+        }
+        self.log.release_caches();
     }
 
     /// Returns whether the log is still unused.

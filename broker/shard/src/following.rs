@@ -21,6 +21,7 @@ use quire_storage::{AppendErrorKind, AppendFramesErrorKind, JobEffects, Residenc
 
 use super::assignment::Assignment;
 use super::core::{Outbound, PartitionCore};
+use super::credit::CreditWindow;
 use super::event::FetchedFrames;
 use super::pace::TokenBucket;
 use super::task::Task;
@@ -36,10 +37,8 @@ pub(super) struct FollowerRole {
     actions: Vec<FollowerAction>,
     /// The number that identifies the current follow request on the replication stream.
     slot: Option<u32>,
-    /// Flow control window: maximum bytes that the leader has sent and that are not appended yet.
-    credit: u32,
-    /// Appended bytes that were not yet returned to the leader as credit.
-    owed: u32,
+    /// The flow control window of the current follow request.
+    window: Option<CreditWindow>,
     /// The lower of the topic's catch-up rate and `throttle`. Applies only while the controller does not count on this replica.
     pace: Option<TokenBucket>,
     throttle: Option<u64>,
@@ -52,6 +51,8 @@ pub(super) struct FollowerRole {
     awaits_space: bool,
     /// The leader's latest high watermark and log start offset, until they are applied.
     watermarks: Option<(Offset, Offset)>,
+    /// The last high watermark that the leader has sent. It can be beyond the end of this log.
+    leader_high_watermark: Offset,
     /// The offset before which the leader allows tombstones to be dropped.
     tombstones_to: Offset,
     /// The end of the compacted segments, as last reported for the current request.
@@ -91,8 +92,7 @@ impl FollowerRole {
             follower: Follower::start(start, &mut actions),
             actions,
             slot: None,
-            credit: 0,
-            owed: 0,
+            window: None,
             pace: None,
             throttle: assignment.throttle,
             is_counted: assignment.is_counted,
@@ -101,6 +101,7 @@ impl FollowerRole {
             queued: VecDeque::new(),
             awaits_space: false,
             watermarks: None,
+            leader_high_watermark: Offset::ZERO,
             tombstones_to: Offset::ZERO,
             compacted_to: Offset::ZERO,
             removals: None,
@@ -172,17 +173,27 @@ impl FollowerRole {
         self.handle_input(core, now, if is_up { FollowerInput::LinkUp } else { FollowerInput::LinkDown });
     }
 
-    /// Records the slot of the outgoing follow request. Returns how much of `credit` is granted at once.
-    pub(super) fn on_follow_request(&mut self, slot: u32, credit: u32) -> u32 {
+    /// Records the slot of the outgoing follow request. Returns how much of the window is granted at once.
+    pub(super) fn on_follow_request(&mut self, slot: u32, window: CreditWindow) -> u32 {
         self.forget_request();
         self.slot = Some(slot);
-        self.credit = credit;
-        let first = match &mut self.pace {
-            None => credit,
-            Some(pace) => pace.spend(credit),
-        };
-        self.owed = credit - first;
-        first
+        self.window = Some(window);
+        self.grant_credit()
+    }
+
+    /// Gives up a large window that other partitions need. A leader forgets credit only with its request, so the follower sends a new one.
+    pub(super) fn return_unused_credit(&mut self, core: &mut PartitionCore, now: Now) {
+        let Some(window) = &mut self.window else { return };
+        window.refresh_claim(now.time);
+        let is_unused = window.should_be_returned(now.time);
+        // A replica that catches up may only be waiting for its turn on the link, and a new request would discard its frames in flight.
+        let is_caught_up = self.pace.is_none()
+            && self.queued.is_empty()
+            && self.leader_high_watermark <= core.log.end_offset();
+        if is_unused && is_caught_up && self.follower.is_fetching() {
+            // The state machine asks again as it does on a new connection.
+            self.on_link_change(core, now, true);
+        }
     }
 
     fn forget_request(&mut self) {
@@ -195,7 +206,7 @@ impl FollowerRole {
         self.removals = None;
         self.leader_start = Offset::ZERO;
         self.report = None;
-        self.owed = 0;
+        self.window = None;
     }
 
     /// Handles a message from the leader, unless it is for an earlier request.
@@ -327,27 +338,34 @@ impl FollowerRole {
             return None;
         }
         let slot = self.slot?;
+        let window = self.window.as_ref()?;
         // Return credit once half of the window is used, so that the leader does not stall.
         let is_credit_due = match self.pace {
-            None => self.owed > self.credit / 2,
-            Some(pace) => self.owed > 0 && pace.affords(self.credit_step(pace, self.owed)),
+            None => window.owed() > window.size() / 2,
+            Some(pace) => window.owed() > 0 && pace.affords(credit_step(window, pace, window.owed())),
         };
         let ends = match self.report.take() {
             Some(ends) => ends,
             None if is_credit_due && self.follower.is_fetching() => self.follower.ends(),
             None => return None,
         };
-        let credit = match &mut self.pace {
-            None => self.owed,
-            Some(pace) => pace.spend(self.owed),
-        };
-        self.owed -= credit;
-        Some(Progress { slot, credit, log_end: ends.log_end, durable_end: ends.durable_end })
+        Some(Progress {
+            slot,
+            credit: self.grant_credit(),
+            log_end: ends.log_end,
+            durable_end: ends.durable_end,
+        })
     }
 
-    /// Returns the smallest part of `owed` that is worth a credit message.
-    fn credit_step(&self, pace: TokenBucket, owed: u32) -> u32 {
-        pace.credit_step(owed.min(self.credit / 2).max(1))
+    /// Takes the credit for the next message to the leader: all that is owed, as far as the rate limit allows.
+    fn grant_credit(&mut self) -> u32 {
+        let window = self.window.as_mut().expect("every follow request has a window");
+        let credit = match &mut self.pace {
+            None => window.owed(),
+            Some(pace) => pace.spend(window.owed()),
+        };
+        window.on_granted(credit);
+        credit
     }
 
     fn throttle_catch_up(&mut self, core: &PartitionCore, now: Now) {
@@ -362,12 +380,13 @@ impl FollowerRole {
     /// Returns when the rate limit allows more credit, beyond the credit sent at the end of this round.
     fn throttled_until(&self) -> Option<Time> {
         let mut pace = self.pace?;
-        let mut owed = self.owed;
-        if owed > 0 && pace.affords(self.credit_step(pace, owed)) {
+        let window = self.window.as_ref()?;
+        let mut owed = window.owed();
+        if owed > 0 && pace.affords(credit_step(window, pace, owed)) {
             owed -= pace.spend(owed);
         }
-        let waits = owed > 0 && self.slot.is_some() && self.follower.is_fetching();
-        waits.then(|| pace.affords_at(self.credit_step(pace, owed)))
+        let waits = owed > 0 && self.follower.is_fetching();
+        waits.then(|| pace.affords_at(credit_step(window, pace, owed)))
     }
 
     /// Handles damage in the log, which is reset once the controller no longer counts on the replica.
@@ -431,6 +450,7 @@ impl FollowerRole {
         if self.queued.is_empty()
             && let Some((high_watermark, log_start)) = self.watermarks.take()
         {
+            self.leader_high_watermark = high_watermark;
             self.handle_input(core, now, FollowerInput::Watermarks { high_watermark, log_start });
         }
         self.throttle_catch_up(core, now);
@@ -471,7 +491,9 @@ impl FollowerRole {
                 for (header, frame) in headers.iter().zip(&frames) {
                     core.producers.replay(header, &frame[frame::HEADER_LEN..]);
                 }
-                self.owed = self.owed.saturating_add(u32::try_from(bytes).unwrap_or(u32::MAX));
+                if let Some(window) = &mut self.window {
+                    window.on_appended(now.time, bytes);
+                }
                 for frame in &headers {
                     core.metrics.fetched_bytes.increment(frame.frame_len() as u64);
                 }
@@ -682,6 +704,11 @@ impl FollowerRole {
         core.health.on_reset_started(core.log.is_poisoned());
         core.log.restart_at(at);
     }
+}
+
+/// Returns the smallest part of `owed` that is worth a credit message.
+fn credit_step(window: &CreditWindow, pace: TokenBucket, owed: u32) -> u32 {
+    pace.credit_step(owed.min(window.size() / 2).max(1))
 }
 
 /// Returns the leader epoch before which committed records may be discarded.

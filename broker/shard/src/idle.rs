@@ -1,29 +1,56 @@
-//! Spreads the checkpoints of idle logs over time.
+//! Decides when idle logs write a checkpoint and close their files.
 //!
-//! A checkpoint takes about nine syncs. One retention check can find hundreds of logs idle, and the journal would wait behind all of them.
+//! A checkpoint takes about nine syncs, and most partitions get a record only now and then. So an idle log stays open unless too many
+//! logs are open, it has many bytes after its checkpoint, or it has been idle for long. The logs then take turns, because one retention
+//! check can find hundreds of them, and the journal would wait behind all.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use quire_engine::Time;
 use quire_protocol::TopicPartition;
+use quire_storage::{Log, ResourceShortage};
 use rustc_hash::FxHashSet;
+
+use super::recovery_budget::UNIT_BYTES;
+use super::{Shard, Slot};
 
 /// A broker's shards together checkpoint at most so many idle logs between two retention checks.
 pub(super) const CHECKPOINTS_PER_CHECK: u32 = 200;
+/// A log that is idle for this long writes its checkpoint. Until then, recovery cannot tell damage to its last batch from a torn write.
+pub(super) const IDLE_TIME_MAX: Duration = Duration::from_secs(3600);
 
 /// A shard's idle logs that wait for their checkpoint.
 #[derive(Debug, Default)]
 pub(super) struct IdleLogs {
     pause: Duration,
+    open_logs_max: usize,
+    /// How many more logs the current retention check must close to free descriptors.
+    surplus: usize,
     next_turn: Time,
     queue: VecDeque<TopicPartition>,
     queued: FxHashSet<TopicPartition>,
 }
 
 impl IdleLogs {
-    pub(super) fn new(pause: Duration) -> IdleLogs {
-        IdleLogs { pause, ..IdleLogs::default() }
+    pub(super) fn new(pause: Duration, open_logs_max: usize) -> IdleLogs {
+        IdleLogs { pause, open_logs_max, ..IdleLogs::default() }
+    }
+
+    /// Returns whether a log that has been idle for `idle_time` should write a checkpoint.
+    pub(super) fn should_checkpoint(&self, log: &Log, idle_time: Duration) -> bool {
+        // If the file is already closed, an earlier checkpoint has failed and must be retried.
+        self.surplus > 0
+            || !log.has_open_file()
+            || log.bytes_since_checkpoint() >= UNIT_BYTES
+            || idle_time >= IDLE_TIME_MAX
+    }
+
+    /// Counts a log that closes its file now, or when its turn comes.
+    pub(super) fn count_closing(&mut self, log: &Log) {
+        if log.has_open_file() {
+            self.surplus = self.surplus.saturating_sub(1);
+        }
     }
 
     /// Returns whether the log may write its checkpoint now. Otherwise [`IdleLogs::take_due`] returns it later.
@@ -39,17 +66,41 @@ impl IdleLogs {
     }
 
     /// Returns the log whose turn has come. It may have become busy again, and then the next one gets the turn.
-    pub(super) fn take_due(&mut self, now: Time) -> Option<TopicPartition> {
+    fn take_due(&mut self, now: Time) -> Option<TopicPartition> {
         let id = self.queue.pop_front_if(|_| self.next_turn <= now)?;
         self.queued.remove(&id);
         Some(id)
     }
 
-    pub(super) fn on_checkpoint(&mut self, now: Time) {
+    fn on_checkpoint(&mut self, now: Time) {
         self.next_turn = now + self.pause;
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
         (!self.queue.is_empty()).then_some(self.next_turn)
+    }
+}
+
+impl Shard {
+    /// Starts a retention check: finds out how many logs should give up their descriptors.
+    pub(super) fn start_idle_check(&mut self) {
+        let is_open =
+            |slot: &&Slot| matches!(slot, Slot::Open { partition, .. } if partition.has_open_file());
+        let open_logs = self.slots.values().filter(is_open).count();
+        let is_exhausted = self.shortages.values().any(|shortage| *shortage == ResourceShortage::Resources);
+        let allowed = if is_exhausted { 0 } else { self.idle.open_logs_max };
+        self.idle.surplus = open_logs.saturating_sub(allowed);
+    }
+
+    /// Closes the waiting logs whose turn has come.
+    pub(super) fn close_due_idle_logs(&mut self, now: Time) {
+        while let Some(id) = self.idle.take_due(now) {
+            if let Some(Slot::Open { partition, end: None }) = self.slots.get_mut(&id)
+                && partition.close_files_if_unused()
+            {
+                self.idle.on_checkpoint(now);
+                self.mark_dirty(id);
+            }
+        }
     }
 }

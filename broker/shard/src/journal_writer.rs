@@ -56,10 +56,10 @@ fn commit(mut rounds: Vec<Round>, metrics: &ShardMetrics, health: &DiskHealth, h
     let jobs: Vec<Job> = rounds.iter_mut().flat_map(|round| round.jobs.drain(..)).collect();
     let bytes = jobs.iter().map(Job::synced_bytes).sum();
     let began = Instant::now();
-    let results = health.timed_io(health_index, rounds[0].partitions[0], || Job::run_together(jobs));
+    let run = || metrics.count_syncs(|| Job::run_together(jobs));
+    let results = health.timed_io(health_index, rounds[0].partitions[0], run);
     let took = began.elapsed();
     health.record_sync(bytes, took);
-    metrics.syncs.increment(1);
     metrics.sync_seconds.record(took);
     metrics.journaled_bytes.increment(bytes);
     let mut results = results.into_iter();

@@ -10,11 +10,11 @@
 //! - One `partition`: `core` has its log and health, `leading` and `following` are its roles, `waiters` its
 //!   pending replies. Batches with a condition wait in `conditional` for a `key_lookup`. `producer_memory` bounds the
 //!   producer state of all partitions.
-//! - Other brokers: `replication` tracks followed leaders, `link` has the mailboxes of the streams.
+//! - Other brokers: `replication` tracks followed leaders, `link` has the mailboxes of the streams, `credit` their flow control.
 //! - The disk: the threads of `flush` run each `task`, `scrubbing` looks for damage, `repair` fills the holes, `health` tracks whether
 //!   the broker can write, `salvage` rebuilds a log after an unclean election. Small syncs share a commit in the `journal_writer`, and
-//!   `journaling` wakes the logs that must sync their segments. `idle` paces the checkpoints of idle logs, and `recovery_budget`
-//!   those of busy ones.
+//!   `journaling` wakes the logs that must sync their segments. `idle` decides on the checkpoints of idle logs, and `recovery_budget`
+//!   on those of busy ones.
 //! - The archive: `archived` applies its head, and `resuming` is the role of a new leader whose log does not continue it.
 //! - `assign` gives each partition its `assignment` from the metadata. `pool` starts and stops everything.
 //!
@@ -38,6 +38,7 @@ mod compacting;
 mod conditional;
 mod copying;
 mod core;
+mod credit;
 mod doorbell;
 mod event;
 mod fair_queue;
@@ -242,7 +243,7 @@ impl Shard {
             store,
             limits,
             slots: slots::Slots::default(),
-            replication: FollowedLeaders::new(limits.fetch_bytes),
+            replication: FollowedLeaders::new(),
             touched: Vec::new(),
             deadlines: BTreeSet::new(),
             shortages: BTreeMap::new(),
@@ -253,7 +254,7 @@ impl Shard {
             has_new_holes: false,
             compacting: CompactionPass::default(),
             journaled: JournaledLogs::default(),
-            idle: IdleLogs::new(limits.idle_checkpoint_pause),
+            idle: IdleLogs::new(limits.idle_checkpoint_pause, limits.open_logs_max),
             backlog: RecoveryBacklog::new(RecoveryBudget::new(1)),
             floor: None,
             producer_memory: ProducerMemory::new(ProducerBudget::new(usize::MAX, 1)),
@@ -774,14 +775,7 @@ impl Shard {
         while let Some(id) = self.journaled.take_due(now.time) {
             self.mark_dirty(id);
         }
-        while let Some(id) = self.idle.take_due(now.time) {
-            if let Some(Slot::Open { partition, end: None }) = self.slots.get_mut(&id)
-                && partition.close_files_if_unused()
-            {
-                self.idle.on_checkpoint(now.time);
-                self.mark_dirty(id);
-            }
-        }
+        self.close_due_idle_logs(now.time);
         self.request_due_checkpoints(now.time);
         if self.retention_due > now.time {
             return;
@@ -789,6 +783,7 @@ impl Shard {
         if self.retention_pending.is_empty() {
             self.retention_pending.extend(self.slots.keys().rev());
             self.recount_producer_memory();
+            self.start_idle_check();
         }
         let due = self
             .retention_pending

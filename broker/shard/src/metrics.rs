@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use metrics::{Counter, Gauge, Histogram};
+use quire_storage::disk::OsDisk;
 
 /// The metrics of shards and their flushers.
 #[derive(Debug)]
@@ -30,6 +31,14 @@ pub struct ShardMetrics {
 }
 
 impl ShardMetrics {
+    /// Runs disk I/O on this thread, and counts its syncs.
+    pub fn count_syncs<T>(&self, work: impl FnOnce() -> T) -> T {
+        let before = OsDisk::syncs_of_this_thread();
+        let outcome = work();
+        self.syncs.increment(OsDisk::syncs_of_this_thread() - before);
+        outcome
+    }
+
     /// Returns metrics that record nothing.
     pub fn none() -> Arc<ShardMetrics> {
         Arc::new(ShardMetrics {

@@ -24,6 +24,7 @@ use quire_storage::{JobDone, JobEffects, Log, LogReader, PoisonReason, ReadError
 use super::admission::await_producer_retry;
 use super::assignment::Assignment;
 use super::core::{Limits, Outbound, PartitionCore, log_options};
+use super::credit::CreditWindow;
 use super::event::{FetchedFrames, Outcome, SlotProgress};
 use super::following::FollowerRole;
 use super::handle::{
@@ -482,10 +483,10 @@ impl Partition {
     }
 
     /// Records the slot of the follow request that is being sent. Returns the request's initial credit.
-    pub(super) fn on_follow_request(&mut self, slot: u32, credit: u32) -> u32 {
+    pub(super) fn on_follow_request(&mut self, slot: u32, window: CreditWindow) -> u32 {
         match &mut self.role {
-            Role::Following(following) => following.on_follow_request(slot, credit),
-            Role::Leading(_) | Role::Resuming(_) | Role::Idle => credit,
+            Role::Following(following) => following.on_follow_request(slot, window),
+            Role::Leading(_) | Role::Resuming(_) | Role::Idle => window.size(),
         }
     }
 
@@ -709,8 +710,9 @@ impl Partition {
     /// Applies retention and closes idle files. A follower deletes only what its leader has deleted.
     pub(super) fn apply_retention(&mut self, now: Now, idle: &mut IdleLogs) {
         // A deletion that a full disk has refused is not due again until the leader's next message.
-        if let Role::Following(following) = &self.role {
+        if let Role::Following(following) = &mut self.role {
             following.follow_log_start(&mut self.core);
+            following.return_unused_credit(&mut self.core, now);
         }
         match self.role {
             Role::Leading(_) => self.core.apply_retention(now),
@@ -721,6 +723,10 @@ impl Partition {
         }
         self.core.check_use(now, idle);
         self.core.check_shortage_ended();
+    }
+
+    pub(super) fn has_open_file(&self) -> bool {
+        self.core.log.has_open_file()
     }
 
     pub(super) fn close_files_if_unused(&mut self) -> bool {

@@ -16,6 +16,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::assign::Assigner;
 use super::core::Limits;
+use super::credit::CreditPool;
 use super::doorbell::create_doorbell;
 use super::event::{Closed, Event, Outgoing};
 use super::flush::{FlusherQueue, Flushers};
@@ -57,8 +58,10 @@ pub struct ShardsOptions {
     pub deletion_grace: Duration,
     /// A follower that lags by more than this leaves the ISR.
     pub replica_lag: Duration,
-    /// Maximum bytes that leaders have sent and that are not appended yet, over all shards.
+    /// Maximum bytes that leaders have sent and that are not appended yet, over all shards and beyond each partition's smallest credit.
     pub fetch_bytes: usize,
+    /// Idle logs close their files while more logs than this have one open, over all shards.
+    pub open_logs_max: usize,
     /// The memory for the state of idempotent producers, over all shards.
     pub producer_bytes: usize,
     /// Settings of the background check of logs for damage. The rate is for all shards together.
@@ -91,6 +94,13 @@ struct ShardThread {
     thread: JoinHandle<()>,
 }
 
+/// The budgets that all shards share.
+struct Budgets {
+    producers: Arc<ProducerBudget>,
+    recovery: Arc<RecoveryBudget>,
+    credit: Arc<CreditPool>,
+}
+
 impl Shards {
     /// Starts shards and flushers, and begins to follow the metadata. Partitions are opened from here on;
     /// [`Partitions::wait_all_open`] waits for them. Must be called on a tokio runtime.
@@ -110,10 +120,12 @@ impl Shards {
             health.watch_floor(floor.clone());
         }
         let (queue, flushers) = Flushers::start(flusher_count, opener_count, &options.metrics, &health)?;
-        let producer_budget = ProducerBudget::new(options.producer_bytes, options.shards);
-        let recovery_budget = RecoveryBudget::new(options.shards);
-        let start =
-            |number| start_shard(number, &options, &queue, &health, &producer_budget, &recovery_budget);
+        let budgets = Budgets {
+            producers: ProducerBudget::new(options.producer_bytes, options.shards),
+            recovery: RecoveryBudget::new(options.shards),
+            credit: CreditPool::new(options.fetch_bytes),
+        };
+        let start = |number| start_shard(number, &options, &queue, &health, &budgets);
         let shards = (0..options.shards).map(start).collect::<io::Result<Vec<_>>>()?;
         let queues = shards.iter().map(|shard| shard.sender.requests.clone()).collect();
         let router = Router(shards.iter().map(|shard| shard.sender.clone()).collect());
@@ -184,8 +196,7 @@ fn start_shard(
     options: &ShardsOptions,
     flushers: &FlusherQueue,
     health: &Arc<DiskHealth>,
-    producer_budget: &Arc<ProducerBudget>,
-    recovery_budget: &Arc<RecoveryBudget>,
+    budgets: &Budgets,
 ) -> io::Result<ShardThread> {
     let (requests, requests_in) = mpsc::channel(limits::SHARD_QUEUE_EVENTS);
     let (direct, direct_in) = crossbeam_channel::unbounded();
@@ -198,14 +209,15 @@ fn start_shard(
     let metrics = options.metrics.clone();
     let limits = Limits {
         replica_lag: options.replica_lag,
-        fetch_bytes: options.fetch_bytes / options.shards,
+        open_logs_max: options.open_logs_max / options.shards,
         idle_checkpoint_pause: options.retention_interval * options.shards as u32 / CHECKPOINTS_PER_CHECK,
         ..Limits::default()
     };
     let mut shard = Shard::new(now, options.broker, store, options.retention_interval, limits, metrics);
     shard.floor.clone_from(&options.floor);
-    shard.limit_producers(Arc::clone(producer_budget));
-    shard.backlog = RecoveryBacklog::new(Arc::clone(recovery_budget));
+    shard.limit_producers(Arc::clone(&budgets.producers));
+    shard.backlog = RecoveryBacklog::new(Arc::clone(&budgets.recovery));
+    shard.replication.credit_pool = Arc::clone(&budgets.credit);
     if let Some(journal) = &options.journal {
         shard.use_journal(journal.clone());
     }

@@ -25,7 +25,7 @@ const BYTES_MAX: u64 = 512 * 1024 * 1024;
 /// The time between a broker's checkpoints below the maximum.
 const PAUSE: Duration = Duration::from_secs(1);
 /// A log's bytes are rounded down to a multiple of this. Recovering fewer costs less than the checkpoint that would avoid it.
-const UNIT_BYTES: u64 = 256 * 1024;
+pub(super) const UNIT_BYTES: u64 = 256 * 1024;
 
 /// The budget that a broker's shards share.
 #[derive(Debug)]

@@ -8,6 +8,7 @@ use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, TopicPartition, limits};
 use rustc_hash::FxHashMap;
 
 use super::core::Outbound;
+use super::credit::{CreditPool, CreditWindow};
 use super::event::{Event, FetchedFrames, Outgoing};
 use super::link::Uplink;
 use super::partition::Partition;
@@ -22,8 +23,7 @@ pub(super) struct FollowedLeaders {
     /// The reverse of `slots`, because a partition forgets its slot when it is rejected or disconnected.
     last_slots: BTreeMap<TopicPartition, u32>,
     next_slot: u32,
-    /// Maximum bytes that leaders have sent and that are not appended yet.
-    fetch_bytes: usize,
+    pub(super) credit_pool: Arc<CreditPool>,
     outgoing: Vec<Outgoing>,
 }
 
@@ -35,13 +35,13 @@ struct FollowedLeader {
 }
 
 impl FollowedLeaders {
-    pub(super) fn new(fetch_bytes: usize) -> FollowedLeaders {
+    pub(super) fn new() -> FollowedLeaders {
         FollowedLeaders {
             leaders: BTreeMap::new(),
             slots: FxHashMap::default(),
             last_slots: BTreeMap::new(),
             next_slot: 0,
-            fetch_bytes,
+            credit_pool: CreditPool::new(limits::REPLICA_MEMORY_BYTES),
             outgoing: Vec::new(),
         }
     }
@@ -107,13 +107,6 @@ impl FollowedLeaders {
 
     pub(super) fn flush_progress(&self) {
         self.leaders.values().for_each(|followed| followed.uplink.flush());
-    }
-
-    /// Returns each partition's flow control window: its share of `fetch_bytes`.
-    fn credit_per_partition(&self) -> u32 {
-        let followed: usize = self.leaders.values().map(|followed| followed.partitions.len()).sum();
-        let share = self.fetch_bytes / followed.max(1);
-        share.clamp(limits::FETCH_CREDIT_BYTES_MIN, limits::FETCH_CREDIT_BYTES_MAX) as u32
     }
 }
 
@@ -242,7 +235,8 @@ impl Shard {
             match outbound {
                 Outbound::Follow { leader, leader_epoch, broker_epoch, last_epoch, end, offer } => {
                     let slot = replication.allocate_slot(id);
-                    let credit = partition.on_follow_request(slot, replication.credit_per_partition());
+                    let window = CreditWindow::new(Arc::clone(&replication.credit_pool));
+                    let credit = partition.on_follow_request(slot, window);
                     let follow = Follow {
                         slot,
                         partition: id,

@@ -144,9 +144,8 @@ impl Task {
             metrics.journaled_bytes.increment(job.synced_bytes());
         }
         let began = Instant::now();
-        let done = self.run();
+        let done = metrics.count_syncs(|| self.run());
         if is_sync {
-            metrics.syncs.increment(1);
             metrics.sync_seconds.record(began.elapsed());
         }
         done

@@ -133,8 +133,10 @@ const PRODUCE_CONFLICTS: Metric = count_metric(
     "quire_produce_conflicts_total",
     "Batches that were not appended because their condition did not hold.",
 );
-const LOG_SYNCS: Metric =
-    count_metric("quire_log_syncs_total", "Syncs of partitions' files, and of the journal that they share.");
+const LOG_SYNCS: Metric = count_metric(
+    "quire_log_syncs_total",
+    "All syncs of partitions' files and directories, and of the journal that they share.",
+);
 const LOG_SYNC_SECONDS: Metric = seconds_metric(
     "quire_log_sync_seconds",
     "How long the disk took to sync a partition's file or the journal.",

@@ -9,6 +9,7 @@ use std::time::Duration;
 use quire_base::tasks::{blocking, spawn_blocking};
 use quire_engine::controller::Image;
 use quire_protocol::BrokerId;
+use quire_shard::ShardMetrics;
 use quire_shard::metadata_log::Metadata;
 use quire_storage::disk::{Disk, OpenMode};
 use quire_storage::{Journal, JournalOptions};
@@ -55,13 +56,14 @@ impl OpenJournal {
     }
 
     /// Starts the task that advances the marker.
-    pub(super) fn start_marking(&self, cluster: &mut Cluster) {
+    pub(super) fn start_marking(&self, cluster: &mut Cluster, metrics: Arc<ShardMetrics>) {
         let journal = self.journal.clone();
         cluster.spawn(async move {
             loop {
                 tokio::time::sleep(MARKER_INTERVAL).await;
                 let journal = journal.clone();
-                blocking(move || journal.advance_marker()).await;
+                let metrics = Arc::clone(&metrics);
+                blocking(move || metrics.count_syncs(|| journal.advance_marker())).await;
             }
         });
     }

@@ -140,7 +140,7 @@ impl LogOpener<'_> {
         move_ca_key_to_metadata(&cluster, self.settings, &self.directory.identity, member).await?;
         start_certificate_renewal(&mut cluster, &early.certificates, self.settings).await;
         cluster.wait_until_unfenced().await;
-        journal.start_marking(&mut cluster);
+        journal.start_marking(&mut cluster, Arc::clone(&self.metrics.shards));
         journal.report_loss(&mut cluster).await;
         let disk = Arc::clone(&self.disk);
         let dir = self.settings.broker.data_dir.clone();
@@ -191,6 +191,7 @@ impl LogOpener<'_> {
             deletion_grace: self.settings.broker.deletion_grace,
             replica_lag: self.settings.cluster.replica_lag,
             fetch_bytes: self.settings.memory.replica_bytes,
+            open_logs_max: crate::descriptors::open_logs_max(),
             producer_bytes: self.settings.memory.producer_bytes,
             scrub: ScrubOptions {
                 bytes_per_second: self.settings.broker.scrub.bytes_per_second,

@@ -47,6 +47,8 @@ pub(crate) struct Segment {
     index: RwLock<Option<SegmentIndex>>,
     /// Whether the index files match `index`.
     is_index_stored: AtomicBool,
+    /// The bytes of the segment that its index files covered after a recovery.
+    pub(crate) recovered_index_len: Option<u64>,
     file: ArcSwapOption<OpenFile>,
     map: ArcSwapOption<Mapping>,
 }
@@ -144,6 +146,7 @@ impl Segment {
             aged_from_ms: AtomicU64::new(u64::MAX),
             recent,
             is_index_stored: AtomicBool::new(index.is_none()),
+            recovered_index_len: None,
             index: RwLock::new(index),
             file: ArcSwapOption::empty(),
             map: ArcSwapOption::empty(),

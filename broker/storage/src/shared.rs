@@ -287,12 +287,14 @@ impl SharedLog {
         Ok(file)
     }
 
-    pub(crate) fn release_files(&self) {
+    pub(crate) fn release_files_except(&self, kept: Option<&Arc<Segment>>) {
         self.transactions.lock().aborted.clear_cache();
         self.recency.clear_marks();
         self.lock_open_segments().clear();
         for segment in self.segments().iter() {
-            segment.release_file();
+            if kept.is_none_or(|kept| !Arc::ptr_eq(kept, segment)) {
+                segment.release_file();
+            }
         }
     }
 

@@ -105,7 +105,10 @@ async fn admin_server_serves_health_metrics_and_topics() -> Result<()> {
     ensure!(metrics.contains("\nquire_partitions 1\n"), "{metrics}");
     ensure!(metrics.contains("\nquire_connections 1\n"), "{metrics}");
     ensure!(metrics.contains("\nquire_log_appended_records_total 2\n"), "{metrics}");
-    ensure!(metrics.contains("\nquire_log_syncs_total 1\n"), "{metrics}");
+    // The append takes one sync. Creating the log's directory, segment and manifest takes at least five more.
+    let syncs =
+        metrics.lines().find_map(|line| line.strip_prefix("quire_log_syncs_total ")?.parse::<u64>().ok());
+    ensure!(syncs >= Some(6), "{metrics}");
     ensure!(metrics.contains("\nquire_shard_queue_events 0\n"), "{metrics}");
     let topics = get("/topics").await?;
     ensure!(topics.contains("\"name\":\"flights\"") && topics.contains("\"high_watermark\":2"), "{topics}");

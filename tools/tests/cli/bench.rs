@@ -72,7 +72,10 @@ fn produce_counts_every_record_once() {
     assert_eq!(report["summary"]["is_clean"], true);
     let syncs = run["syncs"].as_u64().expect("the broker's metrics were read");
     assert!((1..=2000).contains(&syncs), "{syncs}");
-    assert!(number(&run["syncs_per_batch"]) <= 1.0);
+    // A batch takes at most one sync. The others create the journal and the first segment, and allocate space.
+    let batches = syncs as f64 / number(&run["syncs_per_batch"]);
+    assert!((1.0..=2000.0).contains(&batches.round()), "{batches}");
+    assert!(syncs as f64 <= batches + 40.0, "{syncs} syncs for {batches} batches");
     assert!(number(&run["broker"]["memory_bytes_max"]) > 0.0);
     assert_eq!(report["settings"]["sync"], "always");
     assert_eq!(report["title"].as_str().map(|title| title.contains("1 KiB records")), Some(true));

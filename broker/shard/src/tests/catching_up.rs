@@ -1,14 +1,18 @@
-//! The catch-up rate limit of out-of-sync replicas.
+//! The credit that a follower grants, and the catch-up rate limit of out-of-sync replicas.
 
 use bytes::Bytes;
 use quire_protocol::replicate::{FollowerMessage, LeaderMessage};
 
 use super::suspects::{OTHER, last_follow, two_replicas};
 use super::*;
+use crate::credit::CreditWindow;
 
 const BYTES_PER_SECOND: u64 = 100_000;
-/// The flow control window of one partition.
-const CREDIT_BYTES: u64 = limits::FETCH_CREDIT_BYTES_MAX as u64;
+
+/// Returns all credit that a follower owes after it has appended these bytes at once: the bytes, and a window of four times as many.
+fn credit_after(appended: u64) -> u64 {
+    appended + 4 * appended
+}
 
 fn throttled_config() -> TopicConfig {
     TopicConfig { catch_up_bytes_per_second: Some(BYTES_PER_SECOND), ..TopicConfig::default() }
@@ -100,7 +104,7 @@ fn catch_up_obeys_the_rate_limit() {
     let frames = leader_frames(8);
     let mut follower = Follower::start(throttled_config());
     let began = follower.rig.now.time;
-    let sent = CREDIT_BYTES + follower.fetch(&frames);
+    let sent = credit_after(follower.fetch(&frames));
     let mut granted = follower.take_granted_credit();
     let mut rounds = 0;
     assert_eq!(granted, 0, "nothing is earned yet");
@@ -126,11 +130,11 @@ fn in_sync_or_unlimited_follower_grants_credit_at_once() {
     let frames = leader_frames(9);
     for (is_counted, config) in [(true, throttled_config()), (false, TopicConfig::default())] {
         let mut follower = Follower::start(throttled_config());
-        let sent = CREDIT_BYTES + follower.fetch(&frames[..8]);
+        let sent = follower.fetch(&frames[..8]);
         assert_eq!(follower.take_granted_credit(), 0);
         follower.configure(is_counted, config);
         let sent = sent + follower.fetch(&frames[8..]);
-        assert_eq!(follower.take_granted_credit(), sent);
+        assert_eq!(follower.take_granted_credit(), credit_after(sent));
     }
 }
 
@@ -138,6 +142,8 @@ fn in_sync_or_unlimited_follower_grants_credit_at_once() {
 fn the_lower_of_the_throttle_and_the_topics_rate_applies() {
     for (throttle, expected) in [(10_000, 10_000), (10 * BYTES_PER_SECOND, BYTES_PER_SECOND), (0, 1)] {
         let mut follower = Follower::start(throttled_config());
+        // The smallest window is less than a second's worth.
+        follower.fetch(&leader_frames(2));
         let assignment =
             Arc::new(Assignment { throttle: Some(throttle), ..two_replicas(Some(OTHER), 1, false) });
         let config = Arc::new(throttled_config());
@@ -149,6 +155,29 @@ fn the_lower_of_the_throttle_and_the_topics_rate_applies() {
             follower.rig.run_all();
         }
         assert_eq!(follower.take_granted_credit(), expected, "{throttle}");
+    }
+}
+
+#[test]
+fn an_idle_follower_sends_a_new_request_to_give_up_a_window_that_the_pool_needs() {
+    let frames = leader_frames(8);
+    for is_pool_short in [false, true] {
+        let mut follower = Follower::start(throttled_config());
+        follower.configure(true, TopicConfig::default());
+        let appended = follower.fetch(&frames);
+        assert_eq!(follower.take_granted_credit(), credit_after(appended));
+
+        let mut others = Vec::new();
+        for _ in 0..if is_pool_short { 30 } else { 0 } {
+            let mut window = CreditWindow::new(Arc::clone(&follower.rig.shard.replication.credit_pool));
+            window.on_appended(follower.rig.now.time, limits::FETCH_CREDIT_BYTES_MAX);
+            others.push(window);
+        }
+        follower.rig.advance(RETENTION_INTERVAL + Duration::from_secs(2));
+        follower.rig.run_round([]);
+
+        let asked = last_follow(&follower.uplink).map(|follow| (follow.end, follow.credit as usize));
+        assert_eq!(asked, is_pool_short.then_some((Offset(8), limits::FETCH_CREDIT_BYTES_MIN)));
     }
 }
 

@@ -1,4 +1,4 @@
-//! Logs write their checkpoints in turn, when they become idle together or exceed the recovery budget.
+//! Idle logs write a checkpoint only if it is needed. Logs take turns for that, also when they exceed the recovery budget.
 
 use super::*;
 
@@ -38,7 +38,7 @@ fn next_round(rig: &mut Rig) -> (Duration, Vec<u32>) {
 #[test]
 fn idle_logs_take_turns_and_one_that_is_written_again_gives_up_its_turn() {
     let mut rig = Rig::unopened(SimDisk::new(1), TopicConfig::default(), LeaderEpoch(1));
-    rig.shard.idle = IdleLogs::new(PAUSE);
+    rig.shard.idle = IdleLogs::new(PAUSE, 0);
     let logs = Vec::from_iter((0..5).map(|index| open_log(&mut rig, index)));
     logs[..4].iter().for_each(|log| append(&mut rig, log));
     assert_eq!(next_round(&mut rig), (RETENTION_INTERVAL, vec![]));
@@ -48,6 +48,45 @@ fn idle_logs_take_turns_and_one_that_is_written_again_gives_up_its_turn() {
     assert_eq!(next_round(&mut rig), (PAUSE, vec![3]));
     assert_eq!(next_round(&mut rig), (RETENTION_INTERVAL - 2 * PAUSE, vec![]), "an empty log needs no turn");
     assert_eq!(next_round(&mut rig), (RETENTION_INTERVAL, vec![2]));
+}
+
+/// Returns a shard whose logs each have a record after their checkpoint. The next retention check finds them idle.
+fn rig_with_quiet_logs(count: u32, open_logs_max: usize) -> (Rig, Vec<PartitionHandle>) {
+    let mut rig = Rig::unopened(SimDisk::new(1), TopicConfig::default(), LeaderEpoch(1));
+    rig.shard.idle = IdleLogs::new(Duration::ZERO, open_logs_max);
+    let logs = Vec::from_iter((0..count).map(|index| open_log(&mut rig, index)));
+    logs.iter().chain(&logs).for_each(|log| append(&mut rig, log));
+    assert_eq!(next_round(&mut rig), (RETENTION_INTERVAL, vec![]));
+    (rig, logs)
+}
+
+/// Regression: a log wrote a checkpoint after 20 idle seconds, so each of its records cost eleven syncs.
+#[test]
+fn a_record_of_a_quiet_log_costs_one_sync() {
+    let (mut rig, logs) = rig_with_quiet_logs(1, 1);
+    let syncs_before = rig.disk.counters().syncs;
+    for _ in 0..5 {
+        (0..3).for_each(|_| assert_eq!(next_round(&mut rig), (RETENTION_INTERVAL, vec![])));
+        append(&mut rig, &logs[0]);
+    }
+    assert_eq!(rig.disk.counters().syncs - syncs_before, 5);
+}
+
+#[test]
+fn only_as_many_idle_logs_close_as_exceed_the_share_of_descriptors() {
+    let (mut rig, _logs) = rig_with_quiet_logs(5, 3);
+    assert_eq!(next_round(&mut rig), (RETENTION_INTERVAL, vec![0, 1]));
+    assert_eq!(next_round(&mut rig), (RETENTION_INTERVAL, vec![]));
+}
+
+#[test]
+fn an_idle_log_writes_its_checkpoint_for_many_bytes_or_after_an_hour() {
+    let (mut rig, logs) = rig_with_quiet_logs(2, 2);
+    append_value(&mut rig, &logs[1], &"x".repeat(recovery_budget::UNIT_BYTES as usize));
+    assert_eq!(next_round(&mut rig), (RETENTION_INTERVAL, vec![]));
+    assert_eq!(next_round(&mut rig), (RETENTION_INTERVAL, vec![1]));
+    rig.advance(crate::idle::IDLE_TIME_MAX);
+    assert_eq!(next_round(&mut rig).1, [0]);
 }
 
 /// Regression: each log had a budget of its own, so a start rewrote up to 64 MiB for every busy partition.

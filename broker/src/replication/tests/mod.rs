@@ -137,6 +137,7 @@ impl Cluster {
             deletion_grace: self.deletion_grace,
             replica_lag: self.replica_lag,
             fetch_bytes: limits::REPLICA_MEMORY_BYTES,
+            open_logs_max: 0,
             producer_bytes: usize::MAX,
             scrub: ScrubOptions { bytes_per_second: 1 << 30, interval: self.scrub_interval },
             registration,

@@ -1,5 +1,6 @@
 //! The operating system's file system.
 
+use std::cell::Cell;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -23,9 +24,21 @@ const IO_SLICES_MAX: usize = 1024;
 /// Zeros written at once where the file system cannot allocate (bytes).
 const ZEROS_LEN: usize = 64 * 1024;
 
+thread_local! {
+    static SYNC_COUNT: Cell<u64> = const { Cell::new(0) };
+}
+
 /// The file system of this machine.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct OsDisk;
+
+impl OsDisk {
+    /// Returns how many files and directories the calling thread has synced. The counter is the thread's, because several brokers can
+    /// share a process.
+    pub fn syncs_of_this_thread() -> u64 {
+        SYNC_COUNT.get()
+    }
+}
 
 impl Disk for OsDisk {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
@@ -73,7 +86,9 @@ impl Disk for OsDisk {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        system::current().sync_dir(&File::open(dir)?)
+        let dir = File::open(dir)?;
+        SYNC_COUNT.set(SYNC_COUNT.get() + 1);
+        system::current().sync_dir(&dir)
     }
 
     fn free_bytes(&self, dir: &Path) -> io::Result<u64> {
@@ -158,6 +173,7 @@ impl DiskFile for OsFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
+        SYNC_COUNT.set(SYNC_COUNT.get() + 1);
         system::current().sync_data(&self.file)
     }
 

@@ -569,7 +569,19 @@ impl Log {
         if let Some(active) = &mut self.active {
             active.file = None;
         }
-        self.shared.release_files();
+        self.shared.release_files_except(None);
+    }
+
+    /// Frees the memory and the descriptors that only readers use. Unlike [`Log::close_idle_files`], this needs no checkpoint.
+    pub fn release_caches(&mut self) {
+        self.release_key_index_memory();
+        let written = self.active.as_ref().filter(|active| active.file.is_some());
+        self.shared.release_files_except(written.map(|active| &active.segment));
+    }
+
+    /// Whether the log holds a descriptor for appends.
+    pub fn has_open_file(&self) -> bool {
+        self.active.as_ref().is_some_and(|active| active.file.is_some())
     }
 
     /// Whether enough space is allocated for the last rejected append, and at least a minimum reserve. If only the

@@ -38,6 +38,8 @@ pub(super) struct RecoveryStart {
     position: u64,
     /// The hash of the log's history up to the previous frame; `None` if that frame is unknown.
     chain: Option<Chain>,
+    /// Whether `point` is the checkpoint on the disk.
+    is_stored: bool,
 }
 
 pub(super) fn open(opening: &OpenContext<'_>, mut manifest: Manifest) -> Result<RecoveredLog, OpenError> {
@@ -166,7 +168,8 @@ fn load_checkpoint(
 fn locate_checkpoint(manifest: &Manifest, point: Checkpoint) -> Option<RecoveryStart> {
     let segments = &manifest.segments;
     let reaches = |entry: &SegmentEntry| entry.sealed.is_none_or(|sealed| sealed.len > point.position);
-    let start = |segment, position, chain| Some(RecoveryStart { segment, point, position, chain });
+    let start =
+        |segment, position, chain| Some(RecoveryStart { segment, point, position, chain, is_stored: true });
     if let Some(at) = segments.iter().position(|entry| entry.name.serial == point.segment_serial)
         && reaches(&segments[at])
     {
@@ -198,7 +201,7 @@ fn start_of_log(manifest: &Manifest, is_synced: bool) -> RecoveryStart {
         is_behind: false,
     };
     let chain = (offset == Offset::ZERO).then_some(Chain::START);
-    RecoveryStart { segment: 0, point, position: 0, chain }
+    RecoveryStart { segment: 0, point, position: 0, chain, is_stored: false }
 }
 
 impl RecoveryStart {
@@ -401,6 +404,7 @@ impl ScannedLog<'_> {
             }
         }
         self.pieces.clear();
+        self.start.is_stored = false;
         self.start.segment = manifest.segments.len();
         if let Some(SegmentEntry { name, sealed: Some(sealed), .. }) = manifest.segments.last() {
             (self.start.point.segment_serial, self.start.point.position) = (name.serial, sealed.len);
@@ -423,8 +427,12 @@ impl ScannedLog<'_> {
 
     fn finish(mut self, on_disk: Option<Manifest>) -> Result<RecoveredLog, OpenError> {
         let (disk, dir) = (&*self.opening.disk, self.opening.dir.as_path());
-        // The previous process may not have synced its directory changes.
-        sync_directories(disk, dir)?;
+        // The previous process may not have synced its directory changes. Removing the clean marker has synced the log's own directory,
+        // and a log gets a checkpoint only after its first open has synced the parents.
+        if !self.start.is_stored {
+            sync_directories(disk, dir)?;
+        }
+
         self.report.removed = self.remove_unlisted(on_disk.as_ref().unwrap_or(&self.manifest));
         let tail = self.end_checkpoint();
         self.opening.drop_snapshot_beyond(tail.next_offset)?;
@@ -549,12 +557,21 @@ impl ScannedLog<'_> {
     /// Stores indexes, epochs and a checkpoint to spare the next recovery a scan; `false` on a full disk.
     fn store_derived_files(&self, tail: &Checkpoint, epochs: &EpochCache) -> Result<bool, OpenError> {
         let (disk, dir) = (&*self.opening.disk, self.opening.dir.as_path());
+        // Each file takes two syncs, so those that have not changed are kept.
+        let are_epochs_current = EpochCache::load(disk, dir).is_ok_and(|stored| stored == *epochs);
+        let ends_at_checkpoint =
+            self.start.is_stored && self.start.point == *tail && self.report.torn_tail.is_none();
+        if ends_at_checkpoint && are_epochs_current && self.report.rebuilt.is_empty() {
+            return Ok(true);
+        }
+
         let stored = self
             .pieces
             .iter()
             .filter(|piece| piece.position > 0)
-            .try_for_each(|piece| piece.index.store(disk, dir, piece.entry.name, &piece.sealed_bounds()));
-        match stored.and_then(|()| epochs.store(disk, dir)).and_then(|()| tail.store(disk, dir)) {
+            .try_for_each(|piece| piece.index.store(disk, dir, piece.entry.name, &piece.sealed_bounds()))
+            .and_then(|()| if are_epochs_current { Ok(()) } else { epochs.store(disk, dir) });
+        match stored.and_then(|()| tail.store(disk, dir)) {
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {
                 tracing::warn!(log = %dir.display(), %error, "no space for a checkpoint");
                 Ok(false)
@@ -581,7 +598,9 @@ impl ScannedLog<'_> {
                 Extent::of(&piece.entry.sealed.filter(is_cut_short).unwrap_or(piece.sealed_bounds()));
             let loads_lazily = is_stored && piece.entry.sealed.is_some() && piece.position > 0;
             let index = (!loads_lazily).then_some(piece.index);
-            segments.push(Arc::new(self.opening.build_segment(piece.entry.name, extent, index)));
+            let mut segment = self.opening.build_segment(piece.entry.name, extent, index);
+            segment.recovered_index_len = (is_stored && piece.position > 0).then_some(piece.position);
+            segments.push(Arc::new(segment));
         }
         segments
     }

@@ -248,6 +248,47 @@ fn a_log_of_more_segments_than_descriptors_is_recovered() {
     assert_eq!(written, 2, "those of the active segment; recovery wrote the others");
 }
 
+/// Regression: every recovery stored the indexes, the epochs and the checkpoint again, even if they had not changed.
+#[test]
+fn a_recovery_rewrites_no_file_if_the_log_ends_at_its_checkpoint() {
+    let mut harness = filled_log();
+    harness.log.request_checkpoint();
+    harness.run_all_jobs(SYNC);
+    let before = harness.disk.counters();
+    let report = harness.restart(SimDisk::kill);
+    let after = harness.disk.counters();
+    assert!(!report.was_clean);
+    assert_eq!(after.writes - before.writes, 0);
+    assert_eq!(after.syncs - before.syncs, 1, "only the active segment is synced");
+
+    // A new leader epoch follows every start.
+    harness.log.start_epoch(quire_protocol::ids::LeaderEpoch(harness.log.leader_epoch().0 + 1));
+    harness.run_all_jobs(SYNC);
+    assert_eq!(harness.disk.counters().syncs - after.syncs, 2, "the epochs and the checkpoint, but no index");
+}
+
+#[test]
+fn a_log_that_was_recovered_at_its_checkpoint_takes_appends() {
+    let mut harness = filled_log();
+    harness.log.request_checkpoint();
+    harness.run_all_jobs(SYNC);
+    harness.restart(SimDisk::kill);
+    harness.commit_batch(new_batch(1, 10, 2, Timestamp(5)));
+    harness.restart(|disk| disk.crash(&CrashOptions::default()));
+}
+
+#[test]
+fn releasing_the_caches_costs_no_job_and_keeps_the_log_open() {
+    let mut harness = filled_log();
+    harness.commit_batch(new_batch(1, 10, 2, Timestamp(5)));
+    harness.run_all_jobs(SYNC);
+    harness.log.release_caches();
+    assert!(harness.log.next_job(SYNC).is_none());
+    harness.try_append(vec![new_batch(1, 10, 3, Timestamp(5))]).expect("the file is still open");
+    harness.commit();
+    harness.check();
+}
+
 #[test]
 fn externally_truncated_segment_is_not_appended_to() {
     let mut harness = filled_log();

@@ -28,7 +28,7 @@ use quire_protocol::frame::FrameSeed;
 use quire_protocol::stream::ProduceHeader;
 use quire_protocol::topic_config::TopicConfig;
 use quire_protocol::{
-    BrokerId, CollectBTree, LeaderEpoch, Offset, PartitionIndex, ProducerId, TopicId, TopicPartition, limits,
+    BrokerId, CollectBTree, LeaderEpoch, Offset, PartitionIndex, ProducerId, TopicId, TopicPartition,
 };
 use quire_shard::clock::Now;
 use quire_shard::feed::{Feed, Requests};
@@ -77,6 +77,8 @@ pub struct Broker {
     pub repairs_holes: bool,
     /// Whether small batches may wait for a commit.
     pub lingers: bool,
+    /// How many logs may stay open while they are idle.
+    pub open_logs_max: usize,
     /// The journal of the next or the current process, if brokers have one.
     pub journal: Option<Journal>,
     /// The number of the current process.
@@ -259,6 +261,7 @@ impl Broker {
             scrub_interval: SCRUB_SETTINGS.interval,
             repairs_holes: false,
             lingers: false,
+            open_logs_max: 0,
             journal: None,
             incarnation: 0,
             running: None,
@@ -320,7 +323,7 @@ impl Broker {
         let store = Store { disk: Arc::new(self.disk.clone()), dir: PathBuf::from(TOPICS_DIR) };
         let limits = Limits {
             replica_lag: REPLICA_LAG,
-            fetch_bytes: limits::REPLICA_MEMORY_BYTES,
+            open_logs_max: self.open_logs_max,
             // Small, so that key indexes write and merge files.
             key_index_run_entries: 16,
             producer_hold: Duration::from_millis(500),

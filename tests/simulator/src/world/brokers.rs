@@ -638,8 +638,11 @@ impl World {
             None => running.apply_entries(&self.quorum.committed_from(0)[..known]),
         };
         broker.repairs_holes = self.options.repairs_holes;
-        // Regression seeds lack this bit, and so keep their runs.
+        // Regression seeds lack these bits, and so keep their runs.
         broker.lingers = self.options.seed > u32::MAX.into() && self.options.seed & 0x1_0000 != 0;
+        if self.options.seed > u32::MAX.into() {
+            broker.open_logs_max = [0, 2, usize::MAX, usize::MAX][(self.options.seed >> 17) as usize % 4];
+        }
         broker.start(now, restore, &mut effects);
         let process = self.process_id(id);
         self.log(format_args!("broker {id}: starts"));

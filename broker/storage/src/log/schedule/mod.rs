@@ -551,6 +551,9 @@ impl Log {
             } else if segment.end() > self.durable.next_offset || segment.position() == 0 {
                 continue;
             }
+            if is_active && segment.recovered_index_len == Some(sealed.len) {
+                continue;
+            }
             if let Some(index) = segment.unstored_index(sealed.len) {
                 let is_final = !is_active && sealed.len == segment.position();
                 indexes.push(IndexToStore { segment: Arc::clone(segment), sealed, index, is_final });
