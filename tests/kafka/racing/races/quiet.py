@@ -168,17 +168,25 @@ def measure_neighbour(rounds: Rounds, data: Path) -> None:
         quire = FarQuire(folder / "quire")
         quire.replicas = 2
         quire.env |= {"QUIRE_CLUSTER_ROUND_TRIP_MS_MAX": "250", "QUIRE_CLUSTER_SESSION_MS": "5000"}
+        # With two brokers and two shards, a broker follows all empty partitions on one shard, and the busy one may land on the other.
+        quire.env["QUIRE_BROKER_SHARDS"] = "1"
         with quire:
             quire.launch(2, "--join", f"{NEAR}:{quire.ports[1]}", "--token", quire("cluster", "token").strip())
             wait_for("the second broker", lambda: quire.json("topic", "create", "first", "--replicas", 2))
             alone = replicated_rate(quire)
             quire.create("empty", EMPTY_PARTITIONS)
-            wait_for("the empty replicas", lambda: not quire.json("cluster", "status")[0]["under_replicated"])
+            # New replicas count as in sync before they are open, and a later topic would start to follow before them.
+            replicas = quire.replicas * EMPTY_PARTITIONS
+            wait_for("the empty replicas", lambda: len(list(quire.folder.glob("data-*/topics/*/*/unwritten-*"))) >= replicas, 300)
+            time.sleep(SETTLE_SECONDS)
             beside = replicated_rate(quire)
     rounds.add(f"one partition, {LINK.name()}", {f"beside {EMPTY_PARTITIONS:,} empty ones": beside, "alone": alone})
 
 
 def replicated_rate(quire: FarQuire) -> Figures:
-    load = ("--replicas", quire.replicas, "--partitions", 1, "--in-flight", 6000, "--duration", "15s", "--warm-up", "5s")
-    measured = bench(quire, "produce", *load, "--no-page-cache-warm-up")
+    wait_for("all replicas", lambda: not quire.json("cluster", "status")[0]["under_replicated"])
+    topic = ("--replicas", quire.replicas, "--partitions", 1, "--config", f"min.insync.replicas={quire.replicas}")
+    # A leader may exceed its credit by one batch, so large batches would hide a small credit. This is Java's default size.
+    load = ("--batch-bytes", 16384, "--in-flight", 3000, "--duration", "15s", "--warm-up", "5s")
+    measured = bench(quire, "produce", *topic, *load, "--no-page-cache-warm-up")
     return {"MB/s": measured["produced"]["records_per_second"] * RECORD_BYTES / 1e6}
