@@ -168,7 +168,7 @@ def measure_neighbour(rounds: Rounds, data: Path) -> None:
         quire = FarQuire(folder / "quire")
         quire.replicas = 2
         quire.env |= {"QUIRE_CLUSTER_ROUND_TRIP_MS_MAX": "250", "QUIRE_CLUSTER_SESSION_MS": "5000"}
-        # With two brokers and two shards, a broker follows all empty partitions on one shard, and the busy one may land on the other.
+        # With two shards, each of two brokers follows all empty partitions on one shard, and the busy one may be on the other.
         quire.env["QUIRE_BROKER_SHARDS"] = "1"
         with quire:
             quire.launch(2, "--join", f"{NEAR}:{quire.ports[1]}", "--token", quire("cluster", "token").strip())
