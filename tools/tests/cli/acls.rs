@@ -74,6 +74,7 @@ fn a_viewer_sees_everything_but_records_and_changes_nothing() {
     let (home, billing) = (&dev.home, create_user(&dev.home, "--may view"));
     home.stdout(&words("produce flights one"));
     home.stdout(&words("consume flights --group audit --no-follow"));
+    home.wait_for_coordinators("group");
     for (line, shown) in [
         ("topic describe flights", "flights"),
         ("group list", "audit"),

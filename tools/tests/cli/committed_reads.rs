@@ -9,7 +9,7 @@ use quire_test_support::{HANG_TIMEOUT, block_until};
 use rustix::process::Signal;
 
 use crate::dev_console::{Browser, assert_responds};
-use crate::support::{Dev, words};
+use crate::support::{Dev, TRANSACTION_TIMEOUT, words};
 
 /// Returns the events of a console stream up to the line that contains `last`.
 fn events_until(lines: &mut Lines<BufReader<TcpStream>>, last: &str) -> String {
@@ -33,7 +33,9 @@ fn readers_stop_at_an_open_transaction_and_name_it() {
         Profile::load_file(&dev.home.path().join("config/quire/profiles/dev.toml")).expect("it exists");
     let client = runtime.block_on(Client::connect_with(profile)).expect("it connects");
     let mut producer = runtime
-        .block_on(async { client.producer().transactional("billing-1").start().await })
+        .block_on(async {
+            client.producer().transactional("billing-1").timeout(TRANSACTION_TIMEOUT).start().await
+        })
         .expect("it starts");
     let open = runtime.block_on(async {
         let transaction = producer.transaction().await.expect("it begins");

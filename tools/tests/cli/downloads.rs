@@ -4,7 +4,7 @@ use quire_client::{Client, Profile, Record};
 use serde_json::{Value, json};
 
 use crate::dev_console::{Browser, read_all};
-use crate::support::{Dev, Home, path, text, words};
+use crate::support::{Dev, Home, TRANSACTION_TIMEOUT, path, text, words};
 
 /// Returns the body of a complete download of topic `t`.
 fn download(browser: &Browser, address: &str) -> String {
@@ -76,8 +76,11 @@ fn ndjson_marks_uncommitted_records_and_an_import_refuses_them() {
     let profile =
         Profile::load_file(&dev.home.path().join("config/quire/profiles/dev.toml")).expect("it exists");
     let client = runtime.block_on(Client::connect_with(profile)).expect("it connects");
-    let mut producer =
-        runtime.block_on(async { client.producer().transactional("bank").start().await }).expect("it starts");
+    let mut producer = runtime
+        .block_on(async {
+            client.producer().transactional("bank").timeout(TRANSACTION_TIMEOUT).start().await
+        })
+        .expect("it starts");
     let open = runtime.block_on(async {
         let transaction = producer.transaction().await.expect("it begins");
         transaction.send("t", Record::new("k", "kept")).await.expect("it is sent");

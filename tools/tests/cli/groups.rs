@@ -91,6 +91,7 @@ fn a_share_group_is_created_reset_and_deleted() {
     );
     home.stdout(&words("group reset mailers --share --topic flights --partition 1 --to end"));
     home.stdout(&words("group reset mailers --shift -10"));
+    home.wait_for_coordinators("group");
     let listed = home.json(&words("group list --json"));
     assert_eq!(Vec::from_iter(listed.iter().map(|group| &group["type"])), ["consumer", "share"]);
     // The other partition will start at its end.
@@ -122,6 +123,7 @@ fn group_resumes_resets_and_is_deleted() {
     places.dedup();
     assert_eq!(places.len(), 100, "nothing twice, nothing missing");
 
+    home.wait_for_coordinators("group");
     let listed = home.json(&["group", "list", "--json"]);
     assert_eq!(
         (listed.len(), &listed[0]["name"], &listed[0]["state"]),
@@ -213,6 +215,7 @@ fn new_group_has_lag_and_shift_needs_committed_offsets() {
         refused.contains("\"nobody\" has committed nothing in t") && refused.contains("use --to"),
         "{refused}"
     );
+    home.wait_for_coordinators("group");
     assert_eq!(home.json(&["group", "list", "--json"]).len(), 1, "nothing was made");
 
     // One partition has an offset 5, the other is shorter.

@@ -142,6 +142,7 @@ fn group_commands_work_on_classic_groups() {
     };
     let member = enter("billing", "consumer");
     enter("workers", "connect");
+    dev.home.wait_for_coordinators("group");
     let listed = dev.home.stdout(&["group", "list"]);
     assert!(
         listed.contains("billing") && listed.contains("workers") && listed.contains("flights"),

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
 use crate::site::{Site, assert_contains};
-use crate::support::{Home, numbered, path, text};
+use crate::support::{Home, TRANSACTION_TIMEOUT, numbered, path, text};
 
 #[test]
 #[ignore = "slow; the gate runs it in cli-tests"]
@@ -210,8 +210,9 @@ fn forced_promotion_aborts_an_open_transaction_and_compare_finds_it() {
     a.run("topic create table --partitions 1 --config cleanup.policy=compact");
     let runtime = Runtime::new().expect("a runtime");
     let client = runtime.block_on(a.connect());
-    let mut producer =
-        runtime.block_on(async { client.producer().transactional("p").start().await }).expect("it starts");
+    let mut producer = runtime
+        .block_on(async { client.producer().transactional("p").timeout(TRANSACTION_TIMEOUT).start().await })
+        .expect("it starts");
     let send = async |transaction: &quire_client::Transaction<'_>, value: &'static str| {
         for topic in ["t", "table"] {
             transaction.send(topic, Record::new("k", value)).await.expect("it is sent");

@@ -8,7 +8,7 @@ use tokio::runtime::Runtime;
 use crate::archive_restore::{files, restore, start};
 use crate::site::{Site, assert_contains};
 use crate::standby::transfer;
-use crate::support::{Dev, Home, numbered, path, words};
+use crate::support::{Dev, Home, TRANSACTION_TIMEOUT, numbered, path, words};
 
 fn start_archiving(bucket: &Home, source: Option<&Site>) -> Site {
     let mut site = Site { broker: None, home: Home::new(), kafka: String::new() };
@@ -191,8 +191,9 @@ fn a_restored_mirror_aborts_the_transaction_that_was_open_at_its_point() {
     primary.produce("t", 0..2);
     let runtime = Runtime::new().expect("a runtime");
     let client = runtime.block_on(primary.connect());
-    let mut producer =
-        runtime.block_on(async { client.producer().transactional("p").start().await }).expect("it starts");
+    let mut producer = runtime
+        .block_on(async { client.producer().transactional("p").timeout(TRANSACTION_TIMEOUT).start().await })
+        .expect("it starts");
     let open = runtime.block_on(async {
         let transaction = producer.transaction().await.expect("it begins");
         transaction.send("t", Record::new("k", "open")).await.expect("it is sent");
@@ -238,8 +239,9 @@ fn a_return_saves_only_the_aborted_records_among_the_archived_ones() {
 
     let runtime = Runtime::new().expect("a runtime");
     let client = runtime.block_on(primary.connect());
-    let mut producer =
-        runtime.block_on(async { client.producer().transactional("p").start().await }).expect("it starts");
+    let mut producer = runtime
+        .block_on(async { client.producer().transactional("p").timeout(TRANSACTION_TIMEOUT).start().await })
+        .expect("it starts");
     let open = runtime.block_on(async {
         let transaction = producer.transaction().await.expect("it begins");
         transaction.send("t", Record::new("k", "open")).await.expect("it is sent");

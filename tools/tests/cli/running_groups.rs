@@ -57,6 +57,7 @@ fn a_running_member_replays_pauses_skips_and_undoes() {
 
     run("group pause billing");
     produce(&dev, 10..15);
+    dev.home.wait_for_coordinators("group");
     for line in ["group list", "group describe billing", "group explain billing", "cluster status"] {
         assert!(run(line).contains("paused by admin"), "{line}: {}", run(line));
     }

@@ -8,6 +8,7 @@ use crate::support::{Dev, text, words};
 const BENCH: &str = "bench end-to-end --cluster --topics 2 --groups 2 --rate 100 --warm-up 0";
 
 fn assert_nothing_remains(dev: &Dev, stderr: &str) {
+    dev.home.wait_for_coordinators("group");
     for listing in ["topic list", "topic list --deleted", "group list"] {
         let listed = dev.home.stdout(&words(listing));
         assert!(!listed.contains("quire-bench") && !listed.contains("drill-"), "{listing}: {listed}");

@@ -5,10 +5,14 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStderr, ChildStdout, Command, Output, Stdio};
+use std::time::Duration;
 
 use quire_test_support::{HANG_TIMEOUT, block_until, is_machine_noise, without_machine_noise};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
+
+/// Longer than any test on a busy machine, so that only the test ends its transaction.
+pub const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 pub struct Home(tempfile::TempDir);
 
@@ -107,6 +111,12 @@ impl Home {
     /// Returns stdout, whatever the exit code.
     pub fn stdout_unchecked(&self, args: &[&str]) -> String {
         text(&self.quire(args).assert().get_output().stdout)
+    }
+
+    /// Waits until `group list` or `transaction list` succeeds. Both exit with 1 while a coordinator loads a partition, which
+    /// happens after a restart, and after the first group or transaction has created the internal topic.
+    pub fn wait_for_coordinators(&self, noun: &str) {
+        block_until("all coordinators are ready", || self.quire(&[noun, "list"]).ok().is_ok());
     }
 
     /// Returns the JSON of `quire cluster status`, even if the cluster is unhealthy.

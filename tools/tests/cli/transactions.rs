@@ -1,7 +1,6 @@
 //! `quire transaction`, and permissions on transactional ids.
 
 use std::fs;
-use std::time::Duration;
 
 use quire_client::{Client, Profile, Record};
 use quire_test_support::{block_until, copy_all};
@@ -9,10 +8,7 @@ use serde_json::json;
 use tokio::runtime::Runtime;
 
 use crate::dev_console::{Browser, assert_responds, read_all};
-use crate::support::{Dev, Home, path, words};
-
-/// Longer than any test on a busy machine, so that only the test ends its transaction.
-const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+use crate::support::{Dev, Home, TRANSACTION_TIMEOUT, path, words};
 
 /// Writes a record to `accounts` in a transaction, and ends like a killed program.
 fn leave_open(profile: &str, id: &str) -> Result<(), quire_client::Error> {
@@ -43,7 +39,7 @@ fn an_operator_finds_and_aborts_the_transaction_that_delays_readers() {
     run("produce accounts later");
     assert_eq!(run("consume accounts --no-follow"), "");
 
-    block_until("all coordinators are ready", || home.quire(&words("transaction list")).ok().is_ok());
+    home.wait_for_coordinators("transaction");
     assert!(run("transaction list --state ongoing").contains("bank-1"));
     assert_eq!(run("transaction list --state empty") + &run("transaction list --older-than 1h"), "");
     let text = run("transaction describe bank-1");
@@ -126,6 +122,7 @@ fn a_transaction_that_its_coordinator_has_lost_is_aborted_in_its_partition() {
     fs::rename(&backup, &state).expect("restored");
 
     let dev = start(home);
+    dev.home.wait_for_coordinators("transaction");
     let open = || dev.home.json(&words("transaction list --topic accounts --json"));
     block_until("it hangs", || open()[0]["hanging"] == true);
     let (browser, second) = (Browser::sign_in(&dev), &open()[1]["producer_id"]);
@@ -172,7 +169,13 @@ fn a_refused_deletion_leads_to_the_transaction_that_has_the_groups_offsets() {
         let group = client.consumer().group("audit").topics(["accounts"]).commit_manually();
         let mut consumer = group.start().await.expect("it joins");
         consumer.next().await.expect("a record");
-        let mut producer = client.producer().transactional("audit-1").start().await.expect("it starts");
+        let mut producer = client
+            .producer()
+            .transactional("audit-1")
+            .timeout(TRANSACTION_TIMEOUT)
+            .start()
+            .await
+            .expect("it starts");
         let mut transaction = producer.transaction().await.expect("it begins");
         transaction.commit_offsets(&mut consumer).await.expect("they are pending");
         std::mem::forget(transaction);
@@ -208,6 +211,7 @@ fn a_producer_needs_write_on_its_transactional_id() {
     leave_open(profile, "bank-1").expect("acknowledged");
     leave_open(admin_profile(&dev), "other").expect("acknowledged");
     home.expect_failure(&words(&format!("transaction abort other --profile {profile}")), 4);
+    home.wait_for_coordinators("transaction");
     let open = home.json(&words(&format!("transaction list --topic accounts --json --profile {profile}")));
     assert_eq!(
         (&open[1]["transactional_id"], &open[1]["hanging"]),
