@@ -111,7 +111,7 @@ impl Level {
 
     /// Returns the first release with this level; `None` if no release has it yet, so that none allows a rollback.
     pub fn first_release(self) -> Option<&'static str> {
-        const RELEASES: &[&str] = &["0.1.0", "0.1.1", "0.1.2", "0.1.3", "0.1.4", "0.1.5"];
+        const RELEASES: &[&str] = &["0.1.0", "0.1.1", "0.1.2", "0.1.3", "0.1.4", "0.1.5", "0.1.6"];
         RELEASES.get(self.0 as usize).copied()
     }
 }
