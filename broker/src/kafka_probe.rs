@@ -17,7 +17,6 @@ const CHECK_CLOCKS: &str = "check the clocks, and 'quire cluster status'";
 
 /// Checks a Kafka listener with these credentials.
 #[derive(Default)]
-#[non_exhaustive]
 pub struct KafkaProbe {
     /// With TLS: the trusted certificate authorities, as PEM.
     pub authority: Option<String>,
@@ -29,7 +28,6 @@ pub struct KafkaProbe {
 
 /// The cluster as one broker describes it to Kafka's clients.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct KafkaView {
     /// The cluster's id.
     pub cluster: String,

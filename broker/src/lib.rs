@@ -26,12 +26,17 @@
 //!
 //! Brokers in one process share no state, except that each raises the process's limit of open files. Network
 //! I/O runs on the tokio runtime that calls [`Builder::start`]; partitions run on the broker's own threads.
+//!
+//! Items that these pages do not show are no stable API. They are public for the `quire` binary and the tests.
 #![forbid(unsafe_code)]
 
+#[doc(hidden)]
 pub mod catalog;
+#[doc(hidden)]
 pub mod config;
 #[doc(hidden)]
 pub mod kubernetes;
+#[doc(hidden)]
 pub mod recovery;
 #[doc(hidden)]
 pub mod traces;
@@ -86,14 +91,6 @@ pub mod checks {
     pub use quire_engine::group_config::keys::find as find_group_setting;
 }
 
-/// The HTTP client, at its released path.
-#[doc(hidden)]
-pub mod http_client {
-    pub use quire_base::http::{HttpResponse, Url};
-    pub use quire_base::tls::client_config;
-    pub use rustls::ClientConfig;
-}
-
 /// The client of a mirror's source, which the command line shares.
 #[doc(hidden)]
 pub mod mirror_source {
@@ -116,22 +113,23 @@ use quire_protocol::BrokerId;
 use quire_storage::disk::{Disk, OsDisk};
 use tokio::sync::watch;
 
-use config::{FirstStart, HostPort, KafkaListen, Settings};
+use config::KafkaListen;
 use running::{Handover, Running};
 
 pub use cluster::ClusterError;
 pub use cluster::join::client::JoinError;
-pub use config::Config;
+#[doc(inline)]
+pub use config::{Config, ConfigError, FirstStart, HostPort};
 pub use identity::DataDirectoryError;
+#[doc(hidden)]
 pub use kafka_probe::{KafkaProbe, KafkaView};
 #[doc(hidden)]
 pub use net::sockets::Sockets;
 #[doc(hidden)]
 pub use oauth::check_issuer;
 pub use peers::PeersOpenError;
-pub use progress::{StartPhase, StartProgress};
 #[doc(hidden)]
-pub use quire_base::{tcp, whole_file};
+pub use progress::{StartPhase, StartProgress};
 #[doc(hidden)]
 pub use quire_transport::CongestionControl;
 #[doc(hidden)]
@@ -207,44 +205,25 @@ impl Broker {
         Builder::default()
     }
 
-    /// Starts a broker, and returns once it serves clients.
+    /// Starts a broker with the directory and the addresses in `config`, and returns once it serves clients.
     ///
     /// # Errors
     /// If the data directory, the certificates or an address cannot be used.
-    pub async fn from_config(config: Config) -> Result<Broker, StartError> {
-        Broker::from_config_with_progress(config, StartProgress::default()).await
-    }
-
-    /// Like [`Broker::from_config`], and reports the startup phase to the clones of `progress`.
-    ///
-    /// # Errors
-    /// As [`Broker::from_config`].
-    pub async fn from_config_with_progress(
-        config: Config,
-        progress: StartProgress,
-    ) -> Result<Broker, StartError> {
-        Broker::start(config, Arc::new(OsDisk), progress).await
-    }
-
-    /// Like [`Broker::from_config_with_progress`], on another file system. `quire drill` slows a disk with it.
     #[doc(hidden)]
-    pub async fn from_config_on_disk(
-        config: Config,
-        disk: Arc<dyn Disk>,
-        progress: StartProgress,
-    ) -> Result<Broker, StartError> {
-        Broker::start(config, disk, progress).await
+    pub async fn from_config(config: Config) -> Result<Broker, StartError> {
+        Broker::from_config_on_disk(config, Arc::new(OsDisk), StartProgress::default()).await
     }
 
-    /// Boxes the future, so that the broker is compiled once with this crate, not with each program using it.
-    fn start(
+    /// Like [`Broker::from_config`], on the given file system. It reports the startup phase to the clones of `progress`.
+    ///
+    /// The future is boxed, so that the broker is compiled once with this crate, not with each program using it.
+    #[doc(hidden)]
+    pub fn from_config_on_disk(
         config: Config,
         disk: Arc<dyn Disk>,
         progress: StartProgress,
     ) -> BoxFuture<'static, Result<Broker, StartError>> {
-        Box::pin(async move {
-            Ok(Broker { running: Running::start(Settings::new(config), disk, progress).await? })
-        })
+        Box::pin(async move { Ok(Broker { running: Running::start(config, disk, progress).await? }) })
     }
 
     /// The address that native clients connect to, over TCP or UDP.
@@ -277,8 +256,8 @@ impl Broker {
         self.running.id()
     }
 
-    /// Returns the UDP address that other brokers connect to. Never `None`.
-    pub fn peer_address(&self) -> Option<SocketAddr> {
+    /// Returns the UDP address that other brokers connect to.
+    pub fn peer_address(&self) -> SocketAddr {
         self.running.peer_address()
     }
 
@@ -327,7 +306,7 @@ impl Builder {
     pub fn config(mut self, config: Config) -> Builder {
         self.names.clone_from(&config.tls.names);
         self.anonymous = config.tls.anonymous;
-        self.rack.clone_from(&config.rack);
+        self.rack.clone_from(&config.broker.rack);
         self.config = Some(config);
         self
     }
@@ -440,22 +419,27 @@ impl Builder {
         let mut config = self.config.unwrap_or_else(|| {
             let mut config = Config::new(&data_dir);
             // No initial rebalance delay on a developer's machine.
-            config.kafka_mut().group_delay = Duration::ZERO;
+            config.kafka.group_delay = Duration::ZERO;
             config
         });
-        config.data_dir = data_dir;
+        config.broker.data_dir = data_dir;
         config.network.listen = self.listen.unwrap_or(SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0));
-        config.set_sockets(self.sockets);
+        config.network.sockets = self.sockets;
         config.admin_listen = self.admin;
-        config.kafka_mut().listen = self.kafka;
-        config.shards = self.shards.unwrap_or(config.shards).max(1);
+        config.kafka.listen = self.kafka;
+        config.broker.shards = self.shards.unwrap_or(config.broker.shards).max(1);
         config.tls.names = self.names;
         config.tls.anonymous = self.anonymous;
         let loopback = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
-        config.cluster.peer_listen = self.peer_listen.unwrap_or(loopback);
-        config.first_start = self.first_start;
-        config.rack = self.rack;
+        config.network.peer_listen = self.peer_listen.unwrap_or(loopback);
+        config.cluster.first_start = self.first_start;
+        config.broker.rack = self.rack;
         config.cluster.leader_return = self.leader_return.or(config.cluster.leader_return);
-        Broker::start(config, self.disk.unwrap_or_else(|| Arc::new(OsDisk)), StartProgress::default()).await
+        Broker::from_config_on_disk(
+            config,
+            self.disk.unwrap_or_else(|| Arc::new(OsDisk)),
+            StartProgress::default(),
+        )
+        .await
     }
 }

@@ -4,14 +4,12 @@ use std::fmt;
 
 use tokio::sync::watch;
 
-/// The phase of a broker's startup: see
-/// [`Broker::from_config_with_progress`](super::Broker::from_config_with_progress). Clones share it.
+/// The phase of a broker's startup, which `Broker::from_config_on_disk` reports. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub struct StartProgress(watch::Sender<StartPhase>);
 
 /// A phase of a broker's startup. `Display` describes it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum StartPhase {
     /// It opens its data directory and the metadata log, and joins its cluster if it is new.
     #[default]

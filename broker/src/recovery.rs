@@ -19,7 +19,6 @@ pub use quire_engine::controller::brokers::recovery::RecoveredTopic;
 
 /// Why a recovery cannot be planned or carried out.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum RecoveryError {
     /// The directory has no readable broker identity.
     #[error("{} holds no broker: name the data directory of a broker of the cluster", .0.display())]
@@ -53,7 +52,6 @@ pub enum RecoveryError {
 
 /// A broker that the recovery removes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct LostBroker {
     /// The broker's id.
     pub id: BrokerId,

@@ -17,7 +17,8 @@ pub(crate) async fn serve(args: &ServeArgs) -> Result<Exit, Failure> {
     config.network.listen = ([127, 0, 0, 1], 0).into();
     config.admin_listen = Some(([127, 0, 0, 1], 0).into());
     // Free a repetition's files at once, so that they do not affect the next one.
-    config.deletion_grace = Duration::ZERO;
+    config.broker.deletion_grace = Duration::ZERO;
+    config.broker.undelete_time = Duration::ZERO;
     let broker = Broker::from_config(config).await.map_err(|error| embedded::start_failure(&error))?;
     let credentials = broker.credentials();
     output::print_json(&ReadyMessage {

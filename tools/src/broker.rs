@@ -110,24 +110,20 @@ impl BrokerArgs {
                 .hint("config/quire.toml in the sources lists every option with its default")
         })?;
         if let Some(data) = &self.data {
-            config.data_dir.clone_from(data);
+            config.broker.data_dir.clone_from(data);
         }
         if let Some(listen) = self.listen {
             config.network.listen = listen;
         }
         if let Some(listen) = self.peer_listen {
-            config.cluster.peer_listen = listen;
-            config.cluster.is_expected = true;
+            config.network.peer_listen = listen;
+            config.network.expects_peers = true;
         }
         if let Some(listen) = self.kafka {
-            config
-                .additions_mut()
-                .kafka
-                .listen_at(listen)
-                .map_err(|error| Failure::usage(error.to_string()))?;
+            config.kafka.listen_at(listen).map_err(|error| Failure::usage(error.to_string()))?;
         }
         config.admin_listen = self.admin.or(config.admin_listen).filter(|_| !self.no_admin);
-        config.first_start = match &self.join {
+        config.cluster.first_start = match &self.join {
             Some(at) => FirstStart::Join { at: at.clone(), token: self.token()? },
             None if self.init => FirstStart::Found,
             None => FirstStart::Alone,
@@ -195,8 +191,8 @@ pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
     let config = args.load_config()?;
     if args.check {
         let checked = args.config.as_ref().map_or("the environment".into(), |file| file.to_string_lossy());
-        config.additions().archive.open().map_err(Failure::usage)?;
-        let mut warnings = quire_broker::check_tls_files(config.clone())
+        config.archive.open().map_err(Failure::usage)?;
+        let mut warnings = quire_broker::check_tls_files(&config)
             .await
             .map_err(|error| Failure::usage(error.to_string()))?;
         warnings.extend(quire_broker::check_issuer(config).await.map_err(Failure::usage)?);
@@ -212,7 +208,7 @@ pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
     }
     let mut stop = StopSignals::listen()?;
     signals::ignore_hangup()?;
-    let data = config.data_dir.clone();
+    let data = config.broker.data_dir.clone();
     let advertised = config.network.advertise.clone();
     let is_new = embedded::is_new_data_dir(&data);
     ownership::warn_if_root_in_foreign_directory(&data);
@@ -416,7 +412,7 @@ mod tests {
             args("[network]\nlisten = \"127.0.0.1:1\"\n", &["--listen", "127.0.0.1:2", "--data", "/x"]);
         let config = args.load_config().expect("valid");
         assert_eq!(config.network.listen.port(), 2);
-        assert_eq!(config.data_dir, PathBuf::from("/x"));
+        assert_eq!(config.broker.data_dir, PathBuf::from("/x"));
     }
 
     #[test]

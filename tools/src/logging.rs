@@ -8,19 +8,13 @@ use tracing_subscriber::EnvFilter;
 
 use crate::args::{Cli, Command};
 
-/// `RUST_LOG` also selects `quire_shard` by this target, because released settings name it so.
-const SHARD_ALIAS: &str = "quire_broker::shard";
-
 /// Starts logging at the level that `RUST_LOG` or the command line selects.
 pub fn start(cli: &Cli) {
     if matches!(cli.command, Command::Broker(_) | Command::Dev(_)) {
         log_queue::start();
     }
 
-    let chosen = std::env::var(EnvFilter::DEFAULT_ENV)
-        .ok()
-        .and_then(|text| EnvFilter::try_new(with_aliases(&text)).ok());
-    let filter = chosen.unwrap_or_else(|| EnvFilter::new(default_level(cli)));
+    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default_level(cli)));
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(|| log_queue::Stderr)
@@ -44,49 +38,5 @@ fn default_level(cli: &Cli) -> &'static str {
         1 => "info,openraft=off",
         2 => "debug,quinn=info,h2=info,rustls=info,openraft=info",
         _ => "trace",
-    }
-}
-
-/// Repeats each directive that matches [`SHARD_ALIAS`] for the real target.
-fn with_aliases(directives: &str) -> String {
-    let mut split: Vec<_> = directives
-        .split(',')
-        .map(|text| text.split_at(text.find(['=', '[']).unwrap_or(text.len())))
-        .collect();
-    // The last directive for a target wins, so the more specific ones and the user's own come later.
-    split.sort_by_key(|(target, _)| target.len());
-    let mut added = String::new();
-    for (target, level) in split.into_iter().filter(|(target, _)| target.starts_with("quire_broker")) {
-        if let Some(module) =
-            target.strip_prefix(SHARD_ALIAS).or(SHARD_ALIAS.starts_with(target).then_some(""))
-        {
-            added += &format!("quire_shard{module}{level},");
-        }
-    }
-    added + directives
-}
-
-#[cfg(test)]
-mod tests {
-    use tracing::Level;
-
-    use super::*;
-
-    #[test]
-    fn targets_of_the_broker_select_its_shards() {
-        for (directives, expected) in [
-            ("quire_broker=debug", true),
-            ("quire_broker", true),
-            ("info,quire_broker::shard::leading=debug", true),
-            ("quire_broker::shard=debug,quire_broker=info", true),
-            ("quire_broker::shard=info,quire_broker=debug", false),
-            ("quire_shard=info,quire_broker=debug", false),
-            ("quire_broker::shard::following=debug", false),
-            ("quire_broker::raft=debug", false),
-        ] {
-            let subscriber = tracing_subscriber::fmt().with_env_filter(with_aliases(directives)).finish();
-            let is_enabled = || tracing::enabled!(target: "quire_shard::leading", Level::DEBUG);
-            assert_eq!(tracing::subscriber::with_default(subscriber, is_enabled), expected, "{directives}");
-        }
     }
 }

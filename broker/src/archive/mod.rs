@@ -26,7 +26,7 @@ use quire_shard::clock::SystemClock;
 use quire_shard::error::{RequestError, Result};
 
 use crate::cluster::ClusterView;
-use crate::config::Settings;
+use crate::config::Config;
 use crate::coordinator::Coordinators;
 use crate::directory_mark::DirectoryMark;
 use crate::shutdown::Stopping;
@@ -61,7 +61,7 @@ pub(crate) struct Archive {
 
 /// The parts of the broker that the archive uses.
 pub(crate) struct ArchiveOptions<'a> {
-    pub(crate) settings: &'a Settings,
+    pub(crate) settings: &'a Config,
     pub(crate) cluster: &'a ClusterView,
     pub(crate) cluster_id: &'a str,
     pub(crate) mark: Arc<DirectoryMark>,

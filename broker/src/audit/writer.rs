@@ -158,7 +158,7 @@ mod tests {
     async fn start(is_audit_enabled: bool) -> anyhow::Result<(Broker, Arc<Context>, tempfile::TempDir)> {
         let dir = tempfile::tempdir()?;
         let mut config = Config::new(dir.path());
-        config.additions_mut().is_audit_enabled = is_audit_enabled;
+        config.is_audit_enabled = is_audit_enabled;
         let broker = Broker::builder().config(config).data_dir(dir.path()).shards(1).start().await?;
         let context = Arc::clone(broker.running.context());
         Ok((broker, context, dir))

@@ -18,7 +18,7 @@ use super::converting::DirectoryConverter;
 use super::join::client::{JoinOptions, join_with_token};
 use super::join::members::{self, JoinDecision};
 use super::stored_epoch::StoredEpoch;
-use crate::config::{FirstStart, HostPort, Settings};
+use crate::config::{Config, FirstStart, HostPort};
 use crate::identity::{BrokerIdentity, DataDirectory, DataDirectoryError, LockedDirectory, Membership};
 use crate::peers::port::PeerPort;
 use crate::raft::standalone::{self, ConversionError};
@@ -50,7 +50,7 @@ pub(crate) enum BootstrapError {
 
 /// Locks the data directory, and initializes or converts it if necessary.
 pub(crate) async fn open_data_directory(
-    settings: &Settings,
+    settings: &Config,
     disk: Arc<dyn Disk>,
     names: Vec<String>,
     clock: &SystemClock,

@@ -57,7 +57,7 @@ mod tests {
     use quire_test_support::unpack_fixture;
 
     use super::*;
-    use crate::config::Settings;
+    use crate::config::Config;
     use crate::raft::offline;
 
     /// Data directories of the released version, after a kill and after a clean stop.
@@ -85,7 +85,7 @@ mod tests {
 
     /// Runs the bootstrap, and returns the broker's identity.
     async fn open_data_directory(disk: &SimDisk, dir: &Path) -> Result<BrokerIdentity, BootstrapError> {
-        let settings = Settings::defaults(dir);
+        let settings = Config::new(dir);
         let disk = Arc::new(disk.clone());
         let entered = bootstrap::open_data_directory(
             &settings,

@@ -44,7 +44,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
-use crate::config::{HostPort, Settings};
+use crate::config::{Config, HostPort};
 use crate::findings::Findings;
 use crate::identity::BrokerIdentity;
 use crate::peers::port::PeerPort;
@@ -127,7 +127,7 @@ pub enum ClusterError {
 }
 
 pub(crate) struct ClusterOptions<'a> {
-    pub(crate) settings: &'a Settings,
+    pub(crate) settings: &'a Config,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) clock: SystemClock,
     pub(crate) identity: &'a BrokerIdentity,
@@ -234,7 +234,7 @@ impl Cluster {
     }
 
     /// Returns the address advertised to other brokers.
-    pub(crate) fn peer_address(&self, settings: &Settings) -> HostPort {
+    pub(crate) fn peer_address(&self, settings: &Config) -> HostPort {
         peer_address(settings, self.peers.address())
     }
 
@@ -265,7 +265,7 @@ impl Cluster {
     /// Initializes the metadata log or joins it, unless an earlier start has done so.
     async fn join_metadata_log(
         &self,
-        settings: &Settings,
+        settings: &Config,
         disk: Arc<dyn Disk>,
         identity: &BrokerIdentity,
     ) -> Result<(), ClusterError> {
@@ -481,7 +481,7 @@ impl WaitLogger {
 }
 
 /// Returns the address to advertise to other brokers, given the bound one.
-fn peer_address(settings: &Settings, bound: SocketAddr) -> HostPort {
+fn peer_address(settings: &Config, bound: SocketAddr) -> HostPort {
     if let Some(advertised) = &settings.network.peer_advertise {
         return advertised.clone();
     }

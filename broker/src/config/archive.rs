@@ -8,6 +8,7 @@ pub use quire_archive::BucketUrl;
 use quire_archive::{
     Bucket, DirectoryBucket, InvalidBucketUrl, OverlayBucket, S3Credentials, S3Encryption, S3Options,
 };
+use quire_base::home::from_home;
 use quire_base::http::Url;
 use quire_base::tls::system_roots;
 use quire_base::whole_file;
@@ -20,7 +21,6 @@ use serde::{Deserialize, Serialize};
 
 use super::external::parse_file_option;
 use super::load::{self, ConfigError};
-use super::paths::from_home;
 use super::raw::{MEMORY_BYTES_MAX, check_range, invalid_value};
 
 pub(super) const CACHE_BYTES_DEFAULT: usize = 256 * 1024 * 1024;
@@ -101,21 +101,13 @@ impl Default for Archive {
     }
 }
 
-impl Default for ArchiveConfig {
-    fn default() -> ArchiveConfig {
-        Archive::default().check(CACHE_BYTES_DEFAULT).expect("the defaults are in range")
-    }
-}
-
 impl ArchiveConfig {
     /// Reads the section from a broker's file and the environment. The values of other sections are not checked.
-    #[doc(hidden)]
     pub fn load(file: Option<&Path>) -> Result<ArchiveConfig, ConfigError> {
         load::read_for_section(file, "QUIRE_ARCHIVE_")?.archive.check(CACHE_BYTES_DEFAULT)
     }
 
     /// Reads the credentials and creates the bucket's client, without a request. AWS's variables stand in for empty options.
-    #[doc(hidden)]
     pub fn open(&self) -> Result<Option<Arc<dyn Bucket>>, String> {
         let directory = |root: &PathBuf| Arc::new(DirectoryBucket::new(Arc::new(OsDisk), root.clone()));
         let bucket: Arc<dyn Bucket> = match &self.url {
@@ -329,7 +321,7 @@ fn is_endpoint(text: &str) -> bool {
 }
 
 /// Hides a URL that may contain a login.
-fn invalid_url(option: &'static str, url: &str, expected: &str) -> ConfigError {
+fn invalid_url(option: &str, url: &str, expected: &str) -> ConfigError {
     invalid_value(option, if url.contains(['@', '?']) { "..." } else { url }, expected)
 }
 
@@ -340,7 +332,7 @@ mod tests {
 
     fn parse(section: &str) -> Result<ArchiveConfig, String> {
         let config = Config::parse(&format!("[archive]\n{section}"), "quire.toml", []);
-        config.map(|config| config.additions().archive.clone()).map_err(|error| error.to_string())
+        config.map(|config| config.archive).map_err(|error| error.to_string())
     }
 
     /// Returns the endpoint, the region and the keys. It creates no client.

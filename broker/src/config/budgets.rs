@@ -25,8 +25,10 @@ const PRODUCER_BYTES_DEFAULT: usize = 1024 * 1024 * 1024;
 
 /// The sizes that follow from a memory limit. Options override `produce_bytes`, `cold_read_bytes` and the number of shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Budgets {
-    pub(crate) produce_bytes: usize,
+pub struct Budgets {
+    /// Memory for batches received and not yet acknowledged.
+    pub produce_bytes: usize,
+    /// Memory for data read from disk and not yet delivered to the client.
     pub(crate) cold_read_bytes: usize,
     /// The default of `archive.cache_bytes`.
     pub(super) archive_cache_bytes: usize,
@@ -97,7 +99,8 @@ mod tests {
     fn explicit_options_override_the_limit() {
         let parse = |text: &str| {
             let config = Config::parse(&format!("[memory]\nlimit_bytes = '64MiB'\n{text}"), "quire.toml", []);
-            config.map(|it| (it.memory.produce_bytes / MIB, it.memory.cold_read_bytes / MIB, it.shards))
+            config
+                .map(|it| (it.memory.produce_bytes / MIB, it.memory.cold_read_bytes / MIB, it.broker.shards))
         };
         assert_eq!(parse("").expect("valid"), (32, 32, 1));
         let explicit = "produce_bytes = '1GiB'\ncold_read_bytes = '100MiB'\n[broker]\nshards = 5";

@@ -2,8 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use quire_base::home::from_home;
+
 use super::load::{self, ConfigError};
-use super::paths::from_home;
 use super::raw::{Tls, invalid_value};
 use crate::tls::external::{ExternalTls, PrincipalRule};
 use crate::tls::mapping_rules::MappingRules;
@@ -45,7 +46,7 @@ fn parse_mapping_rules(tls: &Tls) -> Result<Option<MappingRules>, ConfigError> {
 }
 
 /// Rejects a value that looks like a key instead of a path, because errors quote the path.
-pub(super) fn parse_file_option(option: &'static str, given: &str) -> Result<Option<PathBuf>, ConfigError> {
+pub(super) fn parse_file_option(option: &str, given: &str) -> Result<Option<PathBuf>, ConfigError> {
     let is_base64 = given.len() >= 64
         && !given.starts_with('/')
         && given.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte));

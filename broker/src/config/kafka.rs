@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::load::ConfigError;
 use super::raw::{check_range, invalid_value, parse_address, parse_advertised};
-use super::{KafkaConfig, KafkaListen, KafkaSecurity};
+use super::{HostPort, KafkaSecurity};
 use crate::tls::clients::ANONYMOUS;
 
 /// The default name of a listener.
@@ -28,32 +28,47 @@ pub(super) struct Kafka {
     connections_max: usize,
 }
 
-impl Default for Kafka {
-    fn default() -> Kafka {
-        let KafkaConfig { auto_create_topics, default_partitions, group_delay, connections_max, .. } =
-            KafkaConfig::default();
-        let group_delay_ms = group_delay.as_millis() as u64;
-        let (listen, advertise, security) = (Vec::new(), Vec::new(), Vec::new());
-        Kafka {
-            listen,
-            advertise,
-            security,
-            auto_create_topics,
-            default_partitions,
-            group_delay_ms,
-            connections_max,
-        }
-    }
+/// The settings for Kafka clients.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KafkaConfig {
+    /// The Kafka listeners; may be empty.
+    pub listen: Vec<KafkaListen>,
+    /// Whether a topic that a client names is created if it does not exist.
+    pub auto_create_topics: bool,
+    /// The partition count of a new topic, if neither the client nor the cluster's defaults give one.
+    pub default_partitions: u32,
+    /// How long an empty group waits for more members after its first one joins.
+    pub group_delay: Duration,
+    /// The connection limit of each listener.
+    pub connections_max: usize,
 }
 
-impl Default for KafkaConfig {
-    fn default() -> KafkaConfig {
-        let group_delay = limits::GROUP_FIRST_REBALANCE_DELAY_DEFAULT;
-        KafkaConfig {
+/// One Kafka listener.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KafkaListen {
+    /// The listener's name.
+    pub name: String,
+    /// The TCP address; port 0 picks a free one.
+    pub address: SocketAddr,
+    /// The advertised address; `None` advertises the address that the client connected to.
+    pub advertise: Option<HostPort>,
+    /// The listener's encryption and authentication.
+    pub security: KafkaSecurity,
+    /// The principal of clients that present no certificate or password.
+    pub principal: String,
+    /// Whether the broker starts without this listener if the address is in use.
+    pub is_optional: bool,
+}
+
+impl Default for Kafka {
+    fn default() -> Kafka {
+        Kafka {
             listen: Vec::new(),
+            advertise: Vec::new(),
+            security: Vec::new(),
             auto_create_topics: true,
             default_partitions: 1,
-            group_delay,
+            group_delay_ms: limits::GROUP_FIRST_REBALANCE_DELAY_DEFAULT.as_millis() as u64,
             connections_max: limits::KAFKA_CONNECTIONS_MAX,
         }
     }
@@ -163,7 +178,7 @@ fn split_listener_name(given: &str) -> (&str, &str) {
 
 fn find_listener<'a>(
     listen: &'a mut [KafkaListen],
-    option: &'static str,
+    option: &str,
     given: &str,
     name: &str,
 ) -> Result<&'a mut KafkaListen, ConfigError> {
@@ -175,17 +190,17 @@ fn find_listener<'a>(
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Config, HostPort};
+    use super::super::Config;
     use super::*;
 
     fn parse(text: &str) -> Result<KafkaConfig, String> {
         let config = Config::parse(&format!("[kafka]\n{text}\n"), "quire.toml", []);
-        config.map(|config| config.additions().kafka.clone()).map_err(|error| error.to_string())
+        config.map(|config| config.kafka).map_err(|error| error.to_string())
     }
 
     #[test]
     fn a_listener_has_a_name_and_an_address() {
-        assert_eq!(parse(""), Ok(KafkaConfig::default()));
+        assert_eq!(parse("").map(|kafka| kafka.listen), Ok(Vec::new()));
         let parsed = parse(
             "listen = [\"127.0.0.1:9092\", \"lan=0.0.0.0:19092\"]\nadvertise = [\"lan=log.example:9092\"]\n\
              security = [\"lan=plaintext\"]",

@@ -63,7 +63,7 @@ pub enum ConfigError {
     #[error("{option} = \"{value}\": expected {expected}")]
     Value {
         /// The option, with its section.
-        option: &'static str,
+        option: String,
         /// The rejected value.
         value: String,
         /// The valid values.
@@ -360,7 +360,6 @@ fn syntax_error(error: &toml::de::Error, text: &str, origin: &str) -> ConfigErro
 }
 
 /// Names a leftover of copying from a web page, for which a parser's message is misleading.
-#[doc(hidden)]
 pub fn cause_in_line(text: &str, at: usize) -> Option<&'static str> {
     match text.lines().nth(line_number(text, at) - 1)?.trim_ascii_start() {
         line if line.starts_with("```") => Some("remove the Markdown fence"),
@@ -450,8 +449,8 @@ mod tests {
         let config = parse(text, &[("QUIRE_BROKER_DRAIN_MS", "1m"), ("QUIRE_TLS_ANONYMOUS", "TRUE")]);
         let config = config.expect("all are unambiguous");
         assert_eq!(config.cluster.session, Duration::from_secs(45));
-        assert_eq!((config.memory.produce_bytes, config.shards), (256 << 20, 2));
-        assert_eq!((config.drain, config.tls.anonymous), (Duration::from_secs(60), true));
+        assert_eq!((config.memory.produce_bytes, config.broker.shards), (256 << 20, 2));
+        assert_eq!((config.broker.drain, config.tls.anonymous), (Duration::from_secs(60), true));
         let message = parse_error("[cluster]\nsession_ms = \"45s\"\nheartbeat_ms = \"soon\"\n", &[]);
         assert!(message.starts_with("quire.toml, line 3: invalid type"), "{message}");
     }
@@ -472,7 +471,8 @@ mod tests {
             parse_error("[network]\nlisten = \"log.example:1\"\n", &[])
                 .contains("ADDRESS:PORT of this machine")
         );
-        let data = parse("[broker]\ndata_dir = \"~/no-such-folder\"\n", &[]).expect("a folder").data_dir;
+        let data =
+            parse("[broker]\ndata_dir = \"~/no-such-folder\"\n", &[]).expect("a folder").broker.data_dir;
         let home = std::env::home_dir().expect("tests have a home folder");
         assert_eq!(data, home.join("no-such-folder"));
     }
@@ -515,14 +515,34 @@ mod tests {
         assert_eq!(config.network.listen.port(), 2);
         assert_eq!(config.tls.names, ["a.example", "b.example"]);
         assert!(config.tls.anonymous, "what no variable names stays");
-        assert_eq!(config.data_dir, PathBuf::from("/elsewhere"));
+        assert_eq!(config.broker.data_dir, PathBuf::from("/elsewhere"));
     }
 
     #[test]
     fn deletion_grace_is_configurable() {
-        let grace = |text| parse(text, &[]).expect("in range").deletion_grace.as_millis();
+        let grace = |text| parse(text, &[]).expect("in range").broker.deletion_grace.as_millis();
         assert_eq!(grace(""), 60_000);
         assert_eq!(grace("[broker]\ndeletion_grace_ms = 0\n"), 0);
+    }
+
+    #[test]
+    fn a_chosen_deletion_grace_is_the_default_undelete_time() {
+        let undelete_ms = |options: &str| {
+            parse(&format!("[broker]\n{options}"), &[]).expect("in range").broker.undelete_time.as_millis()
+        };
+        assert_eq!(undelete_ms(""), 86_400_000);
+        assert_eq!(undelete_ms("deletion_grace_ms = 5"), 5);
+        assert_eq!(undelete_ms("deletion_grace_ms = 5\nundelete_ms = 0"), 0);
+    }
+
+    #[test]
+    fn slow_links_lengthen_the_session() {
+        for (round_trip, session, expected) in [(75, 300, 300), (150, 1000, 2000), (150, 9000, 9000)] {
+            let text = format!(
+                "[cluster]\nround_trip_ms_max = {round_trip}\nsession_ms = {session}\nheartbeat_ms = 100"
+            );
+            assert_eq!(parse(&text, &[]).expect("in range").cluster.session.as_millis(), expected);
+        }
     }
 
     #[test]
@@ -531,7 +551,7 @@ mod tests {
         assert_eq!(parsed("").cluster.replica_lag.as_millis(), 5_000);
         assert_eq!(parsed("[cluster]\nreplica_lag_ms = 700\n").cluster.replica_lag.as_millis(), 700);
         assert!(parse_error("[cluster]\nreplica_lag_ms = 1\n", &[]).contains("expected 100 to 3600000"));
-        let off = parsed("[broker]\nscrub_bytes_per_second = 0\nscrub_interval_ms = 100\n").scrub;
+        let off = parsed("[broker]\nscrub_bytes_per_second = 0\nscrub_interval_ms = 100\n").broker.scrub;
         assert_eq!((off.bytes_per_second, off.interval.as_millis()), (0, 100));
         assert!(
             parse_error("[broker]\nscrub_interval_ms = 0\n", &[]).starts_with("broker.scrub_interval_ms")
@@ -570,7 +590,7 @@ mod tests {
     fn the_sample_lists_every_option_with_its_default() {
         let text = include_str!("../../../config/quire.toml");
         let sample: Table = text.parse().expect("the sample is TOML");
-        // The sample has this section as a comment, because earlier releases refuse it.
+        // The sample has this section as a comment, because a source has no default name.
         let mut options = default_options();
         options.remove("mirror");
         assert_eq!(sample, options, "config/quire.toml and the options differ");

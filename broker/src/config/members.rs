@@ -5,7 +5,7 @@ use crate::tls::join_secret::JoinSecret;
 
 /// Brokers that found and join their cluster by themselves: see [`Config::set_members`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Members {
+pub(crate) struct Members {
     /// This broker's entry in the list.
     pub(crate) own: HostPort,
     pub(crate) others: Vec<HostPort>,
@@ -22,7 +22,6 @@ impl Members {
 
 /// A list of members, or its secret, cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum InvalidMembers {
     /// The broker does not find itself in the list.
     #[error(
@@ -46,6 +45,7 @@ impl Config {
     ///
     /// # Errors
     /// If this broker is not listed, an address is listed twice, or the secret is short.
+    #[doc(hidden)]
     pub fn set_members(&mut self, members: &[HostPort], secret: &str) -> Result<(), InvalidMembers> {
         if let Some((_, twice)) = members.iter().enumerate().find(|(at, it)| members[..*at].contains(it)) {
             return Err(InvalidMembers::Repeated(twice.clone()));
@@ -55,13 +55,13 @@ impl Config {
         if !members.contains(&own) {
             return Err(InvalidMembers::NotListed);
         }
-        self.additions_mut().members = Some(Members {
+        self.cluster.members = Some(Members {
             others: members.iter().filter(|member| **member != own).cloned().collect(),
             founder: members[0].clone(),
             secret: JoinSecret::new(secret).ok_or(InvalidMembers::ShortSecret)?,
             own,
         });
-        self.cluster.is_expected = true;
+        self.network.expects_peers = true;
         Ok(())
     }
 }
@@ -78,7 +78,7 @@ mod tests {
         config.network.listen = "127.0.0.1:2".parse().expect("an address");
         config.network.advertise = own.map(parse);
         config.set_members(&list.iter().copied().map(parse).collect::<Vec<_>>(), secret)?;
-        Ok(config.additions().members.clone().expect("they are set"))
+        Ok(config.cluster.members.expect("they are set"))
     }
 
     #[test]

@@ -87,8 +87,7 @@ impl Mirror {
             }
             let settings = source.check().map_err(|mut error| {
                 if let ConfigError::Value { option, .. } = &mut error {
-                    // The released error holds a static name. A refused configuration leaks these few bytes.
-                    *option = format!("mirror.sources.{name}.{option}").leak();
+                    *option = format!("mirror.sources.{name}.{option}");
                 }
                 error
             })?;
@@ -178,7 +177,7 @@ mod tests {
             variables.iter().map(|(name, value)| (format!("QUIRE_MIRROR_{name}"), value.to_string()));
         let config =
             crate::config::Config::parse(text, "quire.toml", variables).map_err(|error| error.to_string())?;
-        Ok(config.additions().mirror_sources.clone())
+        Ok(config.mirror_sources)
     }
 
     #[test]

@@ -1,103 +1,107 @@
-//! The broker's configuration, in three stages:
+//! The broker's configuration, in two stages:
 //!
-//! 1. `raw.rs` holds the options as the file and the environment give them, and checks their ranges.
-//! 2. [`Config`] is the checked, public form, which programs may change.
-//! 3. `Settings` is built from it at startup, by section. The rest of the broker reads nothing else.
+//! 1. `raw.rs` holds the options as the file and the environment give them, and checks them.
+//! 2. [`Config`] holds the checked values, by section. The rest of the broker reads nothing else.
 //!
-//! To add an option, declare and check it in `raw.rs`, document it in `config/quire.toml`, and give it a field in [`Additions`]. The
-//! compiler then asks for its section in `settings.rs`. [`Config`] gets no new fields, because programs build it with struct literals.
+//! A large section, such as `[archive]`, has both stages in a file of its own. To add an option, give it a field in each stage, and
+//! document it in `config/quire.toml`.
+//!
+//! This module is no stable API. It is public for the `quire` binary and the tests.
 
-mod additions;
 mod archive;
 mod budgets;
 pub(crate) mod external;
 mod kafka;
+mod listen;
 mod load;
 mod members;
 pub(crate) mod mirror;
 mod oauth;
-mod paths;
 mod raw;
 mod security;
-mod settings;
 
+use std::collections::BTreeMap;
 use std::fmt;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::num::NonZero;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
 
-use quire_protocol::limits;
+use quire_base::home::from_home;
+use quire_protocol::BrokerId;
 
+use crate::net::sockets::Sockets;
 pub use crate::tls::external::{ExternalTls, PrincipalRule};
 use crate::tls::token::JoinToken;
-pub use additions::{Additions, KafkaConfig, KafkaListen};
 pub use archive::{ArchiveConfig, BucketUrl};
-pub(crate) use budgets::Budgets;
+pub use budgets::Budgets;
+pub use kafka::{KafkaConfig, KafkaListen};
+pub use listen::{InvalidListen, listen_address};
 pub use load::{ConfigError, cause_in_line};
-pub use members::{InvalidMembers, Members};
+pub use members::InvalidMembers;
+pub(crate) use members::Members;
 pub use mirror::SourceSettings;
 pub(crate) use oauth::{KeySource, OAuthConfig};
-pub use paths::{InvalidListen, from_home, listen_address};
-#[doc(hidden)]
-pub use quire_base::cgroup;
 pub use security::KafkaSecurity;
-pub(crate) use settings::{NetworkSettings, Settings};
 
-/// A broker's checked configuration. `config/quire.toml` lists every option with its default and its cost.
+/// A broker's checked configuration, for [`Builder::config`](crate::Builder::config). `config/quire.toml` lists every option with its
+/// default and its cost.
+// The fields are hidden, because they are no stable API.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
+    #[doc(hidden)]
+    pub broker: BrokerConfig,
+    #[doc(hidden)]
+    pub network: NetworkConfig,
+    #[doc(hidden)]
+    pub tls: TlsConfig,
+    /// The address for metrics and health checks; `None` disables them.
+    #[doc(hidden)]
+    pub admin_listen: Option<SocketAddr>,
+    #[doc(hidden)]
+    pub memory: Budgets,
+    #[doc(hidden)]
+    pub cluster: ClusterConfig,
+    #[doc(hidden)]
+    pub kafka: KafkaConfig,
+    /// The issuer of the tokens that Kafka clients may log in with.
+    pub(crate) oauth: Option<OAuthConfig>,
+    /// Whether the broker records changes, logins and refusals in the topic `__quire_audit`.
+    pub(crate) is_audit_enabled: bool,
+    /// The clusters that topics can be mirrored from, by name.
+    #[doc(hidden)]
+    pub mirror_sources: BTreeMap<String, SourceSettings>,
+    #[doc(hidden)]
+    pub archive: ArchiveConfig,
+}
+
+/// The checked options of `[broker]`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BrokerConfig {
     /// The data directory.
     pub data_dir: PathBuf,
     /// The number of threads that own partitions.
     pub shards: usize,
     /// The broker's rack, for spreading replicas; empty if it has none.
-    pub rack: String,
+    pub(crate) rack: String,
     /// How long a shutdown waits for clients to receive their pending responses.
     pub drain: Duration,
     /// How long a deleted topic's files stay.
     pub deletion_grace: Duration,
+    /// How long a deleted topic can be undeleted.
+    pub undelete_time: Duration,
+    /// How long the committed offsets of a group without members are kept; `None`: as long as their topics.
+    pub(crate) offsets_retention: Option<Duration>,
     /// The background check of logs for damage.
     pub scrub: ScrubConfig,
-    /// The listener for native clients.
-    pub network: NetworkConfig,
-    /// Certificate names and client authentication.
-    pub tls: TlsConfig,
-    /// The address for metrics and health checks; `None` disables them.
-    pub admin_listen: Option<SocketAddr>,
-    /// The memory limits of the broker's buffers.
-    pub memory: MemoryConfig,
-    /// The settings for communication between brokers.
-    pub cluster: ClusterConfig,
-    /// Whether a broker with a new data directory founds or joins a cluster.
-    pub first_start: FirstStart,
+    /// The size of the journal, through which partitions share their small syncs (bytes); 0: each syncs its own file.
+    pub(crate) journal_bytes: u64,
+    /// The size of each thread pool for disk work; `None`: the defaults. Only test brokers set it.
+    pub disk_threads: Option<NonZero<usize>>,
+    /// Whether the `OTEL_` variables can enable the export of traces. Only test brokers clear it.
+    pub may_export_traces: bool,
 }
-
-/// The settings for communication between brokers.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ClusterConfig {
-    /// The UDP address that other brokers connect to; port 0 picks a free one.
-    pub peer_listen: SocketAddr,
-    /// The address advertised to other brokers; `None` advertises the listen address.
-    pub peer_advertise: Option<HostPort>,
-    /// Whether an operator configured an address for other brokers. Such a broker is meant for a cluster, and
-    /// does not found one by default.
-    pub is_expected: bool,
-    /// The session timeout: a broker without a heartbeat for this long is fenced.
-    pub session: Duration,
-    /// The interval between a broker's heartbeats.
-    pub heartbeat: Duration,
-    /// A follower that lags for longer than this leaves the ISR.
-    pub replica_lag: Duration,
-    /// The delay before a returned, in-sync preferred leader leads again; `None` leaves that to operators.
-    pub leader_return: Option<Duration>,
-    /// Encrypts the certificate authority's key in the metadata, instead of a key that each controller
-    /// stores.
-    pub passphrase: Option<Passphrase>,
-}
-
-/// The default of `network.peer_listen`.
-pub(super) const PEER_LISTEN_DEFAULT: &str = "0.0.0.0:9441";
 
 /// The background check of logs for damage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -108,9 +112,74 @@ pub struct ScrubConfig {
     pub interval: Duration,
 }
 
+/// The checked options of `[network]`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NetworkConfig {
+    /// The source of UDP sockets. Only tests set it.
+    pub(crate) sockets: Sockets,
+    /// The address for native clients, over UDP and TCP; port 0 picks a free one.
+    pub listen: SocketAddr,
+    /// The address advertised to clients; `None` advertises the listen address.
+    pub advertise: Option<HostPort>,
+    /// The UDP address that other brokers connect to; port 0 picks a free one.
+    pub peer_listen: SocketAddr,
+    /// The address advertised to other brokers; `None` advertises the listen address.
+    pub(crate) peer_advertise: Option<HostPort>,
+    /// Whether an operator configured an address for other brokers. Such a broker is meant for a cluster, and
+    /// does not found one by default.
+    pub expects_peers: bool,
+    /// New addresses of brokers that moved while the whole cluster was down.
+    pub moved_peers: Vec<(BrokerId, HostPort)>,
+    /// Addresses to try when other brokers are unreachable at their known ones.
+    pub(crate) peers: Vec<HostPort>,
+    /// The limit of native clients' connections.
+    pub(crate) connections_max: usize,
+}
+
+/// The default of `network.peer_listen`.
+const PEER_LISTEN_DEFAULT: &str = "0.0.0.0:9441";
+
+/// The checked options of `[tls]`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TlsConfig {
+    /// Host names and addresses in the broker's certificate, beside `localhost`, loopback and the advertised host.
+    pub(crate) names: Vec<String>,
+    /// Whether clients without a certificate are accepted.
+    pub anonymous: bool,
+    /// Certificates from an external certificate authority.
+    pub external: ExternalTls,
+    /// Encrypts the certificate authority's key in the metadata, instead of a key that each controller stores.
+    pub(crate) passphrase: Option<Passphrase>,
+}
+
+/// The checked options of `[cluster]`, and the way in which a new broker gets its cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClusterConfig {
+    /// Whether a broker with a new data directory founds or joins a cluster.
+    pub first_start: FirstStart,
+    /// The static member list, with which a new broker founds or joins a cluster: see [`Config::set_members`].
+    pub(crate) members: Option<Members>,
+    /// The session timeout: a broker without a heartbeat for this long is fenced.
+    pub(crate) session: Duration,
+    /// The interval between a broker's heartbeats.
+    pub(crate) heartbeat: Duration,
+    /// A follower that lags for longer than this leaves the ISR.
+    pub replica_lag: Duration,
+    /// The delay before a returned, in-sync preferred leader leads again; `None` leaves that to operators.
+    pub(crate) leader_return: Option<Duration>,
+    /// The largest tolerated difference between brokers' wall clocks.
+    pub(crate) clock_offset_max: Duration,
+    /// The longest round trip between brokers that the metadata quorum must work with.
+    pub(crate) round_trip_max: Duration,
+    /// The replicas of a broker that stays fenced this long are rebuilt on other brokers; `None`: never.
+    pub(crate) rebuild_after: Option<Duration>,
+    /// Whether a broker that is much slower than the others gives up its leaderships and leaves the ISRs.
+    pub(crate) relieves_slow_brokers: bool,
+}
+
 /// A passphrase. `Debug` does not show it.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Passphrase(pub String);
+pub(crate) struct Passphrase(pub(crate) String);
 
 impl fmt::Debug for Passphrase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -134,38 +203,6 @@ pub enum FirstStart {
         /// A join token that the cluster issued.
         token: JoinToken,
     },
-}
-
-/// The listener for native clients.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NetworkConfig {
-    /// Holds [`Config::additions`], for all sections. The field keeps its released name.
-    #[doc(hidden)]
-    pub sockets: Additions,
-    /// The address, for UDP and TCP; port 0 picks a free one.
-    pub listen: SocketAddr,
-    /// The address advertised to clients; `None` advertises the listen address.
-    pub advertise: Option<HostPort>,
-    /// The connection limit.
-    pub connections_max: usize,
-}
-
-/// Certificate names and client authentication.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct TlsConfig {
-    /// Host names and addresses in the broker's certificate, beside `localhost`, loopback and the advertised host.
-    pub names: Vec<String>,
-    /// Whether clients without a certificate are accepted.
-    pub anonymous: bool,
-}
-
-/// The memory limits of the broker's buffers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct MemoryConfig {
-    /// For batches received and not yet acknowledged (bytes).
-    pub produce_bytes: usize,
-    /// For data read from disk and not yet delivered to the client (bytes).
-    pub cold_read_bytes: usize,
 }
 
 /// A host name or address, and a port.
@@ -210,7 +247,7 @@ impl Config {
     /// Reads the passphrase from `QUIRE_CA_PASSPHRASE` only, because a secret does not belong in the file.
     fn with_env_passphrase(mut self) -> Config {
         let given = std::env::var("QUIRE_CA_PASSPHRASE").ok().filter(|text| !text.is_empty());
-        self.cluster.passphrase = given.map(Passphrase);
+        self.tls.passphrase = given.map(Passphrase);
         self
     }
 
@@ -224,24 +261,24 @@ impl Config {
         variables: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Config, ConfigError> {
         let mut config = load::parse_raw_config(text, origin, variables)?.check()?;
-        config.data_dir = from_home(config.data_dir);
+        config.broker.data_dir = from_home(config.broker.data_dir);
         Ok(config)
     }
 
     /// Returns whether the broker listens on every address, but its certificate has no name that other
     /// machines can use.
-    pub fn is_nameless(&self) -> bool {
+    pub(crate) fn is_nameless(&self) -> bool {
         let NetworkConfig { listen, advertise, .. } = &self.network;
         listen.ip().is_unspecified() && advertise.is_none() && self.tls.names.is_empty()
     }
 }
 
-impl Default for MemoryConfig {
-    fn default() -> MemoryConfig {
-        MemoryConfig {
-            produce_bytes: limits::PRODUCE_MEMORY_BYTES_DEFAULT,
-            cold_read_bytes: limits::COLD_READ_MEMORY_BYTES_DEFAULT,
-        }
+impl NetworkConfig {
+    /// Returns whether an operator or a program chose the address for other brokers.
+    pub(crate) fn has_explicit_peer_listen(&self) -> bool {
+        let is_free_port = self.peer_listen == SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let is_default = listen_address(PEER_LISTEN_DEFAULT) == Ok(self.peer_listen);
+        self.expects_peers || !(is_free_port || is_default)
     }
 }
 

@@ -125,12 +125,12 @@ fn parse_key_source(given: &str) -> Result<KeySource, ConfigError> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Config, Settings};
+    use super::super::Config;
     use super::*;
 
     fn parse(text: &str) -> Result<Option<OAuthConfig>, String> {
         let config = Config::parse(&format!("[oauth]\n{text}\n"), "quire.toml", []);
-        config.map(|config| Settings::new(config).oauth).map_err(|error| error.to_string())
+        config.map(|config| config.oauth).map_err(|error| error.to_string())
     }
 
     #[test]

@@ -4,21 +4,23 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quire_base::cgroup::Cgroup;
 use quire_protocol::{BrokerId, limits};
 use rustls_pki_types::ServerName;
 use serde::{Deserialize, Serialize};
 
 use super::archive::Archive;
 use super::budgets::{BATCHES_BYTES_MIN, Budgets};
-use super::cgroup::Cgroup;
+use super::external::check_external_tls;
 use super::kafka::Kafka;
 use super::load::ConfigError;
 use super::mirror::Mirror;
 use super::oauth::OAuth;
 use super::{
-    Additions, ClusterConfig, FirstStart, HostPort, MemoryConfig, NetworkConfig, PEER_LISTEN_DEFAULT,
-    ScrubConfig, TlsConfig,
+    BrokerConfig, ClusterConfig, FirstStart, HostPort, NetworkConfig, PEER_LISTEN_DEFAULT, ScrubConfig,
+    TlsConfig,
 };
+use crate::net::sockets::Sockets;
 
 /// All options.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -133,10 +135,10 @@ impl Default for Broker {
             shards: 0,
             rack: String::new(),
             drain_ms: 9000,
-            deletion_grace_ms: super::additions::DELETION_GRACE_DEFAULT.as_millis() as u64,
+            deletion_grace_ms: DELETION_GRACE_MS_DEFAULT,
             undelete_ms: -1,
             offsets_retention_ms: 0,
-            journal_bytes: super::additions::JOURNAL_BYTES_DEFAULT,
+            journal_bytes: JOURNAL_BYTES_DEFAULT,
             scrub_bytes_per_second: 4 * 1024 * 1024,
             scrub_interval_ms: 3_600_000,
         }
@@ -172,8 +174,12 @@ const SESSION_MS_MAX: u64 = 600_000;
 const HEARTBEAT_MS_MIN: u64 = 10;
 const LEADER_RETURN_MS_MAX: u64 = 24 * 3_600_000;
 const DRAIN_MS_MAX: u64 = 3_600_000;
+/// At 5 MB/s of small appends, each partition then syncs its own file about every 6 s.
+const JOURNAL_BYTES_DEFAULT: u64 = 64 * 1024 * 1024;
 const JOURNAL_BYTES_MIN: u64 = 1024 * 1024;
 const JOURNAL_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+const UNDELETE_MS_DEFAULT: u64 = 24 * 3_600_000;
+const DELETION_GRACE_MS_DEFAULT: u64 = 60_000;
 const DELETION_GRACE_MS_MAX: u64 = 30 * 24 * 3_600_000;
 const OFFSETS_RETENTION_MS_MAX: u64 = 100 * 365 * 24 * 3_600_000;
 const SCRUB_BYTES_PER_SECOND_MAX: u64 = 1 << 40;
@@ -192,150 +198,197 @@ const REPLICA_LAG_MS_MAX: u64 = 3_600_000;
 impl Config {
     /// Checks every value against its range.
     pub(super) fn check(self) -> Result<super::Config, ConfigError> {
-        let Config { broker, network, tls, admin, memory, cluster, kafka, oauth, audit, mirror, archive } =
-            self;
-        if broker.data_dir.as_os_str().is_empty() {
-            return Err(invalid_value("broker.data_dir", "", "a directory"));
-        }
-        let session_ms =
-            check_range("cluster.session_ms", cluster.session_ms, SESSION_MS_MIN, SESSION_MS_MAX)?;
-        // Two heartbeats may be lost before the session expires.
-        let heartbeat_ms =
-            check_range("cluster.heartbeat_ms", cluster.heartbeat_ms, HEARTBEAT_MS_MIN, session_ms / 3)?;
-        let leader_return_ms =
-            check_range("cluster.leader_return_ms", cluster.leader_return_ms, 0, LEADER_RETURN_MS_MAX)?;
-        let admin_listen = parse_address("admin.listen", &admin.listen)?;
-        let offsets_retention_ms = check_range(
-            "broker.offsets_retention_ms",
-            broker.offsets_retention_ms,
-            0,
-            OFFSETS_RETENTION_MS_MAX,
-        )?;
-        let round_trip_ms = check_range(
-            "cluster.round_trip_ms_max",
-            cluster.round_trip_ms_max,
-            ROUND_TRIP_MS_MIN,
-            ROUND_TRIP_MS_MAX,
-        )?;
-        let rebuild_after_ms =
-            check_range("cluster.rebuild_after_ms", cluster.rebuild_after_ms, 0, REBUILD_AFTER_MS_MAX)?;
-        let memory_limit_bytes = match memory.limit_bytes {
-            0 => Cgroup::lowest_limit_bytes().and_then(|limit| limit.try_into().ok()),
-            limit => Some(check_range("memory.limit_bytes", limit, MEMORY_LIMIT_BYTES_MIN, usize::MAX)?),
-        };
-        let budgets = Budgets::for_memory_limit(memory_limit_bytes);
-        let undelete_ms =
-            check_range("broker.undelete_ms", broker.undelete_ms, -1, DELETION_GRACE_MS_MAX as i64)?;
-        let additions = Additions {
-            memory_limit_bytes,
-            undelete_time: u64::try_from(undelete_ms).ok().map(Duration::from_millis),
-            journal_bytes: match broker.journal_bytes {
-                0 => 0,
-                bytes => check_range("broker.journal_bytes", bytes, JOURNAL_BYTES_MIN, JOURNAL_BYTES_MAX)?,
-            },
-            peers: parse_peers(&network.peers)?,
-            round_trip_max: Duration::from_millis(round_trip_ms),
-            rebuild_after: Some(Duration::from_millis(rebuild_after_ms)).filter(|time| !time.is_zero()),
-            relieves_slow_brokers: cluster.relieve_slow_brokers,
-            external_tls: super::external::check_external_tls(&tls)?,
-            offsets_retention: Some(Duration::from_millis(offsets_retention_ms))
-                .filter(|time| !time.is_zero()),
-            clock_offset_max: Duration::from_millis(check_range(
-                "cluster.clock_offset_ms_max",
-                cluster.clock_offset_ms_max,
-                CLOCK_OFFSET_MS_MIN,
-                CLOCK_OFFSET_MS_MAX,
-            )?),
-            moved_peers: network
-                .moved_peers
-                .iter()
-                .map(|peer| parse_moved_broker(peer))
-                .collect::<Result<_, _>>()?,
-            kafka: kafka.check()?,
-            oauth: oauth.check()?,
-            is_audit_enabled: audit.enabled,
-            mirror_sources: mirror.check()?,
-            archive: archive.check(budgets.archive_cache_bytes)?,
-            ..Additions::default()
-        };
+        let memory = self.memory.check()?;
+        let admin_listen = parse_address("admin.listen", &self.admin.listen)?;
         Ok(super::Config {
-            data_dir: broker.data_dir,
-            shards: match check_range("broker.shards", broker.shards, 0, SHARDS_MAX)? {
-                0 => budgets.threads.min(SHARDS_MAX),
-                shards => shards,
-            },
-            rack: broker.rack,
-            drain: Duration::from_millis(check_range("broker.drain_ms", broker.drain_ms, 0, DRAIN_MS_MAX)?),
-            deletion_grace: Duration::from_millis(check_range(
-                "broker.deletion_grace_ms",
-                broker.deletion_grace_ms,
-                0,
-                DELETION_GRACE_MS_MAX,
-            )?),
-            scrub: ScrubConfig {
-                bytes_per_second: check_range(
-                    "broker.scrub_bytes_per_second",
-                    broker.scrub_bytes_per_second,
-                    0,
-                    SCRUB_BYTES_PER_SECOND_MAX,
-                )?,
-                interval: Duration::from_millis(check_range(
-                    "broker.scrub_interval_ms",
-                    broker.scrub_interval_ms,
-                    SCRUB_INTERVAL_MS_MIN,
-                    SCRUB_INTERVAL_MS_MAX,
-                )?),
-            },
-            network: NetworkConfig {
-                sockets: additions,
-                listen: parse_address("network.listen", &network.listen)?,
-                advertise: parse_advertised("network.advertise", &network.advertise)?,
-                connections_max: check_range(
-                    "network.connections_max",
-                    network.connections_max,
-                    1,
-                    CONNECTIONS_MAX,
-                )?,
-            },
-            tls: TlsConfig { names: check_tls_names(tls.names)?, anonymous: tls.anonymous },
-            admin_listen: admin.enabled.then_some(admin_listen),
-            memory: MemoryConfig {
-                produce_bytes: check_memory_bytes(
-                    "memory.produce_bytes",
-                    memory.produce_bytes,
-                    budgets.produce_bytes,
-                )?,
-                cold_read_bytes: check_memory_bytes(
-                    "memory.cold_read_bytes",
-                    memory.cold_read_bytes,
-                    budgets.cold_read_bytes,
-                )?,
-            },
-            cluster: ClusterConfig {
-                is_expected: network.peer_listen != PEER_LISTEN_DEFAULT || !network.peer_advertise.is_empty(),
-                peer_listen: parse_address("network.peer_listen", &network.peer_listen)?,
-                peer_advertise: parse_advertised("network.peer_advertise", &network.peer_advertise)?,
-                session: Duration::from_millis(session_ms),
-                heartbeat: Duration::from_millis(heartbeat_ms),
-                replica_lag: Duration::from_millis(check_range(
-                    "cluster.replica_lag_ms",
-                    cluster.replica_lag_ms,
-                    REPLICA_LAG_MS_MIN,
-                    REPLICA_LAG_MS_MAX,
-                )?),
-                leader_return: Some(Duration::from_millis(leader_return_ms)).filter(|rest| !rest.is_zero()),
-                passphrase: None,
-            },
-            first_start: FirstStart::Alone,
+            broker: self.broker.check(memory.threads)?,
+            network: self.network.check()?,
+            tls: self.tls.check()?,
+            admin_listen: self.admin.enabled.then_some(admin_listen),
+            memory,
+            cluster: self.cluster.check()?,
+            kafka: self.kafka.check()?,
+            oauth: self.oauth.check()?,
+            is_audit_enabled: self.audit.enabled,
+            mirror_sources: self.mirror.check()?,
+            archive: self.archive.check(memory.archive_cache_bytes)?,
         })
     }
 }
 
-pub(super) fn parse_address(option: &'static str, value: &str) -> Result<SocketAddr, ConfigError> {
+impl Broker {
+    /// `threads` is the default number of shards.
+    fn check(self, threads: usize) -> Result<BrokerConfig, ConfigError> {
+        if self.data_dir.as_os_str().is_empty() {
+            return Err(invalid_value("broker.data_dir", "", "a directory"));
+        }
+
+        let undelete_ms =
+            check_range("broker.undelete_ms", self.undelete_ms, -1, DELETION_GRACE_MS_MAX as i64)?;
+        // An operator who has chosen a grace period expects the files to go after it.
+        let undelete_ms = u64::try_from(undelete_ms).unwrap_or(match self.deletion_grace_ms {
+            DELETION_GRACE_MS_DEFAULT => UNDELETE_MS_DEFAULT,
+            chosen => chosen,
+        });
+
+        Ok(BrokerConfig {
+            data_dir: self.data_dir,
+            shards: match check_range("broker.shards", self.shards, 0, SHARDS_MAX)? {
+                0 => threads.min(SHARDS_MAX),
+                shards => shards,
+            },
+            rack: self.rack,
+            drain: check_ms("broker.drain_ms", self.drain_ms, 0, DRAIN_MS_MAX)?,
+            deletion_grace: check_ms(
+                "broker.deletion_grace_ms",
+                self.deletion_grace_ms,
+                0,
+                DELETION_GRACE_MS_MAX,
+            )?,
+            undelete_time: Duration::from_millis(undelete_ms),
+            offsets_retention: check_optional_ms(
+                "broker.offsets_retention_ms",
+                self.offsets_retention_ms,
+                OFFSETS_RETENTION_MS_MAX,
+            )?,
+            scrub: ScrubConfig {
+                bytes_per_second: check_range(
+                    "broker.scrub_bytes_per_second",
+                    self.scrub_bytes_per_second,
+                    0,
+                    SCRUB_BYTES_PER_SECOND_MAX,
+                )?,
+                interval: check_ms(
+                    "broker.scrub_interval_ms",
+                    self.scrub_interval_ms,
+                    SCRUB_INTERVAL_MS_MIN,
+                    SCRUB_INTERVAL_MS_MAX,
+                )?,
+            },
+            journal_bytes: match self.journal_bytes {
+                0 => 0,
+                bytes => check_range("broker.journal_bytes", bytes, JOURNAL_BYTES_MIN, JOURNAL_BYTES_MAX)?,
+            },
+            disk_threads: None,
+            may_export_traces: true,
+        })
+    }
+}
+
+impl Network {
+    fn check(self) -> Result<NetworkConfig, ConfigError> {
+        let moved_peers = self.moved_peers.iter().map(|peer| parse_moved_broker(peer));
+        Ok(NetworkConfig {
+            sockets: Sockets::default(),
+            listen: parse_address("network.listen", &self.listen)?,
+            advertise: parse_advertised("network.advertise", &self.advertise)?,
+            peer_listen: parse_address("network.peer_listen", &self.peer_listen)?,
+            peer_advertise: parse_advertised("network.peer_advertise", &self.peer_advertise)?,
+            expects_peers: self.peer_listen != PEER_LISTEN_DEFAULT || !self.peer_advertise.is_empty(),
+            moved_peers: moved_peers.collect::<Result<_, _>>()?,
+            peers: parse_peers(&self.peers)?,
+            connections_max: check_range(
+                "network.connections_max",
+                self.connections_max,
+                1,
+                CONNECTIONS_MAX,
+            )?,
+        })
+    }
+}
+
+impl Tls {
+    fn check(self) -> Result<TlsConfig, ConfigError> {
+        Ok(TlsConfig {
+            external: check_external_tls(&self)?,
+            names: check_tls_names(self.names)?,
+            anonymous: self.anonymous,
+            passphrase: None,
+        })
+    }
+}
+
+impl Memory {
+    fn check(self) -> Result<Budgets, ConfigError> {
+        let defaults = Budgets::for_memory_limit(match self.limit_bytes {
+            0 => Cgroup::lowest_limit_bytes().and_then(|limit| limit.try_into().ok()),
+            limit => Some(check_range("memory.limit_bytes", limit, MEMORY_LIMIT_BYTES_MIN, usize::MAX)?),
+        });
+        Ok(Budgets {
+            produce_bytes: check_memory_bytes(
+                "memory.produce_bytes",
+                self.produce_bytes,
+                defaults.produce_bytes,
+            )?,
+            cold_read_bytes: check_memory_bytes(
+                "memory.cold_read_bytes",
+                self.cold_read_bytes,
+                defaults.cold_read_bytes,
+            )?,
+            ..defaults
+        })
+    }
+}
+
+impl Cluster {
+    fn check(self) -> Result<ClusterConfig, ConfigError> {
+        let session = check_ms("cluster.session_ms", self.session_ms, SESSION_MS_MIN, SESSION_MS_MAX)?;
+        let round_trip_max = check_ms(
+            "cluster.round_trip_ms_max",
+            self.round_trip_ms_max,
+            ROUND_TRIP_MS_MIN,
+            ROUND_TRIP_MS_MAX,
+        )?;
+        // Over slow links, the session is at least the default one, scaled with the round trip.
+        let session = match round_trip_max.div_duration_f64(limits::ROUND_TRIP_MAX_DEFAULT) {
+            ..=1.0 => session,
+            factor => session.max(limits::BROKER_SESSION_DEFAULT.mul_f64(factor)),
+        };
+
+        Ok(ClusterConfig {
+            first_start: FirstStart::Alone,
+            members: None,
+            session,
+            // Two heartbeats may be lost before the session expires.
+            heartbeat: check_ms(
+                "cluster.heartbeat_ms",
+                self.heartbeat_ms,
+                HEARTBEAT_MS_MIN,
+                self.session_ms / 3,
+            )?,
+            replica_lag: check_ms(
+                "cluster.replica_lag_ms",
+                self.replica_lag_ms,
+                REPLICA_LAG_MS_MIN,
+                REPLICA_LAG_MS_MAX,
+            )?,
+            leader_return: check_optional_ms(
+                "cluster.leader_return_ms",
+                self.leader_return_ms,
+                LEADER_RETURN_MS_MAX,
+            )?,
+            clock_offset_max: check_ms(
+                "cluster.clock_offset_ms_max",
+                self.clock_offset_ms_max,
+                CLOCK_OFFSET_MS_MIN,
+                CLOCK_OFFSET_MS_MAX,
+            )?,
+            round_trip_max,
+            rebuild_after: check_optional_ms(
+                "cluster.rebuild_after_ms",
+                self.rebuild_after_ms,
+                REBUILD_AFTER_MS_MAX,
+            )?,
+            relieves_slow_brokers: self.relieve_slow_brokers,
+        })
+    }
+}
+
+pub(super) fn parse_address(option: &str, value: &str) -> Result<SocketAddr, ConfigError> {
     super::listen_address(value).map_err(|error| invalid_value(option, value, error.to_string()))
 }
 
-pub(super) fn parse_advertised(option: &'static str, value: &str) -> Result<Option<HostPort>, ConfigError> {
+pub(super) fn parse_advertised(option: &str, value: &str) -> Result<Option<HostPort>, ConfigError> {
     if value.is_empty() {
         return Ok(None);
     }
@@ -380,15 +433,24 @@ fn is_valid_tls_name(name: &str) -> bool {
     ServerName::try_from(name.strip_prefix("*.").unwrap_or(name)).is_ok()
 }
 
-fn check_memory_bytes(option: &'static str, value: usize, default: usize) -> Result<usize, ConfigError> {
+fn check_memory_bytes(option: &str, value: usize, default: usize) -> Result<usize, ConfigError> {
     match value {
         0 => Ok(default),
         value => check_range(option, value, BATCHES_BYTES_MIN, MEMORY_BYTES_MAX),
     }
 }
 
+fn check_ms(option: &str, ms: u64, min: u64, max: u64) -> Result<Duration, ConfigError> {
+    check_range(option, ms, min, max).map(Duration::from_millis)
+}
+
+/// Checks a time for which 0 means "never".
+fn check_optional_ms(option: &str, ms: u64, max: u64) -> Result<Option<Duration>, ConfigError> {
+    Ok(Some(check_ms(option, ms, 0, max)?).filter(|time| !time.is_zero()))
+}
+
 pub(super) fn check_range<T: PartialOrd + std::fmt::Display>(
-    option: &'static str,
+    option: &str,
     value: T,
     min: T,
     max: T,
@@ -399,6 +461,10 @@ pub(super) fn check_range<T: PartialOrd + std::fmt::Display>(
     Ok(value)
 }
 
-pub(super) fn invalid_value(option: &'static str, value: &str, expected: impl Into<String>) -> ConfigError {
-    ConfigError::Value { option, value: value.chars().take(64).collect(), expected: expected.into() }
+pub(super) fn invalid_value(option: &str, value: &str, expected: impl Into<String>) -> ConfigError {
+    ConfigError::Value {
+        option: option.to_owned(),
+        value: value.chars().take(64).collect(),
+        expected: expected.into(),
+    }
 }

@@ -4,7 +4,6 @@ use std::str::FromStr;
 
 /// The encryption and authentication of a Kafka listener.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum KafkaSecurity {
     /// No encryption and no authentication.
     Plaintext,

@@ -15,14 +15,14 @@ use super::features::Features;
 use super::validation::ValidationPool;
 use crate::audit::Event;
 use crate::cluster::ClusterView;
-use crate::config::{Budgets, Settings};
+use crate::config::{Budgets, Config};
 use crate::identity::BrokerIdentity;
 use crate::metrics::Metrics;
 use crate::shutdown::{ActiveCount, Stopping};
 
 /// The state that belongs to no single feature. A feature keeps its own behind its handle in [`Features`].
 pub(crate) struct Context {
-    pub(crate) settings: Settings,
+    pub(crate) settings: Config,
     pub(crate) identity: BrokerIdentity,
     pub(crate) metadata: Arc<dyn Metadata>,
     pub(crate) topic_changes: ProposalThrottle,
@@ -91,7 +91,7 @@ impl Context {
 }
 
 impl MemoryBudgets {
-    pub(crate) fn new(settings: &Settings) -> MemoryBudgets {
+    pub(crate) fn new(settings: &Config) -> MemoryBudgets {
         let produce = settings.memory.produce_bytes;
         let cold_read = settings.memory.cold_read_bytes;
         // The largest batch must fit, or it could never be received.

@@ -29,7 +29,7 @@ use quire_shard::clock::SystemClock;
 
 use crate::archive::reader::ArchiveReader;
 use crate::cluster::ClusterView;
-use crate::config::Settings;
+use crate::config::Config;
 use crate::coordinator::Coordinators;
 use crate::shutdown::Stopping;
 use admin::MirrorAdmin;
@@ -54,7 +54,7 @@ pub(crate) struct Mirrors {
 
 /// Starts the tasks. They connect to a source only while it has mirrors.
 pub(crate) fn start(
-    settings: &Settings,
+    settings: &Config,
     cluster: &ClusterView,
     partitions: Partitions,
     coordinators: Coordinators,

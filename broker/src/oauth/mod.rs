@@ -18,7 +18,7 @@ use quire_protocol::Timestamp;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-use crate::config::{Config, KeySource, OAuthConfig, Settings};
+use crate::config::{Config, KeySource, OAuthConfig};
 use keys::KeySet;
 pub(crate) use token::{TokenError, VerifiedToken};
 
@@ -37,7 +37,7 @@ const NO_KEY_TEXT: &str = "oauth.jwks has no usable key for signatures; no token
 /// # Errors
 /// If no token can be accepted: the system has no authorities for the URL, or the key set has no usable key.
 pub async fn check_issuer(config: Config) -> Result<Vec<String>, String> {
-    let Some(config) = Settings::new(config).oauth else { return Ok(Vec::new()) };
+    let Some(config) = config.oauth else { return Ok(Vec::new()) };
     let cannot_load = |why| format!("cannot load the keys of oauth.jwks: {why}");
     if let (KeySource::Url(url), None) = (&config.jwks, &config.authorities) {
         source::tls_config(url, &config).await.map_err(cannot_load)?;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use quire_storage::disk::Disk;
 use quire_storage::small_file::{self, Format, LoadError};
 
-use crate::config::NetworkSettings;
+use crate::config::NetworkConfig;
 
 const PEER_PORT_FILE: &str = "peer-port";
 const PORT_LEN: usize = 2;
@@ -27,7 +27,7 @@ pub(crate) struct PeerPort {
 
 impl PeerPort {
     /// Returns the address on which to listen for other brokers; blocks on file I/O for the stored port.
-    pub(crate) fn address(&self, network: &NetworkSettings) -> io::Result<SocketAddr> {
+    pub(crate) fn address(&self, network: &NetworkConfig) -> io::Result<SocketAddr> {
         if network.has_explicit_peer_listen() {
             small_file::remove(&*self.disk, &self.dir, PEER_PORT_FILE)?;
             return Ok(network.peer_listen);
@@ -67,12 +67,12 @@ mod tests {
     use quire_storage::disk::SimDisk;
 
     use super::*;
-    use crate::config::Settings;
+    use crate::config::Config;
 
     #[test]
     fn stored_port_is_kept_until_an_address_is_configured() {
         let kept = PeerPort { disk: Arc::new(SimDisk::new(1)), dir: "/".into() };
-        let mut network = Settings::defaults("data").network;
+        let mut network = Config::new("data").network;
         let default = network.peer_listen;
         assert_eq!(kept.address(&network).expect("readable"), default, "it was founded on purpose");
         let drawn = kept.pick_free().expect("a free port");

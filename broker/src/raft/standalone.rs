@@ -30,7 +30,6 @@ const METADATA_PARTITION: TopicPartition =
 
 /// A standalone broker's metadata cannot be converted. The old log is unchanged.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ConversionError {
     /// The standalone broker's metadata log is damaged.
     #[error("the metadata log in {} is damaged: {what}; restore the directory from a backup", dir.display())]

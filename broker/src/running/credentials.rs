@@ -13,7 +13,7 @@ use quire_storage::disk::{Disk, OsDisk};
 
 use super::error::StartError;
 use crate::cluster::{self, Cluster, ClusterError, WaitLogger};
-use crate::config::{Config, Settings};
+use crate::config::Config;
 use crate::identity::{BrokerIdentity, DataDirectory};
 use crate::raft::offline;
 use crate::tls::authority::{self, Authority, Subject};
@@ -77,7 +77,7 @@ impl fmt::Debug for ClientCredentials {
 
 /// Locks the data directory, and reads or creates the certificates in it.
 pub(super) async fn open_data_directory(
-    settings: &Settings,
+    settings: &Config,
     disk: Arc<dyn Disk>,
     clock: &SystemClock,
 ) -> Result<(DataDirectory, BrokerCredentials), StartError> {
@@ -99,7 +99,7 @@ pub(super) async fn open_data_directory(
     Ok((directory, member.await?))
 }
 
-fn certificate_names(settings: &Settings) -> Vec<String> {
+fn certificate_names(settings: &Config) -> Vec<String> {
     let mut names = vec!["localhost".to_owned(), "127.0.0.1".to_owned(), "::1".to_owned()];
     names.extend(settings.network.advertise.as_ref().map(|advertise| advertise.host.clone()));
     let listen = settings.network.listen.ip();
@@ -114,7 +114,7 @@ fn certificate_names(settings: &Settings) -> Vec<String> {
     names
 }
 
-pub(super) async fn set_up_tls(settings: &Settings, member: &BrokerCredentials) -> Result<Tls, StartError> {
+pub(super) async fn set_up_tls(settings: &Config, member: &BrokerCredentials) -> Result<Tls, StartError> {
     let tls = Tls::new(member)?;
     let (external, warnings) = load_external_files(settings).await?;
     for warning in warnings {
@@ -128,11 +128,11 @@ pub(super) async fn set_up_tls(settings: &Settings, member: &BrokerCredentials) 
 ///
 /// # Errors
 /// If the broker would not start with these files.
-pub async fn check_tls_files(config: Config) -> Result<Vec<String>, CertificatesError> {
-    load_external_files(&Settings::new(config)).await.map(|(_, warnings)| warnings)
+pub async fn check_tls_files(config: &Config) -> Result<Vec<String>, CertificatesError> {
+    load_external_files(config).await.map(|(_, warnings)| warnings)
 }
 
-async fn load_external_files(settings: &Settings) -> Result<(External, Vec<String>), CertificatesError> {
+async fn load_external_files(settings: &Config) -> Result<(External, Vec<String>), CertificatesError> {
     let files = settings.tls.external.clone();
     let names = certificate_names(settings);
     blocking(move || {
@@ -146,7 +146,7 @@ async fn load_external_files(settings: &Settings) -> Result<(External, Vec<Strin
 /// Moves the authority's key from local disk into the metadata, encrypted, if this broker still has it.
 pub(super) async fn move_ca_key_to_metadata(
     cluster: &Cluster,
-    settings: &Settings,
+    settings: &Config,
     identity: &BrokerIdentity,
     member: &BrokerCredentials,
 ) -> Result<(), ClusterError> {
@@ -180,7 +180,7 @@ pub(super) async fn move_ca_key_to_metadata(
 pub(super) async fn start_certificate_renewal(
     cluster: &mut Cluster,
     certificates: &Arc<Certificates>,
-    settings: &Settings,
+    settings: &Config,
 ) {
     let broker = cluster.view.broker;
     let mut renewing = CertificateRenewal {

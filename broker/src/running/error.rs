@@ -56,13 +56,7 @@ impl From<BootstrapError> for StartError {
     }
 }
 
-/// Why a join token could not be created.
+/// The cluster could not store a new join token.
 #[derive(Debug, thiserror::Error)]
-pub enum TokenError {
-    /// No longer returned. Earlier versions returned it for a standalone broker.
-    #[error("this broker is in no cluster")]
-    Alone,
-    /// The cluster could not store the token.
-    #[error("the cluster cannot keep a token now: {0}")]
-    NotKept(String),
-}
+#[error("the cluster cannot keep a token now: {0}")]
+pub struct TokenError(pub(super) String);

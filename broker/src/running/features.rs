@@ -13,7 +13,7 @@ use crate::archive::reader::ArchiveReader;
 use crate::archive::{self, ArchiveOptions};
 use crate::audit::{self, AuditLog, AuditWriter};
 use crate::cluster::{Cluster, ClusterOptions};
-use crate::config::Settings;
+use crate::config::Config;
 use crate::coordinator::Coordinators;
 use crate::handlers::features::Features;
 use crate::handlers::kept_positions::KeptPositions;
@@ -78,7 +78,7 @@ pub(super) fn start_early(
 /// Starts the other features, after the broker has registered and before it serves clients.
 pub(super) fn start(
     early: EarlyFeatures,
-    settings: &Settings,
+    settings: &Config,
     logs: &OpenStorage,
     metrics: &Metrics,
     stopping: &Stopping,

@@ -15,7 +15,7 @@ use quire_storage::disk::{Disk, OpenMode};
 use quire_storage::{Journal, JournalOptions};
 
 use crate::cluster::Cluster;
-use crate::config::Settings;
+use crate::config::Config;
 use crate::findings::{Finding, Reporter};
 use crate::health_checks::Check;
 use crate::identity::{BrokerIdentity, DataDirectoryError};
@@ -34,7 +34,7 @@ pub(super) struct OpenJournal {
 
 impl OpenJournal {
     pub(super) async fn open(
-        settings: &Settings,
+        settings: &Config,
         disk: Arc<dyn Disk>,
         identity: BrokerIdentity,
     ) -> Result<OpenJournal, DataDirectoryError> {

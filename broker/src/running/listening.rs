@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 
 use super::error::StartError;
-use crate::config::{KafkaSecurity, Settings};
+use crate::config::{Config, KafkaSecurity};
 use crate::listeners::http::AdminListener;
 use crate::listeners::kafka::KafkaListener;
 
@@ -21,7 +21,7 @@ pub(super) async fn bind_admin(
     Ok(Some((listener, bound)))
 }
 
-pub(super) fn bind_kafka(settings: &Settings) -> Result<Vec<(KafkaListener, SocketAddr)>, StartError> {
+pub(super) fn bind_kafka(settings: &Config) -> Result<Vec<(KafkaListener, SocketAddr)>, StartError> {
     let mut listeners = Vec::new();
     for listen in &settings.kafka.listen {
         let listening = |source| StartError::Listen { address: listen.address, source };

@@ -38,7 +38,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::audit::Event;
-use crate::config::{Settings, local_connect_address};
+use crate::config::{Config, local_connect_address};
 use crate::handlers::context::{Context, MemoryBudgets};
 use crate::handlers::features::Features;
 use crate::listeners::http::AdminServer;
@@ -90,7 +90,7 @@ struct Components {
 
 impl Running {
     pub(crate) async fn start(
-        settings: Settings,
+        settings: Config,
         disk: Arc<dyn Disk>,
         progress: StartProgress,
     ) -> Result<Running, StartError> {
@@ -106,7 +106,7 @@ impl Running {
                 "clients without a certificate are accepted: everyone who reaches the port has the permissions of \"anonymous\""
             );
         }
-        if settings.tls.is_nameless {
+        if settings.is_nameless() {
             tracing::warn!(
                 listen = %settings.network.listen,
                 "other machines cannot connect: the broker's certificate names only this one; set network.advertise to \
@@ -216,8 +216,8 @@ impl Running {
         self.context().identity.broker
     }
 
-    pub(crate) fn peer_address(&self) -> Option<SocketAddr> {
-        Some(self.components().logs.cluster.peers.address())
+    pub(crate) fn peer_address(&self) -> SocketAddr {
+        self.components().logs.cluster.peers.address()
     }
 
     /// Watches the metadata image.
@@ -230,7 +230,7 @@ impl Running {
         // The data directory gives the permissions of `admin`.
         let issuer = TokenIssuer { principal: Acl::ADMINISTRATOR.into(), host: None };
         let issued = cluster::issue_token(&cluster.metadata, age, issuer).await;
-        let token = issued.map_err(|error| TokenError::NotKept(error.to_string()))?;
+        let token = issued.map_err(|error| TokenError(error.to_string()))?;
         self.context().audit(|| {
             Event::change("token.create").on(&token.id()).with_detail("valid_seconds", age.as_secs())
         });
@@ -334,7 +334,7 @@ impl fmt::Debug for Running {
 }
 
 fn handler_context(
-    settings: Settings,
+    settings: Config,
     logs: &OpenStorage,
     metrics: Metrics,
     features: Features,

@@ -21,7 +21,7 @@ use super::journal::OpenJournal;
 use super::last_run::{LastRun, RunMark};
 use super::{dropped_records, events};
 use crate::cluster::{Cluster, ClusterOptions};
-use crate::config::{HostPort, Settings};
+use crate::config::{Config, HostPort};
 use crate::directory_mark::DirectoryMark;
 use crate::identity::DataDirectory;
 use crate::metrics::Metrics;
@@ -51,7 +51,7 @@ pub(super) struct ClosedLogs {
 }
 
 pub(super) struct LogOpener<'a> {
-    pub(super) settings: &'a Settings,
+    pub(super) settings: &'a Config,
     pub(super) disk: Arc<dyn Disk>,
     pub(super) directory: DataDirectory,
     pub(super) clock: SystemClock,

@@ -20,7 +20,6 @@ use super::roots::Bundle;
 
 /// The files of an external certificate authority. They are reloaded when they change.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-#[non_exhaustive]
 pub struct ExternalTls {
     /// The certificate chain and key to present to clients that connect to one of its names.
     pub identity: Option<(PathBuf, PathBuf)>,
@@ -35,7 +34,6 @@ pub struct ExternalTls {
 /// The field of a certificate that names its principal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum PrincipalRule {
     /// The most specific common name of the subject.
     #[default]

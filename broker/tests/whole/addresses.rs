@@ -2,11 +2,13 @@
 
 use std::net::{TcpListener, UdpSocket};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use quire_broker::config::FirstStart;
 use quire_broker::{Broker, Config, DataDirectoryError, StartError, StartPhase, StartProgress};
+use quire_storage::disk::OsDisk;
 use quire_test_support::relay::{Conditions, Direction, Relay};
 use quire_test_support::{EmbeddedCluster, reserve_address, wait_until};
 
@@ -57,7 +59,7 @@ async fn a_cancelled_start_frees_the_addresses() -> Result<()> {
     let progress = StartProgress::default();
     let is_registering = async || Ok(progress.phase() == StartPhase::Registering);
     tokio::select! {
-        started = Broker::from_config_with_progress(config.clone(), progress.clone()) => bail!("{started:?}"),
+        started = Broker::from_config_on_disk(config.clone(), Arc::new(OsDisk), progress.clone()) => bail!("{started:?}"),
         waited = wait_until("the broker waits for a controller", is_registering) => waited?,
     }
     check_addresses_are_free(&config)
@@ -67,7 +69,7 @@ async fn a_cancelled_start_frees_the_addresses() -> Result<()> {
 async fn a_failed_start_frees_the_addresses() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let config = config_with_reserved_ports(dir.path())?;
-    let other_program = UdpSocket::bind(config.cluster.peer_listen)?;
+    let other_program = UdpSocket::bind(config.network.peer_listen)?;
     Broker::from_config(config.clone()).await.expect_err("the peer address is in use");
 
     drop(other_program);
@@ -77,10 +79,10 @@ async fn a_failed_start_frees_the_addresses() -> Result<()> {
 fn config_with_reserved_ports(dir: &Path) -> Result<Config> {
     let mut config = Config::new(dir);
     config.network.listen = reserve_address()?;
-    config.cluster.peer_listen = reserve_address()?;
-    config.first_start = FirstStart::Found;
+    config.network.peer_listen = reserve_address()?;
+    config.cluster.first_start = FirstStart::Found;
     config.admin_listen = None;
-    config.shards = 1;
+    config.broker.shards = 1;
     Ok(config)
 }
 
@@ -93,7 +95,7 @@ async fn connect_slowly(broker: &Broker) -> Result<(Relay, RawClient)> {
 }
 
 fn check_addresses_are_free(config: &Config) -> Result<()> {
-    UdpSocket::bind(config.cluster.peer_listen).context("the peer address")?;
+    UdpSocket::bind(config.network.peer_listen).context("the peer address")?;
     UdpSocket::bind(config.network.listen).context("the clients' UDP address")?;
     TcpListener::bind(config.network.listen).context("the clients' TCP address")?;
     Ok(())

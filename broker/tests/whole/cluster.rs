@@ -141,7 +141,7 @@ async fn stopping_broker_closes_sockets_before_unlocking_its_directory() -> Resu
     let builder = Broker::builder().data_dir(dir.path()).shards(1).first_start(FirstStart::Found);
     let broker = builder.sockets(sockets).disk(Arc::new(HookedDisk(watched.clone()))).start().await?;
     wait_for_brokers(&broker, &[1]).await?;
-    let addresses = [broker.address(), broker.peer_address().context("it is in a cluster")?];
+    let addresses = [broker.address(), broker.peer_address()];
     ensure!(addresses.iter().all(|address| lock(&watched.bound).iter().any(|(bound, _)| bound == address)));
     ensure!(lock(&watched.taken_at_unlock).is_none(), "it has its directory");
     broker.shutdown().await;
@@ -181,10 +181,7 @@ async fn brokers_can_join_a_standalone_broker() -> Result<()> {
     let first = start(dirs[0].path(), FirstStart::Alone).await?;
     wait_for_brokers(&first, &[1]).await?;
     let (cluster, listens) = (first.cluster_id().to_owned(), first.peer_address());
-    ensure!(
-        listens.is_some_and(|address| address.ip().is_loopback()),
-        "the default peer address is loopback: {listens:?}"
-    );
+    ensure!(listens.ip().is_loopback(), "the default peer address is loopback: {listens:?}");
     first.shutdown().await;
 
     // `FirstStart` is ignored once the broker has a cluster.

@@ -50,10 +50,10 @@ async fn no_response_reveals_a_hidden_name_or_record() -> Result<()> {
     let bucket = tempfile::tempdir()?;
     let mut config = Config::new(dir.path());
     let free = "127.0.0.1:0".parse()?;
-    (config.network.listen, config.cluster.peer_listen, config.admin_listen) = (free, free, None);
+    (config.network.listen, config.network.peer_listen, config.admin_listen) = (free, free, None);
     config.tls.anonymous = true;
     let url = bucket.path().display().to_string();
-    config.additions_mut().archive.url = Some(url.parse().map_err(|error| anyhow::anyhow!("{error}"))?);
+    config.archive.url = Some(url.parse().map_err(|error| anyhow::anyhow!("{error}"))?);
     let broker = Broker::from_config(config).await?;
     let admin = RawClient::connect(&broker).await?;
     let user = RawClient::connect_as(broker.address(), &broker.credentials().authority_pem, None).await?;

@@ -132,7 +132,7 @@ async fn readyz_reports_stopping_during_shutdown() -> Result<()> {
     let mut config = quire_broker::Config::new(dir.path());
     config.network.listen = "127.0.0.1:0".parse()?;
     config.admin_listen = Some("127.0.0.1:0".parse()?);
-    config.drain = TIMEOUT;
+    config.broker.drain = TIMEOUT;
     let broker = Broker::from_config(config).await?;
     let address = broker.admin_address().expect("it was asked for");
     let client = RawClient::connect(&broker).await?;

@@ -41,9 +41,9 @@ impl Members {
         let list = self.addresses.iter().map(|[listen, _]| listen.to_string().parse());
         let list: Vec<HostPort> = list.collect::<Result<_, _>>()?;
         let mut config = Config::new(self.data_dir(member));
-        [config.network.listen, config.cluster.peer_listen] = self.addresses[member];
+        [config.network.listen, config.network.peer_listen] = self.addresses[member];
         config.network.advertise = Some(list[member].clone());
-        (config.shards, config.admin_listen) = (1, None);
+        (config.broker.shards, config.admin_listen) = (1, None);
         config.set_members(&list, secret)?;
         Ok(Broker::from_config(config).await?)
     }

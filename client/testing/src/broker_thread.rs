@@ -118,11 +118,10 @@ fn run_broker(
 
 async fn start_broker(dir: &Path, listen: SocketAddr) -> Result<Broker, StartError> {
     let mut config = Config::new(dir);
-    config.drain = DRAIN_TIME;
-    let additions = config.additions_mut();
-    additions.disk_threads = Some(NonZero::<usize>::MIN);
-    additions.may_export_traces = false;
-    additions.kafka.group_delay = Duration::ZERO;
+    config.broker.drain = DRAIN_TIME;
+    config.broker.disk_threads = Some(NonZero::<usize>::MIN);
+    config.broker.may_export_traces = false;
+    config.kafka.group_delay = Duration::ZERO;
     let builder = Broker::builder().config(config).data_dir(dir).listen(listen).shards(1);
     let deadline = Instant::now() + BIND_TIME_MAX;
     loop {

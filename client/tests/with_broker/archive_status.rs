@@ -14,7 +14,7 @@ use crate::support::{connect, record};
 async fn start(buckets: &[Option<&Path>]) -> Result<EmbeddedCluster> {
     let configure = |index: usize, builder: quire_broker::Builder| {
         let mut config = Config::new("unused");
-        config.additions_mut().archive.url = buckets[index].map(|path| BucketUrl::Directory(path.into()));
+        config.archive.url = buckets[index].map(|path| BucketUrl::Directory(path.into()));
         config.tls.anonymous = true;
         builder.config(config)
     };

@@ -31,7 +31,7 @@ impl TwoClusters {
             .expect("it starts");
         let address = old.kafka_address().expect("it listens").to_string().parse().expect("an address");
         let mut config = Config::new(dir.path());
-        config.additions_mut().mirror_sources.insert("old".into(), SourceSettings::plaintext(vec![address]));
+        config.mirror_sources.insert("old".into(), SourceSettings::plaintext(vec![address]));
         let new = Broker::builder().config(config).data_dir(dir.path().join("new")).anonymous(true);
         let new = new.start().await.expect("it starts");
         let (source, mirror) = (connect(&old).await, connect(&new).await);

@@ -207,7 +207,7 @@ async fn an_external_authority_serves_beside_the_clusters_and_is_replaced_withou
     install(&old)?;
     let mut config = Config::new(dir.path().join("data"));
     (config.network.listen, config.admin_listen) = ("127.0.0.1:0".parse()?, None);
-    let external = &mut config.additions_mut().external_tls;
+    let external = &mut config.tls.external;
     external.identity = Some((identity.clone(), identity.clone()));
     (external.client_authorities, external.principal) = (Some(clients.clone()), PrincipalRule::Dns);
     let broker = Broker::from_config(config).await?;

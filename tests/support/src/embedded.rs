@@ -69,7 +69,7 @@ impl EmbeddedCluster {
         let mut nodes = Vec::new();
         for (broker, dir) in self.brokers.into_iter().zip(self.dirs) {
             let address = broker.address();
-            let peer_address = broker.peer_address().context("the broker is not in a cluster")?;
+            let peer_address = broker.peer_address();
             nodes.push(EmbeddedNode { broker: Some(broker), address, peer_address, dir });
         }
         Ok(nodes)
@@ -109,7 +109,7 @@ impl EmbeddedNode {
     pub async fn restart(&mut self, configure: impl FnOnce(&Path, FirstStart) -> Config) -> Result<()> {
         let mut config = configure(self.dir.path(), FirstStart::Alone);
         config.network.listen = self.address;
-        config.cluster.peer_listen = self.peer_address;
+        config.network.peer_listen = self.peer_address;
         self.broker = Some(Broker::from_config(config).await?);
         Ok(())
     }

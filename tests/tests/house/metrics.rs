@@ -123,9 +123,9 @@ async fn start_mirror(data: &Path, source: &Broker, client: &Client) -> Result<B
     let section =
         SourceSettings::plaintext(vec![HostPort { host: kafka.ip().to_string(), port: kafka.port() }]);
     let mut config = Config::new(data);
-    config.additions_mut().mirror_sources.insert("old".into(), section);
+    config.mirror_sources.insert("old".into(), section);
     let bucket = tempfile::tempdir()?;
-    config.additions_mut().archive.url = Some(BucketUrl::Directory(bucket.path().into()));
+    config.archive.url = Some(BucketUrl::Directory(bucket.path().into()));
     let any_port = Some(SocketAddr::from(([127, 0, 0, 1], 0)));
     let broker = Broker::builder().config(config).data_dir(data).shards(1).admin(any_port).start().await?;
     let admin = Client::connect_with(quire::embedded::profile(&broker)).await?.admin();

@@ -32,12 +32,12 @@ fn broker_config(dir: &Path, first_start: FirstStart) -> Config {
     let mut config = Config::new(dir);
     config.network.listen = reserve_address().expect("a port");
     config.admin_listen = Some(loopback);
-    config.cluster.peer_listen = reserve_address().expect("a port");
+    config.network.peer_listen = reserve_address().expect("a port");
     config.cluster.replica_lag = Duration::from_secs(2);
-    config.shards = 1;
-    config.scrub.bytes_per_second = 1 << 30;
-    config.scrub.interval = Duration::from_millis(200);
-    config.first_start = first_start;
+    config.broker.shards = 1;
+    config.broker.scrub.bytes_per_second = 1 << 30;
+    config.broker.scrub.interval = Duration::from_millis(200);
+    config.cluster.first_start = first_start;
     config
 }
 

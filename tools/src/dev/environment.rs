@@ -88,7 +88,7 @@ impl Environment {
         let mut config = Config::parse("", "the environment", variables)
             .map_err(|error| Failure::usage(error.to_string()))?;
         if !self.variables.iter().any(|(name, _)| name == "QUIRE_BROKER_SHARDS") {
-            config.shards = config.shards.min(self.processors.div_ceil(brokers));
+            config.broker.shards = config.broker.shards.min(self.processors.div_ceil(brokers));
         }
         Ok(config)
     }
@@ -117,7 +117,7 @@ mod tests {
                 variables.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
             let environment = Environment { variables, memory_limit_bytes: Some(1536 << 20), processors: 3 };
             let config = environment.config(3).expect("valid");
-            (config.memory.produce_bytes >> 20, config.shards)
+            (config.memory.produce_bytes >> 20, config.broker.shards)
         };
         assert_eq!(sizes(&[]), (64, 1));
         assert_eq!(sizes(&[("QUIRE_MEMORY_LIMIT_BYTES", "1GiB"), ("QUIRE_BROKER_SHARDS", "5")]), (128, 5));

@@ -245,7 +245,6 @@ pub enum TruncationOutcome {
 
 /// A producer as operators see it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ProducerDescription {
     /// The producer.
     pub id: ProducerId,

@@ -23,7 +23,7 @@ use tokio::time::{sleep, timeout};
 use super::admit::{encode_frame, read_frame, wrong_secret_error};
 use super::client::{JoinError, check_certificate, resolve_host, send_join_request};
 use crate::cluster::{BootstrapError, ClusterError, WaitLogger, start_control_runtime};
-use crate::config::{HostPort, Members, Settings};
+use crate::config::{Config, HostPort, Members};
 use crate::net::closable::SocketGuard;
 use crate::net::endpoint;
 use crate::net::reset::ResetKey;
@@ -76,7 +76,7 @@ struct WaitingServer {
 
 /// Waits until this broker is admitted or may create the cluster. The client port is then free again.
 pub(crate) async fn wait_for_cluster(
-    settings: &Settings,
+    settings: &Config,
     members: &Members,
     keys: &JoiningKeys,
     names: &[String],

@@ -11,7 +11,7 @@ use quire_protocol::{BrokerId, TopicPartition};
 use super::client::Client;
 use super::errors;
 use super::metadata::{node_id, str_bytes};
-use crate::config::{FirstStart, HostPort, KafkaListen, Settings, local_connect_address};
+use crate::config::{Config, FirstStart, HostPort, KafkaListen, local_connect_address};
 
 /// A broker's address as responses list it.
 #[derive(Debug, Clone)]
@@ -75,7 +75,7 @@ impl Client {
 pub(super) fn advertised_address(
     listen: &KafkaListen,
     bound: SocketAddr,
-    settings: &Settings,
+    settings: &Config,
 ) -> Result<KafkaAddress, String> {
     let (name, port, native) = (&listen.name, bound.port(), settings.network.listen.ip());
     let HostPort { host, port } = match (&listen.advertise, &settings.network.advertise) {
@@ -105,8 +105,8 @@ mod tests {
     fn a_broker_of_a_cluster_registers_an_address_that_others_can_use() {
         let everywhere = SocketAddr::from(([0, 0, 0, 0], 9092));
         let (mut listen, mut settings) =
-            (KafkaListen::new("lan", everywhere, "anonymous"), Settings::defaults("data"));
-        let shown = |listen: &KafkaListen, settings: &Settings| {
+            (KafkaListen::new("lan", everywhere, "anonymous"), Config::new("data"));
+        let shown = |listen: &KafkaListen, settings: &Config| {
             advertised_address(listen, everywhere, settings).map(|at| format!("{}:{}", at.host, at.port))
         };
         assert_eq!(shown(&listen, &settings).as_deref(), Ok("127.0.0.1:9092"));

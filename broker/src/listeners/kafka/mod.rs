@@ -86,7 +86,7 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinHandle;
 
 use super::slots::Slots;
-use crate::config::{KafkaListen, Settings};
+use crate::config::{Config, KafkaListen};
 use crate::descriptors;
 use crate::handlers::cluster;
 use crate::handlers::context::Context;
@@ -110,7 +110,7 @@ pub(crate) struct KafkaServer(JoinHandle<()>);
 
 impl KafkaListener {
     /// Fails if the address cannot be bound, or no address can be advertised for it.
-    pub(crate) fn bind(listen: KafkaListen, settings: &Settings) -> io::Result<KafkaListener> {
+    pub(crate) fn bind(listen: KafkaListen, settings: &Config) -> io::Result<KafkaListener> {
         let socket = if listen.address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         socket.set_reuseaddr(true)?;
         socket.bind(listen.address)?;

@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::{quic, tcp};
-use crate::config::NetworkSettings;
+use crate::config::NetworkConfig;
 use crate::handlers::context::Context;
 use crate::listeners::slots::Slots;
 use crate::net::closable::SocketGuard;
@@ -44,7 +44,7 @@ pub(crate) struct NativeServer {
 impl NativeListener {
     /// Binds the UDP port. A port that the system picks is bound for TCP at once; see [`NativeListener::bind_tcp`] for others.
     pub(crate) fn bind(
-        network: &NetworkSettings,
+        network: &NetworkConfig,
         tls: ServerConfigs,
         reset_key: &ResetKey,
     ) -> io::Result<NativeListener> {
@@ -65,7 +65,7 @@ impl NativeListener {
 
     /// Binds the same port for TCP. Call it after the other listeners are bound: a configuration may give one of them this port's number,
     /// and the broker then serves QUIC alone.
-    pub(crate) fn bind_tcp(&mut self, network: &NetworkSettings) {
+    pub(crate) fn bind_tcp(&mut self, network: &NetworkConfig) {
         if self.tcp_socket.is_some() || !network.sockets.are_of_system() {
             return;
         }

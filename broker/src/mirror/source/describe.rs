@@ -29,7 +29,6 @@ type SettingsByName = BTreeMap<String, Result<BTreeMap<String, String>, Response
 
 /// The settings of a source's topic.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SourceTopicSettings {
     /// The effective value of each setting that has one.
     pub values: BTreeMap<String, String>,

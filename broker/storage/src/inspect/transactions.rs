@@ -20,7 +20,6 @@ pub struct TransactionOutcomes {
 
 /// Counts the transactions that have records in a log.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-#[non_exhaustive]
 pub struct TransactionSummary {
     /// Markers, also those that end no records.
     pub markers: u64,

@@ -36,8 +36,8 @@ impl Setup {
     pub(super) async fn start() -> Result<Setup> {
         let dir = tempfile::tempdir()?;
         let (mut config, free) = (Config::new(dir.path()), "127.0.0.1:0".parse()?);
-        (config.network.listen, config.cluster.peer_listen, config.admin_listen) = (free, free, None);
-        config.additions_mut().kafka.listen_at(free)?;
+        (config.network.listen, config.network.peer_listen, config.admin_listen) = (free, free, None);
+        config.kafka.listen_at(free)?;
         let broker = TestBroker { broker: Broker::from_config(config).await?, dir };
         let admin = RawClient::connect(&broker.broker).await?;
         admin.create_topic(TOPIC, &[]).await?;

@@ -48,13 +48,12 @@ impl Setup {
     async fn start(dir: TempDir) -> Result<Setup> {
         let (data, free) = (dir.path().join("data"), "127.0.0.1:0".parse()?);
         let (is_new, mut config) = (!data.exists(), Config::new(data));
-        (config.network.listen, config.cluster.peer_listen, config.admin_listen) = (free, free, Some(free));
-        config.shards = 1;
-        let additions = config.additions_mut();
-        additions.kafka.listen_at(free)?;
-        additions.kafka.listen[0].principal = "admin".to_owned();
+        (config.network.listen, config.network.peer_listen, config.admin_listen) = (free, free, Some(free));
+        config.broker.shards = 1;
+        config.kafka.listen_at(free)?;
+        config.kafka.listen[0].principal = "admin".to_owned();
         std::fs::create_dir_all(dir.path().join("bucket"))?;
-        additions.archive.url = Some(BucketUrl::Directory(dir.path().join("bucket")));
+        config.archive.url = Some(BucketUrl::Directory(dir.path().join("bucket")));
         let broker = TestBroker { broker: Broker::from_config(config).await?, dir };
         let (mut kafka, native) =
             (Client::connect(&broker).await?, RawClient::connect(&broker.broker).await?);

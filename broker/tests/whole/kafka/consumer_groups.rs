@@ -25,8 +25,8 @@ pub(super) fn join_request() -> ConsumerGroupHeartbeatRequest {
 /// Starts a broker on which anonymous clients have no permissions.
 async fn start_secured(dir: &Path) -> Result<Broker> {
     let (mut config, free) = (Config::new(dir), "127.0.0.1:0".parse()?);
-    (config.network.listen, config.cluster.peer_listen, config.admin_listen) = (free, free, None);
-    config.additions_mut().kafka.listen_at(free)?;
+    (config.network.listen, config.network.peer_listen, config.admin_listen) = (free, free, None);
+    config.kafka.listen_at(free)?;
     Ok(Broker::from_config(config).await?)
 }
 

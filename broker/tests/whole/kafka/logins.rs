@@ -39,7 +39,7 @@ pub(super) async fn start_with_sections(security: &str, sections: &str) -> Resul
         [],
     )?;
     let free = "127.0.0.1:0".parse()?;
-    (config.network.listen, config.cluster.peer_listen, config.admin_listen, config.data_dir) =
+    (config.network.listen, config.network.peer_listen, config.admin_listen, config.broker.data_dir) =
         (free, free, None, dir.path().into());
     let broker = TestBroker { broker: Broker::from_config(config).await?, dir };
     for (name, is_new) in [("billing", true), ("admin", false)] {

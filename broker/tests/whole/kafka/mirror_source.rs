@@ -28,7 +28,7 @@ fn source(broker: &TestBroker, options: &str) -> Result<Source> {
     let options = options.replace('@', &dir.display().to_string());
     let config =
         Config::parse(&format!("mirror.sources.old = {{ bootstrap = ['{at}'], {options} }}"), "a test", [])?;
-    Ok(Source::new("old", config.additions().mirror_sources["old"].clone()))
+    Ok(Source::new("old", config.mirror_sources["old"].clone()))
 }
 
 async fn expect_error(broker: &TestBroker, options: &str, expected: &str) -> Result<()> {

@@ -22,9 +22,9 @@ use crate::support::{RawClient, TIMEOUT, TestBroker};
 async fn anonymous_clients_have_no_permissions_until_they_are_given() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let (mut config, free) = (Config::new(dir.path()), "127.0.0.1:0".parse()?);
-    (config.network.listen, config.cluster.peer_listen, config.admin_listen) = (free, free, Some(free));
-    assert!(config.additions_mut().kafka.listen_at("0.0.0.0:9092".parse()?).is_err());
-    config.additions_mut().kafka.listen_at(free)?;
+    (config.network.listen, config.network.peer_listen, config.admin_listen) = (free, free, Some(free));
+    assert!(config.kafka.listen_at("0.0.0.0:9092".parse()?).is_err());
+    config.kafka.listen_at(free)?;
     let broker = TestBroker { broker: Broker::from_config(config).await?, dir };
     let admin = RawClient::connect(&broker.broker).await?;
     admin.create_topic(TOPIC, &[]).await?;

@@ -37,9 +37,9 @@ async fn start_in(dir: tempfile::TempDir, options: &str) -> Result<TestBroker> {
     let text = format!("[kafka]\nlisten = ['127.0.0.1:0']\nsecurity = ['plaintext']\n{options}");
     let mut config = Config::parse(&text, "a test", [])?;
     let free = "127.0.0.1:0".parse()?;
-    (config.network.listen, config.cluster.peer_listen, config.admin_listen) = (free, free, Some(free));
-    (config.data_dir, config.shards) = (dir.path().into(), 1);
-    config.additions_mut().kafka.listen[0].principal = "admin".to_owned();
+    (config.network.listen, config.network.peer_listen, config.admin_listen) = (free, free, Some(free));
+    (config.broker.data_dir, config.broker.shards) = (dir.path().into(), 1);
+    config.kafka.listen[0].principal = "admin".to_owned();
     Ok(TestBroker { broker: Broker::from_config(config).await?, dir })
 }
 

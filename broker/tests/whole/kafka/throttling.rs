@@ -119,8 +119,8 @@ async fn fetch_is_capped_and_a_throttled_session_loses_no_records() -> Result<()
 async fn connection_beyond_the_quota_is_closed() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let (mut config, free) = (Config::new(dir.path()), "127.0.0.1:0".parse()?);
-    (config.network.listen, config.cluster.peer_listen, config.admin_listen) = (free, free, None);
-    config.additions_mut().kafka.listen_at(free)?;
+    (config.network.listen, config.network.peer_listen, config.admin_listen) = (free, free, None);
+    config.kafka.listen_at(free)?;
     let broker = TestBroker { broker: Broker::from_config(config).await?, dir };
     let connect = async || {
         let mut client = Client::connect(&broker).await?;

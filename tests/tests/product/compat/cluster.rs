@@ -21,9 +21,9 @@ fn config(data: &Path) -> Result<Config> {
     let mut config = Config::new(data);
     // Only the peers' ports must be known in advance.
     config.network.listen = "127.0.0.1:0".parse()?;
-    config.cluster.peer_listen = reserve_address()?;
+    config.network.peer_listen = reserve_address()?;
     config.admin_listen = None;
-    config.shards = 1;
+    config.broker.shards = 1;
     Ok(config)
 }
 
@@ -48,10 +48,10 @@ pub async fn check_fixture_opens(version: u32) -> Result<()> {
         let mut configs: Vec<Config> =
             folders.iter().map(|folder| config(folder.path())).collect::<Result<_>>()?;
         let host_port = |at: SocketAddr| HostPort { host: at.ip().to_string(), port: at.port() };
-        let peers = configs.iter().map(|config| host_port(config.cluster.peer_listen));
+        let peers = configs.iter().map(|config| host_port(config.network.peer_listen));
         let moved: Vec<_> = (1..).map(BrokerId).zip(peers).collect();
         for config in &mut configs {
-            config.additions_mut().moved_peers.clone_from(&moved);
+            config.network.moved_peers.clone_from(&moved);
         }
         // Starts them together, because each waits for a quorum.
         let brokers = try_join_all(configs.into_iter().map(Broker::from_config)).await?;

@@ -29,7 +29,6 @@ pub struct Recovery {
 
 /// A topic of the recovered cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RecoveredTopic {
     /// The topic's name.
     pub name: Arc<str>,

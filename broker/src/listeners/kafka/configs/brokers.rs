@@ -9,13 +9,13 @@ use quire_protocol::{BrokerId, CollectBTree, command, limits};
 use super::entry::{
     self, ConfigEntry, ConfigType, SOURCE_BROKER, SOURCE_CLUSTER, SOURCE_DEFAULT, SOURCE_FILE,
 };
-use crate::config::Settings;
+use crate::config::Config;
 use crate::handlers::broker_config::AlterBrokerConfig;
 use crate::listeners::kafka::client::Client;
 use crate::listeners::kafka::errors::{self, Failure};
 
 /// An option of `quire.toml`: Kafka's name, our name, its type, and a getter for its value.
-type FileOption = (&'static str, &'static str, ConfigType, fn(&Settings) -> String);
+type FileOption = (&'static str, &'static str, ConfigType, fn(&Config) -> String);
 
 const FILE_OPTIONS: &[FileOption] = &[
     ("auto.create.topics.enable", "kafka.auto_create_topics", ConfigType::Flag, |settings| {
@@ -48,7 +48,7 @@ pub(super) fn broker_entries(
     if name.is_empty() {
         entries.retain(|entry| entry.source == SOURCE_CLUSTER);
     } else if name == own.to_string() {
-        let built_in = Settings::defaults("data");
+        let built_in = Config::new("data");
         entries.extend(FILE_OPTIONS.iter().map(|(name, _, kind, value)| {
             let source =
                 if value(&context.settings) == value(&built_in) { SOURCE_DEFAULT } else { SOURCE_FILE };
@@ -151,7 +151,7 @@ fn throttle_entries(image: &Image, broker: Option<BrokerId>) -> [ConfigEntry; 3]
 }
 
 /// Returns the defaults for new topics. One that was set is shown as it was set, although a topic may get fewer replicas.
-pub(super) fn topic_default_entries(image: &Image, settings: &Settings) -> Vec<ConfigEntry> {
+pub(super) fn topic_default_entries(image: &Image, settings: &Config) -> Vec<ConfigEntry> {
     let defaults = image.topic_defaults();
     let is_set = |name: &str| defaults.0.contains_key(name);
     let replicas = defaults.replicas(image.brokers().len());

@@ -1,13 +1,6 @@
-//! Parses paths with `~`, and listen addresses with `localhost`.
+//! Parses listen addresses, which may name `localhost`.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
-
-/// Replaces a leading `~` with the home directory, which no shell does in a file, a variable or `--data=~/x`.
-/// A path that exists as written is unchanged.
-pub fn from_home(path: PathBuf) -> PathBuf {
-    quire_base::home::from_home(path)
-}
 
 /// The text is not a listen address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
