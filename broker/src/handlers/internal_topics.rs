@@ -1,8 +1,7 @@
 //! The changes that not even an administrator may make to an internal topic, because they would lose its records.
 
-use quire_protocol::topic_config::inert::{THROTTLED_FOLLOWERS, THROTTLED_LEADERS};
 use quire_protocol::topic_config::kafka::REQUESTED;
-use quire_protocol::topic_config::{TopicConfig, in_plain_numbers};
+use quire_protocol::topic_config::{THROTTLED_FOLLOWERS, THROTTLED_LEADERS, TopicConfig, in_plain_numbers};
 use quire_protocol::{
     AUDIT_TOPIC, CollectBTree, ErrorCode, TRANSACTIONS_TOPIC, command, is_internal_topic, limits,
 };

@@ -9,7 +9,7 @@ use quire_engine::mirror::SourceLog;
 use quire_engine::mirror::settings::{CLEANUP_POLICY as POLICY, compacts};
 use quire_protocol::CollectBTree;
 use quire_protocol::topic_config::values::Values;
-use quire_protocol::topic_config::{self, KEY_INDEX, TopicConfig, inert, kafka};
+use quire_protocol::topic_config::{self, KEY_INDEX, Setting, find_noted, kafka};
 
 use super::source::SourceTopicSettings;
 
@@ -86,20 +86,19 @@ impl CopiedSettings {
         if let Some(consequence) = lost_behaviour(name, value) {
             self.note(name, value, &format!("does not carry over: {consequence}"));
         }
-        if topic_config::find(name).is_none_or(|setting| !setting.is_mirrored) {
-            return;
-        }
-        if let Some(key) = inert::find(name) {
+        let Some(key) = topic_config::find(name).filter(|setting| setting.is_mirrored) else { return };
+        if key.is_noted() {
             // Programs read these back.
             if let Some(value) = key.read(value).ok().filter(|value| !is_default(key, value)) {
                 self.set(name, &value);
             }
         } else if let Some(values) = kafka::values(name).or((name == KEY_INDEX).then_some(Values::Flag)) {
-            self.add_effective(name, value, values);
+            self.add_effective(key, value, values);
         }
     }
 
-    fn add_effective(&mut self, name: &str, value: &str, values: Values) {
+    fn add_effective(&mut self, key: &Setting, value: &str, values: Values) {
+        let name = key.name;
         let wanted = match (name, value.parse::<i64>()) {
             // Redpanda turns a setting off with -1.
             ("delete.retention.ms" | "segment.ms", Ok(..0)) => i64::MAX.to_string(),
@@ -110,10 +109,7 @@ impl CopiedSettings {
             _ => values.read(value).unwrap_or_else(|| value.to_owned()),
         };
         let nearest = kafka::nearest_effect(name, &wanted, 1);
-        let config = TopicConfig::with_overrides(&[(name.to_owned(), nearest.clone())].collect_map());
-        let Some((_, described)) =
-            config.ok().and_then(|config| config.entries().find(|(key, _)| *key == name))
-        else {
+        let Ok(described) = key.read(&nearest) else {
             return self.note(name, value, "is left out: Quire does not accept this value");
         };
         if nearest != wanted {
@@ -132,8 +128,8 @@ impl CopiedSettings {
     }
 }
 
-fn is_default(key: &inert::InertKey, value: &str) -> bool {
-    value == key.default
+fn is_default(key: &Setting, value: &str) -> bool {
+    value == key.default_value()
         || value.parse().is_ok_and(|ms: i64| ms == FOREVER_MS)
         || (key.name, value) == ("message.timestamp.after.max.ms", TIMESTAMP_AFTER_MS_DEFAULT)
 }
@@ -141,7 +137,7 @@ fn is_default(key: &inert::InertKey, value: &str) -> bool {
 /// Explains a setting that clients or operators rely on, and that has no effect on the mirror.
 fn lost_behaviour(name: &str, value: &str) -> Option<&'static str> {
     let is_on = value.eq_ignore_ascii_case("true");
-    let is_changed = inert::find(name).is_some_and(|key| !is_default(key, value));
+    let is_changed = find_noted(name).is_some_and(|key| !is_default(key, value));
     let (matters, consequence) = match name {
         "sync" => (value != "always", "mirrored topics have sync=always"),
         "min.insync.replicas" => {
@@ -176,7 +172,7 @@ fn lost_behaviour(name: &str, value: &str) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use quire_protocol::rng::SplitMix64;
-    use quire_protocol::topic_config::KEYS;
+    use quire_protocol::topic_config::{TopicConfig, parsed_settings};
 
     use super::*;
 
@@ -252,7 +248,7 @@ mod tests {
         let values = ["", "-2", "-1", "0", "7", "0.5", "4294967296", "NaN", "TRUE", "compact", "\u{1b}"];
         for seed in 0..500 {
             let mut rng = SplitMix64::new(seed);
-            let source = KEYS.iter().filter_map(|key| {
+            let source = parsed_settings().filter_map(|key| {
                 values.get(rng.below(16) as usize).map(|value| (key.name.to_owned(), (*value).to_owned()))
             });
             let copied = copy_settings(&source.collect());

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::setting::select_settings;
-use super::{Effect, SETTINGS, Setting};
+use super::{Effect, find};
 
 /// Whether the topic is archived.
 pub const ENABLE: &str = "remote.storage.enable";
@@ -18,21 +17,9 @@ pub const LOCAL_RETENTION_BYTES: &str = "local.retention.bytes";
 /// The longest wait of a record for its upload. Kafka does not have this setting.
 pub const INTERVAL_MS: &str = "archive.interval.ms";
 
-/// Each setting with its effect, for users, in alphabetical order.
-pub const KEYS: &[(&str, &str)] = select_settings!(as_key);
-
-const fn as_key(setting: &Setting) -> Option<(&'static str, &'static str)> {
-    if matches!(setting.effect, Effect::Archive) { Some((setting.name, setting.doc)) } else { None }
-}
-
-/// Returns the effect of a setting of the archive; `None` for other settings.
-pub fn doc(name: &str) -> Option<&'static str> {
-    KEYS.iter().find(|(key, _)| *key == name).map(|(_, doc)| *doc)
-}
-
 /// Whether this is a setting of the archive.
 pub fn is_setting(name: &str) -> bool {
-    doc(name).is_some()
+    find(name).is_some_and(|setting| setting.effect == Effect::Archive)
 }
 
 /// Whether a flag is set among stored settings.
@@ -42,6 +29,8 @@ pub fn is_on(settings: &BTreeMap<String, String>, name: &str) -> bool {
 
 /// Returns a number among stored settings, or else its default; `None` if it is negative.
 pub fn number(settings: &BTreeMap<String, String>, name: &str) -> Option<u64> {
-    let default = || Some(super::inert::find(name)?.default);
-    settings.get(name).map(String::as_str).or_else(default)?.parse().ok()
+    match settings.get(name) {
+        Some(value) => value.parse().ok(),
+        None => find(name)?.default_value().parse().ok(),
+    }
 }

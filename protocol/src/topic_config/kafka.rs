@@ -22,8 +22,7 @@ pub fn values(name: &str) -> Option<Values> {
 /// # Errors
 /// If Kafka rejects the setting or the value.
 pub fn read(name: &str, value: &str) -> Result<String, TopicConfigError> {
-    let key = super::KEYS.iter().find(|key| key.name == name);
-    let Some((key, values)) = key.zip(values(name)) else {
+    let Some((key, values)) = super::find_parsed(name).zip(values(name)) else {
         return Err(TopicConfigError::UnknownKey { key: name.chars().take(64).collect(), nearest: None });
     };
     values.read(value).ok_or_else(|| TopicConfigError::Value {
@@ -79,7 +78,7 @@ pub fn is_portable(name: &str, value: &str) -> bool {
 mod tests {
     use std::collections::BTreeMap;
 
-    use super::super::{KEYS, TopicConfig};
+    use super::super::{TopicConfig, parsed_settings};
     use super::*;
 
     /// Released brokers and clients parse what is stored with these ranges.
@@ -87,7 +86,7 @@ mod tests {
     fn every_value_that_kafka_accepts_has_an_effect_in_range() {
         let numbers = [i64::MIN, -2, -1, 0, 1, 14, 17, i32::MAX.into(), i64::MAX].map(|n| n.to_string());
         let words = ["", "NaN", "1e-9", "-0.0", "TRUE", " CreateTime", "delete,compact,delete"];
-        for key in KEYS.iter().filter(|key| values(key.name).is_some()) {
+        for key in parsed_settings().filter(|key| values(key.name).is_some()) {
             let all = numbers.iter().map(String::as_str).chain(words);
             let accepted: Vec<_> = all.filter_map(|value| read(key.name, value).ok()).collect();
             assert!(!accepted.is_empty(), "{}", key.name);

@@ -1,7 +1,6 @@
 //! A topic's configuration: the keys users set, their defaults, their bounds.
 
 pub mod archive;
-pub mod inert;
 pub mod kafka;
 mod setting;
 mod table;
@@ -14,8 +13,9 @@ use crate::CollectBTree;
 use crate::limits;
 use crate::nearest::nearest;
 use crate::quantity::{self, Unit};
-use setting::select_settings;
-pub use setting::{Effect, InKafka, Setting, Storage, find};
+pub use setting::{
+    Effect, InKafka, NOTED_VALUE_BYTES_MAX, Setting, Storage, find, find_noted, find_parsed, parsed_settings,
+};
 pub use table::SETTINGS;
 
 /// The setting that turns the key index on. Brokers and clients of 0.1.1 and earlier cannot parse it.
@@ -25,6 +25,10 @@ pub const DELETION_PROTECTION: &str = "deletion.protection.enable";
 /// The effect of [`DELETION_PROTECTION`], for users.
 pub const DELETION_PROTECTION_DOC: &str =
     "true: the topic refuses deletion, trims, and settings that would delete its records.";
+/// The replicas whose broker's leader throttle applies while they lead.
+pub const THROTTLED_LEADERS: &str = "leader.replication.throttled.replicas";
+/// The replicas whose broker's follower throttle applies while they catch up.
+pub const THROTTLED_FOLLOWERS: &str = "follower.replication.throttled.replicas";
 
 const MILLION: u32 = 1_000_000;
 const MESSAGE_BYTES_MIN: u64 = 1024;
@@ -193,35 +197,14 @@ pub enum TopicConfigError {
     },
 }
 
-/// A setting that is parsed into [`TopicConfig`].
-#[derive(Debug, Clone, Copy)]
-pub struct Key {
-    /// The setting's name.
-    pub name: &'static str,
-    /// The setting's effect and its cost, for users.
-    pub doc: &'static str,
-    set: fn(&mut TopicConfig, &str) -> Result<(), String>,
-    show: fn(&TopicConfig) -> String,
-}
-
-/// The settings that are parsed into [`TopicConfig`], in alphabetical order.
-pub const KEYS: &[Key] = select_settings!(Setting::as_key);
-
-impl Key {
-    fn unit(&self) -> Option<Unit> {
-        Unit::of(self.name)
-    }
-}
-
 /// Converts values to the plain numbers that are stored, which every version reads: `7d` to `604800000`,
 /// `1GiB` to `1073741824`. Unparsable values stay, for [`TopicConfig::with_overrides`] to reject.
 pub fn in_plain_numbers(settings: BTreeMap<String, String>) -> BTreeMap<String, String> {
     let plain = |(name, value): (String, String)| {
-        let key = KEYS.iter().find(|key| key.name == name);
-        let number = match key.and_then(Key::unit) {
+        let number = find_parsed(&name).and_then(|setting| match Unit::of(setting.name) {
             Some(unit) => unit.count(&value).map(|count| count.to_string()),
-            None => key.and_then(|_| quantity::number(&value)).map(|number| number.to_string()),
-        };
+            None => quantity::number(&value).map(|number| number.to_string()),
+        });
         (name, number.unwrap_or(value))
     };
     settings.into_iter().map(plain).collect_map()
@@ -235,12 +218,13 @@ impl TopicConfig {
     pub fn with_overrides(overrides: &BTreeMap<String, String>) -> Result<TopicConfig, TopicConfigError> {
         let mut config = TopicConfig::default();
         for (name, value) in overrides {
-            let key =
-                KEYS.iter().find(|key| key.name == name).ok_or_else(|| unknown_key_error(name, value))?;
-            (key.set)(&mut config, value).map_err(|expected| TopicConfigError::Value {
-                key: key.name,
+            let Some(&Setting { name: key, storage: Storage::Parsed { set, .. }, .. }) = find(name) else {
+                return Err(unknown_key_error(name, value));
+            };
+            set(&mut config, value).map_err(|expected| TopicConfigError::Value {
+                key,
                 value: value.chars().take(64).collect(),
-                expected: match key.unit() {
+                expected: match Unit::of(key) {
                     Some(Unit::Milliseconds) => format!("a time such as 7d, or {expected}"),
                     Some(Unit::Bytes) => format!("a size such as 1GiB, or {expected}"),
                     None => expected,
@@ -266,7 +250,10 @@ impl TopicConfig {
 
     /// Every key with its effective value, in alphabetical order.
     pub fn entries(&self) -> impl Iterator<Item = (&'static str, String)> + '_ {
-        KEYS.iter().map(|key| (key.name, (key.show)(self)))
+        SETTINGS.iter().filter_map(|setting| match setting.storage {
+            Storage::Parsed { show, .. } => Some((setting.name, show(self))),
+            Storage::Noted { .. } => None,
+        })
     }
 }
 
@@ -274,14 +261,14 @@ fn unknown_key_error(name: &str, value: &str) -> TopicConfigError {
     let name: String = name.chars().take(64).collect();
     // Kafka's brokers have some of these settings too, for all topics, with this prefix.
     let normalized = name.strip_prefix("log.").unwrap_or(&name).replace('_', ".");
-    if let Some((key, count)) = quantity::in_known_unit(&normalized, value, KEYS.iter().map(|key| key.name)) {
+    let known = || parsed_settings().map(|setting| setting.name);
+    if let Some((key, count)) = quantity::in_known_unit(&normalized, value, known()) {
         return TopicConfigError::OtherUnit { key: name, instead: format!("{key}={count}") };
     }
     let unit = Unit::meant_by(&normalized);
-    let alike = KEYS.iter().filter(|key| unit.is_none() || key.unit() == unit);
-    let switch =
-        KEYS.iter().map(|key| key.name).find(|name| name.strip_suffix(".enable") == Some(&normalized));
-    let nearest = switch.or_else(|| nearest(&normalized, alike.map(|key| key.name)));
+    let alike = known().filter(|name| unit.is_none() || Unit::of(name) == unit);
+    let switch = known().find(|name| name.strip_suffix(".enable") == Some(&normalized));
+    let nearest = switch.or_else(|| nearest(&normalized, alike));
     TopicConfigError::UnknownKey { key: name, nearest }
 }
 

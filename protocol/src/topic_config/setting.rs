@@ -1,7 +1,14 @@
 //! The columns of the [table of topic settings](super::SETTINGS).
 
 use super::values::Values;
-use super::{Key, SETTINGS, TopicConfig};
+use super::{SETTINGS, TopicConfig, TopicConfigError};
+use crate::CollectBTree;
+use crate::quantity::Unit;
+
+/// The longest value of a noted setting (bytes).
+pub const NOTED_VALUE_BYTES_MAX: usize = 1024;
+/// The longest list of throttled replicas (bytes): the longest text in Kafka's protocol.
+const REPLICA_LIST_BYTES_MAX: usize = i16::MAX as usize;
 
 /// One topic setting.
 #[derive(Debug, Clone, Copy)]
@@ -79,6 +86,21 @@ pub fn find(name: &str) -> Option<&'static Setting> {
     SETTINGS.iter().find(|setting| setting.name == name)
 }
 
+/// Looks up a setting that is stored among a topic's notes.
+pub fn find_noted(name: &str) -> Option<&'static Setting> {
+    find(name).filter(|setting| setting.is_noted())
+}
+
+/// Looks up a setting that is parsed into [`TopicConfig`].
+pub fn find_parsed(name: &str) -> Option<&'static Setting> {
+    find(name).filter(|setting| !setting.is_noted())
+}
+
+/// Returns the settings that are parsed into [`TopicConfig`], in alphabetical order.
+pub fn parsed_settings() -> impl Iterator<Item = &'static Setting> + Clone {
+    SETTINGS.iter().filter(|setting| !setting.is_noted())
+}
+
 /// Starts the row of a setting that is parsed into [`TopicConfig`], and that Kafka lacks.
 pub(super) const fn parsed(
     name: &'static str,
@@ -119,11 +141,40 @@ impl Setting {
         matches!(self.storage, Storage::Noted { .. })
     }
 
-    pub(super) const fn as_key(&self) -> Option<Key> {
+    /// Returns the value of a topic that lacks the setting.
+    pub fn default_value(&self) -> String {
         match self.storage {
-            Storage::Parsed { set, show } => Some(Key { name: self.name, doc: self.doc, set, show }),
-            Storage::Noted { .. } => None,
+            Storage::Parsed { show, .. } => show(&TopicConfig::default()),
+            Storage::Noted { default } => default.to_owned(),
         }
+    }
+
+    /// Checks a value, and returns it as a broker describes it. The archive's times and sizes may have a unit.
+    ///
+    /// # Errors
+    /// If the value is not of the setting's type, out of its range, or too long.
+    pub fn read(&self, value: &str) -> Result<String, TopicConfigError> {
+        if let Storage::Parsed { show, .. } = self.storage {
+            let overrides = [(self.name.to_owned(), value.to_owned())].collect_map();
+            return Ok(show(&TopicConfig::with_overrides(&overrides)?));
+        }
+
+        let values = self.values.expect("a noted setting has values");
+        let invalid = |expected| TopicConfigError::Value {
+            key: self.name,
+            value: value.chars().take(64).collect(),
+            expected,
+        };
+        let max = if values == Values::Replicas { REPLICA_LIST_BYTES_MAX } else { NOTED_VALUE_BYTES_MAX };
+        if value.len() > max {
+            return Err(invalid(format!("at most {max} bytes")));
+        }
+
+        let with_unit = || match self.effect {
+            Effect::Archive => values.read(&Unit::of(self.name)?.count(value)?.to_string()),
+            _ => None,
+        };
+        values.read(value).or_else(with_unit).ok_or_else(|| invalid(values.describe_valid()))
     }
 
     pub(super) const fn doc(self, doc: &'static str) -> Setting {
@@ -156,40 +207,18 @@ impl Setting {
     }
 }
 
-/// Derives a constant slice from the rows of the table, by a `const fn` that returns an option for each row.
-macro_rules! select_settings {
-    ($select:path) => {{
-        const COUNT: usize = {
-            let (mut row, mut count) = (0, 0);
-            while row < SETTINGS.len() {
-                count += $select(&SETTINGS[row]).is_some() as usize;
-                row += 1;
-            }
-            count
-        };
-        &{
-            let mut row = 0;
-            while $select(&SETTINGS[row]).is_none() {
-                row += 1;
-            }
-            let mut selected = [$select(&SETTINGS[row]).expect("the row was just found"); COUNT];
-            let mut count = 0;
-            while count < COUNT {
-                if let Some(item) = $select(&SETTINGS[row]) {
-                    selected[count] = item;
-                    count += 1;
-                }
-                row += 1;
-            }
-            selected
-        }
-    }};
-}
-pub(super) use select_settings;
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn settings_accept_their_defaults_and_reject_malformed_values() {
+        for setting in SETTINGS {
+            assert_eq!(setting.read(&setting.default_value()), Ok(setting.default_value()));
+            assert!(setting.read("two\nlines").is_err(), "{}", setting.name);
+            assert!(!setting.is_noted() || setting.read(&"0".repeat(2000)).is_err(), "{}", setting.name);
+        }
+    }
 
     #[test]
     fn the_table_is_sorted_and_describes_each_setting_once() {

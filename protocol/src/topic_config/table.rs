@@ -1,4 +1,4 @@
-//! The table of all topic settings. Every other list of settings is derived from it.
+//! The table of all topic settings.
 
 use std::time::Duration;
 
@@ -6,8 +6,8 @@ use super::setting::{Effect, InKafka, Setting, noted, parsed};
 use super::values::Values;
 use super::{
     CleanupPolicy, DELETION_PROTECTION, DELETION_PROTECTION_DOC, KEY_INDEX, LONG_MAX, MESSAGE_BYTES_MIN,
-    MILLION, MessageTimestampType, SEGMENT_MS_MIN, Sync, archive, inert, parse_flag, parse_in_range,
-    parse_or_unlimited, parse_ratio,
+    MILLION, MessageTimestampType, SEGMENT_MS_MIN, Sync, THROTTLED_FOLLOWERS, THROTTLED_LEADERS, archive,
+    parse_flag, parse_in_range, parse_or_unlimited, parse_ratio,
 };
 use crate::{dead_letter, limits};
 
@@ -70,12 +70,12 @@ pub const SETTINGS: &[Setting] = &[
     noted("file.delete.delay.ms", "60000", Values::Long(0)),
     noted("flush.messages", LONG_MAX_TEXT, Values::Long(1)).not_mirrored(),
     noted("flush.ms", LONG_MAX_TEXT, Values::Long(0)).not_mirrored(),
-    noted(inert::THROTTLED_FOLLOWERS, "", Values::Replicas)
+    noted(THROTTLED_FOLLOWERS, "", Values::Replicas)
         .effect(Effect::Throttle)
         .doc("The replicas to which the brokers' throttle rates apply.")
         .not_mirrored(),
     noted("index.interval.bytes", "4096", Values::Int(0, i32::MAX)),
-    noted(inert::INTERNAL_SEGMENT_BYTES, "0", Values::Int(i32::MIN, i32::MAX))
+    noted("internal.segment.bytes", "0", Values::Int(i32::MIN, i32::MAX))
         .kafka(InKafka::Hidden)
         .not_mirrored(),
     parsed(
@@ -85,7 +85,7 @@ pub const SETTINGS: &[Setting] = &[
     )
     .doc("true: each replica keeps an index by key, for reading one key and for appends with a condition on a key. It \
           costs disk space and some work for each record. Partitions cannot be added while it is on."),
-    noted(inert::THROTTLED_LEADERS, "", Values::Replicas)
+    noted(THROTTLED_LEADERS, "", Values::Replicas)
         .effect(Effect::Throttle)
         .doc("The replicas to which the brokers' throttle rates apply.")
         .not_mirrored(),

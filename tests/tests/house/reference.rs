@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quire_protocol::ErrorCode;
-use quire_protocol::topic_config::{Effect, KEYS, SETTINGS, TopicConfig, TopicConfigError, archive, inert};
+use quire_protocol::topic_config::{Effect, SETTINGS, TopicConfig, TopicConfigError, parsed_settings};
 use quire_tests::repository::shipped_files;
 
 use crate::generated::{assert_generated, read, table};
@@ -11,7 +11,7 @@ use crate::generated::{assert_generated, read, table};
 #[test]
 fn the_manual_has_each_topic_setting() {
     let defaults = TopicConfig::default();
-    let rows = KEYS.iter().zip(defaults.entries()).map(|(key, (name, default))| {
+    let rows = parsed_settings().zip(defaults.entries()).map(|(key, (name, default))| {
         // The controller overrides this default when it creates a topic.
         let replicated =
             if name == "min.insync.replicas" { "`2` with three or more replicas, otherwise " } else { "" };
@@ -19,9 +19,10 @@ fn the_manual_has_each_topic_setting() {
     });
     let settings = table(["setting", "default", "values", "meaning"], rows);
     assert_generated("docs/topic-settings.md", "settings", &settings);
-    let rows = inert::KEYS.iter().filter_map(|key| {
-        Some([format!("`{}`", key.name), format!("`{}`", key.default), archive::doc(key.name)?.to_owned()])
-    });
+    let rows = SETTINGS
+        .iter()
+        .filter(|key| key.effect == Effect::Archive)
+        .map(|key| [format!("`{}`", key.name), format!("`{}`", key.default_value()), key.doc.to_owned()]);
     assert_generated(
         "docs/topic-settings.md",
         "archive settings",

@@ -9,7 +9,7 @@ use quire_protocol::rpc::controller as sent;
 use quire_protocol::rpc::controller::request::Body;
 use quire_protocol::rpc::controller::response::Body as SentResponse;
 use quire_protocol::rpc::metadata::{BrokerLevel, EventNumbers, KafkaAdvertised};
-use quire_protocol::topic_config::inert;
+use quire_protocol::topic_config::find_noted;
 use quire_protocol::{
     BrokerId, CollectBTree, ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicPartition, limits,
 };
@@ -444,7 +444,7 @@ impl CreateTopic {
     pub(super) fn into_wire(self) -> sent::CreateTopic {
         let CreateTopic { name, partitions, replicas, config, validate_only, creator, is_automatic } = self;
         let creator = creator.as_deref().unwrap_or_default().to_owned();
-        let (inert, config) = config.into_iter().partition(|(key, _)| inert::find(key).is_some());
+        let (inert, config) = config.into_iter().partition(|(key, _)| find_noted(key).is_some());
         sent::CreateTopic { name, partitions, replicas, config, validate_only, inert, creator, is_automatic }
     }
 

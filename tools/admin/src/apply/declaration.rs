@@ -10,7 +10,7 @@ use quire_client::quota::{QuotaChange, QuotaEntity, QuotaName};
 use quire_client::{AclOperation, Permissions};
 use quire_command::flags::JsonArg;
 use quire_protocol::quantity::Unit;
-use quire_protocol::topic_config::{TopicConfig, TopicConfigError, in_plain_numbers, inert};
+use quire_protocol::topic_config::{TopicConfig, TopicConfigError, find_noted, in_plain_numbers};
 use quire_protocol::{CollectBTree, group_name, is_internal_topic, limits};
 
 use super::document::{self, Node, Problem, Value};
@@ -313,7 +313,7 @@ fn read_settings(
 
 /// Returns a setting's value as a broker describes it, so that `7d` equals `604800000`.
 fn described_value(name: &str, given: &str) -> Result<String, TopicConfigError> {
-    if let Some(key) = inert::find(name) {
+    if let Some(key) = find_noted(name) {
         return key.read(given).or_else(|_| key.read(&plain_number(given)));
     }
     let config = TopicConfig::with_overrides(&in_plain_numbers(

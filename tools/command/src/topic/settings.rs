@@ -7,8 +7,7 @@ use quire_protocol::CollectBTree;
 use quire_protocol::quantity::Unit;
 use quire_protocol::topic_config::kafka::REQUESTED;
 use quire_protocol::topic_config::{
-    self, DELETION_PROTECTION, Effect, KEY_INDEX, KEYS, TopicConfig, TopicConfigError, archive,
-    in_plain_numbers, inert,
+    self, DELETION_PROTECTION, Effect, KEY_INDEX, TopicConfig, TopicConfigError, archive, in_plain_numbers,
 };
 
 use crate::failure::Failure;
@@ -60,12 +59,14 @@ pub fn key_index_warning(topic: &TopicDescription, key: &str, value: &str) -> Op
 
 /// Returns a setting's description from the manual. Settings without effect have none.
 pub fn meaning(key: &str) -> Option<&'static str> {
-    KEYS.iter().find(|known| known.name == key).map(|known| known.doc)
+    topic_config::find_parsed(key).map(|setting| setting.doc)
 }
 
 /// Formats a time, size or rate for people: `7d`, `128.0 MiB`, `no limit`. Returns `None` for other values.
 pub fn format_value(key: &str, value: &str) -> Option<String> {
-    meaning(key).or(archive::doc(key))?;
+    if meaning(key).is_none() && !archive::is_setting(key) {
+        return None;
+    }
     match (key, special_value(key, value), Unit::of(key)) {
         (_, Some(words), _) => Some(words.to_owned()),
         ("catch.up.bytes.per.second", ..) => Some(format!("{}/s", output::bytes(value.parse().ok()?))),
@@ -94,8 +95,8 @@ pub fn special_value(key: &str, value: &str) -> Option<&'static str> {
 /// If the setting does not exist, or the value is invalid or contradicts another setting.
 pub fn check_value(topic: &TopicDescription, key: &str, value: &str) -> Result<String, Failure> {
     let invalid = |error: TopicConfigError| Failure::usage(error.to_string());
-    if let Some(inert) = inert::find(key) {
-        return inert.read(value).map_err(invalid);
+    if let Some(setting) = topic_config::find_noted(key) {
+        return setting.read(value).map_err(invalid);
     }
     let mut overrides = topic.config.clone();
     overrides.extend(topic.overrides.clone());

@@ -6,8 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quire_protocol::rpc::metadata as stored;
-use quire_protocol::topic_config::inert::{THROTTLED_FOLLOWERS, THROTTLED_LEADERS};
-use quire_protocol::topic_config::values;
+use quire_protocol::topic_config::{THROTTLED_FOLLOWERS, THROTTLED_LEADERS, values};
 use quire_protocol::{BrokerId, CollectBTree, PartitionIndex, TopicPartition};
 
 use super::{Image, Topic};

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quire_protocol::topic_config::{KEY_INDEX, inert};
+use quire_protocol::topic_config::{KEY_INDEX, find_noted};
 
 use super::StartMirror;
 use crate::controller::image::mirrors::{MirrorChange, MirrorState, SourceTracking, TopicMirror};
@@ -68,7 +68,7 @@ pub(super) fn follow(
     }
     // A noted setting is copied only while it differs from its default.
     let reset =
-        stored.settings.keys().filter(|name| !settings.contains_key(*name) && inert::find(name).is_some());
+        stored.settings.keys().filter(|name| !settings.contains_key(*name) && find_noted(name).is_some());
     let mut builder = SettingsBuilder::of(topic);
     builder.unset(image, topic, &Vec::from_iter(reset.cloned()))?;
     builder.set(changed.clone())?;

@@ -1,8 +1,9 @@
 //! Handles changes of throttle rates, and checks the lists of throttled replicas.
 
 use quire_protocol::BrokerId;
-use quire_protocol::topic_config::TopicConfigError;
-use quire_protocol::topic_config::inert::{self, THROTTLED_FOLLOWERS, THROTTLED_LEADERS};
+use quire_protocol::topic_config::{
+    NOTED_VALUE_BYTES_MAX, THROTTLED_FOLLOWERS, THROTTLED_LEADERS, TopicConfigError,
+};
 
 use crate::controller::image::Image;
 use crate::controller::image::features::Feature;
@@ -49,7 +50,7 @@ pub(crate) fn change(image: &Image, request: ChangeThrottles) -> Result<Vec<Reco
 
 /// Fails if a list of throttled replicas is longer than a topic with this many partitions needs.
 pub(crate) fn check_lists(notes: &ConfigNotes, partitions: u32) -> Result<(), TopicConfigError> {
-    let max = inert::VALUE_BYTES_MAX.max(LIST_BYTES_PER_PARTITION * partitions as usize);
+    let max = NOTED_VALUE_BYTES_MAX.max(LIST_BYTES_PER_PARTITION * partitions as usize);
     for key in [THROTTLED_FOLLOWERS, THROTTLED_LEADERS] {
         if let Some(list) = notes.inert.get(key).filter(|list| list.len() > max) {
             let expected = format!("at most {max} bytes for {partitions} partitions, or *");

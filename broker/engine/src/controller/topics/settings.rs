@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use quire_protocol::topic_config::kafka::{self, REQUESTED};
-use quire_protocol::topic_config::{self, KEY_INDEX, TopicConfig, TopicConfigError, archive, inert};
+use quire_protocol::topic_config::{
+    self, Effect, KEY_INDEX, TopicConfig, TopicConfigError, archive, find_noted,
+};
 use quire_protocol::{CollectBTree, is_internal_topic, limits};
 
 use crate::controller::image::features::Feature;
@@ -58,7 +60,7 @@ impl SettingsBuilder {
 
     pub(crate) fn set(&mut self, set: BTreeMap<String, String>) -> Result<(), Refusal> {
         for (name, value) in topic_config::in_plain_numbers(set) {
-            if let Some(key) = inert::find(&name) {
+            if let Some(key) = find_noted(&name) {
                 self.notes.inherited.remove(&name);
                 self.notes.inert.insert(name, key.read(&value)?);
             } else if let Some(name) = name.strip_suffix(REQUESTED) {
@@ -123,7 +125,7 @@ impl SettingsBuilder {
         for name in names {
             self.notes.inert.remove(&requested_value_key(name));
             self.notes.inert.remove(name);
-            if inert::find(name).is_some() {
+            if find_noted(name).is_some() {
                 self.notes.inherited.remove(name);
                 if let Some(value) = defaults_for(image, &topic.name).0.get(name) {
                     self.notes.inert.insert(name.clone(), value.clone());
@@ -182,7 +184,7 @@ pub(crate) fn change_defaults(
         defaults.0.remove(name);
     }
     defaults.0.extend(topic_config::in_plain_numbers(set));
-    for key in inert::KEYS.iter().filter(|key| archive::is_setting(key.name)) {
+    for key in topic_config::SETTINGS.iter().filter(|key| key.effect == Effect::Archive) {
         let Some(value) = defaults.0.get_mut(key.name) else { continue };
         image.archive().ok_or(Refusal::ArchiveDefault { key: key.name })?;
         *value = key.read(value)?;
@@ -253,7 +255,7 @@ pub(crate) fn defaults_for<'a>(image: &'a Image, topic: &str) -> &'a TopicDefaul
 }
 
 fn check_setting_name(name: &str) -> Result<(), TopicConfigError> {
-    if topic_config::KEYS.iter().any(|key| key.name == name) {
+    if topic_config::find_parsed(name).is_some() {
         return Ok(());
     }
     TopicConfig::with_overrides(&[(name.to_owned(), String::new())].collect_map()).map(drop)

@@ -3,7 +3,7 @@
 use quire_engine::controller::Level;
 use quire_engine::controller::image::throttles::{FOLLOWER_RATE, LEADER_RATE};
 use quire_engine::controller::partitions::throttles::ChangeThrottles;
-use quire_protocol::topic_config::inert::{THROTTLED_FOLLOWERS, THROTTLED_LEADERS};
+use quire_protocol::topic_config::{THROTTLED_FOLLOWERS, THROTTLED_LEADERS};
 
 use super::*;
 use crate::fixtures::settings_map;

@@ -117,7 +117,7 @@ pub(super) fn effective_entries(
     is_set: impl Fn(&str) -> bool,
 ) -> Vec<ConfigEntry> {
     let built_in = TopicConfig::default();
-    let all = topic_config::KEYS.iter().zip(config.entries()).zip(built_in.entries());
+    let all = topic_config::parsed_settings().zip(config.entries()).zip(built_in.entries());
     let entries = all.map(|((key, (name, value)), (_, default))| ConfigEntry {
         name,
         value: kafka::describe(name, &value),

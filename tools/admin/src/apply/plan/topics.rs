@@ -9,9 +9,10 @@ use quire_command::topic::settings::{
     may_delete_records, meaning,
 };
 use quire_protocol::limits;
-use quire_protocol::topic_config::inert::{self, THROTTLED_FOLLOWERS, THROTTLED_LEADERS};
 use quire_protocol::topic_config::kafka::REQUESTED;
-use quire_protocol::topic_config::{DELETION_PROTECTION, TopicConfig};
+use quire_protocol::topic_config::{
+    DELETION_PROTECTION, THROTTLED_FOLLOWERS, THROTTLED_LEADERS, TopicConfig, find_noted,
+};
 
 use super::{Planner, Prune};
 use crate::apply::change::{Change, FieldChange, Request};
@@ -159,10 +160,8 @@ impl Planner<'_> {
         if !self.prune.contains(&Prune::Settings) {
             return Vec::new();
         }
-        let set = topic
-            .config
-            .keys()
-            .filter(|key| topic.overrides.contains_key(*key) || inert::find(key).is_some());
+        let set =
+            topic.config.keys().filter(|key| topic.overrides.contains_key(*key) || find_noted(key).is_some());
         set.filter(|key| !wanted.config.contains_key(*key) && !NEVER_RESET.contains(&key.as_str()))
             .map(|key| FieldChange::new(key, current_value(topic, key), self.cluster.defaults.get(key)))
             .filter(|field| field.from != field.to)

@@ -27,7 +27,7 @@ use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, Palette};
-use quire_protocol::topic_config::inert;
+use quire_protocol::topic_config::find_noted;
 use tokio::task::JoinSet;
 
 use super::sources::ConfigArg;
@@ -201,7 +201,7 @@ fn compare_identity(
 
 /// Compares the settings that a new mirror would copy, and that have an effect.
 fn compare_settings(source: &BTreeMap<String, String>, mirror: &BTreeMap<String, String>) -> Vec<String> {
-    let copied = source.iter().filter(|(name, _)| *name != "sync" && inert::find(name).is_none());
+    let copied = source.iter().filter(|(name, _)| *name != "sync" && find_noted(name).is_none());
     let differing = copied.filter_map(|(name, there)| {
         let here = mirror.get(name).map_or("unknown", String::as_str);
         (here != there).then(|| format!("{name}: {there} on the source, {here} here"))
