@@ -98,7 +98,7 @@ checks! {
 }
 
 impl Check {
-    /// Whether the status has a field for this condition. Released clients describe it from that field, and would print a finding twice.
+    /// Whether the status has a field for this condition. Clients describe it from that field, and would print a finding twice.
     pub(crate) fn has_status_field(self) -> bool {
         matches!(self, Check::BrokerDown | Check::PartitionsOffline)
     }

@@ -237,14 +237,8 @@ impl KeyReader {
             key: self.key.to_vec(),
             from: from.map(|offset| offset.0),
         });
-        let response = match connection.rpc("read key", request).await {
-            Ok(response::Body::ReadKey(response)) => response,
-            Ok(_) => return Err(connection.protocol_error("unexpected response to read key")),
-            // The request is valid, so the broker does not know its kind.
-            Err(error) if error.code() == Some(ErrorCode::InvalidRequest) => {
-                return Err(leader_requests::old_broker_error(&connection, "key index"));
-            }
-            Err(error) => return Err(error),
+        let response::Body::ReadKey(response) = connection.rpc("read key", request).await? else {
+            return Err(connection.protocol_error("unexpected response to read key"));
         };
         let next = response.next.map(Offset);
         if next.is_some() && next <= from {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use quire_protocol::{ErrorCode, PartitionIndex, limits};
 
 use crate::client::Client;
-use crate::connection::Connection;
 use crate::error::Error;
 use crate::leadership;
 use crate::metadata::TopicMetadata;
@@ -54,11 +53,4 @@ pub(crate) fn retry_if_leader_is_behind(error: Error, known: &TopicMetadata) -> 
         }
         other => other,
     }
-}
-
-/// Returns the error for a broker that predates `feature`.
-pub(crate) fn old_broker_error(connection: &Connection, feature: &str) -> Error {
-    let (broker, version) = (connection.broker_id(), &connection.greeting.broker_version);
-    let message = format!("broker {broker} runs version {version}, which has no {feature}: upgrade it");
-    Error::broker(ErrorCode::UnsupportedVersion, message)
 }

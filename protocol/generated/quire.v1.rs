@@ -54,7 +54,7 @@ pub mod request {
         ChangeAclBindings(super::ChangeAclBindingsRequest),
         #[prost(message, tag = "71")]
         CheckAcl(super::CheckAclRequest),
-        /// Replaces change_acl_bindings if an entry has a host, which an older broker would ignore. The response is the same.
+        /// The same as change_acl_bindings. Only clients of 0.1.6 send it.
         #[prost(message, tag = "72")]
         ChangeHostAclBindings(super::ChangeAclBindingsRequest),
         #[prost(message, tag = "75")]
@@ -140,7 +140,7 @@ pub mod request {
         /// Erases every topic that has or had this name, from the disks and the bucket.
         #[prost(message, tag = "172")]
         PurgeTopic(super::DeleteTopicRequest),
-        /// Replaces restore_archive if a field from 4 on is set, which an older broker would ignore. The response is the same.
+        /// The same as restore_archive. Only clients of 0.1.6 send it.
         #[prost(message, tag = "173")]
         RestorePoint(super::RestoreArchiveRequest),
         #[prost(message, tag = "200")]
@@ -163,7 +163,7 @@ pub mod request {
         ListJoinTokens(super::ListJoinTokensRequest),
         #[prost(message, tag = "213")]
         WithdrawJoinToken(super::WithdrawJoinTokenRequest),
-        /// Replaces change_user for the changes from 6 on, which an older broker would call invalid. The response is the same.
+        /// The same as change_user. Only clients of 0.1.6 send it.
         #[prost(message, tag = "214")]
         ChangePrincipal(super::ChangeUserRequest),
     }
@@ -397,12 +397,13 @@ pub struct HelloRequest {
     /// The client id for quotas. The first hello of a connection sets it.
     #[prost(string, tag = "3")]
     pub client_name: ::prost::alloc::string::String,
+    /// The broker refuses a release before the previous one, and the client does the same with broker_version.
     #[prost(string, tag = "4")]
     pub client_version: ::prost::alloc::string::String,
     /// The client accepts a renewed certificate. Without this, an expired one is rejected.
     #[prost(bool, tag = "5")]
     pub renews_certificate: bool,
-    /// The client knows the message "throttled" of produce streams.
+    /// Always true. Without it, a broker of 0.1.6 does not send the message "throttled" on produce streams.
     #[prost(bool, tag = "78")]
     pub accepts_throttled: bool,
 }
@@ -838,7 +839,7 @@ pub struct UndeleteTopicResponse {
     #[prost(message, optional, tag = "1")]
     pub topic: ::core::option::Option<Topic>,
 }
-/// Deletes records of partitions that the broker leads. Older brokers reject it.
+/// Deletes records of partitions that the broker leads.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TrimTopicRequest {
     #[prost(bytes = "vec", tag = "1")]
@@ -853,7 +854,7 @@ pub struct TrimTopicRequest {
 pub struct PartitionTrim {
     #[prost(uint32, tag = "1")]
     pub partition: u32,
-    /// Records before this offset are deleted. While a broker is below feature level 3, those that share a batch with later ones stay.
+    /// Records before this offset are deleted.
     #[prost(uint64, tag = "2")]
     pub before: u64,
 }
@@ -1028,7 +1029,7 @@ pub struct CreateJoinTokenResponse {
     #[prost(string, tag = "1")]
     pub token: ::prost::alloc::string::String,
 }
-/// Checks whether the next broker of a rolling restart may stop. An older version responds with INVALID_REQUEST.
+/// Checks whether the next broker of a rolling restart may stop.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CheckInSyncRequest {
 }
@@ -1094,18 +1095,17 @@ pub struct ClusterStatusResponse {
     /// How far its wall clock is ahead of the other brokers' (milliseconds), if it is wrong; negative if it is behind.
     #[prost(sint64, optional, tag = "20")]
     pub clock_ahead_ms: ::core::option::Option<i64>,
-    /// About the responding broker; absent from an older version.
+    /// About the responding broker.
     #[prost(message, optional, tag = "21")]
     pub details: ::core::option::Option<BrokerDetails>,
     #[prost(message, repeated, tag = "22")]
     pub findings: ::prost::alloc::vec::Vec<Finding>,
-    /// Absent from 0.1.1 and earlier.
     #[prost(message, optional, tag = "31")]
     pub feature_level: ::core::option::Option<FeatureLevel>,
     /// The voters that have just reported to the responding broker that they have a controller. Empty without `probe_voters`.
     #[prost(uint32, repeated, tag = "32")]
     pub live_voters: ::prost::alloc::vec::Vec<u32>,
-    /// Of all brokers. Empty from 0.1.5 and earlier.
+    /// Of all brokers.
     #[prost(message, repeated, tag = "33")]
     pub kafka_addresses: ::prost::alloc::vec::Vec<KafkaAddress>,
 }
@@ -1152,7 +1152,6 @@ pub struct BrokerDetails {
     pub certificate_expires_at: i64,
     #[prost(sint64, tag = "6")]
     pub authority_expires_at: i64,
-    /// Absent from 0.1.5 and earlier.
     #[prost(uint64, optional, tag = "7")]
     pub uptime_ms: ::core::option::Option<u64>,
     /// As the controller, it gives leaderships back to preferred leaders by itself.
@@ -1168,7 +1167,7 @@ pub struct Finding {
     pub detail: ::prost::alloc::string::String,
     #[prost(bool, tag = "3")]
     pub needs_action: bool,
-    /// The stable name of the check. The fields from here on are absent from 0.1.5 and earlier.
+    /// The stable name of the check.
     #[prost(string, tag = "4")]
     pub check: ::prost::alloc::string::String,
     #[prost(enumeration = "Severity", tag = "5")]
@@ -1232,7 +1231,7 @@ pub struct DrainBrokerResponse {
     /// Leaderships that no other broker can take yet.
     #[prost(uint32, tag = "1")]
     pub leaderships: u32,
-    /// Confirms the request's field, which 0.1.5 and earlier ignore.
+    /// As in the request. Only clients of 0.1.6 read it.
     #[prost(bool, tag = "2")]
     pub is_kept: bool,
 }
@@ -1249,7 +1248,7 @@ pub struct RemoveBrokerResponse {
 pub struct PlanRebalanceRequest {
     #[prost(uint32, repeated, tag = "1")]
     pub without: ::prost::alloc::vec::Vec<u32>,
-    /// The client carries the plan out. From then on, exactly the brokers in without get no new replicas. 0.1.5 and earlier ignore this.
+    /// The client carries the plan out. From then on, exactly the brokers in without get no new replicas.
     #[prost(bool, tag = "2")]
     pub is_executed: bool,
 }
@@ -1257,7 +1256,6 @@ pub struct PlanRebalanceRequest {
 pub struct PlanRebalanceResponse {
     #[prost(message, repeated, tag = "1")]
     pub moves: ::prost::alloc::vec::Vec<PartitionMove>,
-    /// Empty from an older version.
     #[prost(message, repeated, tag = "2")]
     pub loads: ::prost::alloc::vec::Vec<BrokerLoad>,
 }
@@ -1404,7 +1402,7 @@ pub struct AclBinding {
     pub operation: i32,
     #[prost(int32, tag = "7")]
     pub permission: i32,
-    /// Absent for all hosts. Needs feature level 3.
+    /// Absent for all hosts.
     #[prost(string, optional, tag = "8")]
     pub host: ::core::option::Option<::prost::alloc::string::String>,
 }
@@ -1439,7 +1437,7 @@ pub struct CheckAclResponse {
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
     /// Whether the caller may create at least one topic. Present only in the response to a question about its own Create
-    /// on a topic with an empty name. Absent from 0.1.5 and earlier.
+    /// on a topic with an empty name.
     #[prost(bool, optional, tag = "3")]
     pub may_create_some_topic: ::core::option::Option<bool>,
 }
@@ -1461,7 +1459,7 @@ pub mod acl_cursor {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListAclsRequest {
-    /// The most items in the response; 0 if the client reads no further pages.
+    /// The most items in the response; 0 for the broker's maximum.
     #[prost(uint32, tag = "1")]
     pub limit: u32,
     #[prost(message, optional, tag = "2")]
@@ -1474,7 +1472,6 @@ pub struct ListAclsRequest {
 pub struct ListAclsResponse {
     #[prost(message, repeated, tag = "1")]
     pub acls: ::prost::alloc::vec::Vec<Acl>,
-    /// Separate from acls, so that older clients show no denial or exact name as an allowed prefix.
     #[prost(message, repeated, tag = "70")]
     pub bindings: ::prost::alloc::vec::Vec<AclBinding>,
     /// The start of the next page, if there is one.
@@ -1522,7 +1519,7 @@ pub struct ChangeQuotaResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListQuotasRequest {
-    /// The most items in the response; 0 if the client reads no further pages.
+    /// The most items in the response; 0 for the broker's maximum.
     #[prost(uint32, tag = "1")]
     pub limit: u32,
     #[prost(message, optional, tag = "2")]
@@ -1977,8 +1974,7 @@ pub struct DescribeGroupResponse {
     /// For how long the group has been reconciling, or without members (milliseconds).
     #[prost(uint64, optional, tag = "7")]
     pub since_ms: ::core::option::Option<u64>,
-    /// How long its offsets are kept without members and commits (milliseconds); 0: as long as their topics. Absent: an older broker,
-    /// which keeps them for a week.
+    /// How long its offsets are kept without members and commits (milliseconds); 0: as long as their topics.
     #[prost(uint64, optional, tag = "8")]
     pub offsets_retention_ms: ::core::option::Option<u64>,
     /// Partitions that its members subscribe to and that are unassigned, because no member can read more.
@@ -2193,7 +2189,7 @@ pub struct GroupMember {
     /// A static member that left and may come back.
     #[prost(bool, tag = "16")]
     pub is_away: bool,
-    /// "native", or Kafka's "consumer" or "classic". Empty from an older broker: the member has its group's protocol.
+    /// "native", or Kafka's "consumer" or "classic".
     #[prost(string, tag = "95")]
     pub protocol: ::prost::alloc::string::String,
     /// The regular expression that it subscribes to, if any. `topics` includes its matches.
@@ -2476,7 +2472,7 @@ pub struct ChangeUserResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListUsersRequest {
-    /// The most items in the response; 0 if the client reads no further pages.
+    /// The most items in the response; 0 for the broker's maximum.
     #[prost(uint32, tag = "1")]
     pub limit: u32,
     #[prost(string, tag = "2")]
@@ -2625,7 +2621,7 @@ pub struct TransactionDescription {
     /// The coordinator.
     #[prost(uint32, tag = "10")]
     pub broker_id: u32,
-    /// The markers that a decided transaction waits for, by reason; at most 1,000. Empty in a list, and from an older version.
+    /// The markers that a decided transaction waits for, by reason; at most 1,000. Empty in a list.
     #[prost(message, repeated, tag = "11")]
     pub missing_markers: ::prost::alloc::vec::Vec<MissingMarkers>,
 }
@@ -2702,7 +2698,7 @@ pub struct DescribeArchiveResponse {
     /// Problems of brokers with the bucket.
     #[prost(string, repeated, tag = "7")]
     pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// A broker runs on a copied data directory, and changes nothing in the bucket. Absent from 0.1.5 and earlier.
+    /// A broker runs on a copied data directory, and changes nothing in the bucket.
     #[prost(bool, optional, tag = "8")]
     pub is_read_only: ::core::option::Option<bool>,
 }
@@ -2773,7 +2769,7 @@ pub struct StartMirrorsResponse {
     /// Absent after the last topic.
     #[prost(string, optional, tag = "2")]
     pub next_topic: ::core::option::Option<::prost::alloc::string::String>,
-    /// As in the request. An older broker ignores that field.
+    /// As in the request. Only clients of 0.1.6 read it.
     #[prost(bool, optional, tag = "3")]
     pub follows: ::core::option::Option<bool>,
 }

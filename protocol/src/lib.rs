@@ -26,6 +26,7 @@ pub mod limits;
 pub mod nearest;
 pub mod quantity;
 pub mod quota;
+pub mod release;
 pub mod replicate;
 pub mod rng;
 pub mod rpc;

@@ -376,7 +376,7 @@ pub struct ConsumeHeader {
     pub start: Start,
     /// The initial flow-control credit (bytes of frames). The broker exceeds it by at most one frame.
     pub credit: u64,
-    /// `None` in versions 1 and 2. The broker then sends committed records only, and aborted batches without their records.
+    /// `None` in versions 1 and 2, which brokers refuse.
     pub isolation: Option<IsolationLevel>,
 }
 
@@ -559,7 +559,7 @@ impl Frames {
         if frame::LEN_MAX > limits::READ_BYTES_MAX { frame::LEN_MAX } else { limits::READ_BYTES_MAX };
 }
 
-/// Reports the quota of a produce stream. Only clients that announce it in their hello receive this message.
+/// Reports the quota of a produce stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Throttled {
     /// If not 0, the broker holds the stream back, and reports again after this time if it still does.

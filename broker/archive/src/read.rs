@@ -81,7 +81,7 @@ impl BlockFrames {
 }
 
 /// Replaces each aborted batch of checked frames with one that has no records, as compaction would.
-pub fn remove_aborted_records(slice: &mut Slice, aborted: &AbortedTransactions, seed: FrameSeed) {
+fn remove_aborted_records(slice: &mut Slice, aborted: &AbortedTransactions, seed: FrameSeed) {
     if aborted.is_empty() {
         return;
     }

@@ -27,6 +27,24 @@ pub async fn start_with_anonymous() -> Result<(Broker, tempfile::TempDir, RawCli
     Ok((broker, dir, admin, anonymous))
 }
 
+#[tokio::test]
+async fn a_client_of_an_unsupported_release_is_refused_at_its_hello() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let broker = Broker::builder().data_dir(dir.path()).shards(1).start().await?;
+    let client = RawClient::connect_without_hello(broker.address(), &broker.credentials()).await?;
+    let hello = |version: &str| {
+        let hello = HelloRequest { version_min: 1, version_max: 1, ..HelloRequest::default() };
+        client.rpc(request::Body::Hello(HelloRequest { client_version: version.into(), ..hello }))
+    };
+
+    let response::Body::Error(refusal) = hello("0.1.5").await? else { bail!("the client was admitted") };
+    assert!(!refusal.error_code().is_retriable() && refusal.message.contains("upgrade"), "{refusal:?}");
+    let status = client.rpc(request::Body::ClusterStatus(ClusterStatusRequest::default())).await?;
+    assert_eq!(crate::support::error_code(status)?, ErrorCode::InvalidRequest);
+    assert!(matches!(hello("0.1.6").await?, response::Body::Hello(_)));
+    Ok(())
+}
+
 fn change_acl_request(operation: AclOperation, prefix: &str, remove: bool) -> request::Body {
     let acl = control::Acl {
         principal: "anonymous".into(),

@@ -8,9 +8,7 @@ use quire_protocol::{ErrorCode, limits};
 
 use super::cluster::decode_acl;
 use super::{Acl, Admin, unexpected_response};
-use crate::connection::Connection;
-use crate::error::{Error, UNKNOWN_REQUEST_TEXT};
-use crate::leader_requests::old_broker_error;
+use crate::error::Error;
 
 pub(super) const PAGE_ITEMS: u32 = limits::ACCESS_ITEMS_AT_ONCE as u32;
 
@@ -48,18 +46,13 @@ impl Admin {
     /// # Errors
     /// If the client may not describe the cluster, or the request fails.
     pub async fn list_permissions_of(&self, principal: &str) -> Result<Permissions, Error> {
-        let mut permissions = self.read_permissions(Some(principal)).await?;
-        // An older broker lists all.
-        permissions.acls.retain(|acl| acl.principal == principal);
-        permissions.bindings.retain(|binding| binding.principal == principal);
-        Ok(permissions)
+        self.read_permissions(Some(principal)).await
     }
 
-    /// Adds entries. Up to 4,096 take effect together; of more, the denials go first. The first entry raises the cluster's feature
-    /// level to 2, and the first with a host to 3.
+    /// Adds entries. Up to 4,096 take effect together; of more, the denials go first.
     ///
     /// # Errors
-    /// If the client is not an administrator, an entry is invalid, a broker is too old, or the request fails.
+    /// If the client is not an administrator, an entry is invalid, or the request fails.
     pub async fn add_acl_bindings(&self, bindings: &[AclBinding]) -> Result<(), Error> {
         let mut ordered = Vec::from_iter(bindings);
         ordered.sort_by_key(|binding| !binding.is_denial());
@@ -92,7 +85,7 @@ impl Admin {
     /// cluster. The cluster's name is ignored. A principal other than the client's own must be allowed from every host.
     ///
     /// # Errors
-    /// If the client asks about another principal and may not describe the cluster, the broker is too old, or the request fails.
+    /// If the client asks about another principal and may not describe the cluster, or the request fails.
     pub async fn check_acl(
         &self,
         principal: &str,
@@ -126,7 +119,7 @@ impl Admin {
         Ok(AclCheck { is_allowed: answer.allowed, reason: answer.reason })
     }
 
-    /// Asks whether there is a name under which this client may create a topic. A broker of 0.1.5 or earlier responds with `None`.
+    /// Asks whether there is a name under which this client may create a topic.
     ///
     /// # Errors
     /// As [`Admin::check_acl`].
@@ -145,13 +138,7 @@ impl Admin {
         &self,
         request: control::CheckAclRequest,
     ) -> Result<control::CheckAclResponse, Error> {
-        const WHAT: &str = "check permission";
-        let connection = self.client.brokers().any_connection().await?;
-        match connection.rpc(WHAT, request::Body::CheckAcl(request)).await {
-            Ok(response::Body::CheckAcl(answer)) => Ok(answer),
-            Ok(_) => Err(unexpected_response(&connection, WHAT)),
-            Err(error) => Err(explain_unsupported(error, &connection, "check of permissions")),
-        }
+        Ok(ask!(self, "check permission", CheckAcl, request).0)
     }
 
     async fn read_permissions(&self, principal: Option<&str>) -> Result<Permissions, Error> {
@@ -195,26 +182,7 @@ impl Admin {
             bindings: bindings.iter().copied().map(Into::into).collect(),
             remove,
         };
-        let (request, feature) = match bindings.iter().any(|binding| binding.has_host()) {
-            true => (request::Body::ChangeHostAclBindings(request), "permissions for hosts"),
-            false => (request::Body::ChangeAclBindings(request), "exact names, single operations or denials"),
-        };
-        let connection = self.client.brokers().any_connection().await?;
-        match connection.rpc(what, request).await {
-            Ok(response::Body::ChangeAclBindings(_)) => Ok(()),
-            Ok(_) => Err(unexpected_response(&connection, what)),
-            Err(error) => Err(explain_unsupported(error, &connection, feature)),
-        }
-    }
-}
-
-pub(super) fn explain_unsupported(error: Error, connection: &Connection, feature: &str) -> Error {
-    match error {
-        Error::Broker { code: ErrorCode::InvalidRequest, message, .. }
-            if message.contains(UNKNOWN_REQUEST_TEXT) =>
-        {
-            old_broker_error(connection, feature)
-        }
-        other => other,
+        ask!(self, what, ChangeAclBindings, request);
+        Ok(())
     }
 }

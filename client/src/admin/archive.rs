@@ -4,10 +4,10 @@ use std::ops::Range;
 use std::time::Duration;
 
 use quire_protocol::rpc::control::{self, request, response};
-use quire_protocol::{ErrorCode, Offset, PartitionIndex, Timestamp};
+use quire_protocol::{Offset, PartitionIndex, Timestamp};
 
 use super::{Admin, unexpected_response};
-use crate::error::{Error, UNKNOWN_REQUEST_TEXT};
+use crate::error::Error;
 
 /// The state of a cluster's archive.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -64,13 +64,14 @@ pub struct ArchivedPartition {
 }
 
 impl Admin {
-    /// Gives effect to the topics' settings for the archive, and raises the cluster's feature level. It can be repeated, but not undone.
+    /// Gives effect to the topics' settings for the archive. It can be repeated, but not undone.
     ///
     /// # Errors
-    /// If the caller is no administrator, or a broker is down, is too old, or cannot use the same bucket as the others.
+    /// If the caller is no administrator, or a broker is down or cannot use the same bucket as the others.
     pub async fn enable_archive(&self) -> Result<(), Error> {
         let request = control::EnableArchiveRequest {};
-        explained(async { Ok(ask!(self, "enable the archive", EnableArchive, request).0) }).await.map(drop)
+        ask!(self, "enable the archive", EnableArchive, request);
+        Ok(())
     }
 
     /// Describes the archive of the named topics, or with no names, of all that the caller may describe. Topics without
@@ -83,9 +84,7 @@ impl Admin {
         while let Some((first_topic, first_partition)) = next {
             let topics = topics.iter().map(ToString::to_string).collect();
             let request = control::DescribeArchiveRequest { topics, first_topic, first_partition };
-            let page =
-                explained(async { Ok(ask!(self, "describe the archive", DescribeArchive, request).0) })
-                    .await?;
+            let (page, _) = ask!(self, "describe the archive", DescribeArchive, request);
             for topic in page.topics.into_iter().map(decode_topic) {
                 match status.topics.last_mut().filter(|last| last.name == topic.name) {
                     Some(last) => last.partitions.extend(topic.partitions),
@@ -93,10 +92,8 @@ impl Admin {
                 }
             }
             let cut_time = page.cut_time.map(Timestamp);
-            // A broker of 0.1.5 or earlier sends only a sentence.
-            let says_so = || page.problems.iter().any(|problem| problem.contains("only reads the archive"));
             status = ArchiveStatus {
-                is_read_only: page.is_read_only.unwrap_or_else(says_so),
+                is_read_only: page.is_read_only.unwrap_or_default(),
                 is_enabled: page.is_enabled,
                 url: page.url,
                 cut_time,
@@ -106,18 +103,6 @@ impl Admin {
             next = page.next_topic.map(|topic| (topic, page.next_partition));
         }
         Ok(status)
-    }
-}
-
-/// Replaces an older broker's error about an unknown request.
-pub(super) async fn explained<T>(request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    match request.await {
-        Err(Error::Broker { code: ErrorCode::InvalidRequest, message, .. })
-            if message.contains(UNKNOWN_REQUEST_TEXT) =>
-        {
-            Err(Error::broker(ErrorCode::UnsupportedVersion, "the archive needs brokers of 0.1.3 or later"))
-        }
-        result => result,
     }
 }
 

@@ -6,7 +6,6 @@ use quire_protocol::rpc::control::{CheckpointArchiveRequest, CheckpointArchiveRe
 use quire_protocol::{ErrorCode, Timestamp};
 use tokio::time::{Instant, sleep};
 
-use super::acls::explain_unsupported;
 use super::{Admin, unexpected_response};
 use crate::error::Error;
 
@@ -68,15 +67,7 @@ impl Admin {
     }
 
     async fn request_checkpoint(&self, ticket: Vec<u8>) -> Result<CheckpointArchiveResponse, Error> {
-        let (what, connection) = ("checkpoint the archive", self.client.brokers().any_connection().await?);
-        match connection
-            .rpc(what, request::Body::CheckpointArchive(CheckpointArchiveRequest { ticket }))
-            .await
-        {
-            Ok(response::Body::CheckpointArchive(sent)) => Ok(sent),
-            Ok(_) => Err(unexpected_response(&connection, what)),
-            Err(error) => Err(explain_unsupported(error, &connection, "archives")),
-        }
+        Ok(ask!(self, "checkpoint the archive", CheckpointArchive, CheckpointArchiveRequest { ticket }).0)
     }
 }
 

@@ -1,12 +1,11 @@
 //! Cluster administration: status, draining and removing brokers, reassignments and ACLs.
 
-use std::iter::once;
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use futures_util::future::{join_all, select_ok};
 use quire_protocol::rpc::control::{self, request, response};
-use quire_protocol::{BrokerId, ErrorCode, PartitionIndex};
+use quire_protocol::{BrokerId, PartitionIndex};
 use tokio::time::timeout;
 
 use super::each_broker::{PER_BROKER_TIMEOUT, with_broker_timeout};
@@ -62,16 +61,16 @@ pub struct ClusterReport {
     pub unwritable: Vec<UnwritableBroker>,
     /// The brokers whose wall clock is wrong.
     pub wrong_clocks: Vec<WrongClock>,
-    /// Version, disk, clock and certificates of each broker that responded; older versions report none.
+    /// Version, disk, clock and certificates of each broker that responded.
     pub details: Vec<BrokerDetails>,
     /// Further conditions that an operator should know about.
     pub findings: Vec<Finding>,
-    /// The feature level; `None` if only brokers of 0.1.1 or earlier responded.
+    /// The feature level; `None` only in a report that no broker has sent.
     pub feature_level: Option<FeatureLevel>,
     /// Whether this client reached no majority of the voters, but a broker did, and they have a controller. That is the case
     /// through a forwarded port.
     pub has_quorum_out_of_reach: bool,
-    /// The advertised addresses of all brokers' Kafka listeners; empty if only brokers of 0.1.5 or earlier responded.
+    /// The advertised addresses of all brokers' Kafka listeners.
     pub kafka_addresses: Vec<KafkaAddress>,
 }
 
@@ -232,22 +231,16 @@ impl Admin {
             answers.extend(answered.into_iter().flatten());
             asked.extend(others);
         }
-        let mut report = ClusterReport::from(decode_cluster_status(&connection, newest_status(&answers))?);
-        // During an upgrade, the broker with the newest metadata may report no level.
-        let newest_first = once(newest_status(&answers)).chain(answers.iter().map(|(answer, _)| answer));
-        let addresses = newest_first
-            .clone()
-            .map(|answer| &answer.kafka_addresses)
-            .find(|addresses| !addresses.is_empty());
-        report.kafka_addresses = addresses.into_iter().flatten().map(KafkaAddress::new).collect();
-        report.feature_level =
-            newest_first.clone().filter_map(|it| it.feature_level.clone()).map(FeatureLevel::new).next();
+        let newest = newest_status(&answers);
+        let mut report = ClusterReport::from(decode_cluster_status(&connection, newest)?);
+        report.kafka_addresses = newest.kafka_addresses.iter().map(KafkaAddress::new).collect();
+        report.feature_level = newest.feature_level.clone().map(FeatureLevel::new);
         let has_answered = |id: &BrokerId| answers.iter().any(|(answer, _)| answer.answered_by == id.0);
         let brokers = report.status.brokers.iter().map(|status| status.broker.id);
         report.status.unasked = brokers.filter(|id| !has_answered(id)).collect();
         let voters = report.status.voters.len();
         if voters > 0 && 2 * report.status.voters.iter().filter(|id| has_answered(id)).count() <= voters {
-            let probed = self.fetch_status_from(BrokerId(newest_status(&answers).answered_by), true).await;
+            let probed = self.fetch_status_from(BrokerId(newest.answered_by), true).await;
             report.has_quorum_out_of_reach = probed.is_some_and(|(it, _)| 2 * it.live_voters.len() > voters);
             // Only a controller can record the loss of a leader in the metadata.
             if !report.has_quorum_out_of_reach {
@@ -280,41 +273,10 @@ impl Admin {
     /// Whether the next broker of a rolling restart may stop: every replica is in sync, and every voter follows the controller.
     ///
     /// # Errors
-    /// If the principal is not an administrator, no broker that responds has this check, or the request fails.
+    /// If the principal is not an administrator, or the request fails.
     pub async fn check_in_sync(&self) -> Result<InSyncCheck, Error> {
-        let ask = async |connection: Arc<Connection>| {
-            let body = request::Body::CheckInSync(control::CheckInSyncRequest {});
-            match connection.rpc("check in sync", body).await? {
-                response::Body::CheckInSync(control::CheckInSyncResponse { waiting_for, warnings }) => {
-                    Ok(InSyncCheck { waiting_for, warnings })
-                }
-                _ => Err(unexpected_response(&connection, "check in sync")),
-            }
-        };
-        match ask(self.client.brokers().any_connection().await?).await {
-            Err(error) if error.code() == Some(ErrorCode::InvalidRequest) => {}
-            answered => return answered,
-        }
-        // During an upgrade, only some brokers have the check.
-        let metadata = self.client.metadata();
-        let mut is_complete = true;
-        for broker in metadata.describe_cluster().await?.brokers.iter().map(|broker| BrokerId(broker.id)) {
-            let Ok(Ok(connection)) = with_broker_timeout(metadata, broker, metadata.broker(broker)).await
-            else {
-                is_complete = false;
-                continue;
-            };
-            match ask(connection).await {
-                Err(error) if error.code() == Some(ErrorCode::InvalidRequest) => {}
-                answered => return answered,
-            }
-        }
-        if is_complete {
-            let message =
-                "every broker runs an older version without this check: use the cluster's status".to_owned();
-            return Err(Error::broker(ErrorCode::NotPossible, message));
-        }
-        Ok(InSyncCheck { waiting_for: Some("a broker does not answer".to_owned()), warnings: Vec::new() })
+        let (answer, _) = ask!(self, "check in sync", CheckInSync, control::CheckInSyncRequest {});
+        Ok(InSyncCheck { waiting_for: answer.waiting_for, warnings: answer.warnings })
     }
 
     /// Moves leaderships away from a broker. Returns how many no other broker can take over yet. A restart of the broker ends
@@ -331,16 +293,10 @@ impl Admin {
     /// As [`Admin::drain_broker`], and the drain lasts until [`Admin::undrain_broker`], also across restarts.
     ///
     /// # Errors
-    /// As [`Admin::drain_broker`]. Also if a broker runs 0.1.5 or earlier.
+    /// As [`Admin::drain_broker`].
     pub async fn keep_broker_drained(&self, broker: BrokerId) -> Result<u32, Error> {
         let request = control::DrainBrokerRequest { broker_id: broker.0, undo: false, is_kept: true };
         let (answer, _) = ask!(self, "drain broker", DrainBroker, request);
-        if !answer.is_kept {
-            let message = format!(
-                "broker {broker} is drained only until it restarts: a drain that lasts needs 0.1.6 on every broker"
-            );
-            return Err(Error::broker(ErrorCode::NotPossible, message));
-        }
         Ok(answer.leaderships)
     }
 
@@ -424,7 +380,7 @@ impl Admin {
     }
 
     /// As [`Admin::plan_rebalance_with_loads`], for a plan that the caller carries out. From now on, exactly the brokers in `without`
-    /// get no new replicas, unless a broker runs 0.1.5 or earlier.
+    /// get no new replicas.
     ///
     /// # Errors
     /// As [`Admin::plan_rebalance`].

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use quire_protocol::CollectBTree;
 use quire_protocol::rpc::control::{TopicDefaultsRequest, request, response};
-use quire_protocol::{CollectBTree, ErrorCode};
 
 use super::{Admin, unexpected_response};
 use crate::error::Error;
@@ -24,7 +24,7 @@ impl Admin {
     /// Returns the defaults for new topics.
     ///
     /// # Errors
-    /// If the broker is too old to have any, or the request fails.
+    /// If the request fails.
     pub async fn topic_defaults(&self) -> Result<TopicDefaults, Error> {
         self.change_topic_defaults([], []).await
     }
@@ -46,12 +46,7 @@ impl Admin {
 
     /// Returns the default partition count. The client resolves it, because a request to create a topic must have a count.
     pub(super) async fn default_partitions(&self) -> Result<u32, Error> {
-        match self.topic_defaults().await {
-            // Older brokers do not support topic defaults.
-            Err(error) if error.code() == Some(ErrorCode::InvalidRequest) => Ok(1),
-            defaults => {
-                Ok(defaults?.values.get("partitions").and_then(|count| count.parse().ok()).unwrap_or(1))
-            }
-        }
+        let defaults = self.topic_defaults().await?;
+        Ok(defaults.values.get("partitions").and_then(|count| count.parse().ok()).unwrap_or(1))
     }
 }

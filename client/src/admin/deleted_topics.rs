@@ -6,11 +6,8 @@ use std::time::Duration;
 use quire_protocol::rpc::control::{self, request, response};
 use quire_protocol::{BrokerId, CollectBTree, Offset, PartitionIndex, Timestamp, TopicId};
 
-use super::acls::explain_unsupported;
 use super::{Admin, TopicDescription, decode_topic, decode_topic_id, unexpected_response};
 use crate::error::Error;
-
-const FEATURE: &str = "undeletion of topics";
 
 /// The topics that can be undeleted.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -20,7 +17,7 @@ pub struct DeletedTopics {
     pub topics: Vec<DeletedTopic>,
     /// How long the cluster keeps a topic that is deleted now; zero if deletions are final.
     pub undelete_time: Duration,
-    /// The existing topics that were undeleted while every broker ran 0.1.5 or later.
+    /// The existing topics that were undeleted.
     pub undeleted: Vec<UndeletedTopic>,
 }
 
@@ -79,15 +76,10 @@ impl Admin {
     /// Lists the topics that [`Admin::undelete_topic`] can bring back.
     ///
     /// # Errors
-    /// If the broker is too old, or the request fails.
+    /// If the request fails.
     pub async fn list_deleted_topics(&self) -> Result<DeletedTopics, Error> {
-        let (answer, connection) = ask_about_with_connection!(
-            self,
-            FEATURE,
-            "list deleted topics",
-            ListDeletedTopics,
-            control::ListDeletedTopicsRequest {}
-        );
+        let (answer, connection) =
+            ask!(self, "list deleted topics", ListDeletedTopics, control::ListDeletedTopicsRequest {});
         let topics = answer.topics.into_iter().map(|topic| {
             Ok(DeletedTopic {
                 id: decode_topic_id(&connection, &topic.id)?,
@@ -158,8 +150,7 @@ impl Admin {
         name: &str,
         request: control::UndeleteTopicRequest,
     ) -> Result<TopicDescription, Error> {
-        let (answer, connection) =
-            ask_about_with_connection!(self, FEATURE, "undelete topic", UndeleteTopic, request);
+        let (answer, connection) = ask!(self, "undelete topic", UndeleteTopic, request);
         self.client.metadata().forget(name);
         decode_topic(&connection, answer.topic)
     }
@@ -168,7 +159,7 @@ impl Admin {
     /// In place of a name, the id of a deleted topic selects only that one.
     ///
     /// # Errors
-    /// If there is no such topic, it is protected, the broker is too old, or the request fails.
+    /// If there is no such topic, it is protected, or the request fails.
     pub async fn purge_topic(&self, name: &str) -> Result<(), Error> {
         self.purge_topic_with_remains(name).await.map(drop)
     }
@@ -178,13 +169,8 @@ impl Admin {
     /// # Errors
     /// As [`Admin::purge_topic`].
     pub async fn purge_topic_with_remains(&self, name: &str) -> Result<PurgeRemains, Error> {
-        let answer = ask_about!(
-            self,
-            "purge of topics",
-            "purge topic",
-            PurgeTopic,
-            control::DeleteTopicRequest { name: name.to_owned() }
-        );
+        let (answer, _) =
+            ask!(self, "purge topic", PurgeTopic, control::DeleteTopicRequest { name: name.to_owned() });
         self.client.metadata().forget(name);
         Ok(PurgeRemains {
             absent_brokers: answer.absent_brokers.into_iter().map(BrokerId).collect(),

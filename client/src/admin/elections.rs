@@ -7,7 +7,7 @@ use quire_protocol::rpc::control::{self, request, response};
 use quire_protocol::{BrokerId, ErrorCode, Offset, PartitionIndex};
 
 use super::{Admin, unexpected_response};
-use crate::error::{Error, UNKNOWN_REQUEST_TEXT};
+use crate::error::Error;
 
 /// The pause before brokers that still read their logs are asked again.
 const PLAN_RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -57,7 +57,7 @@ impl Admin {
     /// Asks the brokers to read the logs of a partition that has no leader, or whose only replica is damaged. Changes nothing, and takes as
     /// long as reading those logs does.
     ///
-    /// Returns `None` if the logs do not decide the election: some broker runs an older version, or the partition has a leader that
+    /// Returns `None` if the logs do not decide the election: the partition has a leader that
     /// only waits for another replica to confirm it.
     ///
     /// # Errors
@@ -68,14 +68,7 @@ impl Admin {
         partition: PartitionIndex,
     ) -> Result<Option<ElectionPlan>, Error> {
         loop {
-            let answer = match self.request_plan(topic, partition).await {
-                Err(Error::Broker { code: ErrorCode::InvalidRequest, message, .. })
-                    if message.contains(UNKNOWN_REQUEST_TEXT) =>
-                {
-                    return Ok(None);
-                }
-                answer => answer?,
-            };
+            let answer = self.request_plan(topic, partition).await?;
             if !answer.is_pending {
                 return Ok(answer.leader.map(|leader| ElectionPlan {
                     topic: topic.to_owned(),

@@ -3,11 +3,8 @@
 use quire_protocol::CollectBTree;
 use quire_protocol::rpc::control::{self, request, response};
 
-use super::acls::explain_unsupported;
 use super::{Admin, unexpected_response};
 use crate::error::Error;
-
-const FEATURE: &str = "settings of groups";
 
 /// One setting of a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,10 +24,10 @@ impl Admin {
     /// Returns every setting of a group, sorted by name. The group need not exist.
     ///
     /// # Errors
-    /// If the client lacks `describe-configs` on the group, the broker is too old, or the request fails.
+    /// If the client lacks `describe-configs` on the group, or the request fails.
     pub async fn group_config(&self, group: &str) -> Result<Vec<GroupSetting>, Error> {
         let request = control::DescribeGroupConfigRequest { group: group.to_owned() };
-        let answer = ask_about!(self, FEATURE, "describe group settings", DescribeGroupConfig, request);
+        let (answer, _) = ask!(self, "describe group settings", DescribeGroupConfig, request);
         let settings = answer.settings.into_iter().map(|setting| {
             let control::GroupSetting { name, value, is_set, has_effect } = setting;
             GroupSetting { name, value, is_set, has_effect }
@@ -39,11 +36,11 @@ impl Admin {
     }
 
     /// Sets some settings of a group, and returns others to their defaults, all at once. The group need not exist, and its deletion
-    /// leaves the settings. The first setting raises the cluster's feature level to 3.
+    /// leaves the settings.
     ///
     /// # Errors
     /// If a name or a value is wrong, the client lacks `alter-configs` on the group or `write` on the dead-letter topic that it names,
-    /// a broker is too old, or the request fails.
+    /// or the request fails.
     pub async fn alter_group_config(
         &self,
         group: &str,
@@ -52,16 +49,16 @@ impl Admin {
     ) -> Result<(), Error> {
         let (set, unset) = (set.into_iter().collect_map(), unset.into_iter().collect());
         let request = control::AlterGroupConfigRequest { group: group.to_owned(), set, unset };
-        ask_about!(self, FEATURE, "alter group settings", AlterGroupConfig, request);
+        ask!(self, "alter group settings", AlterGroupConfig, request);
         Ok(())
     }
 
     /// Lists the groups for which a setting is set, as far as the client may see them.
     ///
     /// # Errors
-    /// If the broker is too old, or the request fails.
+    /// If the request fails.
     pub async fn list_configured_groups(&self) -> Result<Vec<String>, Error> {
         let request = control::ListGroupConfigsRequest {};
-        Ok(ask_about!(self, FEATURE, "list group settings", ListGroupConfigs, request).groups)
+        Ok(ask!(self, "list group settings", ListGroupConfigs, request).0.groups)
     }
 }

@@ -15,7 +15,6 @@ use quire_protocol::{
 };
 use tokio::time::timeout;
 
-use super::acls::explain_unsupported;
 use super::each_broker::{PER_BROKER_TIMEOUT, with_broker_timeout};
 use super::running_groups::{
     GroupPause, LastReset, PendingGroupChange, decode_last_reset, decode_pause, decode_pending_change,
@@ -257,9 +256,6 @@ pub struct ProgressLog {
     pub lost: u64,
 }
 
-/// The offsets retention of brokers that do not report theirs.
-const OFFSETS_RETENTION_DEFAULT: Duration = Duration::from_secs(7 * 24 * 60 * 60);
-
 impl Admin {
     /// Lists the cluster's groups, by querying every coordinator.
     ///
@@ -444,25 +440,14 @@ impl Admin {
     /// Sets the start offsets of an empty share group, and creates the group if it does not exist. All later records are delivered again.
     ///
     /// # Errors
-    /// As [`Admin::reset_group`], and if the group is a consumer group or the broker is too old.
+    /// As [`Admin::reset_group`], and if the group is a consumer group.
     pub async fn reset_share_group(
         &self,
         name: &str,
         offsets: &BTreeMap<TopicPartition, Offset>,
     ) -> Result<(), Error> {
-        // An older broker would ignore the type and create a consumer group. It refuses this request, which is as new as share groups.
-        let probe = control::ListGroupConfigsRequest {};
-        ask_about!(self, "share groups", "check for share groups", ListGroupConfigs, probe);
         let reset = encode_reset(name, offsets, &BTreeSet::new());
-        self.send_reset(control::ResetOffsetsRequest { is_share_group: true, ..reset }).await?;
-        // During an upgrade, the coordinator may be older than the broker that answered.
-        let is_older = || {
-            Error::broker(
-                ErrorCode::NotPossible,
-                "the coordinator's release has no share groups: it reset a consumer group",
-            )
-        };
-        self.group_report(name).await?.share.map(drop).ok_or_else(is_older)
+        self.send_reset(control::ResetOffsetsRequest { is_share_group: true, ..reset }).await
     }
 
     async fn send_reset(&self, reset: control::ResetOffsetsRequest) -> Result<(), Error> {
@@ -703,10 +688,8 @@ pub(super) fn decode_report(answer: control::DescribeGroupResponse) -> Result<Gr
     let mut group = answer.group.ok_or_else(|| wrong_response_error("describe group"))?;
     let pause = group.pause.take().map(decode_pause);
     let details = |member: &control::GroupMember| {
-        // An older broker has only groups of one protocol.
-        let protocol = if member.protocol.is_empty() { &answer.protocol } else { &member.protocol }.clone();
         let pattern = Some(member.pattern.clone()).filter(|pattern| !pattern.is_empty());
-        (member.member.clone(), MemberDetails { protocol, pattern })
+        (member.member.clone(), MemberDetails { protocol: member.protocol.clone(), pattern })
     };
     let member_details = answer.members.iter().map(details).collect_map();
     let description = GroupDescription {
@@ -721,11 +704,10 @@ pub(super) fn decode_report(answer: control::DescribeGroupResponse) -> Result<Gr
     Ok(GroupReport {
         description,
         unassigned: decode_partitions(&answer.unassigned)?,
-        offsets_retention: match answer.offsets_retention_ms {
-            Some(0) => None,
-            Some(millis) => Some(Duration::from_millis(millis)),
-            None => Some(OFFSETS_RETENTION_DEFAULT),
-        },
+        offsets_retention: answer
+            .offsets_retention_ms
+            .filter(|millis| *millis > 0)
+            .map(Duration::from_millis),
         removed: answer.removed.into_iter().map(decode_removed_member).collect(),
         rewound: answer.rewound.into_iter().map(decode_rewound_offset).collect(),
         member_details,

@@ -5,10 +5,10 @@ use std::ops::Range;
 use std::time::Duration;
 
 use quire_protocol::rpc::control::{self, request, response};
-use quire_protocol::{BrokerId, CollectBTree, ErrorCode, Offset, PartitionIndex, Timestamp, TopicId};
+use quire_protocol::{BrokerId, CollectBTree, Offset, PartitionIndex, Timestamp, TopicId};
 
 use super::{Admin, unexpected_response};
-use crate::error::{Error, UNKNOWN_REQUEST_TEXT};
+use crate::error::Error;
 
 /// The topics that a request is about.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -269,12 +269,7 @@ impl Admin {
                 return_step: return_step.into(),
                 follows: options.follows,
             };
-            let page = explained(async { Ok(ask!(self, "start mirrors", StartMirrors, request).0) }).await?;
-            if options.follows == Some(true) && page.follows.is_none() {
-                let message =
-                    "mirrors were started, but following the source's topics needs brokers of 0.1.5 or later";
-                return Err(Error::broker(ErrorCode::UnsupportedVersion, message));
-            }
+            let (page, _) = ask!(self, "start mirrors", StartMirrors, request);
             started.extend(page.topics.into_iter().map(decode_started));
             next = page.next_topic;
         }
@@ -295,8 +290,7 @@ impl Admin {
                 first_topic,
                 first_partition,
             };
-            let page =
-                explained(async { Ok(ask!(self, "describe mirrors", DescribeMirrors, request).0) }).await?;
+            let (page, _) = ask!(self, "describe mirrors", DescribeMirrors, request);
             for sent in page.topics {
                 let topic = decode_topic(sent, &page.group_offsets, &page.source_warnings);
                 match described.last_mut().filter(|last| last.name == topic.name) {
@@ -320,7 +314,8 @@ impl Admin {
     /// Repeat the call until [`PromotionProgress::waiting_for`] is empty: the topics are then writable.
     ///
     /// # Errors
-    /// With [`ErrorCode::NotPossible`] if an obstacle needs an operator; if the principal is not an administrator, or the request fails.
+    /// With [`ErrorCode::NotPossible`](crate::ErrorCode::NotPossible) if an obstacle needs an operator;
+    /// if the principal is not an administrator, or the request fails.
     pub async fn promote_mirrors(&self, topics: &TopicSelection) -> Result<PromotionProgress, Error> {
         self.promote(topics, control::PromoteMirrorsRequest::default()).await
     }
@@ -357,7 +352,7 @@ impl Admin {
     ) -> Result<PromotionProgress, Error> {
         let Some((topics, prefix)) = topics.encode() else { return Ok(PromotionProgress::default()) };
         let request = control::PromoteMirrorsRequest { topics, prefix, ..mode };
-        let sent = explained(async { Ok(ask!(self, "promote mirrors", PromoteMirrors, request).0) }).await?;
+        let (sent, _) = ask!(self, "promote mirrors", PromoteMirrors, request);
         Ok(PromotionProgress { waiting_for: sent.waiting_for, warnings: sent.warnings })
     }
 }
@@ -370,18 +365,6 @@ impl TopicSelection {
             TopicSelection::Prefix(prefix) => Some((Vec::new(), prefix.clone())),
             TopicSelection::All => Some(Default::default()),
         }
-    }
-}
-
-/// Turns an older broker's rejection into a clear error.
-async fn explained<T>(request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    match request.await {
-        Err(Error::Broker { code: ErrorCode::InvalidRequest, message, .. })
-            if message.contains(UNKNOWN_REQUEST_TEXT) =>
-        {
-            Err(Error::broker(ErrorCode::UnsupportedVersion, "mirrors need brokers of 0.1.3 or later"))
-        }
-        result => result,
     }
 }
 

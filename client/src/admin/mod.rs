@@ -2,32 +2,13 @@
 
 /// Sends a request to any broker, and unwraps the matching response.
 macro_rules! ask {
-    ($admin:expr, $what:literal, $kind:ident, $request:expr) => {{
+    ($admin:expr, $what:expr, $kind:ident, $request:expr) => {{
         let connection = $admin.client.brokers().any_connection().await?;
         match connection.rpc($what, request::Body::$kind($request)).await? {
             response::Body::$kind(answer) => (answer, connection),
             _ => return Err(unexpected_response(&connection, $what)),
         }
     }};
-}
-
-/// Like `ask!`, but names the cause if the broker is too old for the feature.
-macro_rules! ask_about_with_connection {
-    ($admin:expr, $feature:expr, $what:literal, $kind:ident, $request:expr) => {{
-        let connection = $admin.client.brokers().any_connection().await?;
-        match connection.rpc($what, request::Body::$kind($request)).await {
-            Ok(response::Body::$kind(answer)) => (answer, connection),
-            Ok(_) => return Err(unexpected_response(&connection, $what)),
-            Err(error) => return Err(explain_unsupported(error, &connection, $feature)),
-        }
-    }};
-}
-
-/// Like `ask_about_with_connection!`, but returns only the response.
-macro_rules! ask_about {
-    ($admin:expr, $feature:expr, $what:literal, $kind:ident, $request:expr) => {
-        ask_about_with_connection!($admin, $feature, $what, $kind, $request).0
-    };
 }
 
 mod acls;
@@ -412,7 +393,7 @@ impl Admin {
         decode_topic(&connection, Some(topic))
     }
 
-    /// Returns when a topic was created. It is unknown for a topic that is or was a mirror, and with brokers of 0.1.2 or earlier.
+    /// Returns when a topic was created. It is unknown for a topic that is or was a mirror.
     ///
     /// # Errors
     /// As [`Admin::describe_topic`].

@@ -4,7 +4,6 @@ use quire_protocol::acl::AclBinding;
 use quire_protocol::rpc::control::{self, request, response};
 use quire_protocol::{BrokerId, Timestamp};
 
-use super::acls::explain_unsupported;
 use super::cluster::decode_acl;
 use super::users::decode_user;
 use super::{Acl, Admin, Permissions, User, unexpected_response};
@@ -116,16 +115,10 @@ impl Admin {
     /// Describes a principal, which need not be a user. Every client may ask about itself.
     ///
     /// # Errors
-    /// If this client may not describe the cluster, the broker is too old, or the request fails.
+    /// If this client may not describe the cluster, or the request fails.
     pub async fn describe_principal(&self, name: &str) -> Result<Principal, Error> {
         let request = control::DescribePrincipalRequest { name: name.to_owned() };
-        let (answer, connection) = ask_about_with_connection!(
-            self,
-            "description of principals",
-            "describe principal",
-            DescribePrincipal,
-            request
-        );
+        let (answer, connection) = ask!(self, "describe principal", DescribePrincipal, request);
         let unknown = || connection.protocol_error("it lists a permission that this client does not know");
         let acls = answer.acls.into_iter().map(|acl| decode_acl(acl).ok_or_else(unknown));
         let bindings =
@@ -157,7 +150,7 @@ impl Admin {
     /// Says which running clients these changes would cut off, and to whom they would open records. It changes nothing.
     ///
     /// # Errors
-    /// If there are over 4,096 changes or 16 copies, this client may not describe the cluster, the broker is too old, or the request
+    /// If there are over 4,096 changes or 16 copies, this client may not describe the cluster, or the request
     /// fails. For copies alone, the permission to read their topics is enough.
     pub async fn preview_access(&self, changes: AccessChanges) -> Result<AccessPreview, Error> {
         let AccessChanges { added, removed, users, copies } = changes;
@@ -180,7 +173,7 @@ impl Admin {
             users: users.collect(),
             copies: copies.into_iter().map(|(from, to)| control::PlannedCopy { from, to }).collect(),
         };
-        let answer = ask_about!(self, "preview of changes", "preview access", PreviewAccess, request);
+        let (answer, _) = ask!(self, "preview access", PreviewAccess, request);
         Ok(AccessPreview {
             warnings: answer.warnings,
             notes: answer.notes,
@@ -191,20 +184,20 @@ impl Admin {
     /// Returns the join tokens that have not expired.
     ///
     /// # Errors
-    /// If this client may not describe the cluster, the broker is too old, or the request fails.
+    /// If this client may not describe the cluster, or the request fails.
     pub async fn list_join_tokens(&self) -> Result<Vec<JoinToken>, Error> {
         let request = control::ListJoinTokensRequest {};
-        let answer = ask_about!(self, "list of join tokens", "list join tokens", ListJoinTokens, request);
+        let (answer, _) = ask!(self, "list join tokens", ListJoinTokens, request);
         Ok(answer.tokens.into_iter().map(decode_token).collect())
     }
 
     /// Makes a join token invalid. A broker that has joined with it stays in the cluster.
     ///
     /// # Errors
-    /// If no token has this id, this client is not an administrator, a broker is too old, or the request fails.
+    /// If no token has this id, this client is not an administrator, or the request fails.
     pub async fn withdraw_join_token(&self, id: &str) -> Result<(), Error> {
         let request = control::WithdrawJoinTokenRequest { id: id.to_owned() };
-        ask_about!(self, "withdrawal of join tokens", "withdraw join token", WithdrawJoinToken, request);
+        ask!(self, "withdraw join token", WithdrawJoinToken, request);
         Ok(())
     }
 }

@@ -10,7 +10,6 @@ use quire_protocol::{BrokerId, ErrorCode};
 use super::each_broker::with_broker_timeout;
 use super::{Admin, unexpected_response};
 use crate::error::Error;
-use crate::leader_requests::old_broker_error;
 
 /// The quota meters of a cluster's brokers.
 #[derive(Debug, Clone, Default)]
@@ -83,13 +82,9 @@ impl Admin {
         let (metadata, what) = (self.client.metadata(), "quota usage");
         let report = async {
             let connection = metadata.broker(broker).await?;
-            match connection.rpc(what, request::Body::QuotaUsage(control::QuotaUsageRequest {})).await {
-                Ok(response::Body::QuotaUsage(report)) => Ok(report),
-                Ok(_) => Err(unexpected_response(&connection, what)),
-                Err(error) if error.code() == Some(ErrorCode::InvalidRequest) => {
-                    Err(old_broker_error(&connection, "quotas"))
-                }
-                Err(error) => Err(error),
+            match connection.rpc(what, request::Body::QuotaUsage(control::QuotaUsageRequest {})).await? {
+                response::Body::QuotaUsage(report) => Ok(report),
+                _ => Err(unexpected_response(&connection, what)),
             }
         };
         let timed_out = |after| Error::TimedOut { address: format!("broker {broker}"), what, after };

@@ -6,7 +6,7 @@ use quire_protocol::CollectBTree;
 use quire_protocol::quota::{self, QuotaChange, QuotaEntity, QuotaKind, QuotaValues};
 use quire_protocol::rpc::control::{self, request, response};
 
-use super::acls::{PAGE_ITEMS, explain_unsupported};
+use super::acls::PAGE_ITEMS;
 use super::{Admin, unexpected_response};
 use crate::error::Error;
 
@@ -50,19 +50,19 @@ impl QuotaEntry {
 }
 
 impl Admin {
-    /// Sets and removes quotas of one entity. The first quota raises the cluster's feature level to 2.
+    /// Sets and removes quotas of one entity.
     ///
     /// # Errors
-    /// If the client may not alter the cluster's settings, the change is invalid, a broker is too old, or the request fails.
+    /// If the client may not alter the cluster's settings, the change is invalid, or the request fails.
     pub async fn alter_quota(&self, change: &QuotaChange) -> Result<(), Error> {
-        ask_about!(self, "quotas", "alter quota", ChangeQuota, change.into());
+        ask!(self, "alter quota", ChangeQuota, change.into());
         Ok(())
     }
 
     /// Lists all quotas, ordered by user and then by client id.
     ///
     /// # Errors
-    /// If the client has no permission to describe the cluster's settings, the broker is too old, or the request fails.
+    /// If the client has no permission to describe the cluster's settings, or the request fails.
     pub async fn list_quotas(&self) -> Result<Vec<QuotaEntry>, Error> {
         let (mut entries, mut next) = (Vec::new(), Some(QuotaEntity::default()));
         while let Some(from) = next {
@@ -89,7 +89,7 @@ impl Admin {
         entries: &mut Vec<QuotaEntry>,
     ) -> Result<Option<QuotaEntity>, Error> {
         let request = control::ListQuotasRequest { limit, from: Some(from.into()) };
-        let answer = ask_about!(self, "quotas", "list quotas", ListQuotas, request);
+        let (answer, _) = ask!(self, "list quotas", ListQuotas, request);
         entries.extend(answer.entries.into_iter().map(|entry| QuotaEntry {
             entity: entry.entity.unwrap_or_default().into(),
             values: quota::decode_values(entry.values),
@@ -100,11 +100,11 @@ impl Admin {
     /// Returns the quotas that apply to a client of `user` with this client id. `None` is this client's own user.
     ///
     /// # Errors
-    /// If the client asks about another user and may not list quotas, the broker is too old, or the request fails.
+    /// If the client asks about another user and may not list quotas, or the request fails.
     pub async fn applied_quotas(&self, user: Option<&str>, client_id: &str) -> Result<AppliedQuotas, Error> {
         let request =
             control::ResolveQuotasRequest { user: user.map(str::to_owned), client_id: client_id.to_owned() };
-        let answer = ask_about!(self, "quotas", "find quotas", ResolveQuotas, request);
+        let (answer, _) = ask!(self, "find quotas", ResolveQuotas, request);
         // Skips kinds that this version does not know.
         let quotas = answer.quotas.into_iter().filter_map(|quota| {
             let applied = AppliedQuota { limit: quota.limit, entity: quota.entity?.into() };

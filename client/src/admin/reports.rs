@@ -25,9 +25,9 @@ pub struct BrokerDetails {
     pub certificate_expires_at: Timestamp,
     /// When the cluster's certificate authority expires.
     pub authority_expires_at: Timestamp,
-    /// How long the broker's process has run; `None` from 0.1.5 and earlier.
+    /// How long the broker's process has run.
     pub uptime: Option<Duration>,
-    /// Whether the broker, as the controller, gives leaderships back to preferred leaders by itself; `false` from 0.1.5 and earlier.
+    /// Whether the broker, as the controller, gives leaderships back to preferred leaders by itself.
     pub returns_leaders: bool,
 }
 
@@ -79,7 +79,7 @@ pub struct Finding {
     pub detail: String,
     /// Whether the cluster is harmed unless a person acts.
     pub needs_action: bool,
-    /// The stable name of the check, as in the manual and the metric `quire_findings`; empty from 0.1.5 and earlier.
+    /// The stable name of the check, as in the manual and the metric `quire_findings`.
     pub check: String,
     /// What the finding means for the operator.
     pub severity: Severity,
@@ -131,7 +131,7 @@ pub struct InSyncCheck {
 pub struct RebalancePlan {
     /// The partition reassignments of the plan.
     pub moves: Vec<PartitionMove>,
-    /// By broker; empty if an older version made the plan.
+    /// The load of each broker.
     pub loads: Vec<BrokerLoad>,
 }
 

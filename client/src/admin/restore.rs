@@ -3,8 +3,6 @@
 use quire_protocol::Timestamp;
 use quire_protocol::rpc::control::{self, request, response};
 
-use super::acls::explain_unsupported;
-use super::archive::explained;
 use super::{Admin, unexpected_response};
 use crate::error::Error;
 
@@ -77,7 +75,7 @@ impl Admin {
     /// As [`Admin::restore_archive`], from an earlier restore point, from a damaged archive, or for one topic.
     ///
     /// # Errors
-    /// As [`Admin::restore_archive`]. Also if no restore point is that old, the topic's name is taken, or the broker is too old.
+    /// As [`Admin::restore_archive`]. Also if no restore point is that old, or the topic's name is taken.
     pub async fn restore_archive_with(
         &self,
         url: &str,
@@ -86,8 +84,6 @@ impl Admin {
     ) -> Result<RestoreReport, Error> {
         const WHAT: &str = "restore the archive";
         let RestoreOptions { cluster_id, replicas, at, topic, new_name, skips_damage } = options;
-        // An older broker would ignore these fields, and restore something else.
-        let needs_points = at.is_some() || topic.is_some() || new_name.is_some() || skips_damage;
         let at = at.map(|time| time.0);
         let request = control::RestoreArchiveRequest {
             url: url.to_owned(),
@@ -101,14 +97,7 @@ impl Admin {
         // Only the broker that runs the restore has its progress.
         let connection = self.client.brokers().any_connection().await?;
         let sent = loop {
-            let response = match needs_points {
-                true => (connection.rpc(WHAT, request::Body::RestorePoint(request.clone())).await)
-                    .map_err(|error| explain_unsupported(error, &connection, "restore points")),
-                false => {
-                    explained(connection.rpc(WHAT, request::Body::RestoreArchive(request.clone()))).await
-                }
-            };
-            match response? {
+            match connection.rpc(WHAT, request::Body::RestoreArchive(request.clone())).await? {
                 response::Body::RestoreArchive(control::RestoreArchiveResponse {
                     waiting_for: Some(step),
                     ..

@@ -8,7 +8,7 @@ use quire_protocol::rpc::control::{self, request, response};
 use quire_protocol::{CollectBTree, ErrorCode, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
 use super::{Admin, GroupReport};
-use crate::error::{Error, UNKNOWN_REQUEST_TEXT};
+use crate::error::Error;
 use crate::group::coordinator::wrong_response_error;
 use crate::group::{encode_offset, membership};
 use crate::retry::Jitter;
@@ -99,7 +99,7 @@ impl Admin {
     /// Takes all partitions from a group's members, until [`Admin::resume_group`]. The members stay in the group.
     ///
     /// # Errors
-    /// If there is no such group, it belongs to Kafka Streams or Connect, a broker is too old, or the coordinator is unreachable.
+    /// If there is no such group, it belongs to Kafka Streams or Connect, or the coordinator is unreachable.
     pub async fn pause_group(&self, name: &str) -> Result<GroupChange, Error> {
         self.hold_group(name, Action::Pause(true), Goal::Paused).await
     }
@@ -107,7 +107,7 @@ impl Admin {
     /// Ends a group's pause. Without one, it cancels a live reset whose offsets are not written yet.
     ///
     /// # Errors
-    /// If there is no such group, or its coordinator is too old or unreachable.
+    /// If there is no such group, or its coordinator is unreachable.
     pub async fn resume_group(&self, name: &str) -> Result<GroupChange, Error> {
         // The request says which of the two it means, because a retry would otherwise do both.
         let report = self.group_report(name).await?;
@@ -163,20 +163,12 @@ impl Admin {
 
     async fn hold_group(&self, name: &str, action: Action, goal: Goal) -> Result<GroupChange, Error> {
         let request = control::HoldGroupRequest { group: name.to_owned(), action: Some(action) };
-        let sent =
-            self.call_coordinator(name, "change a running group", request::Body::HoldGroup(request)).await;
-        match sent {
-            Ok(response::Body::HoldGroup(_)) => {
+        let what = "change a running group";
+        match self.call_coordinator(name, what, request::Body::HoldGroup(request)).await? {
+            response::Body::HoldGroup(_) => {
                 Ok(GroupChange { admin: self.clone(), group: name.to_owned(), goal })
             }
-            Ok(_) => Err(wrong_response_error("change a running group")),
-            Err(Error::Broker { message, .. }) if message.contains(UNKNOWN_REQUEST_TEXT) => {
-                Err(Error::broker(
-                    ErrorCode::NotPossible,
-                    "a running group can be paused or moved once every broker has 0.1.4",
-                ))
-            }
-            Err(error) => Err(error),
+            _ => Err(wrong_response_error(what)),
         }
     }
 }

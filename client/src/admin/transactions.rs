@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quire_protocol::rpc::control::{self, request, response};
-use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, TRANSACTIONS_TOPIC, Timestamp};
+use quire_protocol::{BrokerId, PartitionIndex, TRANSACTIONS_TOPIC, Timestamp};
 
 use super::each_broker::with_broker_timeout;
 use super::{Admin, OpenTransaction, unexpected_response};
 use crate::error::Error;
-use crate::group::coordinator::{Coordinator, explain_missing_transactions, wrong_response_error};
+use crate::group::coordinator::{Coordinator, wrong_response_error};
 
 /// The state of a transactional id, by Kafka's names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -75,7 +75,7 @@ pub struct TransactionDescription {
     /// The coordinator.
     pub coordinator: BrokerId,
     /// The markers that a decided transaction waits for, by reason: at most 1,000, as far as the user may describe their topics and
-    /// groups. A coordinator of an older release reports none.
+    /// groups.
     pub missing_markers: Vec<MissingMarkers>,
 }
 
@@ -159,7 +159,7 @@ impl Admin {
     /// Lists the transactional ids that the user may describe. It does not enable transactions in the cluster.
     ///
     /// # Errors
-    /// If no broker is reachable, or one has no transactions.
+    /// If no broker is reachable.
     pub async fn list_transactions(&self, filter: &TransactionFilter) -> Result<Transactions, Error> {
         let request = control::ListTransactionsRequest {
             states: filter.states.iter().map(|state| state.encode()).collect(),
@@ -173,7 +173,6 @@ impl Admin {
         for (broker, listed) in brokers.iter().zip(join_all(asked).await) {
             match listed {
                 Ok(listed) => all.transactions.extend(listed),
-                Err(error) if error.code() == Some(ErrorCode::UnsupportedVersion) => return Err(error),
                 Err(error) => all.unknown.push(format!("broker {broker}: {error}")),
             }
         }
@@ -230,7 +229,7 @@ impl Admin {
             partition: open.partition.0,
             producer: Some(control::TransactionProducer { id: open.producer_id, epoch: open.producer_epoch }),
         });
-        match connection.rpc(what, body).await.map_err(explain_missing_transactions)? {
+        match connection.rpc(what, body).await? {
             response::Body::AbortHangingTransaction(response) => Ok(response.was_open),
             _ => Err(unexpected_response(&connection, what)),
         }
@@ -258,7 +257,7 @@ impl Admin {
         };
         let timed_out = |after| Error::TimedOut { address: "it".to_owned(), what, after };
         let response = with_broker_timeout(metadata, broker, sent).await.map_err(timed_out)?;
-        match response.map_err(explain_missing_transactions)? {
+        match response? {
             response::Body::ListTransactions(listed) => {
                 listed.transactions.into_iter().map(decode_description).collect()
             }

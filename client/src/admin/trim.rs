@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{Admin, PartitionDescription};
 use crate::connection::broker_error;
-use crate::error::{Error, UNKNOWN_REQUEST_TEXT};
+use crate::error::Error;
 use crate::metadata::TopicMetadata;
 
 /// How long to wait for in-sync followers to delete the records too.
@@ -31,13 +31,13 @@ enum TrimMode {
 
 impl Admin {
     /// Deletes records of these partitions before these offsets. Returns the oldest offset that is left in each. It is lower
-    /// than the one named if an open transaction begins earlier. While a broker runs 0.1.2 or earlier, only whole batches are deleted.
+    /// than the one named if an open transaction begins earlier.
     ///
     /// It returns after all in-sync replicas have deleted them, or after ten seconds: a replica that is slow deletes them later.
     ///
     /// # Errors
     /// If there is no such topic or partition, an offset is beyond the end, the topic is compacted, the client may not manage it,
-    /// or a broker does not know this request yet. Records of other partitions may be deleted then all the same, and asking again
+    /// or the request fails. Records of other partitions may be deleted then all the same, and asking again
     /// deletes the rest.
     pub async fn trim_topic(
         &self,
@@ -141,7 +141,7 @@ impl Admin {
             partitions: partitions.collect(),
             validate_only: mode == TrimMode::Plan,
         });
-        let answer = match connection.rpc("trim topic", body).await.map_err(explain_unsupported)? {
+        let answer = match connection.rpc("trim topic", body).await? {
             response::Body::TrimTopic(answer) => answer,
             _ => return Err(super::unexpected_response(&connection, "trim topic")),
         };
@@ -160,37 +160,4 @@ fn is_stale_leader_error(answer: &TrimResult) -> bool {
         matches!(error, Error::NoLeader { .. })
             || matches!(error.code(), Some(ErrorCode::NotLeader | ErrorCode::UnknownTopic))
     })
-}
-
-/// Turns an older broker's rejection of this request into a clear error.
-fn explain_unsupported(error: Error) -> Error {
-    match error {
-        Error::Broker { code: ErrorCode::InvalidRequest, message, .. }
-            if message.contains(UNKNOWN_REQUEST_TEXT) =>
-        {
-            Error::broker(
-                ErrorCode::UnsupportedVersion,
-                "the partition's leader is an older broker, which deletes records by retention alone",
-            )
-        }
-        other => other,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn older_broker_gives_unsupported_version() {
-        let refused = |message: &str| {
-            let code = ErrorCode::InvalidRequest;
-            explain_unsupported(Error::broker(code, message)).code()
-        };
-        assert_eq!(
-            refused("the request asks for nothing this broker knows"),
-            Some(ErrorCode::UnsupportedVersion)
-        );
-        assert_eq!(refused("a topic id has 16 bytes"), Some(ErrorCode::InvalidRequest));
-    }
 }

@@ -2,15 +2,14 @@
 
 use std::time::Duration;
 
+use quire_protocol::Timestamp;
 use quire_protocol::rpc::control::change_user_request::Change;
 use quire_protocol::rpc::control::{self, RotationStep, request, response};
-use quire_protocol::{ErrorCode, Timestamp};
 
-use super::acls::{PAGE_ITEMS, explain_unsupported};
+use super::acls::PAGE_ITEMS;
 use super::user_key::UserKey;
 use super::{Admin, unexpected_response};
 use crate::error::Error;
-use crate::leader_requests::old_broker_error;
 use crate::profile::Profile;
 
 /// A principal that the cluster gave a certificate or a password, or that was revoked.
@@ -78,31 +77,21 @@ impl Admin {
     /// Sets a user's password, and keeps the current one valid for `keep_old`, at most 90 days. A repetition only moves that time.
     ///
     /// # Errors
-    /// As [`Admin::set_password`], or if a broker is too old.
+    /// As [`Admin::set_password`].
     pub async fn rotate_password(&self, name: &str, password: &str, keep_old: Duration) -> Result<(), Error> {
         let keep_old_ms = u64::try_from(keep_old.as_millis()).unwrap_or(u64::MAX);
         let rotation = control::PasswordRotation { password: password.to_owned(), keep_old_ms };
-        self.change_principal(name, Change::RotatePassword(rotation), "rotation of passwords").await
+        self.change_user(name, Change::RotatePassword(rotation)).await
     }
 
     /// Returns whether a user has this password. It is not a login, and ends no connection.
     ///
     /// # Errors
-    /// If this client is not an administrator, the broker is too old, or the request fails.
+    /// If this client is not an administrator, or the request fails.
     pub async fn is_password(&self, name: &str, password: &str) -> Result<bool, Error> {
-        const WHAT: &str = "compare password";
         let change = Some(Change::ComparePassword(password.to_owned()));
-        let request = request::Body::ChangeUser(control::ChangeUserRequest { name: name.to_owned(), change });
-        let connection = self.client.brokers().any_connection().await?;
-        match connection.rpc(WHAT, request).await {
-            Ok(response::Body::ChangeUser(answer)) => Ok(answer.is_same_password),
-            Ok(_) => Err(unexpected_response(&connection, WHAT)),
-            // An older broker finds no change in the request.
-            Err(error) if error.code() == Some(ErrorCode::InvalidRequest) => {
-                Err(old_broker_error(&connection, "comparison of passwords"))
-            }
-            Err(error) => Err(error),
-        }
+        let request = control::ChangeUserRequest { name: name.to_owned(), change };
+        Ok(ask!(self, "compare password", ChangeUser, request).0.is_same_password)
     }
 
     /// Makes every profile and the password of a user invalid, and ends its connections. Its permissions stay.
@@ -116,18 +105,18 @@ impl Admin {
     /// Like [`Admin::revoke_user`], but also refuses a name that only tokens or outside certificates have.
     ///
     /// # Errors
-    /// If no client can have this name, a broker is too old, or the request fails.
+    /// If no client can have this name, or the request fails.
     pub async fn revoke_principal(&self, name: &str) -> Result<(), Error> {
-        self.change_principal(name, Change::RevokePrincipal(true), "revocation of outside principals").await
+        self.change_user(name, Change::RevokePrincipal(true)).await
     }
 
     /// Keeps a name for a user that is not created yet, so that no outside certificate gets its permissions.
     /// An existing user stays as it is.
     ///
     /// # Errors
-    /// If the name is invalid, a broker is too old, or the request fails.
+    /// If the name is invalid, or the request fails.
     pub async fn reserve_user_name(&self, name: &str) -> Result<(), Error> {
-        self.change_principal(name, Change::Reserve(true), "reserved names").await
+        self.change_user(name, Change::Reserve(true)).await
     }
 
     /// Revokes a user, and deletes it with its grants. Its denials stay, because a token or another certificate can have its name.
@@ -211,12 +200,6 @@ impl Admin {
     async fn change_user(&self, name: &str, change: Change) -> Result<(), Error> {
         let request = control::ChangeUserRequest { name: name.to_owned(), change: Some(change) };
         ask!(self, "change user", ChangeUser, request);
-        Ok(())
-    }
-
-    async fn change_principal(&self, name: &str, change: Change, feature: &str) -> Result<(), Error> {
-        let request = control::ChangeUserRequest { name: name.to_owned(), change: Some(change) };
-        ask_about!(self, feature, "change user", ChangePrincipal, request);
         Ok(())
     }
 

@@ -11,7 +11,6 @@ mod staggered;
 pub(crate) mod throttle;
 
 use std::collections::HashMap;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -22,7 +21,7 @@ use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::control::{self, HelloResponse, request, response};
 use quire_protocol::stream::{PASSWORD_REVOKED, StreamKind};
 use quire_protocol::sync::lock;
-use quire_protocol::{BrokerId, ErrorCode, limits};
+use quire_protocol::{BrokerId, ErrorCode, limits, release};
 use quire_transport::{RecvStream, SendStream};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
@@ -48,10 +47,6 @@ pub(crate) struct Connection {
     pub(crate) greeting: HelloResponse,
     /// The pool of streams that all partitions on this connection share.
     pub(crate) streams: Arc<StreamPool>,
-    /// Whether the broker is too old to check a consumer's leader epoch for divergence.
-    pub(crate) lacks_epoch_check: AtomicBool,
-    /// Whether the broker is too old for isolation levels. It then has no transactions either.
-    pub(crate) lacks_isolation: AtomicBool,
     /// The state of the produce quota, which all streams of a connection share.
     pub(crate) held_until: HeldUntil,
     pub(crate) in_flight: InFlightLimit,
@@ -258,8 +253,7 @@ impl BrokerLink {
             async move { connected.await.map_err(|error| connect_error(address, error)) }
         };
         let login = self.connector.profile().login().cloned();
-        let wire = fallback::first_connection(self.connector.transports(), connect, &address, after).await;
-        let wire = wire.map_err(|error| if login.is_some() { explain_for_password(error) } else { error })?;
+        let wire = fallback::first_connection(self.connector.transports(), connect, &address, after).await?;
         // The broker verifies the client certificate after the client's handshake, so it rejects here.
         let hello = timeout(after.saturating_sub(started.elapsed()), async {
             if let Some(login) = login {
@@ -284,23 +278,21 @@ impl BrokerLink {
             let why = format!("it chose version {}, which was not offered", greeting.version);
             return Err(Error::Protocol { address: address.to_string(), why });
         }
+        if release::is_too_old(&greeting.broker_version) {
+            let message = format!(
+                "the broker at {address} runs Quire {}, and this client needs {} or later: upgrade the brokers first, \
+                 by stopping all of them and starting them with the new binary",
+                greeting.broker_version,
+                release::OLDEST_SUPPORTED
+            );
+            return Err(Error::broker(ErrorCode::UnsupportedVersion, message));
+        }
         tracing::debug!(%address, broker = greeting.broker_id, principal = greeting.principal, "connected");
         wire.fit_send_window();
         let config = Arc::clone(&self.config);
         let streams = StreamPool::new(&self.config);
-        let (lacks_epoch_check, lacks_isolation) = Default::default();
         let (held_until, in_flight) = Default::default();
-        Ok(Connection {
-            wire,
-            address,
-            config,
-            greeting,
-            streams,
-            lacks_epoch_check,
-            lacks_isolation,
-            held_until,
-            in_flight,
-        })
+        Ok(Connection { wire, address, config, greeting, streams, held_until, in_flight })
     }
 }
 
@@ -629,19 +621,10 @@ fn connect_error(address: &str, error: ConnectError) -> Error {
     }
 }
 
-/// An older broker rejects the ALPN of passwords as it does that of another protocol.
-fn explain_for_password(mut error: Error) -> Error {
-    if let Error::Protocol { why, .. } | Error::Unreachable { why, .. } = &mut error {
-        *why = why.replace(OTHER_PROTOCOL_MESSAGE, "a login with a password needs Quire 0.1.3 or later");
-    }
-    error
-}
-
 /// TLS alerts travel as QUIC error codes from 0x100 on.
 const TLS_ALERT_CODES: std::ops::RangeInclusive<u64> = 0x100..=0x1ff;
 /// The alert of a peer that speaks another protocol: its ALPN has nothing in common with ours.
 const ALERT_NO_APPLICATION_PROTOCOL: u64 = 0x100 + 120;
-const OTHER_PROTOCOL_MESSAGE: &str = "it does not speak quire/1";
 /// The start of rustls's message for a valid certificate with the wrong name.
 const WRONG_NAME_MESSAGE: &str = "certificate not valid for name ";
 /// QUIC's code for a server that accepts no connections.
@@ -664,7 +647,7 @@ fn connection_error(address: &str, error: &ConnectionError) -> Error {
         other => return Error::ConnectionLost { address, why: other.to_string() },
     };
     match code {
-        ALERT_NO_APPLICATION_PROTOCOL => Error::Protocol { address, why: OTHER_PROTOCOL_MESSAGE.into() },
+        ALERT_NO_APPLICATION_PROTOCOL => Error::Protocol { address, why: "it does not speak quire/1".into() },
         code if TLS_ALERT_CODES.contains(&code) => {
             let alert = alert_meaning((code - TLS_ALERT_CODES.start()) as u8);
             let who = match by_broker {

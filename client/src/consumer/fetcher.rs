@@ -2,7 +2,6 @@
 //! credit. After a lost stream it resumes at the next offset.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use quire_protocol::frame::FrameSeed;
@@ -415,35 +414,18 @@ impl Fetcher {
     ) -> Result<Result<(ConsumeStream, Opened), Refused>, Error> {
         let permit = connection.acquire_consume_permit().await?;
         let start = progress.reader.as_ref().map_or(progress.start, |reader| reader.reached().start());
-        loop {
-            let start = match start {
-                Start::After { offset, .. } if connection.lacks_epoch_check.load(Ordering::Relaxed) => {
-                    Start::Offset(offset)
-                }
-                start => start,
-            };
-            let partition = self.topic.partition(self.partition);
-            let isolation = (!connection.lacks_isolation.load(Ordering::Relaxed)).then_some(self.isolation);
-            let header =
-                ConsumeHeader { partition, start, credit: progress.credit.initial_credit(), isolation };
-            let mut bytes = header.prefix().to_vec();
-            header.encode(&mut bytes);
-            let opened = answers::open(&connection, &bytes).await?;
-            let newest_feature = match (isolation, start) {
-                (Some(_), _) => Some(&connection.lacks_isolation),
-                (None, Start::After { .. }) => Some(&connection.lacks_epoch_check),
-                (None, _) => None,
-            };
-            if let (Some(is_lacking), Err(Refused::Failure(failure))) = (newest_feature, &opened)
-                && failure.code == ErrorCode::UnsupportedVersion
-            {
-                is_lacking.store(true, Ordering::Relaxed);
-                continue;
-            }
-            return Ok(opened.map(|(send, answers, opened)| {
-                (ConsumeStream { connection, send, answers, outgoing: Vec::new(), _permit: permit }, opened)
-            }));
-        }
+        let header = ConsumeHeader {
+            partition: self.topic.partition(self.partition),
+            start,
+            credit: progress.credit.initial_credit(),
+            isolation: Some(self.isolation),
+        };
+        let mut bytes = header.prefix().to_vec();
+        header.encode(&mut bytes);
+        let opened = answers::open(&connection, &bytes).await?;
+        Ok(opened.map(|(send, answers, opened)| {
+            (ConsumeStream { connection, send, answers, outgoing: Vec::new(), _permit: permit }, opened)
+        }))
     }
 
     async fn refresh_metadata(&mut self) -> Result<(), Error> {

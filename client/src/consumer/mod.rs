@@ -23,8 +23,6 @@ mod leader_check;
 mod merge;
 mod near;
 #[cfg(test)]
-mod old_broker_tests;
-#[cfg(test)]
 mod outage_tests;
 mod record;
 mod recover;

@@ -10,9 +10,6 @@ use quire_protocol::{BrokerId, ErrorCode, PartitionIndex};
 
 pub use profile::ProfileError;
 
-/// Part of the error message of older brokers for an unknown request.
-pub(crate) const UNKNOWN_REQUEST_TEXT: &str = "asks for nothing this broker knows";
-
 /// A request did not reach a broker, or the broker rejected it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -124,19 +121,6 @@ pub enum Error {
 impl Error {
     pub(crate) fn broker(code: ErrorCode, message: impl Into<String>) -> Error {
         Error::Broker { code, message: message.into(), suggestion: None }
-    }
-
-    /// Replaces the error with which a broker that predates `feature` rejects its requests.
-    pub(crate) fn explain_unknown_request(self, feature: &str) -> Error {
-        match &self {
-            Error::Broker { code: ErrorCode::InvalidRequest, message, .. }
-                if message.contains(UNKNOWN_REQUEST_TEXT) =>
-            {
-                let message = format!("a broker runs a version that has no {feature}: upgrade all brokers");
-                Error::broker(ErrorCode::UnsupportedVersion, message)
-            }
-            _ => self,
-        }
     }
 
     /// Returns the broker's error code, where a broker responded with one.

@@ -186,11 +186,7 @@ impl Coordinator {
                 })
             }
         };
-        let found = self.client.brokers().request_any("find coordinator", body).await;
-        let (response, connection) = match self.kind {
-            CoordinatorKind::Group => found?,
-            CoordinatorKind::Transaction { .. } => found.map_err(explain_missing_transactions)?,
-        };
+        let (response, connection) = self.client.brokers().request_any("find coordinator", body).await?;
         let (response::Body::FindCoordinator(found) | response::Body::FindTransactionCoordinator(found)) =
             response
         else {
@@ -204,9 +200,4 @@ impl Coordinator {
 
 pub(crate) fn wrong_response_error(what: &str) -> Error {
     Error::Protocol { address: "the coordinator".into(), why: format!("unexpected response to {what}") }
-}
-
-/// Replaces the error with which a broker that predates transactions rejects their requests.
-pub(crate) fn explain_missing_transactions(error: Error) -> Error {
-    error.explain_unknown_request("transactions")
 }

@@ -25,8 +25,7 @@ pub(super) struct TopicPattern {
 impl TopicPattern {
     pub(super) async fn matching_topics(&self, client: &Client) -> Result<Vec<String>, Error> {
         let request = request::Body::MatchTopics(MatchTopicsRequest { pattern: self.source.clone() });
-        let answered = client.brokers().request_any("match topics", request).await;
-        match answered.map_err(|error| error.explain_unknown_request("subscriptions by pattern"))? {
+        match client.brokers().request_any("match topics", request).await? {
             (response::Body::MatchTopics(mut matched), _) => {
                 matched.topics.retain(|topic| Some(topic) != self.excluded.as_ref());
                 Ok(matched.topics)

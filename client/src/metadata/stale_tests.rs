@@ -1,5 +1,4 @@
-//! Tests with stale metadata. The mock brokers describe a scripted topic, and accept only the first version
-//! of consume streams, as older brokers do.
+//! Tests with stale metadata. The mock brokers describe a scripted topic.
 
 use std::net::Ipv4Addr;
 use std::sync::Mutex;
@@ -11,7 +10,6 @@ use quire_protocol::stream::{self, Answer, ConsumeHeader, Failure, Opened, Start
 use quire_protocol::sync::lock;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
-use tokio::sync::mpsc;
 
 use super::tests::described;
 use super::*;
@@ -33,7 +31,6 @@ pub(crate) struct MockCluster {
     metadata: Metadata,
     /// The brokers that received a describe request, in order.
     asked: Arc<Mutex<Vec<u32>>>,
-    consumed: mpsc::UnboundedReceiver<Start>,
 }
 
 impl MockCluster {
@@ -43,6 +40,10 @@ impl MockCluster {
     }
 
     pub(crate) fn with_config(script: &[Option<Option<u8>>], config: ClientConfig) -> MockCluster {
+        MockCluster::of_release(env!("CARGO_PKG_VERSION"), script, config)
+    }
+
+    fn of_release(version: &'static str, script: &[Option<Option<u8>>], config: ClientConfig) -> MockCluster {
         let key = rcgen::KeyPair::generate().expect("a key");
         let params = rcgen::CertificateParams::new(["localhost".to_owned()]).expect("a name");
         let certificate = params.self_signed(&key).expect("self-signed").pem();
@@ -51,14 +52,13 @@ impl MockCluster {
         let ports: Vec<_> = endpoints.iter().map(|e| e.local_addr().expect("bound").port()).collect();
         let script = Arc::new(Mutex::new(script.to_vec()));
         let asked = Arc::default();
-        let (consumes, consumed) = mpsc::unbounded_channel();
         for (endpoint, id) in endpoints.into_iter().zip(1..) {
             let broker = MockBroker {
                 id,
+                version,
                 ports: ports.clone(),
                 script: Arc::clone(&script),
                 asked: Arc::clone(&asked),
-                consumes: consumes.clone(),
             };
             tokio::spawn(broker.run(endpoint));
         }
@@ -67,16 +67,11 @@ impl MockCluster {
         let bootstrap = ports.iter().map(|port| Address { host: "127.0.0.1".into(), port: *port }).collect();
         let brokers = Arc::new(Brokers::new(bootstrap, connector, config));
         let metadata = Metadata::new(Arc::clone(&brokers));
-        MockCluster { script, brokers, metadata, asked, consumed }
+        MockCluster { script, brokers, metadata, asked }
     }
 
     pub(crate) fn client(&self) -> Client {
         Client::of_brokers(Arc::clone(&self.brokers))
-    }
-
-    /// Returns the start of the next consume stream that a broker receives.
-    pub(crate) async fn next_consume_start(&mut self) -> Start {
-        self.consumed.recv().await.expect("the brokers run")
     }
 
     fn set_script(&self, script: &[Option<Option<u8>>]) {
@@ -117,10 +112,10 @@ fn server_endpoint(certificate: &str, key: &str) -> quinn::Endpoint {
 #[derive(Clone)]
 struct MockBroker {
     id: u32,
+    version: &'static str,
     ports: Vec<u16>,
     script: ScriptedResponses,
     asked: Arc<Mutex<Vec<u32>>>,
-    consumes: mpsc::UnboundedSender<Start>,
 }
 
 impl MockBroker {
@@ -134,7 +129,7 @@ impl MockBroker {
                     let mut prefix = [0; stream::PREFIX_LEN];
                     receive.read_exact(&mut prefix).await.expect("every stream has it");
                     if prefix[0] == StreamKind::Consume as u8 {
-                        let answer = broker.consume(prefix[1], &mut receive).await;
+                        let answer = broker.consume(&mut receive).await;
                         let mut bytes = Vec::new();
                         answer.encode(&mut bytes);
                         if matches!(answer, Answer::Opened(it) if it.next_offset == UNAVAILABLE_OFFSET) {
@@ -162,30 +157,16 @@ impl MockBroker {
         }
     }
 
-    async fn consume(&self, version: u8, receive: &mut quinn::RecvStream) -> Answer {
-        if version != stream::VERSION {
-            let header = if version == stream::CONSUME_VERSION_AFTER {
-                let mut header = [0; ConsumeHeader::AFTER_LEN];
-                receive.read_exact(&mut header).await.expect("a header");
-                ConsumeHeader::decode_after(&header).expect("a header")
-            } else {
-                let mut header = [0; ConsumeHeader::ISOLATED_LEN];
-                receive.read_exact(&mut header).await.expect("a header");
-                ConsumeHeader::decode_isolated(&header).expect("a header")
-            };
-            self.consumes.send(header.start).expect("the test runs");
-            return failure(ErrorCode::UnsupportedVersion, "no such version");
-        }
-        let mut header = [0; ConsumeHeader::LEN];
+    async fn consume(&self, receive: &mut quinn::RecvStream) -> Answer {
+        let mut header = [0; ConsumeHeader::ISOLATED_LEN];
         receive.read_exact(&mut header).await.expect("a header");
-        let header = ConsumeHeader::decode(&header).expect("a header");
-        self.consumes.send(header.start).expect("the test runs");
+        let header = ConsumeHeader::decode_isolated(&header).expect("a header");
         Answer::Opened(Opened {
             leader_epoch: LeaderEpoch(0),
             window: 0,
             batch_bytes_max: 0,
             next_offset: match header.start {
-                Start::Offset(offset) => offset,
+                Start::Offset(offset) | Start::After { offset, .. } => offset,
                 _ => Offset::ZERO,
             },
             log_start: Offset::ZERO,
@@ -198,6 +179,7 @@ impl MockBroker {
             request::Body::Hello(_) => response::Body::Hello(control::HelloResponse {
                 version: PROTOCOL_VERSION,
                 broker_id: self.id,
+                broker_version: self.version.to_owned(),
                 ..Default::default()
             }),
             request::Body::DescribeCluster(_) => {
@@ -270,6 +252,14 @@ async fn topic_deletion_needs_a_second_broker() {
             _ => assert_eq!(topic_id_byte(&confirmed.expect("two brokers agree")), 1),
         }
     }
+}
+
+#[tokio::test]
+async fn a_broker_of_an_unsupported_release_gets_no_request() {
+    let cluster = MockCluster::of_release("0.1.5", &[NEW_TOPIC], ClientConfig::default());
+    let error = cluster.metadata.topic("t").await.expect_err("the broker is too old");
+    assert!(!error.is_retriable() && error.to_string().contains("upgrade the brokers first"), "{error}");
+    assert_eq!(cluster.take_queried_brokers(), [0; 0]);
 }
 
 #[tokio::test]

@@ -122,7 +122,7 @@ impl Profile {
         self
     }
 
-    /// Logs in with a user's password in place of a certificate, which needs brokers of 0.1.3 or later. The client sends the
+    /// Logs in with a user's password in place of a certificate. The client sends the
     /// password over TLS, after it has verified the broker. A saved profile does not contain it.
     #[must_use]
     pub fn password(self, user: impl Into<String>, password: impl Into<String>) -> Profile {

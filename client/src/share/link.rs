@@ -43,7 +43,7 @@ impl Link {
         let mut task = JoinSet::new();
         task.spawn(async move {
             let Err(error) = run_session(&client, broker, open, queued, &sender).await;
-            let _ = sender.send(LinkEvent::Failed(error.explain_unknown_request(super::FEATURE)));
+            let _ = sender.send(LinkEvent::Failed(error));
         });
         Link { requests, events, _task: task }
     }

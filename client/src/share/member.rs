@@ -170,8 +170,7 @@ async fn send_heartbeat(
     request: GroupHeartbeatRequest,
 ) -> Result<GroupHeartbeatResponse, Error> {
     let what = "share group heartbeat";
-    let sent = coordinator.send_unless_fenced(what, request::Body::ShareHeartbeat(request)).await;
-    match sent.map_err(|error| error.explain_unknown_request(super::FEATURE))? {
+    match coordinator.send_unless_fenced(what, request::Body::ShareHeartbeat(request)).await? {
         response::Body::ShareHeartbeat(response) => Ok(response),
         _ => Err(wrong_response_error(what)),
     }

@@ -17,6 +17,3 @@ mod member;
 mod scheduler;
 
 pub use builder::ShareGroupBuilder;
-
-/// The name of the feature in the error for an older broker.
-const FEATURE: &str = "share groups for native clients";

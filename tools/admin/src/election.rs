@@ -79,8 +79,7 @@ impl Election {
         let effects = self.side_effects().concat();
         let Some(plan) = &self.plan else {
             return format!(
-                "{name}: the loss is unknown, because its leader waits for a replica that is down, \
-                 or a broker runs an older version\n{effects}"
+                "{name}: the loss is unknown, because its leader waits for a replica that is down\n{effects}"
             );
         };
         let mut table = Table::new(&[

@@ -1,7 +1,7 @@
 //! Asks a broker whom a change would cut off or let in, and prints its answer.
 
 use quire_client::access::{AccessChanges, AccessPreview};
-use quire_client::{Client, Error, ErrorCode};
+use quire_client::{Client, ErrorCode};
 
 use crate::output::{self, one_line};
 
@@ -24,15 +24,11 @@ pub async fn print(client: &Client, changes: AccessChanges, is_dry_run: bool) ->
             preview
         }
         Err(error) => {
-            if is_dry_run || !is_expected(&error) {
+            // The change itself reports a missing permission.
+            if is_dry_run || error.code() != Some(ErrorCode::NotAuthorized) {
                 show("note", &format!("the effect on clients was not checked: {error}"));
             }
             AccessPreview::default()
         }
     }
-}
-
-/// An older broker has no previews, and the change itself reports a missing permission.
-fn is_expected(error: &Error) -> bool {
-    matches!(error.code(), Some(ErrorCode::UnsupportedVersion | ErrorCode::NotAuthorized))
 }

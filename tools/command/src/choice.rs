@@ -149,8 +149,7 @@ pub fn profile_from_env() -> Option<String> {
     std::env::var(PROFILE_VARIABLE).ok().filter(|name| !name.is_empty())
 }
 
-/// Gives a profile the transport of the one in `file`, which it is about to replace. Only users add that field, because earlier
-/// releases reject it.
+/// Gives a profile the transport of the one in `file`, which it is about to replace. Only users add that field.
 pub fn with_stored_transport(profile: Profile, file: &Path) -> Profile {
     // Reading a pipe would block.
     let stored = file.is_file().then(|| Profile::load_file(file).ok()).flatten();

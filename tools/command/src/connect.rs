@@ -68,7 +68,7 @@ async fn with_undeletion_hint(client: &Client, mut failure: Failure) -> Failure 
     failure
 }
 
-/// Returns false only if a broker says that the client's user lacks a permission. Older brokers cannot be asked.
+/// Returns false only if a broker says that the client's user lacks a permission.
 async fn may_undelete(client: &Client, topic: &str) -> bool {
     let admin = client.admin();
     for operation in [Operation::Delete, Operation::Create] {
@@ -140,9 +140,7 @@ pub fn connect_failure(profile: &Profile, error: Error) -> Failure {
     let ports = ports.iter().map(u16::to_string).collect::<Vec<_>>().join(", ");
     let firewall = match profile.required_transport() {
         None => format!("firewalls must allow TCP or UDP to port {ports}"),
-        Some(Transport::Tcp) => format!(
-            "firewalls must allow TCP to port {ports}, and earlier releases of the broker serve only QUIC: try --transport auto"
-        ),
+        Some(Transport::Tcp) => format!("firewalls must allow TCP to port {ports}: try --transport auto"),
         Some(_) => format!(
             "firewalls must allow UDP to port {ports}, and forwarded ports usually carry only TCP: try --transport auto"
         ),

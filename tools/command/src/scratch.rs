@@ -59,10 +59,6 @@ pub async fn purge_topic(client: &Client, topic: &str) -> Result<(), Error> {
     let deadline = Instant::now() + RETRY_TIME_MAX;
     loop {
         match client.admin().purge_topic(topic).await {
-            // A broker without purges has no undeletion either.
-            Err(error) if error.code() == Some(ErrorCode::UnsupportedVersion) => {
-                return client.admin().delete_topic(topic).await;
-            }
             Err(error) if error.is_retriable() && Instant::now() < deadline => sleep(RETRY_INTERVAL).await,
             result => return result,
         }

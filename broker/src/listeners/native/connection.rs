@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use quinn::{ConnectionError, TransportErrorCode};
 use quire_protocol::stream::{
-    ALPN_PASSWORD, CONSUME_VERSION_AFTER, CONSUME_VERSION_ISOLATED, ConditionHeader, ConsumeHeader,
-    PREFIX_LEN, PRODUCE_VERSION_CONDITIONAL, PRODUCE_VERSION_NUMBERED, PRODUCE_VERSION_TRANSACTIONAL,
-    ProduceHeader, StreamError, StreamKind, TransactionHeader,
+    ALPN_PASSWORD, CONSUME_VERSION_ISOLATED, ConditionHeader, ConsumeHeader, PREFIX_LEN,
+    PRODUCE_VERSION_CONDITIONAL, PRODUCE_VERSION_NUMBERED, PRODUCE_VERSION_TRANSACTIONAL, ProduceHeader,
+    StreamError, StreamKind, TransactionHeader,
 };
 use quire_protocol::{ErrorCode, limits};
 use quire_shard::error::{RequestError, Result};
@@ -321,12 +321,9 @@ async fn read_transactional_id(recv: &mut RecvStream) -> Result<Option<StreamMod
 
 /// Reads the header of a consume stream; `None` if the stream or its connection is gone.
 async fn read_consume_header(recv: &mut RecvStream, version: u8) -> Result<Option<ConsumeHeader>> {
-    let decoded = if version == CONSUME_VERSION_ISOLATED {
-        message::read_header(recv).await?.map(|header| ConsumeHeader::decode_isolated(&header))
-    } else if version == CONSUME_VERSION_AFTER {
-        message::read_header(recv).await?.map(|header| ConsumeHeader::decode_after(&header))
-    } else {
-        message::read_header(recv).await?.map(|header| ConsumeHeader::decode(&header))
-    };
+    if version != CONSUME_VERSION_ISOLATED {
+        return Err(message::malformed_error(&StreamError::Version(version)));
+    }
+    let decoded = message::read_header(recv).await?.map(|header| ConsumeHeader::decode_isolated(&header));
     decoded.transpose().map_err(|error| message::malformed_error(&error))
 }

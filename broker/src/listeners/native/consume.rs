@@ -7,12 +7,11 @@ use std::pin::pin;
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
-use quire_archive::read::remove_aborted_records;
 use quire_base::budget::Account;
 use quire_protocol::frame::FrameSeed;
 use quire_protocol::quota::QuotaKind;
 use quire_protocol::stream::{Answer, ConsumeHeader, Frames, Opened};
-use quire_protocol::transaction::{AbortedTransaction, IsolationLevel};
+use quire_protocol::transaction::AbortedTransaction;
 use quire_protocol::{ErrorCode, Offset, limits};
 use quire_shard::error::RequestError;
 use quire_transport::{PollOnWake, RecvStream, SendStream};
@@ -35,7 +34,7 @@ pub(super) async fn serve(
     recv: &mut RecvStream,
 ) -> Result<(), RequestError> {
     let caller = &session.caller;
-    let isolation = header.isolation.unwrap_or(IsolationLevel::ReadCommitted);
+    let isolation = header.isolation.expect("only version 3 is accepted, which has an isolation level");
     let served = match fetch::open(caller, header.partition, header.start, isolation).await? {
         Ok(reader) => {
             let mut credit = Credit::default();
@@ -48,7 +47,6 @@ pub(super) async fn serve(
                 grants: PollOnWake::new(receive_grants(send, recv)),
                 throttle,
                 seed: FrameSeed::new(header.partition),
-                is_old_client: header.isolation.is_none(),
                 send,
                 caller,
             }
@@ -106,8 +104,6 @@ struct ConsumeStream<'a> {
     grants: PollOnWake<BoxStream<'a, u64>>,
     throttle: Throttle,
     seed: FrameSeed,
-    /// Whether the client cannot skip aborted batches. It then gets them without records.
-    is_old_client: bool,
     /// Log start and readable end, as last sent.
     sent_range: (Offset, Offset),
     send: &'a mut SendStream,
@@ -123,10 +119,7 @@ impl<'a> ConsumeStream<'a> {
                 // Boxed, to keep the future of a stream without a quota small.
                 Some(_) => Box::pin(self.read_within_quota()).await?,
             };
-            if let Some(Read { mut slice, mut aborted, memory }) = read {
-                if self.is_old_client {
-                    remove_aborted_records(&mut slice, &std::mem::take(&mut aborted), self.seed);
-                }
+            if let Some(Read { slice, aborted, memory }) = read {
                 let length = slice.bytes;
                 let frames = without_copied_flags(slice, self.seed);
                 self.credit.spend(length);

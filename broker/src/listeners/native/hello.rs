@@ -1,17 +1,16 @@
 //! The first exchange of a connection, which may also renew the client's certificate.
 
-use quire_protocol::ErrorCode;
-use quire_protocol::command;
 use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::control::{HelloRequest, HelloResponse};
+use quire_protocol::{ErrorCode, command, release};
 use quire_shard::error::RequestError;
 
 use super::session::Session;
 use crate::audit::Event;
 use crate::handlers::audit;
 
-/// Negotiates the protocol version, and enables all other requests. Fails if there is no common version,
-/// the client's certificate has expired and is not renewed, or the connection exceeds its quota.
+/// Negotiates the protocol version, and enables all other requests. Fails if there is no common version, the client is too old,
+/// its certificate has expired and is not renewed, or the connection exceeds its quota.
 pub(super) async fn respond(
     session: &Session,
     request: &HelloRequest,
@@ -23,6 +22,17 @@ pub(super) async fn respond(
         );
         return Err(RequestError::new(ErrorCode::UnsupportedVersion, message));
     }
+    if release::is_too_old(&request.client_version) {
+        let message = format!(
+            "the client is from Quire {}, and this broker serves clients from {} on: upgrade the command line, or the program's \
+             quire-client, to {}",
+            request.client_version,
+            release::OLDEST_SUPPORTED,
+            env!("CARGO_PKG_VERSION")
+        );
+        return Err(RequestError::new(ErrorCode::UnsupportedVersion, message));
+    }
+
     let mut login = session.login.lock().await;
     let renewed = match request.renews_certificate {
         true => login.renew_certificate(&session.caller.context).await,

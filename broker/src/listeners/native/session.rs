@@ -38,8 +38,6 @@ pub(super) struct Session {
 /// The client as its first hello describes it.
 struct AdmittedClient {
     client_id: String,
-    accepts_throttled: bool,
-    reads_acl_bindings: bool,
     _permit: ConnectionPermit,
 }
 
@@ -76,13 +74,7 @@ impl Session {
             if client_id != BUILT_IN_CONSOLE_NAME {
                 *lock(&self.counted) = Some(self.caller.context.client_connections.enter());
             }
-            let _ = self.admitted.set(AdmittedClient {
-                client_id,
-                accepts_throttled: hello.accepts_throttled,
-                // Clients of 0.1.1 also report the version 0.1.0, so this check covers both releases.
-                reads_acl_bindings: hello.client_version != "0.1.0",
-                _permit,
-            });
+            let _ = self.admitted.set(AdmittedClient { client_id, _permit });
         }
         Ok(())
     }
@@ -95,14 +87,6 @@ impl Session {
     /// Returns a throttle for a new stream.
     pub(super) fn create_throttle(&self, kind: QuotaKind) -> Throttle {
         Throttle::new(&self.caller, kind, self.admitted.get().map_or("", |client| &client.client_id))
-    }
-
-    pub(super) fn accepts_throttled(&self) -> bool {
-        self.admitted.get().is_some_and(|client| client.accepts_throttled)
-    }
-
-    pub(super) fn reads_acl_bindings(&self) -> bool {
-        self.admitted.get().is_some_and(|client| client.reads_acl_bindings)
     }
 
     /// Marks the hello exchange as done, which enables all other requests.

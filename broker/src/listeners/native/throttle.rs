@@ -73,7 +73,7 @@ impl<'a> ProduceThrottle<'a> {
     pub(super) fn new(session: &Session, notice: Option<&'a PendingNotice>) -> ProduceThrottle<'a> {
         let mut throttle = ProduceThrottle {
             throttle: session.create_throttle(QuotaKind::ProduceBytes),
-            notice: notice.filter(|_| session.accepts_throttled()),
+            notice,
             has_reported_quota: false,
             reported_until: None,
         };

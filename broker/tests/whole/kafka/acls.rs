@@ -15,8 +15,8 @@ use quire_protocol::acl::Operation::{
 use quire_protocol::acl::{AclBinding, ResourceType};
 use quire_protocol::rpc::control;
 use quire_protocol::rpc::control::{
-    Acl, AclOperation, ChangeAclBindingsRequest, ChangeAclRequest, HelloRequest, ListAclsRequest,
-    ListAclsResponse, request, response,
+    Acl, AclOperation, ChangeAclBindingsRequest, ChangeAclRequest, ListAclsRequest, ListAclsResponse,
+    request, response,
 };
 use uuid::Uuid;
 
@@ -300,41 +300,6 @@ async fn an_entry_for_a_host_applies_only_to_its_clients() -> Result<()> {
         ["127.0.0.1"]
     );
     assert_eq!(client.fetch(0).await?.error_code, 0);
-    Ok(())
-}
-
-/// Regression: an older client listed permissions without the denials that it could not read.
-#[tokio::test]
-async fn an_older_client_gets_the_whole_list_or_an_error() -> Result<()> {
-    let setup = Setup::start().await?;
-    let listing_versions = async || {
-        let mut versions = Vec::new();
-        for (version, limit) in [("0.1.0", 0), ("0.1.2", 0), ("0.1.3", 10)] {
-            let broker = &setup.broker.broker;
-            let client = RawClient::connect_without_hello(broker.address(), &broker.credentials()).await?;
-            let hello = HelloRequest {
-                version_min: 1,
-                version_max: 1,
-                client_version: version.into(),
-                ..HelloRequest::default()
-            };
-            client.rpc(request::Body::Hello(hello)).await?;
-            match client
-                .rpc(request::Body::ListAcls(ListAclsRequest { limit, ..ListAclsRequest::default() }))
-                .await?
-            {
-                response::Body::ListAcls(_) => versions.push(version),
-                other => assert!(format!("{other:?}").contains("upgrade the client"), "{other:?}"),
-            }
-        }
-        anyhow::Ok(versions)
-    };
-    assert_eq!(listing_versions().await?, ["0.1.0", "0.1.2", "0.1.3"]);
-    let denial = entry(Read, ResourceType::Topic, TOPIC).denied();
-    setup.change(&denial, false).await?;
-    assert_eq!(listing_versions().await?, ["0.1.2", "0.1.3"]);
-    setup.change(&denial.with_host("127.0.0.2"), false).await?;
-    assert_eq!(listing_versions().await?, ["0.1.3"]);
     Ok(())
 }
 

@@ -1,21 +1,19 @@
-//! Fetch and ListOffsets by isolation level, and native clients that know none.
+//! Fetch and ListOffsets by isolation level.
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, ensure};
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::{
     EndTxnRequest, FetchRequest, FindCoordinatorRequest, InitProducerIdRequest, ListOffsetsRequest,
     TransactionalId,
 };
-use quire_protocol::batch::{BatchHeader, HEADER_LEN, mark_transactional};
-use quire_protocol::stream::{Answer, Start};
-use quire_protocol::{PartitionIndex, TopicId, TopicPartition};
+use quire_protocol::batch::{BatchHeader, mark_transactional};
 use quire_test_support::wait_until;
 use uuid::Uuid;
 
 use super::records::{TOPIC, batch, fetch_request, idempotent_batch, only_partition, produce_request};
 use super::{Client, start_with_topic, str_bytes, topic_name};
-use crate::support::{RawClient, TestBroker};
+use crate::support::TestBroker;
 
 const UNCOMMITTED: i8 = 0;
 const COMMITTED: i8 = 1;
@@ -194,25 +192,5 @@ async fn a_session_reports_the_offsets_of_a_partition_without_readable_records()
     assert_eq!(changes(2).await?, []);
     writer.end(false).await?;
     assert_eq!(changes(3).await?, [(2, 2)]);
-    Ok(())
-}
-
-#[tokio::test]
-async fn a_native_client_without_isolation_levels_gets_no_open_or_aborted_record() -> Result<()> {
-    let (broker, mut client) = start_with_topic(&[]).await?;
-    let mut writer = Writer::start(&broker, "a").await?;
-    for is_committed in [false, true] {
-        writer.write().await?;
-        writer.end(is_committed).await?;
-    }
-    writer.write().await?;
-    let topic = TopicId(client.topic_metadata(TOPIC).await?.topic_id.into_bytes());
-    let partition = TopicPartition { topic, partition: PartitionIndex(0) };
-    let native = RawClient::connect(&broker.broker).await?;
-    let (mut stream, _) = native.consume(partition, Start::Beginning, 1 << 20).await?;
-    let Answer::Frames(announced) = stream.next_response().await? else { bail!("no frames") };
-    let frames = stream.read_frames(partition, announced).await?;
-    let has_records = frames.iter().map(|frame| frame.batch_len as usize > HEADER_LEN);
-    assert_eq!((Vec::from_iter(has_records), announced.high_watermark.0), (vec![false, true, true, true], 4));
     Ok(())
 }

@@ -18,6 +18,7 @@ use quire_protocol::rpc::control::{CreateTopicRequest, HelloRequest, Request, Re
 use quire_protocol::stream::{
     ALPN_CLIENT, Acks, Answer, ConsumeHeader, Failure, Frames, Opened, ProduceHeader, Start, StreamKind,
 };
+use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
 use quire_storage::disk::{Disk, DiskFile, OpenMode, OsDisk};
 use quire_test_support::wait_until;
@@ -161,8 +162,10 @@ impl RawClient {
         start: Start,
         credit: u64,
     ) -> Result<(Stream, Answer)> {
-        let mut bytes = StreamKind::Consume.prefix().to_vec();
-        ConsumeHeader { partition, start, credit, isolation: None }.encode(&mut bytes);
+        let header =
+            ConsumeHeader { partition, start, credit, isolation: Some(IsolationLevel::ReadCommitted) };
+        let mut bytes = header.prefix().to_vec();
+        header.encode(&mut bytes);
         self.open(&bytes).await
     }
 

@@ -165,9 +165,6 @@ impl ConditionalBatch<'_> {
             Ok((send, answers, opened)) => {
                 Ok((AttemptStream { connection, send, answers, _permit: permit }, opened))
             }
-            Err(Refused::Failure(failure)) if failure.code == ErrorCode::UnsupportedVersion => {
-                Err(leader_requests::old_broker_error(&connection, "conditional appends"))
-            }
             Err(Refused::Failure(failure)) => Err(answers::failure_to_error(failure)),
             Err(Refused::Diverging(_)) => {
                 Err(connection.protocol_error("it sent a message of another kind of stream"))

@@ -58,7 +58,7 @@ pub enum PermissionOperation {
 }
 
 impl PermissionOperation {
-    /// Returns the role, if every release can store it on a prefix.
+    /// Returns the role, if it is one that is granted on a prefix.
     pub fn prefix_role(self) -> Option<AclOperation> {
         match self {
             PermissionOperation::Produce => Some(AclOperation::Produce),

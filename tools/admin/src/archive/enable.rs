@@ -13,7 +13,7 @@ use crate::question;
 /// How to confirm.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Every broker must be running, with the same bucket in its section [archive]. Afterwards, brokers cannot be rolled back to 0.1.2.
+Every broker must be running, with the same bucket in its section [archive].
 Until this command, the topics' settings for the archive have no effect. Repeating it checks the brokers' buckets again.
 In a cluster on copied data directories, it takes the archive over from the original.
 
@@ -39,9 +39,7 @@ pub(super) async fn run(client: &Client, args: &EnableArgs) -> Result<Exit, Fail
         }
         // Without a URL the broker refuses, and says why.
         if let Some(url) = before.url.as_ref().filter(|_| !args.yes) {
-            let question = format!(
-                "Enable the archive in {url}? This cannot be undone, and prevents a rollback to 0.1.2."
-            );
+            let question = format!("Enable the archive in {url}? This cannot be undone.");
             question::require_confirmation(&question, "the archive is not enabled")?;
         }
     }

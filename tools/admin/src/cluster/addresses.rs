@@ -157,13 +157,12 @@ impl Advertised<'_> {
         if self.listener.is_some() { "kafka.advertise" } else { "network.advertise" }
     }
 
-    /// Early releases serve no TCP on the native port. In a container, a loopback address for the host's clients leads elsewhere.
+    /// In a container, a loopback address for the host's clients leads elsewhere.
     fn can_be_checked(&self, report: &ClusterReport) -> bool {
         let is_loopback = |host: &str| {
             host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
         };
-        let details = report.details.iter().find(|details| details.broker == self.broker.id);
-        details.is_some_and(|details| self.listener.is_some() || details.uptime.is_some())
+        report.details.iter().any(|details| details.broker == self.broker.id)
             && (!is_loopback(self.host) || is_loopback(&self.broker.host))
     }
 

@@ -23,8 +23,7 @@ pub(super) struct FindingJson<'a> {
     summary: &'a str,
     detail: String,
     needs_action: bool,
-    /// Null from a broker of 0.1.5 or earlier.
-    check: Option<&'a str>,
+    check: &'a str,
     severity: &'static str,
     /// The number by which an event is dismissed.
     event: Option<u64>,
@@ -93,7 +92,7 @@ impl<'a> From<&'a Finding> for FindingJson<'a> {
             summary: &finding.summary,
             detail: finding_detail(finding),
             needs_action: finding.needs_action,
-            check: Some(finding.check.as_str()).filter(|check| !check.is_empty()),
+            check: &finding.check,
             severity: finding.severity.name(),
             event: finding.event_number,
         }

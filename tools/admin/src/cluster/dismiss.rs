@@ -59,9 +59,8 @@ pub(super) async fn run(client: &Client, args: &DismissArgs) -> Result<(), Failu
         .find(|finding| finding.severity == Severity::Event && finding.event_number.is_none());
     match unstored {
         Some(finding) if args.all => {
-            Err(Failure::failed(format!("an event is not stored yet: {}", one_line(&finding.summary))).hint(
-                "repeat the command; the cluster stores events once all its brokers run 0.1.6 or later",
-            ))
+            Err(Failure::failed(format!("an event is not stored yet: {}", one_line(&finding.summary)))
+                .hint("repeat the command"))
         }
         None if args.all && chosen.is_empty() => {
             output::note("there are no events");

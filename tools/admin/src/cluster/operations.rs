@@ -290,7 +290,7 @@ struct BrokerJson<'a> {
     cannot_write: Option<&'a str>,
     /// The wall clock's offset from the other brokers (negative if behind). Null if the clock is correct.
     clock_ahead_ms: Option<i64>,
-    /// Null if the broker did not respond, or runs an older version.
+    /// Null if the broker did not respond.
     details: Option<DetailsJson<'a>>,
 }
 

@@ -93,11 +93,7 @@ fn format_plan(plan: &[PartitionMove], palette: Palette) -> String {
     format!("{} {}\n", table.render(palette), rebalance::summarize_plan(plan))
 }
 
-/// Empty for a broker of an older version, which reports no loads.
 fn format_loads(loads: &[BrokerLoad], palette: Palette) -> String {
-    if loads.is_empty() {
-        return String::new();
-    }
     let mut table =
         Table::new(&["BROKER", "REPLICAS", "AFTER", "SIZE", "AFTER"].map(|name| (name, Align::Right)));
     for load in loads {

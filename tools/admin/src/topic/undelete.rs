@@ -144,8 +144,7 @@ impl UndeleteArgs {
         deleted.topics.iter().rfind(is_named).ok_or_else(|| {
             let failure = Failure::failed(format!("no deleted topic \"{}\" is kept", one_line(&self.topic)));
             match deleted.undelete_time.is_zero() {
-                true => failure
-                    .hint("deletions are final here: broker.undelete_ms is 0, or a broker is not upgraded"),
+                true => failure.hint("deletions are final here: broker.undelete_ms is 0"),
                 false => failure.hint(list_hint()),
             }
         })

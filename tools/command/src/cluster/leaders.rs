@@ -35,7 +35,7 @@ pub async fn describe_imbalance(admin: &Admin, principal: &str, report: &Cluster
     leaderships.describe(status, plan.ok().flatten().as_deref())
 }
 
-/// Checks the permission first, because a refusal would enter the audit log. Older brokers lack that check.
+/// Checks the permission first, because a refusal would enter the audit log.
 async fn plan_if_allowed(admin: &Admin, principal: &str) -> Option<Vec<PartitionMove>> {
     let check = admin.check_acl(principal, Operation::Alter, ResourceType::Cluster, "").await;
     if check.is_ok_and(|check| !check.is_allowed) {

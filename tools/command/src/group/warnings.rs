@@ -32,7 +32,7 @@ pub fn before_pause(group: &Snapshot) -> Vec<String> {
 }
 
 /// Returns the commands that skip the older records of the partitions which a pause has put at their beginning. Also names the
-/// partitions that got no offset, because the coordinator is older or the group is at a limit.
+/// partitions that got no offset, because the group is at a limit.
 pub fn after_pause(before: &Snapshot, paused: &Snapshot) -> Vec<String> {
     let Some(pause) = &paused.pause else { return Vec::new() };
     let first = paused.progress.iter().filter(|progress| progress.committed_at == Some(pause.at));

@@ -137,11 +137,7 @@ fn describe_lag(source: &str, topics: &[&MirroredTopic]) -> Vec<String> {
 /// Only a standby that follows its source keeps its restore points before the transactions of a new topic.
 fn describe_new_topics(source: &str, topics: &[&MirroredTopic]) -> String {
     let is_followed = topics.iter().all(|topic| topic.is_followed);
-    let transactions = if is_followed {
-        "; its transactions can be partial if the source is older than 0.1.5"
-    } else {
-        ", with its part of any transaction"
-    };
+    let transactions = if is_followed { "" } else { ", with its part of any transaction" };
     format!("a topic that \"{source}\" has created in its last minute may be missing{transactions}")
 }
 
@@ -152,7 +148,7 @@ fn describe_without_point(topics: &[&MirroredTopic], keeps_all: bool) -> Vec<Str
         true => "no restore point has been copied yet".to_owned(),
         false => {
             format!(
-                "there is no restore point, which needs Quire 0.1.4 in both clusters and a '{}' since, and ends when the source \
+                "there is no restore point, which needs Quire in both clusters and a '{}', and ends when the source \
              deletes the topic",
                 advice!("mirror start")
             )

@@ -140,7 +140,7 @@ impl CopySummary {
     }
 }
 
-/// Returns the mirrors that are still read-only, for views that must also work without them, as with an older broker.
+/// Returns the mirrors that are still read-only, for views that must also work without them.
 pub async fn find_read_only(admin: &Admin, topics: &TopicSelection) -> Vec<MirroredTopic> {
     let found = tokio::time::timeout(LOOKUP_TIME_MAX, admin.describe_mirrors(topics)).await;
     found.into_iter().flatten().flatten().filter(|topic| topic.state != MirrorState::Writable).collect()

@@ -130,7 +130,7 @@ impl ReplicaPlan {
         Ok(())
     }
 
-    /// Waits for the controller, which keeps the value inherited. Controllers of 0.1.5 and earlier do not raise it.
+    /// Waits for the controller, which keeps the value inherited. Sets the value if the controller does not raise it.
     async fn raise_min_in_sync(&self, client: &Client, replicas: usize) -> Result<String, Failure> {
         let deadline = Instant::now() + RAISE_TIME_MAX;
         while !self.changes.is_empty() && Instant::now() < deadline {

@@ -2,9 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quire_client::{
-    Client, IsolationLevel, Offset, PartitionIndex, PartitionOffset, Position, TopicDescription,
-};
+use quire_client::{Client, Offset, PartitionIndex, PartitionOffset, Position, TopicDescription};
 use quire_protocol::CollectBTree;
 
 use crate::connect;
@@ -28,13 +26,10 @@ pub struct PartitionTrim {
     pub partition: PartitionIndex,
     /// The log start offset before the trim.
     pub log_start: Offset,
-    /// The log start offset after the trim. It is below the requested one if that lies behind an open transaction, or within a
-    /// batch while a broker runs 0.1.2 or earlier.
+    /// The log start offset after the trim. It is below the requested one if that lies behind an open transaction.
     pub new_log_start: Offset,
     requested: Offset,
     high_watermark: Offset,
-    /// Whether an open transaction begins before the requested offset.
-    is_held: bool,
 }
 
 impl PartitionTrim {
@@ -61,14 +56,12 @@ impl TrimPlan {
             new_log_start: at.log_start,
             requested: at.offset,
             high_watermark: at.high_watermark,
-            is_held: false,
         };
         let partitions =
             resolve_offsets(client, topic, before, ranges).await?.into_iter().map(unchanged).collect();
         let mut plan = TrimPlan { topic: topic.name.clone(), partitions };
         let starts = client.admin().plan_trim(&topic.name, plan.requests()).await;
         plan.set_log_starts(&starts.map_err(|error| connect::existing_topic_failure(&topic.name, error))?);
-        plan.find_held(client).await?;
         Ok(plan)
     }
 
@@ -102,34 +95,15 @@ impl TrimPlan {
         self.partitions.iter().any(|at| at.requested >= at.high_watermark)
     }
 
-    /// Describes the records before the position that stay, because of an open transaction or an older broker.
+    /// Describes the records before the position that stay, because of an open transaction.
     pub fn kept_note(&self) -> Option<String> {
-        let note = |(is_held, why): (bool, &str)| {
-            let partitions = self.partitions.iter().filter(|at| at.is_held == is_held);
-            let kept: u64 = partitions.map(|at| at.requested.since(at.new_log_start)).sum();
-            (kept > 0).then(|| format!("{} before that position stay: {why}", counted(kept, "record")))
-        };
-        let reasons = [
-            (true, "a trim stops at an open transaction"),
-            (false, "they are in one batch with later ones, and a broker runs 0.1.2 or earlier"),
-        ];
-        let notes: Vec<_> = reasons.into_iter().filter_map(note).collect();
-        (!notes.is_empty()).then(|| notes.join("; "))
-    }
-
-    async fn find_held(&mut self, client: &Client) -> Result<(), Failure> {
-        let mut short: Vec<_> =
-            self.partitions.iter_mut().filter(|at| at.new_log_start < at.requested).collect();
-        if short.is_empty() {
-            return Ok(());
-        }
-        let ends: Vec<_> = short.iter().map(|at| (at.partition, Position::End)).collect();
-        let stable = client.admin().list_offsets_with(&self.topic, ends, IsolationLevel::ReadCommitted).await;
-        let stable = stable.map_err(|error| connect::existing_topic_failure(&self.topic, error))?;
-        for (at, stable) in short.iter_mut().zip(stable) {
-            at.is_held = stable.offset < at.requested;
-        }
-        Ok(())
+        let kept: u64 = self.partitions.iter().map(|at| at.requested.since(at.new_log_start)).sum();
+        (kept > 0).then(|| {
+            format!(
+                "{} before that position stay: a trim stops at an open transaction",
+                counted(kept, "record")
+            )
+        })
     }
 
     fn requests(&self) -> Vec<(PartitionIndex, Offset)> {

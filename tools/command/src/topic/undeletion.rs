@@ -8,7 +8,6 @@ use quire_protocol::{CollectBTree, SET_ASIDE_INFIX, limits};
 use tokio::time::{Instant, sleep};
 
 use super::readers::is_unmovable;
-use super::settings::{is_compacted, setting_of};
 use crate::advice;
 use crate::offset_list::OffsetList;
 use crate::output::{counted, one_line};
@@ -45,7 +44,7 @@ pub fn replay_offsets(topic: &UndeletedTopic) -> OffsetList {
     OffsetList(offsets)
 }
 
-/// Says in which ways an undeleted topic differs from the deleted one. `undeletion` is `None` while older brokers are registered.
+/// Says in which ways an undeleted topic differs from the deleted one.
 pub fn list_topic_warnings(topic: &TopicDescription, undeletion: Option<&UndeletedTopic>) -> Vec<String> {
     let mut warnings = Vec::new();
     let offline = topic.partitions.iter().filter(|partition| partition.leader.is_none()).count();
@@ -56,13 +55,7 @@ pub fn list_topic_warnings(topic: &TopicDescription, undeletion: Option<&Undelet
             advice!("cluster status")
         ));
     }
-    let Some(undeletion) = undeletion else {
-        warnings.push(
-            "not every broker is upgraded, so records that passed their retention meanwhile have expired"
-                .to_owned(),
-        );
-        return warnings;
-    };
+    let Some(undeletion) = undeletion else { return warnings };
 
     let replicas = topic.partitions.iter().map(|partition| partition.replicas.len()).min().unwrap_or(0);
     if replicas < undeletion.replicas as usize {
@@ -70,14 +63,6 @@ pub fn list_topic_warnings(topic: &TopicDescription, undeletion: Option<&Undelet
             "it had {} replicas and now has {replicas}, because brokers were removed",
             undeletion.replicas
         ));
-    }
-    let tombstone_time = setting_of(topic, "delete.retention.ms").parse().map(Duration::from_millis);
-    if is_compacted(topic) && tombstone_time.is_ok_and(|time| undeletion.retention_delay >= time / 2) {
-        warnings.push(
-            "on brokers before 0.1.5, delete.retention.ms went on meanwhile, \
-             so a group that is behind may miss expired tombstones"
-                .to_owned(),
-        );
     }
     warnings
 }

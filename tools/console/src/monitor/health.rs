@@ -39,7 +39,7 @@ impl HealthSource {
         HealthSource { principal: principal.to_owned(), ..HealthSource::default() }
     }
 
-    /// An older broker has no such check, and shows its health only to administrators.
+    /// If the check fails, the request itself decides.
     async fn may(&self, admin: &Admin, operation: Operation) -> bool {
         let check = admin.check_acl(&self.principal, operation, ResourceType::Cluster, "").await;
         check.ok().is_none_or(|check| check.is_allowed)

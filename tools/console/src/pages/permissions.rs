@@ -6,7 +6,7 @@ use quire_client::acl::{Operation, ResourceType};
 
 use crate::context::Context;
 
-/// Whether the user has a permission. Without an answer, as from an older broker, the request itself decides.
+/// Whether the user has a permission. If the check fails, the request itself decides.
 pub async fn may(context: &Context, operation: Operation, resource: ResourceType, name: &str) -> bool {
     let check = context.client.admin().check_acl(context.client.principal(), operation, resource, name).await;
     check.ok().is_none_or(|check| check.is_allowed)

@@ -10,10 +10,9 @@ use quire_protocol::rpc::control::{
 use quire_protocol::{CollectBTree, ErrorCode, limits};
 use quire_shard::error::{RequestError, Result};
 
-use super::page::{old_client_error, take_page};
+use super::page::take_page;
 use crate::handlers::acl;
 use crate::handlers::caller::Caller;
-use crate::listeners::native::session::Session;
 
 pub(super) async fn change(caller: &Caller, request: ChangeAclRequest) -> Result<ChangeAclResponse> {
     let permission = decode_acl(request.acl)?;
@@ -24,9 +23,8 @@ pub(super) async fn change(caller: &Caller, request: ChangeAclRequest) -> Result
     Ok(ChangeAclResponse {})
 }
 
-/// Refuses an older client that would omit entries, or show an entry for one host as one for all.
-pub(super) fn list(session: &Session, request: ListAclsRequest) -> Result<ListAclsResponse> {
-    let acls = acl::list(&session.caller)?;
+pub(super) fn list(caller: &Caller, request: ListAclsRequest) -> Result<ListAclsResponse> {
+    let acls = acl::list(caller)?;
     let principal = request.principal.as_deref();
     let (first_role, first_binding) = match request.from.and_then(|cursor| cursor.at) {
         None => (None, None),
@@ -38,18 +36,12 @@ pub(super) fn list(session: &Session, request: ListAclsRequest) -> Result<ListAc
     let roles = first_binding.is_none().then(|| acls.roles_from(principal, first_role));
     let roles = roles.into_iter().flatten().map(|role| At::Acl(encode_acl(role)));
     let bindings = acls.bindings_from(principal, first_binding).map(|binding| At::Binding(binding.into()));
-    let (page, next) = take_page(roles.chain(bindings), request.limit, "permissions")?;
+    let (page, next) = take_page(roles.chain(bindings), request.limit);
     let mut response =
         ListAclsResponse { next: next.map(|at| AclCursor { at: Some(at) }), ..ListAclsResponse::default() };
     for permission in page {
         match permission {
             At::Acl(role) => response.acls.push(role),
-            At::Binding(_) if request.limit == 0 && !session.reads_acl_bindings() => {
-                return Err(old_client_error("permissions with exact names, single operations or denials"));
-            }
-            At::Binding(binding) if request.limit == 0 && binding.host.is_some() => {
-                return Err(old_client_error("permissions for hosts"));
-            }
             At::Binding(binding) => response.bindings.push(binding),
         }
     }

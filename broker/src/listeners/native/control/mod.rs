@@ -113,7 +113,7 @@ pub(super) async fn respond(session: &Session, request: Request) -> Result<Respo
             Response::ChangeAclBindings(acl::change_bindings(caller, request).await?)
         }
         Request::CheckAcl(request) => Response::CheckAcl(acl::check(caller, &request)?),
-        Request::ListAcls(request) => Response::ListAcls(acl::list(session, request)?),
+        Request::ListAcls(request) => Response::ListAcls(acl::list(caller, request)?),
         Request::ListGroupConfigs(_) => Response::ListGroupConfigs(group_config::list(caller)),
         Request::DescribeGroupConfig(request) => {
             Response::DescribeGroupConfig(group_config::describe(caller, &request.group)?)

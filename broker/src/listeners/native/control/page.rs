@@ -1,27 +1,12 @@
 //! Pages of the lists of permissions, quotas and users.
 
-use quire_protocol::{ErrorCode, limits};
-use quire_shard::error::{RequestError, Result};
+use quire_protocol::limits;
 
-/// Returns a page, and the first item of the next one. A client with the limit 0 reads only one page, so it gets all items or an error.
-pub(super) fn take_page<T>(
-    mut items: impl Iterator<Item = T>,
-    limit: u32,
-    what: &str,
-) -> Result<(Vec<T>, Option<T>)> {
+/// Returns a page, and the first item of the next one. The limit 0 asks for the largest page.
+pub(super) fn take_page<T>(mut items: impl Iterator<Item = T>, limit: u32) -> (Vec<T>, Option<T>) {
     let max = limits::ACCESS_ITEMS_AT_ONCE;
     let page = items.by_ref().take(if limit == 0 { max } else { max.min(limit as usize) }).collect();
-    match items.next() {
-        Some(_) if limit == 0 => Err(old_client_error(&format!("more than {max} {what}"))),
-        next => Ok((page, next)),
-    }
-}
-
-pub(super) fn old_client_error(what: &str) -> RequestError {
-    RequestError::new(
-        ErrorCode::NotPossible,
-        format!("the cluster has {what}, which this client cannot list: upgrade the client"),
-    )
+    (page, items.next())
 }
 
 #[cfg(test)]
@@ -29,12 +14,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_is_bounded_and_a_client_without_pages_gets_no_partial_list() {
+    fn a_page_is_bounded() {
         let max = limits::ACCESS_ITEMS_AT_ONCE;
-        let page =
-            |items, limit| take_page(0..items, limit, "users").ok().map(|(page, next)| (page.len(), next));
-        assert_eq!(page(3, 2), Some((2, Some(2))));
-        assert_eq!(page(max + 1, u32::MAX), Some((max, Some(max))));
-        assert_eq!([page(max, 0), page(max + 1, 0)], [Some((max, None)), None]);
+        assert_eq!(take_page(0..3, 2), (vec![0, 1], Some(2)));
+        assert_eq!([u32::MAX, 0].map(|limit| take_page(0..=max, limit).1), [Some(max); 2]);
     }
 }

@@ -18,7 +18,7 @@ pub(super) async fn change(caller: &Caller, request: QuotaChange) -> Result<Chan
 pub(super) fn list(caller: &Caller, request: ListQuotasRequest) -> Result<ListQuotasResponse> {
     let quotas = quotas::list(caller)?;
     let rest = quotas.entries_from(request.from.unwrap_or_default().into());
-    let (page, next) = take_page(rest, request.limit, "quota entries")?;
+    let (page, next) = take_page(rest, request.limit);
     let entries = page.into_iter().map(|(entity, values)| QuotaEntry {
         entity: Some(entity.into()),
         values: quota::encode_values(values),

@@ -50,7 +50,7 @@ pub(super) fn list(caller: &Caller, request: &ListUsersRequest) -> Result<ListUs
     let logins = users::list(caller)?;
     // A reserved name is no user yet.
     let created = logins.users_from(&request.from).filter(|user| !user.is_reserved);
-    let (page, next) = take_page(created, request.limit, "users")?;
+    let (page, next) = take_page(created, request.limit);
     let users = page.into_iter().map(|user| encode_user(user));
     Ok(ListUsersResponse { users: users.collect(), next: next.map(|user| user.name.to_string()) })
 }

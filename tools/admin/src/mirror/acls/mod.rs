@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use quire_broker::mirror_source::{ResponseError, Source, SourceAcl, is_subject};
+use quire_client::Client;
 use quire_client::access::AccessChanges;
 use quire_client::acl::{AclBinding, ResourceType};
 use quire_client::mirror::TopicSelection;
-use quire_client::{Client, ErrorCode};
 use quire_command::choice::ClusterChoice;
 use quire_command::cluster::users::{describe_binding, principal_of};
 use quire_command::connect;
@@ -129,12 +129,7 @@ async fn check_rules_match_cluster(
     if !acls.iter().filter_map(plan::user_of).any(is_subject) {
         return Ok(());
     }
-    // A broker without previews has no rules either.
-    let cluster_has_rules = match client.admin().preview_access(AccessChanges::default()).await {
-        Ok(preview) => preview.has_mapping_rules,
-        Err(error) if error.code() == Some(ErrorCode::UnsupportedVersion) => false,
-        Err(error) => return Err(error.into()),
-    };
+    let cluster_has_rules = client.admin().preview_access(AccessChanges::default()).await?.has_mapping_rules;
 
     let difference = match (cluster_has_rules, has_rules) {
         (true, false) => {

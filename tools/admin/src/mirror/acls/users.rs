@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use quire_broker::mirror_source::{MappingRules, ResponseError, Source};
+use quire_broker::mirror_source::{MappingRules, Source};
+use quire_client::Client;
 use quire_client::access::{AccessChanges, UserAction};
-use quire_client::{Client, Error, ErrorCode};
 use quire_command::advice;
 use quire_command::failure::Failure;
 use quire_command::output::{self, one_line};
@@ -30,17 +30,7 @@ impl ClosedNames {
         source: &Source,
         rules: Option<&MappingRules>,
     ) -> Result<ClosedNames, Failure> {
-        let revocations = match source.revocations().await {
-            Ok(revocations) => revocations,
-            Err(error) if error.code() == Some(ResponseError::InvalidRequest) => {
-                output::note(&format!(
-                    "warning: the source is older than 0.1.6, and does not say which users are revoked; repeat each revocation here: {}",
-                    advice!("user revoke NAME")
-                ));
-                return Ok(ClosedNames::default());
-            }
-            Err(error) => return Err(Failure::failed(error.to_string())),
-        };
+        let revocations = source.revocations().await.map_err(|error| Failure::failed(error.to_string()))?;
 
         let mut names = ClosedNames::default();
         let own = client
@@ -105,28 +95,16 @@ impl ClosedNames {
             return Ok(());
         }
 
-        if executes && let Err(error) = self.reserve(client).await {
-            // During an upgrade the permissions are still copied, as earlier releases did.
-            if !matches!(error.code(), Some(ErrorCode::UnsupportedVersion | ErrorCode::NotPossible)) {
-                return Err(error.into());
+        if executes {
+            for name in &self.to_reserve {
+                client.admin().reserve_user_name(name).await?;
             }
-            output::note(&format!(
-                "warning: outside certificates can have the names of the source's users until you create them: {error}"
-            ));
-            return Ok(());
         }
         let verb = if executes { "reserved" } else { "--execute reserves" };
         let names = output::counted(self.to_reserve.len() as u64, "name");
         output::note(&format!(
             "{verb} {names} of the source's users, so that no outside certificate gets their permissions"
         ));
-        Ok(())
-    }
-
-    async fn reserve(&self, client: &Client) -> Result<(), Error> {
-        for name in &self.to_reserve {
-            client.admin().reserve_user_name(name).await?;
-        }
         Ok(())
     }
 }

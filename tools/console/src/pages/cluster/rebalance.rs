@@ -137,9 +137,7 @@ fn render_plan(plan: &RebalancePlan) -> Markup {
             " The plan is made again at the start, so it differs if the cluster has changed by then."
         }
         (view::table("Planned moves", &[("Topic", "wide"), ("Partition", "number"), ("Replicas", ""), ("To", "")], moves))
-        @if !plan.loads.is_empty() {
-            (view::table("Load of each broker", &["Broker", "Replicas", "After", "Size", "After"].map(|title| (title, "number")), loads))
-        }
+        (view::table("Load of each broker", &["Broker", "Replicas", "After", "Size", "After"].map(|title| (title, "number")), loads))
     }
 }
 
