@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use quire_base::RESOLVED_TARGET;
 use quire_engine::controller::image::events::{self, Event};
-use quire_protocol::BrokerId;
+use quire_protocol::advice::Sentence;
 use quire_protocol::sync::lock;
+use quire_protocol::{BrokerId, command};
 use tokio::sync::watch;
 
 use crate::health_checks::{Check, Severity};
@@ -22,7 +23,7 @@ pub(crate) struct Finding {
     /// A short sentence that stays the same while the condition lasts.
     pub(crate) summary: String,
     /// Current figures, and what to do.
-    pub(crate) detail: String,
+    pub(crate) detail: Sentence,
     pub(crate) check: Check,
 }
 
@@ -98,8 +99,18 @@ impl Finding {
     pub(crate) fn into_event(self, broker: BrokerId) -> Event {
         let Finding { check, summary, detail } = self;
         assert_eq!(check.severity(), Severity::Event, "{check:?} is a condition");
-        Event { check: check.name().to_owned(), broker, summary, detail, ..Event::default() }
+        Event { check: check.name().to_owned(), broker, summary, detail: detail.into(), ..Event::default() }
     }
+}
+
+/// Returns an event's stored detail with its commands, which follow from its check.
+pub(crate) fn event_detail(event: &Event) -> Sentence {
+    let advised = [
+        (Check::ArchiveChanged, command!("archive checkpoint")),
+        (Check::TransactionsCopied, command!("transaction list")),
+    ];
+    let own = advised.into_iter().filter(|(check, _)| check.name() == event.check);
+    Sentence::restore(&event.detail, own.map(|(_, command)| command))
 }
 
 fn findings_not_in<'a>(these: &'a [Finding], others: &'a [Finding]) -> impl Iterator<Item = &'a Finding> {

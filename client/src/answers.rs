@@ -6,9 +6,11 @@ use std::collections::VecDeque;
 
 use bytes::{Buf, Bytes, BytesMut};
 use quinn::{ReadError, WriteError};
+use quire_protocol::advice::Advice;
 use quire_protocol::stream::{Answer, Diverging, Failure, Opened, StreamError};
 use quire_transport::{RecvStream, SendStream};
 
+use crate::advice;
 use crate::connection::Connection;
 use crate::error::Error;
 
@@ -100,6 +102,8 @@ pub(crate) fn failure_to_error(failure: Failure) -> Error {
 pub(crate) struct ReceiveBuffer {
     pieces: VecDeque<Bytes>,
     length: usize,
+    /// The commands of the failure that follows.
+    advice: Option<Box<Advice>>,
 }
 
 impl ReceiveBuffer {
@@ -130,7 +134,18 @@ impl ReceiveBuffer {
         let mut text = vec![0; text_len];
         self.copy_to(&mut text);
         self.skip(text_len);
-        Answer::decode(tag, &head[1..], &text).map(Some)
+        match Answer::decode(tag, &head[1..], &text)? {
+            Answer::Advice(_) if self.advice.is_some() => Err(StreamError::Field("advice")),
+            Answer::Advice(advice) => {
+                self.advice = Some(Box::new(advice));
+                self.next_message()
+            }
+            Answer::Failure(failure) => {
+                let message = advice::of_error(failure.code, failure.message, self.advice.as_deref());
+                Ok(Some(Answer::Failure(Failure { message, ..failure })))
+            }
+            answer => Ok(Some(answer)),
+        }
     }
 
     /// Moves up to `length` bytes to the end of `out`, and returns how many.
@@ -199,6 +214,7 @@ mod tests {
             let mut bytes = Vec::new();
             frames_message(5).encode(&mut bytes);
             bytes.extend_from_slice(b"frame");
+            Answer::Advice(Advice::default()).encode(&mut bytes);
             failure_message().encode(&mut bytes);
 
             let (mut inbox, mut answers, mut payload, mut missing) = (ReceiveBuffer::default(), vec![], BytesMut::new(), 0);

@@ -131,6 +131,8 @@
 #![forbid(unsafe_code)]
 
 mod admin;
+#[doc(hidden)]
+pub mod advice;
 mod alarm;
 mod answers;
 mod background;

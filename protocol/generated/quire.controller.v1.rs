@@ -495,7 +495,7 @@ pub struct ProducerIds {
     #[prost(uint64, tag = "2")]
     pub count: u64,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Refusal {
     /// An ErrorCode number.
     #[prost(uint32, tag = "1")]
@@ -505,6 +505,8 @@ pub struct Refusal {
     /// The current registration, if the request was rejected for naming another.
     #[prost(message, optional, tag = "3")]
     pub registered: ::core::option::Option<BrokerEpoch>,
+    #[prost(message, optional, tag = "99")]
+    pub advice: ::core::option::Option<crate::rpc::advice::Advice>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LoginRequest {

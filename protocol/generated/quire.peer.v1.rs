@@ -150,12 +150,14 @@ pub mod response {
     }
 }
 /// code is an ErrorCode number.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Failure {
     #[prost(uint32, tag = "1")]
     pub code: u32,
     #[prost(string, tag = "2")]
     pub message: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "99")]
+    pub advice: ::core::option::Option<crate::rpc::advice::Advice>,
 }
 /// From a partition leader to the coordinator of share groups. Needs feature level 3.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -193,7 +195,7 @@ pub struct ShareStatesResponse {
     #[prost(message, repeated, tag = "1")]
     pub outcomes: ::prost::alloc::vec::Vec<ShareOutcome>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShareOutcome {
     /// The token of a load, and the leader epoch in which its state was written.
     #[prost(uint64, tag = "6")]
@@ -205,7 +207,7 @@ pub struct ShareOutcome {
 }
 /// Nested message and enum types in `ShareOutcome`.
 pub mod share_outcome {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Kind {
         #[prost(message, tag = "1")]
         Failure(super::Failure),
@@ -432,6 +434,8 @@ pub struct ArchiveStatusResponse {
     pub is_read_only: ::core::option::Option<bool>,
     #[prost(bool, tag = "5")]
     pub has_bucket_failed: bool,
+    #[prost(message, optional, tag = "99")]
+    pub advice: ::core::option::Option<crate::rpc::advice::Advice>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ArchiveProgress {
@@ -481,6 +485,8 @@ pub struct MirrorStatusResponse {
     /// From the active controller, by topic name.
     #[prost(btree_map = "string, message", tag = "4")]
     pub points: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, MirrorPointStatus>,
+    #[prost(message, optional, tag = "99")]
+    pub advice: ::core::option::Option<crate::rpc::advice::Advice>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MirrorPointStatus {
@@ -491,7 +497,7 @@ pub struct MirrorPointStatus {
     #[prost(string, optional, tag = "2")]
     pub delay: ::core::option::Option<::prost::alloc::string::String>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MirrorProgress {
     /// False if the broker does not copy the partition in that leader epoch.
     #[prost(bool, tag = "1")]
@@ -523,8 +529,10 @@ pub struct MirrorProgress {
     pub size_bytes: u64,
     #[prost(uint64, tag = "14")]
     pub bytes_after_first_segment: u64,
+    #[prost(message, optional, tag = "99")]
+    pub advice: ::core::option::Option<crate::rpc::advice::Advice>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MirrorSourceStatus {
     /// Absent before the first complete round.
     #[prost(uint64, optional, tag = "1")]
@@ -536,6 +544,8 @@ pub struct MirrorSourceStatus {
     /// From the active controller: a sentence for each selected topic of the source that has no mirror.
     #[prost(string, repeated, tag = "4")]
     pub unmirrored_topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "99")]
+    pub advice: ::core::option::Option<crate::rpc::advice::Advice>,
 }
 /// Asks a leader how far it has copied mirrored partitions. Copied group offsets are limited to that.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -960,7 +970,7 @@ pub struct EnlistRequest {
     #[prost(string, tag = "6")]
     pub principal: ::prost::alloc::string::String,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EnlistResponse {
     /// The number of the open transaction, unless there is a failure.
     #[prost(uint32, tag = "1")]

@@ -332,7 +332,7 @@ pub mod response {
     }
 }
 /// code is an ErrorCode number; 0 means no error.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Error {
     #[prost(uint32, tag = "1")]
     pub code: u32,
@@ -341,6 +341,8 @@ pub struct Error {
     /// A TransactionErrorKind number, which refines the code; 0 if the error concerns no transaction.
     #[prost(uint32, tag = "100")]
     pub transaction_error: u32,
+    #[prost(message, optional, tag = "99")]
+    pub advice: ::core::option::Option<crate::rpc::advice::Advice>,
 }
 /// Takes a cut of the archive, and waits a few seconds for it to reach the bucket. For administrators.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -406,6 +408,9 @@ pub struct HelloRequest {
     /// Always true. Without it, a broker of 0.1.6 does not send the message "throttled" on produce streams.
     #[prost(bool, tag = "78")]
     pub accepts_throttled: bool,
+    /// The client knows the message "advice" of produce and consume streams.
+    #[prost(bool, tag = "99")]
+    pub accepts_advice: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HelloResponse {
@@ -458,7 +463,7 @@ pub struct RestoreArchiveRequest {
     #[prost(bool, tag = "7")]
     pub skips_damage: bool,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RestoreArchiveResponse {
     /// The current step. If it is set, the other fields are not, and the client repeats the request.
     #[prost(string, optional, tag = "1")]
@@ -484,6 +489,8 @@ pub struct RestoreArchiveResponse {
     /// One for each topic that is not restored.
     #[prost(string, repeated, tag = "10")]
     pub errors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "99")]
+    pub advice: ::core::option::Option<crate::rpc::advice::Advice>,
 }
 /// Asks a broker for its own quota meters.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -612,7 +619,7 @@ pub struct Topic {
     #[prost(string, repeated, tag = "11")]
     pub inherited: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Partition {
     #[prost(uint32, tag = "1")]
     pub index: u32,
@@ -864,7 +871,7 @@ pub struct TrimTopicResponse {
     #[prost(message, repeated, tag = "1")]
     pub partitions: ::prost::alloc::vec::Vec<TrimmedPartition>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TrimmedPartition {
     #[prost(uint32, tag = "1")]
     pub partition: u32,
@@ -1033,7 +1040,7 @@ pub struct CreateJoinTokenResponse {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CheckInSyncRequest {
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CheckInSyncResponse {
     /// Why no broker may stop yet; absent if one may.
     #[prost(string, optional, tag = "1")]
@@ -1041,6 +1048,8 @@ pub struct CheckInSyncResponse {
     /// The interruptions that a stop causes in any case, one sentence each.
     #[prost(string, repeated, tag = "2")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "99")]
+    pub advice: ::core::option::Option<crate::rpc::advice::Advice>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClusterStatusRequest {
@@ -1159,7 +1168,7 @@ pub struct BrokerDetails {
     pub returns_leaders: bool,
 }
 /// A condition that an operator should know about.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Finding {
     #[prost(string, tag = "1")]
     pub summary: ::prost::alloc::string::String,
@@ -1177,6 +1186,8 @@ pub struct Finding {
     pub event_number: ::core::option::Option<u64>,
     #[prost(sint64, optional, tag = "7")]
     pub event_at: ::core::option::Option<i64>,
+    #[prost(message, optional, tag = "99")]
+    pub advice: ::core::option::Option<crate::rpc::advice::Advice>,
 }
 /// For administrators.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1187,7 +1198,7 @@ pub struct DismissEventsRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DismissEventsResponse {
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SuspectReplica {
     #[prost(string, tag = "1")]
     pub topic: ::prost::alloc::string::String,
@@ -1195,6 +1206,8 @@ pub struct SuspectReplica {
     pub partition: u32,
     #[prost(string, tag = "3")]
     pub why: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "99")]
+    pub advice: ::core::option::Option<crate::rpc::advice::Advice>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BrokerStatus {
@@ -1296,7 +1309,7 @@ pub struct ReassignRequest {
     #[prost(bool, tag = "4")]
     pub give_up: bool,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReassignResponse {
     #[prost(message, optional, tag = "1")]
     pub partition: ::core::option::Option<Partition>,
@@ -1429,7 +1442,7 @@ pub struct CheckAclRequest {
     #[prost(string, optional, tag = "5")]
     pub host: ::core::option::Option<::prost::alloc::string::String>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CheckAclResponse {
     #[prost(bool, tag = "1")]
     pub allowed: bool,
@@ -1440,6 +1453,8 @@ pub struct CheckAclResponse {
     /// on a topic with an empty name.
     #[prost(bool, optional, tag = "3")]
     pub may_create_some_topic: ::core::option::Option<bool>,
+    #[prost(message, optional, tag = "99")]
+    pub advice: ::core::option::Option<crate::rpc::advice::Advice>,
 }
 /// The first permission of a page. Every Acl precedes every AclBinding.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2421,7 +2436,7 @@ pub struct PlannedCopy {
     #[prost(string, tag = "2")]
     pub to: ::prost::alloc::string::String,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PreviewAccessResponse {
     /// The effects that the user should confirm, as sentences.
     #[prost(string, repeated, tag = "1")]
@@ -2431,6 +2446,8 @@ pub struct PreviewAccessResponse {
     /// Whether the broker has tls.principal_mapping_rules, so that a whole subject can be a principal.
     #[prost(bool, tag = "3")]
     pub has_mapping_rules: bool,
+    #[prost(message, optional, tag = "99")]
+    pub advice: ::core::option::Option<crate::rpc::advice::Advice>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListJoinTokensRequest {
@@ -2701,6 +2718,8 @@ pub struct DescribeArchiveResponse {
     /// A broker runs on a copied data directory, and changes nothing in the bucket.
     #[prost(bool, optional, tag = "8")]
     pub is_read_only: ::core::option::Option<bool>,
+    #[prost(message, optional, tag = "99")]
+    pub advice: ::core::option::Option<crate::rpc::advice::Advice>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ArchivedTopic {
@@ -2798,6 +2817,8 @@ pub struct StartedMirror {
     /// A return has deleted the topic, as the source had. A newer topic of that name has its own entry.
     #[prost(bool, tag = "9")]
     pub is_deleted: bool,
+    #[prost(message, optional, tag = "99")]
+    pub advice: ::core::option::Option<crate::rpc::advice::Advice>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReturningPartition {
@@ -2838,6 +2859,8 @@ pub struct DescribeMirrorsResponse {
     /// By the name of the source. Only administrators receive them.
     #[prost(btree_map = "string, message", tag = "5")]
     pub source_warnings: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, SourceWarnings>,
+    #[prost(message, optional, tag = "99")]
+    pub advice: ::core::option::Option<crate::rpc::advice::Advice>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SourceWarnings {
@@ -2962,7 +2985,7 @@ pub struct PromoteMirrorsRequest {
     #[prost(bool, tag = "4")]
     pub keeps_all: bool,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PromoteMirrorsResponse {
     /// Why the request must be repeated; empty once all the topics are writable.
     #[prost(string, repeated, tag = "1")]
@@ -2970,6 +2993,8 @@ pub struct PromoteMirrorsResponse {
     /// The groups whose offsets were not copied, in the response that begins the promotion.
     #[prost(string, repeated, tag = "2")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "99")]
+    pub advice: ::core::option::Option<crate::rpc::advice::Advice>,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

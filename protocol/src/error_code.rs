@@ -2,6 +2,9 @@
 
 use std::fmt;
 
+use crate::advice::Sentence;
+use crate::command;
+
 macro_rules! error_codes {
     ($($number:literal $variant:ident $name:literal $retriable:literal $advice:literal)*) => {
         /// A stable error number. The meaning of a number never changes; numbers are never reused.
@@ -69,7 +72,7 @@ error_codes! {
     18 NotAuthorized        "NOT_AUTHORIZED"         false "Use a profile whose principal has this permission."
     19 ShuttingDown         "SHUTTING_DOWN"          true  "The broker is stopping; retry when it or another one is back."
     20 TimedOut             "TIMED_OUT"              true  "No response came in time; whether the request took effect is unknown."
-    21 LimitExceeded        "LIMIT_EXCEEDED"         true  "A limit of the broker is reached; close what is not needed, or raise the limit."
+    21 LimitExceeded        "LIMIT_EXCEEDED"         true  "Close what is not needed, or raise the limit that the message names."
     22 Internal             "INTERNAL"               false "This is a defect in the broker; its log says more."
     23 InvalidPartitionCount "INVALID_PARTITION_COUNT" false "Give a partition count in the range that the message names; \
         it can grow but not shrink."
@@ -115,6 +118,22 @@ impl ErrorCode {
     }
 }
 
+impl ErrorCode {
+    /// Returns [`ErrorCode::advice`] with its commands.
+    #[doc(hidden)]
+    pub fn advice_sentence(self) -> Sentence {
+        let advised = match self {
+            ErrorCode::CorruptLog => {
+                vec![command!("archive verify"), command!("log verify"), command!("topic elect --unclean")]
+            }
+            ErrorCode::UnknownBroker => vec![command!("cluster status")],
+            ErrorCode::UnknownGroup => vec![command!("group list")],
+            _ => Vec::new(),
+        };
+        Sentence::restore(self.advice(), advised)
+    }
+}
+
 impl fmt::Display for ErrorCode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
@@ -124,6 +143,17 @@ impl fmt::Display for ErrorCode {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_advised_command_is_a_value() {
+        for code in ErrorCode::ALL {
+            assert_eq!(
+                code.advice_sentence().commands().count(),
+                code.advice().matches("quire ").count(),
+                "{code}"
+            );
+        }
+    }
 
     #[test]
     fn numbers_are_stable_and_lead_back_to_their_code() {

@@ -7,6 +7,9 @@ use std::num::NonZeroU32;
 
 use bytes::Bytes;
 
+use prost::Message;
+
+use crate::advice::Advice;
 use crate::batch::ProducerIdentity;
 use crate::condition::{AppendCondition, ConditionalAttempt, Conflict};
 use crate::error_code::ErrorCode;
@@ -587,6 +590,8 @@ pub enum Answer {
     Throttled(Throttled),
     /// Tag 8: the next announcement of frames has batches of this transaction. Only on consume streams of version 3.
     Aborted(AbortedTransaction),
+    /// Tag 9: the commands that the following failure advises. Only clients that announce it in their hello receive this message.
+    Advice(Advice),
 }
 
 const TAG_OPENED: u8 = 1;
@@ -597,6 +602,7 @@ const TAG_DIVERGING: u8 = 5;
 const TAG_CONFLICT: u8 = 6;
 const TAG_THROTTLED: u8 = 7;
 const TAG_ABORTED: u8 = 8;
+const TAG_ADVICE: u8 = 9;
 
 impl Answer {
     /// Longest body (bytes), a failure's text excluded.
@@ -609,6 +615,7 @@ impl Answer {
     const CONFLICT_LEN: usize = 8;
     const THROTTLED_LEN: usize = 8;
     const ABORTED_LEN: usize = 24;
+    const ADVICE_LEN: usize = 2;
 
     /// Returns the body length for this tag. A failure's body ends with the length of the text after it.
     ///
@@ -624,15 +631,19 @@ impl Answer {
             TAG_CONFLICT => Ok(Self::CONFLICT_LEN),
             TAG_THROTTLED => Ok(Self::THROTTLED_LEN),
             TAG_ABORTED => Ok(Self::ABORTED_LEN),
+            TAG_ADVICE => Ok(Self::ADVICE_LEN),
             _ => Err(StreamError::Field("answer tag")),
         }
     }
 
-    /// Length of the text that follows `body` after `tag`; 0 for all but failures.
+    /// Length of the text that follows `body` after `tag`; 0 for all but failures and advice.
     ///
     /// # Errors
     /// If the length exceeds [`limits::ERROR_TEXT_BYTES_MAX`] or the body is cut short.
     pub fn text_len(tag: u8, body: &[u8]) -> Result<usize, StreamError> {
+        if tag == TAG_ADVICE {
+            return FieldReader(body).u16().map(usize::from);
+        }
         if tag != TAG_FAILURE {
             return Ok(0);
         }
@@ -695,6 +706,7 @@ impl Answer {
                 first_offset: fields.read_offset()?,
                 marker_offset: fields.read_offset()?,
             }),
+            TAG_ADVICE => Answer::Advice(Advice::decode(text).map_err(|_| StreamError::Field("advice"))?),
             TAG_CONFLICT => Answer::Conflict(Conflict { current: fields.optional_offset()? }),
             _ => return Err(StreamError::Field("answer tag")),
         })
@@ -728,6 +740,13 @@ impl Answer {
                 out.extend_from_slice(&frames.log_start.0.to_le_bytes());
             }
             Answer::Failure(failure) => encode_failure(failure, out),
+            Answer::Advice(advice) => {
+                let length =
+                    u16::try_from(advice.encoded_len()).expect("the commands of one error text are short");
+                out.push(TAG_ADVICE);
+                out.extend_from_slice(&length.to_le_bytes());
+                out.extend_from_slice(&advice.encode_to_vec());
+            }
             Answer::Throttled(throttled) => {
                 out.push(TAG_THROTTLED);
                 out.extend_from_slice(&throttled.hold_ms.to_le_bytes());

@@ -27,11 +27,14 @@ fn generated_code_matches_the_schemas() -> Result<()> {
 
 fn generate(folder: &Path) -> Result<()> {
     let includes = [Path::new(env!("CARGO_MANIFEST_DIR")).join("proto")];
+    prost_build::Config::new().out_dir(folder).compile_fds(protox::compile(["advice.proto"], &includes)?)?;
+
     let schemas =
         ["catalog.proto", "control.proto", "metadata.proto", "peer.proto", "join.proto", "raft.proto"];
     prost_build::Config::new()
         .out_dir(folder)
         .btree_map(["."])
+        .extern_path(".quire.advice.v1", "crate::rpc::advice")
         .bytes([".quire.peer.v1", ".quire.raft.v1"])
         .compile_fds(protox::compile(schemas, &includes)?)?;
 
@@ -39,6 +42,7 @@ fn generate(folder: &Path) -> Result<()> {
     prost_build::Config::new()
         .out_dir(folder)
         .btree_map(["."])
+        .extern_path(".quire.advice.v1", "crate::rpc::advice")
         .extern_path(".quire.metadata.v1", "crate::rpc::metadata")
         .compile_fds(protox::compile(["controller.proto"], &includes)?)?;
     Ok(())

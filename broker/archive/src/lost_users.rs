@@ -1,6 +1,7 @@
 //! The users of a lost cluster. A restore brings back their permissions, so it must also keep the names closed that were closed.
 
-use quire_protocol::{CollectBTree, command};
+use quire_protocol::advice::Sentence;
+use quire_protocol::{CollectBTree, command, sentence};
 
 use crate::catalog::{self, Catalog};
 use crate::{Bucket, BucketError};
@@ -34,19 +35,19 @@ pub async fn add_later_revocations(bucket: &dyn Bucket, catalog: &mut Catalog) -
 }
 
 /// Returns a warning for each user that cannot log in, or whose revocation does not hold.
-pub fn list_lost_users(catalog: &Catalog, state_of: impl Fn(&str) -> RestoredUser) -> Vec<String> {
+pub fn list_lost_users(catalog: &Catalog, state_of: impl Fn(&str) -> RestoredUser) -> Vec<Sentence> {
     let mut warnings = Vec::new();
     for name in &catalog.users {
         warnings.push(match (catalog.is_revoked(name), state_of(name)) {
             (false, RestoredUser::Active) => continue,
             (_, RestoredUser::Revoked) => {
-                format!("user {name:?} stays revoked, so tokens and certificates with this name are refused")
+                sentence!("user {name:?} stays revoked, so tokens and certificates with this name are refused")
             }
-            (true, _) => format!(
+            (true, _) => sentence!(
                 "user {name:?} was revoked in the lost cluster, but not in this one, and its permissions are restored: {}",
                 command!("user revoke {}", name)
             ),
-            (false, RestoredUser::Missing) => format!(
+            (false, RestoredUser::Missing) => sentence!(
                 "user {name:?} cannot log in with its profiles or its password; its permissions are restored; create it again, with \
                  --password if it had one: {}",
                 command!("user create {} -o {}.toml", name, name)
@@ -54,7 +55,7 @@ pub fn list_lost_users(catalog: &Catalog, state_of: impl Fn(&str) -> RestoredUse
         });
     }
     if catalog.revoked_users.is_none() && !catalog.users.is_empty() {
-        warnings.push(format!(
+        warnings.push(sentence!(
             "this restore point is from before 0.1.6, and does not say which users were revoked; their tokens work again until: {}",
             command!("user revoke NAME")
         ));

@@ -9,7 +9,7 @@ use quire_protocol::Sequence;
 use quire_protocol::batch::{BatchHeader, Marker, Numbering};
 use quire_protocol::topic_config::{Sync, TopicConfig};
 use quire_protocol::transaction::{TransactionNumber, TransactionOutcome};
-use quire_protocol::{ErrorCode, LeaderEpoch, command};
+use quire_protocol::{ErrorCode, LeaderEpoch, command, sentence};
 use quire_storage::NewBatch;
 use quire_storage::Residency;
 
@@ -38,7 +38,7 @@ pub(super) fn mirror_error(core: &PartitionCore, header: &BatchHeader) -> Option
         MirrorState::Writable => None,
         MirrorState::Returning | MirrorState::Copying => Some(RequestError::new(
             ErrorCode::NotPossible,
-            format!(
+            sentence!(
                 "topic {} is a read-only mirror; produce to its source, or run: {}",
                 core.shared.topic_name(),
                 command!("mirror promote {}", core.shared.topic_name())

@@ -9,7 +9,7 @@ use quire_engine::mutant::{self, Mutant};
 use quire_engine::replication::{ArchiveAssignment, ArchiveCheck, LogAtHead};
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::topic_config::Sync;
-use quire_protocol::{Offset, Timestamp, command};
+use quire_protocol::{Offset, Timestamp, command, sentence};
 use quire_storage::{LogReader, Residency};
 
 use super::assignment::{Assignment, Election};
@@ -90,7 +90,7 @@ impl PartitionCore {
     pub(super) fn append_error(&self) -> Option<RequestError> {
         let must_adopt = self.archive.as_ref().is_some_and(|archive| archive.must_adopt);
         let message = || {
-            format!(
+            sentence!(
                 "the cluster was recovered, and the partition's leader has not read its archive yet; see: {}",
                 command!("archive status")
             )

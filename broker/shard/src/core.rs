@@ -442,7 +442,7 @@ impl PartitionCore {
         let error = RequestError::storage_failed(&what);
         self.health.on_failure(error.clone(), lack);
         self.shared.last_survey.on_fault();
-        self.shared.publish_state(PartitionState::Failed { what });
+        self.shared.publish_state(PartitionState::Failed { what: what.into() });
         self.sync_due = None;
         error
     }

@@ -1,17 +1,20 @@
 //! Maps internal errors to the protocol's error codes. No other module does.
 
+use std::fmt::Display;
+
 use quire_archive::ArchiveError;
 use quire_engine::controller::{Refusal, Response};
 use quire_engine::group::CoordinatorError;
 use quire_engine::producer::SequenceError;
 use quire_engine::transaction::TransactionError;
+use quire_protocol::advice::Sentence;
 use quire_protocol::batch::ValidationError;
 use quire_protocol::condition::Conflict;
 use quire_protocol::rpc::control;
 use quire_protocol::stream::Failure;
 use quire_protocol::topic_config::KEY_INDEX;
 use quire_protocol::transaction::TransactionErrorKind;
-use quire_protocol::{ErrorCode, Offset, command, limits};
+use quire_protocol::{ErrorCode, Offset, command, limits, sentence};
 use quire_storage::{AppendErrorKind, KeyLookupError, ReadError};
 
 use crate::metadata_log::ProposeError;
@@ -26,7 +29,7 @@ pub struct RequestError {
     /// The error code.
     pub code: ErrorCode,
     /// The error message.
-    pub message: String,
+    pub message: Sentence,
     /// The partition's log start offset, for errors about a range of offsets.
     pub log_start: Offset,
     /// The partition's high watermark, for errors about a range of offsets.
@@ -39,7 +42,7 @@ pub struct RequestError {
 
 impl RequestError {
     /// Returns the error for a malformed request.
-    pub fn invalid(message: impl Into<String>) -> RequestError {
+    pub fn invalid(message: impl Display) -> RequestError {
         RequestError::new(ErrorCode::InvalidRequest, message)
     }
 
@@ -49,9 +52,8 @@ impl RequestError {
     }
 
     /// Creates an error without an offset range. The message is cut to [`limits::ERROR_TEXT_BYTES_MAX`].
-    pub fn new(code: ErrorCode, message: impl Into<String>) -> RequestError {
-        let mut message = message.into();
-        message.truncate(message.floor_char_boundary(limits::ERROR_TEXT_BYTES_MAX));
+    pub fn new(code: ErrorCode, message: impl Display) -> RequestError {
+        let message = Sentence::new(message).truncated(limits::ERROR_TEXT_BYTES_MAX);
         RequestError {
             code,
             message,
@@ -63,7 +65,7 @@ impl RequestError {
     }
 
     /// Creates an error about a transaction.
-    pub fn of_transaction(kind: TransactionErrorKind, message: impl Into<String>) -> RequestError {
+    pub fn of_transaction(kind: TransactionErrorKind, message: impl Display) -> RequestError {
         RequestError { transaction: Some(kind), ..RequestError::new(kind.code(), message) }
     }
 
@@ -86,15 +88,15 @@ impl RequestError {
     }
 
     /// Returns the error for a failed log. Appends in flight may or may not have been stored.
-    pub fn storage_failed(what: &str) -> RequestError {
-        RequestError::new(ErrorCode::StorageFailed, format!("the partition's log failed: {what}"))
+    pub fn storage_failed(what: &(impl Display + ?Sized)) -> RequestError {
+        RequestError::new(ErrorCode::StorageFailed, sentence!("the partition's log failed: {what}"))
     }
 
     /// Returns the error for a damaged log.
     pub fn corrupt_log(what: &str) -> RequestError {
         RequestError::new(
             ErrorCode::CorruptLog,
-            format!(
+            sentence!(
                 "the partition's log is damaged: {what}. If no other replica can lead, restore it from a backup, or give up the \
                  damaged records: {}",
                 command!("topic elect TOPIC --unclean PARTITION")
@@ -109,7 +111,7 @@ impl From<RequestError> for Failure {
             code: error.code,
             log_start: error.log_start,
             high_watermark: error.high_watermark,
-            message: error.message,
+            message: error.message.into(),
         }
     }
 }
@@ -124,13 +126,13 @@ impl From<RequestError> for control::Error {
 impl From<ValidationError> for RequestError {
     fn from(error: ValidationError) -> RequestError {
         let code = if error.is_too_large() { ErrorCode::RecordTooLarge } else { ErrorCode::InvalidBatch };
-        RequestError::new(code, error.to_string())
+        RequestError::new(code, error)
     }
 }
 
 impl From<Conflict> for RequestError {
     fn from(conflict: Conflict) -> RequestError {
-        let error = RequestError::new(ErrorCode::NotPossible, conflict.to_string());
+        let error = RequestError::new(ErrorCode::NotPossible, conflict);
         RequestError { conflict: Some(conflict), ..error }
     }
 }
@@ -138,7 +140,7 @@ impl From<Conflict> for RequestError {
 impl From<Refusal> for RequestError {
     fn from(refusal: Refusal) -> RequestError {
         let code = refusal.code();
-        RequestError::new(code, refusal.to_string())
+        RequestError::new(code, refusal)
     }
 }
 
@@ -146,14 +148,14 @@ impl From<CoordinatorError> for RequestError {
     fn from(refusal: CoordinatorError) -> RequestError {
         RequestError {
             transaction: refusal.transaction_kind(),
-            ..RequestError::new(refusal.code(), refusal.to_string())
+            ..RequestError::new(refusal.code(), &refusal)
         }
     }
 }
 
 impl From<TransactionError> for RequestError {
     fn from(error: TransactionError) -> RequestError {
-        RequestError { transaction: error.kind(), ..RequestError::new(error.code(), error.to_string()) }
+        RequestError { transaction: error.kind(), ..RequestError::new(error.code(), &error) }
     }
 }
 
@@ -167,7 +169,7 @@ impl From<ProposeError> for RequestError {
             ProposeError::Unknown { .. } => ErrorCode::TimedOut,
             ProposeError::Stopped => return RequestError::shutting_down(),
         };
-        RequestError::new(code, error.to_string())
+        RequestError::new(code, error)
     }
 }
 
@@ -175,7 +177,7 @@ impl From<ReadError> for RequestError {
     fn from(error: ReadError) -> RequestError {
         let code = match error {
             ReadError::OutOfRange { log_start, end } => {
-                let error = RequestError::new(ErrorCode::OffsetOutOfRange, error.to_string());
+                let error = RequestError::new(ErrorCode::OffsetOutOfRange, &error);
                 return error.with_range(log_start, end);
             }
             // Callers normally repeat the read on a blocking thread. If this reaches a client, a retry helps.
@@ -183,7 +185,7 @@ impl From<ReadError> for RequestError {
             ReadError::Corrupt { .. } => ErrorCode::CorruptLog,
             ReadError::Io { .. } => ErrorCode::StorageFailed,
         };
-        RequestError::new(code, error.to_string())
+        RequestError::new(code, error)
     }
 }
 
@@ -209,11 +211,9 @@ impl From<KeyLookupError> for RequestError {
                 RequestError::invalid(format!("the topic has no key index: set {KEY_INDEX}=true"))
             }
             KeyLookupError::Building { .. } | KeyLookupError::Unstable { .. } => {
-                RequestError::unavailable(&error.to_string())
+                RequestError::new(ErrorCode::Unavailable, error)
             }
-            KeyLookupError::TooManyAborted { .. } => {
-                RequestError::new(ErrorCode::NotPossible, error.to_string())
-            }
+            KeyLookupError::TooManyAborted { .. } => RequestError::new(ErrorCode::NotPossible, error),
             KeyLookupError::Read(error) => error.into(),
         }
     }
@@ -228,13 +228,13 @@ impl From<&AppendErrorKind> for RequestError {
             AppendErrorKind::Corrupt => ErrorCode::CorruptLog,
             AppendErrorKind::OffsetsExhausted => ErrorCode::LimitExceeded,
         };
-        RequestError::new(code, kind.to_string())
+        RequestError::new(code, kind)
     }
 }
 
 impl From<SequenceError> for RequestError {
     fn from(refusal: SequenceError) -> RequestError {
-        let of_transaction = |kind| RequestError::of_transaction(kind, refusal.to_string());
+        let of_transaction = |kind| RequestError::of_transaction(kind, &refusal);
         let code = match refusal {
             SequenceError::NotEnlisted { .. } | SequenceError::TooManyTransactions { .. } => {
                 return of_transaction(TransactionErrorKind::Concurrent);
@@ -252,7 +252,7 @@ impl From<SequenceError> for RequestError {
             SequenceError::OutOfOrder { .. } => ErrorCode::OutOfOrderSequence,
             SequenceError::Forgotten { .. } => ErrorCode::DuplicateSequence,
         };
-        RequestError::new(code, refusal.to_string())
+        RequestError::new(code, refusal)
     }
 }
 

@@ -12,6 +12,7 @@ use quire_engine::coordination::Leadership;
 use quire_engine::producer::ProducerDescription;
 use quire_engine::replication::ArchiveAssignment;
 use quire_engine::transaction::request::MarkerStatus;
+use quire_protocol::advice::Sentence;
 use quire_protocol::batch::Marker;
 use quire_protocol::frame::Chain;
 use quire_protocol::stream::{Acks, Opened, ProduceHeader};
@@ -66,17 +67,17 @@ pub enum PartitionState {
     /// written until it is restored and the broker restarts.
     Lost {
         /// A description of the problem and its fix.
-        what: String,
+        what: Sentence,
     },
     /// Its log failed to open, write or sync. Writes fail until it is refetched or the broker restarts.
     Failed {
         /// A description of the failure.
-        what: String,
+        what: Sentence,
     },
     /// Its log has a later leader epoch than the metadata, so writes wait. The replica is not suspect.
     Outdated {
         /// A description with both epochs.
-        what: String,
+        what: Sentence,
     },
     /// The partition was deleted, or the broker is shutting down.
     Closed,

@@ -91,7 +91,8 @@ use std::time::Duration;
 
 use quire_engine::Time;
 use quire_engine::replication::{Completeness, Progress};
-use quire_protocol::{BrokerId, ErrorCode, TopicId, TopicPartition, command};
+use quire_protocol::advice::Sentence;
+use quire_protocol::{BrokerId, ErrorCode, TopicId, TopicPartition, command, sentence};
 use quire_storage::disk::Disk;
 use quire_storage::{CloseError, JobDone, OpenError, RecoveryReport, ResourceShortage, SpaceFloor};
 use tokio::sync::oneshot;
@@ -558,15 +559,15 @@ impl Shard {
                 Slot::Open { partition, end }
             }
             Err(error) => {
-                let mut what = error.to_string();
+                let mut what = Sentence::new(&error);
                 let is_missing = matches!(error, OpenError::Missing { .. });
                 if is_missing {
                     shared.mark_missing();
                     if !shared.is_replicated() {
                         let topic = shared.topic_name();
                         let partition = id.partition;
-                        what += &format!(
-                            ". To accept the loss: {}",
+                        what = sentence!(
+                            "{what}. To accept the loss: {}",
                             command!("topic elect {} --unclean {}", topic, partition)
                         );
                     }

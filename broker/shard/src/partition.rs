@@ -137,7 +137,7 @@ impl Partition {
             }
             (None, Some(what)) => (
                 WriteStatus::Outdated(RequestError::storage_failed(&what)),
-                PartitionState::Outdated { what },
+                PartitionState::Outdated { what: what.into() },
             ),
             (None, None) => (WriteStatus::Accepted, PartitionState::Online),
         };

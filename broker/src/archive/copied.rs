@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_base::tasks::{blocking, join_all};
-use quire_protocol::BrokerId;
+use quire_protocol::advice::Sentence;
 use quire_protocol::rpc::peer::{ArchiveStatusRequest, ArchiveStatusResponse, request, response};
+use quire_protocol::{BrokerId, command, sentence};
 use quire_shard::metadata_log::Metadata;
 use tokio::time::sleep;
 
@@ -17,8 +18,7 @@ use crate::findings::{Finding, Reporter};
 use crate::health_checks::Check;
 use crate::shutdown::Stopping;
 
-pub(super) const COPIED: &str = "a broker on a copied data directory uploads and deletes nothing; \
-    only if the original cluster never runs again, take its archive over: quire archive enable";
+pub(super) const COPIED: &str = "a broker on a copied data directory uploads and deletes nothing";
 /// Releases up to 0.1.5 recognize a copy by these words in its status, so the words must not change.
 const ONLY_READS: &str = "only reads the archive";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -47,6 +47,14 @@ pub(super) async fn run(archive: Arc<Archive>, mut stopping: Stopping) {
     }
 }
 
+/// Returns [`COPIED`] with the remedy.
+pub(super) fn copied_advice() -> Sentence {
+    sentence!(
+        "{COPIED}; only if the original cluster never runs again, take its archive over: {}",
+        command!("archive enable")
+    )
+}
+
 impl Archive {
     pub(super) fn is_read_only(&self) -> bool {
         self.watched.as_ref().is_ok_and(|bucket| bucket.is_read_only())
@@ -62,7 +70,7 @@ impl Archive {
     pub(super) fn copy_finding(&self) -> Option<Finding> {
         (self.is_read_only() && !self.cluster.metadata.image().is_behind_archive()).then(|| Finding {
             summary: format!("broker {} {ONLY_READS}", self.cluster.broker),
-            detail: COPIED.to_owned(),
+            detail: copied_advice(),
             check: Check::ArchiveReadOnly,
         })
     }

@@ -9,7 +9,7 @@ use quire_base::random::random;
 use quire_base::tasks::join_all;
 use quire_engine::controller::Request;
 use quire_protocol::rpc::peer::{ArchiveProbeRequest, ArchiveProbeResponse, request, response};
-use quire_protocol::{BrokerId, ErrorCode};
+use quire_protocol::{BrokerId, ErrorCode, sentence};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Metadata;
 use tokio::time::timeout;
@@ -82,7 +82,7 @@ impl Archive {
         let message = match self.cluster.peers.call_for_clients(broker, request, 2 * REQUEST_TIME_MAX).await {
             Ok(_) => return Ok(()),
             Err(PeerError::Failed { code: ErrorCode::NotPossible, message, .. }) => message,
-            Err(error) => format!("every broker must check its bucket, but {error}"),
+            Err(error) => sentence!("every broker must check its bucket, but {error}"),
         };
         Err(RequestError::new(ErrorCode::NotPossible, message))
     }

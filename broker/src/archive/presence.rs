@@ -9,7 +9,7 @@ use quire_base::random::random;
 use quire_base::threads;
 use quire_engine::archive::presence::PresenceWatch;
 use quire_protocol::archive::Renewal;
-use quire_protocol::command;
+use quire_protocol::{command, sentence};
 use quire_shard::clock::Clock;
 use quire_shard::metadata_log::Metadata;
 use tokio::sync::watch;
@@ -78,7 +78,9 @@ pub(super) fn start(archive: &Arc<Archive>, mut stopping: Stopping) {
         let bucket = match &archive.watched {
             Ok(bucket) => bucket,
             Err(_) => {
-                return archive.presence.set_ownership(Ownership::Unknown(archive.missing_bucket().message));
+                return archive
+                    .presence
+                    .set_ownership(Ownership::Unknown(archive.missing_bucket().message.into()));
             }
         };
         let mut is_stopping = false;
@@ -170,15 +172,16 @@ fn report(archive: &Archive, rivals: usize, is_contested: bool, claimants: &[Str
     let rival = (rivals > 0).then(|| Finding {
         summary: "a copy of this cluster uses the archive".to_owned(),
         detail: match is_contested {
-            true => CONFLICT.to_owned(),
-            false => "it runs on copies of the data directories; no objects are deleted until you stop it"
-                .to_owned(),
+            true => CONFLICT.into(),
+            false => {
+                "it runs on copies of the data directories; no objects are deleted until you stop it".into()
+            }
         },
         check: Check::ArchiveShared,
     });
     let claims = claimants.iter().map(|id| Finding {
         summary: format!("cluster {id} was restored from this cluster's archive"),
-        detail: format!(
+        detail: sentence!(
             "it reads this cluster's objects, so none are deleted; once it is stopped permanently: {}",
             command!("archive prune URL --cluster {}", id)
         ),

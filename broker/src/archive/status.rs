@@ -7,13 +7,15 @@ use std::time::Duration;
 use quire_base::tasks::join_all;
 use quire_engine::archive::{UploadCause, UploadProgress};
 use quire_engine::controller::Image;
+use quire_protocol::advice::{Advice, Sentence};
 use quire_protocol::rpc::peer::{
     ArchiveProgress, ArchiveStatusRequest, ArchiveStatusResponse, request, response,
 };
 use quire_protocol::{
     BrokerId, CollectBTree, ErrorCode, PartitionIndex, Timestamp, TopicId, TopicPartition, command, limits,
+    sentence,
 };
-use quire_shard::catalog_writer::OUTDATED;
+use quire_shard::catalog_writer::outdated_advice;
 use quire_shard::clock::Clock;
 use quire_shard::metadata_log::Metadata;
 use tokio::time::{sleep, timeout};
@@ -39,7 +41,7 @@ pub(super) const BUCKET_FAILED: &str = "cannot use the bucket";
 #[derive(Default)]
 pub(crate) struct BrokerReports {
     pub(crate) partitions: BTreeMap<TopicPartition, ArchiveProgress>,
-    pub(crate) problems: Vec<String>,
+    pub(crate) problems: Vec<Sentence>,
     /// Whether a broker runs on a copied data directory, and changes nothing in the bucket.
     pub(crate) is_read_only: bool,
     /// From the controller: the time of the restore point's oldest topic.
@@ -91,7 +93,7 @@ impl Archive {
     ) -> BrokerReports {
         let mut led = image.brokers().filter(|it| it.is_active()).map(|it| (it.id, Vec::new())).collect_map();
         let mut reports = BrokerReports::default();
-        reports.problems.extend(image.is_behind_archive().then(|| OUTDATED.to_owned()));
+        reports.problems.extend(image.is_behind_archive().then(outdated_advice));
         for id in partitions {
             match image.partition(*id).and_then(|it| it.leader) {
                 Some(leader) => led.entry(leader).or_default().push(*id),
@@ -105,7 +107,9 @@ impl Archive {
         for (led, response) in led.into_values().zip(responses) {
             reports.is_read_only |= super::copied::is_copy(&response);
             reports.partitions.extend(led.into_iter().zip(response.partitions));
-            reports.problems.extend(response.problem);
+            reports
+                .problems
+                .extend(response.problem.map(|text| Sentence::decode(text, response.advice.as_ref())));
             reports.restore_time = reports.restore_time.or(response.restore_time.map(Timestamp));
         }
         reports
@@ -165,7 +169,11 @@ impl Archive {
             Ok(_) => format!("broker {broker} sent an unexpected response"),
             Err(error) => error.to_string(),
         };
-        ArchiveStatusResponse { problem: Some(problem), ..ArchiveStatusResponse::default() }
+        ArchiveStatusResponse {
+            problem: Some(problem),
+            advice: Some(Advice::default()),
+            ..ArchiveStatusResponse::default()
+        }
     }
 
     fn own_status(&self, request: &ArchiveStatusRequest) -> ArchiveStatusResponse {
@@ -187,11 +195,15 @@ impl Archive {
                 })
             },
         );
-        let problem = |why| shortened(&format!("broker {} {BUCKET_FAILED}: {why}", self.cluster.broker));
+        let problem = |why| {
+            sentence!("broker {} {BUCKET_FAILED}: {why}", self.cluster.broker)
+                .truncated(limits::ERROR_TEXT_BYTES_MAX)
+        };
+        let mut advice = Advice::default();
         let findings =
             [Reporter::ArchiveUsers, Reporter::RestorePoints].map(|check| self.cluster.findings.of(check));
         let finding = findings.into_iter().flatten().chain(self.damage_finding()).next();
-        let describe = |finding: Finding| format!("{}: {}", finding.summary, finding.detail);
+        let describe = |finding: Finding| sentence!("{}: {}", finding.summary, finding.detail);
         ArchiveStatusResponse {
             partitions: partitions.map(Option::unwrap_or_default).collect(),
             is_read_only: Some(self.copy_finding().is_some()),
@@ -201,7 +213,9 @@ impl Archive {
                 .copy_finding()
                 .map(describe)
                 .or(self.bucket_state().failure.map(problem))
-                .or(finding.map(describe)),
+                .or(finding.map(describe))
+                .map(|problem| advice.add(problem)),
+            advice: Some(advice),
             restore_time: self.catalog_state.restore_time().map(|time| time.0),
         }
     }
@@ -212,7 +226,7 @@ impl Archive {
                 "broker {} recently read a missing or altered object of the archive",
                 self.cluster.broker
             ),
-            detail: format!("'{}' lists all damage", command!("archive verify")),
+            detail: sentence!("'{}' lists all damage", command!("archive verify")),
             check: Check::ArchiveObjectUnreadable,
         })
     }
@@ -232,11 +246,15 @@ impl Archive {
 impl BrokerReports {
     /// Removes the bucket's own errors, for a caller who is not an administrator.
     pub(crate) fn redact(&mut self) {
-        let of_partitions = self.partitions.values_mut().filter_map(|it| it.problem.as_mut());
-        for problem in self.problems.iter_mut().chain(of_partitions) {
-            if let Some(at) = problem.find(BUCKET_FAILED) {
-                problem.replace_range(at + BUCKET_FAILED.len().., "; administrators see the cause");
-            }
+        let redacted = |problem: &str| {
+            let (before, _) = problem.split_once(BUCKET_FAILED)?;
+            Some(format!("{before}{BUCKET_FAILED}; administrators see the cause"))
+        };
+        for problem in &mut self.problems {
+            *problem = redacted(problem).map_or_else(|| problem.clone(), Sentence::from);
+        }
+        for problem in self.partitions.values_mut().filter_map(|it| it.problem.as_mut()) {
+            *problem = redacted(problem).unwrap_or_else(|| problem.clone());
         }
     }
 }
@@ -268,7 +286,7 @@ impl ArchiveSummary {
         };
         Some(Finding {
             summary,
-            detail: format!("{detail}; see '{}'", command!("archive status")),
+            detail: sentence!("{detail}; see '{}'", command!("archive status")),
             check: match is_damaged {
                 true => Check::ArchiveDamaged,
                 false if is_late && !causes.is_empty() => Check::ArchiveStalled,

@@ -19,7 +19,6 @@ use quire_archive::{
     ArchiveError, Bucket, BucketError, BucketErrorKind, BucketFuture, catalog, names, users,
 };
 use quire_protocol::archive_job::UploadCause;
-use quire_protocol::command;
 use quire_protocol::sync::lock;
 use quire_shard::catalog_writer::{OUTDATED, is_ahead};
 use quire_shard::metadata_log::Metadata;
@@ -96,10 +95,8 @@ impl WatchedBucket {
         }
         let found = self.unguarded.get(&self.marker, None).await.map_err(|error| match error.kind {
             BucketErrorKind::NotFound => {
-                let advice = format!(
-                    "correct archive.url or its mount; if the object was removed, run '{}' again",
-                    command!("archive enable")
-                );
+                let advice =
+                    "correct archive.url or its mount; if the object was removed, enable the archive again";
                 BucketError::new(
                     BucketErrorKind::Unavailable,
                     format!("the bucket lacks this cluster's marker {}: {advice}", self.marker),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quire_engine::controller::image::BrokerState;
-use quire_protocol::{BrokerId, CollectBTree, limits};
+use quire_protocol::{BrokerId, CollectBTree, limits, sentence};
 use quire_shard::metadata_log::Metadata;
 
 use super::view::ClusterView;
@@ -41,14 +41,16 @@ fn describe(own: BrokerId, other: BrokerId, why: &str, unresolved: Option<String
     match unresolved {
         Some(host) => Finding {
             summary,
-            detail: format!(
+            detail: sentence!(
                 "the name {host} is not resolved; check the DNS of broker {own}, and the spelling of that name"
             ),
             check: Check::PeerNameUnresolved,
         },
         None => Finding {
             summary,
-            detail: format!("{why}; check that the network and firewalls pass UDP between their peer ports"),
+            detail: sentence!(
+                "{why}; check that the network and firewalls pass UDP between their peer ports"
+            ),
             check: Check::LinkBroken,
         },
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quire_engine::controller::brokers::slowness::{Measure, Pace, Slowness, TimesReport};
 use quire_protocol::rpc::peer;
-use quire_protocol::{BrokerId, CollectBTree};
+use quire_protocol::{BrokerId, CollectBTree, sentence};
 use quire_shard::metadata_log::Metadata;
 
 use super::view::ClusterView;
@@ -86,7 +86,7 @@ fn describe(broker: BrokerId, slowness: Option<Slowness>, is_relieved: bool) -> 
     };
     Finding {
         summary: format!("broker {broker} is slow"),
-        detail: figures.unwrap_or_default() + consequence,
+        detail: sentence!("{}{consequence}", figures.unwrap_or_default()),
         check: Check::BrokerSlow,
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use quire_protocol::{BrokerId, CollectBTree};
+use quire_protocol::{BrokerId, CollectBTree, sentence};
 use quire_shard::metadata_log::Metadata;
 use tokio::sync::watch;
 
@@ -94,13 +94,13 @@ impl ClusterView {
                 summary: format!("broker {} cannot be reached at its peer address", self.broker),
                 detail: "other replicas lead its partitions where they can; check its network.peer_advertise, and that firewalls pass UDP \
                          to that port"
-                    .to_owned(),
+                    .into(),
                 check: Check::BrokerUnreachable,
             });
         }
         (self.has_lost_controller() && !self.is_removed()).then(|| Finding {
             summary: format!("broker {} reaches no quorum", self.broker),
-            detail: format!(
+            detail: sentence!(
                 "its view of the cluster is {} old; start the brokers that are down, or check the network between them",
                 RoundedDuration(self.heartbeat.expired_for())
             ),
@@ -136,7 +136,7 @@ impl ClusterView {
             let lasting = slow.iter().filter(|(other, _)| slow_before.contains(*other));
             let findings = lasting.map(|(other, time)| Finding {
                 summary: format!("round trips from broker {} to broker {other} are too slow", self.broker),
-                detail: format!(
+                detail: sentence!(
                     "they take {} ms, and cluster.round_trip_ms_max is {}; raise it on all brokers, or the controller may lose its quorum",
                     time.as_millis(),
                     limit.as_millis()

@@ -161,7 +161,7 @@ impl LocalSurveys {
         if let Some(survey) = partitions.and_then(|partitions| self.find_or_start(image, partitions, key)) {
             match timeout(SURVEY_WAIT, survey).await {
                 Ok(Ok(contents)) => reply.contents = Some(contents.into()),
-                Ok(Err(error)) if error.code != ErrorCode::Unavailable => reply.error = error.message,
+                Ok(Err(error)) if error.code != ErrorCode::Unavailable => reply.error = error.message.into(),
                 Ok(Err(_)) | Err(_) => {}
             }
         }

@@ -78,7 +78,7 @@ fn describe(elections: &Elections, image: &Image, broker: BrokerId) -> Option<Fi
     }
     Some(Finding {
         summary: format!("broker {broker} was elected uncleanly"),
-        detail,
+        detail: detail.into(),
         check: Check::UncleanElection,
     })
 }

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use quire_engine::controller::image::acls::{Acl, AclChange, Acls, Role, address_in};
 use quire_engine::controller::{Feature, Refusal, Request, check_acl_binding};
 use quire_protocol::acl::{AclBinding, PatternType, ResourceType};
-use quire_protocol::{CollectBTree, ErrorCode, command, is_internal_topic, limits};
+use quire_protocol::advice::Sentence;
+use quire_protocol::{CollectBTree, ErrorCode, command, is_internal_topic, limits, sentence};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::ProposeError;
 
@@ -111,14 +112,14 @@ pub(crate) fn check(
     host: Option<IpAddr>,
     operation: Operation,
     resource: Resource,
-) -> Result<(bool, String)> {
+) -> Result<(bool, Sentence)> {
     if principal != caller.principal {
         access::authorize(caller, Operation::Describe, Resource::Cluster)?;
     }
     if matches!(resource, Resource::Topic(name) if is_internal_topic(name))
         && matches!(operation, Operation::Write | Operation::Create | Operation::Delete | Operation::Alter)
     {
-        return Ok((false, "the topic is internal, so no permission allows that".to_owned()));
+        return Ok((false, "the topic is internal, so no permission allows that".into()));
     }
     let image = caller.image();
     let requester =
@@ -130,7 +131,7 @@ pub(crate) fn check(
             let found = image.acls().authorize(requester, operation, resource);
             if !found.is_allowed() {
                 let reason = access::explain(&image, requester, operation, resource, found);
-                return Ok((false, format!("it depends on --host, and is denied if {reason}")));
+                return Ok((false, sentence!("it depends on --host, and is denied if {reason}")));
             }
         }
     }
@@ -179,7 +180,7 @@ fn check_supported(caller: &Caller) -> Result<()> {
     if caller.context.metadata.supports(Feature::AclBindings) {
         return Ok(());
     }
-    let message = format!(
+    let message = sentence!(
         "exact names, single operations and denials need feature level 2 on every broker: upgrade the older brokers, or add and \
          remove whole permissions on prefixes with {}",
         command!("acl")
@@ -202,7 +203,7 @@ async fn propose(caller: &Caller, change: AclChange) -> Result<bool> {
                 let error = RequestError::from(error);
                 return Err(RequestError::new(
                     error.code,
-                    format!("{}; {done} of {total} changes were made before", error.message),
+                    sentence!("{}; {done} of {total} changes were made before", error.message),
                 ));
             }
         }

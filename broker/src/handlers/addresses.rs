@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quire_engine::controller::Image;
 use quire_engine::controller::image::Broker;
-use quire_protocol::{BrokerId, CollectBTree};
+use quire_protocol::{BrokerId, CollectBTree, sentence};
 
 use crate::findings::Finding;
 use crate::health_checks::Check;
@@ -25,7 +25,7 @@ fn find_missing_listeners(brokers: &[&Broker]) -> Option<Finding> {
     let lacking = Vec::from_iter(lacking);
     (!lacking.is_empty()).then(|| Finding {
         summary: "Kafka's clients cannot reach every broker".to_owned(),
-        detail: format!("{}; give all the same listeners with --kafka or kafka.listen", lacking.join(", ")),
+        detail: sentence!("{}; give all the same listeners with --kafka or kafka.listen", lacking.join(", ")),
         check: Check::KafkaListenerMissing,
     })
 }
@@ -46,7 +46,7 @@ fn find_duplicates(brokers: &[&Broker]) -> Option<Finding> {
     let shared = Vec::from_iter(shared);
     (!shared.is_empty()).then(|| Finding {
         summary: "brokers advertise the same address".to_owned(),
-        detail: format!(
+        detail: sentence!(
             "{}, so clients reach the partitions of only one; give each broker its own address, and restart it",
             shared.join(", ")
         ),
@@ -74,7 +74,7 @@ mod tests {
         let image = metadata.image();
         let brokers = Vec::from_iter(image.brokers());
         let found = [find_missing_listeners(&brokers), find_duplicates(&brokers)];
-        found.into_iter().flatten().map(|finding| finding.detail).collect()
+        found.into_iter().flatten().map(|finding| finding.detail.into()).collect()
     }
 
     #[test]

@@ -10,6 +10,7 @@ use quire_engine::controller::partitions::rebalance;
 use quire_engine::controller::{Feature, Reassign, Refusal, Request, Response};
 use quire_protocol::{
     BrokerId, CollectBTree, ErrorCode, PartitionIndex, TopicPartition, command, is_internal_topic, limits,
+    sentence,
 };
 use quire_shard::error::{RequestError, Result, unexpected_response};
 use quire_shard::metadata_log::ProposeError;
@@ -122,8 +123,8 @@ fn too_few_brokers_error(topics: &[Arc<str>], serving: usize) -> RequestError {
     let others = if topics.len() > 1 { format!(" and {} more", topics.len() - 1) } else { String::new() };
     let fewer = altered
         .filter(|_| serving > 0)
-        .map(|name| format!(", or run '{}'", command!("topic alter {} --replicas {}", name, serving)));
-    let message = format!(
+        .map(|name| sentence!(", or run '{}'", command!("topic alter {} --replicas {}", name, serving)));
+    let message = sentence!(
         "too few serving brokers would remain ({serving}) for the replicas of topic \"{}\"{others}: start or add a broker{}",
         altered.unwrap_or(&topics[0]),
         fewer.unwrap_or_default()

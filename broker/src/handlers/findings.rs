@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use quire_engine::controller::image::events::Event;
 use quire_engine::controller::{Image, Request};
-use quire_protocol::{command, is_internal_topic};
+use quire_protocol::{command, is_internal_topic, sentence};
 use quire_shard::error::Result;
 
 use super::access::{self, Operation, Resource};
@@ -29,7 +29,7 @@ pub(crate) fn conditions(
     for finding in findings.iter_mut().filter(|finding| finding.check.names_partitions()) {
         if image.topics().any(|topic| !is_internal_topic(&topic.name) && !is_visible(&topic.name, None)) {
             finding.summary = format!("broker {} reports {}", context.cluster.broker, finding.check.name());
-            finding.detail = "an administrator's status names the partitions".to_owned();
+            finding.detail = "an administrator's status names the partitions".into();
         }
     }
     findings.extend(hanging::findings(&context.features.transactions.hanging.borrow(), image, &is_visible));
@@ -83,7 +83,7 @@ fn find_single_replicas(image: &Image, is_visible: impl Fn(&str) -> bool) -> Opt
     let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
     Some(Finding {
         summary: format!("topics have only one replica: {}{more}", named.join(", ")),
-        detail: format!(
+        detail: sentence!(
             "their partitions are offline while one broker is down, and are lost with its disk; to add replicas: {}",
             command!("topic alter {} --replicas {}", first, replicas)
         ),
@@ -102,7 +102,7 @@ fn find_marked_brokers(image: &Image) -> impl Iterator<Item = Finding> {
         };
         Finding {
             summary: format!("broker {broker} {state}"),
-            detail: format!("to return it to service: {}", command!("cluster drain {} --undo", broker)),
+            detail: sentence!("to return it to service: {}", command!("cluster drain {} --undo", broker)),
             check: Check::BrokerOutOfService,
         }
     })

@@ -33,8 +33,10 @@ pub(crate) fn list(caller: &Caller) -> Vec<String> {
 pub(crate) async fn change(caller: &Caller, mut change: ChangeGroupConfig) -> Result<()> {
     // An older controller could not decode the request. No setting exists yet, so only a removal passes, and it changes nothing.
     // A request with too many or too long settings fails here too, because it may not fit a message to the controller.
-    let is_invalid =
-        change.set.iter().any(|(name, value)| keys::find(name).and_then(|key| key.normalize(value)).is_err());
+    let is_invalid = change
+        .set
+        .iter()
+        .any(|(name, value)| !keys::find(name).is_ok_and(|key| key.normalize(value).is_ok()));
     if is_invalid || !caller.context.metadata.supports(Feature::GroupConfigs) {
         return validate(caller, change);
     }

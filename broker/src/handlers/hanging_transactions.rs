@@ -3,7 +3,7 @@
 
 use quire_protocol::batch::{Marker, ProducerIdentity};
 use quire_protocol::transaction::{TransactionErrorKind, TransactionNumber, TransactionOutcome};
-use quire_protocol::{ErrorCode, TopicPartition, command, limits};
+use quire_protocol::{ErrorCode, TopicPartition, command, limits, sentence};
 use quire_shard::PartitionHandle;
 use quire_shard::clock::Clock;
 use quire_shard::error::{RequestError, Result};
@@ -66,7 +66,7 @@ async fn plan_marker(
         return Err(RequestError::of_transaction(TransactionErrorKind::InvalidState, message));
     }
     if known.open_since.is_some_and(|first| head_with_outcome(partition, first).is_some()) {
-        let message = format!(
+        let message = sentence!(
             "the archive has this transaction's outcome, and the leader applies it as soon as it can read the bucket; see '{}'",
             command!("archive status")
         );

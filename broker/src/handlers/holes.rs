@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use quire_engine::controller::Image;
-use quire_protocol::{BrokerId, TopicPartition, command};
+use quire_protocol::advice::Sentence;
+use quire_protocol::{BrokerId, TopicPartition, command, sentence};
 use quire_shard::Holes;
 
 use crate::findings::Finding;
@@ -23,7 +24,7 @@ pub(super) fn hole_findings(
         let partition = id.partition;
         Some(Finding {
             summary: format!("{topic}-{partition} has damaged records on broker {broker}"),
-            detail: format!("{}; {}", describe_offsets(holes), advise_on_holes(holes, topic, partition.0)),
+            detail: sentence!("{}; {}", describe_offsets(holes), advise_on_holes(holes, topic, partition.0)),
             check: Check::RecordsDamaged,
         })
     });
@@ -31,7 +32,7 @@ pub(super) fn hole_findings(
     if let more @ 1.. = delayed.count() {
         findings.push(Finding {
             summary: format!("more partitions have damaged records on broker {broker}"),
-            detail: format!("the broker's log names the other {more}"),
+            detail: sentence!("the broker's log names the other {more}"),
             check: Check::RecordsDamaged,
         });
     }
@@ -48,19 +49,19 @@ fn describe_offsets(holes: &Holes) -> String {
     format!("offsets {} cannot be read there", Vec::from_iter(named.chain(more)).join(", "))
 }
 
-fn advise_on_holes(holes: &Holes, topic: &str, partition: u32) -> String {
+fn advise_on_holes(holes: &Holes, topic: &str, partition: u32) -> Sentence {
     match holes.is_exhausted {
-        true if holes.has_other_copy => format!(
+        true if holes.has_other_copy => sentence!(
             "another damaged replica has them, but its batches differ. An unclean election keeps the records of only one \
              replica, so save those of the others first with '{}'",
             command!("log export")
         ),
-        true => format!(
+        true => sentence!(
             "no replica has them intact. If an interrupted trim has left them, repeat that trim. To give them up: {}",
             command!("topic elect {} --unclean {}", topic, partition)
         ),
         false => {
-            "the repair is repeated; start the brokers that are down, and check this broker's disk".to_owned()
+            "the repair is repeated; start the brokers that are down, and check this broker's disk".into()
         }
     }
 }

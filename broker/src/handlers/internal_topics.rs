@@ -1,9 +1,10 @@
 //! The changes that not even an administrator may make to an internal topic, because they would lose its records.
 
+use quire_protocol::advice::Sentence;
 use quire_protocol::topic_config::kafka::REQUESTED;
 use quire_protocol::topic_config::{THROTTLED_FOLLOWERS, THROTTLED_LEADERS, TopicConfig, in_plain_numbers};
 use quire_protocol::{
-    AUDIT_TOPIC, CollectBTree, ErrorCode, TRANSACTIONS_TOPIC, command, is_internal_topic, limits,
+    AUDIT_TOPIC, CollectBTree, ErrorCode, TRANSACTIONS_TOPIC, command, is_internal_topic, limits, sentence,
 };
 use quire_shard::error::{RequestError, Result};
 
@@ -53,47 +54,47 @@ pub(crate) fn check(caller: &Caller, topic: &str, change: TopicChange) -> Result
     audit::record(caller, || {
         Event::change(action).on(topic).with_failure(Outcome::Refused, ErrorCode::NotPossible.name())
     });
-    Err(RequestError::new(ErrorCode::NotPossible, format!("the internal topic \"{topic}\" {why}")))
+    Err(RequestError::new(ErrorCode::NotPossible, sentence!("the internal topic \"{topic}\" {why}")))
 }
 
-fn offsets_objection(change: TopicChange) -> Option<String> {
+fn offsets_objection(change: TopicChange) -> Option<Sentence> {
     Some(match change {
-        TopicChange::Create => "is made by the brokers when it is needed".to_owned(),
-        TopicChange::AddPartitions => {
-            "cannot get more partitions: groups are placed by their number".to_owned()
-        }
+        TopicChange::Create => "is made by the brokers when it is needed".into(),
+        TopicChange::AddPartitions => "cannot get more partitions: groups are placed by their number".into(),
         TopicChange::Setting(key, _) => {
             let fixed = COORDINATOR_FIXED_SETTINGS.iter().find(|fixed| **fixed == plain_name(key))?;
-            format!("keeps its {fixed}: committed offsets would be lost")
+            sentence!("keeps its {fixed}: committed offsets would be lost")
         }
-        TopicChange::Trim => "cannot be trimmed: committed offsets would be lost".to_owned(),
+        TopicChange::Trim => "cannot be trimmed: committed offsets would be lost".into(),
         TopicChange::Delete => {
-            format!("holds every group's offsets; delete groups by themselves: {}", command!("group delete"))
+            sentence!(
+                "holds every group's offsets; delete groups by themselves: {}",
+                command!("group delete")
+            )
         }
     })
 }
 
-fn transactions_objection(change: TopicChange) -> Option<String> {
+fn transactions_objection(change: TopicChange) -> Option<Sentence> {
     Some(match change {
-        TopicChange::Create => "is created by the brokers for the first transactional producer".to_owned(),
+        TopicChange::Create => "is created by the brokers for the first transactional producer".into(),
         TopicChange::AddPartitions => {
-            "cannot get more partitions: transactional ids are placed by their number".to_owned()
+            "cannot get more partitions: transactional ids are placed by their number".into()
         }
         TopicChange::Setting(key, _) => {
             let fixed = COORDINATOR_FIXED_SETTINGS.iter().find(|fixed| **fixed == plain_name(key))?;
-            format!("keeps its {fixed}: the outcomes of transactions would be lost")
+            sentence!("keeps its {fixed}: the outcomes of transactions would be lost")
         }
         TopicChange::Trim | TopicChange::Delete => {
-            "holds the state of every transactional id: open transactions would never end without it"
-                .to_owned()
+            "holds the state of every transactional id: open transactions would never end without it".into()
         }
     })
 }
 
-fn audit_objection(change: TopicChange) -> Option<String> {
+fn audit_objection(change: TopicChange) -> Option<Sentence> {
     Some(match change {
-        TopicChange::Create => "is created by the brokers when audit.enabled is set".to_owned(),
-        TopicChange::AddPartitions => "has one partition, so that its records form one chain".to_owned(),
+        TopicChange::Create => "is created by the brokers when audit.enabled is set".into(),
+        TopicChange::AddPartitions => "has one partition, so that its records form one chain".into(),
         TopicChange::Setting(key, _) if AUDIT_FREE_SETTINGS.contains(&plain_name(key)) => return None,
         // A shorter retention would also delete the record of this change before it can be noticed.
         TopicChange::Setting(key, value) if plain_name(key) == "retention.ms" => {
@@ -103,17 +104,16 @@ fn audit_objection(change: TopicChange) -> Option<String> {
             if config.is_ok_and(|it| it.retention.is_none_or(|time| time >= limits::AUDIT_RETENTION_MIN)) {
                 return None;
             }
-            format!(
+            sentence!(
                 "needs a retention.ms of at least {}d, or -1",
                 limits::AUDIT_RETENTION_MIN.as_secs() / 86_400
             )
         }
         TopicChange::Setting(..) => {
-            "keeps its settings, except retention.ms, min.insync.replicas and the throttled replicas"
-                .to_owned()
+            "keeps its settings, except retention.ms, min.insync.replicas and the throttled replicas".into()
         }
         TopicChange::Trim | TopicChange::Delete => {
-            "holds the audit log: only its retention.ms deletes records".to_owned()
+            "holds the audit log: only its retention.ms deletes records".into()
         }
     })
 }

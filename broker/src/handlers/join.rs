@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quire_engine::controller::image::tokens::{Token, TokenIssuer, token_id};
 use quire_engine::controller::{Image, Request};
-use quire_protocol::{BrokerId, ErrorCode, command, limits};
+use quire_protocol::{BrokerId, ErrorCode, command, limits, sentence};
 use quire_shard::error::RequestError;
 
 use super::access::{self, Operation, Resource};
@@ -65,7 +65,8 @@ pub(crate) async fn withdraw_token(caller: &Caller, id: &str) -> Result<(), Requ
     let hash = caller.image().tokens().map(|(hash, _)| *hash).find(|hash| token_id(hash) == id);
     // The error does not repeat the id, which may be a whole token by mistake.
     let hash = hash.ok_or_else(|| {
-        let message = format!("no join token has this id; '{}' shows them", command!("cluster token --list"));
+        let message =
+            sentence!("no join token has this id; '{}' shows them", command!("cluster token --list"));
         RequestError::new(ErrorCode::NotPossible, message)
     })?;
     audit::propose(caller, Request::WithdrawToken { hash }).await?;

@@ -13,7 +13,7 @@ use quire_engine::controller::Image;
 use quire_engine::controller::image::events::Event;
 use quire_engine::group::description::GroupDescription;
 use quire_protocol::sync::lock;
-use quire_protocol::{BrokerId, OFFSETS_TOPIC, Offset, PartitionIndex, TopicId, TopicPartition};
+use quire_protocol::{BrokerId, OFFSETS_TOPIC, Offset, PartitionIndex, TopicId, TopicPartition, sentence};
 use tokio::time::Instant;
 
 use crate::coordinator::topic::partition_of;
@@ -148,7 +148,7 @@ impl Report {
         }
         Finding {
             summary: format!("group {group:?} may have skipped records of {topic}"),
-            detail: format!(
+            detail: sentence!(
                 "a consumer kept running while the name passed to another topic; stop it, and reset the group to {}",
                 offsets.join(", ")
             ),

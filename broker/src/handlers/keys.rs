@@ -6,7 +6,7 @@ use std::time::Duration;
 use quire_base::tasks::spawn_blocking;
 use quire_protocol::batch::{Header, RecordView};
 use quire_protocol::transaction::IsolationLevel;
-use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition, command, limits};
+use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition, command, limits, sentence};
 use quire_shard::PartitionHandle;
 use quire_shard::error::RequestError;
 use quire_storage::{KeyLookupError, KeyRecords};
@@ -63,7 +63,7 @@ pub(super) fn check_index_enabled(caller: &Caller, partition: &PartitionHandle) 
     match caller.image().topic(partition.id().topic) {
         Some(topic) if !topic.config.has_key_index => {
             let name = &topic.name;
-            let message = format!(
+            let message = sentence!(
                 "\"{name}\" has no key index; turn it on with: {}",
                 command!("topic alter {} --config key.index.enable=true", name)
             );

@@ -37,8 +37,7 @@ pub(super) const PROPAGATION_TIME: Duration = Duration::from_secs(1);
 
 const USER_UPDATES_AT_ONCE: usize = 4;
 
-pub(crate) const REVOKED_MESSAGE: &str = "the certificate is revoked; an administrator makes a new profile \
-    with 'quire user renew', and gets its own with 'quire cluster profile --data DIR'";
+pub(crate) const REVOKED_MESSAGE: &str = "the certificate is revoked; an administrator makes a new profile";
 
 const NAME_OF_CLUSTER: &str = "only the cluster's authority may name its users, admin, anonymous and brokers";
 

@@ -8,7 +8,8 @@ use quire_engine::controller::image::Topic;
 use quire_engine::controller::image::mirrors::MirrorState;
 use quire_engine::controller::mirrors::{MirrorRequest, StartMirror};
 use quire_engine::controller::{Feature, Request, check_topic_name};
-use quire_protocol::{ErrorCode, PartitionIndex, command};
+use quire_protocol::advice::Sentence;
+use quire_protocol::{ErrorCode, PartitionIndex, command, sentence};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::ProposeError;
 use tokio::time::Instant;
@@ -37,7 +38,7 @@ pub(crate) struct StartedMirror {
     pub(crate) is_new: bool,
     pub(crate) resumed: u32,
     pub(crate) notes: Vec<String>,
-    pub(crate) error: Option<String>,
+    pub(crate) error: Option<Sentence>,
     /// Why the step of a return must be repeated.
     pub(crate) waiting_for: Option<String>,
     /// Empty unless the topic is returning, or has just returned.
@@ -165,7 +166,7 @@ pub(crate) async fn promote(
     if topics.is_empty() {
         return Err(RequestError::new(
             ErrorCode::NotPossible,
-            format!("no mirror is selected; '{}' lists them", command!("mirror status")),
+            sentence!("no mirror is selected; '{}' lists them", command!("mirror status")),
         ));
     }
     let is_forced = mode != PromotionMode::Planned;
@@ -198,7 +199,7 @@ pub(super) fn check_writable(topic: &Topic) -> Result<()> {
     Err(match mirror.state {
         MirrorState::Returning | MirrorState::Copying => RequestError::new(
             ErrorCode::NotPossible,
-            format!(
+            sentence!(
                 "topic \"{name}\" is a mirror of \"{source}\", and read-only until '{}'",
                 command!("mirror promote")
             ),
@@ -217,7 +218,7 @@ async fn start_topic(
         |why| Ok(StartedMirror { topic: name.to_owned(), error: Some(why), ..StartedMirror::default() });
     let PlannedStart { request, notes } = match plan {
         Ok(plan) => plan,
-        Err(why) => return failed(why),
+        Err(why) => return failed(why.into()),
     };
     let returning =
         caller.image().topic_named(name).filter(|it| it.mirror_state() != MirrorState::Copying).cloned();
@@ -235,7 +236,9 @@ async fn start_topic(
         is_new: before.is_none(),
         resumed: resumed.len() as u32,
         notes: if before.is_none() { notes } else { Vec::new() },
-        error: halted.first().map(|(index, halt)| format!("{name}-{index} stays halted: {}", halt.message)),
+        error: halted.first().map(|(index, halt)| {
+            sentence!("{name}-{index} stays halted: {}", halt.sentence(&request.source, name))
+        }),
         ..StartedMirror::default()
     };
     match topics::propose(caller, Request::Mirror(MirrorRequest::Start(request))).await {
@@ -248,7 +251,7 @@ async fn start_topic(
             );
             Ok(started)
         }
-        Err(ProposeError::Refused(why)) => failed(why.to_string()),
+        Err(ProposeError::Refused(why)) => failed(Sentence::new(why)),
         Err(error) => Err(error.into()),
     }
 }
@@ -268,7 +271,7 @@ async fn return_topic(
     };
     let propose = async |request| match topics::propose(caller, Request::Mirror(request)).await {
         Ok(_) => Ok(None),
-        Err(ProposeError::Refused(why)) => Ok(Some(why.to_string())),
+        Err(ProposeError::Refused(why)) => Ok(Some(Sentence::new(why))),
         Err(error) => Err(RequestError::from(error)),
     };
     let promotion = match admin.find_promotion(topic, &start).await {
@@ -285,7 +288,7 @@ async fn return_topic(
     if topic.mirror_state() != MirrorState::Returning {
         let error = match step {
             ReturnStep::Begin => propose(MirrorRequest::BeginReturn(start)).await?,
-            ReturnStep::Finish => Some("the topic is not returning".to_owned()),
+            ReturnStep::Finish => Some("the topic is not returning".into()),
         };
         let waiting_for = error.is_none().then(|| format!("{} is becoming read-only", topic.name));
         return Ok(StartedMirror { error, waiting_for, ..result });

@@ -2,7 +2,7 @@
 
 use quire_engine::controller::Image;
 use quire_engine::controller::image::{Partition, Topic};
-use quire_protocol::command;
+use quire_protocol::{command, sentence};
 
 use crate::findings::Finding;
 use crate::health_checks::Check;
@@ -13,7 +13,7 @@ const NAMED_PARTITIONS_MAX: usize = 5;
 pub(crate) fn find_outages(image: &Image) -> Vec<Finding> {
     let down = image.brokers().filter(|broker| !broker.is_active()).map(|broker| Finding {
         summary: format!("broker {} is down or cut off", broker.id),
-        detail: format!(
+        detail: sentence!(
             "start it, or remove it if it is gone for good; see '{}'",
             command!("cluster status")
         ),
@@ -21,7 +21,7 @@ pub(crate) fn find_outages(image: &Image) -> Vec<Finding> {
     });
     let offline = list_partitions(image, |_| true, |_, it| it.leader.is_none()).map(|names| Finding {
         summary: "partitions have no leader".to_owned(),
-        detail: format!(
+        detail: sentence!(
             "{names}; '{}' shows the brokers that are down and the replicas that are suspect",
             command!("cluster status")
         ),
@@ -37,7 +37,7 @@ pub(super) fn find_below_minimum(image: &Image, is_visible: impl Fn(&str) -> boo
     })?;
     Some(Finding {
         summary: "partitions have too few in-sync replicas to accept records".to_owned(),
-        detail: format!(
+        detail: sentence!(
             "{names}; start or repair the brokers of their other replicas, or lower min.insync.replicas"
         ),
         check: Check::PartitionsBelowMinimum,

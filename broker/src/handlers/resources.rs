@@ -5,7 +5,7 @@ use std::time::Duration;
 use quire_base::tasks::blocking;
 use quire_engine::controller::Image;
 use quire_engine::controller::brokers::usage::DiskSpace;
-use quire_protocol::{BrokerId, Timestamp, command, limits};
+use quire_protocol::{BrokerId, Timestamp, command, limits, sentence};
 use quire_shard::WriteBlocker;
 use quire_shard::clock::Clock;
 
@@ -42,7 +42,7 @@ pub(crate) fn update_findings(context: &Context, disk: Option<DiskSpace>) {
         longest.and_then(|(segments, id)| segments_finding(&image.partition_name(id), segments)),
         expiry.broker.and_then(|end| expiry_warning(now, end)).map(|when| Finding {
             summary: format!("the certificate of broker {broker} was not renewed"),
-            detail: format!(
+            detail: sentence!(
                 "it {when}; replace tls.certificate if that is set, or else see the broker's log"
             ),
             check: Check::CertificateNotRenewed,
@@ -52,7 +52,7 @@ pub(crate) fn update_findings(context: &Context, disk: Option<DiskSpace>) {
     if context.cluster.is_controller() {
         findings.push(expiry.authority.and_then(|end| expiry_warning(now, end)).map(|when| Finding {
             summary: "the cluster's certificate authority must be rotated".to_owned(),
-            detail: format!("it {when}; see '{}'", command!("cluster authority show")),
+            detail: sentence!("it {when}; see '{}'", command!("cluster authority show")),
             check: Check::AuthorityExpiring,
         }));
         findings.push(users_finding(now, user_expiries(&image)));
@@ -70,7 +70,7 @@ pub(crate) fn user_expiries(image: &Image) -> Vec<(Timestamp, &str)> {
 fn disk_finding(broker: BrokerId, disk: DiskSpace) -> Option<Finding> {
     (disk.spare_bytes() == 0).then(|| Finding {
         summary: format!("the disk of broker {broker} is more than 90% full"),
-        detail: format!(
+        detail: sentence!(
             "{} MB are free; lower retention, or add space or a broker",
             disk.free_bytes / 1_000_000
         ),
@@ -83,7 +83,7 @@ fn disk_finding(broker: BrokerId, disk: DiskSpace) -> Option<Finding> {
 fn full_disk_finding(broker: BrokerId) -> Finding {
     Finding {
         summary: format!("the disk of broker {broker} is full"),
-        detail: format!(
+        detail: sentence!(
             "writes resume by themselves once there is room; stop the producer or program that fills it; then enlarge the disk, \
              delete other programs' files, or add a broker and run '{}'; or find a large topic with '{}', and give up its \
              records: '{}', '{}' (repeat it once) or, if those free too little, '{}'",
@@ -100,7 +100,7 @@ fn full_disk_finding(broker: BrokerId) -> Finding {
 fn segments_finding(partition: &str, segments: usize) -> Option<Finding> {
     (segments >= limits::SEGMENTS_MAX / 4 * 3).then(|| Finding {
         summary: format!("{partition} is running out of segments"),
-        detail: format!(
+        detail: sentence!(
             "it has {segments} and takes no records at {}; old segments are merged while the disk has 1.1 \
              GB free, up to 1 GiB each; trim the topic, lower its retention, or raise its segment.bytes",
             limits::SEGMENTS_MAX
@@ -120,7 +120,7 @@ fn users_finding(now: Timestamp, mut users: Vec<(Timestamp, &str)>) -> Option<Fi
     let more = if others.is_empty() { String::new() } else { format!(", and {} more", others.len()) };
     (!due.is_empty()).then(|| Finding {
         summary: "certificates of users need renewal".to_owned(),
-        detail: format!("{}{more}; see '{}'", named.join(", "), command!("user list")),
+        detail: sentence!("{}{more}; see '{}'", named.join(", "), command!("user list")),
         check: Check::UsersExpiring,
     })
 }

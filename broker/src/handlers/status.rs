@@ -8,8 +8,9 @@ use quire_engine::controller::brokers::rolling;
 use quire_engine::controller::brokers::usage::DiskSpace;
 use quire_engine::controller::image::Image;
 use quire_engine::controller::image::events::Event;
+use quire_protocol::advice::Sentence;
 use quire_protocol::topic_config::Sync;
-use quire_protocol::{BrokerId, CollectBTree, ErrorCode, PartitionIndex, TopicPartition, command};
+use quire_protocol::{BrokerId, CollectBTree, ErrorCode, PartitionIndex, TopicPartition, command, sentence};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Quorum;
 
@@ -65,7 +66,7 @@ pub(crate) struct BrokerCounts {
 pub(crate) struct SuspectReplica {
     pub(crate) topic: Arc<str>,
     pub(crate) partition: PartitionIndex,
-    pub(crate) why: String,
+    pub(crate) why: Sentence,
 }
 
 pub(crate) async fn status(caller: &Caller) -> Result<Status> {
@@ -138,7 +139,7 @@ pub(crate) fn data_dir(caller: &Caller) -> Option<PathBuf> {
 }
 
 /// Returns any reason why a rolling restart must wait, and warnings about what any stop would interrupt.
-pub(crate) async fn check_safe_to_stop(caller: &Caller) -> Result<(Option<String>, Vec<String>)> {
+pub(crate) async fn check_safe_to_stop(caller: &Caller) -> Result<(Option<Sentence>, Vec<String>)> {
     // The answer names topics that Describe on the cluster does not show.
     access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     let Context { features, metadata, .. } = &*caller.context;
@@ -175,17 +176,17 @@ pub(crate) fn suspect_replicas(context: &Context, image: &Image) -> Vec<SuspectR
         let why = match error {
             Some(error) => error.message,
             None if is_in_sync => return None,
-            None if partition.awaits_witness(broker) && partition.lacks_witness(image) => format!(
+            None if partition.awaits_witness(broker) && partition.lacks_witness(image) => sentence!(
                 "no intact replica has confirmed the leader since a restart; start the brokers that are down, or accept the \
                  leader's log: {}", command!("topic elect {} --unclean {}", topic.name, id.partition)),
             None if own.contains(&id) && partition.leader.is_none() => {
-                format!("{cause}; {start_or}see what an election would lose: {}", command!("cluster elect --dry-run"))
+                sentence!("{cause}; {start_or}see what an election would lose: {}", command!("cluster elect --dry-run"))
             }
-            None if own.contains(&id) => cause.to_owned(),
+            None if own.contains(&id) => cause.into(),
             None if partition.leader.is_some() => {
-                "it lacked acknowledged records, and has not caught up yet".to_owned()
+                "it lacked acknowledged records, and has not caught up yet".into()
             }
-            None => format!(
+            None => sentence!(
                 "it lacks acknowledged records, and no replica that has them can lead; {start_or}give these records up: {} (after a \
                  restore, for all partitions: {})",
                 command!("topic elect {} --unclean {}", topic.name, id.partition),

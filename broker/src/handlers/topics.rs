@@ -139,7 +139,7 @@ pub(super) fn hide_suggestion(caller: &Caller, error: impl Into<RequestError>) -
         && let Some((cause, suggestion)) = error.message.rsplit_once("; did you mean \"")
         && !access::may_describe(&caller.image(), caller.requester(), suggestion.trim_end_matches("\"?"))
     {
-        error.message = cause.to_owned();
+        error.message = cause.into();
     }
     error
 }

@@ -13,6 +13,7 @@ use quire_protocol::topic_config::Sync;
 use quire_protocol::transaction::{TransactionErrorKind, TransactionNumber, TransactionOutcome};
 use quire_protocol::{
     BrokerId, ErrorCode, ProducerEpoch, TRANSACTIONS_TOPIC, TopicPartition, is_internal_topic, limits,
+    sentence,
 };
 use quire_shard::error::{RequestError, Result};
 
@@ -217,7 +218,7 @@ async fn ensure_coordinators(caller: &Caller, transactional_id: &str) -> Result<
         let enabled =
             audit::propose(caller, controller::Request::enable_feature(Feature::Transactions)).await;
         enabled.map_err(RequestError::from).map_err(|error| {
-            RequestError::new(error.code, format!("transactions cannot be enabled: {}", error.message))
+            RequestError::new(error.code, sentence!("transactions cannot be enabled: {}", error.message))
         })?;
     }
     topic::ensure_transactions_topic(&*caller.context.metadata).await.map(drop)

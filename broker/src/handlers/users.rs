@@ -11,7 +11,7 @@ use quire_engine::controller::image::logins::{
 };
 use quire_engine::controller::{Feature, Request};
 use quire_kafka::password;
-use quire_protocol::{ErrorCode, command, limits};
+use quire_protocol::{ErrorCode, command, limits, sentence};
 use quire_shard::error::{RequestError, Result};
 
 use super::access::{self, Operation, Resource};
@@ -126,7 +126,7 @@ pub(crate) fn authorize_credential_change(caller: &Caller) -> Result<()> {
     }
     Err(RequestError::new(
         ErrorCode::UnsupportedVersion,
-        format!(
+        sentence!(
             "a broker of the cluster runs an older version: upgrade it, or use '{}'",
             command!("user password")
         ),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use quire_base::threads::spawn_task;
 use quire_engine::controller::image::mirrors::MirrorState;
 use quire_engine::controller::image::{Image, Topic};
+use quire_protocol::advice::Sentence;
 use quire_protocol::{BrokerId, ErrorCode, TopicId};
 use quire_shard::error::{RequestError, Result};
 use tokio::sync::watch;
@@ -22,7 +23,7 @@ pub(crate) struct MirrorAdmin {
     pub(super) mirrors: Arc<Mirrors>,
     pub(super) groups: Arc<GroupCopier>,
     /// On the active controller: why new partitions of the source were not added.
-    pub(super) warnings: watch::Sender<BTreeMap<TopicId, String>>,
+    pub(super) warnings: watch::Sender<BTreeMap<TopicId, Sentence>>,
     /// On the active controller: the changes at each source that its mirrors do not follow.
     pub(super) changes: watch::Sender<BTreeMap<Arc<str>, SourceChanges>>,
     /// This broker's part of each source that is being copied.
@@ -97,8 +98,8 @@ pub(super) fn missing_section(broker: BrokerId, source: &str) -> String {
     )
 }
 
-pub(super) fn not_possible(message: impl ToString) -> RequestError {
-    RequestError::new(ErrorCode::NotPossible, message.to_string())
+pub(super) fn not_possible(message: impl std::fmt::Display) -> RequestError {
+    RequestError::new(ErrorCode::NotPossible, message)
 }
 
 /// Groups the topics that are being copied by the name of their source.

@@ -11,7 +11,8 @@ use quire_engine::controller::mirrors::MirrorRequest;
 use quire_engine::mirror::reconcile::SourceTopics;
 use quire_engine::mirror::settings::find_differences;
 use quire_engine::mirror::{SourceIdentity, find_mismatch};
-use quire_protocol::{CollectBTree, TopicId};
+use quire_protocol::advice::Sentence;
+use quire_protocol::{CollectBTree, TopicId, sentence};
 use quire_shard::metadata_log::{Metadata, ProposeError};
 use tokio::time::{Instant, sleep};
 
@@ -34,7 +35,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone, Default)]
 pub(super) struct SourceChanges {
     /// Why a mirror may keep fewer records than its source.
-    pub(super) settings: BTreeMap<TopicId, String>,
+    pub(super) settings: BTreeMap<TopicId, Sentence>,
     /// `None` if the source has not responded to this controller.
     topics: Option<Arc<SourceTopics>>,
     failures: Failures,
@@ -60,7 +61,7 @@ impl MirrorAdmin {
     }
 
     /// Returns a sentence for each selected topic that a failover would lack, or would serve stale.
-    pub(super) fn omitted_topics(&self, source: &str) -> Vec<String> {
+    pub(super) fn omitted_topics(&self, source: &str) -> Vec<Sentence> {
         let image = self.mirrors.cluster.metadata.image();
         let changes = self.changes.borrow().get(source).cloned().unwrap_or_default();
         let omitted = changes.topics.iter().flat_map(|topics| omissions::find_selected(&image, topics));
@@ -150,7 +151,7 @@ impl MirrorAdmin {
         for topic in &topics {
             let warning = match &described[&*topic.name] {
                 Ok(settings) => self.follow_settings(source, topic, settings).await?,
-                Err(error) => Some(format!("the source does not return its settings: {}", explain(*error))),
+                Err(error) => Some(sentence!("the source does not return its settings: {}", explain(*error))),
             };
             changes.settings.extend(warning.map(|warning| (topic.id, warning)));
         }
@@ -184,7 +185,7 @@ impl MirrorAdmin {
         source: &Source,
         topic: &Topic,
         described: &SourceTopicSettings,
-    ) -> Result<Option<String>, SourceError> {
+    ) -> Result<Option<Sentence>, SourceError> {
         let copied = copy_settings(&described.values);
         let inherited = copied.inherited(described);
         let settings = copied.settings;
@@ -202,7 +203,7 @@ impl MirrorAdmin {
                     tracing::info!(topic = %topic.name, "the source's settings changed, and the mirror follows")
                 }
                 Err(ProposeError::Refused(why)) => {
-                    return Ok(Some(format!("the source's new settings cannot be applied: {why}")));
+                    return Ok(Some(sentence!("the source's new settings cannot be applied: {why}")));
                 }
                 // The next round tries again.
                 Err(_) => {}

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::controller::image::Topic;
-use quire_protocol::{BrokerId, CollectBTree, TopicPartition, command};
+use quire_protocol::{BrokerId, CollectBTree, TopicPartition, command, sentence};
 use quire_shard::clock::Clock;
 use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep};
@@ -125,7 +125,7 @@ impl SourceSummary {
     fn findings(&self, broker: BrokerId, source: &str) -> Vec<Finding> {
         let finding = |what: &str, detail: String, needs_action| Finding {
             summary: format!("the mirror of \"{source}\" on broker {broker} {what}"),
-            detail: format!("{detail}; see '{}'", command!("mirror status")),
+            detail: sentence!("{detail}; see '{}'", command!("mirror status")),
             check: if needs_action { Check::MirrorFailing } else { Check::MirrorLagging },
         };
         if !self.is_configured {

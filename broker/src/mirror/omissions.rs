@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use quire_engine::controller::image::{Image, Topic};
 use quire_engine::mirror::reconcile::{Omission, SourceTopics};
-use quire_protocol::advice::shell_option;
-use quire_protocol::command;
+use quire_protocol::advice::{Sentence, shell_option};
+use quire_protocol::{command, sentence};
 use quire_shard::error::Result;
 
 use super::admin::not_possible;
@@ -32,7 +32,7 @@ pub(super) fn check_promotion(
     source: &SourceTopics,
     prefix: Option<&str>,
     promoted: &[Arc<Topic>],
-) -> Result<Vec<String>> {
+) -> Result<Vec<Sentence>> {
     let matches = |name: &str| prefix.is_some_and(|prefix| name.starts_with(prefix));
     let mut selected = find_selected(image, source);
     selected.retain(|name, _| matches(name));
@@ -53,18 +53,18 @@ pub(super) fn check_promotion(
     let source = &source.source;
     let warnings = others.into_iter().map(|(name, omission)| match omission {
         Omission::Missing => {
-            format!("the topic \"{name}\" of \"{source}\" was not copied, and stays at the source")
+            sentence!("the topic \"{name}\" of \"{source}\" was not copied, and stays at the source")
         }
         _ => omission.describe(source, &name),
     });
     Ok(warnings.collect())
 }
 
-fn describe_refusal(source: &str, prefix: &str, omissions: &BTreeMap<String, Omission>) -> Option<String> {
+fn describe_refusal(source: &str, prefix: &str, omissions: &BTreeMap<String, Omission>) -> Option<Sentence> {
     let (first, omission) = omissions.first_key_value()?;
     let flag = if prefix.is_empty() { "--all".to_owned() } else { shell_option("--prefix", prefix) };
     let mut why = match omission {
-        Omission::Missing => format!(
+        Omission::Missing => sentence!(
             "\"{source}\" has the topic \"{first}\", which this cluster lacks. To copy it: {}",
             command!("mirror start {}", source).flags(&flag)
         ),
@@ -73,10 +73,10 @@ fn describe_refusal(source: &str, prefix: &str, omissions: &BTreeMap<String, Omi
 
     let others = Vec::from_iter(omissions.keys().skip(1).take(NAMED_MAX).map(String::as_str));
     if !others.is_empty() {
-        why += &format!(". Also missing or stale: {}", others.join(", "));
+        why = sentence!("{why}. Also missing or stale: {}", others.join(", "));
     }
     if let more @ 1.. = omissions.len() - 1 - others.len() {
-        why += &format!(" and {more} more");
+        why = sentence!("{why} and {more} more");
     }
-    Some(why + ". To leave topics out, promote the others by name")
+    Some(sentence!("{why}. To leave topics out, promote the others by name"))
 }

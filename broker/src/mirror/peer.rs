@@ -8,6 +8,7 @@ use quire_base::tasks::join_all;
 use quire_engine::controller::image::{Partition, Topic};
 use quire_engine::mirror::CopyProgress;
 use quire_engine::mirror::promotion::LocalCopy;
+use quire_protocol::advice::{Advice, Sentence};
 use quire_protocol::rpc::peer::{
     MirrorLeadership, MirrorPointStatus, MirrorProgress, MirrorSourceStatus, MirrorStatusRequest,
     MirrorStatusResponse, request, response,
@@ -15,6 +16,7 @@ use quire_protocol::rpc::peer::{
 use quire_protocol::sync::lock;
 use quire_protocol::{
     BrokerId, CollectBTree, ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition, limits,
+    sentence,
 };
 use quire_shard::clock::Clock;
 use quire_shard::metadata_log::Metadata;
@@ -33,7 +35,7 @@ pub(super) struct BrokerReports {
     /// Each broker's sources by name, or why it did not respond.
     pub(super) sources: BTreeMap<BrokerId, Result<BTreeMap<String, MirrorSourceStatus>, String>>,
     /// By topic name.
-    pub(super) warnings: BTreeMap<String, String>,
+    pub(super) warnings: BTreeMap<String, Sentence>,
     /// From the active controller, by topic name.
     pub(super) points: BTreeMap<String, MirrorPointStatus>,
     copies: BTreeMap<TopicPartition, LocalCopy>,
@@ -75,7 +77,8 @@ impl MirrorAdmin {
             let sources = response.map(|response| {
                 let known = led.into_iter().zip(response.partitions).filter(|(_, sent)| sent.is_known);
                 reports.copies.extend(known.map(|((id, epoch), sent)| (id, decode_copy(epoch, sent))));
-                reports.warnings.extend(response.warnings);
+                let decode = |(topic, text)| (topic, Sentence::decode(text, response.advice.as_ref()));
+                reports.warnings.extend(response.warnings.into_iter().map(decode));
                 reports.points.extend(response.points);
                 response.sources
             });
@@ -118,18 +121,27 @@ impl MirrorAdmin {
             whole.warnings.extend(response.warnings);
             whole.points.extend(response.points);
             whole.sources = response.sources;
+            if let Some(advice) = response.advice {
+                let whole = whole.advice.get_or_insert_default();
+                whole.commands.extend(advice.commands);
+                whole.incomplete_crcs.extend(advice.incomplete_crcs);
+            }
         }
         Ok(whole)
     }
 
     fn own_status(&self, request: &MirrorStatusRequest) -> MirrorStatusResponse {
         let image = self.mirrors.cluster.metadata.image();
+        let mut advice = Advice::default();
         let warnings = request.topic_ids.iter().take(ITEMS_AT_ONCE).filter_map(|id| {
             let topic = image.topic(TopicId::from_slice(id)?)?;
             let of_settings =
                 || self.changes.borrow().values().find_map(|it| it.settings.get(&topic.id).cloned());
             let of_partitions = self.warnings.borrow().get(&topic.id).cloned();
-            Some((topic.name.to_string(), shortened(of_partitions.or_else(of_settings)?)))
+            Some((
+                topic.name.to_string(),
+                advice.add(of_partitions.or_else(of_settings)?.truncated(limits::ERROR_TEXT_BYTES_MAX)),
+            ))
         });
         let now = self.mirrors.clock.now().time;
         let points = request.topic_ids.iter().take(ITEMS_AT_ONCE).filter_map(|id| {
@@ -145,13 +157,19 @@ impl MirrorAdmin {
             let mut status = self.groups.status(name);
             status.warnings.extend(self.hidden_groups_warning(name));
             let hidden = self.hidden_topics(name).warning(name);
-            let unmirrored =
-                self.unchecked_warning(name).into_iter().chain(hidden).chain(self.omitted_topics(name));
+            let unmirrored = self
+                .unchecked_warning(name)
+                .into_iter()
+                .chain(hidden)
+                .map(Sentence::from)
+                .chain(self.omitted_topics(name));
+            let mut advice = Advice::default();
             let status = MirrorSourceStatus {
-                unmirrored_topics: first_sentences(unmirrored.collect()),
+                unmirrored_topics: advice.add_all(first_sentences(unmirrored)),
                 group_offsets_age_ms: status.age.map(|age| age.as_millis() as u64),
                 group_offsets_error: status.error.map(shortened),
-                group_offsets_warnings: first_sentences(status.warnings),
+                group_offsets_warnings: advice.add_all(first_sentences(status.warnings)),
+                advice: Some(advice),
             };
             (name.clone(), status)
         });
@@ -162,6 +180,7 @@ impl MirrorAdmin {
             sources: sources.collect_map(),
             warnings: warnings.collect_map(),
             points: points.collect_map(),
+            advice: Some(advice),
         }
     }
 
@@ -175,6 +194,7 @@ impl MirrorAdmin {
         let reader = partition.reader();
         // An archive's objects count too, and retention can delete a part of one.
         let archived_bytes = partition.archive_head().map_or(0, |head| head.bytes);
+        let mut advice = Advice::default();
         Some(MirrorProgress {
             size_bytes: reader.size_bytes().max(archived_bytes),
             bytes_after_first_segment: reader.bytes_after_first_segment().max(archived_bytes),
@@ -186,7 +206,8 @@ impl MirrorAdmin {
             has_caught_up: progress.has_caught_up,
             lag_ms: progress.lag.as_millis() as u64,
             time_left_ms: progress.time_left.map(|time| time.as_millis() as u64),
-            error: progress.error.map(shortened),
+            error: progress.error.map(|error| advice.add(error.truncated(limits::ERROR_TEXT_BYTES_MAX))),
+            advice: Some(advice),
             warning: progress.warning.map(shortened),
             log_start: partition.log_start().0,
             open_transactions: reader.open_transactions().len() as u32,
@@ -211,10 +232,14 @@ impl BrokerReports {
 }
 
 /// Bounds a list of sentences for a response.
-pub(super) fn first_sentences(sentences: Vec<String>) -> Vec<String> {
-    let omitted = sentences.len().saturating_sub(limits::MIRROR_SENTENCES_MAX);
-    let first = sentences.into_iter().take(limits::MIRROR_SENTENCES_MAX).map(shortened);
-    first.chain((omitted > 0).then(|| format!("and {omitted} more"))).collect()
+pub(super) fn first_sentences(sentences: impl IntoIterator<Item = impl Into<Sentence>>) -> Vec<Sentence> {
+    let mut sentences = sentences.into_iter();
+    let first = sentences.by_ref().take(limits::MIRROR_SENTENCES_MAX);
+    let mut first =
+        Vec::from_iter(first.map(|sentence| sentence.into().truncated(limits::ERROR_TEXT_BYTES_MAX)));
+    let omitted = sentences.count();
+    first.extend((omitted > 0).then(|| sentence!("and {omitted} more")));
+    first
 }
 
 fn shortened(mut text: String) -> String {
@@ -241,7 +266,7 @@ fn decode_copy(leader_epoch: LeaderEpoch, sent: MirrorProgress) -> LocalCopy {
         has_caught_up: sent.has_caught_up,
         lag: Duration::from_millis(sent.lag_ms),
         time_left: sent.time_left_ms.map(Duration::from_millis),
-        error: sent.error,
+        error: sent.error.map(|text| Sentence::decode(text, sent.advice.as_ref())),
         warning: sent.warning,
     };
     LocalCopy {

@@ -15,7 +15,8 @@ use quire_engine::controller::mirrors::MirrorRequest;
 use quire_engine::mirror::promotion::{Obstacle, SourceLogBounds, TopicSurvey, check_promotion};
 use quire_engine::mirror::reconcile::SourceTopics;
 use quire_engine::mirror::settings::find_differences;
-use quire_protocol::{CollectBTree, Offset, PartitionIndex, TopicId, command, limits};
+use quire_protocol::advice::Sentence;
+use quire_protocol::{CollectBTree, Offset, PartitionIndex, TopicId, command, limits, sentence};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -50,8 +51,8 @@ pub(crate) enum PromotionMode {
 pub(crate) struct PromotionPlan {
     /// The topics that are ready, with the source's ends.
     ready: Vec<(Arc<Topic>, PartitionEnds)>,
-    pub(crate) waiting_for: Vec<String>,
-    pub(crate) warnings: Vec<String>,
+    pub(crate) waiting_for: Vec<Sentence>,
+    pub(crate) warnings: Vec<Sentence>,
 }
 
 type PartitionEnds = Vec<(PartitionIndex, Offset)>;
@@ -72,7 +73,7 @@ impl MirrorAdmin {
         topics: &[Arc<Topic>],
     ) -> Result<PromotionPlan> {
         if let Some(topic) = topics.iter().find(|topic| topic.mirror_state() == MirrorState::Returning) {
-            return Err(not_possible(format!(
+            return Err(not_possible(sentence!(
                 "\"{}\" is returning: repeat '{}', or make it writable again with --force",
                 topic.name,
                 command!("mirror return")
@@ -82,7 +83,7 @@ impl MirrorAdmin {
         let checks =
             try_join_all(sources.iter().map(|(source, topics)| self.check_source(source, selection, topics)));
         let plans = timeout(CHECK_TIME_MAX, checks).await.unwrap_or_else(|_| {
-            let why = format!(
+            let why = sentence!(
                 "the source has not responded to all checks within {} seconds; if this lasts, promote fewer topics at once, or use \
                  --force if the source is lost",
                 CHECK_TIME_MAX.as_secs()
@@ -117,13 +118,13 @@ impl MirrorAdmin {
     }
 
     /// Waits a moment for the leaders' promotion offsets, and says for each topic that is not writable why.
-    pub(crate) async fn wait_for_leaders(&self, topics: &[Arc<Topic>]) -> Vec<String> {
+    pub(crate) async fn wait_for_leaders(&self, topics: &[Arc<Topic>]) -> Vec<Sentence> {
         let mut images = self.mirrors.cluster.metadata.changes();
         let is_done =
             |image: &Arc<Image>| topics.iter().all(|topic| missing_leader(image, topic.id).is_none());
         drop(timeout(LEADERS_WAIT_MAX, images.wait_for(is_done)).await);
         let image = images.borrow().clone();
-        first_sentences(topics.iter().filter_map(|topic| missing_leader(&image, topic.id)).collect())
+        first_sentences(topics.iter().filter_map(|topic| missing_leader(&image, topic.id)))
     }
 
     async fn check_source(
@@ -133,7 +134,7 @@ impl MirrorAdmin {
         topics: &[Arc<Topic>],
     ) -> Result<PromotionPlan> {
         let source = self.source(name)?;
-        let changed = || PromotionPlan::waiting(vec![format!("the topics of \"{name}\" have changed")]);
+        let changed = || PromotionPlan::waiting(vec![sentence!("the topics of \"{name}\" have changed")]);
         if self.settled_topics(name, selection, topics).await?.is_none() {
             return Ok(changed());
         }
@@ -145,8 +146,10 @@ impl MirrorAdmin {
         if first.waiting_for.is_empty() {
             let ids = Vec::from_iter(topics.iter().map(|topic| topic.id));
             match self.groups.copy_final_offsets(name, &ids, false).await {
-                Ok(warnings) => first.warnings.extend(warnings),
-                Err(why) => first.waiting_for.push(format!("the groups' offsets are not copied yet: {why}")),
+                Ok(warnings) => first.warnings.extend(warnings.into_iter().map(Sentence::from)),
+                Err(why) => {
+                    first.waiting_for.push(sentence!("the groups' offsets are not copied yet: {why}"))
+                }
             }
         }
         // An incomplete copy is surveyed again too, because waiting does not help while producers write.
@@ -156,7 +159,7 @@ impl MirrorAdmin {
         let image = self.mirrors.cluster.metadata.image();
         let hidden =
             source.hidden_topics(listed.report.has_hidden_topics, &listed.selected_prefixes(&image)).await;
-        first.warnings.extend(hidden.map_err(source_failure)?.warning(name));
+        first.warnings.extend(hidden.map_err(source_failure)?.warning(name).map(Sentence::from));
         first.warnings.extend(omissions::check_promotion(&image, &listed, selection.prefix(), topics)?);
         Ok(if second.waiting_for.is_empty() { first } else { second })
     }
@@ -190,19 +193,19 @@ impl MirrorAdmin {
         later: &Survey,
     ) -> Result<PromotionPlan> {
         let reports = self.collect_reports(&Vec::from_iter(partitions_of(topics))).await;
-        let mut plan = PromotionPlan::waiting(Vec::from_iter(later.failure.clone()));
+        let mut plan = PromotionPlan::waiting(Vec::from_iter(later.failure.clone().map(Sentence::from)));
         for (topic, (earlier, later)) in topics.iter().zip(earlier.topics.iter().zip(&later.topics)) {
             let copies = Vec::from_iter(topic.partitions.iter().map(|it| reports.copy(topic, it)));
             match (check_promotion(topic, earlier, later, &copies), reports.warnings.get(&*topic.name)) {
                 (Ok(ends), _) => {
                     let differences = find_differences(&topic.config, &later.settings).into_iter();
                     plan.warnings.extend(
-                        differences.map(|it| format!("{}: {}", topic.name, it.describe(&topic.name))),
+                        differences.map(|it| sentence!("{}: {}", topic.name, it.describe(&topic.name))),
                     );
                     plan.ready.push((topic.clone(), ends));
                 }
                 (Err(Obstacle::Wait(why)), Some(warning)) => {
-                    plan.waiting_for.push(format!("{why}; {warning}"))
+                    plan.waiting_for.push(sentence!("{why}; {warning}"))
                 }
                 (Err(Obstacle::Wait(why)), None) => plan.waiting_for.push(why),
                 (Err(Obstacle::Refuse(why)), _) => return Err(not_possible(why)),
@@ -241,7 +244,7 @@ impl PromotionPlan {
         requests.into_iter().map(|topics| MirrorRequest::Promote { topics, is_forced, keeps_all }).collect()
     }
 
-    fn waiting(waiting_for: Vec<String>) -> PromotionPlan {
+    fn waiting(waiting_for: Vec<Sentence>) -> PromotionPlan {
         PromotionPlan { waiting_for, ..PromotionPlan::default() }
     }
 }
@@ -261,7 +264,7 @@ async fn survey(source: &Source, topics: &[Arc<Topic>]) -> Result<Survey> {
         let described = settings[name].as_ref();
         let error = error.filter(|error| *error != ResponseError::LeaderNotAvailable).or(described.err().copied());
         if let Some(error) = error.filter(|_| !is_missing) {
-            return Err(not_possible(format!(
+            return Err(not_possible(sentence!(
                 "the source does not describe topic \"{name}\" or its settings: {}. Correct that, or promote this copy as it is \
                  with '{}'", explain(error), command!("mirror promote {} --force", name))));
         }
@@ -292,7 +295,7 @@ fn set_of(topic: &Topic) -> Option<TopicId> {
 }
 
 fn source_failure(error: impl Display) -> RequestError {
-    not_possible(format!("{error}; if the source is lost, --force promotes the copy as it is"))
+    not_possible(sentence!("{error}; if the source is lost, --force promotes the copy as it is"))
 }
 
 /// Returns a group with members for each topic that has one. Groups that the source's user may not describe are not mirrored.

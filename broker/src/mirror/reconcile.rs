@@ -8,7 +8,8 @@ use quire_base::tasks::join_all;
 use quire_engine::controller::mirrors::MirrorRequest;
 use quire_engine::controller::{Request, check_topic_name};
 use quire_engine::mirror::reconcile::{Addition, SourceTopics};
-use quire_protocol::CollectBTree;
+use quire_protocol::advice::Sentence;
+use quire_protocol::{CollectBTree, sentence};
 use quire_shard::error::Result;
 use quire_shard::metadata_log::Metadata;
 
@@ -20,7 +21,7 @@ use crate::usage::topic_logs::TopicLogs;
 const CREATIONS_AT_ONCE: usize = 64;
 
 /// Why changes were not made, by topic name.
-pub(super) type Failures = BTreeMap<String, String>;
+pub(super) type Failures = BTreeMap<String, Sentence>;
 
 impl MirrorAdmin {
     /// Returns a source's topics with its report.
@@ -98,7 +99,7 @@ impl MirrorAdmin {
             follows: None,
         };
         let plans = match self.plan_starts(&request, metadata, names).await {
-            Ok(plans) => plans,
+            Ok(plans) => Vec::from_iter(plans.into_iter().map(|plan| plan.map_err(Sentence::from))),
             Err(error) => names.iter().map(|_| Err(error.message.clone())).collect(),
         };
         let creations = Vec::from_iter(names.iter().zip(plans).map(|(name, plan)| {
@@ -112,18 +113,18 @@ impl MirrorAdmin {
         &self,
         topic: &str,
         change: &str,
-        request: Result<MirrorRequest, String>,
-    ) -> Option<(String, String)> {
+        request: Result<MirrorRequest, Sentence>,
+    ) -> Option<(String, Sentence)> {
         let local = &self.mirrors.cluster.metadata;
         let result = match request {
-            Ok(request) => local.propose(Request::Mirror(request)).await.map_err(|error| error.to_string()),
+            Ok(request) => local.propose(Request::Mirror(request)).await.map_err(Sentence::new),
             Err(why) => Err(why),
         };
         let Err(why) = result else {
             tracing::info!(topic, "mirror {change}, as at the source");
             return None;
         };
-        Some((topic.to_owned(), format!("\"{topic}\" was {change} at the source, but not here: {why}")))
+        Some((topic.to_owned(), sentence!("\"{topic}\" was {change} at the source, but not here: {why}")))
     }
 }
 

@@ -9,9 +9,10 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::image::mirrors::MirrorState;
 use quire_engine::controller::mirrors::StartMirror;
+use quire_protocol::advice::Sentence;
 use quire_protocol::rpc::catalog::{PromotedPartition, Promotion};
 use quire_protocol::rpc::peer::{LogPosition, ReturnSurveyRequest, ReturnSurveyResponse, request, response};
-use quire_protocol::{ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition, command, limits};
+use quire_protocol::{ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition, command, limits, sentence};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Metadata;
 
@@ -85,9 +86,9 @@ impl MirrorAdmin {
         &self,
         topic: &Topic,
         start: &StartMirror,
-    ) -> Result<Promotion, String> {
+    ) -> Result<Promotion, Sentence> {
         let (name, source) = (&topic.name, &start.source);
-        let new_copy = format!(
+        let new_copy = sentence!(
             "for a whole new copy, save and delete the topic, and run: {}",
             command!("mirror start {} {}", source, name)
         );
@@ -95,13 +96,13 @@ impl MirrorAdmin {
             self.source(source).map_err(|error| error.message)?.promotions(start.topic_id.as_slice()).await;
         let promotions = asked.map_err(|error| match error.code() {
             Some(ResponseError::UnsupportedVersion) => {
-                format!("\"{source}\" is not Quire 0.1.4 or later; {new_copy}")
+                sentence!("\"{source}\" is not Quire 0.1.4 or later; {new_copy}")
             }
-            _ => error.to_string(),
+            _ => Sentence::new(error),
         })?;
         let promotion = promotions.into_iter().find(|it| it.source_topic_id == topic.public_id().0);
         let promotion = promotion
-            .ok_or_else(|| format!("the topic of \"{source}\" was not copied from this one; {new_copy}"))?;
+            .ok_or_else(|| sentence!("the topic of \"{source}\" was not copied from this one; {new_copy}"))?;
         let own = topic
             .mirror
             .as_ref()
@@ -109,15 +110,15 @@ impl MirrorAdmin {
         let is_promoted_later =
             own.is_some_and(|it| it.has_returned && it.started_at.0 > promotion.started_at);
         if is_promoted_later {
-            Err(format!(
+            Err(sentence!(
                 "the topic was promoted here after \"{source}\" had it: run the command on that cluster"
             ))
         } else if !promotion.is_writable {
-            Err(format!("the topic has not been promoted at \"{source}\""))
+            Err(sentence!("the topic has not been promoted at \"{source}\""))
         } else if promotion.has_diverged {
-            Err(format!("this cluster had lost records that \"{source}\" had copied; {new_copy}"))
+            Err(sentence!("this cluster had lost records that \"{source}\" had copied; {new_copy}"))
         } else if promotion.partitions.len() < topic.partitions.len() {
-            Err(format!("the topic has fewer partitions at \"{source}\": add them there"))
+            Err(sentence!("the topic has fewer partitions at \"{source}\": add them there"))
         } else {
             Ok(promotion)
         }
@@ -182,10 +183,7 @@ impl MirrorAdmin {
             Err(error) => return Err(format!("{name}: {error}")),
         };
         if !log.is_settled {
-            return Err(format!(
-                "{name} has an open transaction or uncommitted records; '{}' shows the former",
-                command!("transaction list")
-            ));
+            return Err(format!("{name} has an open transaction or uncommitted records"));
         }
         let (common_end, end) = (Offset(promoted.copied_end), Offset(log.log_end));
         let aborted = log.aborted_bounds.chunks_exact(2).map(|run| Offset(run[0])..Offset(run[1]));

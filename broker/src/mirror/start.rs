@@ -3,7 +3,7 @@
 use quire_engine::controller::CreateTopic;
 use quire_engine::controller::image::mirrors::MirrorState;
 use quire_engine::controller::mirrors::StartMirror;
-use quire_protocol::{CollectBTree, command, is_internal_topic};
+use quire_protocol::{CollectBTree, command, is_internal_topic, sentence};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Metadata;
 
@@ -50,7 +50,7 @@ impl MirrorAdmin {
             TopicSelection::Prefix(_) => None,
         };
         let refuse = |error: SourceError| {
-            not_possible(format!("{error}; see '{}'", command!("mirror check {}", name)))
+            not_possible(sentence!("{error}; see '{}'", command!("mirror check {}", name)))
         };
         let mut metadata = source.metadata(named.as_deref()).await.map_err(refuse)?;
         source.check_versions().await.map_err(refuse)?;

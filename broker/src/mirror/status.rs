@@ -8,6 +8,7 @@ use quire_engine::controller::image::mirrors::{MirrorState, PartitionMirror, Top
 use quire_engine::controller::image::{Partition, Topic};
 use quire_engine::mirror::promotion::LocalCopy;
 use quire_engine::mirror::settings::find_size_excess;
+use quire_protocol::advice::Sentence;
 use quire_protocol::{BrokerId, Offset, PartitionIndex};
 use quire_shard::clock::Clock;
 use quire_shard::metadata_log::Metadata;
@@ -32,14 +33,14 @@ pub(crate) struct StatusPage {
     /// By source.
     pub(crate) group_offsets: BTreeMap<Arc<str>, GroupCopyStatus>,
     /// By source.
-    pub(crate) source_warnings: BTreeMap<Arc<str>, Vec<String>>,
+    pub(crate) source_warnings: BTreeMap<Arc<str>, Vec<Sentence>>,
     pub(crate) next: Option<PageStart>,
 }
 
 pub(crate) struct TopicStatus {
     pub(crate) name: Arc<str>,
     pub(crate) mirror: Arc<TopicMirror>,
-    pub(crate) warning: Option<String>,
+    pub(crate) warning: Option<Sentence>,
     pub(crate) partitions: Vec<PartitionStatus>,
     /// How much a forced promotion would lose of these partitions.
     pub(crate) failover_loss: Option<Duration>,
@@ -56,7 +57,7 @@ pub(crate) struct PartitionStatus {
     pub(crate) source_end: Option<Offset>,
     pub(crate) copied_to: Option<Offset>,
     pub(crate) is_caught_up: bool,
-    pub(crate) error: Option<String>,
+    pub(crate) error: Option<Sentence>,
 }
 
 impl MirrorAdmin {
@@ -79,7 +80,12 @@ impl MirrorAdmin {
                 page.source_warnings.entry(mirror.source.clone()).or_insert_with(|| {
                     let sources =
                         reports.sources.keys().flat_map(|broker| reports.source(*broker, &mirror.source));
-                    sources.flat_map(|it| it.unmirrored_topics.clone()).collect()
+                    let sentences = sources.flat_map(|it| {
+                        it.unmirrored_topics
+                            .iter()
+                            .map(|text| Sentence::decode(text.clone(), it.advice.as_ref()))
+                    });
+                    sentences.collect()
                 });
             }
             let partitions = of_topic.iter().map(|(_, it)| {
@@ -139,7 +145,7 @@ impl PartitionStatus {
     ) -> PartitionStatus {
         let (copy, error) = match report {
             Some(Ok(copy)) => (Some(copy.clone()), copy.progress.error),
-            Some(Err(error)) => (None, Some(error)),
+            Some(Err(error)) => (None, Some(error.into())),
             None => (None, None),
         };
         let progress = copy.as_ref().map(|copy| &copy.progress);
@@ -197,7 +203,11 @@ fn group_offsets(reports: &BrokerReports, source: &str) -> GroupCopyStatus {
         error = error.or(report.map_or_else(Some, |it| it.group_offsets_error.clone()));
     }
     let age = ages.into_iter().max_by_key(|age| age.unwrap_or(u64::MAX)).flatten().map(Duration::from_millis);
-    GroupCopyStatus { age, error, warnings: first_sentences(Vec::from_iter(warnings)) }
+    GroupCopyStatus {
+        age,
+        error,
+        warnings: first_sentences(warnings).into_iter().map(String::from).collect(),
+    }
 }
 
 #[cfg(test)]

@@ -9,7 +9,8 @@ use quire_engine::controller::Request;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::mirrors::MirrorRequest;
 use quire_engine::mirror::{SourceIdentity, find_mismatch};
-use quire_protocol::{CollectBTree, TopicId};
+use quire_protocol::advice::Sentence;
+use quire_protocol::{CollectBTree, TopicId, sentence};
 use quire_shard::metadata_log::{Metadata, ProposeError};
 
 use super::admin::{MirrorAdmin, copying_by_source, topic_names};
@@ -33,7 +34,7 @@ impl MirrorAdmin {
     }
 
     /// Returns the controller's refusals. The leaders report a source that does not respond, or that has other topics.
-    async fn add_partitions(&self, source: &str, topics: &[Arc<Topic>]) -> Vec<(TopicId, String)> {
+    async fn add_partitions(&self, source: &str, topics: &[Arc<Topic>]) -> Vec<(TopicId, Sentence)> {
         let mut refusals = Vec::new();
         let Ok(source) = self.source(source) else { return refusals };
         let Ok(metadata) = source.metadata(Some(&topic_names(topics))).await else { return refusals };
@@ -66,7 +67,7 @@ impl MirrorAdmin {
                     let have = topic.partitions.len();
                     refusals.push((
                         id,
-                        format!("only {have} of the source's {partitions} partitions are copied: {why}"),
+                        sentence!("only {have} of the source's {partitions} partitions are copied: {why}"),
                     ));
                 }
                 Err(_) => break,

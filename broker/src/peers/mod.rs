@@ -12,6 +12,7 @@
 //! Every resource that a peer can hold has a limit or a deadline: a certificate proves its identity, not its health.
 
 use quire_protocol::CollectBTree;
+use quire_protocol::advice::Sentence;
 
 mod accept;
 pub(crate) mod append;
@@ -109,7 +110,7 @@ pub(crate) enum PeerError {
     #[error("no answer from broker {broker}: {why}")]
     Lost { broker: BrokerId, why: String },
     #[error("broker {broker} answered {code}: {message}")]
-    Failed { broker: BrokerId, code: ErrorCode, message: String },
+    Failed { broker: BrokerId, code: ErrorCode, message: Sentence },
     /// The request exceeds the size limit.
     #[error("a request of {0} bytes exceeds the limit of {max}", max = limits::PEER_MESSAGE_BYTES_MAX)]
     TooLong(usize),
@@ -388,7 +389,7 @@ impl Peers {
         match message::exchange_until(deadline, &mut send, &mut recv, bytes).await {
             Ok(Ok(response::Body::Failure(failure))) => {
                 let code = failure.error_code();
-                Err(PeerError::Failed { broker: to, code, message: failure.message })
+                Err(PeerError::Failed { broker: to, code, message: failure.sentence() })
             }
             Ok(Ok(reply)) => Ok(reply),
             Ok(Err(why)) => Err(lost(why)),
@@ -412,7 +413,7 @@ impl Peers {
         let lost = |_| PeerError::Lost { broker, why: format!("timed out after {time_limit:?}") };
         match timeout(time_limit, self.shared.respond(broker, request)).await.map_err(lost)? {
             response::Body::Failure(failure) => {
-                Err(PeerError::Failed { broker, code: failure.error_code(), message: failure.message })
+                Err(PeerError::Failed { broker, code: failure.error_code(), message: failure.sentence() })
             }
             reply => Ok(reply),
         }

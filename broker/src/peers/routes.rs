@@ -10,6 +10,7 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quinn::{RecvStream, SendStream};
+use quire_protocol::advice::Sentence;
 use quire_protocol::rpc::peer::{Failure, request, response};
 use quire_protocol::{BrokerId, ErrorCode};
 
@@ -82,6 +83,6 @@ impl PeersInner {
 }
 
 /// Returns the response for a request that has failed.
-pub(crate) fn failure(code: ErrorCode, message: impl Into<String>) -> response::Body {
+pub(crate) fn failure(code: ErrorCode, message: impl Into<Sentence>) -> response::Body {
     response::Body::Failure(Failure::new(code, message))
 }

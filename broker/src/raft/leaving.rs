@@ -130,5 +130,5 @@ fn quorum_loss_error(broker: BrokerId) -> ProposeError {
     let sentence = format!(
         "without broker {broker} too few voters are alive for a quorum: first start or remove the brokers that are down"
     );
-    Refusal::Elsewhere { code: ErrorCode::NotPossible, sentence }.into()
+    Refusal::Elsewhere { code: ErrorCode::NotPossible, sentence: sentence.into() }.into()
 }

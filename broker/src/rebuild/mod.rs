@@ -12,7 +12,8 @@ use quire_engine::Time;
 use quire_engine::controller::brokers::usage::Usage;
 use quire_engine::controller::partitions::rebuild::{self, FencedSince, Plan, RebuildBlocker};
 use quire_engine::controller::{Image, Request};
-use quire_protocol::{BrokerId, CollectBTree, TopicPartition, command};
+use quire_protocol::advice::Sentence;
+use quire_protocol::{BrokerId, CollectBTree, TopicPartition, command, sentence};
 use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep};
 
@@ -80,7 +81,8 @@ async fn start_due_rebuilds(
             let partitions = planned.topics().flat_map(|topic| &topic.partitions);
             let live = partitions.filter(|partition| partition.replicas.contains(broker)).count() as u32;
             if let deleted @ 1.. = held(broker) - live {
-                finding.detail += &format!("; {deleted} of its replicas belong to deleted topics");
+                finding.detail =
+                    sentence!("{}; {deleted} of its replicas belong to deleted topics", finding.detail);
             }
             Some(finding)
         });
@@ -145,7 +147,7 @@ fn describe_stall(image: &Image, stalled: &[Replica], stall_time: Duration) -> O
     let name = |(id, broker): &Replica| format!("{} on broker {broker}", image.partition_name(*id));
     (!stalled.is_empty()).then(|| Finding {
         summary: "the rebuild of replicas has stalled".to_owned(),
-        detail: format!(
+        detail: sentence!(
             "{} made no progress in {}; check the disk and the log there, and the topic's catch.up.bytes.per.second",
             Vec::from_iter(stalled.iter().take(REPORTED_COPIES_MAX).map(name)).join(", "),
             RoundedDuration(stall_time)
@@ -158,18 +160,20 @@ fn describe_rebuild(broker: BrokerId, replicas: u32, wait: Duration, outlook: &P
     let blocked = outlook.blocked.iter().filter(|((lost, _), _)| *lost == broker);
     let possible = replicas.saturating_sub(blocked.clone().map(|(_, count)| count).sum());
     let obstacles: Vec<_> = blocked
-        .map(|((_, why), count)| format!("for {count} of {replicas}, {}", describe_obstacle(*why)))
+        .map(|((_, why), count)| sentence!("for {count} of {replicas}, {}", describe_obstacle(*why)))
         .collect();
+    let listed =
+        obstacles.iter().cloned().reduce(|before, next| sentence!("{before}; {next}")).unwrap_or_default();
     let needs_action = wait.is_zero() && !obstacles.is_empty();
     let (summary, detail) = match (replicas, wait.is_zero()) {
         (0, false) => return None,
         (0, true) => (
             format!("broker {broker} is lost and holds no replicas"),
-            format!("start it, or run '{}'", command!("cluster remove {}", broker)),
+            sentence!("start it, or run '{}'", command!("cluster remove {}", broker)),
         ),
         (_, false) if obstacles.is_empty() => (
             format!("the replicas of broker {broker} will be rebuilt on other brokers"),
-            format!("in {}, unless it returns", RoundedDuration(wait)),
+            sentence!("in {}, unless it returns", RoundedDuration(wait)),
         ),
         (_, false) => (
             format!(
@@ -180,14 +184,14 @@ fn describe_rebuild(broker: BrokerId, replicas: u32, wait: Duration, outlook: &P
                     "other brokers can take over only some of"
                 }
             ),
-            format!(
+            sentence!(
                 "start broker {broker}, or prepare the rebuild: {}; the first attempt is in {}",
-                obstacles.join("; "),
+                listed,
                 RoundedDuration(wait)
             ),
         ),
-        _ if needs_action => (format!("replicas of broker {broker} cannot be rebuilt"), obstacles.join("; ")),
-        _ => (format!("the replicas of broker {broker} are being rebuilt"), format!("{replicas} left")),
+        _ if needs_action => (format!("replicas of broker {broker} cannot be rebuilt"), listed),
+        _ => (format!("the replicas of broker {broker} are being rebuilt"), sentence!("{replicas} left")),
     };
     Some(Finding {
         summary,
@@ -196,20 +200,20 @@ fn describe_rebuild(broker: BrokerId, replicas: u32, wait: Duration, outlook: &P
     })
 }
 
-fn describe_obstacle(obstacle: RebuildBlocker) -> String {
+fn describe_obstacle(obstacle: RebuildBlocker) -> Sentence {
     match obstacle {
         RebuildBlocker::NoLeader => {
-            "there is no leader to copy from (start the brokers that are down)".to_owned()
+            "there is no leader to copy from (start the brokers that are down)".into()
         }
         RebuildBlocker::NoWitness => {
-            format!(
+            sentence!(
                 "no intact replica has confirmed the leader (start the brokers that are down, or accept its log: {})",
                 command!("topic elect TOPIC --unclean PARTITION")
             )
         }
-        RebuildBlocker::NoBroker => "every serving broker has a replica already (add a broker)".to_owned(),
+        RebuildBlocker::NoBroker => "every serving broker has a replica already (add a broker)".into(),
         RebuildBlocker::NoSpace => {
-            "no other broker reports enough space (free some, add a broker, or finish the upgrade)".to_owned()
+            "no other broker reports enough space (free some, add a broker, or finish the upgrade)".into()
         }
     }
 }

@@ -68,7 +68,9 @@ impl RestorePoints {
         match self.cluster.peers.call_for_clients(broker, request, 2 * POINT_TIME_MAX).await {
             Ok(response::Body::Cut(response)) => Ok(response),
             Ok(_) => Err(CallError::UnexpectedResponse(broker)),
-            Err(PeerError::Failed { message, .. }) => Err(CallError::Refused { broker, message }),
+            Err(PeerError::Failed { message, .. }) => {
+                Err(CallError::Refused { broker, message: message.into() })
+            }
             Err(error) => Err(CallError::NoResponse(error)),
         }
     }

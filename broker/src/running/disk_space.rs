@@ -145,7 +145,7 @@ impl Reserve {
     fn finding(&self, broker: BrokerId, floor: &SpaceFloor) -> Option<Finding> {
         (floor.is_reached() && matches!(self.held_bytes(), Ok(0))).then(|| Finding {
             summary: format!("broker {broker} has no reserve of disk space"),
-            detail: "it was used up or deleted, so a restart may fail; free some space, and the broker creates it again".to_owned(),
+            detail: "it was used up or deleted, so a restart may fail; free some space, and the broker creates it again".into(),
             check: Check::ReserveMissing,
         })
     }

@@ -19,7 +19,7 @@ pub(super) async fn report(cluster: ClusterView, partitions: Partitions) {
         summary: format!("replicas have dropped records that broker {} lacked at its start", cluster.broker),
         detail: "after a crash that is harmless; if a broker was restored from an older copy, acknowledged records are lost, \
                  and this broker's log names their offsets"
-            .to_owned(),
+            .into(),
         check: Check::RecordsDropped,
     };
     loop {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quire_base::tasks::{blocking, spawn_blocking};
 use quire_engine::controller::Image;
-use quire_protocol::BrokerId;
+use quire_protocol::{BrokerId, sentence};
 use quire_shard::ShardMetrics;
 use quire_shard::metadata_log::Metadata;
 use quire_storage::disk::{Disk, OpenMode};
@@ -87,7 +87,7 @@ impl OpenJournal {
 
         let finding = Finding {
             summary: format!("broker {broker} may have lost acknowledged records with its journal"),
-            detail: format!(
+            detail: sentence!(
                 "the journal was damaged or missing after a crash, so partitions with one replica may lack their last records before \
                  that crash; to accept that, delete {} on that broker",
                 note.display()

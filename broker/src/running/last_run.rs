@@ -114,7 +114,7 @@ fn describe(image: &Image, broker: BrokerId) -> Option<Finding> {
     }
     Some(Finding {
         summary: format!("broker {broker} has started after a power loss or from a copy"),
-        detail,
+        detail: detail.into(),
         check: Check::PowerLossOrCopy,
     })
 }

@@ -17,7 +17,9 @@ use quire_protocol::dead_letter::{HEADERS, TOPIC_PREFIX, TOPIC_SETTING, TRANSACT
 use quire_protocol::rpc::peer::{DeadLettersRequest, DeadLettersResponse, request, response};
 use quire_protocol::topic_config::archive::is_on;
 use quire_protocol::transaction::IsolationLevel;
-use quire_protocol::{ErrorCode, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits};
+use quire_protocol::{
+    ErrorCode, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits, sentence,
+};
 use quire_shard::Partitions;
 use quire_shard::clock::{Clock, SystemClock};
 use quire_shard::error::{RequestError, Result};
@@ -150,7 +152,7 @@ impl DeadLetters {
         appended
             .map(|()| end)
             .map_err(|error| {
-                RequestError::new(error.code, format!("{}: {}", image.partition_name(id), error.message))
+                RequestError::new(error.code, sentence!("{}: {}", image.partition_name(id), error.message))
             })
             .inspect_err(|error| self.warn(group, error))
     }

@@ -28,7 +28,7 @@ impl LedShare {
             // Each append leads to a commit, which signals the letters that remain.
             self.letters_due.notified().await;
             while let Err(error) = Box::pin(self.write_first_letters()).await {
-                lock(&self.state).letter_error = Some(error.message);
+                lock(&self.state).letter_error = Some(error.message.into());
                 sleep(RETRY_PAUSE).await;
             }
             lock(&self.state).letter_error = None;

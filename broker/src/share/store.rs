@@ -234,7 +234,7 @@ fn decode_response(outcome: ShareOutcome) -> Result<ShareResponse> {
         Kind::NoState(_) => Ok(ShareResponse::NoState),
         Kind::Fenced(_) => Ok(ShareResponse::Fenced),
         Kind::Done(_) => Ok(ShareResponse::Done),
-        Kind::Failure(failure) => Err(RequestError::new(failure.error_code(), failure.message)),
+        Kind::Failure(failure) => Err(RequestError::new(failure.error_code(), failure.sentence())),
     }
 }
 

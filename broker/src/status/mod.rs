@@ -8,8 +8,9 @@ use futures_util::FutureExt;
 use quire_base::tasks::join_all;
 use quire_engine::controller::Image;
 use quire_engine::controller::brokers::rolling;
+use quire_protocol::advice::Sentence;
 use quire_protocol::rpc::peer::{StatusRequest, StatusResponse, request, response};
-use quire_protocol::{BrokerId, CollectBTree, ErrorCode};
+use quire_protocol::{BrokerId, CollectBTree, ErrorCode, sentence};
 use quire_shard::LatePartitions;
 use quire_shard::metadata_log::Metadata;
 use tokio::sync::watch;
@@ -78,7 +79,7 @@ impl BrokerStatus {
     ///
     /// # Errors
     /// The reasons to wait.
-    pub(crate) async fn check_safe_to_stop(&self) -> Result<(), String> {
+    pub(crate) async fn check_safe_to_stop(&self) -> Result<(), Sentence> {
         let applied = self.metadata.quorum().applied;
         let image = self.image_if_safe_to_stop()?;
         let active: Vec<_> =
@@ -87,7 +88,7 @@ impl BrokerStatus {
         let mut newest = applied;
         for ((broker, epoch), reply) in active.into_iter().zip(replies) {
             if let Some(why) = not_ready_reason(&reply, epoch, applied) {
-                return Err(format!("broker {broker} {why}"));
+                return Err(sentence!("broker {broker} {why}"));
             }
             if let PeerStatus::Reported(status) = reply {
                 newest = newest.max(status.applied);
@@ -97,7 +98,7 @@ impl BrokerStatus {
         let caught_up = async { own.wait_for(|own| *own >= newest).await.is_ok() };
         match timeout(self.metadata.timing().election_max, caught_up).await {
             Ok(true) => self.image_if_safe_to_stop().map(drop),
-            _ => Err(format!("broker {} is behind in the metadata log", self.peers.own_id())),
+            _ => Err(sentence!("broker {} is behind in the metadata log", self.peers.own_id())),
         }
     }
 
@@ -131,16 +132,16 @@ impl BrokerStatus {
         query_status_within(&self.peers, broker, self.metadata.timing().election_max).await
     }
 
-    fn image_if_safe_to_stop(&self) -> Result<Arc<Image>, String> {
+    fn image_if_safe_to_stop(&self) -> Result<Arc<Image>, Sentence> {
         let image = self.metadata.image();
         if !image.is_active(self.peers.own_id()) {
-            return Err(rolling::RestartBlocker::Fenced(self.peers.own_id()).to_string());
+            return Err(rolling::RestartBlocker::Fenced(self.peers.own_id()).to_string().into());
         }
         if !*self.has_session.borrow() {
-            return Err(format!("broker {} reaches no controller", self.peers.own_id()));
+            return Err(sentence!("broker {} reaches no controller", self.peers.own_id()));
         }
         rolling::find_restart_blocker(&image, &self.metadata.quorum().voters)
-            .map_or(Ok(image), |why| Err(why.to_string()))
+            .map_or(Ok(image), |why| Err(Sentence::new(why)))
     }
 }
 

@@ -134,7 +134,7 @@ impl AppendTrace {
             Ok(ack) => (self.base_offset, self.error) = (Some(ack.base_offset), None),
             Err(error) => {
                 self.span.attributes.push(Attribute::text("error.type", error.code.name()));
-                self.error = Some(error.message.clone());
+                self.error = Some(error.message.to_string());
             }
         }
     }

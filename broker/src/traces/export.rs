@@ -91,7 +91,8 @@ impl Exporter {
 impl ExportReporter {
     fn report_error(&self, why: Option<String>) {
         let summary = format!("{} cannot export traces", self.who);
-        let finding = why.map(|detail| Finding { summary, detail, check: Check::TracesFailing });
+        let finding =
+            why.map(|detail| Finding { summary, detail: detail.into(), check: Check::TracesFailing });
         self.findings.report(Reporter::Traces, Vec::from_iter(finding));
     }
 }

@@ -1,7 +1,7 @@
 //! Reports that a broker has started from a copy, whose partitions and coordinators may be from different moments.
 
-use quire_protocol::TRANSACTIONS_TOPIC;
 use quire_protocol::command;
+use quire_protocol::{TRANSACTIONS_TOPIC, sentence};
 use quire_shard::metadata_log::Metadata;
 
 use crate::cluster::ClusterView;
@@ -15,7 +15,7 @@ pub(crate) fn report(cluster: &ClusterView) {
     }
     let finding = Finding {
         summary: format!("broker {} has started from a copy of its data directory", cluster.broker),
-        detail: format!(
+        detail: sentence!(
             "if the whole cluster was restored, transactions that ran during the backup may be partial, and their aborted \
              records may be committed; check them before their producers start: {}",
             command!("transaction list")

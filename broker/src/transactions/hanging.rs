@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use quire_engine::controller::Image;
 use quire_engine::transaction::request::Participant;
-use quire_protocol::{CollectBTree, Offset, ProducerId, TopicPartition, command};
+use quire_protocol::{CollectBTree, Offset, ProducerId, TopicPartition, command, sentence};
 
 use crate::findings::Finding;
 use crate::health_checks::Check;
@@ -59,7 +59,7 @@ impl PartitionTransaction {
         let (place, detail) = match &self.write {
             PendingWrite::Records { first_offset } => (
                 format!("{topic}-{partition}"),
-                format!(
+                sentence!(
                     "committed reads stop at offset {first_offset}; abort it in this partition: {}",
                     command!(
                         "transaction abort --topic {} --partition {} --producer-id {}",
@@ -71,7 +71,7 @@ impl PartitionTransaction {
             ),
             PendingWrite::GroupOffset { group, .. } => (
                 format!("the offset of group {group:?} for {topic}-{partition}"),
-                format!(
+                sentence!(
                     "the group cannot start to read there; stop its members, and keep the last committed offset (without \
                          one, use --to): {}",
                     command!("group reset {} --topic {} --partition {} --shift 0", group, topic, partition)
@@ -127,7 +127,7 @@ pub(crate) fn findings(
     let others = existing.len() - findings.len();
     findings.extend((others > 0).then(|| Finding {
         summary: "transactions hang that are not named here".to_owned(),
-        detail: format!(
+        detail: sentence!(
             "{others} on this broker; an administrator lists them: {}",
             command!("transaction list --topic TOPIC")
         ),

@@ -56,7 +56,7 @@ impl MarkerWriter {
         let time_limit = limits::MARKER_COMMIT_TIME_MAX;
         let reason = match timeout(time_limit, self.write(marker, &participant)).await {
             Ok(Ok(status)) => return Ok(status),
-            Ok(Err(error)) => error.message,
+            Ok(Err(error)) => error.message.into(),
             Err(_) => format!("the in-sync replicas did not store the marker within {time_limit:?}"),
         };
         tracing::debug!(?participant, reason, "a marker was not written");

@@ -53,7 +53,7 @@ pub(super) async fn send_markers(
                 Ok(_) => "it sent an unexpected response".to_owned(),
                 Err(PeerError::Unreachable { why, .. }) => format!("it cannot be reached: {why}"),
                 Err(PeerError::Lost { why, .. }) => format!("it did not respond: {why}"),
-                Err(PeerError::Failed { message, .. }) => message,
+                Err(PeerError::Failed { message, .. }) => message.into(),
                 Err(error) => error.to_string(),
             };
             vec![Err(reason.into()); markers.len()]
@@ -155,7 +155,7 @@ fn encode_enlisted(result: Result<TransactionNumber>) -> EnlistResponse {
 fn decode_enlisted(response: EnlistResponse) -> Result<TransactionNumber> {
     let Some(failure) = response.failure else { return Ok(TransactionNumber(response.number)) };
     let transaction = ENLIST_ERRORS.into_iter().find(|kind| *kind as u32 == response.transaction_error);
-    Err(RequestError { transaction, ..RequestError::new(failure.error_code(), failure.message) })
+    Err(RequestError { transaction, ..RequestError::new(failure.error_code(), failure.sentence()) })
 }
 
 fn encode_marker((marker, participant): &(Marker, Participant)) -> peer::Marker {

@@ -3,11 +3,13 @@
 use std::net::IpAddr;
 
 use quire_protocol::acl::{AclBinding, Operation, ResourceType};
+use quire_protocol::advice::Sentence;
 use quire_protocol::rpc::control::{self, request, response};
 use quire_protocol::{ErrorCode, limits};
 
 use super::cluster::decode_acl;
 use super::{Acl, Admin, unexpected_response};
+use crate::advice::{self, Audience};
 use crate::error::Error;
 
 pub(super) const PAGE_ITEMS: u32 = limits::ACCESS_ITEMS_AT_ONCE as u32;
@@ -116,7 +118,11 @@ impl Admin {
             host: host.map(|host| host.to_string()),
         };
         let answer = self.send_acl_check(request).await?;
-        Ok(AclCheck { is_allowed: answer.allowed, reason: answer.reason })
+        // Users may check only their own permissions.
+        let audience =
+            if principal == self.client.principal() { Audience::User } else { Audience::Administrator };
+        let reason = advice::render(Sentence::decode(answer.reason, answer.advice.as_ref()), audience);
+        Ok(AclCheck { is_allowed: answer.allowed, reason })
     }
 
     /// Asks whether there is a name under which this client may create a topic.

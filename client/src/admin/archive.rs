@@ -7,6 +7,7 @@ use quire_protocol::rpc::control::{self, request, response};
 use quire_protocol::{Offset, PartitionIndex, Timestamp};
 
 use super::{Admin, unexpected_response};
+use crate::advice;
 use crate::error::Error;
 
 /// The state of a cluster's archive.
@@ -97,7 +98,7 @@ impl Admin {
                 is_enabled: page.is_enabled,
                 url: page.url,
                 cut_time,
-                problems: page.problems,
+                problems: advice::all_received(page.problems, page.advice.as_ref()),
                 ..status
             };
             next = page.next_topic.map(|topic| (topic, page.next_partition));

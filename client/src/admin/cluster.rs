@@ -13,6 +13,7 @@ use super::reports::{
     BrokerDetails, BrokerLoad, FeatureLevel, Finding, InSyncCheck, KafkaAddress, RebalancePlan,
 };
 use super::{Admin, Broker, PartitionDescription, decode_broker, decode_partition, unexpected_response};
+use crate::advice;
 use crate::connection::Connection;
 use crate::error::Error;
 
@@ -276,7 +277,8 @@ impl Admin {
     /// If the principal is not an administrator, or the request fails.
     pub async fn check_in_sync(&self) -> Result<InSyncCheck, Error> {
         let (answer, _) = ask!(self, "check in sync", CheckInSync, control::CheckInSyncRequest {});
-        Ok(InSyncCheck { waiting_for: answer.waiting_for, warnings: answer.warnings })
+        let waiting_for = answer.waiting_for.map(|why| advice::received(why, answer.advice.as_ref()));
+        Ok(InSyncCheck { waiting_for, warnings: answer.warnings })
     }
 
     /// Moves leaderships away from a broker. Returns how many no other broker can take over yet. A restart of the broker ends
@@ -486,7 +488,7 @@ impl ClusterReport {
             broker,
             topic: suspect.topic,
             partition: PartitionIndex(suspect.partition),
-            why: suspect.why,
+            why: advice::received(suspect.why, suspect.advice.as_ref()),
         }));
         if !answer.cannot_write.is_empty() {
             self.unwritable.push(UnwritableBroker { broker, why: answer.cannot_write });

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
+use quire_protocol::advice::Advice;
 use quire_protocol::rpc::control::{self, request, response};
 use quire_protocol::{BrokerId, CollectBTree, Offset, PartitionIndex, Timestamp, TopicId};
 
 use super::{Admin, unexpected_response};
+use crate::advice::{all_received, received};
 use crate::error::Error;
 
 /// The topics that a request is about.
@@ -292,7 +294,8 @@ impl Admin {
             };
             let (page, _) = ask!(self, "describe mirrors", DescribeMirrors, request);
             for sent in page.topics {
-                let topic = decode_topic(sent, &page.group_offsets, &page.source_warnings);
+                let topic =
+                    decode_topic(sent, &page.group_offsets, &page.source_warnings, page.advice.as_ref());
                 match described.last_mut().filter(|last| last.name == topic.name) {
                     Some(last) => {
                         last.warning = last.warning.take().or(topic.warning);
@@ -353,7 +356,10 @@ impl Admin {
         let Some((topics, prefix)) = topics.encode() else { return Ok(PromotionProgress::default()) };
         let request = control::PromoteMirrorsRequest { topics, prefix, ..mode };
         let (sent, _) = ask!(self, "promote mirrors", PromoteMirrors, request);
-        Ok(PromotionProgress { waiting_for: sent.waiting_for, warnings: sent.warnings })
+        Ok(PromotionProgress {
+            waiting_for: all_received(sent.waiting_for, sent.advice.as_ref()),
+            warnings: all_received(sent.warnings, sent.advice.as_ref()),
+        })
     }
 }
 
@@ -379,6 +385,7 @@ fn decode_started(sent: control::StartedMirror) -> StartedMirror {
         waiting_for,
         returning,
         is_deleted,
+        advice,
     } = sent;
     let returning = returning.into_iter().map(|it| ReturningPartition {
         unshared: it.unshared.iter().map(decode_range).collect(),
@@ -390,7 +397,7 @@ fn decode_started(sent: control::StartedMirror) -> StartedMirror {
         is_new,
         resumed,
         notes,
-        error,
+        error: error.map(|error| received(error, advice.as_ref())),
         waiting_for,
         returning: returning.collect(),
         is_deleted,
@@ -405,6 +412,7 @@ fn decode_topic(
     sent: control::MirroredTopic,
     groups: &BTreeMap<String, control::CopiedGroupOffsets>,
     warnings: &BTreeMap<String, control::SourceWarnings>,
+    advice: Option<&Advice>,
 ) -> MirroredTopic {
     let is_copying = sent.state() == control::MirrorState::Copying;
     let groups = groups.get(&sent.source).filter(|_| is_copying).cloned().unwrap_or_default();
@@ -426,9 +434,13 @@ fn decode_topic(
         group_offsets_age: groups.age_ms.map(Duration::from_millis),
         group_offsets_error: groups.error,
         group_offsets_warnings: groups.warnings,
-        source_warnings: warnings.sentences,
-        warning: sent.warning,
-        partitions: sent.partitions.into_iter().map(decode_partition).collect(),
+        source_warnings: all_received(warnings.sentences, advice),
+        warning: sent.warning.map(|warning| received(warning, advice)),
+        partitions: sent
+            .partitions
+            .into_iter()
+            .map(|partition| decode_partition(partition, advice))
+            .collect(),
         restore_point: sent.restore_point.map(|it| MirrorRestorePoint {
             time: it.time.map(Timestamp),
             set: TopicId::from_slice(&it.set).unwrap_or_default(),
@@ -439,7 +451,7 @@ fn decode_topic(
     }
 }
 
-fn decode_partition(sent: control::MirroredPartition) -> MirroredPartition {
+fn decode_partition(sent: control::MirroredPartition, advice: Option<&Advice>) -> MirroredPartition {
     MirroredPartition {
         partition: PartitionIndex(sent.partition),
         leader: sent.leader.map(BrokerId),
@@ -450,12 +462,12 @@ fn decode_partition(sent: control::MirroredPartition) -> MirroredPartition {
         time_left: sent.time_left_ms.map(Duration::from_millis),
         is_caught_up: sent.is_caught_up,
         open_transactions: sent.open_transactions,
-        error: sent.error,
+        error: sent.error.map(|error| received(error, advice)),
         warning: sent.warning,
         halt: sent.halt.map(|it| MirrorHalt {
             kind: it.kind,
             offset: Offset(it.offset),
-            message: it.message,
+            message: received(it.message, advice),
         }),
         gaps: sent.gaps.iter().map(decode_range).collect(),
         restore_offset: sent.restore_offset.map(Offset),

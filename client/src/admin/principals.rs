@@ -7,6 +7,7 @@ use quire_protocol::{BrokerId, Timestamp};
 use super::cluster::decode_acl;
 use super::users::decode_user;
 use super::{Acl, Admin, Permissions, User, unexpected_response};
+use crate::advice;
 use crate::error::Error;
 
 /// A name that clients log in with. It belongs to a user, or only to tokens and outside certificates.
@@ -175,8 +176,8 @@ impl Admin {
         };
         let (answer, _) = ask!(self, "preview access", PreviewAccess, request);
         Ok(AccessPreview {
-            warnings: answer.warnings,
-            notes: answer.notes,
+            warnings: advice::all_received(answer.warnings, answer.advice.as_ref()),
+            notes: advice::all_received(answer.notes, answer.advice.as_ref()),
             has_mapping_rules: answer.has_mapping_rules,
         })
     }

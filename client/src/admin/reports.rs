@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use quire_protocol::advice::Advice;
 use quire_protocol::rpc::control;
 use quire_protocol::{BrokerId, Timestamp};
 
@@ -180,11 +181,12 @@ impl Finding {
             _ if finding.needs_action => Severity::Error,
             _ => Severity::Warning,
         };
-        let control::Finding { summary, detail, needs_action, check, event_number, event_at, .. } = finding;
+        let control::Finding { summary, detail, needs_action, check, event_number, event_at, advice, .. } =
+            finding;
         Finding {
             reported_by,
             summary,
-            detail,
+            detail: crate::advice::received(detail, advice.as_ref()),
             needs_action,
             check,
             severity,
@@ -200,6 +202,7 @@ impl Finding {
             detail,
             needs_action: true,
             check: check.to_owned(),
+            advice: Some(Advice::default()),
             ..control::Finding::default()
         };
         Finding::new(broker, finding)

@@ -4,6 +4,7 @@ use quire_protocol::Timestamp;
 use quire_protocol::rpc::control::{self, request, response};
 
 use super::{Admin, unexpected_response};
+use crate::advice;
 use crate::error::Error;
 
 /// The options of [`Admin::restore_archive_with`]. The default is the newest restore point of the archive's only cluster.
@@ -114,8 +115,8 @@ impl Admin {
             bytes: sent.bytes,
             groups: sent.groups,
             aborted_transactions: sent.aborted_transactions,
-            warnings: sent.warnings,
-            errors: sent.errors,
+            warnings: advice::all_received(sent.warnings, sent.advice.as_ref()),
+            errors: advice::all_received(sent.errors, sent.advice.as_ref()),
         })
     }
 }

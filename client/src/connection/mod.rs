@@ -26,6 +26,7 @@ use quire_transport::{RecvStream, SendStream};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
+use crate::advice;
 use crate::config::{Address, ClientConfig, Transport};
 use crate::connector::{ConnectError, ConnectionInfo, Connector};
 use crate::error::Error;
@@ -605,7 +606,12 @@ fn stream_lost_error(wire: &quire_transport::Connection, address: &str, why: Str
 
 pub(crate) fn broker_error(error: &control::Error, suggestion: &str) -> Error {
     let suggestion = (!suggestion.is_empty()).then(|| suggestion.to_owned());
-    Error::Broker { code: error.error_code(), message: error.message.clone(), suggestion }
+    let code = error.error_code();
+    Error::Broker {
+        code,
+        message: advice::of_error(code, error.message.clone(), error.advice.as_ref()),
+        suggestion,
+    }
 }
 
 fn connect_error(address: &str, error: ConnectError) -> Error {

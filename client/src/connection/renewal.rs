@@ -32,6 +32,7 @@ pub(super) fn hello(config: &ClientConfig) -> control::HelloRequest {
         client_version: env!("CARGO_PKG_VERSION").into(),
         renews_certificate: true,
         accepts_throttled: true,
+        accepts_advice: true,
     }
 }
 

@@ -160,7 +160,7 @@ impl ConsumeError {
                 format!("Consume again from offset {end} on: the records there are new.")
             }
             ConsumeError::UnknownPartition { .. } => ErrorCode::UnknownPartition.advice().into(),
-            ConsumeError::CorruptFrame { .. } => ErrorCode::CorruptLog.advice().into(),
+            ConsumeError::CorruptFrame { .. } => crate::advice::of_code(ErrorCode::CorruptLog),
             ConsumeError::UnreadableBatch { last_offset, .. } => {
                 format!(
                     "Its producer wrote malformed records. Keep reading: the partition continues at offset {}.",

@@ -6,8 +6,9 @@ mod profile;
 
 use std::time::Duration;
 
-use quire_protocol::{BrokerId, ErrorCode, PartitionIndex};
+use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, command, sentence};
 
+use crate::advice::{self, Audience};
 pub use profile::ProfileError;
 
 /// A request did not reach a broker, or the broker rejected it.
@@ -166,9 +167,13 @@ impl Error {
             }
             Error::ConnectionLost { .. } => "Check that the broker still runs, then try again.",
             Error::CertificateRefused { .. } => {
-                "Use the profile that belongs to this cluster. One that was \
-                revoked, has expired or missed a rotation of the authority is replaced by 'quire user renew \
-                NAME', the administrator's by 'quire cluster profile --data DIR'."
+                let sentence = sentence!(
+                    "Use the profile that belongs to this cluster. One that was revoked, has expired or missed a rotation of the \
+                     authority is replaced by '{}', the administrator's by '{}'.",
+                    command!("user renew NAME"),
+                    command!("cluster profile --data DIR")
+                );
+                return advice::render(sentence, Audience::OtherAdministrator);
             }
             Error::CertificateName { .. } => {
                 "List the name in the broker's 'tls.names' and start it again; \
@@ -178,7 +183,7 @@ impl Error {
             Error::Broker { suggestion: Some(name), message, .. } if !message.contains("did you mean") => {
                 return format!("Did you mean \"{name}\"?");
             }
-            Error::Broker { code, .. } => code.advice(),
+            Error::Broker { code, .. } => return advice::of_code(*code),
             Error::NoLeader { .. } => "Retry when the partition's brokers are back.",
             Error::TimedOut { .. } => "Try again; look at the broker's log if it happens again.",
             Error::Protocol { .. } => {

@@ -2,6 +2,10 @@
 
 use std::path::PathBuf;
 
+use quire_protocol::{command, sentence};
+
+use crate::advice::{self, Audience};
+
 /// Why there is no usable profile.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -60,11 +64,13 @@ impl ProfileError {
             ProfileError::Name(_) => "Choose another name.".into(),
             ProfileError::File { .. } => "Check the path and the file.".into(),
             ProfileError::Invalid { why, .. } if why == ProfileError::EMPTY => {
-                "A shell's '>' empties a file even if the command fails. Write a new one: 'quire user renew NAME --out FILE'.".into()
+                // The empty profile cannot renew itself.
+                let renew = command!("user renew NAME --out FILE");
+                let sentence = sentence!("A shell's '>' empties a file even if the command fails. Write a new one: '{renew}'.");
+                advice::render(sentence, Audience::OtherAdministrator)
             }
             ProfileError::Invalid { .. } => {
-                "Correct it, or write a new one on a broker's machine: 'quire cluster profile --data DIR'."
-                    .into()
+                format!("Correct it, or write a new one on a broker's machine: '{}'.", command!("cluster profile --data DIR"))
             }
             ProfileError::NoConfigFolder => "Set HOME or XDG_CONFIG_HOME.".into(),
         }

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use quire_protocol::batch::{Compression, Record};
 use quire_protocol::stream::{Acks, ProduceHeader};
-use quire_protocol::{ErrorCode, PartitionIndex, command, limits};
+use quire_protocol::{ErrorCode, PartitionIndex, command, limits, sentence};
 
 use crate::admin::NewTopic;
+use crate::advice::{self, Audience};
 use crate::answers::{self, Refused};
 use crate::client::Client;
 use crate::error::Error;
@@ -55,11 +56,14 @@ pub(super) async fn create_or_check(
         // The broker's message advises a permission that does not allow producing.
         Err(error) if error.code() == Some(ErrorCode::NotAuthorized) => {
             let user = client.principal();
-            let message = format!(
+            let message = sentence!(
                 "{user:?} may not produce to it; an administrator creates the topic, and grants the permission with: {}",
                 command!("acl add {} produce --prefix {}", user, name)
             );
-            return Err(Error::broker(ErrorCode::NotAuthorized, message));
+            return Err(Error::broker(
+                ErrorCode::NotAuthorized,
+                advice::render(message, Audience::OtherAdministrator),
+            ));
         }
         described => described?,
     };

@@ -6,6 +6,12 @@ pub mod control {
     include!("../../generated/quire.v1.rs");
 }
 
+/// The commands that messages advise (`proto/advice.proto`).
+#[allow(missing_docs, clippy::all, reason = "generated; documented in the schema")]
+pub mod advice {
+    include!("../../generated/quire.advice.v1.rs");
+}
+
 /// Records of the metadata log (`proto/metadata.proto`).
 #[allow(missing_docs, clippy::all, reason = "generated; documented in the schema")]
 pub mod metadata {
@@ -46,6 +52,7 @@ mod request;
 
 pub use request::{InvalidRequest, check_items, decode_request};
 
+use crate::advice::Sentence;
 use crate::error_code::ErrorCode;
 
 /// The protocol version that this code speaks.
@@ -53,8 +60,9 @@ pub const PROTOCOL_VERSION: u32 = 1;
 
 impl control::Error {
     /// Creates an error with this code and message.
-    pub fn new(code: ErrorCode, message: impl Into<String>) -> control::Error {
-        control::Error { code: code.number().into(), message: message.into(), transaction_error: 0 }
+    pub fn new(code: ErrorCode, message: impl Into<Sentence>) -> control::Error {
+        let (message, advice) = message.into().encode();
+        control::Error { code: code.number().into(), message, transaction_error: 0, advice }
     }
 
     /// The code; `Internal` for a number this version does not know.
@@ -65,8 +73,14 @@ impl control::Error {
 
 impl peer::Failure {
     /// Creates a failure with this code and message.
-    pub fn new(code: ErrorCode, message: impl Into<String>) -> peer::Failure {
-        peer::Failure { code: code.number().into(), message: message.into() }
+    pub fn new(code: ErrorCode, message: impl Into<Sentence>) -> peer::Failure {
+        let (message, advice) = message.into().encode();
+        peer::Failure { code: code.number().into(), message, advice }
+    }
+
+    /// Returns the message with its commands.
+    pub fn sentence(&self) -> Sentence {
+        Sentence::decode(self.message.clone(), self.advice.as_ref())
     }
 
     /// The code; `Internal` for a number this version does not know.

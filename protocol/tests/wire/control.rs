@@ -151,8 +151,5 @@ fn an_error_keeps_its_code() {
     for code in ErrorCode::ALL {
         assert_eq!(Error::new(*code, "why").error_code(), *code);
     }
-    assert_eq!(
-        Error { code: 70_000, message: String::new(), transaction_error: 0 }.error_code(),
-        ErrorCode::Internal
-    );
+    assert_eq!(Error { code: 70_000, ..Error::default() }.error_code(), ErrorCode::Internal);
 }

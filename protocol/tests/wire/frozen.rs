@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use prost::Message;
+use quire_protocol::advice::Advice;
 use quire_protocol::batch::{
     self, BatchBuilder, BatchHeader, Compactable, Compression, Header, Numbering, ProducerIdentity, Record,
     RecordKey, Records,
@@ -23,7 +24,7 @@ use quire_protocol::stream::{
 use quire_protocol::transaction::{AbortedTransaction, IsolationLevel};
 use quire_protocol::{
     ErrorCode, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Timestamp, TopicId,
-    TopicPartition,
+    TopicPartition, command, sentence,
 };
 
 const PARTITION: TopicPartition = TopicPartition {
@@ -327,6 +328,8 @@ fn stream_responses_are_frozen() {
         high_watermark: Offset(18_425),
     });
     let (first_offset, marker_offset) = (Offset(18_400), Offset(18_424));
+    let mut advice = Advice::default();
+    advice.add(sentence!("see: {}", command!("group describe {}", "-g")));
     let answers = [
         (
             "answer-aborted",
@@ -334,6 +337,7 @@ fn stream_responses_are_frozen() {
         ),
         ("answer-diverging", diverging),
         ("answer-conflict", Answer::Conflict(Conflict { current: Some(Offset(18_421)) })),
+        ("answer-advice", Answer::Advice(advice)),
         ("answer-throttled", Answer::Throttled(Throttled { hold_ms: 1000, in_flight_bytes_max: 8 << 20 })),
         ("answer-opened", opened),
         ("answer-ack", ack),
@@ -429,7 +433,10 @@ fn control_messages_are_frozen() {
     assert_eq!(decode_request(&bytes), Ok(hello));
 
     let refused = control::Response {
-        body: Some(control::response::Body::Error(control::Error::new(ErrorCode::UnknownTopic, "no topic"))),
+        body: Some(control::response::Body::Error(control::Error {
+            advice: None,
+            ..control::Error::new(ErrorCode::UnknownTopic, "no topic")
+        })),
     };
     let encoded = refused.encode_to_vec();
     let bytes = golden_bytes("rpc-error-response", &encoded);

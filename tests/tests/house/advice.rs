@@ -23,8 +23,19 @@ const SUBCOMMANDS: &[&str] = &[
     "transaction",
     "user",
 ];
-/// Tables of fixed sentences. Like constants, they have no values, and the command line adds the flags when it prints them.
-const FIXED_SENTENCES: &[&str] = &["protocol/src/error_code.rs", "client/src/error/"];
+/// `ErrorCode::advice_sentence` names the commands of the table, and the probe's sentences are for no invocation with flags.
+const FIXED_SENTENCES: &[&str] = &["protocol/src/error_code.rs", "broker/src/kafka_probe.rs"];
+/// These files write commands into strings. `Halt::sentence` restores those of the first two; the others need no cluster's flags.
+const PLAIN_TEXTS: &[&str] = &[
+    "broker/engine/src/controller/mirrors/selection.rs",
+    "broker/engine/src/mirror/halts.rs",
+    "broker/src/cluster/join/",
+    "broker/src/listeners/kafka/",
+    "broker/src/raft/",
+    "broker/src/tls/",
+    "broker/storage/",
+    "client/src/error/profile.rs",
+];
 
 #[test]
 fn no_command_is_written_into_a_string() {
@@ -33,14 +44,12 @@ fn no_command_is_written_into_a_string() {
         if FIXED_SENTENCES.iter().any(|path| file.path.starts_with(path)) {
             continue;
         }
-        // The end of the help text or the constant that the line belongs to.
+        // The end of the help text that the line belongs to.
         let mut exempt_until = None;
         for (number, line) in file.code_lines() {
             let code = line.trim_start();
             if code.starts_with("#[command(") || code.starts_with("#[arg(") {
                 exempt_until = Some(")]");
-            } else if code.contains("const ") && code.contains(": &str") && !file.path.starts_with("tools/") {
-                exempt_until = Some(";");
             }
             if exempt_until.is_none() && has_command(line) && !code.contains("client_name") {
                 breaches.push(format!("{}:{number}: {code}", file.path));
@@ -63,7 +72,33 @@ fn has_command(line: &str) -> bool {
 }
 
 #[test]
+fn brokers_and_clients_keep_their_commands_as_values() {
+    let mut breaches = Vec::new();
+    for file in ["broker/", "client/"].into_iter().flat_map(shipped_files) {
+        let code = String::from_iter(file.code_lines().map(|(_, line)| line));
+        if formats_a_command(&code) && !PLAIN_TEXTS.iter().any(|path| file.path.starts_with(path)) {
+            breaches.push(file.path.clone());
+        }
+    }
+    assert!(breaches.is_empty(), "format! loses commands, so use sentence! in:\n  {}", breaches.join("\n  "));
+}
+
+fn formats_a_command(code: &str) -> bool {
+    code.match_indices("format!(").any(|(start, opening)| {
+        let arguments = &code[start + opening.len()..];
+        let mut depth = 1;
+        let end = arguments.find(|c| {
+            depth += i32::from(c == '(') - i32::from(c == ')');
+            depth == 0
+        });
+        arguments[..end.unwrap_or(arguments.len())].contains("command!(")
+    })
+}
+
+#[test]
 fn the_rule_finds_a_command_in_a_sentence() {
     assert!(has_command(r#"hint(format!("see: quire topic describe {topic}"))"#));
+    assert!(formats_a_command(r#"format!("{} (or {})", name(), command!("ping"))"#));
+    assert!(!formats_a_command(r#"sentence!("{}: {}", format!("({a})"), command!("ping"))"#));
     assert!(!has_command(r#"hint(format!("see: {}", advice!("topic describe {}", topic)))"#));
 }

@@ -14,9 +14,7 @@ pub fn copy_of(from: &str, to: &str) -> AccessChanges {
 
 /// Prints the effects of the changes on standard error. A failed preview stops no change, because a revocation must always be possible.
 pub async fn print(client: &Client, changes: AccessChanges, is_dry_run: bool) -> AccessPreview {
-    let show = |label, sentence: &str| {
-        output::note(&format!("{label}: {}", output::with_cluster_flags(&one_line(sentence))))
-    };
+    let show = |label, sentence: &str| output::note(&format!("{label}: {}", one_line(sentence)));
     match client.admin().preview_access(changes).await {
         Ok(preview) => {
             preview.warnings.iter().for_each(|warning| show("warning", warning));

@@ -1,9 +1,11 @@
 //! Makes advised commands act on the cluster of this invocation. Pasted without its flags, advice would act on the default cluster.
 
+use std::fmt::Display;
 use std::sync::OnceLock;
 
 use quire_client::Profile;
-use quire_protocol::advice::{Command, rewrite_commands};
+use quire_client::advice::{self, Audience};
+use quire_protocol::advice::{Command, Sentence};
 
 use crate::choice::ClusterChoice;
 
@@ -24,6 +26,7 @@ static CHOICE: OnceLock<ClusterChoice> = OnceLock::new();
 /// Sets the cluster of all later advice.
 pub fn set_cluster(choice: &ClusterChoice) {
     CHOICE.get_or_init(|| choice.clone());
+    advice::set_flags(flags_of);
 }
 
 /// Returns the text of a command, with the flags that select this invocation's cluster.
@@ -31,30 +34,24 @@ pub fn advise(command: Command) -> String {
     command.for_cluster(&cluster_flags()).to_string()
 }
 
-/// As [`advise`], for a command that this invocation's user may not run. Without a placeholder, the error's printer would add that
-/// user's flags.
+/// As [`advise`], for a command that this invocation's user may not run.
 pub(crate) fn advise_administrator(command: Command) -> String {
     command.for_cluster(ADMINISTRATOR_PLACEHOLDER).to_string()
 }
 
-/// Adds those flags to the commands of a sentence that a broker or the client has written.
-pub fn with_cluster_flags(sentence: &str) -> String {
-    rewrite_commands(sentence, |command| {
-        match ADMINISTRATORS_COMMANDS.iter().any(|subcommand| command.starts_with(subcommand)) {
-            true => command.for_cluster(&administrator_flags()),
-            false => command.for_cluster(&cluster_flags()),
-        }
-    })
+/// Returns the text of an error or a [`Sentence`] of this process, with those flags in its commands. The client has added them to its
+/// own texts and to those of brokers.
+pub fn with_cluster_flags(sentence: impl Display) -> String {
+    advice::render(Sentence::new(sentence), Audience::User)
 }
 
-/// As [`with_cluster_flags`], for the advice after a refusal, which is never for the refused profile.
-pub(crate) fn with_administrator_flags(sentence: &str) -> String {
-    rewrite_commands(sentence, |command| command.for_cluster(&administrator_flags()))
-}
-
-/// Adds this invocation's flags to all commands of a sentence, because an administrator has asked for it.
-pub fn with_own_flags(sentence: &str) -> String {
-    rewrite_commands(sentence, |command| command.for_cluster(&cluster_flags()))
+fn flags_of(command: &Command, audience: Audience) -> String {
+    let grants = ADMINISTRATORS_COMMANDS.iter().any(|subcommand| command.starts_with(subcommand));
+    match audience {
+        Audience::User if grants => administrator_flags(),
+        Audience::OtherAdministrator => administrator_flags(),
+        Audience::User | Audience::Administrator => cluster_flags(),
+    }
 }
 
 fn cluster_flags() -> String {

@@ -8,7 +8,6 @@ use quire_client::{
     Address, Client, ClientConfig, ConsumeError, DEFAULT_PORT, Error, Profile, ProfileError, SendError,
     Transport,
 };
-use quire_protocol::advice::rewrite_commands;
 use quire_protocol::{CollectBTree, ErrorCode};
 
 use crate::advice;
@@ -198,7 +197,7 @@ impl From<ProfileError> for Failure {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
-        let hints = hints_for(error.code(), &error.to_string(), &error.advice());
+        let hints = advice_to_hints(&error.advice());
         Failure::Error { exit: exit_code_for(&error), what: error.to_string(), hints }
     }
 }
@@ -206,7 +205,7 @@ impl From<Error> for Failure {
 impl From<SendError> for Failure {
     fn from(error: SendError) -> Failure {
         let what = append_error_code(error.to_string(), error.code());
-        let hints = hints_for(error.code(), &error.to_string(), &error.advice());
+        let hints = advice_to_hints(&error.advice());
         Failure::Error { exit: exit_code_for(&error.into()), what, hints }
     }
 }
@@ -214,7 +213,7 @@ impl From<SendError> for Failure {
 impl From<ConsumeError> for Failure {
     fn from(error: ConsumeError) -> Failure {
         let what = append_error_code(error.to_string(), error.code());
-        let hints = hints_for(error.code(), &error.to_string(), &error.advice());
+        let hints = advice_to_hints(&error.advice());
         Failure::Error { exit: exit_code_for(&error.into()), what, hints }
     }
 }
@@ -236,16 +235,6 @@ fn exit_code_for(error: &Error) -> Exit {
         error if error.is_unreachable() => Exit::Unreachable,
         _ => Exit::Failed,
     }
-}
-
-/// The general advice for an exceeded limit is about the broker's own limits. A refusal by a quota has a command instead.
-fn hints_for(code: Option<ErrorCode>, message: &str, advice: &str) -> Vec<String> {
-    let mut has_command = false;
-    rewrite_commands(message, |command| {
-        has_command = true;
-        command
-    });
-    if has_command && code == Some(ErrorCode::LimitExceeded) { Vec::new() } else { advice_to_hints(advice) }
 }
 
 /// Converts advice to hints, dropping advice that only refers back to the message.

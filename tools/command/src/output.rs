@@ -9,9 +9,8 @@ pub use quire_protocol::advice::{shell_option, shell_quote};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde::Serialize;
 
-use crate::cluster_flags::with_administrator_flags;
 pub use crate::cluster_flags::{advise, with_cluster_flags};
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::printable;
 
 const CLOSED_POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -178,11 +177,7 @@ pub fn line_width() -> Option<usize> {
 
 /// Prints a failure to stderr.
 pub fn print_failure(failure: &Failure) {
-    let text = match failure.exit() {
-        Exit::Refused => with_administrator_flags(&failure.to_string()),
-        _ => with_cluster_flags(&failure.to_string()),
-    };
-    if let Some(rest) = text.strip_prefix("error:") {
+    if let Some(rest) = failure.to_string().strip_prefix("error:") {
         note(&format!("{}{rest}", Palette::stderr().bad("error:")));
     }
 }

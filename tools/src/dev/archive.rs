@@ -7,8 +7,9 @@ use quire_archive::{DirectoryBucket, catalog};
 use quire_client::{Admin, Client};
 use quire_command::advice;
 use quire_command::failure::Failure;
-use quire_protocol::is_internal_topic;
+use quire_protocol::advice::Sentence;
 use quire_protocol::topic_config::archive::ENABLE;
+use quire_protocol::{command, is_internal_topic, sentence};
 use quire_storage::disk::{Disk, OsDisk};
 
 use super::cluster::Cluster;
@@ -29,7 +30,7 @@ pub(super) fn create_folder(folder: &Path) -> Result<String, Failure> {
 }
 
 /// Enables the archive, unless this cluster is empty and the folder has one to restore. Returns a line for the user.
-pub(super) async fn set_up(args: &DevArgs, cluster: &Cluster) -> Result<Option<String>, Failure> {
+pub(super) async fn set_up(args: &DevArgs, cluster: &Cluster) -> Result<Option<Sentence>, Failure> {
     let Some(folder) = &args.archive else { return Ok(None) };
     let client = Client::connect_with(cluster.profile()).await?;
     let line = enable(&client.admin(), &create_folder(folder)?).await;
@@ -37,22 +38,22 @@ pub(super) async fn set_up(args: &DevArgs, cluster: &Cluster) -> Result<Option<S
     line.map(Some)
 }
 
-async fn enable(admin: &Admin, folder: &str) -> Result<String, Failure> {
+async fn enable(admin: &Admin, folder: &str) -> Result<Sentence, Failure> {
     let shown = abbreviate_home(Path::new(folder));
     let status = admin.describe_archive(&[]).await?;
     // Enabling it again would take it over from the original.
     if status.is_read_only {
-        return Ok(format!(
+        return Ok(sentence!(
             "archive {shown} is only read, because the data are a copy   see: {}",
-            advice!("archive status")
+            command!("archive status")
         ));
     }
     if !status.is_enabled && admin.list_topics().await?.iter().all(|it| is_internal_topic(&it.name)) {
         let bucket = DirectoryBucket::new(Arc::new(OsDisk), folder.into());
         if !catalog::clusters(&bucket).await.map_err(|error| Failure::failed(error.to_string()))?.is_empty() {
-            return Ok(format!(
+            return Ok(sentence!(
                 "archive {shown} holds another cluster, so it is not enabled   to restore: {}",
-                advice!("archive restore {}", folder)
+                command!("archive restore {}", folder)
             ));
         }
     }
@@ -60,5 +61,5 @@ async fn enable(admin: &Admin, folder: &str) -> Result<String, Failure> {
     if !admin.topic_defaults().await?.overrides.contains_key(ENABLE) {
         admin.change_topic_defaults([(ENABLE.to_owned(), "true".to_owned())], []).await?;
     }
-    Ok(format!("archive {shown}   see: {}", advice!("archive status")))
+    Ok(sentence!("archive {shown}   see: {}", command!("archive status")))
 }

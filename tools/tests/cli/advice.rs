@@ -55,6 +55,21 @@ fn pasted_advice_leaves_the_default_cluster_alone() {
     // The refused user's profile cannot grant the permission, and the default profile is another cluster's.
     let refusal = run(&format!("topic create u --profile {}", path(&file)));
     assert!(find_advice(&refusal, "quire acl add").ends_with(" --profile ADMINISTRATOR"), "{refusal}");
+
+    // A stream's failure has its commands in a message of their own.
+    home.stdout(&words("topic create u --profile staging"));
+    home.stdout(&words("produce u value --profile staging"));
+    home.stdout(&words("acl add ann describe --topic u --profile staging"));
+    let refusal = run(&format!("consume u --no-follow --from beginning --profile {}", path(&file)));
+    assert!(find_advice(&refusal, "quire acl add").ends_with(" --profile ADMINISTRATOR"), "{refusal}");
+    let refusal = run(&format!("produce u value --profile {}", path(&file)));
+    assert!(find_advice(&refusal, "quire acl add").ends_with(" --profile ADMINISTRATOR"), "{refusal}");
+
+    // A name that looks like advice stays as it is.
+    let unknown =
+        home.expect_failure(&["group", "describe", "see: quire topic list", "--profile", "staging"], 1);
+    assert!(unknown.contains("\"see: quire topic list\""), "{unknown}");
+    assert!(unknown.contains("quire group list --profile staging"), "{unknown}");
 }
 
 /// Regression: the command that a second cluster's broker prints at its start overwrote the only profile of the first.

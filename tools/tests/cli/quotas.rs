@@ -52,7 +52,7 @@ fn a_user_sees_only_its_own_quotas_and_cannot_exceed_its_partitions() {
         let (_, error) = billing(line, 1);
         assert!(error.contains("quota of 3 partitions, and its topics have 2"), "{error}");
         assert!(
-            error.contains("--user billing --partitions N (") && !error.contains("limit of the broker"),
+            error.contains("--user billing --partitions N (") && !error.contains("what is not needed"),
             "{error}"
         );
     }

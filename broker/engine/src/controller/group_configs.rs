@@ -36,7 +36,8 @@ pub(super) fn change(image: &Image, request: ChangeGroupConfig) -> Result<Vec<Re
     let mut overrides = before.clone();
     overrides.retain(|name, _| is_note(name) || !unset.contains(name));
     for (name, value) in set {
-        let value = keys::find(&name).and_then(|key| key.normalize(&value)).map_err(invalid)?;
+        let value =
+            keys::find(&name).map_err(Refusal::UnknownGroupSetting)?.normalize(&value).map_err(invalid)?;
         if unset.contains(&name) {
             return Err(invalid(format!("{name} is both set and removed: leave one of the two out")));
         }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quire_protocol::advice::Sentence;
 use quire_protocol::topic_config::TopicConfigError;
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, TopicId, TopicPartition, command};
 
@@ -66,7 +67,7 @@ pub enum Refusal {
         /// The topic.
         topic: Arc<str>,
         /// The rest of the sentence.
-        why: String,
+        why: Sentence,
     },
     /// The removal of a broker would erase a soft-deleted topic.
     #[error(
@@ -339,6 +340,12 @@ pub enum Refusal {
         /// Why the ACL is invalid.
         why: &'static str,
     },
+    /// A permission on a prefix names the audit log.
+    #[error("no prefix covers the audit log; grant it by name: {}", command!("acl add USER consume --topic __quire_audit"))]
+    AuditNeedsName,
+    /// A name that is no setting of groups.
+    #[error("{0}")]
+    UnknownGroupSetting(Sentence),
     /// An invalid change of a group's settings.
     #[error("{why}")]
     InvalidGroupConfig {
@@ -411,6 +418,9 @@ pub enum Refusal {
         /// Why the request was rejected.
         why: &'static str,
     },
+    /// A request deletes the built-in administrator.
+    #[error("the administrator cannot be deleted, only revoked: {}", command!("user revoke admin"))]
+    AdministratorStays,
     /// A rotation of the certificate authority is already in progress.
     #[error(
         "the authority is being rotated already; the next rotation can begin a few minutes after this one has finished"
@@ -431,7 +441,7 @@ pub enum Refusal {
         /// The error code.
         code: ErrorCode,
         /// The error message.
-        sentence: String,
+        sentence: Sentence,
     },
 }
 
@@ -458,7 +468,7 @@ impl Refusal {
                 ErrorCode::InvalidConfig
             }
             Refusal::ArchiveSettings { .. } | Refusal::ArchiveDefault { .. } => ErrorCode::InvalidConfig,
-            Refusal::InvalidGroupConfig { .. } => ErrorCode::InvalidConfig,
+            Refusal::InvalidGroupConfig { .. } | Refusal::UnknownGroupSetting(_) => ErrorCode::InvalidConfig,
             Refusal::ArchiveNotAdopted { .. } => ErrorCode::Unavailable,
             Refusal::UnknownBroker { .. } => ErrorCode::UnknownBroker,
             Refusal::StaleBrokerEpoch { .. } | Refusal::OtherRegistration { .. } => {
@@ -477,11 +487,13 @@ impl Refusal {
             | Refusal::LevelTooLow { .. }
             | Refusal::NoIncarnation { .. }
             | Refusal::InvalidAcl { .. }
+            | Refusal::AuditNeedsName
             | Refusal::InvalidQuota { .. }
             | Refusal::UnknownAcl
             | Refusal::TokenAge
             | Refusal::AuthorityLength { .. }
             | Refusal::InvalidUser { .. }
+            | Refusal::AdministratorStays
             | Refusal::InvalidSerial => ErrorCode::InvalidRequest,
             Refusal::UnknownUser { .. }
             | Refusal::UserExists { .. }

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use prost::Message;
+use quire_protocol::advice::Sentence;
 use quire_protocol::rpc::controller as sent;
 use quire_protocol::rpc::controller::request::Body;
 use quire_protocol::rpc::controller::response::Body as SentResponse;
@@ -561,16 +562,12 @@ impl Response {
 impl Refusal {
     /// Encodes the rejection as a code and a message.
     pub fn encode(&self) -> Vec<u8> {
-        let mut sentence = self.to_string();
-        if sentence.len() > limits::ERROR_TEXT_BYTES_MAX {
-            let end = (0..=limits::ERROR_TEXT_BYTES_MAX).rev().find(|at| sentence.is_char_boundary(*at));
-            sentence.truncate(end.unwrap_or_default());
-        }
+        let (sentence, advice) = Sentence::new(self).truncated(limits::ERROR_TEXT_BYTES_MAX).encode();
         let registered = match *self {
             Refusal::OtherRegistration { broker, epoch } => Some(wire_epoch(broker, epoch)),
             _ => None,
         };
-        sent::Refusal { code: self.code().number().into(), sentence, registered }.encode_to_vec()
+        sent::Refusal { code: self.code().number().into(), sentence, registered, advice }.encode_to_vec()
     }
 
     /// Decodes a rejection. An unknown error code is treated as an invalid request.
@@ -584,7 +581,10 @@ impl Refusal {
             return Ok(Refusal::OtherRegistration { broker: BrokerId(broker_id), epoch });
         }
         let code = u16::try_from(sent.code).ok().and_then(ErrorCode::from_number);
-        Ok(Refusal::Elsewhere { code: code.unwrap_or(ErrorCode::InvalidRequest), sentence: sent.sentence })
+        Ok(Refusal::Elsewhere {
+            code: code.unwrap_or(ErrorCode::InvalidRequest),
+            sentence: Sentence::decode(sent.sentence, sent.advice.as_ref()),
+        })
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quire_protocol::advice::Sentence;
 use quire_protocol::group_name::GroupNameError;
 use quire_protocol::transaction::TransactionErrorKind;
 use quire_protocol::{ErrorCode, ProducerEpoch, ProducerId};
@@ -140,7 +141,7 @@ pub enum CoordinatorError {
         /// The group.
         group: Arc<str>,
         /// The reason, as a clause.
-        why: &'static str,
+        why: Sentence,
     },
     /// A broker of the cluster cannot coordinate classic groups, or mixed ones.
     #[error(

@@ -17,7 +17,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quire_protocol::{CollectBTree, Timestamp, TopicPartition};
+use quire_protocol::{CollectBTree, Timestamp, TopicPartition, command, sentence};
 
 use super::classic::subscription::{self, CONSUMER_PROTOCOL_TYPE, FAUST_ASSIGNOR, STREAMS_ASSIGNOR};
 use super::error::Result;
@@ -28,8 +28,7 @@ use super::state::{Group, positions_bytes};
 use super::{CoordinatorError, GroupUpdate, Groups, Partitions, Topics};
 use crate::mutant::{self, Mutant};
 
-const OTHER_RESET_RUNS: &str =
-    "a reset of other partitions has not finished; wait for it, or cancel it with 'quire group resume'";
+const OTHER_RESET_RUNS: &str = "a reset of other partitions has not finished; wait for it";
 
 /// The client ids of the consumers that Kafka Connect runs for its sinks begin with this.
 const CONNECT_CLIENT_PREFIX: &str = "connector-consumer-";
@@ -76,7 +75,7 @@ impl Groups {
             // The members may have committed their positions in the newcomer.
             HoldAction::CancelReset { .. } if follows_undeletion => {
                 let why = "it is returning to its offsets in a topic that was undeleted or created again; wait for that";
-                return Err(CoordinatorError::CannotHold { group, why });
+                return Err(CoordinatorError::CannotHold { group, why: why.into() });
             }
             HoldAction::CancelReset { .. } => hold.reset = None,
             HoldAction::Reset { id, .. } if state.has_reset(id) => return Ok(Vec::new()),
@@ -96,9 +95,9 @@ impl Groups {
                     .is_some_and(|it| it.positions.keys().any(|id| !positions.contains_key(id)))
                 {
                     let why = if hold.pause.is_some() || follows_undeletion {
-                        "a reset of other partitions has not finished; wait for it"
+                        OTHER_RESET_RUNS.into()
                     } else {
-                        OTHER_RESET_RUNS
+                        sentence!("{OTHER_RESET_RUNS}, or cancel it with '{}'", command!("group resume"))
                     };
                     return Err(CoordinatorError::CannotHold { group, why });
                 }
@@ -270,7 +269,7 @@ impl Group {
         } else {
             return Ok(());
         };
-        Err(CoordinatorError::CannotHold { group: group.clone(), why })
+        Err(CoordinatorError::CannotHold { group: group.clone(), why: why.into() })
     }
 }
 

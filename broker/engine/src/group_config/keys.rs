@@ -4,10 +4,11 @@
 
 use std::collections::BTreeSet;
 
-use quire_protocol::command;
+use quire_protocol::advice::Sentence;
 use quire_protocol::limits;
 use quire_protocol::nearest::nearest;
 use quire_protocol::topic_config::values::{self, Values};
+use quire_protocol::{command, sentence};
 
 use super::OffsetReset;
 use crate::controller::check_topic_name;
@@ -90,17 +91,17 @@ pub const KEYS: &[Key] = &[
 ///
 /// # Errors
 /// If there is none. The message suggests a similar name.
-pub fn find(name: &str) -> Result<&'static Key, String> {
+pub fn find(name: &str) -> Result<&'static Key, Sentence> {
     KEYS.iter().find(|key| key.name == name).ok_or_else(|| {
         let names = || KEYS.iter().map(|key| key.name);
         let prefixed = names().find(|known| {
             known.strip_prefix("share.") == Some(name) || name.strip_prefix("group.") == Some(*known)
         });
         let advice = match prefixed.or_else(|| nearest(name, names())) {
-            Some(similar) => format!("did you mean {similar}?"),
-            None => format!("'{}' lists them", command!("group config GROUP")),
+            Some(similar) => sentence!("did you mean {similar}?"),
+            None => sentence!("'{}' lists them", command!("group config GROUP")),
         };
-        format!("{:?} is not a setting of groups: {advice}", shorten(name))
+        sentence!("{:?} is not a setting of groups: {advice}", shorten(name))
     })
 }
 

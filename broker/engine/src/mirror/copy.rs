@@ -10,8 +10,9 @@
 use std::time::Duration;
 
 use bytes::BytesMut;
+use quire_protocol::advice::Sentence;
 use quire_protocol::batch::BatchHeader;
-use quire_protocol::{LeaderEpoch, Offset, Timestamp};
+use quire_protocol::{LeaderEpoch, Offset, Timestamp, sentence};
 
 use super::batches::{end_of, is_same_batch, leader_epoch_of};
 use super::source_ends::{EndSample, SourceEnds};
@@ -71,7 +72,7 @@ pub struct PartitionCopy {
     /// Since when the source's current leader is known to lack copied records, and its end then.
     shorter_since: Option<(Time, Offset)>,
     retry_at: Time,
-    error: Option<String>,
+    error: Option<Sentence>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -185,14 +186,14 @@ impl PartitionCopy {
     }
 
     /// Handles a failure to read or write the local log. A failed write may have appended some batches.
-    pub fn on_log_error(&mut self, now: Time, error: String) {
+    pub fn on_log_error(&mut self, now: Time, error: Sentence) {
         (self.phase, self.error, self.retry_at) = (Phase::ReadingLog, Some(error), now + RETRY_DELAY);
     }
 
     /// Handles a write that the log can never accept. `end` is the log end afterwards.
     pub fn on_write_refused(&mut self, context: &CopyContext<'_>, end: Offset, why: &str) {
         (self.end, self.trim_to) = (end, Offset::ZERO);
-        self.report(halts::invalid_batch(context, end, end, &format!("cannot be stored ({why})")));
+        self.report(context, halts::invalid_batch(context, end, end, &format!("cannot be stored ({why})")));
     }
 
     /// Handles a [`CopyStep::Report`] that the metadata now reflect.
@@ -203,7 +204,7 @@ impl PartitionCopy {
     }
 
     /// Handles a new leader or leader epoch at the source, or with `error` the lack of one. A query in flight must be abandoned.
-    pub fn on_source_leader(&mut self, error: Option<String>) {
+    pub fn on_source_leader(&mut self, error: Option<Sentence>) {
         self.shorter_since = None;
         if !matches!(self.phase, Phase::ReadingLog | Phase::Reporting(_)) {
             (self.phase, self.error) = (UNVERIFIED, error.or(self.error.take()));
@@ -211,13 +212,16 @@ impl PartitionCopy {
     }
 
     /// Handles the result of [`super::find_mismatch`] for new metadata of the source.
-    pub fn on_identity(&mut self, context: &CopyContext<'_>, mismatch: Option<(HaltKind, String)>) {
+    pub fn on_identity(&mut self, context: &CopyContext<'_>, mismatch: Option<(HaltKind, Sentence)>) {
         let Some((kind, message)) = mismatch else { return self.mismatch_since = None };
         let since = *self.mismatch_since.get_or_insert(context.now);
         self.on_source_leader(Some(message.clone()));
         let is_lasting = context.now.since(since) >= MISMATCH_TIME_MIN;
         if is_lasting && self.phase == UNVERIFIED && context.stored.halt.is_none() {
-            self.report(MirrorEvent::Halted(Halt { kind, offset: self.end, message }));
+            self.report(
+                context,
+                MirrorEvent::Halted(Halt { kind, offset: self.end, message: message.into() }),
+            );
         }
     }
 
@@ -243,7 +247,7 @@ impl PartitionCopy {
         match self.decide(context, asked_at, answer) {
             Ok(content) => content.map(|content| CopyWrite { expected_end, content }),
             Err(event) => {
-                self.report(event);
+                self.report(context, event);
                 None
             }
         }
@@ -296,7 +300,7 @@ impl PartitionCopy {
             }
             (_, SourceAnswer::Failed(error)) => {
                 (self.phase, self.error, self.retry_at) =
-                    (UNVERIFIED, Some(error), context.now + RETRY_DELAY);
+                    (UNVERIFIED, Some(error.into()), context.now + RETRY_DELAY);
             }
             (_, SourceAnswer::OutOfRange) => self.phase = Phase::Bounds { was_out_of_range: true },
             (&Phase::Bounds { was_out_of_range }, SourceAnswer::Bounds(bounds)) => {
@@ -338,7 +342,7 @@ impl PartitionCopy {
         if end >= self.end || now.since(since) >= MISMATCH_TIME_MIN {
             return Err(halts::truncated(self.end, shortest));
         }
-        self.error = Some(format!(
+        self.error = Some(sentence!(
             "the source's leader ends at offset {end}, before the copy; it may have been deposed"
         ));
         self.retry_at = now + RETRY_DELAY;
@@ -416,7 +420,7 @@ impl PartitionCopy {
         if removal.is_some() && !self.is_backlog_dated {
             self.error = Some(
                 "the source's log has a gap, whose age is unknown until this broker's clock is confirmed"
-                    .to_owned(),
+                    .into(),
             );
             self.retry_at = context.now + RETRY_DELAY;
             return Ok(None);
@@ -429,7 +433,7 @@ impl PartitionCopy {
             if self.source_log.is_none() {
                 self.awaits_source_log = true;
                 self.error =
-                    Some("the source's log has a gap, and its settings have not been read yet".to_owned());
+                    Some("the source's log has a gap, and its settings have not been read yet".into());
                 self.retry_at = context.now + RETRY_DELAY;
                 return Ok(None);
             }
@@ -521,9 +525,9 @@ impl PartitionCopy {
         }
     }
 
-    fn report(&mut self, event: MirrorEvent) {
+    fn report(&mut self, context: &CopyContext<'_>, event: MirrorEvent) {
         if let MirrorEvent::Halted(halt) = &event {
-            self.error = Some(halt.message.clone());
+            self.error = Some(halt.sentence(&context.mirror.source, context.topic));
         }
         self.phase = Phase::Reporting(event);
     }

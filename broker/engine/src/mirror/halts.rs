@@ -3,14 +3,12 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use quire_protocol::advice::{Command, Sentence};
 use quire_protocol::batch::BatchHeader;
-use quire_protocol::{Offset, Timestamp, TopicId, command};
+use quire_protocol::{Offset, Timestamp, TopicId, command, sentence};
 
 use super::{CopyContext, SourceBounds};
 use crate::controller::image::mirrors::{Halt, HaltKind, MirrorEvent, TopicMirror};
-
-const START_OVER: &str =
-    "Delete the topic here and mirror it again, or keep this copy with 'quire mirror promote TOPIC --force'";
 
 /// A topic as the source's metadata describe it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,9 +22,9 @@ pub struct SourceIdentity<'a> {
 }
 
 /// Returns why the source's topic is not the one that was mirrored.
-pub fn find_mismatch(mirror: &TopicMirror, found: SourceIdentity<'_>) -> Option<(HaltKind, String)> {
+pub fn find_mismatch(mirror: &TopicMirror, found: SourceIdentity<'_>) -> Option<(HaltKind, Sentence)> {
     if found.cluster_id != &*mirror.cluster_id {
-        let message = format!(
+        let message = sentence!(
             "the source is now the cluster {}, and the topic was copied from {}. Correct mirror.sources.{}, and repeat '{}'",
             found.cluster_id,
             mirror.cluster_id,
@@ -37,14 +35,14 @@ pub fn find_mismatch(mirror: &TopicMirror, found: SourceIdentity<'_>) -> Option<
     } else if found.topic_id.zip(mirror.topic_id).is_some_and(|(found, copied)| found != copied) {
         Some((
             HaltKind::TopicReplaced,
-            format!("the source's topic was deleted and created again. {START_OVER}"),
+            sentence!("the source's topic was deleted and created again. {}", start_over()),
         ))
     } else {
-        let message = format!(
+        let message = sentence!(
             "the source's topic was deleted. Delete it here too, or keep this copy with '{}'",
-            command!("mirror promote TOPIC --force")
+            promote_command("TOPIC")
         );
-        found.is_missing.then(|| (HaltKind::TopicDeleted, message.to_owned()))
+        found.is_missing.then_some((HaltKind::TopicDeleted, message))
     }
 }
 
@@ -61,7 +59,7 @@ pub(super) fn other_batch(end: Offset, at: Offset) -> MirrorEvent {
 
 fn diverged(end: Offset, finding: &str) -> MirrorEvent {
     let message =
-        format!("{finding}: it had an unclean election, or its topic was created again. {START_OVER}");
+        format!("{finding}: it had an unclean election, or its topic was created again. {}", start_over());
     halt(HaltKind::Diverged, end, message)
 }
 
@@ -71,7 +69,7 @@ pub(super) fn trimmed(context: &CopyContext<'_>, lost: Range<Offset>) -> MirrorE
          here too: {}",
         lost.start,
         lost.end.0 - 1,
-        accept_command(context)
+        accept_command(&context.mirror.source, context.topic)
     );
     halt(HaltKind::Trimmed, lost.start, message)
 }
@@ -82,7 +80,7 @@ pub(super) fn compacted(context: &CopyContext<'_>, end: Offset) -> MirrorEvent {
          offset {end} on. Raise that setting at the source, delete the topic here and mirror it again. To continue, although \
          deleted keys may stay: {}",
         context.config.delete_retention.as_millis(),
-        accept_command(context)
+        accept_command(&context.mirror.source, context.topic)
     );
     halt(HaltKind::Compacted, end, message)
 }
@@ -90,8 +88,9 @@ pub(super) fn compacted(context: &CopyContext<'_>, end: Offset) -> MirrorEvent {
 pub(super) fn compacted_in_transaction(context: &CopyContext<'_>, end: Offset) -> MirrorEvent {
     let message = format!(
         "the gap from offset {end} on cannot be accepted: the source may have removed the marker of the transaction at offset {}, \
-         so its outcome is unknown. {START_OVER}",
-        context.last_stable
+         so its outcome is unknown. {}",
+        context.last_stable,
+        start_over()
     );
     halt(HaltKind::Compacted, end, message)
 }
@@ -99,8 +98,9 @@ pub(super) fn compacted_in_transaction(context: &CopyContext<'_>, end: Offset) -
 pub(super) fn compaction_ended(context: &CopyContext<'_>, end: Offset) -> MirrorEvent {
     let message = format!(
         "the source's cleanup.policy no longer has compact, and this copy may have removed records that the source keeps. \
-         {START_OVER}. If the source compacts again: {}",
-        command!("mirror start {} {}", context.mirror.source, context.topic)
+         {}. If the source compacts again: {}",
+        start_over(),
+        resume_command(&context.mirror.source, context.topic)
     );
     halt(HaltKind::CompactionEnded, end, message)
 }
@@ -113,7 +113,7 @@ pub(super) fn invalid_batch(
 ) -> MirrorEvent {
     let message = format!(
         "the source's batch at offset {at} {problem}. Once the source has deleted or repaired it: {}",
-        command!("mirror start {} {}", context.mirror.source, context.topic)
+        resume_command(&context.mirror.source, context.topic)
     );
     halt(HaltKind::InvalidBatch, end, message)
 }
@@ -165,8 +165,46 @@ pub(super) fn time_between(earlier: Timestamp, later: Timestamp) -> Duration {
     Duration::from_millis(later.0.saturating_sub(earlier.0).max(0) as u64)
 }
 
-fn accept_command(context: &CopyContext<'_>) -> String {
-    command!("mirror start {} {} --accept-gap", context.mirror.source, context.topic).to_string()
+impl Halt {
+    /// Returns the stored message with its commands, which follow from the halt's kind.
+    pub fn sentence(&self, source: &str, topic: &str) -> Sentence {
+        Sentence::restore(&self.message, advised_commands(self.kind, source, topic))
+    }
+}
+
+fn advised_commands(kind: HaltKind, source: &str, topic: &str) -> Vec<Command> {
+    match kind {
+        HaltKind::OtherCluster => vec![command!("mirror start")],
+        HaltKind::Trimmed | HaltKind::Compacted => {
+            vec![accept_command(source, topic), promote_command("TOPIC")]
+        }
+        HaltKind::InvalidBatch | HaltKind::CompactionEnded => {
+            vec![resume_command(source, topic), promote_command("TOPIC")]
+        }
+        HaltKind::Diverged
+        | HaltKind::TopicReplaced
+        | HaltKind::TopicDeleted
+        | HaltKind::DeletionFollowed => vec![promote_command("TOPIC")],
+    }
+}
+
+fn start_over() -> Sentence {
+    sentence!(
+        "Delete the topic here and mirror it again, or keep this copy with '{}'",
+        promote_command("TOPIC")
+    )
+}
+
+pub(super) fn promote_command(topic: &str) -> Command {
+    command!("mirror promote {} --force", topic)
+}
+
+fn resume_command(source: &str, topic: &str) -> Command {
+    command!("mirror start {} {}", source, topic)
+}
+
+fn accept_command(source: &str, topic: &str) -> Command {
+    resume_command(source, topic).flags("--accept-gap")
 }
 
 fn halt(kind: HaltKind, offset: Offset, message: String) -> MirrorEvent {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quire_protocol::advice::Sentence;
 use quire_protocol::{LeaderEpoch, Offset};
 
 use crate::Time;
@@ -30,7 +31,7 @@ pub struct CopyProgress {
     /// The estimated time until the copy has caught up; `None` unless it is behind and gaining.
     pub time_left: Option<Duration>,
     /// The error that is being retried.
-    pub error: Option<String>,
+    pub error: Option<Sentence>,
     /// Why the partition may halt, or does not catch up.
     pub warning: Option<String>,
 }

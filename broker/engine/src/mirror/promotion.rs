@@ -5,8 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use quire_protocol::{Offset, PartitionIndex, TopicId, command};
+use quire_protocol::advice::{Command, Sentence};
+use quire_protocol::{Offset, PartitionIndex, TopicId, command, sentence};
 
+use super::halts::promote_command;
 use super::settings::{find_differences, find_size_excess};
 use super::{CopyProgress, SourceIdentity, find_mismatch};
 use crate::controller::image::Topic;
@@ -15,9 +17,9 @@ use crate::controller::image::Topic;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Obstacle {
     /// It can pass without an operator.
-    Wait(String),
+    Wait(Sentence),
     /// An operator must act.
-    Refuse(String),
+    Refuse(Sentence),
 }
 
 /// The source's responses about one topic.
@@ -80,30 +82,32 @@ pub fn check_promotion(
         .map_err(Obstacle::Refuse)?;
     check_retention(topic, later, copies)?;
     if let Some(other) = [later, earlier].into_iter().find(|it| it.logs.len() != copies.len()) {
-        return Err(Obstacle::Wait(format!(
+        return Err(Obstacle::Wait(sentence!(
             "\"{name}\" has {} partitions at the source, and {} here",
             other.logs.len(),
             copies.len()
         )));
     }
     if let Some(group) = later.consuming_group.as_ref().or(earlier.consuming_group.as_ref()) {
-        return Err(Obstacle::Wait(format!(
+        return Err(Obstacle::Wait(sentence!(
             "group {group:?} still consumes \"{name}\" at the source: stop its members; those that do not leave count until their \
              sessions expire"
         )));
     }
     let ends = copies.iter().enumerate().map(|(index, copy)| {
-        let check = |survey: &TopicSurvey| check_copy(survey.logs[index].clone()?, copy.as_ref()?);
+        let check = |survey: &TopicSurvey| {
+            check_copy(survey.logs[index].clone()?, copy.as_ref().map_err(String::as_str)?)
+        };
         match check(later).and_then(|_| check(earlier)) {
             Ok(end) => Ok((PartitionIndex(index as u32), end)),
-            Err(why) => Err(Obstacle::Wait(format!("{name}-{index}: {why}"))),
+            Err(why) => Err(Obstacle::Wait(sentence!("{name}-{index}: {why}"))),
         }
     });
     ends.collect()
 }
 
 /// Fails unless the topic is an intact mirror of the surveyed one, and can get all its partitions.
-fn check_identity(topic: &Topic, survey: &TopicSurvey) -> Result<(), String> {
+fn check_identity(topic: &Topic, survey: &TopicSurvey) -> Result<(), Sentence> {
     let name = &topic.name;
     let mirror = topic.mirror.as_ref().ok_or_else(|| format!("\"{name}\" is not a mirror"))?;
     let found = SourceIdentity {
@@ -112,11 +116,11 @@ fn check_identity(topic: &Topic, survey: &TopicSurvey) -> Result<(), String> {
         is_missing: survey.is_missing,
     };
     let why = if let Some((index, halt)) = mirror.halts().next() {
-        format!("{name}-{index} has halted: {}", halt.message)
+        sentence!("{name}-{index} has halted: {}", halt.sentence(&mirror.source, name))
     } else if let Some((_, why)) = find_mismatch(mirror, found) {
-        format!("{name}: {why}")
+        sentence!("{name}: {why}")
     } else if survey.logs.len() > topic.partitions.len() && topic.config.has_key_index {
-        format!(
+        sentence!(
             "\"{name}\" has more partitions at the source, which are not added while it has a key index: {}",
             command!("topic alter {} --config key.index.enable=false", name)
         )
@@ -124,11 +128,12 @@ fn check_identity(topic: &Topic, survey: &TopicSurvey) -> Result<(), String> {
         return Ok(());
     };
     // Forcing a whole selection would skip the checks of its other topics.
-    let why = why.replace("promote TOPIC", &format!("promote {name}"));
-    Err(if why.contains("--force") {
-        why
+    let force = promote_command(name);
+    let is_promotion = |command: &Command| command.starts_with("mirror promote");
+    Err(if why.commands().any(is_promotion) {
+        why.map_commands(|command| if is_promotion(command) { &force } else { command }.clone())
     } else {
-        format!("{why}; '{}' promotes this copy as it is", command!("mirror promote {} --force", name))
+        sentence!("{why}; '{force}' promotes this copy as it is")
     })
 }
 
@@ -145,33 +150,34 @@ fn check_retention(
         .iter()
         .find(|it| tracking.is_some_and(|tracking| tracking.settings.get(it.name) != Some(&it.source)));
     if let Some(it) = unfollowed {
-        return Err(Obstacle::Wait(format!(
+        return Err(Obstacle::Wait(sentence!(
             "{name}: the source has changed {} to {}, and the mirror has not followed yet",
-            it.name, it.source
+            it.name,
+            it.source
         )));
     }
     let is_unmeasured = |copy: &LocalCopy| copy.size_bytes == 0 && copy.progress.copied_to > copy.log_start;
     if topic.config.retention_bytes.is_some() && copies.iter().flatten().any(is_unmeasured) {
-        return Err(Obstacle::Wait(format!(
+        return Err(Obstacle::Wait(sentence!(
             "{name}: a leader does not report its size, so retention.bytes cannot be checked: upgrade every broker"
         )));
     }
     let loss = differences.iter().find(|it| it.keeps_less).map(|it| it.describe(name));
     match loss.or_else(|| find_size_excess(topic, copies.iter().flatten())) {
-        Some(why) => Err(Obstacle::Refuse(format!("{name}: {why}"))),
+        Some(why) => Err(Obstacle::Refuse(sentence!("{name}: {why}"))),
         None => Ok(()),
     }
 }
 
 /// The marker that ends a stopped producer's transaction also moves the end, and is no reason to refuse.
-fn check_no_producers(name: &str, earlier: &TopicSurvey, later: &TopicSurvey) -> Result<(), String> {
+fn check_no_producers(name: &str, earlier: &TopicSurvey, later: &TopicSurvey) -> Result<(), Sentence> {
     for (index, logs) in earlier.logs.iter().zip(&later.logs).enumerate() {
         let (Ok(earlier), Ok(later)) = logs else { continue };
         // Each open transaction has at least one record, and gets one marker.
         let markers_max = earlier.end.since(earlier.last_stable);
         let end = later.end.max(later.last_stable);
         if end.since(earlier.end) > markers_max {
-            return Err(format!(
+            return Err(sentence!(
                 "{name}-{index} is still being written at the source (its end moved from {} to {end}): stop its producers, then \
                  promote again",
                 earlier.end
@@ -181,10 +187,10 @@ fn check_no_producers(name: &str, earlier: &TopicSurvey, later: &TopicSurvey) ->
     Ok(())
 }
 
-fn check_copy(source: SourceLogBounds, copy: &LocalCopy) -> Result<Offset, String> {
+fn check_copy(source: SourceLogBounds, copy: &LocalCopy) -> Result<Offset, Sentence> {
     let progress = &copy.progress;
     if source.last_stable < source.end {
-        Err(format!(
+        Err(sentence!(
             "a transaction is open at the source since offset {}; its producer or its timeout ends it",
             source.last_stable
         ))
@@ -192,17 +198,18 @@ fn check_copy(source: SourceLogBounds, copy: &LocalCopy) -> Result<Offset, Strin
         Err(error.clone())
     } else if progress.copied_to != source.end {
         let cause = progress.warning.as_ref().map(|warning| format!(": {warning}")).unwrap_or_default();
-        Err(format!(
+        Err(sentence!(
             "the copy ends at offset {}, and the source at {}{cause}",
-            progress.copied_to, source.end
+            progress.copied_to,
+            source.end
         ))
     } else if !progress.is_verified {
-        Err("the leader has not compared its log with the source's yet".to_owned())
+        Err("the leader has not compared its log with the source's yet".into())
     } else if copy.log_start < source.start {
-        Err(format!("the copy starts at offset {}, and the source at {}", copy.log_start, source.start))
+        Err(sentence!("the copy starts at offset {}, and the source at {}", copy.log_start, source.start))
     } else if copy.open_transactions > 0 {
         Err("a transaction has ended at the source, and is open here; if its marker was lost in a gap, --force on this topic \
-             aborts it".to_owned())
+             aborts it".into())
     } else {
         Ok(source.end)
     }

@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quire_protocol::{CollectBTree, Timestamp, TopicId, command};
+use quire_protocol::advice::Sentence;
+use quire_protocol::{CollectBTree, Timestamp, TopicId, command, sentence};
 
 use crate::controller::image::mirrors::{MirrorState, TopicMirror};
 use crate::controller::image::{Image, Topic};
@@ -215,20 +216,20 @@ impl SourceTopics {
 
 impl Omission {
     /// Returns the sentence for operators, with the remedy.
-    pub fn describe(self, source: &str, topic: &str) -> String {
+    pub fn describe(self, source: &str, topic: &str) -> Sentence {
         match self {
-            Omission::Missing => format!(
+            Omission::Missing => sentence!(
                 "\"{source}\" has the topic \"{topic}\", which is not mirrored: {}",
                 command!("mirror start {} {}", source, topic)
             ),
-            Omission::NameTaken => format!(
+            Omission::NameTaken => sentence!(
                 "the topic \"{topic}\" of \"{source}\" was not copied, because another topic has its name here: save and delete that one"
             ),
-            Omission::NotReturned => format!(
+            Omission::NotReturned => sentence!(
                 "\"{topic}\" is stale, because \"{source}\" has taken it over: {}",
                 command!("mirror return {} {} --save lost", source, topic)
             ),
-            Omission::Outlived => format!(
+            Omission::Outlived => sentence!(
                 "\"{topic}\" may be stale, because \"{source}\" had copied it and no longer lists it: if it was deleted there, delete it \
                  here too"
             ),

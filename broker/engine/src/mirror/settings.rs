@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use quire_protocol::command;
+use quire_protocol::advice::Sentence;
 use quire_protocol::frame;
 use quire_protocol::topic_config::TopicConfig;
+use quire_protocol::{command, sentence};
 
 use super::promotion::LocalCopy;
 use crate::controller::image::Topic;
@@ -31,18 +32,18 @@ pub struct SettingDifference {
 
 impl SettingDifference {
     /// Describes the difference and its remedy for operators.
-    pub fn describe(&self, topic: &str) -> String {
+    pub fn describe(&self, topic: &str) -> Sentence {
         let SettingDifference { name, source, local, keeps_less } = self;
         let values = format!("{name} is {source} at the source and {local} here");
         if !keeps_less {
-            format!("{values}, so the topic keeps records that the source deletes")
+            sentence!("{values}, so the topic keeps records that the source deletes")
         } else if *name == CLEANUP_POLICY {
-            format!(
+            sentence!(
                 "{values}, so the topic can lose records that the source keeps. Set the same policy on both sides, or delete the \
                  topic here and mirror it again"
             )
         } else {
-            format!(
+            sentence!(
                 "{values}, so the topic can lose records that the source keeps: {}",
                 command!("topic alter {} --config {}={}", topic, name, source)
             )
@@ -74,12 +75,12 @@ pub fn compacts(settings: &BTreeMap<String, String>) -> bool {
 }
 
 /// Says why `retention.bytes` would delete records of these partitions right after the promotion.
-pub fn find_size_excess<'a>(topic: &Topic, copies: impl Iterator<Item = &'a LocalCopy>) -> Option<String> {
+pub fn find_size_excess<'a>(topic: &Topic, copies: impl Iterator<Item = &'a LocalCopy>) -> Option<Sentence> {
     let limit = topic.config.retention_bytes.filter(|_| topic.config.cleanup.deletes())?;
     // Retention deletes a segment only if the others still reach the limit.
     let exceeding = copies.filter(|copy| copy.size_bytes > limit && copy.bytes_after_first_segment >= limit);
     let largest = exceeding.map(|copy| copy.size_bytes).max()?;
-    Some(format!(
+    Some(sentence!(
         "retention.bytes={limit} would delete the oldest records after the promotion: a partition takes {largest} bytes here, \
          where each batch has {} more than in Kafka. To keep them: {}",
         frame::HEADER_LEN,

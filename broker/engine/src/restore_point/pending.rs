@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quire_protocol::cut::{Cut, PartitionCut};
-use quire_protocol::{CollectBTree, LeaderEpoch, Offset, TopicId, TopicPartition, command};
+use quire_protocol::{CollectBTree, LeaderEpoch, Offset, TopicId, TopicPartition};
 
 use super::{Leaderships, PointError, leaderships};
 use crate::controller::Image;
@@ -99,7 +99,7 @@ fn describe_wait(image: &Image, id: TopicPartition, cut: &PartitionCut) -> Strin
         Some(open) => {
             format!("a transaction of producer {} was open there, and must end first", open.producer.id)
         }
-        None => format!("'{}' shows the uploads", command!("archive status")),
+        None => "the archive's status shows the uploads".to_owned(),
     };
     format!("{} is archived up to offset {archived} of {}; {cause}", image.partition_name(id), cut.end)
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use quire_protocol::cut::{Cut, CutNotes};
 use quire_protocol::{
     BrokerId, CollectBTree, LeaderEpoch, OFFSETS_TOPIC, TRANSACTIONS_TOPIC, Timestamp, TopicId,
-    TopicPartition, command,
+    TopicPartition,
 };
 
 use crate::controller::image::Topic;
@@ -67,10 +67,7 @@ pub enum PointError {
     #[error("the leader of {0} is not ready")]
     NotReady(String),
     /// Holds the topic's name.
-    #[error(
-        "a committed transaction still lacks markers for topic \"{0}\"; '{command}' shows it",
-        command = command!("transaction list")
-    )]
+    #[error("a committed transaction still lacks markers for topic \"{0}\"")]
     Unsettled(String),
     /// A restore would lack records that a group had yet to read.
     #[error("a trim or retention deleted unread records during the cut")]

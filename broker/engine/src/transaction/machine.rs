@@ -34,8 +34,7 @@ use crate::{Random, Time};
 type Output = coordination::Output<TransactionMachine>;
 
 const HOLD_LAPSED: &str = "the commits of transactions could not be held back long enough";
-const MARKERS_MISSING: &str =
-    "a committed transaction still lacks markers; 'quire transaction list' shows it";
+const MARKERS_MISSING: &str = "a committed transaction still lacks markers";
 
 /// Work for the machine's owner, or an event for the operator.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -16,19 +16,30 @@ use quire_engine::controller::image::origin::EPOCHS_SKIPPED;
 use quire_engine::controller::image::{Acl, Topic};
 use quire_engine::controller::{Image, Record, Request};
 use quire_engine::restore_point::{archived_start, carry_forward};
+use quire_protocol::advice::Sentence;
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::archive_job::UploadLimits;
 use quire_protocol::cut::Cut;
 use quire_protocol::{
-    CollectBTree, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, is_internal_topic, limits,
+    CollectBTree, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, command, is_internal_topic,
+    limits, sentence,
 };
 
 use crate::metadata_log::ProposeError;
 pub use transaction_facts::TransactionFacts;
 
-/// The message for a cluster whose metadata is behind the bucket's catalog.
-pub const OUTDATED: &str = "this cluster runs on older copies of its data directories, or a copy has taken its archive over; \
-    stop it, and run 'quire archive restore' in a new cluster, or 'quire cluster recover' to go on with this one";
+/// Why a cluster whose metadata is behind the bucket's catalog cannot use the archive.
+pub const OUTDATED: &str =
+    "this cluster runs on older copies of its data directories, or a copy has taken its archive over";
+
+/// Returns [`OUTDATED`] with the remedy.
+pub fn outdated_advice() -> Sentence {
+    sentence!(
+        "{OUTDATED}; stop it, and run '{}' in a new cluster, or '{}' to go on with this one",
+        command!("archive restore"),
+        command!("cluster recover")
+    )
+}
 
 /// Operators select the archive's log messages by the broker's module.
 const LOG_TARGET: &str = "quire_broker::archive::catalog";
@@ -70,7 +81,7 @@ pub enum CatalogError {
     #[error(transparent)]
     Propose(ProposeError),
     /// The bucket's catalog is ahead of the metadata. A retry does not help.
-    #[error("{}", OUTDATED)]
+    #[error("{OUTDATED}; the archive's status has the remedy")]
     Outdated,
     /// The metadata reports a later point than this controller has.
     #[error("the bucket lacks the last cut, so the catalog waits for a new one")]

@@ -13,7 +13,7 @@ use quire_archive::inventory::Inventory;
 use quire_base::random::random;
 use quire_engine::restore_point::Leaderships;
 use quire_protocol::rpc::peer::{CheckpointRequest, CheckpointResponse, request, response};
-use quire_protocol::{BrokerId, CollectBTree, ErrorCode, command, limits};
+use quire_protocol::{BrokerId, CollectBTree, ErrorCode, command, limits, sentence};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Metadata;
 use tokio::sync::watch;
@@ -224,7 +224,7 @@ pub(super) async fn check_stored(archive: &Archive) {
 
 /// Fails with the first missing object, after asking the leaders to upload such objects again.
 async fn check_objects(archive: &Archive, catalog: &Catalog) -> Result<(), CheckError> {
-    let bucket = &**archive.bucket().map_err(|error| CheckError::NoBucket(error.message))?;
+    let bucket = &**archive.bucket().map_err(|error| CheckError::NoBucket(error.message.into()))?;
     let mut checks = Vec::new();
     for (id, head) in catalog.heads() {
         checks.push(async move {
@@ -286,7 +286,7 @@ fn no_controller() -> RequestError {
 fn not_enabled() -> RequestError {
     RequestError::new(
         ErrorCode::NotPossible,
-        format!("the archive is not enabled; run: {}", command!("archive enable")),
+        sentence!("the archive is not enabled; run: {}", command!("archive enable")),
     )
 }
 

@@ -18,7 +18,7 @@ impl CatalogHost for Archive {
     }
 
     fn bucket(&self) -> Result<&dyn Bucket, CatalogError> {
-        Ok(&**Archive::bucket(self).map_err(|error| CatalogError::NoBucket(error.message))?)
+        Ok(&**Archive::bucket(self).map_err(|error| CatalogError::NoBucket(error.message.into()))?)
     }
 
     fn metadata(&self) -> (u64, Arc<Image>) {

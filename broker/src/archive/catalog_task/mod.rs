@@ -16,8 +16,8 @@ use quire_engine::restore_point::PointSchedule;
 use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::cut::Cut;
 use quire_protocol::sync::lock;
-use quire_protocol::{CollectBTree, Offset, Timestamp, TopicId, TopicPartition, command, limits};
-use quire_shard::catalog_writer::{CatalogError, CatalogWriter, OUTDATED, check_ready};
+use quire_protocol::{CollectBTree, Offset, Timestamp, TopicId, TopicPartition, command, limits, sentence};
+use quire_shard::catalog_writer::{CatalogError, CatalogWriter, check_ready, outdated_advice};
 use quire_shard::clock::Clock;
 use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep, timeout};
@@ -250,7 +250,7 @@ impl Term {
         let finding = late.map(|late| Finding {
             summary: "the archive's restore point is late".to_owned(),
             // The cause names topics, which not every reader of the status may describe.
-            detail: format!(
+            detail: sentence!(
                 "for {}, the restore point and the compaction of {} archived topics have not advanced; '{}' shows the cause",
                 RoundedDuration(late),
                 if of_catalog.is_some() { "all" } else { "some" },
@@ -260,7 +260,7 @@ impl Term {
         });
         let outdated = self.loaded.as_ref().filter(|(writer, _)| writer.is_outdated).map(|_| Finding {
             summary: "the archive is newer than the cluster".to_owned(),
-            detail: OUTDATED.to_owned(),
+            detail: outdated_advice(),
             check: Check::ArchiveNewer,
         });
         archive.cluster.findings.report(Reporter::RestorePoints, Vec::from_iter(outdated.or(finding)));
@@ -271,7 +271,7 @@ impl Term {
 fn report_takeover(archive: &Archive) {
     let finding = Finding {
         summary: "another copy of this cluster has changed the archive".to_owned(),
-        detail: format!(
+        detail: sentence!(
             "it may have deleted records and restore points; '{}' uploads the missing records that the brokers still have, \
                  and names the others",
             command!("archive checkpoint")

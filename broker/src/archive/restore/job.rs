@@ -18,8 +18,9 @@ use quire_engine::controller::image::archive::ArchiveChange;
 use quire_engine::controller::image::logins::{LoginRecord, Series, User};
 use quire_engine::controller::topics::restore::unplaced_partitions;
 use quire_engine::controller::{ConfigNotes, Feature, Record, Request};
+use quire_protocol::advice::Sentence;
 use quire_protocol::archive::ArchiveHead;
-use quire_protocol::{CollectBTree, PartitionIndex, TopicId, TopicPartition, limits};
+use quire_protocol::{CollectBTree, PartitionIndex, TopicId, TopicPartition, limits, sentence};
 use quire_shard::clock::Clock;
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Metadata;
@@ -28,7 +29,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{JobState, RestoreOptions, RestoreReport, not_possible, offsets};
 use crate::archive::Archive;
-use crate::archive::copied::COPIED;
+use crate::archive::copied::copied_advice;
 
 /// Each partition may hold one object in memory.
 const PARTITIONS_AT_ONCE: usize = 8;
@@ -45,7 +46,7 @@ pub(super) struct RestoreJob {
     pub(super) catalog: Catalog,
     pub(super) options: RestoreOptions,
     /// The warnings about the choice of the catalog, and about its damage.
-    pub(super) warnings: Vec<String>,
+    pub(super) warnings: Vec<Sentence>,
     pub(super) state: watch::Sender<JobState>,
 }
 
@@ -53,7 +54,7 @@ impl RestoreJob {
     pub(super) async fn run(&mut self) -> Result<RestoreReport> {
         // Enabling the archive would take it over.
         if self.archive.is_read_only() {
-            return Err(not_possible(COPIED));
+            return Err(not_possible(copied_advice()));
         }
         self.archive.enable().await?;
         match self.options.topic {
@@ -64,19 +65,19 @@ impl RestoreJob {
         if let (Some(_), Some(why)) = (&self.options.topic, erased.first()) {
             return Err(not_possible(why));
         }
-        self.warnings.extend(erased);
+        self.warnings.extend(erased.into_iter().map(Sentence::from));
         let rewound = rewind_groups(&**self.archive.bucket()?, &mut self.catalog).await;
-        self.warnings.extend(rewound.map_err(not_possible)?);
+        self.warnings.extend(rewound.map_err(not_possible)?.into_iter().map(Sentence::from));
         if self.archive.is_rehearsal {
             self.warnings.push(
                 "this is a rehearsal: the cluster writes to archive.rehearsal_dir, and not to the bucket"
-                    .to_owned(),
+                    .into(),
             );
         }
         if self.options.skips_damage {
             self.state.send_replace(JobState::Running("the bucket is searched for damage".to_owned()));
             let skipped = skip_damage(&**self.archive.bucket()?, &mut self.catalog).await;
-            self.warnings.extend(skipped.map_err(not_possible)?);
+            self.warnings.extend(skipped.map_err(not_possible)?.into_iter().map(Sentence::from));
         }
         match self.options.topic {
             Some(_) => Box::pin(self.copy_topic()).await,
@@ -117,7 +118,7 @@ impl RestoreJob {
             find_whole_point(&**self.archive.bucket()?, &self.catalog, self.options.topic.as_deref()).await;
         if let Some((whole, warning)) = found.map_err(not_possible)? {
             self.catalog = whole;
-            self.warnings.push(warning);
+            self.warnings.push(warning.into());
         }
         Ok(())
     }
@@ -141,7 +142,7 @@ impl RestoreJob {
         let errors = self.run_all("topics", REQUESTS_AT_ONCE, creations.collect()).await?;
         let mut report = self.count_restored(catalog);
         report.errors = errors.into_iter().flatten().collect();
-        report.warnings.extend(refused.into_iter().chain(list_warnings(catalog)));
+        report.warnings.extend(refused.into_iter().chain(list_warnings(catalog)).map(Sentence::from));
         let logins = Arc::clone(archive.cluster.metadata.image().logins());
         report.warnings.extend(list_lost_users(catalog, |name| match logins.user(name) {
             Some(user) if user.is_revoked() => RestoredUser::Revoked,
@@ -154,7 +155,7 @@ impl RestoreJob {
         {
             report
                 .warnings
-                .push(format!("topic \"{}\" was deleted after its restore, and stays deleted", topic.name));
+                .push(sentence!("topic \"{}\" was deleted after its restore, and stays deleted", topic.name));
         }
         Ok(report)
     }
@@ -261,11 +262,11 @@ impl RestoreJob {
     }
 
     /// Returns the reason if this topic cannot be restored. The other topics do not depend on it.
-    async fn create_topic(&self, topic: &CatalogTopic, heads: Result<Heads>) -> Result<Option<String>> {
+    async fn create_topic(&self, topic: &CatalogTopic, heads: Result<Heads>) -> Result<Option<Sentence>> {
         let created = async { self.propose(&self.creation_records(topic, heads?)).await };
         match created.await {
             Err(error) if !error.code.is_retriable() => {
-                Ok(Some(format!("topic \"{}\" is not restored: {}", topic.name, error.message)))
+                Ok(Some(sentence!("topic \"{}\" is not restored: {}", topic.name, error.message)))
             }
             Err(error) => Err(error),
             Ok(()) => self.retry(move || self.mark_restored(topic)).await.map(|()| None),
@@ -310,7 +311,7 @@ impl RestoreJob {
             let retention = topic.config.retention.filter(|_| topic.config.cleanup.deletes());
             let percent = retention.map_or(0, |it| (100 * age.as_millis() / it.as_millis().max(1)).min(100));
             if percent >= EXPIRED_PERCENT_WARNED_MIN {
-                report.warnings.push(format!(
+                report.warnings.push(sentence!(
                     "{percent} % of the retention time of \"{0}\" has passed since the restore point, and its expired records \
                      will be deleted; --topic {0} --as NAME keeps a copy",
                     topic.name
@@ -363,7 +364,7 @@ impl RestoreJob {
         loop {
             match Box::pin(attempt()).await {
                 Err(error) if error.code.is_retriable() && began.elapsed() < RETRY_TIME_MAX => {
-                    self.state.send_replace(JobState::Running(error.message));
+                    self.state.send_replace(JobState::Running(error.message.into()));
                 }
                 result => return result,
             }

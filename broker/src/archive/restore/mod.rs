@@ -18,6 +18,7 @@ use quire_archive::points::show_time;
 use quire_archive::select::{select_cluster, select_point};
 use quire_archive::{catalog, clusters, names};
 use quire_base::threads;
+use quire_protocol::advice::Sentence;
 use quire_protocol::{CollectBTree, ErrorCode, Timestamp, TopicId, command, is_internal_topic, limits};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Metadata;
@@ -69,9 +70,9 @@ pub(crate) struct RestoreReport {
     pub(crate) bytes: u64,
     pub(crate) groups: u64,
     pub(crate) aborted_transactions: u64,
-    pub(crate) warnings: Vec<String>,
+    pub(crate) warnings: Vec<Sentence>,
     /// One for each topic that is not restored.
-    pub(crate) errors: Vec<String>,
+    pub(crate) errors: Vec<Sentence>,
 }
 
 #[derive(Clone)]
@@ -230,6 +231,6 @@ impl Archive {
     }
 }
 
-fn not_possible(why: impl ToString) -> RequestError {
-    RequestError::new(ErrorCode::NotPossible, why.to_string())
+fn not_possible(why: impl std::fmt::Display) -> RequestError {
+    RequestError::new(ErrorCode::NotPossible, why)
 }

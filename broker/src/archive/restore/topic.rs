@@ -15,8 +15,11 @@ use quire_base::budget::{Account, Budget};
 use quire_base::offload::offload;
 use quire_base::random::random;
 use quire_engine::controller::check_topic_name;
+use quire_protocol::advice::Sentence;
 use quire_protocol::archive::ArchiveHead;
-use quire_protocol::{CollectBTree, ErrorCode, TopicId, TopicPartition, command, is_internal_topic};
+use quire_protocol::{
+    CollectBTree, ErrorCode, TopicId, TopicPartition, command, is_internal_topic, sentence,
+};
 use quire_shard::clock::Clock;
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::{Metadata, ProposeError};
@@ -46,7 +49,7 @@ impl Archive {
             select_cluster(bucket, options.cluster.as_deref().or(own), None).await.map_err(not_possible)?;
         let mut catalog = select_point(bucket, &cluster, options.at).await.map_err(not_possible)?;
         if !catalog.keep_only(name) {
-            return Err(not_possible(format!(
+            return Err(not_possible(sentence!(
                 "the restore point of {} has no topic \"{name}\"; '{}' lists the others, and --at takes one",
                 show_time(catalog.time),
                 command!("archive points")
@@ -81,12 +84,12 @@ impl RestoreJob {
         if report.bytes == 0 && has_existed {
             report
                 .warnings
-                .push("the topic has no records at this restore point; --at takes an earlier one".to_owned());
+                .push("the topic has no records at this restore point; --at takes an earlier one".into());
         }
         if copy.topics[0].settings != self.catalog.topics[0].settings {
-            report.warnings.push(format!("the copy has {RETENTION_MS}=-1, so its records do not expire"));
+            report.warnings.push(sentence!("the copy has {RETENTION_MS}=-1, so its records do not expire"));
         }
-        report.warnings.extend(refused.into_iter().chain(list_warnings(&copy)));
+        report.warnings.extend(refused.into_iter().chain(list_warnings(&copy)).map(Sentence::from));
         Ok(report)
     }
 

@@ -89,7 +89,7 @@ impl LedPartition {
                 return Err(UploadCause::DeletionPaused);
             }
             let context = JobContext {
-                bucket: &**archive.bucket().map_err(|error| UploadCause::Bucket(error.message))?,
+                bucket: &**archive.bucket().map_err(|error| UploadCause::Bucket(error.message.into()))?,
                 cluster: &archive.cluster_id,
                 partition: handle.id(),
                 leader_epoch,

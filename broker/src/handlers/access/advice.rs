@@ -3,8 +3,8 @@
 use quire_engine::controller::image::acls::{Authorization, Entry, Role};
 use quire_engine::controller::{Feature, Image};
 use quire_protocol::acl::{AclBinding, PatternType, PermissionType, ResourceType};
-use quire_protocol::advice::shell_quote;
-use quire_protocol::{AUDIT_TOPIC, command, limits};
+use quire_protocol::advice::{Sentence, shell_quote};
+use quire_protocol::{AUDIT_TOPIC, command, limits, sentence};
 
 use super::{Operation, Requester, Resource};
 
@@ -17,16 +17,16 @@ pub(in crate::handlers) fn explain(
     operation: Operation,
     resource: Resource,
     found: Authorization,
-) -> String {
+) -> Sentence {
     let principal = requester.principal;
     let advice = match found {
-        Authorization::Administrator => "the built-in administrator may do everything".to_owned(),
-        Authorization::Public => "every client may do that unless an entry denies it".to_owned(),
+        Authorization::Administrator => "the built-in administrator may do everything".into(),
+        Authorization::Public => "every client may do that unless an entry denies it".into(),
         Authorization::Allowed(entry) => {
-            format!("granted by: {}", command!("acl add").flags(&arguments_of(entry)))
+            sentence!("granted by: {}", command!("acl add").flags(&arguments_of(entry)))
         }
         Authorization::Denied(entry) => {
-            format!(
+            sentence!(
                 "an administrator lifts the denial with: {}",
                 command!("acl remove").flags(&arguments_of(entry))
             )
@@ -37,37 +37,37 @@ pub(in crate::handlers) fn explain(
         {
             grant_command(principal, "consume", &format!("--topic {AUDIT_TOPIC}"), "")
         }
-        Authorization::InternalTopic => NEEDS_ADMINISTRATOR.to_owned(),
+        Authorization::InternalTopic => NEEDS_ADMINISTRATOR.into(),
         Authorization::NotGranted => suggest_grant(image, principal, operation, resource),
     };
     match requester.host {
         _ if !image.acls().depends_on_host(principal) => advice,
         None if found.is_allowed() => advice,
-        None => format!("grants for hosts count only with --host; {advice}"),
-        Some(host) => format!("the client's address is {}; {advice}", host.to_canonical()),
+        None => sentence!("grants for hosts count only with --host; {advice}"),
+        Some(host) => sentence!("the client's address is {}; {advice}", host.to_canonical()),
     }
 }
 
 /// Suggests an exact name, or a role on a prefix while an older broker rules out exact names.
-fn suggest_grant(image: &Image, principal: &str, operation: Operation, resource: Resource) -> String {
+fn suggest_grant(image: &Image, principal: &str, operation: Operation, resource: Resource) -> Sentence {
     let has_bindings = image.supports(Feature::AclBindings);
     let (exact_flag, prefix_flag, name) = match resource {
         Resource::Cluster if operation == Operation::Alter || !has_bindings => {
-            return NEEDS_ADMINISTRATOR.to_owned();
+            return NEEDS_ADMINISTRATOR.into();
         }
         Resource::Cluster => return grant_command(principal, operation.name(), "--cluster", ""),
         Resource::Topic(name) => ("--topic", "--prefix", name),
         Resource::Group(name) => ("--exact-group", "--group", name),
-        Resource::TransactionalId(_) if !has_bindings => return NEEDS_ADMINISTRATOR.to_owned(),
+        Resource::TransactionalId(_) if !has_bindings => return NEEDS_ADMINISTRATOR.into(),
         Resource::TransactionalId(name) => ("--transactional-id", "--transactional-id", name),
     };
     // A command contains no control characters, and never an empty name or the wildcard, which match everything.
     let printable = name.split(char::is_control).next().unwrap_or_default();
     if printable.is_empty() || printable.len() > limits::ACL_NAME_BYTES_MAX {
-        return "no such name exists".to_owned();
+        return "no such name exists".into();
     }
     if printable == AclBinding::WILDCARD {
-        return "only a permission on all names covers this one".to_owned();
+        return "only a permission on all names covers this one".into();
     }
     if let Resource::TransactionalId(_) = resource {
         // The flag reads a final `*` as the mark of a prefix.
@@ -93,8 +93,8 @@ fn suggest_grant(image: &Image, principal: &str, operation: Operation, resource:
     grant_command(principal, permission, &format!("{flag} {}", shell_quote(printable)), note)
 }
 
-fn grant_command(principal: &str, permission: &str, scope: &str, note: &str) -> String {
-    format!(
+fn grant_command(principal: &str, permission: &str, scope: &str, note: &str) -> Sentence {
+    sentence!(
         "an administrator grants the permission{note} with: {}",
         command!("acl add {} {}", principal, permission).flags(scope)
     )

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use quire_engine::controller::Image;
 use quire_engine::group::description::GroupDescription;
-use quire_protocol::{CollectBTree, command};
+use quire_protocol::{CollectBTree, command, sentence};
 use quire_shard::error::Result;
 
 use super::{
@@ -87,6 +87,6 @@ fn check(
     Err(refusal(
         requester,
         &what,
-        &format!("an administrator sees the group's topics with: {}", command!("group describe {}", group)),
+        &sentence!("an administrator sees the group's topics with: {}", command!("group describe {}", group)),
     ))
 }

@@ -17,7 +17,8 @@ use quire_engine::controller::image::Topic;
 use quire_engine::controller::image::acls::{Authorization, Role};
 use quire_engine::group::ShareRequest;
 use quire_engine::group::request::{Commit, Request};
-use quire_protocol::{ErrorCode, TopicId, TopicPartition, command, is_internal_topic};
+use quire_protocol::advice::Sentence;
+use quire_protocol::{ErrorCode, TopicId, TopicPartition, command, is_internal_topic, sentence};
 use quire_shard::error::{RequestError, Result};
 use tokio::sync::watch;
 
@@ -199,8 +200,9 @@ pub(super) fn check_group(caller: &Caller, action: GroupAction, group: &str) -> 
         && matches!(found, Authorization::NotGranted)
         && caller.protocol == Protocol::Kafka
     {
-        advice =
-            format!("a client that only describes the group needs just 'describe'; for a consumer, {advice}");
+        advice = sentence!(
+            "a client that only describes the group needs just 'describe'; for a consumer, {advice}"
+        );
     }
     Err(refusal(requester, &what, &advice))
 }
@@ -239,7 +241,7 @@ pub(super) fn authorize_by_id(
             return named;
         }
         let what = format!("{} the topic with the id {}", verb_of(operation, Resource::Topic("")), topic.id);
-        let advice = format!("'{}' shows the permissions", command!("user describe {}", caller.principal));
+        let advice = sentence!("'{}' shows the permissions", command!("user describe {}", caller.principal));
         refusal(caller.requester(), &what, &advice)
     })
 }
@@ -267,8 +269,11 @@ fn check(image: &Image, requester: Requester, operation: Operation, resource: Re
     Err(refusal(requester, &describe_operation(operation, resource), &advice))
 }
 
-fn refusal(requester: Requester, what: &str, advice: &str) -> RequestError {
-    RequestError::new(ErrorCode::NotAuthorized, format!("{:?} may not {what}; {advice}", requester.principal))
+fn refusal(requester: Requester, what: &str, advice: &Sentence) -> RequestError {
+    RequestError::new(
+        ErrorCode::NotAuthorized,
+        sentence!("{:?} may not {what}; {advice}", requester.principal),
+    )
 }
 
 /// Returns the words that follow "may not".

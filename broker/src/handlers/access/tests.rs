@@ -19,7 +19,7 @@ fn refusal(image: &Image, principal: &str, operation: Operation, resource: Resou
     let error = check(image, Requester::without_host(principal), operation, resource)
         .expect_err("no such permission");
     assert_eq!(error.code, ErrorCode::NotAuthorized);
-    error.message
+    error.message.into()
 }
 
 #[test]

@@ -6,7 +6,8 @@ use std::fmt::Display;
 use quire_engine::controller::Image;
 use quire_engine::controller::image::acls::{Acl, AclPreview, Loss};
 use quire_protocol::acl::{AclBinding, PatternType, ResourceType};
-use quire_protocol::{CollectBTree, ErrorCode, command, is_internal_topic, limits};
+use quire_protocol::advice::Sentence;
+use quire_protocol::{CollectBTree, ErrorCode, command, is_internal_topic, limits, sentence};
 use quire_shard::error::{RequestError, Result};
 
 use super::PrincipalState;
@@ -48,8 +49,8 @@ pub(crate) enum UserAction {
 #[derive(Default)]
 pub(crate) struct Preview {
     /// The effects that the user should confirm.
-    pub(crate) warnings: Vec<String>,
-    pub(crate) notes: Vec<String>,
+    pub(crate) warnings: Vec<Sentence>,
+    pub(crate) notes: Vec<Sentence>,
 }
 
 struct Previewer<'a> {
@@ -89,11 +90,11 @@ pub(crate) async fn preview(caller: &Caller, changes: PlannedChanges) -> Result<
     for sentences in [&mut preview.warnings, &mut preview.notes] {
         let more = sentences.len().saturating_sub(SENTENCES_MAX);
         sentences.truncate(SENTENCES_MAX);
-        sentences.extend((more > 0).then(|| format!("and {more} more such effects")));
+        sentences.extend((more > 0).then(|| sentence!("and {more} more such effects")));
     }
     if !connections.unreported.is_empty() {
         let brokers = list_names(connections.unreported.iter());
-        preview.notes.push(format!(
+        preview.notes.push(sentence!(
             "more clients may be affected, because not all connections are known of these brokers: {brokers}"
         ));
     }
@@ -151,14 +152,14 @@ impl Previewer<'_> {
                 let grants = self.image.acls().plan_removal_of_grants(name).count();
                 if grants > 0 && user.is_none() {
                     let list = command!("acl list --principal {}", name);
-                    self.preview.notes.push(format!(
+                    self.preview.notes.push(sentence!(
                         "the new user gets the permissions that already have the name {name:?}: {list}"
                     ));
                 }
             }
             UserAction::AddCredential | UserAction::ReplacePassword | UserAction::EndOldPassword => {
                 if user.is_some_and(|user| user.is_revoked()) && name != Acl::ADMINISTRATOR {
-                    self.preview.warnings.push(format!(
+                    self.preview.warnings.push(sentence!(
                         "{name:?} is revoked, and can log in again after this change, with its permissions"
                     ));
                 }
@@ -187,7 +188,7 @@ impl Previewer<'_> {
             let kind = first.credential.name();
             self.preview
                 .warnings
-                .push(format!("{name:?} loses {connections} (logged in by {kind}); {reason}"));
+                .push(sentence!("{name:?} loses {connections} (logged in by {kind}); {reason}"));
         }
     }
 
@@ -195,19 +196,21 @@ impl Previewer<'_> {
         let PrincipalState { user, join_tokens, dead_letter_groups } = PrincipalState::of(self.image, name);
         let Preview { warnings, notes } = &mut self.preview;
         if let Some(rows) = self.connections.get(name) {
-            warnings.push(format!("{name:?} loses {}", describe_connections(rows)));
+            warnings.push(sentence!("{name:?} loses {}", describe_connections(rows)));
         }
         let unused = Vec::from_iter(
             join_tokens.iter().filter(|listed| listed.token.redeemed.is_none()).map(|listed| &listed.id),
         );
         if !unused.is_empty() {
-            warnings
-                .push(format!("the unused join tokens of {name:?} end: {}", list_names(unused.into_iter())));
+            warnings.push(sentence!(
+                "the unused join tokens of {name:?} end: {}",
+                list_names(unused.into_iter())
+            ));
         }
         // A deletion also removes the permissions, so its effect on dead letters is found with theirs.
         if action == UserAction::Revoke && !dead_letter_groups.is_empty() {
             let groups = list_names(dead_letter_groups.iter().map(|group| format!("{group:?}")));
-            notes.push(format!(
+            notes.push(sentence!(
                 "the dead letters that {name:?} set up keep their copies of records while it has its permissions: {groups}"
             ));
         }
@@ -215,7 +218,7 @@ impl Previewer<'_> {
         let is_administrator = self.image.acls().is_named_administrator(Requester::without_host(name));
         if is_administrator {
             let audit = command!("audit --user {} --action user", name);
-            notes.push(format!(
+            notes.push(sentence!(
                 "{name:?} is an administrator; the profiles and passwords that it made for other users stay valid: {audit}"
             ));
         }
@@ -223,7 +226,7 @@ impl Previewer<'_> {
             && join::unexpired_tokens(self.image)
                 .any(|it| it.token.issuer.is_none() && it.token.redeemed.is_none())
         {
-            warnings.push(format!(
+            warnings.push(sentence!(
                 "join tokens whose issuer is unknown stay valid: {}",
                 command!("cluster token --list")
             ));
@@ -233,7 +236,7 @@ impl Previewer<'_> {
         if action == UserAction::Delete
             && (settings.oauth.is_some() || settings.tls.external.client_authorities.is_some())
         {
-            let sentence = format!(
+            let sentence = sentence!(
                 "a token or an outside certificate with the name {name:?} can then log in, with the permissions of *; to refuse it: {}",
                 command!("user revoke {} --unknown", name)
             );
@@ -319,7 +322,7 @@ impl Previewer<'_> {
                 let losses = describe_losses(&losses);
                 self.preview
                     .warnings
-                    .push(format!("{principal:?} has {connections}, and can then no longer {losses}"));
+                    .push(sentence!("{principal:?} has {connections}, and can then no longer {losses}"));
             }
         }
         self.check_dead_letters(&acls, &topics);
@@ -327,7 +330,7 @@ impl Previewer<'_> {
         for (principal, opened) in acls.opened_topics(&topics) {
             let who = describe_principal(principal);
             let names = list_names(opened.iter());
-            self.preview.notes.push(format!("{who} can then read these existing topics: {names}"));
+            self.preview.notes.push(sentence!("{who} can then read these existing topics: {names}"));
         }
         // The role `administer` needs no note, because its name says what it does.
         if changes.bindings.iter().any(|(entry, _)| entry.resource_type == ResourceType::Cluster) {
@@ -335,7 +338,7 @@ impl Previewer<'_> {
                 let who = describe_principal(principal);
                 self.preview
                     .notes
-                    .push(format!("{who} is then an administrator, and can grant itself every permission"));
+                    .push(sentence!("{who} is then an administrator, and can grant itself every permission"));
             }
         }
     }
@@ -349,7 +352,7 @@ impl Previewer<'_> {
                 (loss.operation, loss.resource_type) == (Operation::Read, ResourceType::Topic)
             });
             if !losses.is_empty() {
-                self.preview.warnings.push(format!(
+                self.preview.warnings.push(sentence!(
                     "the dead letters of group {group:?} then lack the keys and values of records from {}, because {:?} set them up; \
                      to keep those, let a user who may read the group's topics run: {}",
                     list_names(losses.iter().map(|loss| loss.name)),
@@ -377,14 +380,14 @@ impl Previewer<'_> {
             return self
                 .preview
                 .warnings
-                .push(format!("{opening}; an administrator's --dry-run names those clients"));
+                .push(sentence!("{opening}; an administrator's --dry-run names those clients"));
         }
         let denial = command!("acl add {} read --topic {} --deny", "USER", to);
-        self.preview.warnings.push(format!("{opening}; to keep a client out, first run: {denial}"));
+        self.preview.warnings.push(sentence!("{opening}; to keep a client out, first run: {denial}"));
         for principal in readers {
             self.preview
                 .warnings
-                .push(format!("{} gains access to the records of {from:?}", describe_principal(principal)));
+                .push(sentence!("{} gains access to the records of {from:?}", describe_principal(principal)));
         }
     }
 }

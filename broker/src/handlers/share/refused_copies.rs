@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use quire_engine::controller::Image;
 use quire_engine::group_config::keys;
-use quire_protocol::{TopicId, command};
+use quire_protocol::{TopicId, command, sentence};
 
 use crate::findings::Finding;
 use crate::handlers::context::Context;
@@ -61,7 +61,7 @@ fn check_topic(
     let setting = format!("--set {}=true", keys::COPY_RECORD);
     Some(Finding {
         summary: format!("the dead letters of group {group:?} get no copies of the records of {topic}"),
-        detail: format!(
+        detail: sentence!(
             "{user:?} set up the copies, and may not read the topic; check the dead-letter topic's readers, then run as a user who \
              may read {topic}: {}",
             command!("group config {}", group).flags(&setting)

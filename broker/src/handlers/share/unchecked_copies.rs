@@ -5,7 +5,7 @@
 use quire_engine::controller::Image;
 use quire_engine::controller::image::acls::AclFilter;
 use quire_engine::group_config::keys;
-use quire_protocol::CollectBTree;
+use quire_protocol::{CollectBTree, sentence};
 
 use crate::findings::Finding;
 use crate::handlers::access::{self, Operation, Requester, Resource};
@@ -29,7 +29,7 @@ pub(in crate::handlers) fn findings(
 
     let findings = exposed.map(|(group, topic)| Finding {
         summary: format!("group {group:?} copies records to {topic} without a check of permissions"),
-        detail: format!(
+        detail: sentence!(
             "check that topic's readers, then turn the group's {} off and on again",
             keys::COPY_RECORD
         ),

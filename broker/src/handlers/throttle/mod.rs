@@ -13,7 +13,7 @@ use quire_engine::controller::Image;
 use quire_engine::controller::image::quotas::{Quota, Quotas};
 use quire_engine::token_bucket::Ticket;
 use quire_protocol::quota::{QuotaEntity, QuotaKind};
-use quire_protocol::{ErrorCode, command, limits};
+use quire_protocol::{ErrorCode, command, limits, sentence};
 use quire_shard::error::{RequestError, Result};
 use tokio::sync::watch;
 
@@ -206,7 +206,7 @@ pub(crate) fn admit_connection(caller: &Caller, client_id: &str) -> Result<Conne
             let event = Event::new(Kind::Rejection, "connection.open").on(&key.entity().to_string());
             event.with_detail("limit", limit).with_failure(Outcome::Refused, ErrorCode::LimitExceeded.name())
         });
-        let message = format!(
+        let message = sentence!(
             "{} has reached its quota {} = {limit} on broker {}: close a connection, or raise the quota: {}",
             key.entity(),
             key.kind.key(),

@@ -173,7 +173,7 @@ async fn readyz(State(admin): State<AdminState>, uri: Uri) -> Result<&'static st
         status.check_own_replicas().await.map_err(Unavailable)?;
         return Ok("ready, and this broker's replicas are in sync\n");
     }
-    status.check_safe_to_stop().await.map_err(Unavailable)?;
+    status.check_safe_to_stop().await.map_err(|why| Unavailable(why.into()))?;
     Ok("ready and in sync: the next broker may stop\n")
 }
 
@@ -241,6 +241,6 @@ fn partition_view(context: &Context, topic: TopicId, partition: &Partition) -> P
         high_watermark: log.high_watermark.0,
         log_end_offset: log.log_end.0,
         size_bytes: log.size_bytes,
-        error: log.error.map(|error| ErrorView { code: error.code.name(), message: error.message }),
+        error: log.error.map(|error| ErrorView { code: error.code.name(), message: error.message.into() }),
     }
 }

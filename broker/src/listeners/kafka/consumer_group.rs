@@ -239,7 +239,7 @@ pub(super) async fn describe(
             Ok(_) => {
                 failed(errors::GROUP_ID_NOT_FOUND, "this is a classic group: use DescribeGroups".to_owned())
             }
-            Err(error) => failed(errors::error_code(error.code, RequestKind::Group), error.message),
+            Err(error) => failed(errors::error_code(error.code, RequestKind::Group), error.message.into()),
         };
         if with_operations && response.error_code == errors::NONE {
             response.authorized_operations =

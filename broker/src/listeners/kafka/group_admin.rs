@@ -97,7 +97,8 @@ pub(super) async fn describe(
                 if !is_unknown || version >= GROUP_NOT_FOUND_VERSION {
                     response.error_code = errors::error_code(error.code, RequestKind::Group);
                 }
-                response.error_message = (version >= GROUP_NOT_FOUND_VERSION).then(|| error.message.into());
+                response.error_message =
+                    (version >= GROUP_NOT_FOUND_VERSION).then(|| String::from(error.message).into());
             }
         }
         if with_operations && response.error_code == errors::NONE {

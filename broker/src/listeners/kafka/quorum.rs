@@ -36,7 +36,7 @@ pub(super) async fn describe(
                 ErrorCode::UnsupportedVersion => errors::UNSUPPORTED_VERSION,
                 _ => errors::REQUEST_TIMED_OUT,
             };
-            let message = Some(error.message.into());
+            let message = Some(String::from(error.message).into());
             return DescribeQuorumResponse::default().with_error_code(error_code).with_error_message(message);
         }
     };

@@ -69,7 +69,7 @@ pub(super) fn list_reassignments(
     let image = client.caller.image();
     let is_shown = match describe::cluster_topic_filter(&client.caller, &image, Operation::Describe) {
         Ok(is_shown) => is_shown,
-        Err(error) => return refused_listing(request, error.message),
+        Err(error) => return refused_listing(request, error.message.into()),
     };
     let named = request
         .topics

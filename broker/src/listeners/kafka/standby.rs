@@ -19,7 +19,7 @@ const REQUEST_BYTES_MAX: usize = limits::PEER_MESSAGE_BYTES_MAX / 4;
 pub(super) async fn respond(client: &Client, request: StandbyMessage) -> StandbyMessage {
     let response = dispatch(client, request).await.unwrap_or_else(|error| StandbyResponse {
         error: Some(error.code.number().into()),
-        message: error.message,
+        message: error.message.into(),
         ..StandbyResponse::default()
     });
     StandbyMessage(response.encode_to_vec().into())

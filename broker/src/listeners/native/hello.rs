@@ -2,7 +2,7 @@
 
 use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::control::{HelloRequest, HelloResponse};
-use quire_protocol::{ErrorCode, command, release};
+use quire_protocol::{ErrorCode, command, release, sentence};
 use quire_shard::error::RequestError;
 
 use super::session::Session;
@@ -50,8 +50,8 @@ pub(super) async fn respond(
         });
     }
     if login.has_expired() && !session.has_hello() {
-        let why = renewed.err().map_or("this client does not renew it".to_owned(), |error| error.message);
-        let message = format!(
+        let why = renewed.err().map_or("this client does not renew it".into(), |error| error.message);
+        let message = sentence!(
             "the certificate has expired, and {why}; '{}' with the same profile renews it",
             command!("ping")
         );

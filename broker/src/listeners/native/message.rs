@@ -95,8 +95,16 @@ pub(crate) async fn read_header<const N: usize>(recv: &mut RecvStream) -> Result
 }
 
 /// Ends a stream with an error. Also stops the receiving side, so that no more data is buffered for it.
-pub(crate) async fn fail_stream(send: &mut SendStream, recv: &mut RecvStream, error: &RequestError) {
+pub(crate) async fn fail_stream(
+    send: &mut SendStream,
+    recv: &mut RecvStream,
+    error: &RequestError,
+    accepts_advice: bool,
+) {
     let mut bytes = Vec::with_capacity(64 + error.message.len());
+    if accepts_advice && let (_, Some(advice)) = error.message.clone().encode() {
+        Answer::Advice(advice).encode(&mut bytes);
+    }
     Answer::Failure(error.clone().into()).encode(&mut bytes);
     recv.stop(close_code(error.code));
     // A client that does not read the error in time gets a reset.

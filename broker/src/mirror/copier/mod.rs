@@ -248,7 +248,7 @@ impl Copier {
         for partition in
             self.partitions.values_mut().filter(|it| it.leader.is_none() && it.local.is_copying())
         {
-            partition.copy.on_source_leader(Some(error.to_owned()));
+            partition.copy.on_source_leader(Some(error.into()));
         }
     }
 

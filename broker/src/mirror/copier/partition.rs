@@ -152,7 +152,7 @@ impl LedPartition {
         if !is_outdated && (leader.is_none() || leader != self.leader) {
             let why =
                 || error.map_or_else(|| "the partition has no leader at the source".to_owned(), source_error);
-            self.copy.on_source_leader(leader.is_none().then(why));
+            self.copy.on_source_leader(leader.is_none().then(why).map(Into::into));
             self.running.take_if(|running| matches!(running, RunningStep::Query(_)));
             self.leader = leader;
         }

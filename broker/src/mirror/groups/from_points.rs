@@ -48,7 +48,7 @@ impl GroupCopier {
         let metadata = &self.mirrors.cluster.metadata;
         ensure_offsets_topic(metadata)
             .await
-            .map_err(|error| PointOffsetsError::NoOffsetsTopic(error.message))?;
+            .map_err(|error| PointOffsetsError::NoOffsetsTopic(error.message.into()))?;
         let mut snapshot = Snapshot {
             led: self.led_partitions(&metadata.image()),
             ..Snapshot::new(Purpose::Follow, topics)

@@ -53,7 +53,7 @@ impl GroupCopier {
         let mut problems = Vec::new();
         let mut set = BTreeMap::new();
         for (name, value) in settings {
-            match keys::find(&name).and_then(|key| key.normalize(&value)) {
+            match keys::find(&name).map_err(String::from).and_then(|key| key.normalize(&value)) {
                 Ok(value) => _ = set.insert(name, value),
                 Err(why) => problems.push(why),
             }

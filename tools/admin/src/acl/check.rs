@@ -6,7 +6,6 @@ use clap::Args;
 use quire_client::Client;
 use quire_client::acl::{AclBinding, Operation, ResourceType};
 use quire_command::cluster::users::describe_binding;
-use quire_command::cluster_flags::{with_cluster_flags, with_own_flags};
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::output;
@@ -108,8 +107,6 @@ pub(super) async fn run(
     operations: &[Operation],
 ) -> Result<Exit, Failure> {
     let (principal, (resource_type, name)) = (args.principal.as_str(), args.resource());
-    // Users may check only their own permissions.
-    let with_flags = if principal == client.principal() { with_cluster_flags } else { with_own_flags };
     let mut exit = Exit::Done;
     // A client describes its topic or group when it starts. These roles include that, so only a denial is worth a line.
     let needs_describe = matches!(
@@ -137,7 +134,7 @@ pub(super) async fn run(
             let asked = AclBinding::new(principal, operation, resource_type, name);
             let asked = if allowed { asked } else { asked.denied() };
             let what = describe_binding(&asked);
-            output::print(&format!("{principal} may {what}; {}\n", with_flags(reason)))?;
+            output::print(&format!("{principal} may {what}; {reason}\n"))?;
         }
     }
     Ok(exit)

@@ -23,6 +23,6 @@ pub(super) fn open_bucket(url: &BucketUrl, config: Option<&Path>) -> Result<Arc<
 }
 
 /// Converts an error of the bucket, or of what it holds.
-pub(super) fn archive_failure(error: impl ToString) -> Failure {
-    Failure::failed(one_line(&error.to_string()))
+pub(super) fn archive_failure(error: impl std::fmt::Display) -> Failure {
+    Failure::failed(one_line(&quire_command::output::with_cluster_flags(error)))
 }

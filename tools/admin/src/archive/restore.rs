@@ -252,7 +252,11 @@ async fn preview(args: &RestoreArgs) -> Result<Exit, Failure> {
     let moment = catalog.cut.as_ref().map(|cut| cut.time);
     let restored_as =
         |name: &str| if catalog.is_revoked(name) { RestoredUser::Revoked } else { RestoredUser::Missing };
-    warnings.extend(list_warnings(catalog).into_iter().chain(list_lost_users(catalog, restored_as)));
+    warnings.extend(
+        list_warnings(catalog)
+            .into_iter()
+            .chain(list_lost_users(catalog, restored_as).into_iter().map(output::with_cluster_flags)),
+    );
     if args.output.json {
         output::print_json(&json!({
             "cluster_id": &*catalog.cluster_id,
@@ -283,13 +287,10 @@ fn describe_moment(args: &RestoreArgs, cluster: &str, moment: Option<Timestamp>)
 
 fn format_problems(warnings: &[String], errors: &[String]) -> String {
     let palette = Palette::stdout();
-    let warnings = warnings.iter().map(|line| {
-        format!("{} {}\n", palette.warning("warning:"), output::with_cluster_flags(&one_line(line)))
-    });
+    let warnings =
+        warnings.iter().map(|line| format!("{} {}\n", palette.warning("warning:"), one_line(line)));
     warnings
-        .chain(errors.iter().map(|line| {
-            format!("{} {}\n", palette.bad("error:"), output::with_cluster_flags(&one_line(line)))
-        }))
+        .chain(errors.iter().map(|line| format!("{} {}\n", palette.bad("error:"), one_line(line))))
         .collect()
 }
 

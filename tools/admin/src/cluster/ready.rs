@@ -85,8 +85,8 @@ async fn wait_in_sync(client: &Client, args: &ReadyArgs, wait: &mut Wait) -> Res
 
 async fn check(client: &Client, args: &ReadyArgs) -> Result<InSyncCheck, Error> {
     let mut checked = client.admin().check_in_sync().await?;
-    checked.waiting_for = match &checked.waiting_for {
-        Some(why) => Some(output::with_cluster_flags(why)),
+    checked.waiting_for = match checked.waiting_for {
+        Some(why) => Some(why),
         None if args.ignore_addresses => None,
         None => {
             let mistake =

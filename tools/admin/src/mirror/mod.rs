@@ -15,7 +15,7 @@ use quire_client::mirror::TopicSelection;
 use quire_command::CommandFuture;
 use quire_command::choice::ClusterChoice;
 use quire_command::failure::{Exit, Failure};
-use quire_command::output::{Palette, one_line, thousands, with_cluster_flags};
+use quire_command::output::{Palette, one_line, thousands};
 use quire_command::{connect, output};
 
 pub(crate) use json::SummaryJson;
@@ -101,7 +101,7 @@ pub(crate) fn format_warnings(warnings: impl IntoIterator<Item = String>, palett
     format_lines(
         warnings
             .into_iter()
-            .map(|it| palette.warning(&format!("! {}", with_cluster_flags(&one_line(&it)))).into_owned())
+            .map(|it| palette.warning(&format!("! {}", one_line(&it))).into_owned())
             .collect(),
     )
 }

@@ -6,7 +6,7 @@ use quire_client::{
 
 use crate::advice;
 use crate::failure::Failure;
-use crate::output::{list, thousands, with_cluster_flags};
+use crate::output::{list, thousands};
 
 /// A line below the table of brokers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,10 +71,7 @@ pub fn status_lines(report: &ClusterReport) -> Vec<StatusLine> {
     }
     for suspect in &status.suspects {
         let (broker, topic, partition) = (suspect.broker, &suspect.topic, suspect.partition);
-        let line = format!(
-            "broker {broker}: {topic} partition {partition} is suspect: {}",
-            with_cluster_flags(&suspect.why)
-        );
+        let line = format!("broker {broker}: {topic} partition {partition} is suspect: {}", suspect.why);
         lines.push(StatusLine::Warning(line));
     }
     let unshown = (status.suspect_count as usize).saturating_sub(status.suspects.len());
@@ -96,7 +93,7 @@ pub fn status_lines(report: &ClusterReport) -> Vec<StatusLine> {
 
 /// Returns a finding's effect and advice, with commands for this invocation's cluster.
 pub fn finding_detail(finding: &Finding) -> String {
-    let detail = with_cluster_flags(&finding.detail);
+    let detail = finding.detail.clone();
     match finding.event_number.zip(finding.event_at) {
         None => detail,
         Some((number, at)) => format!(

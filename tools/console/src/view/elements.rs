@@ -5,7 +5,6 @@ use quire_client::{ErrorCode, Timestamp};
 use quire_command::connect::format_hint;
 use quire_command::failure::Failure;
 use quire_command::group::explain::Severity;
-use quire_command::output::with_cluster_flags;
 use quire_command::time;
 
 use super::text;
@@ -116,8 +115,8 @@ pub fn failure(failure: &Failure) -> Markup {
     });
     html! {
         .notice.bad.failure role="alert" {
-            p { strong { (text(&with_cluster_flags(what))) } }
-            @for hint in hints { p { (text(&with_cluster_flags(hint))) } }
+            p { strong { (text(what)) } }
+            @for hint in hints { p { (text(hint)) } }
         }
     }
 }

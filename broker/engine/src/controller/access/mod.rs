@@ -15,9 +15,6 @@ use super::image::records::Record;
 use super::image::{Acl, Image, Role};
 use super::{Feature, Refusal, features};
 
-const AUDIT_NEEDS_NAME: &str =
-    "no prefix covers the audit log; grant it by name: quire acl add USER consume --topic __quire_audit";
-
 const PRINCIPAL_TYPE_BYTES_MAX: usize = 64;
 
 pub(super) fn add_acl(image: &Image, acl: Acl) -> Result<Vec<Record>, Refusal> {
@@ -53,7 +50,7 @@ pub fn check_acl(acl: &Acl) -> Result<(), Refusal> {
             refuse("no topic's name is as long as this prefix")
         }
         // A role on an internal topic is rejected, because it would have no effect.
-        _ if acl.prefix == quire_protocol::AUDIT_TOPIC => refuse(AUDIT_NEEDS_NAME),
+        _ if acl.prefix == quire_protocol::AUDIT_TOPIC => Err(Refusal::AuditNeedsName),
         _ if is_internal_topic(&acl.prefix) => {
             refuse("this topic is the brokers' own, for administrators alone")
         }

@@ -16,9 +16,6 @@ use crate::controller::image::{Acl, Image};
 use crate::controller::refusal::Result;
 use crate::controller::{Level, Refusal, access, features};
 
-const ADMINISTRATOR_STAYS: &str =
-    "the administrator cannot be deleted, only revoked: quire user revoke admin";
-
 pub(crate) fn decide_login(image: &Image, now: Timestamp, request: LoginRequest) -> Result<Vec<Record>> {
     let set = |rotation| Record::Login(LoginRecord::RotationSet(rotation));
     let rotation = image.logins().rotation();
@@ -144,7 +141,7 @@ fn change_user(image: &Image, now: Timestamp, name: &str, change: UserChange) ->
             User { seen_at: user.seen_at, certified_at: user.certified_at, ..new(series) }
         }
         (Some(_), Delete) if is_administrator => {
-            return Err(Refusal::InvalidUser { why: ADMINISTRATOR_STAYS });
+            return Err(Refusal::AdministratorStays);
         }
         (Some(user), Delete) => {
             let grants = image.acls.plan_removal_of_grants(name);

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use quire_protocol::advice::Sentence;
 use quire_protocol::topic_config::{Sync, TopicConfig};
 use quire_protocol::{
     BrokerId, CollectBTree, Offset, PartitionIndex, Timestamp, TopicId, command, is_internal_topic, limits,
+    sentence,
 };
 
 use super::{
@@ -134,7 +136,7 @@ pub(in crate::controller) fn check_alteration(
     };
     Err(refusal(
         &topic.name,
-        format!("is a mirror of \"{}\"; until '{}', {rule}", mirror.source, command!("mirror promote")),
+        sentence!("is a mirror of \"{}\"; until '{}', {rule}", mirror.source, command!("mirror promote")),
     ))
 }
 
@@ -197,7 +199,7 @@ fn resume(topic: &Topic, request: &StartMirror) -> Result<Vec<Record>> {
     let refuse = |why: &str| {
         Err(refusal(
             &topic.name,
-            format!(
+            sentence!(
                 "{why}; a new copy needs it deleted, which loses the records that are only here. If the source was its standby, \
                  use '{}'",
                 command!("mirror return")
@@ -206,7 +208,7 @@ fn resume(topic: &Topic, request: &StartMirror) -> Result<Vec<Record>> {
     };
     let Some(mirror) = &topic.mirror else { return refuse("exists here already, and is not a mirror") };
     if mirror.state == MirrorState::Returning {
-        return Err(refusal(&topic.name, format!("is returning: repeat '{}'", command!("mirror return"))));
+        return Err(refusal(&topic.name, sentence!("is returning: repeat '{}'", command!("mirror return"))));
     }
     if mirror.state != MirrorState::Copying {
         return refuse("was promoted");
@@ -242,7 +244,10 @@ fn promote(
     }
     if !is_forced {
         if let Some((index, halt)) = mirror.halts().next() {
-            return Err(refusal(&topic.name, format!("has halted in partition {index}: {}", halt.message)));
+            return Err(refusal(
+                &topic.name,
+                sentence!("has halted in partition {index}: {}", halt.sentence(&mirror.source, &topic.name)),
+            ));
         }
         if ends.len() != topic.partitions.len() {
             return Err(refusal(&topic.name, "got more partitions while it was checked: promote it again"));
@@ -285,6 +290,6 @@ pub(super) fn check_count(count: usize, what: &'static str, max: usize) -> Resul
     if count > max { Err(Refusal::TooMany { what, max }) } else { Ok(()) }
 }
 
-pub(super) fn refusal(topic: &str, why: impl Into<String>) -> Refusal {
+pub(super) fn refusal(topic: &str, why: impl Into<Sentence>) -> Refusal {
     Refusal::Mirror { topic: topic.into(), why: why.into() }
 }

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use quire_protocol::topic_config::Sync;
-use quire_protocol::{LeaderEpoch, Offset, Timestamp, command};
+use quire_protocol::{LeaderEpoch, Offset, Timestamp, command, sentence};
 
 use super::decide::{refusal, skip_to_distant_producer_ids};
 use super::{StartMirror, selection, tracking};
@@ -43,7 +43,7 @@ pub(super) fn begin(
     if topic.config.sync != Sync::Always {
         return Err(refusal(
             name,
-            format!("needs sync=always as a mirror: {}", command!("topic alter {} -c sync=always", name)),
+            sentence!("needs sync=always as a mirror: {}", command!("topic alter {} -c sync=always", name)),
         ));
     }
     let earlier = topic.mirror.iter().flat_map(|mirror| mirror.partitions.iter());

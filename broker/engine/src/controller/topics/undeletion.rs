@@ -136,7 +136,7 @@ fn rename(image: &Image, random: &mut dyn Random, topic: &Topic, name: &str) -> 
         return Err(Refusal::TopicExists { name: name.to_owned() });
     }
     if topic.active_mirror().is_some() {
-        let why = "is a mirror, and must keep the name of its source".to_owned();
+        let why = "is a mirror, and must keep the name of its source".into();
         return Err(Refusal::Mirror { topic: topic.name.clone(), why });
     }
 

@@ -439,7 +439,7 @@ fn close_if_acks0_failed(
         (None, None) => return Ok(()),
         (Some(Rejection { message: Some(message), .. }), _) => message.clone(),
         (Some(rejection), _) => format!("error {}", rejection.error_code),
-        (None, Some(error)) => error.message.clone(),
+        (None, Some(error)) => error.message.to_string(),
     };
     Err(CloseReason::rejected(format!("a batch sent with acks=0 was not appended: {why}")))
 }

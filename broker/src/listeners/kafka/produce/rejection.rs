@@ -25,7 +25,7 @@ impl Rejection {
     /// Converts an error that may concern a transaction, whose code depends on the request's version.
     pub(super) fn of_request(error: RequestError, version: i16) -> Rejection {
         let error_code = TransactionRequest::Produce(version).error_code(&error);
-        Rejection { message: Some(error.message), ..error_code.into() }
+        Rejection { message: Some(error.message.into()), ..error_code.into() }
     }
 
     /// Converts a shard's error.
@@ -91,7 +91,7 @@ impl From<i16> for Rejection {
 impl From<RequestError> for Rejection {
     fn from(error: RequestError) -> Rejection {
         Rejection {
-            message: Some(error.message),
+            message: Some(error.message.into()),
             ..errors::error_code(error.code, RequestKind::Produce).into()
         }
     }

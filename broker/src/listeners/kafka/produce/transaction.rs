@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use quire_engine::transaction::request::{Enlistment, TransactionalProducer};
 use quire_protocol::batch::ProducerIdentity;
+use quire_protocol::sentence;
 use quire_protocol::transaction::TransactionErrorKind;
 use quire_shard::ProduceReply;
 use quire_shard::error::RequestError;
@@ -100,7 +101,7 @@ impl RequestTransaction {
         let Err(error) = produce::enlist(&client.caller, sender, appenders, enlistment).await else { return };
         if error.code.is_retriable() {
             // The shards reject the batches. They then also hold back the producer's later batches, which may be in flight.
-            self.coordinator_error = Some(error.message);
+            self.coordinator_error = Some(error.message.into());
             return;
         }
         let writes = topics.iter_mut().flat_map(|(_, writes)| writes);
@@ -120,7 +121,7 @@ impl RequestTransaction {
         let mut errors = replies.iter_mut().flatten().filter_map(|reply| reply.as_mut().err());
         if let Some(error) = errors.find(|error| error.transaction == Some(TransactionErrorKind::Concurrent))
         {
-            error.message = format!("{} ({cause})", error.message);
+            error.message = sentence!("{} ({cause})", error.message);
         }
     }
 }

@@ -187,7 +187,7 @@ fn writable_partitions(
 
 /// Logs the error's message, because these responses have no field for it.
 fn error_code(request: TransactionRequest, error: &RequestError) -> i16 {
-    tracing::debug!(?request, why = error.message, "a transactional request failed");
+    tracing::debug!(?request, why = &*error.message, "a transactional request failed");
     request.error_code(error)
 }
 

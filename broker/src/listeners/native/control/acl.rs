@@ -85,7 +85,8 @@ pub(super) fn check(caller: &Caller, request: &CheckAclRequest) -> Result<CheckA
         && operation == Operation::Create
         && resource == Resource::Topic("");
     let may_create_some_topic = is_about_any_topic.then(|| acl::may_create_some_topic(caller));
-    Ok(CheckAclResponse { allowed, reason, may_create_some_topic })
+    let (reason, advice) = reason.encode();
+    Ok(CheckAclResponse { allowed, reason, may_create_some_topic, advice })
 }
 
 pub(super) fn unknown_code_error(error: UnknownAclCode) -> RequestError {

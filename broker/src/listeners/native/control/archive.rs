@@ -1,5 +1,6 @@
 //! Translates the requests that enable and describe the archive.
 
+use quire_protocol::advice::Advice;
 use quire_protocol::rpc::control as sent;
 use quire_protocol::{CollectBTree, PartitionIndex, TopicPartition};
 use quire_shard::error::Result;
@@ -37,6 +38,7 @@ pub(super) async fn describe(
     let page = archive::describe(caller, request.topics.into_iter().collect_set(), first).await?;
     let topics =
         page.partitions.chunk_by(|a, b| a.topic == b.topic).filter_map(|ids| encode_topic(&page, ids));
+    let mut advice = Advice::default();
     Ok(sent::DescribeArchiveResponse {
         topics: topics.collect(),
         is_enabled: page.image.archive().is_some(),
@@ -51,7 +53,8 @@ pub(super) async fn describe(
         next_partition: page.next.map_or(0, |id| id.partition.0),
         url: page.url,
         is_read_only: Some(page.reports.is_read_only),
-        problems: page.reports.problems,
+        problems: advice.add_all(page.reports.problems),
+        advice: Some(advice),
     })
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use quire_engine::controller::brokers::usage::DiskSpace;
 use quire_engine::controller::image::events::Event;
 use quire_engine::controller::image::{self, BrokerState};
+use quire_protocol::advice::Sentence;
 use quire_protocol::rpc::control::{
     self, BrokerStatus, ClusterStatusResponse, CreateJoinTokenRequest, CreateJoinTokenResponse,
     DescribeClusterResponse, DrainBrokerRequest, DrainBrokerResponse, PartitionMove, PlanRebalanceRequest,
@@ -18,7 +19,7 @@ use quire_shard::error::Result;
 
 use super::values::{broker_ids, encode_partition};
 use crate::config::KafkaSecurity;
-use crate::findings::Finding;
+use crate::findings::{Finding, event_detail};
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
 use crate::handlers::status::{self, BrokerCounts, Status};
@@ -63,10 +64,9 @@ pub(super) async fn status(
     let brokers = image
         .brokers()
         .map(|broker| broker_status(broker, counts.brokers.get(&broker.id).copied().unwrap_or_default()));
-    let shown = suspects.iter().take(SUSPECTS_LISTED_MAX).map(|suspect| SuspectReplica {
-        topic: suspect.topic.to_string(),
-        partition: suspect.partition.0,
-        why: suspect.why.clone(),
+    let shown = suspects.iter().take(SUSPECTS_LISTED_MAX).map(|suspect| {
+        let (why, advice) = suspect.why.clone().encode();
+        SuspectReplica { topic: suspect.topic.to_string(), partition: suspect.partition.0, why, advice }
     });
     let listeners = &caller.context.settings.kafka.listen;
     let is_plaintext =
@@ -122,9 +122,11 @@ fn encode_condition(Finding { check, summary, detail }: Finding) -> control::Fin
         Severity::Error => control::Severity::Error,
         Severity::Event => control::Severity::Event,
     };
+    let (detail, advice) = detail.encode();
     control::Finding {
         summary,
         detail,
+        advice,
         needs_action: check.severity().needs_action(),
         check: check.name().to_owned(),
         severity: severity.into(),
@@ -134,9 +136,11 @@ fn encode_condition(Finding { check, summary, detail }: Finding) -> control::Fin
 
 fn encode_event(event: Event) -> control::Finding {
     let is_stored = event.number > 0;
+    let (detail, advice) = event_detail(&event).encode();
     control::Finding {
         summary: event.summary,
-        detail: event.detail,
+        detail,
+        advice,
         needs_action: true,
         check: event.check,
         severity: control::Severity::Event.into(),
@@ -155,7 +159,8 @@ pub(super) async fn dismiss_events(
 
 pub(super) async fn check_in_sync(caller: &Caller) -> Result<control::CheckInSyncResponse> {
     let (waiting_for, warnings) = status::check_safe_to_stop(caller).await?;
-    Ok(control::CheckInSyncResponse { waiting_for, warnings })
+    let (waiting_for, advice) = waiting_for.map(Sentence::encode).unzip();
+    Ok(control::CheckInSyncResponse { waiting_for, warnings, advice: advice.flatten() })
 }
 
 pub(super) async fn create_join_token(

@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use quire_engine::controller::image::mirrors::{MirrorState, TopicMirror};
+use quire_protocol::advice::Advice;
 use quire_protocol::rpc::control as sent;
 use quire_protocol::{CollectBTree, Offset, PartitionIndex};
 use quire_shard::error::Result;
@@ -53,13 +54,15 @@ pub(super) async fn start(
             unshared: it.unshared.iter().map(encode_range).collect(),
             kept_to: it.dropped.start.0,
         });
+        let mut advice = Advice::default();
         sent::StartedMirror {
             topic,
             partitions,
             is_new,
             resumed,
             notes,
-            error,
+            error: error.map(|error| advice.add(error)),
+            advice: Some(advice),
             waiting_for,
             returning: returning.collect(),
             is_deleted,
@@ -80,15 +83,19 @@ pub(super) async fn describe(
             sent::CopiedGroupOffsets { age_ms: it.age.map(millis), error: it.error, warnings: it.warnings },
         )
     });
+    let mut advice = Advice::default();
     let source_warnings = page.source_warnings.into_iter();
     Ok(sent::DescribeMirrorsResponse {
         source_warnings: source_warnings
-            .map(|(source, sentences)| (source.to_string(), sent::SourceWarnings { sentences }))
+            .map(|(source, sentences)| {
+                (source.to_string(), sent::SourceWarnings { sentences: advice.add_all(sentences) })
+            })
             .collect_map(),
-        topics: page.topics.into_iter().map(encode_topic).collect(),
+        topics: page.topics.into_iter().map(|topic| encode_topic(topic, &mut advice)).collect(),
         next_partition: page.next.as_ref().map_or(0, |(_, index)| index.0),
         next_topic: page.next.map(|(name, _)| name.to_string()),
         group_offsets: group_offsets.collect_map(),
+        advice: Some(advice),
     })
 }
 
@@ -102,7 +109,9 @@ pub(super) async fn promote(
         (true, true) => PromotionMode::ForcedKeepingAll,
     };
     let plan = mirrors::promote(caller, &selection(request.topics, request.prefix), mode).await?;
-    Ok(sent::PromoteMirrorsResponse { waiting_for: plan.waiting_for, warnings: plan.warnings })
+    let mut advice = Advice::default();
+    let (waiting_for, warnings) = (advice.add_all(plan.waiting_for), advice.add_all(plan.warnings));
+    Ok(sent::PromoteMirrorsResponse { waiting_for, warnings, advice: Some(advice) })
 }
 
 fn selection(names: Vec<String>, prefix: String) -> TopicSelection {
@@ -113,7 +122,7 @@ fn selection(names: Vec<String>, prefix: String) -> TopicSelection {
     }
 }
 
-fn encode_topic(status: TopicStatus) -> sent::MirroredTopic {
+fn encode_topic(status: TopicStatus, advice: &mut Advice) -> sent::MirroredTopic {
     let TopicStatus { name, mirror, warning, partitions, failover_loss, point_delay, is_followed } = status;
     let state = match mirror.state {
         MirrorState::Returning => sent::MirrorState::Returning,
@@ -129,8 +138,8 @@ fn encode_topic(status: TopicStatus) -> sent::MirroredTopic {
         state: state.into(),
         is_forced: mirror.is_forced,
         started_at: mirror.started_at.0,
-        warning,
-        partitions: partitions.into_iter().map(|it| encode_partition(&mirror, it)).collect(),
+        warning: warning.map(|warning| advice.add(warning)),
+        partitions: partitions.into_iter().map(|it| encode_partition(&name, &mirror, it, advice)).collect(),
         restore_point: mirror.point.as_ref().map(|point| sent::MirrorRestorePoint {
             time: point.time.map(|time| time.0),
             set: point.set.0.to_vec(),
@@ -142,7 +151,12 @@ fn encode_topic(status: TopicStatus) -> sent::MirroredTopic {
     }
 }
 
-fn encode_partition(mirror: &TopicMirror, status: PartitionStatus) -> sent::MirroredPartition {
+fn encode_partition(
+    topic: &str,
+    mirror: &TopicMirror,
+    status: PartitionStatus,
+    advice: &mut Advice,
+) -> sent::MirroredPartition {
     let stored = mirror.partition(status.index);
     let lag_ms = status.copy.as_ref().map(|copy| millis(copy.progress.lag));
     let copy = status.copy.unwrap_or_default();
@@ -156,12 +170,12 @@ fn encode_partition(mirror: &TopicMirror, status: PartitionStatus) -> sent::Mirr
         time_left_ms: copy.progress.time_left.map(millis),
         is_caught_up: status.is_caught_up,
         open_transactions: copy.open_transactions,
-        error: status.error,
+        error: status.error.map(|error| advice.add(error)),
         warning: copy.progress.warning,
-        halt: stored.halt.clone().map(|it| sent::MirrorHalt {
+        halt: stored.halt.as_ref().map(|it| sent::MirrorHalt {
             kind: it.kind.name().to_owned(),
             offset: it.offset.0,
-            message: it.message,
+            message: advice.add(it.sentence(&mirror.source, topic)),
         }),
         gaps: stored.gaps.iter().map(|gap| encode_range(&gap.offsets)).collect(),
         restore_offset: mirror.copied_point().map(|point| point.partition(status.index).end.0),

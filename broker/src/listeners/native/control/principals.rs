@@ -1,6 +1,7 @@
 //! Messages that describe a principal, preview changes of access, and list or withdraw join tokens.
 
 use quire_protocol::acl::AclBinding;
+use quire_protocol::advice::Advice;
 use quire_protocol::limits;
 use quire_protocol::rpc::control::{
     self, DescribePrincipalResponse, JoinTokenDescription, ListJoinTokensResponse, PreviewAccessRequest,
@@ -81,7 +82,9 @@ pub(super) async fn preview(caller: &Caller, request: PreviewAccessRequest) -> R
 
     let Preview { warnings, notes } = preview::preview(caller, changes).await?;
     let has_mapping_rules = !caller.context.settings.tls.external.principal_mapping_rules.is_empty();
-    Ok(PreviewAccessResponse { warnings, notes, has_mapping_rules })
+    let mut advice = Advice::default();
+    let (warnings, notes) = (advice.add_all(warnings), advice.add_all(notes));
+    Ok(PreviewAccessResponse { warnings, notes, has_mapping_rules, advice: Some(advice) })
 }
 
 pub(super) fn list_join_tokens(caller: &Caller) -> Result<ListJoinTokensResponse> {

@@ -1,7 +1,8 @@
 //! Translates the request for a restore.
 
-use quire_protocol::Timestamp;
+use quire_protocol::advice::{Advice, Sentence};
 use quire_protocol::rpc::control::{RestoreArchiveRequest, RestoreArchiveResponse};
+use quire_protocol::{Timestamp, sentence};
 use quire_shard::error::Result;
 
 use crate::archive::restore::{RestoreOptions, RestoreProgress};
@@ -23,6 +24,7 @@ pub(super) async fn restore(
         new_name: request.new_name,
         skips_damage: request.skips_damage,
     };
+    let mut advice = Advice::default();
     Ok(match restore::restore(caller, &request.url, options).await? {
         RestoreProgress::WaitingFor(step) => {
             RestoreArchiveResponse { waiting_for: Some(step), ..Default::default() }
@@ -36,15 +38,16 @@ pub(super) async fn restore(
             bytes: report.bytes,
             groups: report.groups,
             aborted_transactions: report.aborted_transactions,
-            warnings: shortened(report.warnings),
-            errors: shortened(report.errors),
+            warnings: advice.add_all(shortened(report.warnings)),
+            errors: advice.add_all(shortened(report.errors)),
+            advice: Some(advice),
         },
     })
 }
 
-fn shortened(mut lines: Vec<String>) -> Vec<String> {
+fn shortened(mut lines: Vec<Sentence>) -> Vec<Sentence> {
     let more = lines.len().saturating_sub(LINES_MAX);
     lines.truncate(LINES_MAX);
-    lines.extend((more > 0).then(|| format!("and {more} more; see --dry-run")));
+    lines.extend((more > 0).then(|| sentence!("and {more} more; see --dry-run")));
     lines
 }

@@ -13,8 +13,9 @@ use quire_engine::mirror::{
     next_promotion_step,
 };
 use quire_engine::restore_point::CopiedEnd;
+use quire_protocol::advice::Sentence;
 use quire_protocol::batch::BatchHeader;
-use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Timestamp, frame};
+use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Timestamp, frame, sentence};
 use quire_shard::clock::Now;
 use quire_shard::error::RequestError;
 use quire_shard::{CopyContent, CopyRequest, Event, PartitionHandle};
@@ -183,7 +184,7 @@ impl Copier {
                             &error.message,
                         );
                     }
-                    failed => self.machine.on_log_error(context.now, format!("{failed:?}")),
+                    failed => self.machine.on_log_error(context.now, sentence!("{failed:?}")),
                 }
                 None
             }
@@ -204,7 +205,7 @@ impl Copier {
                 self.machine.on_log_end(end, last);
             }
             Err(error) => {
-                self.machine.on_log_error(now, error.to_string());
+                self.machine.on_log_error(now, Sentence::new(&error));
                 if let ReadError::Corrupt { .. } = error {
                     self.events.push(Event::ReadFailed { partition: self.handle.id(), error });
                 }

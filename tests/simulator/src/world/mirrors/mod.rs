@@ -119,7 +119,7 @@ impl Mirror {
             ends_at: Time::ZERO + Duration::from_millis(rng.between(1500, 7000)),
             has_requested_planned: false,
             unreachable_until: Time::ZERO,
-            obstacle: Some(Obstacle::Wait("the source is being written".to_owned())),
+            obstacle: Some(Obstacle::Wait("the source is being written".into())),
             rng,
         }
     }

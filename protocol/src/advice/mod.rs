@@ -3,10 +3,15 @@
 //! Every advised command is a [`Command`], which quotes its values for a shell. A house test finds one that is written into a string.
 //! A command names no cluster until the command line adds the flags of its own invocation with [`Command::for_cluster`].
 //!
-//! A broker's message reaches the command line as a sentence: released brokers send nothing else, the metadata store sentences, and the
-//! client's error has no other field. [`rewrite_commands`] reads the commands of such a sentence back into values.
+//! A message that advises commands is a [`Sentence`]. It crosses the wire as its complete text, with its commands in an [`Advice`].
 
-use std::fmt::{self, Display, Write};
+mod sentence;
+
+use std::fmt::{self, Display};
+
+pub use crate::rpc::advice::Advice;
+use sentence::Mark;
+pub use sentence::Sentence;
 
 /// Builds a [`Command`] from its words after `quire`. Each `{}` takes one value, which stays one word:
 /// `command!("topic alter {} --config retention.ms={}", topic, ms)`.
@@ -36,9 +41,7 @@ const WITHOUT_CLUSTER: &[&str] = &[
     "profile remove",
     "profile use",
 ];
-/// The text before a command in a sentence.
-const OPENINGS: &[&str] = &[": ", "'", "`", "then "];
-/// In a sentence, these end a command if a space follows.
+/// A value that ends with one of these is quoted, because a reader would take it for the sentence's punctuation.
 const PUNCTUATION: [char; 4] = [',', ';', '.', ':'];
 
 /// A command that a user can paste into a shell.
@@ -122,77 +125,21 @@ impl Command {
     pub fn starts_with(&self, words: &str) -> bool {
         format!("{} ", self.words.join(" ")).starts_with(&format!("{words} "))
     }
-
-    /// Reads the words that follow `quire` at the start of `text`. Also returns the rest of the text.
-    fn parse(mut text: &str) -> (Command, &str) {
-        let mut command = Command::default();
-        while let Some(next) = text.strip_prefix(' ')
-            && let len @ 1.. = word_len(next)
-        {
-            let (word, rest) = next.split_at(len);
-            match command.words.last().is_some_and(|last| last == "--") {
-                true => command.trailing.push(word.to_owned()),
-                false => command.words.push(word.to_owned()),
-            }
-            text = rest;
-        }
-        if !command.trailing.is_empty() {
-            command.words.pop();
-        }
-        (command, text)
-    }
 }
 
 impl Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("quire")?;
-        let separator = (!self.trailing.is_empty()).then_some("--");
-        let words = self.words.iter().map(String::as_str).chain(separator);
-        words.chain(self.trailing.iter().map(String::as_str)).try_for_each(|word| write!(f, " {word}"))
-    }
-}
-
-/// Replaces each command of a sentence. A command follows a colon, a quote or "then", and ends at the next punctuation.
-pub fn rewrite_commands(sentence: &str, mut rewrite: impl FnMut(Command) -> Command) -> String {
-    let (mut rewritten, mut rest) = (String::new(), sentence);
-    while let Some((before, _)) = rest.split_once("quire ") {
-        rewritten += before;
-        rest = &rest[before.len() + "quire".len()..];
-        if !OPENINGS.iter().any(|opening| rewritten.ends_with(opening)) {
-            rewritten += "quire";
-            continue;
-        }
-        let (command, after) = Command::parse(rest);
-        let _ = write!(rewritten, "{}", rewrite(command));
-        rest = after;
-    }
-    rewritten + rest
-}
-
-/// Returns the length of the shell word at the start of `text`, without the punctuation that follows it.
-fn word_len(text: &str) -> usize {
-    let plain = text.find(|c| !is_plain(c)).unwrap_or(text.len());
-    let (prefix, rest) = text.split_at(plain);
-    let may_quote = prefix.is_empty() || prefix.ends_with('=');
-    match quoted_len(rest) {
-        Some(quoted) if may_quote => plain + quoted,
-        _ => prefix.trim_end_matches(PUNCTUATION).len(),
-    }
-}
-
-/// Returns the length of the value at the start of `text`, if [`shell_quote`] has quoted it.
-fn quoted_len(text: &str) -> Option<usize> {
-    let (has_escapes, mut rest) = match text.strip_prefix("$'") {
-        Some(rest) => (true, rest),
-        None => (false, text.strip_prefix('\'')?),
-    };
-    loop {
-        let at = rest.find(|c| c == '\'' || has_escapes && c == '\\')?;
-        rest = match rest[at..].strip_prefix('\'') {
-            Some(after) if after.starts_with("\\''") && !has_escapes => &after[3..],
-            Some(after) => return Some(text.len() - after.len()),
-            None => rest.get(at + 2..)?,
+        let write_word = |f: &mut fmt::Formatter<'_>, mark: Mark, word: &str| {
+            [" ", mark.as_str(), word].into_iter().try_for_each(|part| f.write_str(part))
         };
+
+        f.write_str(Mark::Command.as_str())?;
+        f.write_str("quire")?;
+        self.words.iter().try_for_each(|word| write_word(f, Mark::Word, word))?;
+        if !self.trailing.is_empty() {
+            f.write_str(" --")?;
+        }
+        self.trailing.iter().try_for_each(|word| write_word(f, Mark::TrailingWord, word))
     }
 }
 
@@ -233,8 +180,6 @@ fn is_plain(c: char) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-
     use super::*;
 
     #[test]
@@ -248,39 +193,6 @@ mod tests {
             (command!("topic alter t --config a={}", "b c"), "quire topic alter t --config 'a=b c'"),
         ] {
             assert_eq!(command.to_string(), expected);
-        }
-    }
-
-    #[test]
-    fn only_commands_that_use_a_cluster_get_its_flags() {
-        for expected in [
-            "to copy it: quire mirror start old a.b -F. Also missing: c",
-            "keep it with 'quire mirror promote t --force -F' (NOT_POSSIBLE)",
-            "to remove it: quire cluster rebalance -F, then quire cluster remove 3 -F (on any broker)",
-            "grant it: quire acl add 'ann lee' consume -F   or: quire user list -F",
-            "to acquire one, start 'quire dev' or run: quire cluster profile --data DIR",
-            "delete it there: quire topic delete t --profile source",
-        ] {
-            let sentence = expected.replace(" -F", "");
-            assert_eq!(rewrite_commands(&sentence, |command| command.for_cluster("-F")), expected);
-        }
-    }
-
-    proptest! {
-        #[test]
-        fn a_command_in_a_sentence_is_read_back_whole(
-            name in "[-a.,;:' \\\\$\né]{0,5}", value in "[-a.=' ]{0,3}",
-            around in prop::sample::select(vec![("run: ", ""), ("see '", "' first"), ("a: ", ". Or b"), ("(a: ", "); b")]),
-        ) {
-            let command = command!("group reset {} --topic {}", name, value);
-            let sentence = |command: &Command| format!("{}{command}{}", around.0, around.1);
-            let rewritten = rewrite_commands(&sentence(&command), |found| found.for_cluster("--profile p"));
-            prop_assert_eq!(rewritten, sentence(&command.for_cluster("--profile p")));
-        }
-
-        #[test]
-        fn other_text_is_unchanged(text in "(quire |: |[-a'$\\\\. é])*") {
-            prop_assert_eq!(rewrite_commands(&text, |command| command), text);
         }
     }
 }

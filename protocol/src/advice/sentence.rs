@@ -1,0 +1,322 @@
+//! A sentence for people, with the commands that it advises.
+//!
+//! `Display` is the only thing that an error type, a nested sentence and a format string have in common, so the commands travel through
+//! it. A [`Command`] writes an empty string, a [`Mark`], before each of its words. Every other writer ignores those. A [`Sentence`]
+//! recognizes them by their address, which no text can have.
+
+use std::fmt::{self, Debug, Display, Write};
+use std::ops::Deref;
+
+use super::Command;
+use crate::rpc::advice::{Advice, AdvisedCommand};
+
+/// Like `format!`, but returns a [`Sentence`], which keeps the commands among the arguments as values.
+#[macro_export]
+macro_rules! sentence {
+    ($($arguments:tt)*) => {{
+        // The statement drops the arguments, which a future could not hold across an await.
+        let sentence = $crate::advice::Sentence::new(format_args!($($arguments)*));
+        sentence
+    }};
+}
+
+/// A complete text, and the commands in it. Formatting a sentence into another one keeps its commands; a `String` loses them.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Sentence {
+    text: String,
+    /// Each command with the offset of its first byte, in order.
+    commands: Vec<(usize, Command)>,
+    /// Whether a part of the text came without values, so that it may have further commands.
+    has_unknown_part: bool,
+}
+
+/// Says what a [`Command`] or a [`Sentence`] writes next.
+#[derive(Clone, Copy)]
+pub(super) enum Mark {
+    Command = 1,
+    Word = 2,
+    TrailingWord = 3,
+    UnknownPart = 4,
+}
+
+/// Each mark is an empty slice from the inside of this string.
+static MARKS: &str = "marks of a sentence";
+
+struct Recorder {
+    sentence: Sentence,
+    last_mark: Option<Mark>,
+}
+
+impl Sentence {
+    /// Formats a value, such as an error, and keeps the commands that it displays.
+    pub fn new(text: impl Display) -> Sentence {
+        let mut recorder = Recorder { sentence: Sentence::default(), last_mark: None };
+        write!(recorder, "{text}").expect("the recorder does not fail");
+        recorder.sentence
+    }
+
+    /// Restores a fixed or stored text, given the commands that its writer may have advised. Only a command's last occurrence counts,
+    /// because such a text has its advice after the names that it quotes.
+    pub fn restore(text: &str, advised: impl IntoIterator<Item = Command>) -> Sentence {
+        let placed =
+            advised.into_iter().filter_map(|command| Some((text.rfind(&command.to_string())?, command)));
+        Sentence::with_commands(text.to_owned(), placed.collect())
+    }
+
+    /// Returns the text and its commands, for a message that has no other sentence.
+    pub fn encode(self) -> (String, Option<Advice>) {
+        let mut advice = Advice::default();
+        (advice.add(self), Some(advice))
+    }
+
+    /// Finds the commands of a received text among those of its message. A broker of 0.1.6 sends no `advice`.
+    pub fn decode(text: String, advice: Option<&Advice>) -> Sentence {
+        let Some(advice) = advice else { return Sentence { has_unknown_part: true, ..text.into() } };
+        let crc = crc32fast::hash(text.as_bytes());
+        let own = advice.commands.iter().filter(|sent| sent.sentence_crc == crc).map(|sent| {
+            (sent.start as usize, Command { words: sent.words.clone(), trailing: sent.trailing.clone() })
+        });
+        let has_unknown_part = advice.incomplete_crcs.contains(&crc);
+        Sentence { has_unknown_part, ..Sentence::with_commands(text, own.collect()) }
+    }
+
+    /// Returns the advised commands, in order.
+    pub fn commands(&self) -> impl Iterator<Item = &Command> {
+        self.commands.iter().map(|(_, command)| command)
+    }
+
+    /// Replaces each command.
+    #[must_use]
+    pub fn map_commands(&self, map: impl Fn(&Command) -> Command) -> Sentence {
+        Sentence::new(fmt::from_fn(|f| self.write(f, &map)))
+    }
+
+    /// Returns the text with the flags that select a cluster in each command. If some commands may be unknown, the text ends with a
+    /// request to add the flags by hand.
+    pub fn for_cluster(&self, flags_of: impl Fn(&Command) -> String) -> String {
+        let text = self.map_commands(|command| command.clone().for_cluster(&flags_of(command))).text;
+        let flags = if self.has_unknown_part { flags_of(&Command::default()) } else { String::new() };
+        if flags.is_empty() { text } else { format!("{text} (add {flags} to any command in this message)") }
+    }
+
+    /// Cuts the text to at most this many bytes.
+    #[must_use]
+    pub fn truncated(mut self, bytes_max: usize) -> Sentence {
+        let mut end = self.text.floor_char_boundary(bytes_max);
+        // A part of a command could be another command.
+        while let Some((start, _)) =
+            self.commands.pop_if(|(start, command)| *start + command.to_string().len() > end)
+        {
+            end = end.min(start);
+        }
+        self.text.truncate(end);
+        self
+    }
+
+    /// Keeps the commands that the text has at their offsets, because those come from outside.
+    fn with_commands(text: String, mut commands: Vec<(usize, Command)>) -> Sentence {
+        commands.sort_by_key(|(start, _)| *start);
+        let mut end = 0;
+        commands.retain(|(start, command)| {
+            let written = command.to_string();
+            let is_there = *start >= end && text.get(*start..).is_some_and(|rest| rest.starts_with(&written));
+            if is_there {
+                end = start + written.len();
+            }
+            is_there
+        });
+        Sentence { text, commands, has_unknown_part: false }
+    }
+
+    fn write(&self, f: &mut fmt::Formatter<'_>, map: impl Fn(&Command) -> Command) -> fmt::Result {
+        if self.has_unknown_part {
+            f.write_str(Mark::UnknownPart.as_str())?;
+        }
+        let mut end = 0;
+        for (start, command) in &self.commands {
+            write!(f, "{}{}", &self.text[end..*start], map(command))?;
+            end = start + command.to_string().len();
+        }
+        f.write_str(&self.text[end..])
+    }
+}
+
+impl Advice {
+    /// Adds a sentence's commands, and returns its text for another field of the same message.
+    pub fn add(&mut self, sentence: Sentence) -> String {
+        let sentence_crc = crc32fast::hash(sentence.text.as_bytes());
+        self.commands.extend(sentence.commands.into_iter().map(|(start, Command { words, trailing })| {
+            AdvisedCommand { sentence_crc, start: start as u32, words, trailing }
+        }));
+        if sentence.has_unknown_part {
+            self.incomplete_crcs.push(sentence_crc);
+        }
+        sentence.text
+    }
+
+    /// Like [`Advice::add`], for a list.
+    pub fn add_all(&mut self, sentences: Vec<Sentence>) -> Vec<String> {
+        sentences.into_iter().map(|sentence| self.add(sentence)).collect()
+    }
+}
+
+/// Prost derives `Eq` for no message with a list of messages.
+impl Eq for Advice {}
+
+impl Mark {
+    pub(super) fn as_str(self) -> &'static str {
+        &MARKS[self as usize..self as usize]
+    }
+}
+
+impl Write for Recorder {
+    fn write_str(&mut self, text: &str) -> fmt::Result {
+        let sentence = &mut self.sentence;
+        let marks = [Mark::Command, Mark::Word, Mark::TrailingWord, Mark::UnknownPart];
+        let mark = marks.into_iter().find(|mark| std::ptr::eq(mark.as_str(), text));
+        match (mark, self.last_mark, sentence.commands.last_mut()) {
+            (Some(Mark::Command), ..) => sentence.commands.push((sentence.text.len(), Command::default())),
+            (Some(Mark::UnknownPart), ..) => sentence.has_unknown_part = true,
+            (None, Some(Mark::Word), Some((_, command))) => command.words.push(text.to_owned()),
+            (None, Some(Mark::TrailingWord), Some((_, command))) => command.trailing.push(text.to_owned()),
+            _ => {}
+        }
+        self.last_mark = mark;
+        sentence.text.write_str(text)
+    }
+}
+
+impl Display for Sentence {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.write(f, Command::clone)
+    }
+}
+
+impl Debug for Sentence {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        Debug::fmt(&self.text, f)
+    }
+}
+
+impl Deref for Sentence {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        &self.text
+    }
+}
+
+impl PartialEq<&str> for Sentence {
+    fn eq(&self, text: &&str) -> bool {
+        self.text == *text
+    }
+}
+
+/// For a text without commands.
+impl From<String> for Sentence {
+    fn from(text: String) -> Sentence {
+        Sentence { text, ..Sentence::default() }
+    }
+}
+
+/// For a text without commands.
+impl From<&str> for Sentence {
+    fn from(text: &str) -> Sentence {
+        text.to_owned().into()
+    }
+}
+
+/// For readers without flags, such as Kafka's clients and the log.
+impl From<Sentence> for String {
+    fn from(sentence: Sentence) -> String {
+        sentence.text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::command;
+
+    fn flagged(sentence: &Sentence) -> String {
+        sentence.for_cluster(|_| "-F".to_owned())
+    }
+
+    fn received(sentence: Sentence) -> Sentence {
+        let (text, advice) = sentence.encode();
+        Sentence::decode(text, advice.as_ref())
+    }
+
+    #[test]
+    fn commands_pass_through_errors_and_other_sentences() {
+        #[derive(Debug, thiserror::Error)]
+        #[error("{why}; or run '{}'", command!("group reset {} --to end", "-g"))]
+        struct Refusal {
+            why: Sentence,
+        }
+
+        let refusal = Refusal { why: sentence!("see: {}", command!("topic list")) };
+        assert_eq!(refusal.to_string(), "see: quire topic list; or run 'quire group reset --to end -- '-g''");
+        assert_eq!(
+            flagged(&received(sentence!("é: {refusal}."))),
+            "é: see: quire topic list -F; or run 'quire group reset --to end -F -- '-g''."
+        );
+    }
+
+    #[test]
+    fn only_commands_that_use_a_cluster_get_its_flags() {
+        let [dev, data, other] =
+            [command!("dev"), command!("cluster profile --data DIR"), command!("ping --profile source")];
+        let sentence = sentence!("{dev}, {data} or {other}");
+        assert_eq!(flagged(&sentence), sentence.text);
+    }
+
+    #[test]
+    fn a_users_text_is_no_command() {
+        let name = "see: quire topic list";
+        let mut advice = Advice::default();
+        let texts =
+            advice.add_all(vec![sentence!("see: {}; {name}", command!("topic list")), sentence!("{name}")]);
+        let shown = texts.into_iter().map(|text| flagged(&Sentence::decode(text, Some(&advice))));
+        assert_eq!(Vec::from_iter(shown), ["see: quire topic list -F; see: quire topic list", name]);
+    }
+
+    #[test]
+    fn a_text_without_values_asks_for_the_flags_also_after_a_relay() {
+        let old = Sentence::decode("see: quire topic list".to_owned(), None);
+        let relayed = received(sentence!("broker 2: {old}"));
+        assert_eq!(
+            flagged(&relayed),
+            "broker 2: see: quire topic list (add -F to any command in this message)"
+        );
+        assert_eq!(relayed.for_cluster(|_| String::new()), "broker 2: see: quire topic list");
+    }
+
+    #[test]
+    fn a_stored_text_gets_the_commands_that_it_has() {
+        let stored =
+            Sentence::restore("\"quire ping\" failed: quire ping", [command!("user list"), command!("ping")]);
+        assert_eq!(flagged(&stored), "\"quire ping\" failed: quire ping -F");
+    }
+
+    #[test]
+    fn truncation_leaves_no_part_of_a_command() {
+        let sentence = sentence!("{}; {}", command!("ping"), command!("topic delete {}", "orders"));
+        assert_eq!(flagged(&sentence.clone().truncated(sentence.len() - 1)), "quire ping -F; ");
+        assert_eq!(sentence.clone().truncated(sentence.len()), sentence);
+    }
+
+    proptest! {
+        #[test]
+        fn received_values_never_change_the_text(
+            text in "(quire a|é| ){0,4}", starts in prop::collection::vec(0u32..20, 0..4), word in "a?",
+        ) {
+            let sentence_crc = crc32fast::hash(text.as_bytes());
+            let command = |start| AdvisedCommand { sentence_crc, start, words: vec![word.clone()], trailing: vec![] };
+            let advice = Advice { commands: starts.into_iter().map(command).collect(), incomplete_crcs: vec![] };
+            prop_assert_eq!(Sentence::decode(text.clone(), Some(&advice)).to_string(), text);
+        }
+    }
+}
