@@ -57,6 +57,11 @@ impl Catalog {
         }
     }
 
+    /// Returns the metadata after the last readable record.
+    pub fn image(&self) -> &Image {
+        &self.image
+    }
+
     /// Returns the topic's partition count, or 0 if it was deleted.
     pub fn partitions(&self, id: TopicId) -> u32 {
         self.image.replicated_topic(id).map_or(0, |topic| topic.partitions.len() as u32)

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use quire_base::hex::{hex, unhex};
 use quire_base::random::random;
 use quire_protocol::BrokerId;
-use quire_storage::Journal;
 use quire_storage::disk::Disk;
 use quire_storage::small_file::{self, Format, LoadError};
 
@@ -18,7 +17,7 @@ const CLUSTER_ID_LEN: usize = 16;
 const DIRECTORY_ID_LEN: usize = 16;
 const BODY_LEN: usize = 4 + CLUSTER_ID_LEN + DIRECTORY_ID_LEN + 1;
 const FILE_FORMAT: Format = Format { magic: *b"QBRK", version: 2, body_len_max: BODY_LEN };
-/// The same body, while the directory has a journal. Releases that would ignore its records refuse this version.
+/// The same body. Releases up to 0.1.6 store this version while the directory has a journal.
 const FORMAT_WITH_JOURNAL: Format = Format { version: 3, ..FILE_FORMAT };
 /// The format of standalone brokers, without directory id and membership.
 const FORMAT_1: Format = Format { version: 1, body_len_max: 4 + CLUSTER_ID_LEN, ..FILE_FORMAT };
@@ -212,19 +211,7 @@ impl BrokerIdentity {
     }
 
     fn store(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-        let format = if Journal::exists(disk, dir)? { FORMAT_WITH_JOURNAL } else { FILE_FORMAT };
-        small_file::replace(disk, dir, IDENTITY_FILE, format, &self.encode()?)
-    }
-
-    /// Locks out the releases that have no journal, or lets them use the directory again. Blocking.
-    pub(crate) fn set_has_journal(&self, disk: &dyn Disk, dir: &Path, has_journal: bool) -> io::Result<()> {
-        let format = if has_journal { FORMAT_WITH_JOURNAL } else { FILE_FORMAT };
-        match small_file::load(disk, dir, IDENTITY_FILE, format) {
-            // An earlier attempt may have failed before it synced the name.
-            Ok(_) if has_journal => disk.sync_dir(dir),
-            Ok(_) => Ok(()),
-            Err(_) => small_file::replace(disk, dir, IDENTITY_FILE, format, &self.encode()?),
-        }
+        small_file::replace(disk, dir, IDENTITY_FILE, FILE_FORMAT, &self.encode()?)
     }
 
     fn encode(&self) -> io::Result<Vec<u8>> {
@@ -375,20 +362,6 @@ mod tests {
         let drawn = open(&disk, dir).expect("new").identity;
         disk.crash(&CrashOptions { data: Survival::Nothing, names: Survival::Nothing });
         assert_eq!(open(&disk, dir).expect("it is there").identity, drawn);
-    }
-
-    #[test]
-    fn earlier_releases_cannot_read_the_identity_while_there_is_a_journal() {
-        let disk = SimDisk::new(1);
-        let dir = Path::new("/srv/quire");
-        let identity = open(&disk, dir).expect("new").identity;
-        for has_journal in [true, true, false] {
-            identity.set_has_journal(&disk, dir, has_journal).expect("room");
-            disk.crash(&CrashOptions { data: Survival::Nothing, names: Survival::Nothing });
-            assert_eq!(small_file::load(&disk, dir, IDENTITY_FILE, FILE_FORMAT).is_err(), has_journal);
-            assert_eq!(BrokerIdentity::peek(&disk, dir).as_ref(), Some(&identity));
-            assert_eq!(open(&disk, dir).expect("this release reads both").identity, identity);
-        }
     }
 
     #[test]

@@ -189,7 +189,7 @@ pub struct GroupOffset {
     pub negative: ::core::option::Option<i64>,
     #[prost(string, tag = "5")]
     pub metadata: ::prost::alloc::string::String,
-    /// The start offset that share.auto.offset.reset chose. Older releases skip this field and the next two.
+    /// The start offset that share.auto.offset.reset chose.
     #[prost(uint64, optional, tag = "6")]
     pub initial_offset: ::core::option::Option<u64>,
     /// How many records a share group has given up, and the time of the last one.
@@ -217,10 +217,10 @@ pub mod standby_request {
         /// A group. For the user who has its records copied into dead letters.
         #[prost(string, tag = "3")]
         CopyUser(::prost::alloc::string::String),
-        /// For the topics that were deleted or promoted. Before 0.1.5, the error is INVALID_REQUEST.
+        /// For the topics that were deleted or promoted.
         #[prost(message, tag = "4")]
         TopicReport(super::TopicReportRequest),
-        /// For a page of users, from this name on. Before 0.1.6, the error is INVALID_REQUEST.
+        /// For a page of users, from this name on.
         #[prost(string, tag = "5")]
         UsersFrom(::prost::alloc::string::String),
     }
@@ -246,7 +246,7 @@ pub struct StandbyResponse {
     pub copy_user: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "20")]
     pub topic_report: ::core::option::Option<TopicReport>,
-    /// Whether the restore point lacks groups that the user may not describe. Absent before 0.1.5.
+    /// Whether the restore point lacks groups that the user may not describe.
     #[prost(bool, optional, tag = "21")]
     pub has_hidden_groups: ::core::option::Option<bool>,
     /// The ids of the readable topics that were not requested and are in the restore point's links, by name.
@@ -303,7 +303,7 @@ pub struct TopicReportRequest {
     /// The topics that it copies, or is about to.
     #[prost(message, optional, tag = "2")]
     pub copied: ::core::option::Option<TopicIds>,
-    /// Whether an operator has asked for the copies. Only then may their note raise the feature level.
+    /// Always true. A source of the previous release needs it to store the note.
     #[prost(bool, tag = "3")]
     pub is_requested: bool,
 }

@@ -53,7 +53,7 @@ pub mod request {
         RemoveAcl(crate::rpc::metadata::Acl),
         #[prost(message, tag = "70")]
         ChangeAcls(super::ChangeAcls),
-        /// Replaces change_acls if an entry has a host, which an older controller would ignore.
+        /// The same as change_acls. Only the previous release sends it.
         #[prost(message, tag = "71")]
         ChangeHostAcls(super::ChangeAcls),
         #[prost(message, tag = "75")]
@@ -64,7 +64,7 @@ pub mod request {
         IssueToken(super::IssueToken),
         #[prost(message, tag = "20")]
         RedeemToken(super::RedeemToken),
-        /// The hash of the token's secret. Needs feature level 6.
+        /// The hash of the token's secret.
         #[prost(bytes, tag = "210")]
         WithdrawToken(::prost::alloc::vec::Vec<u8>),
         #[prost(bytes, tag = "21")]
@@ -83,6 +83,7 @@ pub mod request {
         MarkSlow(super::BrokerEpoch),
         #[prost(message, tag = "51")]
         MarkQuick(super::BrokerEpoch),
+        /// Only the previous release sends this and announce_level. They change nothing.
         #[prost(message, tag = "31")]
         AdvertiseKafka(crate::rpc::metadata::KafkaAdvertised),
         #[prost(message, tag = "32")]
@@ -118,7 +119,6 @@ pub mod request {
         ArchiveRemoved(::prost::alloc::vec::Vec<u8>),
         #[prost(message, tag = "170")]
         Deletion(super::DeletionRequest),
-        /// These four are sent only once every broker has feature level 6.
         #[prost(message, tag = "200")]
         StoreEvent(crate::rpc::metadata::Event),
         #[prost(message, tag = "201")]
@@ -141,7 +141,6 @@ pub struct BrokerIds {
     #[prost(uint32, repeated, tag = "1")]
     pub ids: ::prost::alloc::vec::Vec<u32>,
 }
-/// Sent only once every broker has feature level 4.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DeletionRequest {
     #[prost(oneof = "deletion_request::Body", tags = "1, 2, 3, 4")]
@@ -169,11 +168,10 @@ pub struct SoftDelete {
     pub keep_ms: u64,
     #[prost(message, optional, tag = "3")]
     pub size: ::core::option::Option<crate::rpc::metadata::TopicSize>,
-    /// If set, a topic with another id is not deleted. A controller below level 6 ignores it.
+    /// If set, a topic with another id is not deleted.
     #[prost(bytes = "vec", optional, tag = "4")]
     pub topic_id: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
 }
-/// A controller below level 5 ignores the fields from 3 on, and refuses a name that is taken.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Undelete {
     #[prost(bytes = "vec", tag = "1")]
@@ -232,7 +230,7 @@ pub struct ChangeGroupConfig {
     pub set: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "3")]
     pub unset: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The user who makes the change, and its address. Both are empty if an older broker sends the request.
+    /// The user who makes the change, and its address.
     #[prost(string, tag = "4")]
     pub principal: ::prost::alloc::string::String,
     #[prost(string, tag = "5")]
@@ -325,7 +323,7 @@ pub struct ChangeInSync {
     pub partition_epoch: u32,
     #[prost(message, repeated, tag = "5")]
     pub in_sync: ::prost::alloc::vec::Vec<BrokerEpoch>,
-    /// A member of in_sync that holds the leader's whole log and more, and should lead instead. Brokers up to 0.1.3 omit it.
+    /// A member of in_sync that holds the leader's whole log and more, and should lead instead.
     #[prost(uint32, optional, tag = "6")]
     pub successor: ::core::option::Option<u32>,
     /// With a successor: the leader's log end offset.
@@ -341,7 +339,7 @@ pub struct ReportSuspect {
     /// Set if a follower reports the broker, which leads in this epoch; absent if the broker reports itself.
     #[prost(uint32, optional, tag = "3")]
     pub leader_epoch: ::core::option::Option<u32>,
-    /// If the broker reports itself: the leader epoch of the replica's role when it found the fault. Brokers up to 0.1.1 omit it.
+    /// If the broker reports itself: the leader epoch of the replica's role when it found the fault.
     #[prost(uint32, optional, tag = "4")]
     pub found_in_epoch: ::core::option::Option<u32>,
 }
@@ -381,7 +379,7 @@ pub struct CreateTopic {
     pub config: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
     #[prost(bool, tag = "5")]
     pub validate_only: bool,
-    /// Kafka's settings that have no effect. A controller of the first release would reject them in config.
+    /// Kafka's settings that have no effect.
     #[prost(btree_map = "string, string", tag = "6")]
     pub inert: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
     /// The user that asks for the topic; empty for the brokers' own topics.
@@ -401,7 +399,7 @@ pub struct AlterTopic {
     pub set_config: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "4")]
     pub unset_config: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The settings among those that are set which are stored as defaults. A controller below level 6 ignores it.
+    /// The settings among those that are set which are stored as defaults.
     #[prost(string, repeated, tag = "200")]
     pub inherited: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -540,13 +538,11 @@ pub mod login_request {
         SwitchAuthority(bool),
         #[prost(bool, tag = "10")]
         EndRotation(bool),
-        /// Needs feature level 2.
         #[prost(message, tag = "95")]
         SetCredential(super::SetScramCredential),
-        /// The mechanism. Needs feature level 2.
+        /// The mechanism.
         #[prost(int32, tag = "96")]
         DeleteCredential(i32),
-        /// The following need feature level 6.
         #[prost(message, tag = "97")]
         RotatePassword(super::RotatePassword),
         /// The new series.
@@ -618,10 +614,8 @@ pub mod mirror_request {
         AddPartitions(super::AddMirrorPartitions),
         #[prost(message, tag = "3")]
         Promote(super::PromoteMirrors),
-        /// Needs feature level 4.
         #[prost(message, tag = "4")]
         FollowSettings(super::FollowMirrorSettings),
-        /// These four need feature level 4.
         #[prost(message, tag = "5")]
         StorePoints(super::StoreMirrorPoints),
         #[prost(message, tag = "6")]
@@ -630,7 +624,6 @@ pub mod mirror_request {
         BeginReturn(super::StartMirror),
         #[prost(message, tag = "8")]
         FinishReturn(super::FinishReturn),
-        /// The others need feature level 5.
         #[prost(message, tag = "9")]
         Follow(crate::rpc::metadata::MirrorSelection),
         #[prost(message, tag = "10")]
@@ -700,7 +693,7 @@ pub struct FinishReturn {
     pub from: ::prost::alloc::vec::Vec<u64>,
     #[prost(uint64, repeated, tag = "3")]
     pub to: ::prost::alloc::vec::Vec<u64>,
-    /// For the partitions whose archives have dropped offsets. Needs feature level 5.
+    /// For the partitions whose archives have dropped offsets.
     #[prost(message, repeated, tag = "4")]
     pub heads: ::prost::alloc::vec::Vec<HeadProposal>,
 }
@@ -717,12 +710,12 @@ pub struct StartMirror {
     pub topic_id: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
     #[prost(bool, tag = "5")]
     pub accepts_gaps: bool,
-    /// The controller ignores these two until every broker has feature level 4.
+    /// Always true. A controller of the previous release needs it to follow the source's settings.
     #[prost(bool, tag = "6")]
     pub is_tracked: bool,
     #[prost(string, optional, tag = "7")]
     pub prefix: ::core::option::Option<::prost::alloc::string::String>,
-    /// The settings that the source's topic has as defaults. A controller below level 6 ignores it.
+    /// The settings that the source's topic has as defaults.
     #[prost(string, repeated, tag = "8")]
     pub inherited: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }

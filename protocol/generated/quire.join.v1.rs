@@ -27,7 +27,7 @@ pub struct JoinRequest {
     #[prost(string, tag = "9")]
     pub address: ::prost::alloc::string::String,
     /// With a proof: the sender is not a broker, and asks only for an administrator's certificate for client_key. It sends no
-    /// broker_key, so releases before 0.1.3 refuse with INVALID_REQUEST.
+    /// broker_key.
     #[prost(bool, tag = "10")]
     pub is_administrator: bool,
 }

@@ -3,8 +3,7 @@
 pub struct MetadataRecord {
     #[prost(oneof = "metadata_record::Body", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 30, 31, 85, 70, 71, 75, 110, 120, 160, 170, 171, 172, 111, 112")]
     pub body: ::core::option::Option<metadata_record::Body>,
-    /// Kinds that older brokers must be able to skip. A broker stops at an unknown body, so these come with a body that changes nothing:
-    /// cluster_created with the id that the cluster has.
+    /// These kinds come with a body that changes nothing: cluster_created with the id that the cluster has.
     #[prost(oneof = "metadata_record::Addition", tags = "40, 41, 42, 200, 201, 202")]
     pub addition: ::core::option::Option<metadata_record::Addition>,
 }
@@ -57,43 +56,35 @@ pub mod metadata_record {
         /// The cluster uses formats of this feature level from here on.
         #[prost(uint32, tag = "31")]
         LevelRaised(u32),
-        /// Needs feature level 2.
         #[prost(message, tag = "85")]
         ThrottlesChanged(super::Throttles),
-        /// These two need feature level 2.
         #[prost(message, tag = "70")]
         AclBindingAdded(super::AclBinding),
         #[prost(message, tag = "71")]
         AclBindingRemoved(super::AclBinding),
-        /// Replaces all quotas of the entity. Needs feature level 2.
+        /// Replaces all quotas of the entity.
         #[prost(message, tag = "75")]
         QuotasChanged(super::QuotaEntry),
-        /// Needs feature level 3.
         #[prost(message, tag = "110")]
         MirrorChanged(super::MirrorChanged),
-        /// Needs feature level 3.
         #[prost(message, tag = "120")]
         ArchiveChanged(super::ArchiveChanged),
-        /// Replaces all settings of the group. Needs feature level 3.
+        /// Replaces all settings of the group.
         #[prost(message, tag = "160")]
         GroupConfigChanged(super::GroupConfig),
-        /// These two need feature level 4.
         #[prost(message, tag = "170")]
         TopicSoftDeleted(super::TopicSoftDeleted),
         #[prost(message, tag = "171")]
         TopicUndeleted(super::TopicUndeleted),
-        /// Needs feature level 5.
         #[prost(message, tag = "172")]
         TopicRenamed(super::TopicRenamed),
-        /// Replaces all selections. Needs feature level 5.
+        /// Replaces all selections.
         #[prost(message, tag = "111")]
         SelectionsChanged(super::MirrorSelections),
-        /// Needs feature level 5.
         #[prost(message, tag = "112")]
         CopiesNoted(super::CopiesNoted),
     }
-    /// Kinds that older brokers must be able to skip. A broker stops at an unknown body, so these come with a body that changes nothing:
-    /// cluster_created with the id that the cluster has.
+    /// These kinds come with a body that changes nothing: cluster_created with the id that the cluster has.
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Addition {
         #[prost(message, tag = "40")]
@@ -102,7 +93,6 @@ pub mod metadata_record {
         TopicDefaultsChanged(super::TopicDefaultsChanged),
         #[prost(message, tag = "42")]
         LevelAnnounced(super::BrokerLevel),
-        /// These three are written once every broker has feature level 6.
         #[prost(message, tag = "200")]
         EventStored(super::Event),
         #[prost(message, tag = "201")]
@@ -194,7 +184,7 @@ pub struct TopicDefaultsChanged {
     #[prost(btree_map = "string, string", tag = "1")]
     pub defaults: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
 }
-/// Separate from a topic's config, in which the first release rejects unknown keys.
+/// Separate from a topic's config, which has only the settings of the first release.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ConfigNotes {
     /// The settings that are not among the overrides, and requested values.
@@ -203,7 +193,7 @@ pub struct ConfigNotes {
     /// Keys of the config that the topic got as defaults.
     #[prost(string, repeated, tag = "2")]
     pub inherited: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// A client's request for metadata created the topic. Brokers below level 5 skip it.
+    /// A client's request for metadata created the topic.
     #[prost(bool, tag = "3")]
     pub is_auto_created: bool,
 }
@@ -225,10 +215,10 @@ pub struct BrokerRegistered {
     pub port: u32,
     #[prost(string, tag = "5")]
     pub rack: ::prost::alloc::string::String,
-    /// 16 random bytes, new for each process start; empty in records of older brokers.
+    /// 16 random bytes, new for each process start; empty in records of early releases.
     #[prost(bytes = "vec", tag = "6")]
     pub incarnation: ::prost::alloc::vec::Vec<u8>,
-    /// 16 random bytes, generated with the data directory; empty in records of older brokers.
+    /// 16 random bytes, generated with the data directory; empty in records of early releases.
     #[prost(bytes = "vec", tag = "7")]
     pub directory: ::prost::alloc::vec::Vec<u8>,
     /// Its address for other brokers.
@@ -256,7 +246,7 @@ pub struct BrokerRegistered {
     /// The highest feature level that the broker can read.
     #[prost(uint32, tag = "19")]
     pub level: u32,
-    /// The broker is much slower than the others, and in sync only where a partition needs it. Brokers below level 4 ignore this.
+    /// The broker is much slower than the others, and in sync only where a partition needs it.
     #[prost(bool, tag = "20")]
     pub is_slow: bool,
 }
@@ -313,7 +303,7 @@ pub struct PartitionAssignment {
     /// One of these replicas must be in sync with the leader before any other can be.
     #[prost(uint32, repeated, tag = "14")]
     pub witness_replicas: ::prost::alloc::vec::Vec<u32>,
-    /// The replicas before the running reassignment, in their order. Older brokers ignore and omit them.
+    /// The replicas before the running reassignment, in their order.
     #[prost(uint32, repeated, tag = "15")]
     pub original_replicas: ::prost::alloc::vec::Vec<u32>,
 }
@@ -342,10 +332,9 @@ pub struct TopicCreated {
     pub created_at: i64,
     #[prost(message, optional, tag = "7")]
     pub notes: ::core::option::Option<ConfigNotes>,
-    /// The user whose quota the partitions count against; empty if there is none. Older brokers skip it.
+    /// The user whose quota the partitions count against; empty if there is none.
     #[prost(string, tag = "75")]
     pub creator: ::prost::alloc::string::String,
-    /// Brokers below level 6 skip it.
     #[prost(enumeration = "TopicOrigin", tag = "200")]
     pub origin: i32,
 }
@@ -461,7 +450,7 @@ pub struct AclBinding {
     pub operation: i32,
     #[prost(int32, tag = "7")]
     pub permission: i32,
-    /// Absent for all hosts. Needs feature level 3.
+    /// Absent for all hosts.
     #[prost(string, optional, tag = "8")]
     pub host: ::core::option::Option<::prost::alloc::string::String>,
 }
@@ -526,7 +515,6 @@ pub struct TokenIssued {
     pub secret_hash: ::prost::alloc::vec::Vec<u8>,
     #[prost(sint64, tag = "2")]
     pub expires_at: i64,
-    /// Older brokers skip it.
     #[prost(message, optional, tag = "3")]
     pub issuer: ::core::option::Option<TokenIssuer>,
 }
@@ -610,12 +598,10 @@ pub struct Snapshot {
     pub archive: ::core::option::Option<ArchiveImage>,
     #[prost(message, repeated, tag = "160")]
     pub group_configs: ::prost::alloc::vec::Vec<GroupConfig>,
-    /// These two need feature level 5.
     #[prost(message, repeated, tag = "111")]
     pub selections: ::prost::alloc::vec::Vec<MirrorSelection>,
     #[prost(message, repeated, tag = "112")]
     pub copied_topics: ::prost::alloc::vec::Vec<CopiedTopic>,
-    /// Brokers below feature level 6 drop these four.
     #[prost(message, repeated, tag = "200")]
     pub events: ::prost::alloc::vec::Vec<Event>,
     #[prost(uint64, tag = "201")]
@@ -672,7 +658,7 @@ pub struct SoftDeletion {
     pub deleted_at: i64,
     #[prost(sint64, tag = "2")]
     pub expires_at: i64,
-    /// The size and the replica count at the deletion. Brokers below level 5 skip them.
+    /// The size and the replica count at the deletion.
     #[prost(message, optional, tag = "3")]
     pub size: ::core::option::Option<TopicSize>,
     #[prost(uint32, optional, tag = "4")]
@@ -692,7 +678,6 @@ pub struct TopicUndeleted {
     pub topic_id: ::prost::alloc::vec::Vec<u8>,
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
-    /// Brokers below level 5 skip it.
     #[prost(message, optional, tag = "3")]
     pub undeletion: ::core::option::Option<Undeletion>,
 }
@@ -806,7 +791,6 @@ pub struct User {
     pub seen_at: ::core::option::Option<i64>,
     #[prost(message, optional, tag = "6")]
     pub password: ::core::option::Option<Password>,
-    /// Older brokers skip both of the following. They refuse the old password, and treat a reserved name as revoked.
     #[prost(message, optional, tag = "7")]
     pub old_password: ::core::option::Option<OldPassword>,
     #[prost(bool, tag = "8")]
@@ -835,7 +819,7 @@ pub struct Password {
     pub stored_key_512: ::prost::alloc::vec::Vec<u8>,
     #[prost(bytes = "vec", tag = "6")]
     pub server_key_512: ::prost::alloc::vec::Vec<u8>,
-    /// In place of the fields above, unless both mechanisms are present with one salt and iteration count. Needs feature level 2.
+    /// In place of the fields above, unless both mechanisms are present with one salt and iteration count.
     #[prost(message, repeated, tag = "95")]
     pub credentials: ::prost::alloc::vec::Vec<ScramCredential>,
 }
@@ -886,10 +870,8 @@ pub mod mirror_changed {
         Promoting(bool),
         #[prost(bool, tag = "6")]
         Writable(bool),
-        /// Needs feature level 4.
         #[prost(message, tag = "7")]
         Tracked(super::SourceTracking),
-        /// These three need feature level 4.
         #[prost(message, tag = "8")]
         Point(super::MirrorPoint),
         #[prost(bool, tag = "9")]
@@ -918,10 +900,8 @@ pub struct TopicMirror {
     /// Only in snapshots.
     #[prost(btree_map = "uint32, message", tag = "7")]
     pub partitions: ::prost::alloc::collections::BTreeMap<u32, PartitionMirror>,
-    /// Needs feature level 4.
     #[prost(message, optional, tag = "8")]
     pub tracking: ::core::option::Option<SourceTracking>,
-    /// These two need feature level 4.
     #[prost(message, optional, tag = "9")]
     pub point: ::core::option::Option<MirrorPoint>,
     #[prost(bool, tag = "10")]
@@ -1020,7 +1000,7 @@ pub struct SourceTracking {
     /// The source's settings when they were last read.
     #[prost(btree_map = "string, string", tag = "2")]
     pub settings: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
-    /// The settings that the source's topic has as defaults. Brokers below level 6 skip it.
+    /// The settings that the source's topic has as defaults.
     #[prost(string, repeated, tag = "3")]
     pub inherited: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -1069,7 +1049,6 @@ pub mod mirror_event {
         /// The promotion offset.
         #[prost(uint64, tag = "7")]
         Promoted(u64),
-        /// Needs feature level 4.
         #[prost(message, tag = "8")]
         Truncated(super::MirrorTruncation),
     }
@@ -1138,10 +1117,10 @@ pub mod archive_changed {
         /// A topic id. Its objects are removed.
         #[prost(bytes, tag = "5")]
         Removed(::prost::alloc::vec::Vec<u8>),
-        /// A dropped topic's id. Its objects are removed even if a restore point needs them. Needs feature level 4.
+        /// A dropped topic's id. Its objects are removed even if a restore point needs them.
         #[prost(bytes, tag = "6")]
         Purged(::prost::alloc::vec::Vec<u8>),
-        /// Heads that end earlier, after the return of their topic. Needs feature level 5.
+        /// Heads that end earlier, after the return of their topic.
         #[prost(message, tag = "7")]
         Rewound(super::ArchiveHeads),
     }
@@ -1342,7 +1321,6 @@ pub enum MirrorState {
     Copying = 0,
     Promoting = 1,
     Writable = 2,
-    /// Needs feature level 4.
     Returning = 3,
 }
 impl MirrorState {

@@ -159,7 +159,7 @@ pub struct Failure {
     #[prost(message, optional, tag = "99")]
     pub advice: ::core::option::Option<crate::rpc::advice::Advice>,
 }
-/// From a partition leader to the coordinator of share groups. Needs feature level 3.
+/// From a partition leader to the coordinator of share groups.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShareStatesRequest {
     #[prost(message, repeated, tag = "1")]
@@ -222,7 +222,7 @@ pub mod share_outcome {
         Done(bool),
     }
 }
-/// Claims or releases a member's turn for a last delivery, at its group's coordinator. An older version responds with a failure.
+/// Claims or releases a member's turn for a last delivery, at its group's coordinator.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LastDeliveryRequest {
     #[prost(string, tag = "1")]
@@ -299,7 +299,7 @@ pub struct CutRequest {
     /// In step 5, the bytes of the notes that the controller already has.
     #[prost(uint64, tag = "4")]
     pub position: u64,
-    /// Coordinators report their links, and do not wait for commits whose markers fail. A leader leaves out a partition that is not ready.
+    /// Always true. The previous release needs it to report the links of its coordinators, and to leave out partitions that are not ready.
     #[prost(bool, tag = "5")]
     pub is_by_set: bool,
     /// The cut is for a standby, so its topics need not be archived, and nothing is uploaded.
@@ -335,7 +335,7 @@ pub struct CheckpointResponse {
     #[prost(bytes = "bytes", tag = "1")]
     pub response: ::prost::bytes::Bytes,
 }
-/// Gives a group's coordinator the offsets of topics that a restore is about to create. Needs feature level 3.
+/// Gives a group's coordinator the offsets of topics that a restore is about to create.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RestoreOffsetsRequest {
     /// A Cut of catalog.proto, with only groups.
@@ -348,7 +348,7 @@ pub struct RestoreOffsetsResponse {
     #[prost(uint32, tag = "1")]
     pub refused: u32,
 }
-/// Asks for the log start offsets of a broker's replicas. Brokers of 0.1.2 and earlier reject it.
+/// Asks for the log start offsets of a broker's replicas.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogStartsRequest {
     #[prost(bytes = "bytes", tag = "1")]
@@ -362,7 +362,7 @@ pub struct LogStartsResponse {
     #[prost(uint64, repeated, tag = "1")]
     pub offsets: ::prost::alloc::vec::Vec<u64>,
 }
-/// Asks a leader for the records that follow groups' committed offsets, for metrics. Brokers of 0.1.2 and earlier reject it.
+/// Asks a leader for the records that follow groups' committed offsets, for metrics.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BacklogsRequest {
     /// At most 256; the response omits further ones.
@@ -397,7 +397,6 @@ pub struct Backlog {
     pub age_ms: u64,
     #[prost(uint64, tag = "4")]
     pub high_watermark: u64,
-    /// Absent from 0.1.5 and earlier.
     #[prost(uint64, optional, tag = "5")]
     pub log_start: ::core::option::Option<u64>,
 }
@@ -429,7 +428,7 @@ pub struct ArchiveStatusResponse {
     /// From the controller: the time of the newest restore point's oldest topic, in milliseconds since 1970.
     #[prost(sint64, optional, tag = "3")]
     pub restore_time: ::core::option::Option<i64>,
-    /// The broker runs on a copied data directory, and changes nothing in the bucket. Absent below feature level 6.
+    /// The broker runs on a copied data directory, and changes nothing in the bucket.
     #[prost(bool, optional, tag = "4")]
     pub is_read_only: ::core::option::Option<bool>,
     #[prost(bool, tag = "5")]
@@ -452,7 +451,7 @@ pub struct ArchiveProgress {
     #[prost(string, optional, tag = "4")]
     pub problem: ::core::option::Option<::prost::alloc::string::String>,
 }
-/// Asks a broker about its sources, and about the mirrored partitions that it leads. Needs feature level 3.
+/// Asks a broker about its sources, and about the mirrored partitions that it leads.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MirrorStatusRequest {
     /// At most 1,024; the response omits further ones.
@@ -524,7 +523,7 @@ pub struct MirrorProgress {
     pub open_transactions: u32,
     #[prost(bool, tag = "12")]
     pub has_caught_up: bool,
-    /// The bytes that count against retention.bytes, and those that stay when the oldest segment is deleted. 0.1.3 sends neither.
+    /// The bytes that count against retention.bytes, and those that stay when the oldest segment is deleted.
     #[prost(uint64, tag = "13")]
     pub size_bytes: u64,
     #[prost(uint64, tag = "14")]
@@ -642,7 +641,7 @@ pub struct CopyGroupsRequest {
     /// The partitions of __consumer_offsets that the broker must lead.
     #[prost(uint32, repeated, tag = "3")]
     pub coordinators: ::prost::alloc::vec::Vec<u32>,
-    /// The offsets are those of the topics' restore points. Needs feature level 4.
+    /// The offsets are those of the topics' restore points.
     #[prost(bool, tag = "4")]
     pub is_forced: bool,
 }
@@ -671,6 +670,7 @@ pub struct HelloRequest {
     /// The lane the caller wants, as the number of Lane in broker/src/peers/lane.rs: 0 control, 1 data.
     #[prost(uint32, tag = "5")]
     pub lane: u32,
+    /// A broker refuses the releases before the previous one, in a request and in a response.
     #[prost(string, tag = "6")]
     pub software_version: ::prost::alloc::string::String,
 }
@@ -699,7 +699,7 @@ pub struct HeartbeatRequest {
     /// It is shutting down, and wants its leaderships moved first.
     #[prost(bool, tag = "3")]
     pub wants_drain: bool,
-    /// Its wall clock: milliseconds since 1970. Absent from an older version.
+    /// Its wall clock: milliseconds since 1970.
     #[prost(sint64, optional, tag = "4")]
     pub wall_clock: ::core::option::Option<i64>,
     /// It cannot write records: its disk is full or unresponsive, or it is out of file descriptors.
@@ -708,7 +708,6 @@ pub struct HeartbeatRequest {
     /// Set by a starting broker to query its registration; the other fields are then ignored.
     #[prost(message, optional, tag = "8")]
     pub starting: ::core::option::Option<StartingBroker>,
-    /// Absent from an older version.
     #[prost(message, optional, tag = "9")]
     pub times: ::core::option::Option<Times>,
 }
@@ -764,13 +763,13 @@ pub struct HeartbeatResponse {
     /// The broker was removed from the cluster, and its id is no longer accepted. Any broker may report this.
     #[prost(bool, tag = "6")]
     pub is_removed: bool,
-    /// Whether the wall clock is right; absent from an older version.
+    /// Whether the wall clock is right.
     #[prost(message, optional, tag = "10")]
     pub clock: ::core::option::Option<ClockVerdict>,
     /// The response to a starting broker; absent if the responding broker is not the active controller.
     #[prost(message, optional, tag = "14")]
     pub known: ::core::option::Option<KnownBroker>,
-    /// The entries of the metadata log that the controller had applied when it accepted the heartbeat; absent from an older version.
+    /// The entries of the metadata log that the controller had applied when it accepted the heartbeat.
     #[prost(uint64, optional, tag = "15")]
     pub applied: ::core::option::Option<u64>,
     /// Present while the broker is much slower than its peers.
@@ -798,10 +797,6 @@ pub struct ClockVerdict {
     /// How far it is ahead of the other brokers' clocks (milliseconds), if it is wrong; less than 0 if it is behind.
     #[prost(sint64, tag = "2")]
     pub ahead_ms: i64,
-    /// Every broker of the cluster sends its clock. So all of them can read logs whose append times go back, as after a wrong clock was
-    /// corrected.
-    #[prost(bool, tag = "3")]
-    pub is_sent_by_all: bool,
 }
 /// Renews a broker's certificate that is past half of its validity.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -818,7 +813,7 @@ pub struct RenewResponse {
     #[prost(string, tag = "1")]
     pub certificate_pem: ::prost::alloc::string::String,
 }
-/// Requests a broker's current status. An older version responds with a failure.
+/// Requests a broker's current status.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatusRequest {
 }
@@ -842,8 +837,7 @@ pub struct StatusResponse {
     pub cannot_reach_sender: bool,
 }
 /// From the controller to a leader, before a planned change of leader. For a few seconds, the broker acknowledges records with acks=1 only
-/// once its in-sync replicas have them. It responds when those replicas also have the records that it acknowledged earlier. A broker below
-/// feature level 6 responds with a failure.
+/// once its in-sync replicas have them. It responds when those replicas also have the records that it acknowledged earlier.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HandoverRequest {
     /// Empty if the change may concern all partitions of the broker.
@@ -855,10 +849,10 @@ pub struct HandoverRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HandoverResponse {
 }
-/// Requests a broker's disk usage, to plan moves of replicas. An older version responds with a failure.
+/// Requests a broker's disk usage, to plan moves of replicas.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UsageRequest {
-    /// Only the replicas of these topics; empty means all. Brokers below level 5 report all.
+    /// Only the replicas of these topics; empty means all.
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub topic_ids: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
@@ -886,8 +880,7 @@ pub struct ReplicaSize {
     #[prost(uint64, optional, tag = "5")]
     pub log_end: ::core::option::Option<u64>,
 }
-/// Appends a broker's audit records to the topic __quire_audit, whose leader responds once they are committed. An older version responds
-/// with a failure.
+/// Appends a broker's audit records to the topic __quire_audit, whose leader responds once they are committed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuditRequest {
     /// One record batch with a producer id, so that the leader recognizes a retry.
@@ -897,7 +890,7 @@ pub struct AuditRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuditResponse {
 }
-/// Appends a share group's dead letters. The partition's leader responds once they are committed. Needs feature level 3.
+/// Appends a share group's dead letters. The partition's leader responds once they are committed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeadLettersRequest {
     #[prost(bytes = "bytes", tag = "1")]
@@ -910,7 +903,7 @@ pub struct DeadLettersRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeadLettersResponse {
 }
-/// Writes transaction markers to partitions and groups that the receiver leads. Needs feature level 2.
+/// Writes transaction markers to partitions and groups that the receiver leads.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MarkersRequest {
     #[prost(message, repeated, tag = "1")]
@@ -945,15 +938,14 @@ pub struct MarkersResponse {
     /// For each marker, in order: whether it is committed.
     #[prost(bool, repeated, tag = "1")]
     pub is_written: ::prost::alloc::vec::Vec<bool>,
-    /// For each marker that is not, in order: the reason. Empty from an older version.
+    /// For each marker that is not, in order: the reason.
     #[prost(string, repeated, tag = "2")]
     pub failures: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// For each marker, in order: whether its partition has a later transaction or epoch of the producer. Empty from an older version.
+    /// For each marker, in order: whether its partition has a later transaction or epoch of the producer.
     #[prost(bool, repeated, tag = "3")]
     pub is_superseded: ::prost::alloc::vec::Vec<bool>,
 }
-/// Adds participants to a transaction that the receiver coordinates, or verifies them. The sender has checked the permissions. Needs
-/// feature level 2.
+/// Adds participants to a transaction that the receiver coordinates, or verifies them. The sender has checked the permissions.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EnlistRequest {
     #[prost(string, tag = "1")]
@@ -981,8 +973,7 @@ pub struct EnlistResponse {
     #[prost(uint32, tag = "3")]
     pub transaction_error: u32,
 }
-/// Asks the receiver's coordinators whether they will write markers for transactions that are open in partitions. An older version responds
-/// with a failure.
+/// Asks the receiver's coordinators whether they will write markers for transactions that are open in partitions.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ParticipantsRequest {
     #[prost(message, repeated, tag = "1")]
@@ -1004,7 +995,7 @@ pub struct ParticipantsResponse {
     #[prost(message, repeated, tag = "2")]
     pub found: ::prost::alloc::vec::Vec<ProducerParticipant>,
 }
-/// Requests the intact ranges of a replica, before an unclean election. Needs feature level 2.
+/// Requests the intact ranges of a replica, before an unclean election.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SurveyRequest {
     #[prost(bytes = "bytes", tag = "1")]
@@ -1024,7 +1015,7 @@ pub struct SurveyResponse {
     #[prost(string, tag = "2")]
     pub error: ::prost::alloc::string::String,
 }
-/// Requests frames for a hole in the sender's replica, from a replica in any role. Uses a data connection. Needs feature level 3.
+/// Requests frames for a hole in the sender's replica, from a replica in any role. Uses a data connection.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RepairRequest {
     #[prost(bytes = "bytes", tag = "1")]

@@ -331,7 +331,7 @@ pub struct JoinResponse {
     #[prost(uint64, tag = "3")]
     pub leader_node: u64,
 }
-/// Asks the leader how far each node has replicated the log. Earlier releases respond with Unserved.
+/// Asks the leader how far each node has replicated the log.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DescribeRequest {
 }

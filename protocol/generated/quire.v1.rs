@@ -609,7 +609,7 @@ pub struct Topic {
     /// For an unknown topic: the closest existing name.
     #[prost(string, tag = "8")]
     pub suggestion: ::prost::alloc::string::String,
-    /// Whether key.index.enable is set. It is left out of `overrides`: released clients ignore all overrides if one is unknown to them.
+    /// Whether key.index.enable is set. It is left out of `overrides`.
     #[prost(bool, tag = "9")]
     pub has_key_index: bool,
     /// Unset for a topic that is or was a mirror, because its records are older.

@@ -381,8 +381,7 @@ pub const SHARE_LOCK_DURATION_MAX: Duration = Duration::from_secs(60 * 60);
 pub const SHARE_RECHECK_AFTER: Duration = Duration::from_secs(1);
 /// Most users of a cluster.
 pub const USERS_MAX: usize = 50_000;
-/// Most permissions, quota entries or users in one decision of the controller, and in one page of a native list. Below feature
-/// level 3, a cluster stores no more of each.
+/// Most permissions, quota entries or users in one decision of the controller, and in one page of a native list.
 pub const ACCESS_ITEMS_AT_ONCE: usize = 4096;
 /// Longest user name: the limit of a certificate's common name.
 pub const USER_NAME_BYTES_MAX: usize = 64;
@@ -531,7 +530,7 @@ pub const GROUP_SMALL_USER_DIVISOR: usize = 64;
 /// Most members of one group.
 pub const GROUP_MEMBERS_MAX: usize = 1000;
 /// Most partitions of one broker that a member can read at once, unless its heartbeats say otherwise. It is
-/// the clients' default, and the limit of older clients, which do not send it.
+/// also the clients' default.
 pub const GROUP_MEMBER_READS_DEFAULT: usize = 3392;
 /// Most topics that one native member subscribes to.
 pub const GROUP_TOPICS_MAX: usize = 256;

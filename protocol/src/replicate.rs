@@ -25,7 +25,7 @@ pub enum FollowerMessage {
     },
     /// Tag 3: the progress of some slots; one vector per flush round.
     Progress(Vec<Progress>),
-    /// Tag 4: how far the follower has compacted its log. Beside a broker without feature level 3, only for logs with transactions.
+    /// Tag 4: how far the follower has compacted its log.
     Compacted {
         /// The number that identifies the partition on this stream.
         slot: u32,
@@ -51,8 +51,7 @@ pub struct Follow {
     pub end: Offset,
     /// How many bytes of frames the leader may send before the follower allows more.
     pub credit: u32,
-    /// Makes the request an offer to lead, with tag 5: the follower's log continues after `end`. Holds its log start offset. Needs
-    /// feature level 4.
+    /// Makes the request an offer to lead, with tag 5: the follower's log continues after `end`. Holds its log start offset.
     pub offer: Option<Offset>,
 }
 
@@ -134,7 +133,7 @@ pub enum LeaderMessage {
         /// The hash of the leader's log from its beginning up to `end`.
         chain: Chain,
     },
-    /// Tag 7: how far the follower may drop tombstones. Only on streams with [`FollowerMessage::READS_TOMBSTONES`].
+    /// Tag 7: how far the follower may drop tombstones.
     Tombstones {
         /// The number that identifies the partition on this stream.
         slot: u32,
@@ -148,8 +147,7 @@ pub enum LeaderMessage {
         /// Every replica has compacted its log up to this offset.
         end: Offset,
     },
-    /// Tag 9: what compaction has removed from the leader's log. Precedes each [`LeaderMessage::Accepted`] on streams with
-    /// [`FollowerMessage::READS_REMOVALS`].
+    /// Tag 9: what compaction has removed from the leader's log. Precedes each [`LeaderMessage::Accepted`].
     Removals {
         /// The number that identifies the partition on this stream.
         slot: u32,
@@ -177,10 +175,9 @@ const TAG_MARKERS: u8 = 8;
 const TAG_REMOVALS: u8 = 9;
 
 impl FollowerMessage {
-    /// Announces that the follower reads [`LeaderMessage::Tombstones`]. Version 0.1.0 ignores an empty vector, and never sends one.
-    pub const READS_TOMBSTONES: FollowerMessage = FollowerMessage::Progress(Vec::new());
-    /// The same announcement, sent a second time: the follower also reads [`LeaderMessage::Removals`]. Earlier releases send at most one.
-    pub const READS_REMOVALS: FollowerMessage = FollowerMessage::READS_TOMBSTONES;
+    /// A follower starts each stream with these messages. A leader of the previous release sends [`LeaderMessage::Tombstones`] and
+    /// [`LeaderMessage::Removals`] only after them.
+    pub const OPENING: [FollowerMessage; 2] = [const { FollowerMessage::Progress(Vec::new()) }; 2];
     /// Longest body (bytes), the entries of a progress vector excluded.
     pub const BODY_LEN_MAX: usize = Self::OFFER_LEN;
     const FOLLOW_LEN: usize = 52;

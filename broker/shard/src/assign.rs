@@ -547,6 +547,7 @@ mod tests {
                 cluster_id: "c".to_owned(),
                 broker,
                 incarnation: [1; 16],
+                level: quire_engine::controller::Level::CURRENT,
                 ..RegisterBroker::default()
             };
             ask(Request::RegisterBroker(registration));

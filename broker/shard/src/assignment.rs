@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use quire_engine::controller::Image;
 use quire_engine::controller::image::mirrors::{MirrorState, Truncation};
 use quire_engine::controller::image::undeletion::Undeletion;
 use quire_engine::controller::image::{BrokerState, Partition, Topic};
-use quire_engine::controller::{Feature, Image};
 use quire_engine::replication::{ArchiveAssignment, Membership, Replica};
 use quire_protocol::{BrokerId, CollectBTree, LeaderEpoch, Offset, PartitionIndex, TopicPartition};
 
@@ -32,10 +32,9 @@ pub struct Assignment {
     pub absent_witnesses: Vec<BrokerId>,
     /// This replica's share of the brokers' throttle rates while it catches up (bytes per second).
     pub throttle: Option<u64>,
-    /// Whether the partition has other replicas, and their brokers serve the frames for holes.
+    /// Whether the partition has other replicas, which serve the frames for holes.
     pub repairs_holes: bool,
-    /// A follower may offer to lead if the leader's log ends here or later. `None` unless the leader is alone in the ISR, and its broker
-    /// reads such offers.
+    /// A follower may offer to lead if the leader's log ends here or later. `None` unless the leader is alone in the ISR.
     pub offers_from: Option<Offset>,
     /// The state of the topic's mirror; writable if it has none.
     pub mirror: MirrorState,
@@ -60,17 +59,14 @@ pub enum Election {
     Clean,
     /// An earlier leader epoch started with an unclean election, and no replica has followed since.
     Recovering,
-    /// Uncleanly, in this leader epoch, without comparing logs, because a broker runs an older release.
-    Blind,
     /// The leader was elected uncleanly, in this leader epoch.
     Unclean,
 }
 
 impl Election {
-    fn of(image: &Image, partition: &Partition) -> Election {
+    fn of(partition: &Partition) -> Election {
         match partition.unclean_epoch == Some(partition.leader_epoch) {
-            true if image.supports(Feature::ElectionByContents) => Election::Unclean,
-            true => Election::Blind,
+            true => Election::Unclean,
             false if partition.is_recovering => Election::Recovering,
             false => Election::Clean,
         }
@@ -156,11 +152,10 @@ impl Assignment {
             },
             is_counted: partition.relies_on_replica(broker),
             unclean_epoch: partition.unclean_epoch,
-            election: Election::of(image, partition),
+            election: Election::of(partition),
             absent_witnesses: partition.awaited_witnesses().filter(|_| is_stuck).collect(),
-            repairs_holes: partition.replicas.len() > 1 && image.supports(Feature::RepairByRange),
-            offers_from: (partition.in_sync.len() == 1 && image.supports(Feature::LeadershipOffers))
-                .then_some(Offset::ZERO),
+            repairs_holes: partition.replicas.len() > 1,
+            offers_from: (partition.in_sync.len() == 1).then_some(Offset::ZERO),
             throttle: None,
             mirror: MirrorState::Writable,
             stable_limit: None,

@@ -26,9 +26,6 @@ pub struct Now {
     pub wall: Timestamp,
     /// Whether the wall clock is trusted enough for time-based retention to delete records.
     pub is_trusted: bool,
-    /// Whether append times may go back when the last record's is far in the future. True if this clock is
-    /// trusted, so that the record's clock was wrong, and every broker can read such logs.
-    pub may_set_back: bool,
     /// Whether appends must wait, because the wall clock is not compared with other brokers' clocks yet.
     pub awaits_verdict: bool,
 }
@@ -64,8 +61,6 @@ struct ClockState {
     lead_ms: AtomicI64,
     /// When to sample again even without a jump (ms since the origin), since a stable clock gains trust.
     next_sample_ms: AtomicI64,
-    /// Whether every broker can read logs whose append times decrease.
-    allows_set_back: AtomicBool,
 }
 
 /// A larger change of the offset between the two clocks may be a jump (ms).
@@ -92,7 +87,6 @@ impl SystemClock {
             awaits_verdict: AtomicBool::new(verdict == ClockStatus::Pending),
             lead_ms: AtomicI64::new(TimestampFloor::NONE.0),
             next_sample_ms: AtomicI64::new(0),
-            allows_set_back: AtomicBool::new(verdict == ClockStatus::Alone),
         };
         SystemClock { origin: Instant::now(), state: Arc::new(state), jumps: watch::Sender::new(()) }
     }
@@ -114,11 +108,6 @@ impl SystemClock {
         while self.now().awaits_verdict {
             tokio::time::sleep(limits::CLOCK_VERDICT_POLL_INTERVAL).await;
         }
-    }
-
-    /// Sets whether every broker can read logs whose append times decrease. A rollback can withdraw it.
-    pub fn allow_set_back(&self, is_allowed: bool) {
-        self.state.allows_set_back.store(is_allowed, Ordering::Relaxed);
     }
 
     /// Returns how far a wrong wall clock is ahead of other brokers' clocks (ms); negative if it is behind.
@@ -203,10 +192,9 @@ impl Clock for SystemClock {
             true => state.is_trusted.load(Ordering::Relaxed),
             false => self.check_for_jump(time, wall, ahead_ms),
         };
-        let may_set_back = is_trusted && state.allows_set_back.load(Ordering::Relaxed);
         let awaits_verdict = state.awaits_verdict.load(Ordering::Acquire);
         let timestamp = TimestampFloor(state.lead_ms.load(Ordering::Relaxed)).next_timestamp(time, wall);
-        Now { time, timestamp, wall, is_trusted, may_set_back, awaits_verdict }
+        Now { time, timestamp, wall, is_trusted, awaits_verdict }
     }
 
     fn check_not_before(&self, earlier: Timestamp) {

@@ -91,10 +91,6 @@ impl Requests {
                 };
                 Ok(partition.map(event).into_iter().collect())
             }
-            announcement if announcement == FollowerMessage::READS_TOMBSTONES => {
-                self.link.on_announcement();
-                Ok(Vec::new())
-            }
             FollowerMessage::Progress(entries) => Ok(self.progress_events(&entries, shards, shard_of)),
             FollowerMessage::Compacted { slot, end } => {
                 let event = |&partition: &TopicPartition| {

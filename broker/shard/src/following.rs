@@ -56,8 +56,8 @@ pub(super) struct FollowerRole {
     tombstones_to: Offset,
     /// The end of the compacted segments, as last reported for the current request.
     compacted_to: Offset,
-    /// The offsets to which the leader has removed tombstones and compacted. Leaders of earlier releases do not send them.
-    removals: Option<(Offset, Offset)>,
+    /// The offsets to which the leader has removed tombstones and compacted.
+    removals: (Offset, Offset),
     /// Progress to report to the leader.
     report: Option<quire_engine::replication::Progress>,
     /// The new start offset while the log is being reset, and whether the archive has all records that it drops.
@@ -103,7 +103,7 @@ impl FollowerRole {
             leader_high_watermark: Offset::ZERO,
             tombstones_to: Offset::ZERO,
             compacted_to: Offset::ZERO,
-            removals: None,
+            removals: (Offset::ZERO, Offset::ZERO),
             report: None,
             resets_at: None,
             leader_start: Offset::ZERO,
@@ -202,7 +202,7 @@ impl FollowerRole {
         self.watermarks = None;
         self.tombstones_to = Offset::ZERO;
         self.compacted_to = Offset::ZERO;
-        self.removals = None;
+        self.removals = (Offset::ZERO, Offset::ZERO);
         self.leader_start = Offset::ZERO;
         self.report = None;
         self.window = None;
@@ -224,7 +224,7 @@ impl FollowerRole {
                 self.on_accepted(core, now, from, (high_watermark, log_start));
             }
             LeaderMessage::Removals { removed_to, compacted_to, .. } => {
-                self.removals = Some((removed_to, compacted_to));
+                self.removals = (removed_to, compacted_to);
             }
             LeaderMessage::Diverging { epoch, end, .. } => {
                 let own = core.log.epochs().end_offset_for(epoch, core.log.end_offset());
@@ -270,7 +270,7 @@ impl FollowerRole {
     ) {
         let (high_watermark, log_start) = watermarks;
         core.health.on_leader_high_watermark(high_watermark);
-        let (removed_to, compacted_to) = self.removals.unwrap_or((Offset::ZERO, Offset::ZERO));
+        let (removed_to, compacted_to) = self.removals;
         let join = Join {
             log_start: core.log.start_offset(),
             log_end: core.log.end_offset(),
@@ -297,8 +297,7 @@ impl FollowerRole {
             core.shared.unseen_epochs.on_replicating(join.leader_epoch);
             core.log.inherit_compaction(compacted_to);
             if !mutant::is_on(Mutant::RemovalsInherited) {
-                // A leader of an earlier release may have removed anything that is committed.
-                core.log.inherit_removals(if self.removals.is_some() { removed_to } else { high_watermark });
+                core.log.inherit_removals(removed_to);
             }
             core.on_progress();
         }

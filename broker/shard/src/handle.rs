@@ -486,8 +486,7 @@ impl SharedPartition {
     /// election: damage that is found later needs a decision of its own.
     pub(super) fn accept_election(&self, assignment: &Assignment) -> bool {
         let before = self.elected_in.fetch_max(assignment.leader_epoch.0, Ordering::AcqRel);
-        matches!(assignment.election, Election::Blind | Election::Unclean)
-            && before < assignment.leader_epoch.0
+        assignment.election == Election::Unclean && before < assignment.leader_epoch.0
     }
 
     /// Returns the topic's name, or an empty string if none was set.

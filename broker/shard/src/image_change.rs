@@ -36,7 +36,6 @@ impl AppliedImage {
     /// Whether an input of every assignment has changed.
     pub(super) fn concerns_all_replicas(&self, before: &AppliedImage) -> bool {
         self.registration != before.registration
-            || self.image.supported_level() != before.image.supported_level()
             || self.image.archive().is_some() != before.image.archive().is_some()
             || self.image.brokers().ne(before.image.brokers())
     }
@@ -93,6 +92,7 @@ mod tests {
             cluster_id: "c".into(),
             broker,
             incarnation: [1; 16],
+            level: quire_engine::controller::Level::CURRENT,
             ..RegisterBroker::default()
         };
         let create =

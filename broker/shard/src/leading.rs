@@ -334,9 +334,7 @@ impl LeaderRole {
                     leader_compacted_to: if from < compacted_to { compacted_to } else { Offset::ZERO },
                 };
                 self.followers.insert(link.follower(), sent);
-                if link.reads_removals() {
-                    send(LeaderMessage::Removals { slot, removed_to, compacted_to });
-                }
+                send(LeaderMessage::Removals { slot, removed_to, compacted_to });
                 LeaderMessage::Accepted {
                     slot,
                     from,
@@ -668,7 +666,7 @@ impl LeaderRole {
     fn append_context(&self, core: &PartitionCore, now: Now) -> AppendContext {
         AppendContext {
             leader_epoch: self.leader.leader_epoch(),
-            may_set_back: now.may_set_back,
+            may_set_back: now.is_trusted,
             now: now.timestamp,
             high_watermark: self.leader.high_watermark(),
             timestamp_type: match core.config.timestamp_type {

@@ -21,8 +21,6 @@ pub struct Downlink {
     mailbox: Mutex<ForFollower>,
     wake: Notify,
     is_closed: AtomicBool,
-    reads_tombstones: AtomicBool,
-    reads_removals: AtomicBool,
     /// The leaders' waits for this follower's acknowledgements.
     pub(super) waits: Arc<MeanTime>,
 }
@@ -69,8 +67,6 @@ impl Downlink {
             mailbox: Mutex::default(),
             wake: Notify::new(),
             is_closed: AtomicBool::new(false),
-            reads_tombstones: AtomicBool::new(false),
-            reads_removals: AtomicBool::new(false),
             waits: Arc::default(),
         }
     }
@@ -83,20 +79,6 @@ impl Downlink {
     /// Returns the broker at the other end.
     pub fn follower(&self) -> BrokerId {
         self.follower
-    }
-
-    /// Records that the follower sent [`FollowerMessage::READS_TOMBSTONES`], or after it [`FollowerMessage::READS_REMOVALS`].
-    pub(crate) fn on_announcement(&self) {
-        let is_second = self.reads_tombstones.swap(true, Ordering::Relaxed);
-        self.reads_removals.store(is_second, Ordering::Relaxed);
-    }
-
-    pub(super) fn reads_removals(&self) -> bool {
-        self.reads_removals.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn reads_tombstones(&self) -> bool {
-        self.reads_tombstones.load(Ordering::Relaxed)
     }
 
     pub(super) fn send(&self, answer: SlotMessage) {

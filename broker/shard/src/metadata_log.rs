@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use quire_engine::controller::{Feature, Image, Refusal, Request, Response};
+use quire_engine::controller::{Image, Refusal, Request, Response};
 use quire_protocol::{BrokerId, limits};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
@@ -24,11 +24,6 @@ pub trait Metadata: std::fmt::Debug + Send + Sync + 'static {
 
     /// Returns this node's view of the metadata quorum. Cheap.
     fn quorum(&self) -> Quorum;
-
-    /// Whether every broker of the cluster can read the feature. Cheap.
-    fn supports(&self, feature: Feature) -> bool {
-        self.image().supports(feature)
-    }
 }
 
 /// Limits concurrent proposals of one kind, so that topic changes leave room for heartbeats and elections.

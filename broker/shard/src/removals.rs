@@ -24,7 +24,7 @@ impl LeaderRole {
         core.log.hold_tombstones_from(held_from);
         let end = if gone <= everywhere { gone } else { Offset::ZERO };
         let (partition, leader_epoch) = (core.shared.id, self.leader.leader_epoch());
-        for sent in self.followers.values_mut().filter(|sent| sent.link.reads_tombstones()) {
+        for sent in self.followers.values_mut() {
             if std::mem::replace(&mut sent.tombstones_to, end) != end {
                 let message = LeaderMessage::Tombstones { slot: sent.slot, end };
                 sent.link.send(SlotMessage { partition, leader_epoch, message });

@@ -123,6 +123,7 @@ pub fn test_broker(id: u32, incarnation: u8) -> RegisterBroker {
         broker: BrokerId(id),
         incarnation: [incarnation; 16],
         directory: [id as u8 + 1; 16],
+        level: Level::CURRENT,
         ..RegisterBroker::default()
     }
 }

@@ -7,20 +7,17 @@ use std::time::Duration;
 
 use quire_base::tasks::{blocking, join_all};
 use quire_protocol::advice::Sentence;
-use quire_protocol::rpc::peer::{ArchiveStatusRequest, ArchiveStatusResponse, request, response};
+use quire_protocol::rpc::peer::{ArchiveStatusRequest, request, response};
 use quire_protocol::{BrokerId, command, sentence};
 use quire_shard::metadata_log::Metadata;
 use tokio::time::sleep;
 
 use super::Archive;
-use super::status::BUCKET_FAILED;
 use crate::findings::{Finding, Reporter};
 use crate::health_checks::Check;
 use crate::shutdown::Stopping;
 
 pub(super) const COPIED: &str = "a broker on a copied data directory uploads and deletes nothing";
-/// Releases up to 0.1.5 recognize a copy by these words in its status, so the words must not change.
-const ONLY_READS: &str = "only reads the archive";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(3);
 
@@ -69,7 +66,7 @@ impl Archive {
     /// A copy that is older than the bucket has its own finding, with other advice.
     pub(super) fn copy_finding(&self) -> Option<Finding> {
         (self.is_read_only() && !self.cluster.metadata.image().is_behind_archive()).then(|| Finding {
-            summary: format!("broker {} {ONLY_READS}", self.cluster.broker),
+            summary: format!("broker {} only reads the archive", self.cluster.broker),
             detail: copied_advice(),
             check: Check::ArchiveReadOnly,
         })
@@ -87,21 +84,8 @@ impl Archive {
         let request = request::Body::ArchiveStatus(ArchiveStatusRequest::default());
         match self.cluster.peers.call_for_clients(broker, request, RESPONSE_TIME_MAX).await {
             // A copy without a bucket does not report itself.
-            Ok(response::Body::ArchiveStatus(status)) => !is_copy(&status) && !has_bucket_failed(&status),
+            Ok(response::Body::ArchiveStatus(status)) => !status.is_read_only() && !status.has_bucket_failed,
             _ => false,
         }
     }
-}
-
-pub(super) fn is_copy(status: &ArchiveStatusResponse) -> bool {
-    status.is_read_only.unwrap_or_else(|| says_in_words(status, ONLY_READS))
-}
-
-fn has_bucket_failed(status: &ArchiveStatusResponse) -> bool {
-    status.has_bucket_failed || status.is_read_only.is_none() && says_in_words(status, BUCKET_FAILED)
-}
-
-/// A broker of 0.1.5 or earlier sends only a sentence.
-fn says_in_words(status: &ArchiveStatusResponse, words: &str) -> bool {
-    status.problem.as_ref().is_some_and(|problem| problem.contains(words))
 }

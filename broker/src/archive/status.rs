@@ -35,7 +35,7 @@ const MONITOR_INTERVAL: Duration = Duration::from_secs(2);
 /// A record that waits this much longer than its topic's interval is a finding.
 const LATE_AFTER: Duration = Duration::from_secs(300);
 /// In a problem, these words precede the bucket's own error, which can name its address and its key.
-pub(super) const BUCKET_FAILED: &str = "cannot use the bucket";
+const BUCKET_FAILED: &str = "cannot use the bucket";
 
 /// The responses of the brokers that are not fenced.
 #[derive(Default)]
@@ -105,7 +105,7 @@ impl Archive {
         }
         let responses = join_all(led.iter().map(|(broker, led)| self.ask_for_status(*broker, led))).await;
         for (led, response) in led.into_values().zip(responses) {
-            reports.is_read_only |= super::copied::is_copy(&response);
+            reports.is_read_only |= response.is_read_only();
             reports.partitions.extend(led.into_iter().zip(response.partitions));
             reports
                 .problems
@@ -208,7 +208,6 @@ impl Archive {
             partitions: partitions.map(Option::unwrap_or_default).collect(),
             is_read_only: Some(self.copy_finding().is_some()),
             has_bucket_failed: self.bucket_state().failure.is_some(),
-            // The copy comes first, because brokers of 0.1.5 and earlier look for it.
             problem: self
                 .copy_finding()
                 .map(describe)

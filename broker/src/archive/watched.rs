@@ -122,8 +122,6 @@ impl WatchedBucket {
             presences if quorum.is_leader() => {
                 self.state().presence.as_slice() == presences && !presences.is_empty()
             }
-            // An older controller has no presence.
-            [] => true,
             [only] => names::presence_term(only) == Some(quorum.term),
             _ => false,
         };

@@ -10,7 +10,6 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::ClusterView;
-use crate::raft::progress::ProgressError;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -49,10 +48,8 @@ impl ClusterView {
             let started_at = Instant::now();
             let committed = match self.quorum_progress().await {
                 Ok(progress) => progress.committed,
-                // With a controller of an older release, the lease is the only bound.
-                Err(ProgressError::Unserved(_)) => 0,
-                Err(ProgressError::NoLeader(_)) if self.has_lost_controller() => return None,
-                Err(ProgressError::NoLeader(_)) => {
+                Err(_) if self.has_lost_controller() => return None,
+                Err(_) => {
                     sleep(RETRY_INTERVAL).await;
                     continue;
                 }

@@ -7,7 +7,6 @@ use quire_base::RESOLVED_TARGET;
 use quire_engine::Time;
 use quire_engine::controller::brokers::clocks::ClockStatus;
 use quire_engine::controller::brokers::slowness::{Pace, Slowness};
-use quire_engine::controller::{Feature, Level};
 use quire_protocol::rpc::peer::{
     self, ClockState, HeartbeatRequest, HeartbeatResponse, KnownBroker, request, response,
 };
@@ -25,7 +24,6 @@ use super::slowness::{decode_pace, decode_times, encode_pace, encode_times};
 use super::unreachable::OneWayLinks;
 use crate::peers::{Peers, request_kind};
 use crate::raft::{Heartbeat, HeartbeatOutcome, RaftMetadata};
-use crate::status::{PeerStatus, query_status_within};
 
 pub(super) struct Heartbeats {
     pub(super) metadata: RaftMetadata,
@@ -227,18 +225,15 @@ fn log_write_blocker(write_blocker: Option<WriteBlocker>) {
 }
 
 impl Heartbeats {
-    /// Applies the controller's verdict on this broker's wall clock, and the feature level sent with it.
-    fn on_clock_verdict(&self, shown: Now, reply: Option<&peer::ClockVerdict>) {
-        // An older controller compares no clocks.
-        let verdict = reply.map_or(ClockStatus::Alone, |reply| match reply.state() {
+    /// Applies the controller's verdict on this broker's wall clock.
+    fn on_clock_verdict(&self, shown: Now, reply: peer::ClockVerdict) {
+        let verdict = match reply.state() {
             ClockState::Pending => ClockStatus::Pending,
             ClockState::Uncompared => ClockStatus::Uncompared,
             ClockState::Alone => ClockStatus::Alone,
             ClockState::Right => ClockStatus::Right,
             ClockState::Wrong => ClockStatus::Wrong { ahead_ms: reply.ahead_ms },
-        });
-        self.metadata.set_reported_level(Level(reply.is_some_and(|reply| reply.is_sent_by_all).into()));
-        self.clock.allow_set_back(self.metadata.supports(Feature::DecreasingAppendTimes));
+        };
         let was_wrong = self.clock.wrong_by_ms().is_some();
         self.clock.on_skew_check(shown, verdict);
         match self.clock.wrong_by_ms() {
@@ -294,22 +289,15 @@ impl Heartbeats {
             handle.mark_epoch_stale(epoch);
             return Outcome::Lost;
         }
-        self.on_clock_verdict(shown, reply.clock.as_ref());
+        self.on_clock_verdict(shown, reply.clock.unwrap_or_default());
         match decode_pace(reply.slow.as_ref()) {
             Pace::Normal => *lock(&handle.shared.slowness) = None,
             Pace::Slow(None) => {}
             Pace::Slow(figures) => *lock(&handle.shared.slowness) = figures,
         }
-        let entries = match reply.applied {
-            Some(entries) => Some(entries),
-            None => self.entries_of_older_controller(controller, response_timeout, handle).await,
-        };
-        if let Some(entries) = entries {
-            let applied = *self.metadata.applied().borrow();
-            let grant = Grant { until: lease_end, entries };
-            let mut lease = handle.shared.lease.write().expect("the lock is not poisoned");
-            lease.extend(Instant::now(), applied, grant);
-        }
+        let applied = *self.metadata.applied().borrow();
+        let grant = Grant { until: lease_end, entries: reply.applied() };
+        handle.shared.lease.write().expect("the lock is not poisoned").extend(Instant::now(), applied, grant);
         Outcome::Accepted(SessionStatus { is_fenced: reply.is_fenced, may_stop: reply.may_stop })
     }
 
@@ -324,35 +312,13 @@ impl Heartbeats {
         let silent_for = self.metadata.quorum_silent_for().unwrap_or_default();
         now + self.session.min(until_replaced.saturating_sub(silent_for))
     }
-
-    /// An older controller reports its applied entries only in its status. That request is needed only after the lease has lapsed,
-    /// because the broker cannot have been fenced before.
-    async fn entries_of_older_controller(
-        &self,
-        controller: BrokerId,
-        time_limit: Duration,
-        handle: &HeartbeatHandle,
-    ) -> Option<u64> {
-        if handle.lease_status(&self.metadata) == LeaseStatus::Current {
-            return Some(0);
-        }
-        match query_status_within(&self.peers, controller, time_limit).await {
-            PeerStatus::Reported(status) => Some(status.applied),
-            PeerStatus::Older => Some(0),
-            PeerStatus::Silent => None,
-        }
-    }
 }
 
 /// Passes the heartbeats of all brokers to this broker's controller.
 pub(super) fn serve(peers: &Peers, metadata: RaftMetadata) {
     let state = (metadata, peers.clone(), Arc::new(Mutex::new(OneWayLinks::default())));
     peers.register(request_kind!(Heartbeat), state, |(metadata, peers, links), from, request| async move {
-        let is_unreachable = lock(&links).on_heartbeat(Instant::now(), from, peers.fails_to_reach(from))
-            && metadata
-                .image()
-                .broker(from)
-                .is_some_and(|sender| sender.known_level() >= Feature::UnreachableLeaders.level());
+        let is_unreachable = lock(&links).on_heartbeat(Instant::now(), from, peers.fails_to_reach(from));
         response::Body::Heartbeat(handle_heartbeat(&metadata, from, request, is_unreachable).await)
     });
 }
@@ -383,7 +349,7 @@ async fn handle_heartbeat(
             ..HeartbeatResponse::default()
         };
     }
-    let wall = wall_clock.map(Timestamp);
+    let wall = Timestamp(wall_clock.unwrap_or_default());
     let heartbeat = Heartbeat {
         broker: from,
         epoch: broker_epoch,
@@ -399,7 +365,7 @@ async fn handle_heartbeat(
             is_fenced,
             may_stop,
             is_unreachable,
-            clock: Some(encode_clock_verdict(clock, metadata.image().supported_level())),
+            clock: Some(encode_clock_verdict(clock)),
             applied: Some(*metadata.applied().borrow()),
             ..HeartbeatResponse::default()
         },
@@ -412,7 +378,7 @@ async fn handle_heartbeat(
     }
 }
 
-fn encode_clock_verdict(clock: ClockStatus, supported: Level) -> peer::ClockVerdict {
+fn encode_clock_verdict(clock: ClockStatus) -> peer::ClockVerdict {
     let (state, ahead_ms) = match clock {
         ClockStatus::Pending => (ClockState::Pending, 0),
         ClockStatus::Uncompared => (ClockState::Uncompared, 0),
@@ -420,5 +386,5 @@ fn encode_clock_verdict(clock: ClockStatus, supported: Level) -> peer::ClockVerd
         ClockStatus::Right => (ClockState::Right, 0),
         ClockStatus::Wrong { ahead_ms } => (ClockState::Wrong, ahead_ms),
     };
-    peer::ClockVerdict { state: state.into(), ahead_ms, is_sent_by_all: supported >= Level(1) }
+    peer::ClockVerdict { state: state.into(), ahead_ms }
 }

@@ -103,7 +103,7 @@ async fn probe_peer(view: &ClusterView, broker: BrokerId) -> Probe {
     let cannot_connect_back = matches!(&status, PeerStatus::Reported(status) if status.has_controller && status.cannot_reach_sender);
     let without_controller_for = match (status, is_closed) {
         (PeerStatus::Reported(status), _) if !status.has_controller => Some(RESPONSE_VALID_FOR),
-        (PeerStatus::Reported(_) | PeerStatus::Older, _) => Some(Duration::ZERO),
+        (PeerStatus::Reported(_), _) => Some(Duration::ZERO),
         (PeerStatus::Silent, is_closed) => is_closed.then_some(CLOSED_PORT_VALID_FOR),
     };
     Probe { without_controller_for, cannot_connect_back }

@@ -3,7 +3,6 @@
 //! `registration` registers with the controller, and `heartbeat` keeps the session alive (its state machine is `session`). The
 //! controller's side is `raft/active`. All of it runs on a separate runtime, so that data traffic cannot delay it.
 
-pub(crate) mod announcing;
 mod bootstrap;
 mod broken_links;
 mod catch_up;
@@ -12,6 +11,7 @@ mod heartbeat;
 mod isolation;
 pub(crate) mod join;
 mod lease;
+mod old_cluster;
 mod registration;
 mod removal;
 mod session;
@@ -34,6 +34,7 @@ use quire_base::tasks::blocking;
 use quire_base::threads::DedicatedRuntime;
 use quire_engine::controller::brokers::slowness::SlownessLimits;
 use quire_engine::controller::{Refusal, RegisterBroker};
+use quire_protocol::release::OLDEST_SUPPORTED;
 use quire_protocol::{BrokerId, limits};
 use quire_shard::clock::SystemClock;
 use quire_shard::metadata_log::{Metadata, ProposeError};
@@ -48,7 +49,7 @@ use crate::config::{Config, HostPort};
 use crate::findings::Findings;
 use crate::identity::BrokerIdentity;
 use crate::peers::port::PeerPort;
-use crate::peers::{Peers, PeersGuard, PeersOpenError, PeersOptions, updates};
+use crate::peers::{OldBroker, Peers, PeersGuard, PeersOpenError, PeersOptions, updates};
 use crate::raft::{
     FormatError, Member as LogMember, RaftMetadata, RaftMetadataOptions, RaftOpenError, Timing, transport,
 };
@@ -66,6 +67,7 @@ use stored_epoch::StoredEpoch;
 
 pub(crate) use bootstrap::{BootstrapError, open_data_directory, renew_authority};
 pub(crate) use join::store::issue_token;
+pub(crate) use old_cluster::refuse_old_cluster;
 pub(crate) use view::ClusterView;
 
 /// How long startup waits for the cluster before each warning.
@@ -118,6 +120,15 @@ pub enum ClusterError {
     /// The peer address or the certificates cannot be used.
     #[error(transparent)]
     Peers(#[from] PeersOpenError),
+    /// Another broker of the cluster runs a release that is too old for a rolling upgrade.
+    #[error(transparent)]
+    OldBroker(#[from] OldBroker),
+    /// A controller of the previous release does not raise the cluster to its own level.
+    #[error(
+        "the cluster has not finished its upgrade to {OLDEST_SUPPORTED} ({0}); finish that first, or stop all brokers and start them \
+         with this release"
+    )]
+    UnfinishedUpgrade(Refusal),
     /// The controller rejected the broker.
     #[error("the cluster does not take this broker: {0}")]
     Refused(ProposeError),
@@ -133,6 +144,23 @@ pub(crate) struct ClusterOptions<'a> {
     pub(crate) identity: &'a BrokerIdentity,
     pub(crate) member: &'a BrokerCredentials,
     pub(crate) tls: Tls,
+}
+
+impl ClusterOptions<'_> {
+    fn peers_options(&self, listen: SocketAddr, control: Handle) -> PeersOptions {
+        PeersOptions {
+            broker: self.identity.broker,
+            cluster_id: self.identity.cluster_id.clone(),
+            version: env!("CARGO_PKG_VERSION"),
+            listen,
+            trust: Arc::clone(&self.tls.trust),
+            certificate: Arc::clone(&self.tls.certificate),
+            revoked: Arc::clone(&self.tls.revoked),
+            reset_key: self.member.reset_key.clone(),
+            sockets: self.settings.network.sockets.clone(),
+            control,
+        }
+    }
 }
 
 /// A running cluster membership: the metadata log, the peer connections and their background tasks.
@@ -335,7 +363,6 @@ impl Cluster {
             .boxed()
         };
         self.spawn(self.registration.clone().keep_registered(broker, self.heartbeat.clone(), suspects));
-        self.spawn(announcing::announce_feature_level(Arc::new(self.metadata.clone()), id));
         Ok(epoch)
     }
 
@@ -349,20 +376,7 @@ impl Cluster {
 
 /// Binds the peer address. An automatically chosen port is replaced if another process now uses it.
 async fn open_peers(options: &ClusterOptions<'_>, control: &Handle) -> Result<Peers, ClusterError> {
-    let ClusterOptions { settings, disk, identity, member, tls, .. } = options;
-    let opening = |listen| {
-        Peers::open(PeersOptions {
-            broker: identity.broker,
-            cluster_id: identity.cluster_id.clone(),
-            listen,
-            trust: Arc::clone(&tls.trust),
-            certificate: Arc::clone(&tls.certificate),
-            revoked: Arc::clone(&tls.revoked),
-            reset_key: member.reset_key.clone(),
-            sockets: settings.network.sockets.clone(),
-            control: control.clone(),
-        })
-    };
+    let ClusterOptions { settings, disk, .. } = options;
     let port = PeerPort { disk: Arc::clone(disk), dir: settings.broker.data_dir.clone() };
     let failed = |source| ClusterError::File { path: settings.broker.data_dir.clone(), source };
     let kept = port.clone();
@@ -370,7 +384,7 @@ async fn open_peers(options: &ClusterOptions<'_>, control: &Handle) -> Result<Pe
     let mut listen = blocking(move || kept.address(&chosen)).await.map_err(failed)?;
     let mut attempts_left = if listen == settings.network.peer_listen { 0 } else { PORT_ATTEMPTS_MAX };
     loop {
-        match opening(listen) {
+        match Peers::open(options.peers_options(listen, control.clone())) {
             Err(PeersOpenError::Listen { source, .. })
                 if source.kind() == io::ErrorKind::AddrInUse && attempts_left > 0 =>
             {

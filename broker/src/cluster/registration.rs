@@ -1,8 +1,6 @@
 //! Registers the broker with the controller at startup, and again whenever its broker epoch becomes stale.
 //!
 //! Each request names the epoch that it replaces, so that a late request from an earlier process is rejected.
-//! Earlier releases name none: if such a request arrives late, it invalidates this process's epoch. The
-//! process then registers again, with its current suspect replicas.
 
 use std::io;
 use std::sync::Arc;
@@ -12,7 +10,7 @@ use futures_util::future::BoxFuture;
 use quire_base::RESOLVED_TARGET;
 use quire_base::random::random;
 use quire_base::tasks::blocking;
-use quire_engine::controller::{Refusal, RegisterBroker, Request, Response};
+use quire_engine::controller::{Level, Refusal, RegisterBroker, Request, Response};
 use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::{BrokerId, ErrorCode, TopicPartition};
 use quire_shard::metadata_log::{Metadata, ProposeError};
@@ -72,6 +70,7 @@ impl Registration {
                         (broker.remembered_epoch, broker.incarnation) = (None, random());
                         continue;
                     }
+                    self.raise_to_floor().await?;
                     if broker.is_alone {
                         self.record_served_epoch(broker.broker, epoch).await;
                     }
@@ -99,6 +98,24 @@ impl Registration {
             }
             sleep(RETRY_INTERVAL).await;
         }
+    }
+
+    /// Has a controller of the previous release raise the cluster's level, which that release does only at a feature's first use. This
+    /// broker uses those features without a check, and the previous release ignores the data of a feature that is not enabled.
+    async fn raise_to_floor(&self) -> Result<(), ClusterError> {
+        let mut wait_log = WaitLogger::new("the cluster's feature level is not raised yet");
+        while self.metadata.image().level() < Level::FLOOR {
+            match self.metadata.propose(Request::RaiseLevel { level: Level::FLOOR }).await {
+                Ok(_) => break,
+                Err(ProposeError::Refused(refusal)) => return Err(ClusterError::UnfinishedUpgrade(refusal)),
+                Err(error @ (ProposeError::Failed { .. } | ProposeError::Stopped)) => {
+                    return Err(ClusterError::Refused(error));
+                }
+                Err(error) => wait_log.log_wait(&error.to_string()),
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+        Ok(())
     }
 
     /// Records the epoch in which a cluster's only broker serves, although it registers unfenced. Once others

@@ -81,7 +81,7 @@ fn describe(broker: BrokerId, slowness: Option<Slowness>, is_relieved: bool) -> 
     let consequence = match is_relieved {
         true => "until it is quick again, it leads and is in sync only where a partition needs it",
         false => {
-            "writes wait for it, because too few other brokers serve, some are older, or cluster.relieve_slow_brokers is off"
+            "writes wait for it, because too few other brokers serve, or cluster.relieve_slow_brokers is off"
         }
     };
     Finding {

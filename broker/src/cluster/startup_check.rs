@@ -60,7 +60,7 @@ pub(super) async fn check_data_directory(
             // If that controller has died too, the others may need this node to elect a new one.
             QueryResult::Elsewhere if began.elapsed() < 2 * search_time => {}
             QueryResult::None if began.elapsed() < search_time => {}
-            QueryResult::Unsupported | QueryResult::Elsewhere | QueryResult::None => break,
+            QueryResult::Removed | QueryResult::Elsewhere | QueryResult::None => break,
         }
         sleep(RETRY_INTERVAL).await;
     }
@@ -71,8 +71,8 @@ pub(super) async fn check_data_directory(
 enum QueryResult {
     /// The active controller's response.
     Known(KnownBroker),
-    /// The active controller is too old to support the query, or the broker was removed.
-    Unsupported,
+    /// The broker was removed from the cluster.
+    Removed,
     /// A broker names an active controller, which has not responded.
     Elsewhere,
     /// No broker names a controller.
@@ -96,7 +96,7 @@ async fn query_peers(peers: &Peers, others: &[Member], address: &HostPort, time:
         let Ok(response::Body::Heartbeat(reply)) = reply else { continue };
         match reply.known {
             Some(known) => return QueryResult::Known(known),
-            None if !reply.is_elsewhere => return QueryResult::Unsupported,
+            None if reply.is_removed => return QueryResult::Removed,
             None if reply.controller_id != 0 => best = QueryResult::Elsewhere,
             None => {}
         }

@@ -17,7 +17,7 @@ use crate::findings::{Finding, Findings, Reporter, RoundedDuration};
 use crate::health_checks::Check;
 use crate::peers::{PeerPath, Peers};
 use crate::raft::RaftMetadata;
-use crate::raft::progress::{ProgressError, QuorumProgress};
+use crate::raft::progress::{NoLeader, QuorumProgress};
 
 const ROUND_TRIP_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -80,9 +80,9 @@ impl ClusterView {
     }
 
     /// Asks the active controller how far each broker has replicated the metadata log.
-    pub(crate) async fn quorum_progress(&self) -> Result<QuorumProgress, ProgressError> {
+    pub(crate) async fn quorum_progress(&self) -> Result<QuorumProgress, NoLeader> {
         if self.has_lost_controller() {
-            return Err(ProgressError::NoLeader("none answers its heartbeats".to_owned()));
+            return Err(NoLeader("none answers its heartbeats".to_owned()));
         }
         self.metadata.progress().await
     }

@@ -159,7 +159,7 @@ fn to_record(key: &Bytes, value: Option<&Bytes>) -> Record {
 mod tests {
     use super::*;
 
-    /// Released brokers reject a value with trailing bytes, but ignore headers.
+    /// Decoders reject a value with trailing bytes.
     #[test]
     fn a_note_is_not_stored_in_the_value() {
         let value = Bytes::from_static(&[1, 2, 3]);

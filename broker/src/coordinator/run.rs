@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quire_base::tasks::{spawn, spawn_blocking};
 use quire_engine::SplitMix64;
-use quire_engine::controller::{Feature, Image};
+use quire_engine::controller::Image;
 use quire_engine::coordination::{
     AppendSerial, Command, Driver, Event, Input, KeyValue, LoadId, Now, Rejection, RequestId,
 };
@@ -176,16 +176,7 @@ impl<M: HostedCoordinator> Runner<M> {
     /// Reports an event to the driver, and carries out its commands.
     async fn handle_event(&mut self, handle: &PartitionHandle, event: Event<M>) {
         let now = self.clock.now();
-        let has_older_brokers = !self.metadata.supports(Feature::ClassicGroups);
-        let supports_mixed_groups = self.metadata.supports(Feature::MixedGroups);
-        let now = Now {
-            time: now.time,
-            wall: now.timestamp,
-            is_trusted: now.is_trusted,
-            has_older_brokers,
-            supports_mixed_groups,
-            remembers_resets: self.metadata.image().is_enabled(Feature::GroupHolds),
-        };
+        let now = Now { time: now.time, wall: now.timestamp, is_trusted: now.is_trusted };
         let had_failed = self.driver.coordinator().load_error().is_some();
         let mut next = Some(event);
         while let Some(event) = next.take() {

@@ -11,7 +11,7 @@ use futures_util::future::{BoxFuture, Shared};
 use quire_base::tasks::{join_all, spawn};
 use quire_engine::controller::image::Partition;
 use quire_engine::controller::partitions::election::{self, UncleanElectionPlan};
-use quire_engine::controller::{Feature, Image, Request};
+use quire_engine::controller::{Image, Request};
 use quire_protocol::contents::LogContents;
 use quire_protocol::rpc::peer::{SurveyRequest, SurveyResponse, request, response};
 use quire_protocol::sync::lock;
@@ -239,7 +239,7 @@ async fn run_unclean_elections(cluster: ClusterView) {
         if pending.is_empty() && images.changed().await.is_err() {
             return;
         }
-        if cluster.is_controller() && image.supports(Feature::ElectionByContents) {
+        if cluster.is_controller() {
             join_all(pending.iter().map(|(id, wait)| elect_unclean(&cluster, &image, *id, now - wait.since)))
                 .await;
         }

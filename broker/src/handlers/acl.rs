@@ -5,10 +5,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use quire_engine::controller::image::acls::{Acl, AclChange, Acls, Role, address_in};
-use quire_engine::controller::{Feature, Refusal, Request, check_acl_binding};
+use quire_engine::controller::{Refusal, Request, check_acl_binding};
 use quire_protocol::acl::{AclBinding, PatternType, ResourceType};
 use quire_protocol::advice::Sentence;
-use quire_protocol::{CollectBTree, ErrorCode, command, is_internal_topic, limits, sentence};
+use quire_protocol::{CollectBTree, is_internal_topic, limits, sentence};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::ProposeError;
 
@@ -33,20 +33,8 @@ pub(crate) async fn remove(caller: &Caller, acl: Acl) -> Result<()> {
 /// Stores entries. Up to [`limits::ACCESS_ITEMS_AT_ONCE`] take effect together.
 pub(crate) async fn add_bindings(caller: &Caller, add: BTreeSet<AclBinding>) -> Result<()> {
     check_may_change(caller)?;
-    check_supported(caller)?;
-    add.iter().try_for_each(|entry| check_storable(caller, entry))?;
+    add.iter().try_for_each(check_acl_binding)?;
     propose(caller, AclChange { add, ..AclChange::default() }).await.map(drop)
-}
-
-/// Fails if the entry is invalid, or has a host that a broker of the cluster would ignore.
-pub(crate) fn check_storable(caller: &Caller, entry: &AclBinding) -> Result<()> {
-    check_acl_binding(entry)?;
-    if entry.has_host() && !caller.context.metadata.supports(Feature::AclHosts) {
-        let message =
-            "a permission for a host needs feature level 3 on every broker: upgrade the older brokers";
-        return Err(RequestError::new(ErrorCode::NotPossible, message));
-    }
-    Ok(())
 }
 
 /// Removes stored entries, and leaves roles as they are. Fails if none of them exists.
@@ -55,9 +43,8 @@ pub(crate) async fn remove_bindings(caller: &Caller, remove: BTreeSet<AclBinding
     if remove.is_empty() {
         return Ok(());
     }
-    let remove = remove.into_iter().filter(|entry| check_storable(caller, entry).is_ok()).collect_set();
-    let has_removed = caller.context.metadata.supports(Feature::AclBindings)
-        && propose(caller, AclChange { remove, ..AclChange::default() }).await?;
+    let remove = remove.into_iter().filter(|entry| check_acl_binding(entry).is_ok()).collect_set();
+    let has_removed = propose(caller, AclChange { remove, ..AclChange::default() }).await?;
     if has_removed { Ok(()) } else { Err(Refusal::UnknownAcl.into()) }
 }
 
@@ -74,16 +61,6 @@ pub(super) async fn remove_excess_grants(caller: &Caller, user: &str) -> Result<
 /// Removes entries whether they are stored or part of a role. Entries that do not exist are skipped.
 pub(crate) async fn delete_bindings(caller: &Caller, deleted: &[&AclBinding]) -> Result<()> {
     let change = list_to_change(caller)?.plan_deletion(&deleted.iter().copied().cloned().collect_set());
-    if !change.add.is_empty() {
-        check_supported(caller)?;
-    }
-    if !caller.context.metadata.supports(Feature::AclBindings) {
-        // The controller may be an older broker, which revokes roles one by one.
-        for acl in change.remove_roles {
-            remove(caller, acl).await?;
-        }
-        return Ok(());
-    }
     propose(caller, change).await.map(drop)
 }
 
@@ -173,19 +150,6 @@ fn hosts_with_denials(acls: &Acls, principal: &str) -> BTreeSet<IpAddr> {
 
 pub(crate) fn check_may_change(caller: &Caller) -> Result<()> {
     access::authorize(caller, Operation::Alter, Resource::Cluster)
-}
-
-/// An older controller could not even decode the request.
-fn check_supported(caller: &Caller) -> Result<()> {
-    if caller.context.metadata.supports(Feature::AclBindings) {
-        return Ok(());
-    }
-    let message = sentence!(
-        "exact names, single operations and denials need feature level 2 on every broker: upgrade the older brokers, or add and \
-         remove whole permissions on prefixes with {}",
-        command!("acl")
-    );
-    Err(RequestError::new(ErrorCode::NotPossible, message))
 }
 
 /// Proposes a change in slices. Returns `false` if it only removes permissions that do not exist.

@@ -11,7 +11,6 @@ use quire_shard::metadata_log::ProposeError;
 use super::access::{self, Operation, Resource};
 use super::audit::PendingChange;
 use super::caller::Caller;
-use super::topics;
 use crate::archive::CheckpointState;
 use crate::archive::status::{BrokerReports, PARTITIONS_AT_ONCE};
 
@@ -28,12 +27,7 @@ pub(crate) struct ArchivePage {
 pub(crate) async fn enable(caller: &Caller) -> Result<()> {
     access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     let change = PendingChange::of_metadata(caller, &Request::EnableArchive);
-    let enabled = async {
-        // An older broker would only report an unknown request for the probe.
-        topics::decide_on_copy(&caller.context, Request::EnableArchive)?;
-        caller.context.features.archive.enable().await
-    };
-    change.finish(enabled.await)
+    change.finish(caller.context.features.archive.enable().await)
 }
 
 /// Returns a page of the named topics, or of all that the caller may describe. Administrators see all, because they enable the archive.

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use quire_engine::controller::Request;
 use quire_engine::controller::partitions::throttles::ChangeThrottles;
-use quire_engine::controller::{Feature, Request};
 use quire_shard::error::Result;
 
 use super::access::{self, Operation, Resource};
@@ -43,9 +43,7 @@ pub(crate) async fn alter(caller: &Caller, alter: AlterBrokerConfig) -> Result<(
     if changes_defaults {
         defaults::alter_topic_defaults(caller, set, unset).await?;
     }
-    // A cluster with an older broker has no throttle to remove, and its controller may not know the request.
-    let may_remove = !throttles.unset.is_empty() && context.metadata.supports(Feature::Throttles);
-    if may_remove || !throttles.set.is_empty() {
+    if !throttles.unset.is_empty() || !throttles.set.is_empty() {
         let broker = throttles.broker.map(|id| id.0);
         let set = throttles.set.clone();
         topics::propose(caller, Request::ChangeThrottles(throttles)).await?;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use quire_base::tasks::blocking;
 use quire_engine::controller::brokers::removal;
-use quire_engine::controller::image::{BrokerState, KafkaAddress, Partition, Topic};
+use quire_engine::controller::image::{BrokerState, Partition, Topic};
 use quire_engine::controller::partitions::rebalance;
-use quire_engine::controller::{Feature, Reassign, Refusal, Request, Response};
+use quire_engine::controller::{Reassign, Refusal, Request, Response};
 use quire_protocol::{
     BrokerId, CollectBTree, ErrorCode, PartitionIndex, TopicPartition, command, is_internal_topic, limits,
     sentence,
@@ -17,9 +17,8 @@ use quire_shard::metadata_log::ProposeError;
 
 use super::access::{self, Operation, Resource};
 use super::caller::Caller;
-use super::context::Context;
 use super::{audit, topics};
-use crate::cluster::announcing;
+
 use crate::usage::collect_disk_usage;
 
 /// Fails unless the caller may administer the cluster. A request with many items is rejected as a whole with this.
@@ -34,7 +33,6 @@ pub(crate) async fn drain(caller: &Caller, broker: BrokerId, is_kept: bool) -> R
     let metadata = &caller.context.metadata;
     let epoch = metadata.image().broker(broker).ok_or(Refusal::UnknownBroker { broker })?.epoch;
     if is_kept {
-        metadata.image().require_support(Feature::BrokerMarks)?;
         audit::propose(caller, Request::KeepDrained { broker, is_kept }).await?;
     }
     match audit::propose(caller, Request::DrainBroker { broker, epoch }).await? {
@@ -106,11 +104,10 @@ pub(crate) async fn plan_rebalance(caller: &Caller, without: BTreeSet<BrokerId>)
     }
 }
 
-/// As [`plan_rebalance`], and keeps new replicas away from exactly the brokers in `without`, if every broker supports that.
+/// As [`plan_rebalance`], and keeps new replicas away from exactly the brokers in `without`.
 pub(crate) async fn begin_rebalance(caller: &Caller, without: BTreeSet<BrokerId>) -> Result<rebalance::Plan> {
     let plan = plan_rebalance(caller, without.clone()).await?;
-    let image = caller.image();
-    if image.marks().emptied == without || !image.supports(Feature::BrokerMarks) {
+    if caller.image().marks().emptied == without {
         return Ok(plan);
     }
     audit::propose(caller, Request::MarkEmptied(without.clone())).await?;
@@ -156,13 +153,6 @@ pub(crate) async fn reassign(
         }
         other => Err(unexpected_response(&other)),
     }
-}
-
-/// Keeps this broker's Kafka addresses in every broker's metadata.
-pub(crate) async fn advertise_kafka(context: Arc<Context>, addresses: Vec<KafkaAddress>) {
-    let broker = context.identity.broker;
-    let request = |epoch| Request::AdvertiseKafka { broker, epoch, addresses: addresses.clone() };
-    announcing::keep_announced(&*context.metadata, broker, |own| own.kafka == addresses, request).await;
 }
 
 pub(super) fn find_topic(caller: &Caller, name: &str) -> Result<Arc<Topic>> {

@@ -1,4 +1,4 @@
-//! Heartbeats of Kafka's consumer protocol (KIP-848) and of share groups (KIP-932): permissions, patterns and the feature level.
+//! Heartbeats of Kafka's consumer protocol (KIP-848) and of share groups (KIP-932): permissions and patterns.
 //!
 //! A pattern is matched at its member's first heartbeat after each change of topics or permissions, against the topics that the member
 //! may consume. New topics and changed permissions therefore take effect within one heartbeat interval, also after a change of
@@ -8,11 +8,10 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use quire_base::tasks::spawn_blocking;
+use quire_engine::controller::Image;
 use quire_engine::controller::image::acls::Acls;
-use quire_engine::controller::{self, Feature, Image};
 use quire_engine::group::classic::request::JoinGroup;
 use quire_engine::group::classic::subscription::decode_topics;
-use quire_engine::group::records::MemberKind;
 use quire_engine::group::request::{
     Heartbeat, HeartbeatResponse, PatternMatches, Rematch, Request, Response,
 };
@@ -20,12 +19,10 @@ use quire_engine::group::topics::TopicNames;
 use quire_engine::group::{CoordinatorError, Generation};
 use quire_engine::shared_map::SharedMap;
 use quire_protocol::sync::lock;
-use quire_protocol::{CollectBTree, ErrorCode, TopicId, is_internal_topic, limits};
+use quire_protocol::{CollectBTree, TopicId, is_internal_topic, limits};
 use quire_shard::error::RequestError;
-use quire_shard::metadata_log::ProposeError;
 
 use super::access::{self, GroupAction, Operation, Requester, Resource};
-use super::audit;
 use super::caller::Caller;
 use super::groups::AuthorizedGroup;
 use super::topic_pattern::{PatternError, TopicPattern};
@@ -103,12 +100,6 @@ pub(crate) enum HeartbeatError {
     TopicDenied(RequestError),
     #[error(transparent)]
     Pattern(#[from] PatternError),
-    #[error("group.protocol=consumer is not available yet, use group.protocol=classic: {0}")]
-    OlderBroker(ProposeError),
-    #[error("share groups are not available yet: {0}")]
-    NoShareGroups(ProposeError),
-    #[error("the cluster's feature level could not be raised, try again: {0}")]
-    LevelNotRaised(ProposeError),
     #[error(transparent)]
     Rejected(#[from] CoordinatorError),
 }
@@ -119,10 +110,6 @@ impl From<HeartbeatError> for RequestError {
             HeartbeatError::GroupDenied(error) | HeartbeatError::TopicDenied(error) => error,
             HeartbeatError::Rejected(error) => error.into(),
             HeartbeatError::Pattern(_) => RequestError::invalid(error.to_string()),
-            HeartbeatError::OlderBroker(_) | HeartbeatError::NoShareGroups(_) => {
-                RequestError::new(ErrorCode::NotPossible, error.to_string())
-            }
-            HeartbeatError::LevelNotRaised(_) => RequestError::unavailable(&error.to_string()),
         }
     }
 }
@@ -144,8 +131,6 @@ pub(crate) async fn heartbeat(
     }
     if heartbeat.epoch == Generation::JOIN_EPOCH {
         heartbeat.validate_join()?;
-        let is_share = heartbeat.kind == MemberKind::Share;
-        enable_feature(caller, if is_share { Feature::ShareGroups } else { Feature::ConsumerGroups }).await?;
     }
     let is_matched = heartbeat.pattern.is_some();
     let principal = Arc::clone(&heartbeat.principal);
@@ -179,24 +164,6 @@ pub(crate) fn denied_topics(caller: &Caller, join: &JoinGroup) -> BTreeSet<Arc<s
             !access::is_allowed(&image, caller.requester(), Operation::Read, Resource::Topic(topic))
         })
         .collect_set()
-}
-
-/// Raises the feature level before the first member is stored, because older brokers cannot read its record.
-pub(super) async fn enable_feature(caller: &Caller, feature: Feature) -> Result<(), HeartbeatError> {
-    if caller.image().is_enabled(feature) {
-        return Ok(());
-    }
-    match audit::propose(caller, controller::Request::enable_feature(feature)).await {
-        Ok(_) => Ok(()),
-        // A controller on another broker reports an older broker by the code alone.
-        Err(ProposeError::Refused(refusal)) if refusal.code() == ErrorCode::NotPossible => {
-            Err(match feature {
-                Feature::ShareGroups => HeartbeatError::NoShareGroups(refusal.into()),
-                _ => HeartbeatError::OlderBroker(refusal.into()),
-            })
-        }
-        Err(error) => Err(HeartbeatError::LevelNotRaised(error)),
-    }
 }
 
 /// Returns the matching topics that the caller may consume. Matches on a blocking thread, because a complex pattern takes milliseconds.

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use quire_engine::controller::{Feature, Image, Request, TopicDefaults};
+use quire_engine::controller::{Image, Request, TopicDefaults};
+use quire_protocol::CollectBTree;
 use quire_protocol::topic_config::TopicConfig;
-use quire_protocol::{CollectBTree, ErrorCode};
 use quire_shard::error::RequestError;
 
 use super::access::{self, Operation, Resource};
@@ -24,19 +24,13 @@ pub(crate) fn topic_defaults(image: &Image) -> BTreeMap<String, String> {
     all.map(|(name, value)| (name.to_owned(), value)).chain(defaults.archive_settings()).collect_map()
 }
 
-/// Fails if the caller has no permission, an older broker could ignore the defaults, or the controller refuses.
+/// Fails if the caller has no permission, or the controller refuses.
 pub(crate) async fn alter_topic_defaults(
     caller: &Caller,
     set: BTreeMap<String, String>,
     unset: Vec<String>,
 ) -> Result<(), RequestError> {
-    let context = &caller.context;
     access::authorize(caller, Operation::AlterConfigs, Resource::Cluster)?;
-    if !context.metadata.supports(Feature::TopicDefaults) {
-        let message =
-            "defaults can be changed once every broker of the cluster runs a version that knows them";
-        return Err(RequestError::new(ErrorCode::NotPossible, message));
-    }
     audit::propose(caller, Request::ChangeTopicDefaults { set, unset }).await?;
     tracing::info!(principal = caller.principal, "defaults for new topics changed");
     Ok(())

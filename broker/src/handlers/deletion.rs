@@ -10,7 +10,7 @@ use quire_engine::controller::image::soft_deletion::SoftDeletion;
 use quire_engine::controller::topics::deleted_replicas;
 use quire_engine::controller::topics::soft_deletion::DeletionRequest;
 use quire_engine::controller::topics::undeletion::{SetAside, Undelete};
-use quire_engine::controller::{Feature, Image, Refusal, Request, Response};
+use quire_engine::controller::{Image, Refusal, Request, Response};
 use quire_protocol::{
     BrokerId, CollectBTree, ErrorCode, SET_ASIDE_INFIX, TopicId, is_internal_topic, limits,
 };
@@ -43,14 +43,6 @@ pub(crate) struct PurgeRemains {
     pub(crate) standbys: BTreeMap<String, String>,
 }
 
-/// Returns how long a topic that is deleted now can be undeleted. Deletions are final while older brokers are registered.
-pub(crate) fn undelete_time(context: &Context) -> Duration {
-    match context.image().supports(Feature::SoftDeletion) {
-        true => context.settings.broker.undelete_time,
-        false => Duration::ZERO,
-    }
-}
-
 /// Deletes a topic. Its records are unreadable when this returns; its files are removed later.
 pub(crate) async fn delete(caller: &Caller, name: &str) -> Result<()> {
     authorize_deletion(caller, name)?;
@@ -63,7 +55,7 @@ pub(crate) async fn delete_by_id(caller: &Caller, topic: &Topic) -> Result<()> {
     authorize_deletion(caller, &topic.name)?;
     let request = plan_deletion(caller, &topic.name, Some(topic.id)).await;
 
-    // A controller below feature level 6 deletes by name, and so does a deletion that cannot be undone.
+    // A deletion that cannot be undone deletes by name.
     if caller.context.image().topic(topic.id).is_none() {
         return Err(ProposeError::Refused(Refusal::UnknownTopicId(topic.id)).into());
     }
@@ -86,9 +78,6 @@ pub(super) async fn ensure_deleted(caller: &Caller, topic: &Topic) -> Result<()>
 /// Erases every topic that has or had this name, from the disks and the bucket. A deleted topic's id selects only that one.
 pub(crate) async fn purge(caller: &Caller, name: &str) -> Result<PurgeRemains> {
     let image = caller.image();
-    if !image.supports(Feature::SoftDeletion) {
-        return delete(caller, name).await.map(|()| PurgeRemains::default());
-    }
     let by_id = image.soft_deleted_topics().find(|topic| topic.id.to_string() == name);
     if let Some(topic) = by_id {
         access::authorize_by_id(caller, &image, Operation::Delete, topic)?;
@@ -166,10 +155,6 @@ pub(crate) async fn undelete(
             set_aside = None;
         }
     }
-    // An older controller would ignore the flag, or rename the topic without a new id.
-    if *topic.name != name || set_aside.as_ref().is_some_and(|aside| aside.is_forced) {
-        topics::decide_on_copy(&caller.context, Request::enable_feature(Feature::TopicRenames))?;
-    }
 
     let offsets = TopicLogs::collect(&caller.context.cluster.peers, &[topic]).await.offsets(topic);
     let request = Request::Deletion(DeletionRequest::Undelete(Undelete { id, name, set_aside, offsets }));
@@ -179,12 +164,11 @@ pub(crate) async fn undelete(
     Ok(topic)
 }
 
-/// Fails if a topic needs denials under the name `to`, and the controller would not add them or the caller may not cause them.
+/// Fails if a topic needs denials under the name `to`, and the caller may not cause them.
 fn check_denials_can_follow(caller: &Caller, image: &Image, from: &str, to: &str) -> Result<()> {
     if image.acls().denials_for_new_name(from, to).is_empty() {
         return Ok(());
     }
-    image.require_support(Feature::CredentialLifecycle)?;
 
     // The denials outlast the topic. So only an administrator may put them on a name that another team might want.
     let is_administrator = access::is_allowed(image, caller.requester(), Operation::Alter, Resource::Cluster);
@@ -250,7 +234,7 @@ async fn wait_for_epochs(context: &Context, topic: &Topic) {
 }
 
 async fn plan_deletion(caller: &Caller, name: &str, id: Option<TopicId>) -> Request {
-    match undelete_time(&caller.context) {
+    match caller.context.settings.broker.undelete_time {
         Duration::ZERO => Request::DeleteTopic { name: name.to_owned() },
         keep_for => {
             let size = match caller.image().topic_named(name) {

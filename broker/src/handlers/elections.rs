@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quire_engine::controller::{Feature, Refusal, Request, Response};
+use quire_engine::controller::{Refusal, Request, Response};
 use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, TopicPartition};
 use quire_shard::error::{RequestError, unexpected_response};
 use tokio::time::{Instant, sleep};
@@ -13,8 +13,8 @@ use super::cluster::{check_administrator, find_topic};
 use super::{audit, topics};
 use crate::elections::{ReplicaSurvey, Survey, survey_replicas};
 
-/// How long an election waits for the scans of the replicas' logs. It must wait, because older clients request no plan first,
-/// so the scans start only with their election.
+/// How long an election waits for the scans of the replicas' logs. A client need not request a plan first,
+/// so the scans may start only with the election.
 const SURVEY_WAIT_MAX: Duration = Duration::from_secs(8);
 const SURVEY_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -53,8 +53,7 @@ pub(crate) async fn elect_preferred_of(
 }
 
 /// Determines which replica an unclean election would choose, and which records would be lost. Returns `None`
-/// if log contents do not decide that: a broker runs an older release, or the partition's leader only waits
-/// for another replica (a witness) to confirm its log.
+/// if log contents do not decide that, because the partition's leader only waits for another replica (a witness) to confirm its log.
 ///
 /// Fails if the partition needs no election, or no replica can lead.
 pub(crate) async fn plan_unclean(
@@ -78,10 +77,6 @@ pub(crate) async fn plan_unclean(
         Some(leader) if scope == UncleanScope::Leaderless => return Err(has_leader(leader)),
         Some(_) if known.lacks_witness(&image) => return Ok(None),
         // The only replica leads even while it is damaged, and so does one with holes.
-        Some(leader) if known.replicas.len() > 1 && !image.supports(Feature::RepairByRange) => {
-            return Err(has_leader(leader));
-        }
-        _ if !image.supports(Feature::ElectionByContents) => return Ok(None),
         _ => {}
     }
     let survey = survey_replicas(&caller.context.cluster.peers, &image, id).await;

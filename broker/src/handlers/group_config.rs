@@ -1,7 +1,7 @@
 //! The settings of groups. As in Kafka, changing them needs AlterConfigs on the group, and reading them DescribeConfigs.
 
 use quire_engine::controller::image::acls::Authorization;
-use quire_engine::controller::{ChangeGroupConfig, Feature, Request};
+use quire_engine::controller::{ChangeGroupConfig, Request};
 use quire_engine::group_config::{self, DescribedSetting, keys};
 use quire_protocol::group_name::{self, GroupNameError};
 use quire_shard::error::{RequestError, Result};
@@ -31,13 +31,12 @@ pub(crate) fn list(caller: &Caller) -> Vec<String> {
 
 /// Makes all changes, or none.
 pub(crate) async fn change(caller: &Caller, mut change: ChangeGroupConfig) -> Result<()> {
-    // An older controller could not decode the request. No setting exists yet, so only a removal passes, and it changes nothing.
-    // A request with too many or too long settings fails here too, because it may not fit a message to the controller.
+    // A request with too many or too long settings fails here, because it may not fit a message to the controller.
     let is_invalid = change
         .set
         .iter()
         .any(|(name, value)| !keys::find(name).is_ok_and(|key| key.normalize(value).is_ok()));
-    if is_invalid || !caller.context.metadata.supports(Feature::GroupConfigs) {
+    if is_invalid {
         return validate(caller, change);
     }
     authorize_change(caller, &change)?;

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
-use quire_engine::controller::{self, Feature, Image};
+use quire_engine::controller::Image;
 use quire_engine::group::description::{GroupDescription, GroupSummary};
 use quire_engine::group::records::{CommittedOffset, Protocol};
 use quire_engine::group::request::{
@@ -20,7 +20,6 @@ use quire_protocol::{ErrorCode, OFFSETS_TOPIC, Offset, PartitionIndex, TopicId, 
 
 pub(crate) use super::access::GroupAction;
 use quire_shard::error::{RequestError, Result};
-use quire_shard::metadata_log::ProposeError;
 
 use super::access::{self, Operation, Resource, group_topics};
 use super::audit::{self, PendingChange};
@@ -68,19 +67,7 @@ impl<'a> AuthorizedGroup<'a> {
     /// Sends a request to the coordinator and keeps its rejection untranslated. Partitions in the request must come from an
     /// [`AuthorizedTopic`](super::authorized::AuthorizedTopic). A fetch of all offsets returns only those of
     /// topics that the caller may describe.
-    pub(crate) async fn send_raw(&self, mut request: Request) -> Result<Response, CoordinatorError> {
-        if let Request::Commit(commit) | Request::CommitInTransaction(TransactionalCommit { commit, .. }) =
-            &mut request
-        {
-            prepare_negative_offsets(self.caller, commit).await?;
-        }
-        let is_reset = match &request {
-            Request::Commit(commit) => commit.offsets.iter().any(|it| it.change == OffsetChange::Reset),
-            other => matches!(other, Request::Share(ShareRequest::Reset { .. })),
-        };
-        if is_reset {
-            prepare_undo(self.caller).await;
-        }
+    pub(crate) async fn send_raw(&self, request: Request) -> Result<Response, CoordinatorError> {
         let doubtful = self.check_kept_positions(&request).await;
         let Caller { context, principal, .. } = self.caller;
         let fetches_all = matches!(
@@ -187,9 +174,6 @@ impl<'a> AuthorizedGroup<'a> {
     }
 
     async fn is_share_group(&self) -> Result<bool> {
-        if !self.caller.image().is_enabled(Feature::ShareGroups) {
-            return Ok(false);
-        }
         match self.description().await {
             Err(error) if error.code == ErrorCode::UnknownGroup => Ok(false),
             described => Ok(described?.summary.protocol == Protocol::Share),
@@ -376,9 +360,7 @@ pub(crate) async fn reset(caller: &Caller, reset: ResetOffsets, as_share_group: 
     check_partitions(caller, Operation::Read, moved.chain(reset.forget.iter().copied()))?;
     topic::ensure_offsets_topic(&*caller.context.metadata).await?;
     tracing::info!(%group, principal = caller.principal, "resetting a group's offsets");
-    prepare_undo(caller).await;
     let request = if as_share_group || authorized.is_share_group().await? {
-        share::offsets::prepare_reset(caller, &group).await?;
         let ResetOffsets { group, offsets, forget, is_partial_undo, principal } = reset;
         let starts = Vec::from_iter(offsets.iter().map(|it| (it.partition, it.offset)));
         let epochs = share::offsets::current_epochs(caller, &starts);
@@ -408,11 +390,6 @@ pub(crate) async fn hold(caller: &Caller, group: &str, action: HoldAction) -> Re
     } else {
         group_topics::check_all(caller, &caller.image(), Operation::Read, &description)?;
     }
-    if matches!(action, HoldAction::Pause | HoldAction::Reset { .. })
-        && !caller.image().is_enabled(Feature::GroupHolds)
-    {
-        audit::propose(caller, controller::Request::enable_feature(Feature::GroupHolds)).await?;
-    }
 
     let mut starts = Box::pin(find_starts(&caller.context, &description, &action)).await;
     // A reset's permission was checked only for the topics that it names.
@@ -430,18 +407,6 @@ pub(crate) async fn hold(caller: &Caller, group: &str, action: HoldAction) -> Re
     }
 }
 
-/// Raises the feature level, so that the coordinator remembers the offsets before a reset. The reset works without that too.
-async fn prepare_undo(caller: &Caller) {
-    let feature = Feature::GroupHolds;
-    if caller.image().supports(feature)
-        && !caller.image().is_enabled(feature)
-        && let Err(error) =
-            Box::pin(audit::propose(caller, controller::Request::enable_feature(feature))).await
-    {
-        tracing::warn!(%error, "a group's reset cannot be undone, because the feature level was not raised");
-    }
-}
-
 /// Deletes a group without members. The caller must also be allowed to consume the topics that it reads for others.
 ///
 /// Kafka asks only for Delete. Under that rule, removing Read from the role `join` would let its holder delete more groups.
@@ -456,35 +421,6 @@ pub(crate) async fn delete(caller: &Caller, group: &str) -> Result<()> {
         }
         _ => Err(unexpected_response()),
     }
-}
-
-/// Raises the feature level for a commit with negative offsets. While a broker is too old for them, they remove the committed ones.
-async fn prepare_negative_offsets(caller: &Caller, commit: &mut Commit) -> Result<(), CoordinatorError> {
-    let is_negative = |change: OffsetChange| matches!(change, OffsetChange::SetNegative(_));
-    let feature = Feature::NegativeOffsets;
-    if !commit.offsets.iter().any(|it| is_negative(it.change)) || caller.image().is_enabled(feature) {
-        return Ok(());
-    }
-    // A removed offset reads back as −1 without metadata, so such a commit need not prevent a rollback.
-    let needs_level = commit.offsets.iter().any(|it| match it.change {
-        OffsetChange::SetNegative(offset) => offset != -1 || !it.metadata.is_empty(),
-        _ => false,
-    });
-    if needs_level && caller.image().supports(feature) {
-        // Boxed, to keep the future of every other request small.
-        match Box::pin(audit::propose(caller, controller::Request::enable_feature(feature))).await {
-            Ok(_) => return Ok(()),
-            // An older broker has registered meanwhile.
-            Err(ProposeError::Refused(refusal)) if refusal.code() == ErrorCode::NotPossible => {}
-            Err(_) => return Err(CoordinatorError::Loading),
-        }
-    }
-    commit
-        .offsets
-        .iter_mut()
-        .filter(|it| is_negative(it.change))
-        .for_each(|it| it.change = OffsetChange::Remove);
-    Ok(())
 }
 
 /// Checks only the length. The coordinator applies the rules for new names, because a Kafka client may have

@@ -11,7 +11,6 @@ use super::access::{self, Operation, Resource};
 use super::audit::{self, PendingChange};
 use super::caller::Caller;
 use super::context::Context;
-use super::users;
 use crate::audit::{Event, Origin};
 use crate::cluster;
 use crate::cluster::join::admit::JoinHandler;
@@ -60,7 +59,7 @@ pub(super) fn unexpired_tokens(image: &Image) -> impl Iterator<Item = ListedToke
 }
 
 pub(crate) async fn withdraw_token(caller: &Caller, id: &str) -> Result<(), RequestError> {
-    users::authorize_lifecycle_change(caller)?;
+    access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     caller.context.cluster.catch_up_within(limits::PROPOSE_TIME_MAX).await?;
     let hash = caller.image().tokens().map(|(hash, _)| *hash).find(|hash| token_id(hash) == id);
     // The error does not repeat the id, which may be a whole token by mistake.

@@ -1,8 +1,8 @@
 //! The steps of a start or a return that concern the followed selections. Their caller has authorized the request.
 
+use quire_engine::controller::Request;
 use quire_engine::controller::image::mirrors::Selection;
 use quire_engine::controller::mirrors::MirrorRequest;
-use quire_engine::controller::{Feature, Request};
 use quire_engine::mirror::reconcile::SourceTopics;
 use quire_shard::error::{RequestError, Result};
 
@@ -13,13 +13,8 @@ use crate::mirror::start::StartRequest;
 /// Removes the request's selections. This needs no source, which may be lost.
 pub(super) async fn unfollow(caller: &Caller, request: &StartRequest) -> Result<()> {
     let prefix = required_prefix(request)?.to_owned();
-    if caller.image().is_enabled(Feature::FollowingStandby) {
-        topics::propose(
-            caller,
-            Request::Mirror(MirrorRequest::Unfollow { source: request.source.clone(), prefix }),
-        )
-        .await?;
-    }
+    let unfollow = MirrorRequest::Unfollow { source: request.source.clone(), prefix };
+    topics::propose(caller, Request::Mirror(unfollow)).await?;
     Ok(())
 }
 
@@ -27,7 +22,6 @@ pub(super) async fn unfollow(caller: &Caller, request: &StartRequest) -> Result<
 pub(super) async fn follow(caller: &Caller, request: &StartRequest) -> Result<()> {
     let admin = &caller.context.features.mirrors;
     let prefix = required_prefix(request)?;
-    topics::decide_on_copy(&caller.context, Request::enable_feature(Feature::FollowingStandby))?;
     let (_, source) = admin.read_topics(&request.source).await?;
     store(caller, &source, prefix, request.replicas).await?;
     // The status reports the failures.
@@ -42,7 +36,7 @@ pub(super) async fn delete_outlived(
     source: &SourceTopics,
 ) -> Result<Vec<String>> {
     let image = caller.image();
-    if deletion::undelete_time(&caller.context).is_zero() {
+    if caller.context.settings.broker.undelete_time.is_zero() {
         return Ok(Vec::new());
     }
 
@@ -65,7 +59,7 @@ pub(super) async fn take_over(caller: &Caller, request: &StartRequest, source: &
     let image = caller.image();
     let Some(requested) = request.topics.prefix() else { return Ok(()) };
     // On the cluster that serves the applications, every topic refuses the return.
-    if !image.supports(Feature::FollowingStandby) || source.selected_prefixes(&image).is_empty() {
+    if source.selected_prefixes(&image).is_empty() {
         return Ok(());
     }
 

@@ -7,7 +7,7 @@ use quire_base::tasks::join_all;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::image::mirrors::MirrorState;
 use quire_engine::controller::mirrors::{MirrorRequest, StartMirror};
-use quire_engine::controller::{Feature, Request, check_topic_name};
+use quire_engine::controller::{Request, check_topic_name};
 use quire_protocol::advice::Sentence;
 use quire_protocol::{ErrorCode, PartitionIndex, command, sentence};
 use quire_shard::error::{RequestError, Result};
@@ -54,7 +54,6 @@ pub(crate) async fn start(
 ) -> Result<(Vec<StartedMirror>, Option<String>)> {
     access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     check_names(&request.topics)?;
-    topics::decide_on_copy(&caller.context, Request::enable_feature(Feature::Mirrors))?;
     let admin = &caller.context.features.mirrors;
     let began = Instant::now();
     if request.follows == Some(false) {
@@ -101,13 +100,7 @@ async fn start_page(
             break;
         }
     }
-    // A note ends the source's rollback to 0.1.4, which a start that changes nothing must not do.
-    if request.follows == Some(true)
-        || request.return_step.is_some()
-        || started.iter().any(|mirror| mirror.is_new)
-    {
-        admin.announce_copies(&request.source, &names[..started.len()]).await;
-    }
+    admin.announce_copies(&request.source, &names[..started.len()]).await;
     if request.return_step.is_none()
         && let Some(warning) = admin.hidden_topics_warning(request).await
     {

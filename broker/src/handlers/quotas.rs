@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quire_engine::controller::image::quotas::Quotas;
-use quire_engine::controller::{Feature, Image, Request};
+use quire_engine::controller::{Image, Request};
 use quire_protocol::quota::{self, QuotaChange};
 use quire_shard::error::Result;
 
@@ -14,10 +14,6 @@ use super::{bulk, topics};
 /// Makes all changes, or none.
 pub(crate) async fn change(caller: &Caller, changes: Vec<QuotaChange>) -> Result<()> {
     check_may_change(caller)?;
-    if !caller.context.metadata.supports(Feature::Quotas) {
-        // An older controller could not decode the request. No quota exists yet, so only a removal passes, and it changes nothing.
-        return validate(caller, changes);
-    }
     bulk::propose(caller, changes.len(), Request::ChangeQuotas(changes.clone())).await?;
     for QuotaChange { entity, set, unset, .. } in changes {
         let set = quota::encode_values(&set);

@@ -7,10 +7,10 @@ use std::time::Duration;
 use quire_engine::controller::image::mirrors::{CopyNote, HaltKind, MirrorState};
 use quire_engine::controller::image::{Acl, Topic};
 use quire_engine::controller::mirrors::MirrorRequest;
-use quire_engine::controller::{Feature, Image, Request};
+use quire_engine::controller::{Image, Request};
 use quire_protocol::cut::SourcePoint;
 use quire_protocol::rpc::catalog::{PromotedPartition, Promotion, ReportedCopy, TopicReport};
-use quire_protocol::{CollectBTree, ErrorCode, Offset, TopicId, TopicPartition, is_internal_topic, limits};
+use quire_protocol::{CollectBTree, Offset, TopicId, TopicPartition, is_internal_topic, limits};
 use quire_shard::error::{RequestError, Result};
 use tokio::time::timeout;
 
@@ -32,9 +32,6 @@ pub(crate) struct ServedPoint {
 /// Returns a restore point of these topics.
 pub(crate) async fn restore_point(caller: &Caller, topics: BTreeSet<TopicId>) -> Result<ServedPoint> {
     let image = caller.image();
-    if !image.supports(Feature::StandbyPoints) {
-        return Err(RequestError::new(ErrorCode::UnsupportedVersion, "not every broker has been upgraded"));
-    }
     let (readable, others): (BTreeSet<_>, _) = topics
         .into_iter()
         .map(|id| image.translate_id(id))
@@ -58,18 +55,9 @@ pub(crate) async fn restore_point(caller: &Caller, topics: BTreeSet<TopicId>) ->
     Ok(ServedPoint { point, has_hidden_groups, linked_topics })
 }
 
-/// Notes that a standby copies these topics. Unless an operator has requested the copies, that does not end this cluster's rollback.
-pub(crate) async fn note_copies(
-    caller: &Caller,
-    standby_id: &str,
-    mut topics: BTreeSet<TopicId>,
-    is_requested: bool,
-) {
+/// Notes that a standby copies these topics.
+pub(crate) async fn note_copies(caller: &Caller, standby_id: &str, mut topics: BTreeSet<TopicId>) {
     let image = caller.image();
-    let level = if is_requested { image.supported_level() } else { image.level() };
-    if level < Feature::FollowingStandby.level() {
-        return;
-    }
 
     topics.retain(|id| image.topic(image.translate_id(*id)).is_some_and(|topic| may_read(caller, topic)));
     let client = format!("{} at {}", caller.principal, caller.host);

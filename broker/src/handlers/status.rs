@@ -10,7 +10,7 @@ use quire_engine::controller::image::Image;
 use quire_engine::controller::image::events::Event;
 use quire_protocol::advice::Sentence;
 use quire_protocol::topic_config::Sync;
-use quire_protocol::{BrokerId, CollectBTree, ErrorCode, PartitionIndex, TopicPartition, command, sentence};
+use quire_protocol::{BrokerId, CollectBTree, PartitionIndex, TopicPartition, command, sentence};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::metadata_log::Quorum;
 
@@ -22,7 +22,7 @@ use super::share::refused_copies;
 use super::{findings, resources};
 use crate::findings::Finding;
 use crate::health_checks::Check;
-use crate::raft::progress::{ProgressError, QuorumProgress};
+use crate::raft::progress::QuorumProgress;
 
 /// The state of the cluster, and this broker's own problems.
 pub(crate) struct Status {
@@ -123,13 +123,12 @@ pub(crate) async fn live_voters(caller: &Caller) -> Result<Vec<BrokerId>> {
 /// Describes the replication of the metadata log, from the active controller's point of view.
 pub(crate) async fn quorum_progress(caller: &Caller) -> Result<QuorumProgress> {
     access::authorize(caller, Operation::Describe, Resource::Cluster)?;
-    caller.context.cluster.quorum_progress().await.map_err(|error| {
-        let code = match error {
-            ProgressError::NoLeader(_) => ErrorCode::Unavailable,
-            ProgressError::Unserved(_) => ErrorCode::UnsupportedVersion,
-        };
-        RequestError::new(code, error.to_string())
-    })
+    caller
+        .context
+        .cluster
+        .quorum_progress()
+        .await
+        .map_err(|error| RequestError::unavailable(&error.to_string()))
 }
 
 /// Returns the path of the data directory. It is hidden from callers without Describe on the cluster.

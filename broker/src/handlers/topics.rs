@@ -121,7 +121,7 @@ async fn propose_and_open(caller: &Caller, request: Request) -> Result<Arc<Topic
     Ok(topic)
 }
 
-/// Runs a request on a copy of the metadata: an older controller would ignore a dry-run flag and apply it.
+/// Runs a request on a copy of the metadata, which validates it and changes nothing.
 pub(super) fn decide_on_copy(context: &Context, request: Request) -> Result<Response, RequestError> {
     let decided = Controller::with_image(context.metadata.image()).decide(
         Timestamp::NONE,

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use quire_engine::controller::{self, Feature};
 use quire_engine::transaction::TransactionError;
 use quire_engine::transaction::request::{
     Enlistment, Participant, Request, Response, TransactionDescription, TransactionFilter,
@@ -13,19 +12,18 @@ use quire_protocol::topic_config::Sync;
 use quire_protocol::transaction::{TransactionErrorKind, TransactionNumber, TransactionOutcome};
 use quire_protocol::{
     BrokerId, ErrorCode, ProducerEpoch, TRANSACTIONS_TOPIC, TopicPartition, is_internal_topic, limits,
-    sentence,
 };
 use quire_shard::error::{RequestError, Result};
 
 use super::access::{self, GroupAction, Operation, Resource};
-use super::audit::{self, PendingChange};
+use super::audit::PendingChange;
 use super::caller::Caller;
 use super::producer_ids;
 use crate::audit::Event;
 use crate::coordinator::{CoordinatorLocation, topic};
 use crate::transactions::unexpected_response;
 
-/// Returns the coordinator of a transactional id. The first call of a producer enables transactions in the cluster.
+/// Returns the coordinator of a transactional id. The first call of a producer creates the coordinators' topic.
 pub(crate) async fn find_coordinator(caller: &Caller, transactional_id: &str) -> Result<CoordinatorLocation> {
     let resource = Resource::TransactionalId(transactional_id);
     if !access::is_allowed(&caller.image(), caller.requester(), Operation::Describe, resource) {
@@ -37,13 +35,11 @@ pub(crate) async fn find_coordinator(caller: &Caller, transactional_id: &str) ->
     caller.context.features.transactions.locate(transactional_id)
 }
 
-/// Returns the coordinator's broker for a client that may be a producer or an operator. Until the feature level is raised that is this
-/// broker: a producer's next request raises the level, and an operator's does not.
+/// Returns the coordinator's broker for a client that may be a producer or an operator. Until the coordinators' topic exists, that is
+/// this broker: a producer's next request creates the topic, and an operator's does not.
 pub(crate) async fn find_broker(caller: &Caller, transactional_id: &str) -> Result<BrokerId> {
     authorize(caller, Operation::Describe, transactional_id)?;
-    let image = caller.image();
-    // While a broker is too old the lookup must fail, because no later response has room for the reason.
-    if !image.is_enabled(Feature::Transactions) && image.supports(Feature::Transactions) {
+    if caller.image().topic_named(TRANSACTIONS_TOPIC).is_none() {
         return Ok(caller.context.identity.broker);
     }
     find_coordinator(caller, transactional_id).await.map(|location| location.leader)
@@ -54,7 +50,7 @@ pub(crate) fn partition_of(caller: &Caller, transactional_id: &str) -> Result<To
     caller.context.features.transactions.locate(transactional_id).map(|location| location.partition)
 }
 
-/// Returns the coordinator of a transactional id for an operator, whose request must not enable transactions.
+/// Returns the coordinator of a transactional id for an operator, whose request must not create the coordinators' topic.
 pub(crate) fn find_existing_coordinator(
     caller: &Caller,
     transactional_id: &str,
@@ -206,21 +202,13 @@ fn check_coordinators_exist(caller: &Caller) -> Result<()> {
     Err(RequestError::of_transaction(TransactionErrorKind::UnknownId, message))
 }
 
-/// Raises the feature level and creates the coordinators' topic, unless that is done.
+/// Creates the coordinators' topic, unless it exists.
 async fn ensure_coordinators(caller: &Caller, transactional_id: &str) -> Result<()> {
-    let image = caller.image();
-    if image.topic_named(TRANSACTIONS_TOPIC).is_some() {
+    if caller.image().topic_named(TRANSACTIONS_TOPIC).is_some() {
         return Ok(());
     }
-    if !image.is_enabled(Feature::Transactions) {
-        // A raised level rules out a rollback, so the permission to describe is not enough.
-        authorize(caller, Operation::Write, transactional_id)?;
-        let enabled =
-            audit::propose(caller, controller::Request::enable_feature(Feature::Transactions)).await;
-        enabled.map_err(RequestError::from).map_err(|error| {
-            RequestError::new(error.code, sentence!("transactions cannot be enabled: {}", error.message))
-        })?;
-    }
+    // A new topic changes the cluster, so the permission to describe is not enough.
+    authorize(caller, Operation::Write, transactional_id)?;
     topic::ensure_transactions_topic(&*caller.context.metadata).await.map(drop)
 }
 

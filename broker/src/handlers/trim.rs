@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quire_base::tasks::join_all;
-use quire_engine::controller::{self, Feature};
+use quire_engine::controller::{self};
 use quire_protocol::{ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition, limits};
 use quire_shard::PartitionHandle;
 use quire_shard::error::{RequestError, Result};
@@ -59,14 +59,13 @@ pub(crate) async fn trim(caller: &Caller, request: TrimRequest) -> Result<Vec<Re
     }
     let mut found = Vec::with_capacity(request.before.len());
     let arrived_at = Instant::now();
-    // Sequential, because each lookup may read a batch from disk. The deletions then run concurrently.
     for (partition, before) in &request.before {
         let id = TopicPartition { topic, partition: *partition };
         // Only native requests wait for the lease. Kafka's clients, which set a follower timeout, retry instead.
         if request.follower_timeout.is_none() {
             leadership::wait_for_lease(caller, id, arrived_at).await;
         }
-        found.push(find_new_log_start(caller, id, *before, request.validate_only).await);
+        found.push(find_new_log_start(caller, id, *before));
     }
     // The offsets are resolved first, so that records which arrive during the wait stay.
     let deletes_records = found.iter().flatten().any(|(partition, to)| *to > partition.log_start());
@@ -75,7 +74,7 @@ pub(crate) async fn trim(caller: &Caller, request: TrimRequest) -> Result<Vec<Re
         caller.context.features.archive.wait_for_point(time).await;
         for found in &mut found {
             if let Ok((partition, to)) = found {
-                *found = find_new_log_start(caller, partition.id(), TrimPoint::Offset(*to), false).await;
+                *found = find_new_log_start(caller, partition.id(), TrimPoint::Offset(*to));
             }
         }
     }
@@ -130,11 +129,10 @@ fn reject_duplicates(partitions: &[(PartitionIndex, TrimPoint)]) -> Result<()> {
     }
 }
 
-async fn find_new_log_start(
+fn find_new_log_start(
     caller: &Caller,
     id: TopicPartition,
     before: TrimPoint,
-    validate_only: bool,
 ) -> Result<(PartitionHandle, Offset)> {
     let partition = caller.context.partitions.leader_replica(id)?;
     offsets::check_end_current(caller, &partition)?;
@@ -153,26 +151,7 @@ async fn find_new_log_start(
     }
     // The records of a transaction stay until its marker is committed.
     let to = before.min(reader.last_stable_offset()).max(partition.log_start());
-    if caller.image().is_enabled(Feature::LogStartInsideBatch) {
-        return Ok((partition, to));
-    }
-    let boundary = batch_start(caller, &partition, to).await?;
-    let is_exact = boundary < to && allow_start_inside_batch(caller, validate_only).await?;
-    Ok((partition, if is_exact { to } else { boundary }))
-}
-
-/// Raises the feature level, unless the request only validates. Returns `false` if a registered broker is too old for it.
-async fn allow_start_inside_batch(caller: &Caller, validate_only: bool) -> Result<bool> {
-    let is_supported = caller.image().supports(Feature::LogStartInsideBatch);
-    if validate_only || !is_supported {
-        return Ok(is_supported);
-    }
-    match audit::propose(caller, controller::Request::enable_feature(Feature::LogStartInsideBatch)).await {
-        Ok(_) => Ok(true),
-        // An older broker has registered meanwhile.
-        Err(ProposeError::Refused(refusal)) if refusal.code() == ErrorCode::NotPossible => Ok(false),
-        Err(error) => Err(error.into()),
-    }
+    Ok((partition, to))
 }
 
 /// Returns the resulting log start.
@@ -188,19 +167,6 @@ async fn delete_before(caller: &Caller, partition: &PartitionHandle, to: Offset)
         let message = "the records are not deleted yet: the log is busy, or its disk does not answer";
         Err(RequestError::new(ErrorCode::TimedOut, message))
     })
-}
-
-/// Returns the base offset of `offset`'s batch, or the log start if that is later.
-async fn batch_start(caller: &Caller, partition: &PartitionHandle, offset: Offset) -> Result<Offset> {
-    let reader = partition.reader();
-    let log_start = reader.log_start();
-    let high_watermark = reader.high_watermark();
-    if offset <= log_start || offset >= high_watermark {
-        return Ok(offset.max(log_start).min(high_watermark));
-    }
-    let frame = offsets::frame_header_at(caller, partition, offset).await?;
-    // If compaction left a gap, the next batch starts after the offset.
-    Ok(frame.map_or(offset, |frame| frame.base_offset.min(offset)).max(log_start))
 }
 
 #[cfg(test)]

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use quire_base::random::random;
 use quire_base::tasks::blocking;
+use quire_engine::controller::Request;
 use quire_engine::controller::image::logins::{
     IssuedCertificate, LoginRequest, Logins, ScramCredential, ScramMechanism, Series, UserChange,
 };
-use quire_engine::controller::{Feature, Request};
 use quire_kafka::password;
-use quire_protocol::{ErrorCode, command, limits, sentence};
+use quire_protocol::limits;
 use quire_shard::error::{RequestError, Result};
 
 use super::access::{self, Operation, Resource};
@@ -59,7 +59,6 @@ pub(crate) async fn set_password(
         )));
     }
     if keep_old.is_some() {
-        caller.image().require_support(Feature::CredentialLifecycle)?;
         // The salts must be the current ones. The controller checks that too, so a failure here is no danger.
         let _ = caller.context.cluster.catch_up().await;
     }
@@ -118,19 +117,9 @@ pub(crate) async fn delete_credential(caller: &Caller, name: &str, mechanism: Sc
     update_user(caller, name, UserChange::DeleteCredential(mechanism), "SCRAM credential deleted").await
 }
 
-/// Checks the caller's permission and the brokers' level: an older controller cannot decode the change.
+/// Fails unless the caller may change the credentials of users.
 pub(crate) fn authorize_credential_change(caller: &Caller) -> Result<()> {
-    access::authorize(caller, Operation::Alter, Resource::Cluster)?;
-    if caller.context.metadata.supports(Feature::ScramCredentials) {
-        return Ok(());
-    }
-    Err(RequestError::new(
-        ErrorCode::UnsupportedVersion,
-        sentence!(
-            "a broker of the cluster runs an older version: upgrade it, or use '{}'",
-            command!("user password")
-        ),
-    ))
+    access::authorize(caller, Operation::Alter, Resource::Cluster)
 }
 
 /// Invalidates a user's certificates and password.
@@ -140,21 +129,15 @@ pub(crate) async fn revoke(caller: &Caller, name: &str) -> Result<()> {
 
 /// Like [`revoke`], but also refuses a name that only tokens or outside certificates have.
 pub(crate) async fn revoke_principal(caller: &Caller, name: &str) -> Result<()> {
-    authorize_lifecycle_change(caller)?;
+    authorize_credential_change(caller)?;
     update_user(caller, name, UserChange::RevokePrincipal(new_certificate_series()), "principal revoked")
         .await
 }
 
 /// Keeps a name for a user that is not created yet.
 pub(crate) async fn reserve(caller: &Caller, name: &str) -> Result<()> {
-    authorize_lifecycle_change(caller)?;
+    authorize_credential_change(caller)?;
     update_user(caller, name, UserChange::Reserve(new_certificate_series()), "name reserved").await
-}
-
-/// Checks the caller's permission and the brokers' level: an older controller cannot decode the change.
-pub(super) fn authorize_lifecycle_change(caller: &Caller) -> Result<()> {
-    access::authorize(caller, Operation::Alter, Resource::Cluster)?;
-    Ok(caller.image().require_support(Feature::CredentialLifecycle)?)
 }
 
 pub(crate) async fn delete(caller: &Caller, name: &str) -> Result<()> {
@@ -188,11 +171,8 @@ async fn update_user(caller: &Caller, name: &str, change: UserChange, done: &str
     let context = &caller.context;
     let request = Request::Login(LoginRequest::User(name.to_owned(), change));
     let change = PendingChange::of_metadata(caller, &request);
-    let proposed = async {
-        context.features.certificates.check_logins_supported()?;
-        context.topic_changes.propose(&*context.metadata, request).await.map(drop).map_err(RequestError::from)
-    };
-    change.finish_for_user(name, proposed.await)?;
+    let proposed = context.topic_changes.propose(&*context.metadata, request).await;
+    change.finish_for_user(name, proposed.map(drop).map_err(RequestError::from))?;
     tracing::info!(user = name, by = caller.principal, "{done}");
     Ok(())
 }

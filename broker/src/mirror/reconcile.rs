@@ -41,8 +41,7 @@ impl MirrorAdmin {
     ) -> Result<bool, SourceError> {
         let image = self.mirrors.cluster.metadata.image();
         let copied = Vec::from_iter(topics.copied_ids(&image));
-        let follows = image.followed_selections().any(|selection| *selection.source == *source.name());
-        match source.topic_report(image.cluster_id().unwrap_or_default(), &copied, follows).await? {
+        match source.topic_report(image.cluster_id().unwrap_or_default(), &copied).await? {
             Some((cluster_id, report)) if cluster_id == topics.cluster_id => {
                 topics.report = report;
                 Ok(true)

@@ -96,7 +96,7 @@ impl MirrorAdmin {
             self.source(source).map_err(|error| error.message)?.promotions(start.topic_id.as_slice()).await;
         let promotions = asked.map_err(|error| match error.code() {
             Some(ResponseError::UnsupportedVersion) => {
-                sentence!("\"{source}\" is not Quire 0.1.4 or later; {new_copy}")
+                sentence!("\"{source}\" is not a Quire cluster; {new_copy}")
             }
             _ => Sentence::new(error),
         })?;

@@ -104,7 +104,7 @@ impl MirrorAdmin {
         );
         if let Ok(source) = self.source(source) {
             // The controller's rounds repeat the note.
-            let _ = source.topic_report(image.cluster_id().unwrap_or_default(), &ids, true).await;
+            let _ = source.topic_report(image.cluster_id().unwrap_or_default(), &ids).await;
         }
     }
 
@@ -113,7 +113,7 @@ impl MirrorAdmin {
         let prefix = request.topics.prefix()?;
         let source = self.source(&request.source).ok()?;
         let image = self.mirrors.cluster.metadata.image();
-        let report = source.topic_report(image.cluster_id().unwrap_or_default(), &[], false).await.ok()?;
+        let report = source.topic_report(image.cluster_id().unwrap_or_default(), &[]).await.ok()?;
         let reported = report.and_then(|(_, report)| report.has_hidden_topics);
         source.hidden_topics(reported, &[prefix].collect_set()).await.ok()?.warning(&request.source)
     }
@@ -153,7 +153,6 @@ impl MirrorAdmin {
                 cluster_id: metadata.cluster_id.as_str().into(),
                 topic_id: topic.id,
                 accepts_gaps: request.accepts_gaps,
-                is_tracked: true,
                 prefix: request.topics.prefix().map(str::to_owned),
             };
             Ok(PlannedStart { request, notes: copied.notes })

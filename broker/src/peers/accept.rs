@@ -146,7 +146,8 @@ async fn serve(shared: &Arc<PeersInner>, lane: Lane, connection: Connection) {
         return connection.close(close_code(ErrorCode::LimitExceeded), b"too many connections");
     };
     quire_transport::fit_send_window(&connection);
-    let greeted = timeout(limits::PEER_MESSAGE_TIME_MAX, exchange_hello(shared, lane, &connection)).await;
+    let greeted =
+        timeout(limits::PEER_MESSAGE_TIME_MAX, exchange_hello(shared, from, lane, &connection)).await;
     if let Err(why) = greeted.unwrap_or_else(|_| Err("hello timed out".to_owned())) {
         tracing::info!(%address, broker = from.0, why, "a broker's connection was refused");
         return connection.close(close_code(ErrorCode::InvalidRequest), b"the hello exchange failed");
@@ -163,7 +164,12 @@ async fn serve(shared: &Arc<PeersInner>, lane: Lane, connection: Connection) {
 }
 
 /// Runs the hello exchange. A rejected caller gets the reason, and time to read it.
-async fn exchange_hello(shared: &PeersInner, lane: Lane, connection: &Connection) -> Result<(), String> {
+async fn exchange_hello(
+    shared: &PeersInner,
+    from: BrokerId,
+    lane: Lane,
+    connection: &Connection,
+) -> Result<(), String> {
     let (mut send, mut recv) = connection.accept_bi().await.map_err(|error| error.to_string())?;
     expect_kind(&mut recv, StreamKind::Rpc).await?;
     let length = message::read_length(&mut recv, limits::HELLO_BYTES_MAX).await?;
@@ -172,14 +178,14 @@ async fn exchange_hello(shared: &PeersInner, lane: Lane, connection: &Connection
     let Some(request::Body::Hello(hello)) = request.body else {
         return Err("it did not say hello".to_owned());
     };
-    let checked = check_hello(shared, lane, &hello);
+    let checked = check_hello(shared, from, lane, &hello);
     let body = match &checked {
         Ok(()) => response::Body::Hello(HelloResponse {
             version: PROTOCOL_VERSION,
             features: 0,
             cluster_id: shared.cluster_id.to_string(),
             broker_id: shared.broker.0,
-            software_version: env!("CARGO_PKG_VERSION").to_owned(),
+            software_version: shared.version.to_owned(),
         }),
         Err(failure) => response::Body::Failure(failure.clone()),
     };
@@ -191,7 +197,7 @@ async fn exchange_hello(shared: &PeersInner, lane: Lane, connection: &Connection
     Err(failure.message)
 }
 
-fn check_hello(shared: &PeersInner, lane: Lane, hello: &HelloRequest) -> Result<(), Failure> {
+fn check_hello(shared: &PeersInner, from: BrokerId, lane: Lane, hello: &HelloRequest) -> Result<(), Failure> {
     if hello.cluster_id != *shared.cluster_id {
         let message =
             format!("this is cluster {}, the caller belongs to {}", shared.cluster_id, hello.cluster_id);
@@ -203,6 +209,9 @@ fn check_hello(shared: &PeersInner, lane: Lane, hello: &HelloRequest) -> Result<
             hello.version_min, hello.version_max
         );
         return Err(Failure::new(ErrorCode::UnsupportedVersion, message));
+    }
+    if let Err(old) = shared.old_brokers.check(from, &hello.software_version) {
+        return Err(Failure::new(ErrorCode::UnsupportedVersion, old.to_string()));
     }
     if hello.lane != lane.number() {
         return Err(Failure::new(ErrorCode::InvalidRequest, "the connection was made for another lane"));

@@ -163,7 +163,7 @@ impl Link {
             features: 0,
             cluster_id: shared.cluster_id.to_string(),
             lane: self.lane.number(),
-            software_version: env!("CARGO_PKG_VERSION").to_owned(),
+            software_version: shared.version.to_owned(),
         };
         let hello = message::encode(&peer::Request { body: Some(request::Body::Hello(hello)) });
         let hello = hello.map_err(|error| error.to_string())?;
@@ -182,6 +182,7 @@ impl Link {
         if reply.broker_id != self.broker.0 {
             return Err(format!("it is broker {}", reply.broker_id));
         }
+        shared.old_brokers.check(self.broker, &reply.software_version).map_err(|old| old.to_string())?;
         match reply.version == PROTOCOL_VERSION {
             true => Ok(()),
             false => Err(format!("it speaks version {} of the protocol between brokers", reply.version)),

@@ -24,6 +24,7 @@ mod message;
 mod paths;
 pub(crate) mod port;
 mod probe;
+mod releases;
 mod routes;
 #[cfg(test)]
 mod tests;
@@ -60,12 +61,16 @@ use lane::Lane;
 use link::Link;
 pub(crate) use paths::PeerPath;
 use paths::{PathSample, PathTotals};
+pub(crate) use releases::OldBroker;
+use releases::OldBrokers;
 use routes::Routes;
 pub(crate) use routes::{RequestKind, failure, request_kind};
 
 pub(crate) struct PeersOptions {
     pub(crate) broker: BrokerId,
     pub(crate) cluster_id: String,
+    /// The version that this broker sends in its hello.
+    pub(crate) version: &'static str,
     /// The UDP address that other brokers connect to.
     pub(crate) listen: SocketAddr,
     pub(crate) trust: Arc<Trust>,
@@ -136,6 +141,7 @@ pub(crate) struct Peers {
 struct PeersInner {
     broker: BrokerId,
     cluster_id: Arc<str>,
+    version: &'static str,
     address: SocketAddr,
     /// False on a simulated network, whose addresses the operating system cannot probe.
     has_system_sockets: bool,
@@ -150,6 +156,7 @@ struct PeersInner {
     links: Mutex<Links>,
     accepted: InboundConnections,
     handshake_log: LogThrottle,
+    old_brokers: OldBrokers,
     /// Cleared on close, to break a reference cycle: a handler may hold a [`Peers`].
     routes: Mutex<Routes>,
 }
@@ -193,6 +200,7 @@ impl Peers {
         let shared = PeersInner {
             broker: options.broker,
             cluster_id: options.cluster_id.into(),
+            version: options.version,
             address: endpoint.local_addr().map_err(listening)?,
             has_system_sockets: options.sockets == Sockets::default(),
             control: options.control,
@@ -206,6 +214,7 @@ impl Peers {
             accepted: InboundConnections::new(),
             paths: Mutex::default(),
             handshake_log: LogThrottle::default(),
+            old_brokers: OldBrokers::default(),
             routes: Mutex::default(),
         };
         Ok(Peers { shared: Arc::new(shared) })
@@ -272,6 +281,11 @@ impl Peers {
             .iter()
             .filter_map(|((broker, ..), link)| Some((*broker, link.recent_failure()?)))
             .collect_map()
+    }
+
+    /// Returns a broker whose last hello was refused because of its release.
+    pub(crate) fn old_broker(&self) -> Option<OldBroker> {
+        self.shared.old_brokers.first()
     }
 
     /// Whether the last attempt to open a control connection to the broker has failed, a moment ago.

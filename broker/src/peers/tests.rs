@@ -64,6 +64,7 @@ impl Cluster {
         PeersOptions {
             broker: BrokerId(broker),
             cluster_id: CLUSTER_ID.to_owned(),
+            version: env!("CARGO_PKG_VERSION"),
             listen: "127.0.0.1:0".parse().expect("an address"),
             trust: Arc::new(Trust::new(&self.authority.pem).expect("usable")),
             certificate: Arc::new(BrokerCertificate::new(identity, &self.authority.pem).expect("usable")),
@@ -386,5 +387,32 @@ async fn a_broker_on_the_ipv6_wildcard_reaches_both_families() {
         set_peer_address(&caller, &called, broker);
         caller.call(BrokerId(broker), heartbeat_request(), TIMEOUT).await.expect(listen);
         caller.open_stream(BrokerId(broker), StreamKind::Replicate, 0).await.expect(listen);
+    }
+}
+
+#[tokio::test]
+async fn brokers_before_the_previous_release_exchange_no_request() {
+    let cluster = Cluster::new();
+    let open_release = |broker, version| {
+        let identity = cluster.issue_identity(&broker_subject(BrokerId(broker), &[]));
+        Peers::open(PeersOptions { version, ..cluster.options(broker, &identity) }).expect("it opens")
+    };
+    let own = env!("CARGO_PKG_VERSION");
+
+    for (server, caller, old) in
+        [(own, "0.1.5", Some(2)), ("0.1.5", own, Some(1)), (own, "0.1.6", None), ("0.1.6", own, None)]
+    {
+        let (server, caller) = (open_release(1, server), open_release(2, caller));
+        let served = serve_echo(&server);
+        set_peer_address(&caller, &server, 1);
+        let result = id_seen_by_server(&caller).await;
+
+        let old = old.map(BrokerId).map(OldBroker);
+        assert_eq!(server.old_broker().or(caller.old_broker()), old);
+        assert_eq!(served.load(Ordering::Relaxed), usize::from(old.is_none()));
+        match old {
+            Some(old) => assert!(result.is_err_and(|error| error.to_string().ends_with(&old.to_string()))),
+            None => assert_eq!(result, Ok(2)),
+        }
     }
 }

@@ -15,7 +15,7 @@ use quire_engine::controller::image::BrokerState;
 use quire_engine::controller::partitions::internal_topics::{self, InternalTopics};
 use quire_engine::controller::partitions::preferred::{self, ElectionRateLimit, PreferredLeaders};
 use quire_engine::controller::proposals::RaftTerm;
-use quire_engine::controller::{Image, Level, Record, Request};
+use quire_engine::controller::{Image, Record, Request};
 use quire_engine::machine::EventMachine;
 use quire_protocol::{BrokerId, CollectBTree, Timestamp, limits};
 use quire_shard::clock::sleep_or_forever;
@@ -39,8 +39,8 @@ pub struct Heartbeat {
     pub cannot_write: bool,
     /// The controller has failed for a while to connect to the sender.
     pub is_unreachable: bool,
-    /// Its wall clock; `None` from a broker of feature level 0.
-    pub wall: Option<Timestamp>,
+    /// Its wall clock.
+    pub wall: Timestamp,
 }
 
 /// A heartbeat, and how the sender's wall clock and times compare with the other brokers'.
@@ -333,13 +333,9 @@ impl Node {
             let clocks = Clocks::new(now, self.settings.session, self.settings.clock_offset_max);
             *current = leadership.map(|leadership| (leadership, clocks));
         }
-        match (&mut *current, heartbeat.wall) {
-            (Some((_, clocks)), Some(wall)) => clocks.check_skew(now, image, heartbeat.broker, wall),
-            (Some((_, clocks)), None) => {
-                clocks.remove_clock(heartbeat.broker);
-                ClockStatus::Alone
-            }
-            (None, _) => ClockStatus::Pending,
+        match &mut *current {
+            Some((_, clocks)) => clocks.check_skew(now, image, heartbeat.broker, heartbeat.wall),
+            None => ClockStatus::Pending,
         }
     }
 
@@ -363,7 +359,6 @@ impl Node {
             is_unreachable: heartbeat.is_unreachable,
             is_slow: pace != Pace::Normal && self.settings.relieves_slow_brokers,
             clock,
-            level: Level::of_heartbeat(heartbeat.wall),
         }
     }
 }

@@ -365,7 +365,7 @@ impl Journal {
         loop {
             let at = AppendContext {
                 leader_epoch: LeaderEpoch(0),
-                may_set_back: now.may_set_back,
+                may_set_back: now.is_trusted,
                 now: now.timestamp,
                 high_watermark: self.log.high_watermark(),
                 timestamp_type: TimestampType::CreateTime,

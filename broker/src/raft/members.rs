@@ -54,7 +54,7 @@ pub(super) async fn maintain_membership(node: Arc<Node>) {
         });
         let _changing = node.changing_members.lock().await;
         let (metrics, image) = (node.metrics(), node.image.borrow().clone());
-        // An earlier version removes brokers that still vote.
+        // In the metadata of an early release, a removed broker may still vote.
         if image.is_broker_removed(node.member.broker) || node.is_slow_and_replaceable(&image) {
             node.resign().await;
         } else if let Some(change) = observed.next_change(&node, &metrics, &image)

@@ -41,7 +41,6 @@ mod tests;
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -63,7 +62,7 @@ use quire_engine::controller::brokers::presence::LastHeartbeats;
 use quire_engine::controller::brokers::slowness::{SlowBrokers, SlownessLimits};
 use quire_engine::controller::partitions::handover;
 use quire_engine::controller::proposals::{self, Input, ProposalError, RaftTerm};
-use quire_engine::controller::{Feature, Image, Level, Request, Response};
+use quire_engine::controller::{Image, Request, Response};
 use quire_protocol::rpc::raft as wire_form;
 use quire_protocol::{BrokerId, command, limits};
 use quire_shard::clock::Clock;
@@ -303,8 +302,6 @@ struct Node {
     clocks: Mutex<Option<(RaftTerm, Clocks)>>,
     /// The brokers' times, collected likewise.
     slow_brokers: Mutex<Option<(RaftTerm, SlowBrokers)>>,
-    /// The level that all brokers have, according to the last heartbeat response.
-    reported_level: AtomicU32,
     tasks: Mutex<Vec<JoinHandle<()>>>,
 }
 
@@ -373,7 +370,6 @@ impl RaftMetadata {
             },
             clocks: Mutex::new(None),
             slow_brokers: Mutex::new(None),
-            reported_level: AtomicU32::new(0),
             tasks: Mutex::new(Vec::new()),
         });
         let tasks = vec![
@@ -706,20 +702,7 @@ impl Attempt {
     }
 }
 
-impl RaftMetadata {
-    /// Records the level that the active controller reports for all brokers. The image can show a lower one during an upgrade, because
-    /// a controller of level 1 writes no levels to the log.
-    pub(crate) fn set_reported_level(&self, level: Level) {
-        self.node.reported_level.store(level.0, Ordering::Relaxed);
-    }
-}
-
 impl Metadata for RaftMetadata {
-    fn supports(&self, feature: Feature) -> bool {
-        Level(self.node.reported_level.load(Ordering::Relaxed)) >= feature.level()
-            || self.image().supports(feature)
-    }
-
     fn propose(&self, request: Request) -> BoxFuture<'static, Result<Response, ProposeError>> {
         let node = self.node.clone();
         Box::pin(async move { node.propose(request).await })

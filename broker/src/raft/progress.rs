@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use openraft::async_runtime::Instant as _;
 use quire_protocol::BrokerId;
-use quire_protocol::command;
 use quire_protocol::rpc::raft as form;
 
 use super::members::LAG_ENTRIES_MAX;
@@ -33,19 +32,12 @@ pub(crate) struct NodeProgress {
     pub(crate) silent_for: Option<Duration>,
 }
 
-/// Why the leader's point of view is not available.
+/// The reason why the leader's point of view is not available.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ProgressError {
-    #[error(
-        "the metadata quorum has no leader that this broker reaches ({0}); try again, or start the brokers that are down"
-    )]
-    NoLeader(String),
-    #[error(
-        "broker {0} leads the metadata quorum and cannot describe it; upgrade it, or use: {command}",
-        command = command!("cluster status")
-    )]
-    Unserved(BrokerId),
-}
+#[error(
+    "the metadata quorum has no leader that this broker reaches ({0}); try again, or start the brokers that are down"
+)]
+pub(crate) struct NoLeader(pub(crate) String);
 
 impl QuorumProgress {
     /// Whether a node was near the end of the committed entries at its last acknowledgement.
@@ -55,9 +47,9 @@ impl QuorumProgress {
 }
 
 impl RaftMetadata {
-    pub(crate) async fn progress(&self) -> Result<QuorumProgress, ProgressError> {
+    pub(crate) async fn progress(&self) -> Result<QuorumProgress, NoLeader> {
         let node = &self.node;
-        let no_leader = |why: &str| ProgressError::NoLeader(why.to_owned());
+        let no_leader = |why: &str| NoLeader(why.to_owned());
         let (leader, member) = node.leader().ok_or_else(|| no_leader("none is elected"))?;
         let response = if leader == node.id {
             node.describe()
@@ -65,7 +57,7 @@ impl RaftMetadata {
             let request = form::request::Body::Describe(form::DescribeRequest {});
             match node.call(leader, &member, request, node.timing.propose).await {
                 Ok(form::response::Body::Describe(response)) => response,
-                Ok(_) => return Err(ProgressError::Unserved(member.broker)),
+                Ok(_) => return Err(no_leader("the last one was replaced")),
                 Err(error) => return Err(no_leader(&error.to_string())),
             }
         };

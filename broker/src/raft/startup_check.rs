@@ -49,15 +49,11 @@ impl RaftMetadata {
 }
 
 impl Node {
-    /// Rejects a registration if another process with this broker id is alive. An older broker gets a
-    /// retriable error, because it would exit on a rejection.
+    /// Rejects a registration if another process with this broker id is alive.
     pub(super) fn reject_duplicate(&self, request: &RegisterBroker) -> Option<Attempt> {
         let image = self.image.borrow().clone();
         let mut presence = self.presence.lock().expect("the lock is not poisoned");
         let refusal = presence.reject_duplicate(self.now(), &image, request)?;
-        Some(match request.remembered_epoch {
-            Some(_) => Attempt::Failed(ProposeError::Refused(refusal)),
-            None => Attempt::Retry(refusal.to_string()),
-        })
+        Some(Attempt::Failed(ProposeError::Refused(refusal)))
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use quire_protocol::rpc::peer::{HandoverRequest, request, response};
-use quire_protocol::{BrokerId, ErrorCode, TopicPartition, limits};
+use quire_protocol::{BrokerId, TopicPartition, limits};
 
 use super::{Member, RaftMetadata, Transport, TransportError};
 use crate::config::HostPort;
@@ -54,13 +54,13 @@ impl Transport for Peers {
             partition: id.partition.0,
         });
         Box::pin(async move {
-            match peers.call(leader, request::Body::Handover(request), limits::HANDOVER_WAIT_MAX).await {
-                // An older broker does not know the request.
-                Ok(_) | Err(PeerError::Failed { code: ErrorCode::InvalidRequest, .. }) => {}
-                Err(error) => tracing::warn!(
-                    broker = leader.0, %error,
-                    "a leader has not confirmed its handover in time: its last records with acks=1 may be lost"
-                ),
+            if let Err(error) =
+                peers.call(leader, request::Body::Handover(request), limits::HANDOVER_WAIT_MAX).await
+            {
+                tracing::warn!(
+                                   broker = leader.0, %error,
+                                   "a leader has not confirmed its handover in time: its last records with acks=1 may be lost"
+                );
             }
         })
     }

@@ -212,9 +212,7 @@ fn describe_obstacle(obstacle: RebuildBlocker) -> Sentence {
             )
         }
         RebuildBlocker::NoBroker => "every serving broker has a replica already (add a broker)".into(),
-        RebuildBlocker::NoSpace => {
-            "no other broker reports enough space (free some, add a broker, or finish the upgrade)".into()
-        }
+        RebuildBlocker::NoSpace => "no other broker reports enough space (free some, or add a broker)".into(),
     }
 }
 

@@ -132,8 +132,9 @@ impl RequestedSlots {
 
 async fn send_all(uplink: &Uplink, slots: &RequestedSlots, send: &mut SendStream) -> StreamEnd {
     let mut bytes = Vec::new();
-    FollowerMessage::READS_TOMBSTONES.encode(&mut bytes);
-    FollowerMessage::READS_REMOVALS.encode(&mut bytes);
+    for message in FollowerMessage::OPENING {
+        message.encode(&mut bytes);
+    }
     loop {
         let messages = uplink.take();
         if messages.is_empty() {

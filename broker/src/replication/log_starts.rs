@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use quire_base::tasks::join_all;
 use quire_protocol::rpc::peer::{LogStartsRequest, LogStartsResponse, request, response};
-use quire_protocol::{BrokerId, ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition};
+use quire_protocol::{BrokerId, Offset, PartitionIndex, TopicId, TopicPartition};
 use quire_shard::metadata_log::Metadata;
 use quire_shard::{LatePartitions, Partitions};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::peers::{PeerError, Peers, request_kind};
+use crate::peers::{Peers, request_kind};
 
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -54,14 +54,10 @@ async fn wait_for_follower(
         }
         let partitions = pending.iter().map(|(partition, _)| partition.0).collect();
         let request = LogStartsRequest { topic_id: topic.0.to_vec().into(), partitions };
-        match peers.call(follower, request::Body::LogStarts(request), RESPONSE_TIME_MAX).await {
-            Ok(response::Body::LogStarts(response)) => {
-                let mut reported = response.offsets.into_iter();
-                pending.retain(|(_, start)| reported.next().is_none_or(|offset| offset < start.0));
-            }
-            // A broker of 0.1.2 or earlier does not know the request.
-            Err(PeerError::Failed { code: ErrorCode::InvalidRequest, .. }) => pending.clear(),
-            _ => {}
+        let response = peers.call(follower, request::Body::LogStarts(request), RESPONSE_TIME_MAX).await;
+        if let Ok(response::Body::LogStarts(response)) = response {
+            let mut reported = response.offsets.into_iter();
+            pending.retain(|(_, start)| reported.next().is_none_or(|offset| offset < start.0));
         }
         if !pending.is_empty() {
             sleep(POLL_INTERVAL).await;

@@ -1,4 +1,4 @@
-//! The requests between brokers about restore points. They share one message, because released brokers expect that.
+//! The requests between brokers about restore points. They share one message.
 
 use std::sync::Arc;
 
@@ -44,7 +44,6 @@ pub(super) struct StepRequest {
 pub(super) struct Attempt {
     pub(super) id: PointId,
     pub(super) purpose: Purpose,
-    pub(super) is_by_set: bool,
 }
 
 impl RestorePoints {
@@ -100,7 +99,7 @@ impl PeerRequest {
                 step: step as u32,
                 partitions: led.into_iter().map(encode_leadership).collect(),
                 position,
-                is_by_set: attempt.is_by_set,
+                is_by_set: true,
                 is_for_standby: attempt.purpose == Purpose::Standby,
             },
             PeerRequest::AwaitUpload => CutRequest { step: AWAIT_UPLOAD, ..CutRequest::default() },
@@ -120,7 +119,7 @@ impl PeerRequest {
             number => {
                 let step = PointStep::ALL.into_iter().find(|step| *step as u32 == number)?;
                 let purpose = if request.is_for_standby { Purpose::Standby } else { Purpose::Archive };
-                let attempt = Attempt { id: PointId(request.cut_id), purpose, is_by_set: request.is_by_set };
+                let attempt = Attempt { id: PointId(request.cut_id), purpose };
                 Some(PeerRequest::Step(StepRequest { attempt, step, led: led?, position: request.position }))
             }
         }
@@ -151,7 +150,7 @@ mod tests {
     fn requests_keep_their_released_numbers() {
         let id = TopicPartition { topic: TopicId::METADATA, partition: PartitionIndex(2) };
         let led = vec![(id, LeaderEpoch(3))];
-        let attempt = Attempt { id: PointId(9), purpose: Purpose::Standby, is_by_set: true };
+        let attempt = Attempt { id: PointId(9), purpose: Purpose::Standby };
         let steps = PointStep::ALL
             .map(|step| PeerRequest::Step(StepRequest { attempt, step, led: led.clone(), position: 4 }));
         let others = [PeerRequest::AwaitUpload, PeerRequest::CheckObjects(led)];

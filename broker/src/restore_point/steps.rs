@@ -46,7 +46,7 @@ impl RestorePoints {
     ) -> Result<Vec<CutNotes>, TakeError> {
         let _turn = self.turn.lock().await;
         let id = PointId(u64::from_le_bytes(random()));
-        let attempt = Attempt { id, purpose, is_by_set: plan.is_by_set() };
+        let attempt = Attempt { id, purpose };
 
         let noted = async {
             send_step(self, attempt, plan, PointStep::Hold).await?;
@@ -90,9 +90,9 @@ async fn collect(points: &RestorePoints, attempt: Attempt, broker: BrokerId) -> 
 /// Runs one step on this broker.
 pub(super) async fn run_step(points: &RestorePoints, request: StepRequest) -> Result<CutResponse> {
     let StepRequest { attempt, step, led, position } = request;
-    let Attempt { id, purpose, is_by_set } = attempt;
+    let Attempt { id, purpose } = attempt;
     match step {
-        PointStep::Hold => points.transactions.hold_commits(id, &led, is_by_set).await?,
+        PointStep::Hold => points.transactions.hold_commits(id, &led).await?,
         PointStep::NoteOffsets => {
             let groups = points.coordinators.offsets_for_point(&led).await?;
             let cut = Cut { groups: groups.into_iter().collect_map(), ..Cut::default() };
@@ -103,8 +103,7 @@ pub(super) async fn run_step(points: &RestorePoints, request: StepRequest) -> Re
             let mut noted = CutNotes::default();
             let image = points.cluster.metadata.image();
             for (partition, epoch) in led {
-                let result = note_end(points, &image, (partition, epoch), purpose, &mut noted).await;
-                result.or_else(|error| if is_by_set { Ok(()) } else { Err(error) })?;
+                note_end(points, &image, (partition, epoch), purpose, &mut noted).await;
             }
             let mut notes = lock_notes(points);
             let all = &mut notes.as_mut().filter(|notes| notes.id == id).ok_or_else(notes_lost)?.noted;
@@ -122,15 +121,14 @@ pub(super) async fn run_step(points: &RestorePoints, request: StepRequest) -> Re
     Ok(CutResponse::default())
 }
 
+/// Notes nothing for a partition that is not ready. The point then leaves out its set of topics.
 async fn note_end(
     points: &RestorePoints,
     image: &Image,
     (id, epoch): (TopicPartition, LeaderEpoch),
     purpose: Purpose,
     notes: &mut CutNotes,
-) -> Result<()> {
-    let not_ready =
-        || RequestError::unavailable(&format!("the leader of {} is not ready", image.partition_name(id)));
+) {
     // The uploader ignores the flush of a topic that is not archived in its metadata.
     let is_known =
         purpose == Purpose::Standby || image.topic(id.topic).is_some_and(|topic| image.is_archived(topic));
@@ -139,9 +137,9 @@ async fn note_end(
         let role = partition.role();
         is_known && role.leader_epoch == epoch && role.is_settled && partition.is_continuing_archive()
     });
-    let leader = leader.ok_or_else(not_ready)?;
+    let Some(leader) = leader else { return };
 
-    let mut noted = leader.reader().cut().ok_or_else(not_ready)?;
+    let Some(mut noted) = leader.reader().cut() else { return };
     let has_transactions = leader.reader().has_transactions();
     if purpose == Purpose::Archive
         && let Some(point) = image.topic(id.topic).and_then(|topic| binding_point(topic, has_transactions))
@@ -151,13 +149,13 @@ async fn note_end(
         let now = points.clock.now().timestamp;
         let is_stalled = point.time.is_some_and(|time| now.0 - time.0 > MIRROR_POINT_AGE_MS_MAX);
         if is_stalled && noted.end > wanted.end {
-            return Err(not_ready());
+            return;
         }
-        noted = read_at_point(leader.reader().clone(), wanted).await.ok_or_else(not_ready)?;
+        let Some(at_point) = read_at_point(leader.reader().clone(), wanted).await else { return };
+        noted = at_point;
     }
     notes.cut.partitions.insert(id, noted);
     notes.transactional.extend(has_transactions.then_some(id.topic));
-    Ok(())
 }
 
 /// Finds the transactions that were open at a mirror's restore point; `None` if the log cannot be read up to it.

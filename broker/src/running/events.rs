@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use quire_engine::controller::{Feature, Request};
+use quire_engine::controller::Request;
 use quire_shard::metadata_log::Metadata;
 use tokio::time::sleep;
 
 use crate::cluster::ClusterView;
 
-/// The pause while the cluster has no quorum, or a broker of an older release.
+/// The pause while the cluster has no quorum.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Never returns.
@@ -19,8 +19,7 @@ pub(super) async fn store_events(cluster: ClusterView) {
         let oldest =
             changes.wait_for(|events| !events.is_empty()).await.expect("the sender is here")[0].clone();
 
-        let is_stored = cluster.metadata.supports(Feature::Events)
-            && cluster.metadata.propose(Request::StoreEvent(oldest.clone())).await.is_ok();
+        let is_stored = cluster.metadata.propose(Request::StoreEvent(oldest.clone())).await.is_ok();
         match is_stored {
             // A repetition that was raised meanwhile differs, or adds nothing.
             true => unstored.send_modify(|events| events.retain(|event| *event != oldest)),

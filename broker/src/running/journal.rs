@@ -1,4 +1,4 @@
-//! Opens and closes the journal of the partitions, and keeps earlier releases out of the data directory while it has records.
+//! Opens and closes the journal of the partitions.
 //! In between, it advances the journal's marker, and reports a loss that no other replica can repair.
 
 use std::io;
@@ -39,13 +39,7 @@ impl OpenJournal {
         identity: BrokerIdentity,
     ) -> Result<OpenJournal, DataDirectoryError> {
         let dir = settings.broker.data_dir.clone();
-        let mut options = JournalOptions::new(Arc::clone(&disk), &dir, settings.broker.journal_bytes);
-        options.before_create = Arc::new({
-            let disk = Arc::clone(&disk);
-            let dir = dir.clone();
-            let identity = identity.clone();
-            move || identity.set_has_journal(&*disk, &dir, true)
-        });
+        let options = JournalOptions::new(Arc::clone(&disk), &dir, settings.broker.journal_bytes);
         match spawn_blocking(move || Journal::open(options)).await.map_err(io::Error::other).flatten() {
             Ok(journal) => Ok(OpenJournal { journal, disk, dir, identity }),
             Err(error) => {
@@ -107,11 +101,11 @@ impl OpenJournal {
     /// Removes the journal, once all logs are closed. If it has to stay, the next start replays it.
     pub(super) async fn close(self) {
         let close = move || match self.journal.close()? {
-            true => self.identity.set_has_journal(&*self.disk, &self.dir, false),
+            true => Ok(()),
             false => Err(io::Error::other("a log that failed still needs its records")),
         };
         if let Err(error) = spawn_blocking(close).await.map_err(io::Error::other).flatten() {
-            tracing::warn!(%error, "the journal was not closed: only this release or a later one can use the data directory");
+            tracing::warn!(%error, "the journal was not closed, so the next start replays it");
         }
     }
 }

@@ -135,6 +135,7 @@ mod tests {
                 cluster_id: "c".into(),
                 broker,
                 incarnation: [epoch; 16],
+                level: quire_engine::controller::Level::CURRENT,
                 ..RegisterBroker::default()
             };
             apply(Request::RegisterBroker(registration));

@@ -14,6 +14,8 @@ mod journal;
 mod last_run;
 mod listening;
 mod maintenance;
+#[cfg(test)]
+mod old_cluster_tests;
 mod opening;
 mod outages;
 #[cfg(test)]

@@ -20,7 +20,7 @@ use super::features::{self, EarlyFeatures};
 use super::journal::OpenJournal;
 use super::last_run::{LastRun, RunMark};
 use super::{dropped_records, events};
-use crate::cluster::{Cluster, ClusterOptions};
+use crate::cluster::{Cluster, ClusterOptions, refuse_old_cluster};
 use crate::config::{Config, HostPort};
 use crate::directory_mark::DirectoryMark;
 use crate::identity::DataDirectory;
@@ -84,8 +84,6 @@ impl LogOpener<'_> {
     pub(super) async fn open(self) -> Result<(OpenStorage, EarlyFeatures), StartError> {
         let clock = self.clock.clone();
         let member = self.member;
-        let journal =
-            OpenJournal::open(self.settings, Arc::clone(&self.disk), self.directory.identity.clone()).await?;
         let options = ClusterOptions {
             settings: self.settings,
             disk: Arc::clone(&self.disk),
@@ -94,6 +92,9 @@ impl LogOpener<'_> {
             member,
             tls: self.tls.clone(),
         };
+        refuse_old_cluster(&options).await?;
+        let journal =
+            OpenJournal::open(self.settings, Arc::clone(&self.disk), self.directory.identity.clone()).await?;
         let mut cluster = Cluster::open(&options).await?;
         let late_partitions = LatePartitions::default();
         let early = features::start_early(&mut cluster, &options, &late_partitions);

@@ -95,6 +95,7 @@ impl Broker {
             port: 9440,
             incarnation: [NEXT_INCARNATION.fetch_add(1, Ordering::Relaxed); 16],
             is_alone: true,
+            level: quire_engine::controller::Level::CURRENT,
             ..RegisterBroker::default()
         };
         metadata.propose(Request::RegisterBroker(registration)).await.expect("it decides alone");

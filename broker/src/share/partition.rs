@@ -136,10 +136,10 @@ impl LedShare {
     }
 
     /// Checks the token if no fetch has begun lately. A live reset takes the partition from all members, and leaves their sessions.
-    pub(crate) fn on_fetch(&self, may_be_reset: bool) {
+    pub(crate) fn on_fetch(&self) {
         let now = self.shares.clock.now().time;
         let last = lock(&self.state).fetched_at.replace(now);
-        if may_be_reset && last.is_some_and(|last| now.since(last) >= limits::SHARE_RECHECK_AFTER) {
+        if last.is_some_and(|last| now.since(last) >= limits::SHARE_RECHECK_AFTER) {
             self.check_token();
         }
     }

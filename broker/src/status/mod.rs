@@ -10,13 +10,13 @@ use quire_engine::controller::Image;
 use quire_engine::controller::brokers::rolling;
 use quire_protocol::advice::Sentence;
 use quire_protocol::rpc::peer::{StatusRequest, StatusResponse, request, response};
-use quire_protocol::{BrokerId, CollectBTree, ErrorCode, sentence};
+use quire_protocol::{BrokerId, CollectBTree, sentence};
 use quire_shard::LatePartitions;
 use quire_shard::metadata_log::Metadata;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::peers::{PeerError, Peers, request_kind};
+use crate::peers::{Peers, request_kind};
 use crate::raft::RaftMetadata;
 
 /// A broker that lags by more than this many entries is behind in the metadata log.
@@ -27,8 +27,6 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum PeerStatus {
     Reported(StatusResponse),
-    /// The broker runs a version that reports no status.
-    Older,
     Silent,
 }
 
@@ -50,7 +48,6 @@ pub(crate) struct BrokerStatus {
 pub(crate) async fn query_status_within(peers: &Peers, broker: BrokerId, time_limit: Duration) -> PeerStatus {
     match peers.call(broker, request::Body::Status(StatusRequest {}), time_limit).await {
         Ok(response::Body::Status(status)) => PeerStatus::Reported(status),
-        Err(PeerError::Failed { code: ErrorCode::InvalidRequest, .. }) => PeerStatus::Older,
         _ => PeerStatus::Silent,
     }
 }
@@ -149,7 +146,6 @@ impl BrokerStatus {
 fn not_ready_reason(reply: &PeerStatus, epoch: u64, applied: u64) -> Option<&'static str> {
     match reply {
         PeerStatus::Silent => Some("does not answer"),
-        PeerStatus::Older => None,
         PeerStatus::Reported(status) if status.is_stopping => Some("is stopping"),
         PeerStatus::Reported(status) if status.broker_epoch != epoch => Some("is starting"),
         PeerStatus::Reported(status) if !status.has_controller => Some("reaches no controller"),
@@ -187,7 +183,5 @@ mod tests {
             assert_eq!(not_ready_reason(&PeerStatus::Reported(status), 7, 1000), expected);
         }
         assert_eq!(not_ready_reason(&PeerStatus::Silent, 7, 1000), Some("does not answer"));
-        let reason = not_ready_reason(&PeerStatus::Older, 7, 1000);
-        assert_eq!(reason, None, "an upgrade begins beside older brokers");
     }
 }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use quire_base::tasks::blocking;
-use quire_engine::controller::image::logins::{LoginRequest, Logins};
-use quire_engine::controller::{Feature, Request};
+use quire_engine::controller::Request;
+use quire_engine::controller::image::logins::LoginRequest;
 use quire_protocol::{ErrorCode, Timestamp, command};
 use quire_shard::clock::SystemClock;
 use quire_shard::error::RequestError;
@@ -105,18 +105,7 @@ impl Certificates {
         blocking(move || signer.sign(&authorities.of_brokers, &subject, &key)).await
     }
 
-    /// The first change of users or of the rotation needs [`Feature::Users`]: older brokers stop at these records.
-    pub(crate) fn check_logins_supported(&self) -> Result<(), RequestError> {
-        if **self.metadata.image().logins() == Logins::default() && !self.metadata.supports(Feature::Users) {
-            return Err(RequestError::unavailable(
-                "the first user, and a rotation, need every broker to be running and upgraded",
-            ));
-        }
-        Ok(())
-    }
-
     async fn propose_login_change(&self, request: LoginRequest) -> Result<(), RequestError> {
-        self.check_logins_supported()?;
         self.metadata.propose(Request::Login(request)).await?;
         Ok(())
     }

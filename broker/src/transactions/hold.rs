@@ -15,14 +15,12 @@ impl Transactions {
         &self,
         point: PointId,
         coordinators: &[(TopicPartition, LeaderEpoch)],
-        is_by_set: bool,
     ) -> Result<()> {
         self.runners.inspect_each(coordinators, |_| ()).await?;
-        let request = if is_by_set { Request::HoldCommitsBySet(point) } else { Request::HoldCommits(point) };
-        self.send_to_each(coordinators, request).await.map(drop)
+        self.send_to_each(coordinators, Request::HoldCommits(point)).await.map(drop)
     }
 
-    /// Fails unless every hold has lasted until now. Returns the coordinators' links, if the hold was by set.
+    /// Fails unless every hold has lasted until now. Returns the coordinators' links.
     pub(crate) async fn release_commits(
         &self,
         point: PointId,

@@ -134,9 +134,7 @@ fn decode_outcomes(response: MarkersResponse) -> Vec<MarkerOutcome> {
     let decode = |(index, is_written): (usize, bool)| match is_written {
         true if response.is_superseded.get(index) == Some(&true) => Ok(MarkerStatus::Superseded),
         true => Ok(MarkerStatus::Written),
-        false => {
-            Err(reasons.next().unwrap_or("the marker failed; an older release reports no reason").into())
-        }
+        false => Err(reasons.next().unwrap_or("the marker failed").into()),
     };
     response.is_written.iter().copied().enumerate().map(decode).collect()
 }
@@ -227,7 +225,7 @@ mod tests {
             Err("no leader".into()),
         ];
         let response = encode_outcomes(&outcomes);
-        assert_eq!(response.is_written, [true, false, true, false], "an older coordinator reads only this");
+        assert_eq!(response.is_written, [true, false, true, false]);
         assert_eq!(decode_outcomes(response.clone()), outcomes);
         let older =
             decode_outcomes(MarkersResponse { failures: Vec::new(), is_superseded: Vec::new(), ..response });

@@ -22,7 +22,7 @@ const LOG_BYTES_MAX: u64 = limits::SEGMENT_BYTES_MAX * limits::SEGMENTS_MAX as u
 
 pub(crate) type ReplicaSizes = BTreeMap<(TopicPartition, BrokerId), u64>;
 
-/// Queries all unfenced brokers. Omits those that do not respond or run an older version.
+/// Queries all unfenced brokers. Omits those that do not respond.
 pub(crate) async fn collect_disk_usage(peers: &Peers, image: &Image) -> (Usage, ReplicaSizes) {
     let ask = |broker| async move {
         (broker, peers.call(broker, request::Body::Usage(UsageRequest::default()), RESPONSE_TIME_MAX).await)

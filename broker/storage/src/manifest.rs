@@ -251,7 +251,7 @@ impl Manifest {
             TopicPartition { topic: TopicId(topic), partition: PartitionIndex(head.get_u32_le()) };
         let (log_start, next_serial) = (Offset(head.get_u64_le()), head.get_u32_le());
         let count = head.get_u32_le() as usize;
-        // Compaction raises the version, so that older releases reject the log and do not see gaps as damage.
+        // The version says whether the log is compacted, and so may have gaps.
         let compacted = match version {
             LOG_VERSION => None,
             LOG_VERSION_COMPACTED => Some(CompactionProgress { next_horizon: None }),

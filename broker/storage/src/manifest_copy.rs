@@ -26,7 +26,7 @@ pub(crate) fn replace_both(disk: &dyn Disk, dir: &Path, body: &[u8]) -> Result<(
     Ok(())
 }
 
-/// Writes the copy, unless it equals the manifest on disk. An older release changes the manifest and leaves the copy.
+/// Writes the copy, unless it equals the manifest on disk. A log of an older release can have an outdated copy.
 pub(crate) fn refresh(disk: &dyn Disk, dir: &Path) {
     let load = |name| small_file::load(disk, dir, name, manifest::FORMAT).ok();
     if let Some(body) = load(manifest::FILE_NAME).filter(|body| load(FILE_NAME).as_ref() != Some(body)) {

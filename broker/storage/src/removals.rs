@@ -1,8 +1,7 @@
 //! The file `removals`: the offset below which a compacted log may lack tombstones and markers. See `FORMAT.md`.
 //!
-//! It is not part of the manifest, so that earlier releases still open the log. They compact without updating it, and a backup may have
-//! an older one than its segments. Compaction, a reset and a salvage each replace the first segment, whose serial therefore shows whether
-//! the file is outdated.
+//! The file can be older than the segments, in a backup or in a log that an earlier release has compacted.
+//! Compaction, a reset and a salvage each replace the first segment, whose serial therefore shows whether the file is outdated.
 
 use std::io;
 use std::path::Path;

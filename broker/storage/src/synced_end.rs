@@ -2,8 +2,7 @@
 //!
 //! Without this note, the next recovery treats damage in the last frames as a torn write, and silently
 //! truncates acknowledged records. The offset is in the name of an empty file, which even a full disk
-//! accepts. The file is removed once a recovery or a close has written a checkpoint. It has a temporary name,
-//! so that older releases remove it too. See `FORMAT.md`.
+//! accepts. The file is removed once a recovery or a close has written a checkpoint. See `FORMAT.md`.
 
 use std::io;
 use std::path::Path;

@@ -453,25 +453,6 @@ impl Admin {
         ask!(self, "remove permission", ChangeAcl, request);
         Ok(())
     }
-
-    /// Lists the permissions on prefixes.
-    ///
-    /// The list is incomplete if the cluster has exact names, single operations or denials: a principal may have more or fewer
-    /// permissions than it shows. A warning is then logged.
-    ///
-    /// # Errors
-    /// If the client may not describe the cluster, or the request fails.
-    #[deprecated(since = "0.1.3", note = "omits exact names and denials: use `list_permissions`")]
-    pub async fn list_acls(&self) -> Result<Vec<Acl>, Error> {
-        let permissions = self.list_permissions().await?;
-        if !permissions.bindings.is_empty() {
-            tracing::warn!(
-                omitted = permissions.bindings.len(),
-                "list_acls omits exact names and denials: use list_permissions"
-            );
-        }
-        Ok(permissions.acls)
-    }
 }
 
 impl ClusterReport {

@@ -18,7 +18,7 @@ pub use setting::{
 };
 pub use table::SETTINGS;
 
-/// The setting that turns the key index on. Brokers and clients of 0.1.1 and earlier cannot parse it.
+/// The setting that turns the key index on.
 pub const KEY_INDEX: &str = "key.index.enable";
 /// The setting with which a topic refuses deletion, trims and lower retention. Kafka does not have it.
 pub const DELETION_PROTECTION: &str = "deletion.protection.enable";

@@ -134,8 +134,7 @@ class QuireSide:
         env = {name: value for name, value in os.environ.items() if not name.startswith("QUIRE_")}
         os.sync()
         report = json.loads(run(binary(), "bench", scenario, *load, *topic, *method, *transport_flags(side), timeout=900, env=env))
-        # Releases that report no network have only QUIC.
-        used = report["network"]["transports"] if "network" in report else ["quic"]
+        used = report["network"]["transports"]
         self.transports_used[side] = sorted({*used, *self.transports_used.get(side, [])})
         return report["runs"][0]
 

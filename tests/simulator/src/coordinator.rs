@@ -214,14 +214,7 @@ impl<M: SimMachine> SimCoordinator<M> {
 
     fn handle_event(&mut self, now: Now, event: Event<M>) {
         let Now { time, timestamp: wall, is_trusted, .. } = now;
-        let present = coordination::Now {
-            time,
-            wall,
-            is_trusted,
-            has_older_brokers: false,
-            supports_mixed_groups: true,
-            remembers_resets: true,
-        };
+        let present = coordination::Now { time, wall, is_trusted };
         let deciding = self.driver.coordinator().active_epoch();
         for command in self.driver.handle(present, event, &mut self.random) {
             match command {

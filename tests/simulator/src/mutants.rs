@@ -82,13 +82,11 @@ fn can_matter(mutant: Mutant, options: &Options) -> bool {
             options.has_transactions()
         }
         Mutant::ConvertWithOwners => options.mixes_protocols(),
-        Mutant::RepairFromAnyReplica => options.repairs_holes(),
-        Mutant::NoStateAcrossHole => options.repairs_holes() && options.has_transactions(),
-        Mutant::SubstituteBeyondRemovals | Mutant::TombstonesAwaitCompaction => {
-            options.has_first_copies() && options.repairs_holes()
+        Mutant::RepairFromAnyReplica => options.has_holes(),
+        Mutant::NoStateAcrossHole => options.has_holes() && options.has_transactions(),
+        Mutant::SubstituteBeyondRemovals | Mutant::TombstonesAwaitCompaction | Mutant::RemovalsInherited => {
+            options.has_first_copies()
         }
-        // With repairs, tombstones wait for the in-sync replicas, so that far fewer runs need this rule.
-        Mutant::RemovalsInherited => options.has_first_copies() && !options.repairs_holes(),
         Mutant::ResetForNewChain => options.has_short_retention(),
         Mutant::ConditionOnWholeLog
         | Mutant::ConflictWhenCommitted

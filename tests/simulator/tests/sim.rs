@@ -126,8 +126,7 @@ fn every_extended_scenario_of_transactions_occurs() {
 #[ignore = "slow; needs mutants"]
 fn damage_that_leaves_a_copy_of_each_frame_is_repaired() {
     let mut sum = Coverage::default();
-    let seeds = (FIRST_COPIES_SEED..).filter(|seed| Options::from_seed(*seed).repairs_holes());
-    seeds.take(30).for_each(|seed| sum.add(&run_seed(seed)));
+    (FIRST_COPIES_SEED..).take(30).for_each(|seed| sum.add(&run_seed(seed)));
     assert!(sum.compacted_damaged > 5, "few compacted logs were damaged: {sum:?}");
     assert!(sum.segments_damaged > 50 && sum.segments_repaired > 30, "little was repaired: {sum:?}");
     let killed = mutants::find_killing_seed_from(Mutant::RepairFromAnyReplica, 0x2_0000_0013, 500);

@@ -153,8 +153,7 @@ async fn a_controller_that_is_cut_off_serves_no_key_once_it_is_replaced() -> Res
     Ok(())
 }
 
-/// Regression: a leader without a lease failed the lookup at once, and clients of 0.1.2 do not repeat it. This outage is longer than the
-/// retries of today's client.
+/// A leader without a lease lets the lookup wait, because this outage is longer than the client's retries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn one_lookup_of_the_end_outlasts_the_loss_of_the_controller() -> Result<()> {

@@ -1,10 +1,9 @@
-//! A rolling upgrade from a released version under load, with the rollback of one broker.
+//! A rolling upgrade from the last release under load, and a rollback to it. The command lines of both versions work at every step.
 //!
-//! `QUIRE_RELEASED` names the `quire` binary of the release. CI builds the last release and sets it.
+//! `QUIRE_RELEASED` names the `quire` binary of the last release. CI builds that release and sets the variable.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use quire::drill::cluster::{Cluster, ClusterSetup};
@@ -12,9 +11,11 @@ use quire_client::{BrokerId, Client, NewTopic, Offset, PartitionIndex, Position,
 use quire_tests::chaos::lock_cluster;
 use quire_tests::load::{self, Producers, TOPIC};
 use quire_tests::process::quire_binary;
+use tokio::process::Command;
 use tokio::sync::watch;
+use tokio::time::timeout;
 
-use crate::support::until;
+use crate::support::{TIMEOUT, until};
 
 const RELEASED_BINARY_VARIABLE: &str = "QUIRE_RELEASED";
 const PARTITIONS: u32 = 4;
@@ -78,7 +79,7 @@ async fn change_topics(client: &Client, step: usize) -> Result<()> {
     Ok(())
 }
 
-/// Uses feature level 3, and checks the settings of the earlier steps. A release with that level must still serve after the rollback.
+/// Changes a group's setting, and checks the settings of the earlier steps.
 async fn change_group_settings(client: &Client, step: usize) -> Result<()> {
     let admin = client.admin();
     let group = |step| format!("workers-{step}");
@@ -88,7 +89,7 @@ async fn change_group_settings(client: &Client, step: usize) -> Result<()> {
         .await
 }
 
-/// Uses feature level 4: pauses a group, and checks that the earlier steps' pauses and deleted topics are kept.
+/// Pauses a group, and checks that the earlier steps' pauses and deleted topics are kept.
 async fn check_pauses_and_deletions(client: &Client, step: usize) -> Result<()> {
     let admin = client.admin();
     let group = |step| format!("paused-{step}");
@@ -107,7 +108,7 @@ async fn check_pauses_and_deletions(client: &Client, step: usize) -> Result<()> 
         .await
 }
 
-/// Uses feature level 5: undeletes a topic under another name, and checks that the earlier steps' renamed topics have their record.
+/// Undeletes a topic under another name, and checks that the earlier steps' renamed topics have their record.
 async fn check_renames(client: &Client, step: usize) -> Result<()> {
     let admin = client.admin();
     let renamed = |step| format!("renamed-{step}");
@@ -126,24 +127,70 @@ async fn check_renames(client: &Client, step: usize) -> Result<()> {
     Ok(())
 }
 
-fn has_soft_deletion(binary: &Path) -> Result<bool> {
-    Ok(Command::new(binary).args(["topic", "undelete", "--help"]).output()?.status.success())
+/// Produces, consumes in a group and administers with a command line, and so with the client of its version.
+async fn use_command_line(binary: &Path, profile: &Path) -> Result<()> {
+    let home = tempfile::tempdir()?;
+    let run = async |line: &str| {
+        let mut command = Command::new(binary);
+        command.arg("--profile").arg(profile).args(line.split(' '));
+        command.env_clear().env("HOME", home.path()).current_dir(home.path()).kill_on_drop(true);
+        let output = timeout(TIMEOUT, command.output()).await.with_context(|| format!("{command:?}"))??;
+        ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+        Ok(String::from_utf8(output.stdout)?)
+    };
+
+    run("cluster ready --wait 30s").await?;
+    run("topic create notes --partitions 1").await?;
+    let consume = "consume notes --group readers --no-follow";
+    for value in ["first", "second"] {
+        run(&format!("produce notes {value}")).await?;
+        assert_eq!(run(consume).await?.trim_end(), value);
+    }
+    run("group reset readers --to beginning --yes").await?;
+    run("topic trim notes --before 1 --yes").await?;
+    assert_eq!(run(consume).await?.trim_end(), "second");
+    assert!(run("group describe readers").await?.contains("notes"));
+
+    run("user create reader").await?;
+    run("acl add reader consume --topic notes --host 127.0.0.1").await?;
+    assert!(run("acl list").await?.contains("reader"));
+    run("acl remove reader consume --topic notes --host 127.0.0.1").await?;
+    run("user revoke reader --yes").await?;
+    assert!(run("user list").await?.contains("reader"));
+
+    run("user delete reader --yes").await?;
+    run("group delete readers --yes").await?;
+    run("topic delete notes --purge --yes").await?;
+    Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the binary of a release in QUIRE_RELEASED"]
-async fn brokers_are_upgraded_one_by_one_while_they_serve() -> Result<()> {
+fn released_binary() -> Result<PathBuf> {
     let released = std::env::var_os(RELEASED_BINARY_VARIABLE).map(PathBuf::from);
     let released = released
         .with_context(|| format!("{RELEASED_BINARY_VARIABLE} does not name the quire binary of a release"))?;
+    Ok(released.canonicalize()?)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the binary of the last release in QUIRE_RELEASED"]
+async fn a_cluster_of_the_last_release_is_upgraded_and_rolled_back_while_it_serves() -> Result<()> {
+    replace_brokers_and_return(&released_binary()?, &quire_binary()?).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the binary of the last release in QUIRE_RELEASED"]
+async fn a_new_cluster_is_rolled_back_and_upgraded_while_it_serves() -> Result<()> {
+    replace_brokers_and_return(&quire_binary()?, &released_binary()?).await
+}
+
+/// Founds a cluster with one binary. Restarts each broker with the other binary, and then each with the founder's again.
+async fn replace_brokers_and_return(founder: &Path, other: &Path) -> Result<()> {
     let _alone = lock_cluster().await;
     let folder = tempfile::tempdir()?;
-    let mut setup = ClusterSetup::new(&released, folder.path(), BROKERS);
-    if has_soft_deletion(&released)? {
-        // These clusters otherwise erase a deleted topic at once.
-        let wrapper = vec!["env".to_owned(), "QUIRE_BROKER_UNDELETE_MS=3600000".to_owned()];
-        setup.wrappers.extend((1..=BROKERS).map(|id| (BrokerId(id), wrapper.clone())));
-    }
+    let mut setup = ClusterSetup::new(founder, folder.path(), BROKERS);
+    // These clusters otherwise erase a deleted topic at once.
+    let wrapper = vec!["env".to_owned(), "QUIRE_BROKER_UNDELETE_MS=3600000".to_owned()];
+    setup.wrappers.extend((1..=BROKERS).map(|id| (BrokerId(id), wrapper.clone())));
     let mut cluster = Cluster::start(setup).await?;
     let client = Client::connect_with(cluster.profile()?).await?;
     client.admin().create_topic(NewTopic::new(TOPIC).partitions(PARTITIONS)).await?;
@@ -152,28 +199,23 @@ async fn brokers_are_upgraded_one_by_one_while_they_serve() -> Result<()> {
     let group = tokio::spawn(read_as_group(client.clone(), read_until));
     producers.wait_for_acks(ACKS_PER_STEP).await?;
 
-    // The earliest releases report no level.
-    let level = client.admin().cluster_report().await?.feature_level.map_or(0, |level| level.supported);
-    let current = quire_binary()?;
-    let steps = [(1, &current), (2, &current), (3, &current), (2, &released), (2, &current)];
-    for (step, (broker, binary)) in steps.into_iter().enumerate() {
+    let steps = [other, founder].into_iter().flat_map(|binary| (1..=BROKERS).map(move |id| (id, binary)));
+    for (step, (broker, binary)) in steps.enumerate() {
         let name = format!("step {step}, broker {broker} becomes {}", binary.display());
         let node = cluster.node(BrokerId(broker)).context("it exists")?;
         node.terminate().await.context(name.clone())?;
-        node.set_binary(binary.clone());
+        node.set_binary(binary.to_owned());
         node.start()?;
         node.wait_ready().await.context(name.clone())?;
         change_topics(&client, step).await.context(name.clone())?;
-        if level >= 3 {
-            change_group_settings(&client, step).await.context(name.clone())?;
-        }
-        if level >= 4 {
-            check_pauses_and_deletions(&client, step).await.context(name.clone())?;
-        }
-        if level >= 5 {
-            check_renames(&client, step).await.context(name.clone())?;
-        }
+        change_group_settings(&client, step).await.context(name.clone())?;
+        check_pauses_and_deletions(&client, step).await.context(name.clone())?;
+        check_renames(&client, step).await.context(name.clone())?;
         wait_in_sync(&client, &name).await?;
+        for command_line in [founder, other] {
+            let profile = node.data().join("client-profile.toml");
+            use_command_line(command_line, &profile).await.context(name.clone())?;
+        }
         producers.wait_for_acks(ACKS_PER_STEP).await.context(name)?;
     }
     let accounts = producers.stop().await?;

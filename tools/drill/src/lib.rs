@@ -210,7 +210,7 @@ pub fn run<'a>(choice: &'a ClusterChoice, args: &'a DrillArgs) -> CommandFuture<
 
 async fn execute(choice: &ClusterChoice, args: &DrillArgs) -> Result<Exit, Failure> {
     if args.transactions && args.cluster {
-        let why = "--transactions cannot be used with --cluster: a cluster cannot roll back after its first transaction";
+        let why = "--transactions cannot be used with --cluster: the drill would leave its transactional ids in the cluster";
         return Err(
             Failure::usage(why).hint("leave out --cluster, and the drill starts a cluster of its own")
         );

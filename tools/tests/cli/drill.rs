@@ -166,7 +166,7 @@ fn invalid_flags_are_rejected() {
     let home = Home::new();
     for (args, what) in [
         (&["drill", "--cluster", "--kill-all"][..], "cannot be used with"),
-        (&["drill", "--transactions", "--cluster"][..], "cannot roll back after its first transaction"),
+        (&["drill", "--transactions", "--cluster"][..], "would leave its transactional ids"),
         (&["drill", "--damage", "--brokers", "1"][..], "needs three brokers"),
         (&["drill", "--slow-disk", "--brokers", "2"][..], "needs three brokers"),
         (&["drill", "--duration", "1s"][..], "from 4s to 24h"),

@@ -141,14 +141,12 @@ fn records_that_are_only_in_the_journal_are_read_and_recovered() {
         dev.home.stdout(&["log", "inspect", path(&partition_dir(data.path())), "--records"]),
         exported
     );
-    let identity_version = || std::fs::read(data.path().join("broker")).expect("it is there")[4];
-    assert_eq!(identity_version(), 3, "releases without a journal refuse the directory");
 
     let (home, _) = Dev::start_in(dev.home, &flags).stop();
     let mut names =
         std::fs::read_dir(data.path()).expect("it is there").map(|entry| entry.expect("listed").file_name());
     assert!(!names.any(|name| name.to_string_lossy().contains("journal-")));
-    assert_eq!(identity_version(), 2, "a clean stop allows a rollback");
+
     assert_eq!(home.stdout(&["log", "export", path(data.path()), "orders"]), exported);
 }
 

@@ -8,7 +8,7 @@ use quire_protocol::{group_name, limits};
 use super::image::acls::Acl;
 use super::image::group_configs::{COPY_HOST, COPY_USER, MIRRORED, OWNER, is_note};
 use super::refusal::Result;
-use super::{Feature, Image, Record, Refusal, features};
+use super::{Image, Record, Refusal};
 use crate::group_config::{self, GroupConfig, Overrides, keys};
 
 /// Changes to the settings of one group.
@@ -20,13 +20,13 @@ pub struct ChangeGroupConfig {
     pub set: Overrides,
     /// The settings that return to their defaults. As in Kafka, unknown names are ignored.
     pub unset: Vec<String>,
-    /// The user that makes the change; empty if an older broker sends the request.
+    /// The user that makes the change.
     pub principal: String,
     /// That user's address.
     pub host: Option<IpAddr>,
 }
 
-/// Applies all changes, or none. Only storing a value raises the feature level.
+/// Applies all changes, or none.
 pub(super) fn change(image: &Image, request: ChangeGroupConfig) -> Result<Vec<Record>> {
     let ChangeGroupConfig { group, set, unset, principal, host } = request;
     let sets_letters = set.contains_key(keys::DEAD_LETTER_TOPIC) || set.contains_key(keys::COPY_RECORD);
@@ -64,9 +64,7 @@ pub(super) fn change(image: &Image, request: ChangeGroupConfig) -> Result<Vec<Re
         check_room(image, &principal)?;
         set_note(&mut overrides, OWNER, Some(principal).filter(|name| !name.is_empty()));
     }
-    let mut records = features::raise_level(image, Feature::GroupConfigs.level())?;
-    records.push(Record::GroupConfigChanged { group, overrides });
-    Ok(records)
+    Ok(vec![Record::GroupConfigChanged { group, overrides }])
 }
 
 /// Gives a group the settings of a mirror's source. It removes the others, unless an operator has changed the group here.

@@ -141,7 +141,7 @@ impl Controller {
                 empty_response(marks::keep_drained(image, broker, is_kept)?)
             }
             Request::MarkEmptied(brokers) => empty_response(marks::mark_emptied(image, brokers)?),
-            Request::StoreEvent(event) => empty_response(events::store(image, now, event)?),
+            Request::StoreEvent(event) => empty_response(events::store(image, now, event)),
             Request::DismissEvents(numbers) => empty_response(events::dismiss(image, numbers)),
             Request::MarkSlow { broker, epoch, is_slow } => {
                 empty_response(brokers::mark_slow(image, broker, epoch, is_slow)?)
@@ -182,7 +182,7 @@ impl Controller {
             }
             Request::Mirror(request) => empty_response(mirrors::decide(image, now, random, request)?),
             Request::ReportMirrors(reports) => empty_response(mirrors::report(image, reports)?),
-            Request::EnableArchive => empty_response(archive::enable(image)?),
+            Request::EnableArchive => empty_response(archive::enable(image)),
             Request::CommitArchiveHeads(proposals) => {
                 empty_response(archive::commit_heads(image, proposals)?)
             }
@@ -241,12 +241,6 @@ impl Controller {
                 empty_response(settings::change_defaults(image, set, &unset)?)
             }
             Request::ChangeThrottles(request) => empty_response(throttles::change(image, request)?),
-            Request::AdvertiseKafka { broker, epoch, addresses } => {
-                empty_response(brokers::advertise_kafka(image, broker, epoch, addresses)?)
-            }
-            Request::AnnounceLevel { broker, epoch, level } => {
-                empty_response(features::record_broker_level(image, broker, epoch, level)?)
-            }
             Request::RaiseLevel { level } => empty_response(features::raise_level(image, level)?),
             Request::DeleteTopic { name } => {
                 let (id, record) = topics::delete(image, now, &name)?;

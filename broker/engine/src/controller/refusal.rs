@@ -102,7 +102,7 @@ pub enum Refusal {
         /// The rest of the sentence.
         why: String,
     },
-    /// A default for the archive in a cluster without one. Older brokers cannot create topics with such a default.
+    /// A default for the archive in a cluster without one.
     #[error("{key} can be a default only once the archive is enabled: {}", command!("archive enable"))]
     ArchiveDefault {
         /// The setting.
@@ -508,4 +508,9 @@ impl Refusal {
             Refusal::Elsewhere { code, .. } => *code,
         }
     }
+}
+
+/// Fails if there are more than `max` of something.
+pub(super) fn check_count(count: usize, what: &'static str, max: usize) -> Result<()> {
+    if count > max { Err(Refusal::TooMany { what, max }) } else { Ok(()) }
 }

@@ -102,7 +102,7 @@ pub enum Request {
         partition: TopicPartition,
         /// The leader epoch if a follower reports its leader; `None` if the broker reports itself.
         leader_epoch: Option<LeaderEpoch>,
-        /// If the broker reports itself: the leader epoch of the replica's role when it found the fault. Brokers up to 0.1.1 omit it.
+        /// If the broker reports itself: the leader epoch of the replica's role when it found the fault.
         found_in: Option<LeaderEpoch>,
     },
     /// Allocates a block of producer ids to a broker.
@@ -162,27 +162,9 @@ pub enum Request {
     },
     /// Changes the throttle rates of one broker, or the defaults for all.
     ChangeThrottles(ChangeThrottles),
-    /// Repeats a broker's Kafka addresses, which brokers of level 0 drop from its registration.
-    AdvertiseKafka {
-        /// The broker.
-        broker: BrokerId,
-        /// The epoch of the broker's registration.
-        epoch: u64,
-        /// One advertised address for each of the broker's Kafka listeners.
-        addresses: Vec<KafkaAddress>,
-    },
-    /// Records a broker's feature level, which older brokers omit or drop from the registration.
-    AnnounceLevel {
-        /// The broker.
-        broker: BrokerId,
-        /// The epoch of the broker's registration.
-        epoch: u64,
-        /// The highest level that the broker can read.
-        level: Level,
-    },
     /// Raise the cluster's feature level, unless it is that high already.
     RaiseLevel {
-        /// The new feature level, which every registered broker must support.
+        /// The new feature level, which every registered broker must support if it is above the floor.
         level: Level,
     },
     /// Delete a topic and all its records, without a way to undelete it.
@@ -214,7 +196,7 @@ pub enum Request {
     Mirror(MirrorRequest),
     /// Stores leaders' reports about mirrored partitions. Stale and repeated ones are ignored.
     ReportMirrors(Vec<MirrorReport>),
-    /// Gives effect to the topics' settings for the archive, and raises the feature level.
+    /// Gives effect to the topics' settings for the archive.
     EnableArchive,
     /// Stores new heads. Stale proposals are ignored, so the proposer reads the outcome in the image.
     CommitArchiveHeads(Vec<HeadProposal>),

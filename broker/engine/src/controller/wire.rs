@@ -9,7 +9,7 @@ use quire_protocol::advice::Sentence;
 use quire_protocol::rpc::controller as sent;
 use quire_protocol::rpc::controller::request::Body;
 use quire_protocol::rpc::controller::response::Body as SentResponse;
-use quire_protocol::rpc::metadata::{BrokerLevel, EventNumbers, KafkaAdvertised};
+use quire_protocol::rpc::metadata::EventNumbers;
 use quire_protocol::topic_config::find_noted;
 use quire_protocol::{
     BrokerId, CollectBTree, ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicPartition, limits,
@@ -141,14 +141,6 @@ impl Request {
             Request::ChangeTopicDefaults { set, unset } => {
                 Body::ChangeTopicDefaults(sent::ChangeTopicDefaults { set, unset })
             }
-            Request::AdvertiseKafka { broker, epoch, addresses } => Body::AdvertiseKafka(KafkaAdvertised {
-                broker_id: broker.0,
-                broker_epoch: epoch,
-                addresses: KafkaAddress::all_to_stored(&addresses),
-            }),
-            Request::AnnounceLevel { broker, epoch, level } => {
-                Body::AnnounceLevel(BrokerLevel { broker_id: broker.0, broker_epoch: epoch, level: level.0 })
-            }
             Request::RaiseLevel { level } => Body::RaiseLevel(level.0),
             Request::AlterTopic(request) => Body::AlterTopic(sent::AlterTopic {
                 name: request.name,
@@ -171,15 +163,11 @@ impl Request {
                 partitions,
                 missing: missing.into_iter().map(|index| index.0).collect(),
             }),
-            Request::ChangeAcls(change) => {
-                let has_host = change.add.iter().chain(&change.remove).any(|entry| entry.has_host());
-                let kind = if has_host { Body::ChangeHostAcls } else { Body::ChangeAcls };
-                kind(sent::ChangeAcls {
-                    add: change.add.iter().map(Into::into).collect(),
-                    remove: change.remove.iter().map(Into::into).collect(),
-                    remove_roles: change.remove_roles.iter().map(Acl::to_stored).collect(),
-                })
-            }
+            Request::ChangeAcls(change) => Body::ChangeAcls(sent::ChangeAcls {
+                add: change.add.iter().map(Into::into).collect(),
+                remove: change.remove.iter().map(Into::into).collect(),
+                remove_roles: change.remove_roles.iter().map(Acl::to_stored).collect(),
+            }),
             Request::ChangeGroupConfig(ChangeGroupConfig { group, set, unset, principal, host }) => {
                 let host = host.map(|host| host.to_string()).unwrap_or_default();
                 Body::ChangeGroupConfig(sent::ChangeGroupConfig { group, set, unset, principal, host })
@@ -310,16 +298,8 @@ impl Request {
             Body::ChangeTopicDefaults(sent) => {
                 Request::ChangeTopicDefaults { set: sent.set, unset: sent.unset }
             }
-            Body::AdvertiseKafka(sent) => Request::AdvertiseKafka {
-                broker: BrokerId(sent.broker_id),
-                epoch: sent.broker_epoch,
-                addresses: KafkaAddress::all_from_stored(sent.addresses)?,
-            },
-            Body::AnnounceLevel(sent) => Request::AnnounceLevel {
-                broker: BrokerId(sent.broker_id),
-                epoch: sent.broker_epoch,
-                level: Level(sent.level),
-            },
+            // The previous release repeats these parts of its registration until it gets a response. The registration has stored them.
+            Body::AdvertiseKafka(_) | Body::AnnounceLevel(_) => Request::RaiseLevel { level: Level::FLOOR },
             Body::RaiseLevel(level) => Request::RaiseLevel { level: Level(level) },
             Body::AlterTopic(sent) => Request::AlterTopic(AlterTopic {
                 name: sent.name,

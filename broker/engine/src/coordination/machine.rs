@@ -119,12 +119,6 @@ pub struct Now {
     pub wall: Timestamp,
     /// Whether the wall clock is reliable enough to delete entries by age.
     pub is_trusted: bool,
-    /// Whether some broker of the cluster cannot read the newest kinds of records: then none are written.
-    pub has_older_brokers: bool,
-    /// Whether every broker of the cluster can coordinate a group that has both classic and other members.
-    pub supports_mixed_groups: bool,
-    /// Whether the feature level allows the record with the offsets that a reset has replaced.
-    pub remembers_resets: bool,
 }
 
 /// An input of a coordinator.

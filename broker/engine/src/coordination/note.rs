@@ -1,5 +1,4 @@
-//! Notes: optional data about a record, which a broker may ignore. The log stores it as a record header. Releases without notes do not
-//! read headers, so a note needs no feature level and prevents no rollback.
+//! Notes: optional data about a record, which a broker may ignore. The log stores it as a record header.
 //!
 //! In memory a note is a prefix of the value:
 //! ```text

@@ -186,8 +186,7 @@ impl StateMachine for GroupMachine {
             return output.respond(id, Err(error), false);
         }
         let principal = request.principal().cloned();
-        let before_reset =
-            now.remembers_resets.then(|| self.groups.positions_before_reset(&request)).flatten();
+        let before_reset = self.groups.positions_before_reset(&request);
         let is_partial_undo = request.is_partial_undo();
         let share_epoch = match &request {
             Request::Heartbeat(heartbeat) if heartbeat.kind == MemberKind::Share => Some(heartbeat.epoch),
@@ -358,8 +357,7 @@ impl GroupMachine {
     }
 
     fn follow_recreation(&mut self, now: Now, group: &Arc<str>, starts: Positions, output: &mut Output) {
-        // A hold needs the feature level of stored resets. The creation of a successor has raised it, unless a broker is older.
-        if starts.is_empty() || !now.remembers_resets {
+        if starts.is_empty() {
             return;
         }
         let records = self.groups.reset_to(now.wall, group, starts);

@@ -143,11 +143,6 @@ pub enum CoordinatorError {
         /// The reason, as a clause.
         why: Sentence,
     },
-    /// A broker of the cluster cannot coordinate classic groups, or mixed ones.
-    #[error(
-        "Kafka's consumers can join groups, and share them with other members, once every broker of the cluster has the new version"
-    )]
-    OlderBrokers,
     /// The request is only possible for a group without members.
     #[error("group \"{group}\" has {members} member{}", if *members == 1 { "" } else { "s" })]
     GroupNotEmpty {
@@ -248,7 +243,6 @@ impl CoordinatorError {
             | CoordinatorError::OtherProtocol { .. }
             | CoordinatorError::CannotHold { .. }
             | CoordinatorError::NotConvertible { .. } => ErrorCode::NotPossible,
-            CoordinatorError::OlderBrokers => ErrorCode::Unavailable,
             CoordinatorError::GroupNotEmpty { .. } | CoordinatorError::PendingOffsets { .. } => {
                 ErrorCode::GroupNotEmpty
             }

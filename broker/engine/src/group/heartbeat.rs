@@ -261,7 +261,7 @@ impl Groups {
 }
 
 impl MemberRecord {
-    /// Members that joined through an older broker have no stored principal: any principal is accepted.
+    /// The member records of early releases have no principal, and accept any.
     fn accepts_principal(&self, principal: &str) -> bool {
         self.principal.as_deref().is_none_or(|known| known == principal)
     }

@@ -524,7 +524,7 @@ impl Group {
 
     /// Returns whether the targets give each subscribed partition one subscriber, as read limits allow.
     pub(super) fn has_current_targets(&self, topics: &Topics) -> bool {
-        // An older coordinator gives each share member all partitions, and leaves the targets as they were. A hold leaves some out.
+        // Early releases stored share groups without current targets. A hold leaves some partitions out.
         if self.is_share() || self.is_withholding() {
             return self.member_count() == 0;
         }

@@ -156,12 +156,7 @@ fn check_retention(
             it.source
         )));
     }
-    let is_unmeasured = |copy: &LocalCopy| copy.size_bytes == 0 && copy.progress.copied_to > copy.log_start;
-    if topic.config.retention_bytes.is_some() && copies.iter().flatten().any(is_unmeasured) {
-        return Err(Obstacle::Wait(sentence!(
-            "{name}: a leader does not report its size, so retention.bytes cannot be checked: upgrade every broker"
-        )));
-    }
+
     let loss = differences.iter().find(|it| it.keeps_less).map(|it| it.describe(name));
     match loss.or_else(|| find_size_excess(topic, copies.iter().flatten())) {
         Some(why) => Err(Obstacle::Refuse(sentence!("{name}: {why}"))),

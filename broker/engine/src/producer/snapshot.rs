@@ -10,7 +10,7 @@
 //! offset of the open transaction (u64), and the last marker's offset (u64) and number (u32). An offset of 2^64 - 1 means none.
 //!
 //! The version's highest bit is set once the broker's limit has evicted a producer. The snapshot then ends with the offset after the
-//! evicted batches (u64). Releases up to 0.1.3 see an unknown version, and rebuild the state from the log.
+//! evicted batches (u64).
 //!
 //! Little-endian. Producers are sorted by id, and their batches oldest first. A batch's sequence number is not stored: sequences have no
 //! gaps, so it follows from `next`. Storage checksums the file and records the offset that it covers.

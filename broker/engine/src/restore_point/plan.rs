@@ -16,8 +16,8 @@ use quire_protocol::{
     TopicPartition,
 };
 
+use crate::controller::Image;
 use crate::controller::image::Topic;
-use crate::controller::{Feature, Image};
 
 /// Longest time from the hold to the release, if it delays no commit.
 pub const POINT_TIME_MAX: Duration = Duration::from_secs(5);
@@ -51,7 +51,6 @@ pub struct PointPlan {
     groups: Leaderships,
     partitions: Leaderships,
     pub(super) topics: BTreeSet<TopicId>,
-    is_by_set: bool,
 }
 
 /// Why a point is given up.
@@ -98,13 +97,7 @@ impl PointPlan {
             groups: coordinators(image, OFFSETS_TOPIC)?,
             partitions,
             topics,
-            is_by_set: image.supports(Feature::TopicSets),
         })
-    }
-
-    /// Whether the coordinators report their links. Otherwise all topics form one set.
-    pub fn is_by_set(&self) -> bool {
-        self.is_by_set
     }
 
     /// Returns the brokers that get a step, and the partitions that it concerns.
@@ -143,8 +136,7 @@ impl PointPlan {
         }
         let is_unchanged = coordinators(image, TRANSACTIONS_TOPIC)? == self.transactions
             && coordinators(image, OFFSETS_TOPIC)? == self.groups
-            && (!self.is_by_set
-                || all.links.len() == self.transactions.values().map(Vec::len).sum::<usize>());
+            && all.links.len() == self.transactions.values().map(Vec::len).sum::<usize>();
         is_unchanged.then_some(all).ok_or(PointError::Changed)
     }
 

@@ -18,7 +18,7 @@ use super::mirrored::apply_mirror_points;
 use super::pending::{PendingPoint, is_copying, is_overtaken, uploading_leaders};
 use super::{PointError, PointPlan, TopicLinks, TopicSet};
 use crate::Time;
-use crate::controller::{Feature, Image};
+use crate::controller::Image;
 
 /// An uploaded set waits at most this long, or its interval, for the other sets of its point.
 const PATIENCE_MAX: Duration = Duration::from_secs(10);
@@ -120,7 +120,7 @@ impl PointSchedule {
     /// Returns the plan of a point of the due sets, if there are any. [`PointSchedule::finish`] or [`PointSchedule::give_up`] must follow.
     pub fn plan(&mut self, image: &Image, now: Time) -> Option<PointPlan> {
         self.follow_topics(image);
-        let sets = self.sets(image);
+        let sets = self.sets();
         self.mark_due(image, &sets, now);
         let mut due = TopicSet::new();
         for set in sets.into_iter().filter(|set| self.is_due(set, now)).collect::<Vec<_>>() {
@@ -160,11 +160,8 @@ impl PointSchedule {
         apply_mirror_points(before, &mut all);
         self.follow_topics(image);
         self.last_time = Some(time);
-        if plan.is_by_set() {
-            self.links.add(self.last_number, &all, self.topics.keys().copied().collect_set());
-        }
-        let mut sets =
-            if plan.is_by_set() { self.sets(image) } else { vec![self.topics.keys().copied().collect_set()] };
+        self.links.add(self.last_number, &all, self.topics.keys().copied().collect_set());
+        let mut sets = self.sets();
         // A new link may add topics that were not noted. That set is still due, and the next plan has all of it.
         sets.retain(|set| !set.is_empty() && set.is_subset(&plan.topics));
         let check = plan.topic_check(image, &all);
@@ -224,7 +221,7 @@ impl PointSchedule {
         let mut uploaded = cuts.next()?;
         cuts.for_each(|cut| uploaded.merge(cut));
         self.links.forget_passed(|topic| Some(self.topics.get(&topic)?.reached));
-        uploaded.links = self.sets(image).into_iter().filter(|set| set.len() > 1).collect();
+        uploaded.links = self.sets().into_iter().filter(|set| set.len() > 1).collect();
         Some(uploaded)
     }
 
@@ -253,13 +250,8 @@ impl PointSchedule {
         }
     }
 
-    fn sets(&self, image: &Image) -> Vec<TopicSet> {
-        match image.supports(Feature::TopicSets) {
-            true => self.links.sets(self.topics.keys().copied()),
-            false => {
-                Vec::from_iter((!self.topics.is_empty()).then(|| self.topics.keys().copied().collect_set()))
-            }
-        }
+    fn sets(&self) -> Vec<TopicSet> {
+        self.links.sets(self.topics.keys().copied())
     }
 
     /// Returns the shortest interval of a set's topics.

@@ -22,13 +22,13 @@ pub(super) struct Hold {
     pub(super) waiting: Option<RequestId>,
     /// The transactional ids whose markers are held back.
     pub(super) held: BTreeSet<Arc<str>>,
-    /// The participants whose markers the hold did not wait for; `None` if it waits for all.
-    pub(super) unsettled: Option<Participants>,
+    /// The participants whose markers the hold did not wait for.
+    pub(super) unsettled: Participants,
 }
 
 impl Hold {
-    pub(super) fn new(now: Time, cut: PointId, request: RequestId, is_by_set: bool) -> Hold {
-        let unsettled = is_by_set.then(Participants::default);
+    pub(super) fn new(now: Time, cut: PointId, request: RequestId) -> Hold {
+        let unsettled = Participants::default();
         Hold { cut, until: now + POINT_TIME_MAX, waiting: Some(request), held: BTreeSet::new(), unsettled }
     }
 

@@ -216,16 +216,15 @@ impl TransactionMachine {
                 self.on_marker_result(now, markers, result, output);
                 return output.respond_at_once(id, Ok(Response::Done));
             }
-            Request::HoldCommits(cut) | Request::HoldCommitsBySet(cut) => {
+            Request::HoldCommits(cut) => {
                 self.end_hold_if(now, output, |_| true);
-                let is_by_set = matches!(request, Request::HoldCommitsBySet(_));
-                self.hold = Some(Hold::new(now.time, *cut, id, is_by_set));
+                self.hold = Some(Hold::new(now.time, *cut, id));
                 return;
             }
             Request::ReleaseCommits(cut) => {
-                let unsettled = self.hold.as_ref().and_then(|hold| hold.unsettled.clone());
+                let unsettled = self.hold.as_ref().map(|hold| hold.unsettled.clone()).unwrap_or_default();
                 let has_lasted = self.end_hold_if(now, output, |hold| hold.cut == *cut);
-                let response = unsettled.map_or(Response::Done, |it| Response::Links(self.links.report(it)));
+                let response = Response::Links(self.links.report(unsettled));
                 let result =
                     has_lasted.then_some(response).ok_or(TransactionError::InvalidState(HOLD_LAPSED));
                 return output.respond_at_once(id, result);
@@ -413,11 +412,8 @@ impl TransactionMachine {
         let is_committing =
             |it: &&Ending| it.has_started() && it.marker.outcome == TransactionOutcome::Commit;
         let committing = || self.endings.values().filter(is_committing);
-        let skips_stuck = hold.unsettled.is_some();
-        if let Some(request) = hold.waiting.take_if(|_| committing().all(|it| skips_stuck && it.is_stuck())) {
-            if let Some(unsettled) = &mut hold.unsettled {
-                *unsettled = summarize_participants(committing().flat_map(|it| it.missing.keys()));
-            }
+        if let Some(request) = hold.waiting.take_if(|_| committing().all(Ending::is_stuck)) {
+            hold.unsettled = summarize_participants(committing().flat_map(|it| it.missing.keys()));
             output.respond_at_once(request, Ok(Response::Done));
         }
     }

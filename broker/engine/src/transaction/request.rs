@@ -96,9 +96,8 @@ pub enum Request {
     /// Lists transactional ids, without their participants. The response is [`Response::Transactions`].
     List(TransactionFilter),
     /// Holds back the markers of new commits for a point. The response is [`Response::Done`], once earlier commits have all their markers.
+    /// It does not wait for markers that have failed: the release reports their participants.
     HoldCommits(PointId),
-    /// Like [`Request::HoldCommits`], but does not wait for markers that have failed. The release reports their participants.
-    HoldCommitsBySet(PointId),
     /// Ends the hold, and fails unless it has lasted until now. The response is [`Response::Links`] after a hold by set, and else
     /// [`Response::Done`].
     ReleaseCommits(PointId),

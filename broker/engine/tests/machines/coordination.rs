@@ -72,14 +72,7 @@ fn sum_record(value: u8) -> KeyValue {
 }
 
 fn counter_driver() -> impl FnMut(Event<SummingMachine>) -> Vec<Command<SummingMachine>> {
-    let now = Now {
-        time: Time::ZERO,
-        wall: Timestamp(0),
-        is_trusted: true,
-        has_older_brokers: false,
-        supports_mixed_groups: true,
-        remembers_resets: false,
-    };
+    let now = Now { time: Time::ZERO, wall: Timestamp(0), is_trusted: true };
     let mut driver = Driver::new(SummingMachine(0));
     move |event| driver.handle(now, event, &mut SplitMix64::new(1))
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::controller::{
-    ChangeInSync, Controller, CreateTopic, Image, Record, Refusal, RegisterBroker, Request, Response,
+    ChangeInSync, Controller, CreateTopic, Image, Level, Record, Refusal, RegisterBroker, Request, Response,
 };
 use quire_engine::machine::{Decision, EventMachine, ReplicatedMachine};
 use quire_engine::{SplitMix64, Time};
@@ -52,6 +52,7 @@ pub fn registration(broker: BrokerId) -> RegisterBroker {
         host: "127.0.0.1".into(),
         port: 9440,
         incarnation: [1; 16],
+        level: Level::CURRENT,
         ..RegisterBroker::default()
     }
 }

@@ -8,9 +8,9 @@ use quire_engine::Time;
 use quire_engine::controller::brokers::clocks::ClockStatus;
 use quire_engine::controller::brokers::liveness::{Action, Heartbeat, Input, Liveness};
 use quire_engine::controller::image::BrokerState;
-use quire_engine::controller::{Image, Level, RegisterBroker, Request};
+use quire_engine::controller::{Image, RegisterBroker, Request};
 use quire_engine::machine::EventMachine;
-use quire_protocol::{BrokerId, Timestamp};
+use quire_protocol::BrokerId;
 
 use crate::fixtures::{self, TestController, TestDriver, seconds};
 
@@ -56,7 +56,6 @@ impl Harness {
             is_unreachable: false,
             is_slow: false,
             clock: ClockStatus::Right,
-            level: Level(0),
         }
     }
 
@@ -98,7 +97,7 @@ impl Harness {
 
 fn registration(broker: BrokerId, incarnation: u8) -> Request {
     let first = fixtures::registration(broker);
-    Request::RegisterBroker(RegisterBroker { incarnation: [incarnation; 16], level: Level::CURRENT, ..first })
+    Request::RegisterBroker(RegisterBroker { incarnation: [incarnation; 16], ..first })
 }
 
 #[test]
@@ -234,12 +233,6 @@ fn a_broker_that_cannot_write_is_relieved_until_it_can() {
 fn a_broker_that_stays_drained_is_relieved_once_after_each_change() {
     let mut harness = Harness::new();
     harness.unfence_all();
-    for broker in [BROKER_1, BROKER_2] {
-        harness.commit(
-            seconds(1),
-            Request::AnnounceLevel { broker, epoch: harness.broker_epoch(broker), level: Level::CURRENT },
-        );
-    }
     let epoch = harness.broker_epoch(BROKER_1);
     harness.commit(seconds(1), Request::KeepDrained { broker: BROKER_1, is_kept: true });
     harness.commit(seconds(1), Request::DrainBroker { broker: BROKER_1, epoch });
@@ -252,36 +245,6 @@ fn a_broker_that_stays_drained_is_relieved_once_after_each_change() {
         assert_eq!(harness.send_heartbeat(seconds(2), BROKER_1), []);
         harness.commit(seconds(2), registration(BROKER_2, incarnation));
     }
-}
-
-/// A controller of level 0 treats a relieved broker as draining, so that it would never lead again.
-#[test]
-fn no_broker_is_relieved_in_a_cluster_with_earlier_versions() {
-    let mut harness = Harness::new();
-    harness.unfence_all();
-    let full = Heartbeat { cannot_write: true, ..harness.heartbeat(BROKER_1) };
-    let roll_back = |harness: &mut Harness, at, incarnation| {
-        let Request::RegisterBroker(current) = registration(BROKER_2, incarnation) else { unreachable!() };
-        harness.commit(at, Request::RegisterBroker(RegisterBroker { level: Level(0), ..current }));
-    };
-    roll_back(&mut harness, seconds(1), 2);
-    assert_eq!(harness.handle(seconds(1), Input::Heartbeat(full)), []);
-
-    // A broker of level 1 registers no level, but sends its clock.
-    let level = Level::of_heartbeat(Some(Timestamp(0)));
-    let with_clock = Heartbeat { level, is_caught_up: false, ..harness.heartbeat(BROKER_2) };
-    let announce = Request::AnnounceLevel { broker: BROKER_2, epoch: with_clock.epoch, level: Level(1) };
-    assert_eq!(harness.handle(seconds(1), Input::Heartbeat(with_clock)), slice::from_ref(&announce));
-    harness.commit(seconds(1), announce);
-    assert_eq!(harness.handle(seconds(1), Input::Heartbeat(with_clock)), []);
-
-    let relieve = Request::RelieveBroker { broker: BROKER_1, epoch: full.epoch };
-    assert_eq!(harness.handle(seconds(1), Input::Heartbeat(full)), slice::from_ref(&relieve));
-    harness.commit(seconds(1), relieve);
-    roll_back(&mut harness, seconds(2), 3);
-    let unfence = harness.unfence_request(BROKER_1);
-    let proposed = harness.handle(seconds(2), Input::Heartbeat(full));
-    assert_eq!(proposed, [unfence], "another broker was rolled back");
 }
 
 /// Regression: a broker whose clock was ten days ahead stayed leader, and gave records that time.

@@ -148,7 +148,10 @@ fn follower_without_credit_is_accepted_but_gets_no_frames() {
     let wanted = Follow { credit: 0, last_epoch: None, ..follow_request(2, 1, Offset::ZERO) };
     let sent = exchange(&mut rig, FollowerMessage::Follow(wanted));
     let accepted = |next: &Next| matches!(next, Next::Send { message: LeaderMessage::Accepted { .. }, .. });
-    assert!(sent.len() == 1 && accepted(&sent[0]), "{sent:?}");
+    assert!(
+        matches!(&sent[..], [Next::Send { message: LeaderMessage::Removals { .. }, .. }, last] if accepted(last)),
+        "{sent:?}"
+    );
     let ends = (Offset::ZERO, Offset::ZERO);
     let granted = Progress { slot: wanted.slot, credit: 10_000, log_end: ends.0, durable_end: ends.1 };
     let sent = exchange(&mut rig, FollowerMessage::Progress(vec![granted]));
@@ -172,8 +175,14 @@ fn follow_request_ends_with_its_leader_epoch() {
         other => panic!("{other:?}"),
     });
     let sent: Vec<_> = sent.collect();
-    assert!(matches!(sent[0], LeaderMessage::Accepted { from: Offset(1), .. }), "{sent:?}");
-    assert_eq!(sent[1..], [LeaderMessage::Refused { slot: 1, code: ErrorCode::NotLeader }]);
+    assert!(
+        matches!(
+            sent[..2],
+            [LeaderMessage::Removals { .. }, LeaderMessage::Accepted { from: Offset(1), .. }]
+        ),
+        "{sent:?}"
+    );
+    assert_eq!(sent[2..], [LeaderMessage::Refused { slot: 1, code: ErrorCode::NotLeader }]);
 }
 
 /// Some file systems allocate space only at writeback.

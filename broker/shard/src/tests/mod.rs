@@ -86,14 +86,7 @@ fn single_replica(leader_epoch: LeaderEpoch) -> Arc<Assignment> {
 }
 
 fn clock_at(wall: Timestamp) -> Now {
-    Now {
-        time: Time::ZERO,
-        timestamp: wall,
-        wall,
-        is_trusted: true,
-        may_set_back: true,
-        awaits_verdict: false,
-    }
+    Now { time: Time::ZERO, timestamp: wall, wall, is_trusted: true, awaits_verdict: false }
 }
 
 fn new_shard(now: Now, store: Store) -> Shard {

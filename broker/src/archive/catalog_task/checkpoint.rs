@@ -182,8 +182,6 @@ impl Archive {
         {
             Ok(response::Body::Checkpoint(it)) => CheckpointState::decode(it.response).ok(),
             Ok(_) => None,
-            // The controller runs an older release.
-            Err(PeerError::Failed { code: ErrorCode::InvalidRequest, .. }) => return Err(not_enabled()),
             Err(PeerError::Failed { code, message, .. }) => return Err(RequestError::new(code, message)),
             Err(error) => return Err(RequestError::unavailable(&error.to_string())),
         };
@@ -242,7 +240,7 @@ async fn check_objects(archive: &Archive, catalog: &Catalog) -> Result<(), Check
             .into_iter()
             .for_each(|leader| leaders.entry(leader).or_default().push((id, partition.leader_epoch)));
     }
-    // An older leader refuses the request, and the damage is the more useful cause.
+    // The damage is a more useful cause than a failure of this request.
     let _ = archive.restore_points.request_checks(leaders).await;
     Err(CheckError::Damaged { partition: image.partition_name(*first), damage: damage.to_string() })
 }

@@ -17,7 +17,7 @@ use quire_base::random::random;
 use quire_engine::controller::image::archive::ArchiveChange;
 use quire_engine::controller::image::logins::{LoginRecord, Series, User};
 use quire_engine::controller::topics::restore::unplaced_partitions;
-use quire_engine::controller::{ConfigNotes, Feature, Record, Request};
+use quire_engine::controller::{ConfigNotes, Record, Request};
 use quire_protocol::advice::Sentence;
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::{CollectBTree, PartitionIndex, TopicId, TopicPartition, limits, sentence};
@@ -189,10 +189,6 @@ impl RestoreJob {
 
     /// Returns an entry for each user, so that tokens and outside certificates get no permission that they lacked in the lost cluster.
     fn user_records(&self) -> Vec<Record> {
-        // An older controller refuses these records. The report then names each revocation that is missing.
-        if !self.archive.cluster.metadata.supports(Feature::CredentialLifecycle) {
-            return Vec::new();
-        }
         let now = self.archive.clock.now().timestamp;
         let entry = |name: &Arc<str>| {
             let user = User::without_credentials(name, Series(u64::from_le_bytes(random()).max(1)), now);

@@ -2,11 +2,9 @@
 //!
 //! This grants nothing new: the secret admits brokers, and each of them gets such a certificate.
 
-use quire_protocol::ErrorCode;
 use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::join::{Administrator, JoinRequest, join_response};
 
-use super::admit::refusal_code;
 use super::client::{JoinError, resolve_host, send_join_request};
 use crate::config::{HostPort, InvalidMembers};
 use crate::net::sockets::Sockets;
@@ -46,11 +44,9 @@ pub(crate) async fn request_certificate(
     match response.result {
         Some(join_response::Result::Administrator(signed)) => Ok(signed),
         Some(join_response::Result::Empty(_)) => Err(format!("{member} has not joined a cluster yet")),
-        Some(join_response::Result::Refusal(refusal))
-            if refusal_code(&refusal) != ErrorCode::InvalidRequest =>
-        {
+        Some(join_response::Result::Refusal(refusal)) => {
             Err(format!("{member} refuses: {}", refusal.message))
         }
-        _ => Err(format!("{member} runs a release before 0.1.3")),
+        _ => Err(format!("{member} sent an unexpected response")),
     }
 }

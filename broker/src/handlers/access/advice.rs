@@ -1,7 +1,7 @@
 //! Explains a decision about a permission in the words of `quire acl`.
 
+use quire_engine::controller::Image;
 use quire_engine::controller::image::acls::{Authorization, Entry, Role};
-use quire_engine::controller::{Feature, Image};
 use quire_protocol::acl::{AclBinding, PatternType, PermissionType, ResourceType};
 use quire_protocol::advice::{Sentence, shell_quote};
 use quire_protocol::{AUDIT_TOPIC, command, limits, sentence};
@@ -38,7 +38,7 @@ pub(in crate::handlers) fn explain(
             grant_command(principal, "consume", &format!("--topic {AUDIT_TOPIC}"), "")
         }
         Authorization::InternalTopic => NEEDS_ADMINISTRATOR.into(),
-        Authorization::NotGranted => suggest_grant(image, principal, operation, resource),
+        Authorization::NotGranted => suggest_grant(principal, operation, resource),
     };
     match requester.host {
         _ if !image.acls().depends_on_host(principal) => advice,
@@ -48,17 +48,15 @@ pub(in crate::handlers) fn explain(
     }
 }
 
-/// Suggests an exact name, or a role on a prefix while an older broker rules out exact names.
-fn suggest_grant(image: &Image, principal: &str, operation: Operation, resource: Resource) -> Sentence {
-    let has_bindings = image.supports(Feature::AclBindings);
+/// Suggests a grant on the exact name, or on a prefix if the name has control characters.
+fn suggest_grant(principal: &str, operation: Operation, resource: Resource) -> Sentence {
     let (exact_flag, prefix_flag, name) = match resource {
-        Resource::Cluster if operation == Operation::Alter || !has_bindings => {
+        Resource::Cluster if operation == Operation::Alter => {
             return NEEDS_ADMINISTRATOR.into();
         }
         Resource::Cluster => return grant_command(principal, operation.name(), "--cluster", ""),
         Resource::Topic(name) => ("--topic", "--prefix", name),
         Resource::Group(name) => ("--exact-group", "--group", name),
-        Resource::TransactionalId(_) if !has_bindings => return NEEDS_ADMINISTRATOR.into(),
         Resource::TransactionalId(name) => ("--transactional-id", "--transactional-id", name),
     };
     // A command contains no control characters, and never an empty name or the wildcard, which match everything.
@@ -78,16 +76,14 @@ fn suggest_grant(image: &Image, principal: &str, operation: Operation, resource:
             if operation == Operation::Describe { " (producing and aborting need 'write')" } else { "" };
         return grant_command(principal, operation.name(), &scope, note);
     }
-    let permission = match (resource, operation, has_bindings) {
-        (Resource::Group(_), _, false) => "join",
-        (Resource::Group(_), Operation::Read, true) => "member",
-        (Resource::Group(_), Operation::Alter, true) => "read",
-        (_, Operation::Write, _) => "produce",
-        (_, Operation::Read, _) | (_, Operation::Describe | Operation::DescribeConfigs, false) => "consume",
-        (_, _, false) => "manage",
-        (_, _, true) => operation.name(),
+    let permission = match (resource, operation) {
+        (Resource::Group(_), Operation::Read) => "member",
+        (Resource::Group(_), Operation::Alter) => "read",
+        (_, Operation::Write) => "produce",
+        (_, Operation::Read) => "consume",
+        _ => operation.name(),
     };
-    let flag = if has_bindings && printable == name { exact_flag } else { prefix_flag };
+    let flag = if printable == name { exact_flag } else { prefix_flag };
     let note =
         if permission == "describe" && flag == "--topic" { " (produce and consume include it)" } else { "" };
     grant_command(principal, permission, &format!("{flag} {}", shell_quote(printable)), note)

@@ -180,8 +180,6 @@ pub(super) fn of_metadata(image: &Image, request: &Request) -> Vec<Event> {
         | Request::Restore(_)
         | Request::ReportSuspect { .. }
         | Request::AllocateProducerIds { .. }
-        | Request::AdvertiseKafka { .. }
-        | Request::AnnounceLevel { .. }
         | Request::ConfirmTopicDeletion { .. }
         | Request::HoldTopic { .. } => return Vec::new(),
     }]

@@ -37,7 +37,7 @@ pub(super) fn positions_by_leader(all: impl Iterator<Item = Position>, image: &I
     positions
 }
 
-/// Returns each leader's backlogs. A leader that fails, or runs an older release, gets no further request.
+/// Returns each leader's backlogs. A leader that fails gets no further request.
 pub(super) async fn fetch_backlogs(peers: &Peers, positions: PositionsByLeader) -> Vec<Backlogs> {
     join_all(positions.into_iter().map(|(leader, positions)| fetch_from(peers, leader, positions))).await
 }
@@ -59,9 +59,9 @@ pub(super) async fn fetch_from(peers: &Peers, leader: BrokerId, positions: BTree
     found
 }
 
-/// Returns the offsets of the leader's log. An older release reports no log start, so its deleted offsets count too.
+/// Returns the offsets of the leader's log.
 pub(in crate::handlers) fn log_offsets(backlog: &Backlog) -> Range<Offset> {
-    Offset(backlog.log_start.unwrap_or_default())..Offset(backlog.high_watermark)
+    Offset(backlog.log_start())..Offset(backlog.high_watermark)
 }
 
 fn encode((id, offset): &Position) -> LogPosition {

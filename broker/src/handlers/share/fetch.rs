@@ -9,7 +9,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::select_all;
-use quire_engine::controller::Feature;
 use quire_engine::share::{Acquired, BatchKind, LogBatch, RecordLimit};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{ErrorCode, Offset, TopicPartition, frame, limits};
@@ -121,9 +120,7 @@ impl ShareSession {
         let mut turn = Turn::Nowhere;
         loop {
             // Without room for records, the last round still reports errors and passes the turn on.
-            if limits.started_at.elapsed() > ACQUIRING_AGE_MAX
-                && caller.image().is_enabled(Feature::GroupHolds)
-            {
+            if limits.started_at.elapsed() > ACQUIRING_AGE_MAX {
                 limits.records_max = 0;
             }
             let fetched = self.fetch_available(caller, limits, turn).await;
@@ -181,14 +178,13 @@ impl ShareSession {
         });
         ids.rotate_left(first);
         let mut authorized = None;
-        let may_be_reset = caller.image().is_enabled(Feature::GroupHolds);
         // A full response still visits every partition, which starts its load or reports its error.
         for id in ids {
             authorized.take_if(|(topic, _)| *topic != id.topic);
             let (_, topic) = authorized.get_or_insert_with(|| (id.topic, authorize_topic(caller, id.topic)));
             let mut part = FetchedPartition { id, error: None, batches: Vec::new(), acquired: Vec::new() };
             let result = match topic {
-                Ok(topic) => self.fetch_partition(*topic, turn, may_be_reset, &mut part, &mut response).await,
+                Ok(topic) => self.fetch_partition(*topic, turn, &mut part, &mut response).await,
                 Err(error) => Err(error.clone()),
             };
             // Acquired records are sent without the error. The next fetch gets it.
@@ -215,7 +211,6 @@ impl ShareSession {
         &mut self,
         topic: AuthorizedTopic<'a, ToConsume>,
         turn: Turn,
-        may_be_reset: bool,
         part: &mut FetchedPartition,
         response: &mut Response<'a>,
     ) -> Result<(), ShareError> {
@@ -226,7 +221,7 @@ impl ShareSession {
         let (attachment, ahead) = self.open_partition(&log)?;
         let share = &attachment.share;
         if turn == Turn::Nowhere {
-            share.on_fetch(may_be_reset);
+            share.on_fetch();
         }
 
         let is_claimed = response.admission == Admission::Claimed(part.id);

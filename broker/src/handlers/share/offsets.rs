@@ -3,17 +3,15 @@
 use std::collections::BTreeMap;
 
 use quire_engine::controller::image::mirrors::MirrorState;
-use quire_engine::controller::{self, Feature};
+
 use quire_engine::group::description::GroupDescription;
 use quire_engine::group::records::ShareRecord;
 use quire_protocol::rpc::peer::ShareStatus;
 use quire_protocol::{CollectBTree, LeaderEpoch, Offset, TopicPartition, limits};
-use quire_shard::error::Result;
 use tokio::time::timeout;
 
-use crate::handlers::access::{self, GroupAction};
 use crate::handlers::caller::Caller;
-use crate::handlers::{audit, group_lag};
+use crate::handlers::group_lag;
 
 /// Counts the unfinished offsets of states that the caller may describe. Omits partitions whose leaders do not respond.
 pub(crate) async fn measure_lags(
@@ -52,15 +50,6 @@ pub(crate) async fn fetch_locks(
     let active = group.shares.iter().filter(|(_, it)| !group.members.is_empty() || !it.state.runs.is_empty());
     let partitions = active.map(|(id, _)| *id).collect();
     caller.context.features.shares.status(&group.summary.group, partitions).await
-}
-
-/// Raises the feature level if the caller may reset the group, because a reset can create the first share group.
-pub(crate) async fn prepare_reset(caller: &Caller, group: &str) -> Result<()> {
-    access::check_group(caller, GroupAction::Reset, group)?;
-    if !caller.image().is_enabled(Feature::ShareGroups) {
-        audit::propose(caller, controller::Request::enable_feature(Feature::ShareGroups)).await?;
-    }
-    Ok(())
 }
 
 /// Returns the leader epochs that new start offsets refer to, so that a leader detects offsets that an unclean election has reused.

@@ -168,7 +168,6 @@ async fn readyz(State(admin): State<AdminState>, uri: Uri) -> Result<&'static st
         return Ok("ready\n");
     }
     let status = &admin.context()?.features.status;
-    // Older releases ignore the scope, and so make the stricter check.
     if query.split('&').any(|part| part == "scope=broker") {
         status.check_own_replicas().await.map_err(Unavailable)?;
         return Ok("ready, and this broker's replicas are in sync\n");

@@ -12,6 +12,7 @@ use kafka_protocol::messages::{
     DescribeAclsResponse,
 };
 use kafka_protocol::protocol::StrBytes;
+use quire_engine::controller::check_acl_binding;
 use quire_engine::controller::image::acls::AclFilter;
 use quire_protocol::acl::{AclBinding, Operation, PatternType, PermissionType, ResourceType};
 use quire_protocol::{CollectBTree, limits};
@@ -69,7 +70,7 @@ pub(super) fn describe(client: &Client, request: DescribeAclsRequest) -> Describ
 
 /// Stores the valid entries, and returns one result for each entry.
 pub(super) async fn create(client: &Client, request: CreateAclsRequest) -> CreateAclsResponse {
-    let parsed: Vec<_> = request.creations.iter().map(|creation| parse_creation(client, creation)).collect();
+    let parsed: Vec<_> = request.creations.iter().map(parse_creation).collect();
     let valid = parsed.iter().flatten().cloned().collect_set();
     let failure = acl::add_bindings(&client.caller, valid).await.err().map(Failure::of_cluster);
     let is_denied = failure.as_ref().is_some_and(|it| it.error_code == errors::CLUSTER_AUTHORIZATION_FAILED);
@@ -145,7 +146,7 @@ fn encode_match(entry: &AclBinding) -> DeleteAclsMatchingAcl {
 }
 
 /// Fails with the reason why the entry cannot be stored.
-fn parse_creation(client: &Client, creation: &AclCreation) -> Result<AclBinding, String> {
+fn parse_creation(creation: &AclCreation) -> Result<AclBinding, String> {
     let resource_type = decode("resource type", creation.resource_type, ResourceType::from_code)?;
     let operation = decode("operation", creation.operation, Operation::from_code)?;
     let (principal_type, principal) =
@@ -155,7 +156,7 @@ fn parse_creation(client: &Client, creation: &AclCreation) -> Result<AclBinding,
     entry.pattern_type = decode("pattern type", creation.resource_pattern_type, PatternType::from_code)?;
     entry.permission = decode("permission type", creation.permission_type, PermissionType::from_code)?;
     entry.host = creation.host.to_string();
-    acl::check_storable(&client.caller, &entry).map_err(|error| error.message)?;
+    check_acl_binding(&entry).map_err(|refusal| refusal.to_string())?;
     Ok(entry)
 }
 

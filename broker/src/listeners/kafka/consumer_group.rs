@@ -189,9 +189,6 @@ fn failure(error: &HeartbeatError, epoch: Generation) -> Failure {
         HeartbeatError::GroupDenied(_) => errors::GROUP_AUTHORIZATION_FAILED,
         HeartbeatError::TopicDenied(_) => errors::TOPIC_AUTHORIZATION_FAILED,
         HeartbeatError::Pattern(_) => INVALID_REGULAR_EXPRESSION,
-        // Kafka returns this code while the protocol is disabled. franz-go then uses the classic protocol.
-        HeartbeatError::OlderBroker(_) | HeartbeatError::NoShareGroups(_) => errors::UNSUPPORTED_VERSION,
-        HeartbeatError::LevelNotRaised(_) => errors::COORDINATOR_NOT_AVAILABLE,
         HeartbeatError::Rejected(rejection) => match rejection {
             CoordinatorError::FencedMemberEpoch { .. } => FENCED_MEMBER_EPOCH,
             CoordinatorError::InstanceInUse { .. } if epoch == Generation::JOIN_EPOCH => {

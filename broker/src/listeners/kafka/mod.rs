@@ -88,7 +88,6 @@ use tokio::task::JoinHandle;
 use super::slots::Slots;
 use crate::config::{Config, KafkaListen};
 use crate::descriptors;
-use crate::handlers::cluster;
 use crate::handlers::context::Context;
 use crate::oauth::Issuer;
 
@@ -137,12 +136,8 @@ pub(crate) fn serve(
     if listeners.is_empty() {
         return Vec::new();
     }
-    let advertised = listeners.iter().map(|listener| listener.advertised.clone()).collect();
-    let mut tasks = vec![threads::spawn_task(
-        "kafka-addresses",
-        cluster::advertise_kafka(Arc::clone(context), advertised),
-    )];
-    tasks.extend(issuer.clone().map(|issuer| threads::spawn_task("oauth-keys", issuer.refresh_keys())));
+    let mut tasks =
+        Vec::from_iter(issuer.clone().map(|issuer| threads::spawn_task("oauth-keys", issuer.refresh_keys())));
     let connections_max =
         descriptors::connections_max(context.settings.kafka.connections_max, listeners.len());
     let memory = || Budget::new(context.memory.budgets.rpc_bytes, limits::RPC_BYTES_MAX);

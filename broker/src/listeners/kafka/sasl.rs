@@ -90,7 +90,7 @@ pub(super) async fn log_in(
     let mut exchange = SaslExchange::new(stream, peer, listener, context);
     let mut request = exchange.read_request().await?;
     while request.api.key == api::API_VERSIONS {
-        exchange.respond(request.api.name, versions::respond(&context.image(), &mut request)?).await?;
+        exchange.respond(request.api.name, versions::respond(&mut request)?).await?;
         request = exchange.read_request().await?;
     }
     let outcome = match exchange.negotiate_mechanism(request).await {

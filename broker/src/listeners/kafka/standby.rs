@@ -44,7 +44,7 @@ async fn dispatch(client: &Client, StandbyMessage(bytes): StandbyMessage) -> Res
         Body::TopicReport(request) => {
             let copied = decode_ids(&request.copied.unwrap_or_default());
             response.topic_report = Some(standby::topic_report(&client.caller, &request.standby_id, &copied));
-            standby::note_copies(&client.caller, &request.standby_id, copied, request.is_requested).await;
+            standby::note_copies(&client.caller, &request.standby_id, copied).await;
         }
         Body::Promotions(topics) => {
             response.promotions = standby::promotions(&client.caller, decode_ids(&topics))

@@ -2,7 +2,7 @@
 
 use kafka_protocol::messages::api_versions_response::{ApiVersion, FinalizedFeatureKey, SupportedFeatureKey};
 use kafka_protocol::messages::{ApiVersionsRequest, ApiVersionsResponse};
-use quire_engine::controller::{Feature, Image, Level};
+use quire_engine::controller::{Image, Level};
 
 use super::api::{self, API_VERSIONS, APIS, Api, EncodedResponse, RequestHeader};
 use super::client::Client;
@@ -18,12 +18,10 @@ const TRANSACTION_VERSION: i16 = 2;
 const SHARE_VERSION: i16 = 2;
 
 /// Responds to a client that has not logged in. It gets only the transaction protocol, because franz-go does not ask again.
-pub(super) fn respond(image: &Image, request: &mut Request) -> Result<EncodedResponse<'static>, CloseReason> {
-    let mut response = ApiVersionsResponse::default();
-    if image.supports(Feature::Transactions) {
-        response.finalized_features_epoch = 0;
-        response.finalized_features.push(finalized_feature(TRANSACTION_FEATURE, TRANSACTION_VERSION));
-    }
+pub(super) fn respond(request: &mut Request) -> Result<EncodedResponse<'static>, CloseReason> {
+    let response = ApiVersionsResponse::default()
+        .with_finalized_features_epoch(0)
+        .with_finalized_features(vec![finalized_feature(TRANSACTION_FEATURE, TRANSACTION_VERSION)]);
     respond_with(request, response)
 }
 
@@ -39,9 +37,7 @@ pub(super) fn respond_with_features(
             let key = SupportedFeatureKey::default().with_name(name.into());
             response.supported_features.push(key.with_max_version(supported));
         }
-        if finalized > 0 {
-            response.finalized_features.push(finalized_feature(name, finalized));
-        }
+        response.finalized_features.push(finalized_feature(name, finalized));
     }
     respond_with(request, response)
 }
@@ -50,18 +46,10 @@ pub(super) fn respond_with_features(
 /// absent, because clients would expect the requests that come with them.
 fn list_features(image: &Image) -> [(&'static str, i16, i16); 4] {
     [
-        ("group.version", 1, image.supports(Feature::ConsumerGroups).into()),
-        ("quire.feature.level", Level::CURRENT.0 as i16, image.required_level().0 as i16),
-        (
-            "share.version",
-            SHARE_VERSION,
-            if image.supports(Feature::ShareGroups) { SHARE_VERSION } else { 0 },
-        ),
-        (
-            TRANSACTION_FEATURE,
-            TRANSACTION_VERSION,
-            if image.supports(Feature::Transactions) { TRANSACTION_VERSION } else { 0 },
-        ),
+        ("group.version", 1, 1),
+        ("quire.feature.level", Level::CURRENT.0 as i16, image.level().0 as i16),
+        ("share.version", SHARE_VERSION, SHARE_VERSION),
+        (TRANSACTION_FEATURE, TRANSACTION_VERSION, TRANSACTION_VERSION),
     ]
 }
 

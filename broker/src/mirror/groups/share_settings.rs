@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quire_engine::controller::Request;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::mirrors::MirrorRequest;
-use quire_engine::controller::{ChangeGroupConfig, Feature, Request};
 use quire_engine::group::Groups;
 use quire_engine::group_config::keys;
 use quire_protocol::CollectBTree;
@@ -65,30 +65,18 @@ impl GroupCopier {
         };
         let stored = image.group_overrides(group);
         let has_other_user = !principal.is_empty() && image.copy_user(group) != Some(&principal);
-        let mut changed = set.clone();
-        changed.retain(|name, value| has_other_user || stored.get(name) != Some(value));
+        let has_changes = set.iter().any(|(name, value)| has_other_user || stored.get(name) != Some(value));
         let has_others = !image.group_settings_beyond(group, &set).is_empty();
         // Copied settings must be removed, or equal ones must be noted as copies.
         let is_note_outdated = has_others == image.has_only_copied_settings(group);
 
-        let request = if image.supports(Feature::FollowingStandby) {
+        if is_note_outdated || has_changes {
             let request = MirrorRequest::CopyGroupSettings {
                 group: group.to_owned(),
                 settings: set.clone(),
                 principal,
             };
-            (is_note_outdated || !changed.is_empty()).then_some(Request::Mirror(request))
-        } else {
-            let change = ChangeGroupConfig {
-                group: group.to_owned(),
-                set: changed,
-                principal,
-                ..ChangeGroupConfig::default()
-            };
-            (!change.set.is_empty()).then_some(Request::ChangeGroupConfig(change))
-        };
-        if let Some(request) = request {
-            match metadata.propose(request).await {
+            match metadata.propose(Request::Mirror(request)).await {
                 Ok(_) => {}
                 Err(ProposeError::Refused(why)) => problems.push(why.to_string()),
                 Err(error) => return Err(error.to_string()),

@@ -40,21 +40,19 @@ impl Source {
         Ok(PointResponse { point, linked_topics: linked.collect_map(), bytes })
     }
 
-    /// Has the source note the topics that this cluster copies. Returns its cluster id and its report; `None` if it lacks the request.
+    /// Has the source note the topics that this cluster copies. Returns its cluster id and its report; `None` from Kafka.
     pub(crate) async fn topic_report(
         &self,
         own_id: &str,
         copied: &[TopicId],
-        is_requested: bool,
     ) -> Result<Option<(String, TopicReport)>, SourceError> {
-        use ResponseError::{InvalidRequest, UnsupportedVersion};
         let request = TopicReportRequest {
             standby_id: own_id.to_owned(),
             copied: Some(encode_ids(copied)),
-            is_requested,
+            is_requested: true,
         };
         let sent = match self.ask(Body::TopicReport(request)).await {
-            Err(error) if matches!(error.code(), Some(UnsupportedVersion | InvalidRequest)) => {
+            Err(error) if error.code() == Some(ResponseError::UnsupportedVersion) => {
                 return Ok(None);
             }
             response => response?.topic_report.unwrap_or_default(),
@@ -95,7 +93,7 @@ impl Source {
     /// Returns whether each user of a Quire cluster is revoked, by name. Kafka has no revocations, so its list is empty.
     ///
     /// # Errors
-    /// With the code `InvalidRequest` if the source runs a release before 0.1.6, or if the request fails.
+    /// If the request fails.
     pub async fn revocations(&self) -> Result<BTreeMap<String, bool>, SourceError> {
         let mut users = BTreeMap::new();
         let mut next = Some(String::new());

@@ -275,7 +275,7 @@ async fn send_heartbeat(
         wants_drain,
         cannot_write: false,
         is_unreachable: false,
-        wall: None,
+        wall: quire_protocol::Timestamp(0),
     };
     controller.heartbeat(heartbeat, &TimesReport::default()).await
 }
@@ -294,7 +294,7 @@ async fn heartbeats_unfence_brokers_and_session_expiry_fences_them() {
         wants_drain: false,
         cannot_write: false,
         is_unreachable: false,
-        wall: None,
+        wall: quire_protocol::Timestamp(0),
     };
     assert_eq!(cluster.nodes[0].heartbeat(stale, &TimesReport::default()).await, HeartbeatOutcome::Stale);
     let behind = Heartbeat { epoch: 1, ..stale };
@@ -302,7 +302,7 @@ async fn heartbeats_unfence_brokers_and_session_expiry_fences_them() {
     let expected = HeartbeatOutcome::Accepted {
         is_fenced: true,
         may_stop: false,
-        clock: ClockStatus::Alone,
+        clock: ClockStatus::Pending,
         pace: Pace::Normal,
     };
     assert_eq!(accepted, expected);

@@ -292,6 +292,7 @@ pub(super) fn registration(broker: u32) -> RegisterBroker {
         host: "127.0.0.1".into(),
         port: 9440,
         node: 100 + u64::from(broker),
+        level: quire_engine::controller::Level::CURRENT,
         ..RegisterBroker::default()
     }
 }

@@ -1,6 +1,5 @@
 //! Replicas of an archived partition. These brokers have no bucket.
 
-use quire_engine::controller::Level;
 use quire_engine::controller::archive::HeadProposal;
 use quire_protocol::archive::{ArchiveHead, ObjectRef};
 
@@ -8,11 +7,7 @@ use super::*;
 
 impl Cluster {
     async fn with_archived_partition() -> (Cluster, TopicPartition) {
-        let mut cluster = Cluster::start().await;
-        cluster.level = Level::CURRENT;
-        for broker in 0..3 {
-            cluster.restart_broker(broker).await;
-        }
+        let cluster = Cluster::start().await;
         cluster.metadata.apply_request(Request::EnableArchive).expect("the brokers support it");
         let config =
             [("remote.storage.enable", "true"), ("local.retention.bytes", "1"), ("segment.bytes", "65536")];

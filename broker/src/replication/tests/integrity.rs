@@ -1,5 +1,5 @@
-//! Damaged, lost and suspect replicas leave the ISR, do not lead, refetch their log, and then regain trust. These brokers
-//! have a feature level without repair by range.
+//! Lost and suspect replicas leave the ISR, do not lead, refetch their log, and then regain trust.
+//! A replica with a hole is repaired in place.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -7,7 +7,7 @@ use std::path::Path;
 use quire_protocol::LeaderEpoch;
 use quire_protocol::batch::TimestampType;
 use quire_shard::PartitionState;
-use quire_storage::disk::Fault;
+use quire_storage::disk::{Fault, OpenMode};
 use quire_storage::{
     AppendContext, AppendError, CompactionSettings, JobOptions, Log, LogOptions, NewBatch, ReadError,
 };
@@ -15,6 +15,7 @@ use quire_storage::{
 use super::*;
 
 const RECORD_COUNT: u64 = 30;
+const DAMAGE_POSITION: u64 = 20_000;
 
 impl Cluster {
     /// Creates a partition with records on all three disks.
@@ -42,13 +43,30 @@ impl Cluster {
         self.metadata.image().partition(id).is_some_and(|known| known.in_sync.contains(&BrokerId(broker)))
     }
 
-    /// Flips a bit in the middle of a partition's first segment.
-    fn corrupt_segment(&self, broker: u32, id: TopicPartition) {
-        let disk = &self.disks[&broker];
-        let dir = dir_of(id);
-        let names = disk.list(&dir).expect("the partition has a directory");
-        let segment = names.iter().find(|name| name.ends_with(".log")).expect("it has a segment");
-        disk.flip_bit(&dir.join(segment), 20_000, 3);
+    /// Flips a bit in the middle of a partition's first segment, and returns the damaged byte.
+    fn corrupt_segment(&self, broker: u32, id: TopicPartition) -> u8 {
+        self.disks[&broker].flip_bit(&self.first_segment(broker, id), DAMAGE_POSITION, 3);
+        self.byte_at_damage(broker, id).expect("it has a segment")
+    }
+
+    fn first_segment(&self, broker: u32, id: TopicPartition) -> PathBuf {
+        dir_of(id).join(files_of(self, broker, id).first().expect("it has a segment"))
+    }
+
+    fn byte_at_damage(&self, broker: u32, id: TopicPartition) -> std::io::Result<u8> {
+        let mut byte = [0];
+        let file = self.disks[&broker].open(&self.first_segment(broker, id), OpenMode::Read)?;
+        file.read_exact_at(DAMAGE_POSITION, &mut byte)?;
+        Ok(byte[0])
+    }
+
+    /// Waits until the damaged byte is right again. A consumer reads only afterwards, because its read would report the damage.
+    async fn wait_for_repair(&self, broker: u32, id: TopicPartition, damaged: u8) {
+        let is_repaired =
+            |cluster: &Cluster| cluster.byte_at_damage(broker, id).is_ok_and(|byte| byte != damaged);
+        self.wait_until("the byte is repaired", is_repaired).await;
+        assert_eq!(read_all(&self.handle(broker, id)).await, Ok(()));
+        self.wait_for_refetch(broker, id).await;
     }
 
     /// Waits until the replica is back in the ISR, trusted, and identical to its leader.
@@ -88,48 +106,18 @@ pub(super) async fn read_all(handle: &PartitionHandle) -> Result<(), ErrorCode> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_log_found_damaged_at_the_start_is_fetched_again_and_trusted() {
+async fn a_log_found_damaged_at_the_start_is_repaired_and_trusted() {
     let mut cluster = Cluster::start().await;
     let id = cluster.create_filled(&[]).await;
     let broker = cluster.leader(id).expect("there is a leader");
     cluster.crash(broker).await;
-    cluster.corrupt_segment(broker, id);
+    let damaged = cluster.corrupt_segment(broker, id);
     cluster.start_broker(broker).await;
-    assert!(cluster.registered_suspects[&broker].contains(&id), "it was registered as suspect");
-    cluster.wait_for_refetch(broker, id).await;
-    // After a restart, the replica is not marked as possibly incomplete again.
+    assert!(!cluster.registered_suspects[&broker].contains(&id), "a hole makes no replica suspect");
+    cluster.wait_for_repair(broker, id, damaged).await;
+    // After a restart, the replica is not marked as possibly incomplete.
     cluster.restart_broker(broker).await;
     assert_eq!(cluster.brokers[&broker].shards.partitions().suspects(), []);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damage_that_a_reader_finds_takes_a_follower_out_until_it_was_fetched_again() {
-    let cluster = Cluster::start().await;
-    let id = cluster.create_filled(&[]).await;
-    let broker = cluster.follower(id);
-    cluster.corrupt_segment(broker, id);
-    let before = cluster.metadata.image().partition(id).expect("it exists").partition_epoch;
-    assert_eq!(read_all(&cluster.handle(broker, id)).await, Err(ErrorCode::NotLeader));
-    let has_left = |cluster: &Cluster| {
-        cluster.metadata.image().partition(id).is_some_and(|known| known.partition_epoch > before)
-    };
-    cluster.wait_until("it left", has_left).await;
-    cluster.wait_for_refetch(broker, id).await;
-    assert_eq!(read_all(&cluster.handle(broker, id)).await, Ok(()));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_log_is_damaged_leads_no_more_and_follows() {
-    let cluster = Cluster::start().await;
-    let id = cluster.create_filled(&[]).await;
-    let broker = cluster.leader(id).expect("there is a leader");
-    cluster.corrupt_segment(broker, id);
-    assert_eq!(read_all(&cluster.handle(broker, id)).await, Err(ErrorCode::NotLeader));
-    cluster
-        .wait_until("another leads", |cluster| cluster.leader(id).is_some_and(|leader| leader != broker))
-        .await;
-    cluster.wait_for_refetch(broker, id).await;
-    assert_ne!(cluster.leader(id), Some(broker));
 }
 
 /// Segments without a manifest are unusable, and the other replicas have the records.
@@ -141,9 +129,11 @@ async fn unreadable_log_is_replaced_after_leaving_the_isr() {
     for is_damaged in [true, false] {
         cluster.crash(broker).await;
         let disk = &cluster.disks[&broker];
-        let manifest = dir_of(id).join("manifest");
+
         match is_damaged {
-            true => disk.flip_bit(&manifest, 20, 3),
+            true => ["manifest", "manifest.copy"]
+                .into_iter()
+                .for_each(|name| disk.flip_bit(&dir_of(id).join(name), 20, 3)),
             false => quire_storage::remove_log(disk, &dir_of(id)).expect("it goes"),
         }
         cluster.start_broker(broker).await;
@@ -217,18 +207,16 @@ async fn a_disk_that_fails_again_is_left_alone_until_the_next_start() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damage_found_by_scrubbing_is_refetched() {
+async fn damage_found_by_scrubbing_is_repaired() {
     let cluster = Cluster::start_with_scrubbing(Duration::from_millis(50)).await;
     let id = cluster.create_filled(&[("segment.bytes", "65536")]).await;
     for broker in [cluster.follower(id), cluster.leader(id).expect("there is a leader")] {
         let epoch =
             |cluster: &Cluster| cluster.metadata.image().partition(id).expect("it exists").partition_epoch;
         let before = epoch(&cluster);
-        cluster.corrupt_segment(broker, id);
-        cluster.wait_until("it left", |cluster| epoch(cluster) > before).await;
-        cluster.wait_for_refetch(broker, id).await;
-        assert_ne!(cluster.leader(id), Some(broker));
-        assert_eq!(read_all(&cluster.handle(broker, id)).await, Ok(()));
+        let damaged = cluster.corrupt_segment(broker, id);
+        cluster.wait_for_repair(broker, id, damaged).await;
+        assert_eq!(epoch(&cluster), before, "no replica has left the ISR");
     }
 }
 

@@ -45,8 +45,6 @@ struct Cluster {
     brokers: BTreeMap<u32, Broker>,
     disks: BTreeMap<u32, SimDisk>,
     starts: u8,
-    /// The feature level with which brokers register.
-    level: quire_engine::controller::Level,
     /// How long the files of removed replicas stay.
     deletion_grace: Duration,
     /// How often a scrubbing pass starts.
@@ -82,7 +80,6 @@ impl Cluster {
             brokers: BTreeMap::new(),
             disks: (0..3).map(|id| (id, SimDisk::new(id.into()))).collect(),
             starts: 0,
-            level: Default::default(),
             deletion_grace: Duration::ZERO,
             scrub_interval,
             retention_interval,
@@ -102,6 +99,7 @@ impl Cluster {
         let certificate_pem = self.authority.sign(&broker_subject(broker, &[]), &key).expect("signed");
         let identity = Identity { certificate_pem, key_pem: key.serialize_pem() };
         let peers = Peers::open(PeersOptions {
+            version: env!("CARGO_PKG_VERSION"),
             broker,
             cluster_id: "c".to_owned(),
             listen: "127.0.0.1:0".parse().expect("an address"),
@@ -156,7 +154,6 @@ impl Cluster {
             suspects: suspects.clone(),
             host: "127.0.0.1".to_owned(),
             port: 1,
-            level: self.level,
             ..self::test_broker(id, self.starts)
         };
         registered.send_replace(Some(metadata.register(registration)));

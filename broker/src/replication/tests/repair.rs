@@ -1,18 +1,12 @@
 //! Replicas fill each other's holes over real connections, and keep their roles meanwhile.
 
-use quire_engine::controller::Level;
-
 use super::integrity::{dir_of, read_all};
 use super::*;
 
 impl Cluster {
     /// Starts brokers that repair holes, and commits a batch of each size to one partition.
     async fn with_batches(sizes: &[usize]) -> (Cluster, TopicPartition) {
-        let mut cluster = Cluster::start().await;
-        cluster.level = Level::CURRENT;
-        for broker in 0..3 {
-            cluster.restart_broker(broker).await;
-        }
+        let cluster = Cluster::start().await;
         let config = [("min.insync.replicas", "2"), ("segment.bytes", "65536")];
         let id = partition(cluster.create_topic("flights", 1, &config).await, 0);
         let handle = cluster.wait_for_leader(id).await;

@@ -157,7 +157,6 @@ impl Journal {
         }
         drop(state);
         self.remove_ring(writer)?;
-        (self.0.options.before_create)()?;
         let (disk, dir) = (&*self.0.options.disk, &self.0.options.data_dir);
         let name = RingName::generate(disk, self.0.options.capacity);
         let ring = Arc::new(Ring::open(disk, dir, name, OpenMode::CreateNew)?);

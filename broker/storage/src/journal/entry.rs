@@ -59,7 +59,7 @@ impl<'a> Entry<'a> {
         Entry { kind: EntryKind::Void, partition, place, frames: &[] }
     }
 
-    /// Returns an entry that only takes space. It voids a log that cannot exist, so release 0.1.4 ignores it too.
+    /// Returns an entry that only takes space. It voids a log that cannot exist.
     pub(super) fn padding(zeros: &'a [u8]) -> Entry<'a> {
         let partition = TopicPartition { topic: TopicId([0; 16]), partition: PartitionIndex(u32::MAX) };
         Entry { frames: zeros, ..Entry::void(partition) }

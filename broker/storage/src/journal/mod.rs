@@ -34,7 +34,7 @@ use quire_protocol::sync::lock;
 use self::index::Index;
 use self::loss::JournalFiles;
 use self::replay::Replay;
-use self::ring::{BLOCK_BYTES, Ring, RingName};
+use self::ring::{BLOCK_BYTES, Ring};
 use self::staged::StagingBudget;
 use crate::disk::{Disk, OpenMode};
 
@@ -59,8 +59,6 @@ pub struct JournalOptions {
     pub data_dir: PathBuf,
     /// The size to which the ring grows (bytes). With 0, the journal only replays the ring of an earlier process.
     pub capacity: u64,
-    /// Runs before a ring is created. The broker uses it to lock out releases that would ignore the ring.
-    pub before_create: Arc<dyn Fn() -> io::Result<()> + Send + Sync>,
 }
 
 /// A handle of a broker's journal. Logs get it through [`crate::LogOptions::journal`].
@@ -124,9 +122,9 @@ pub fn log_dir(topics_dir: &Path, partition: TopicPartition) -> PathBuf {
 }
 
 impl JournalOptions {
-    /// Returns the options of a journal that needs no preparation.
+    /// Returns the options of a journal in `data_dir`.
     pub fn new(disk: Arc<dyn Disk>, data_dir: &Path, capacity: u64) -> JournalOptions {
-        JournalOptions { disk, data_dir: data_dir.to_owned(), capacity, before_create: Arc::new(|| Ok(())) }
+        JournalOptions { disk, data_dir: data_dir.to_owned(), capacity }
     }
 
     fn topics_dir(&self) -> PathBuf {
@@ -170,14 +168,6 @@ impl Journal {
             journal.fail(&error);
         }
         Ok(journal)
-    }
-
-    /// Whether a data directory has a ring.
-    ///
-    /// # Errors
-    /// As [`Journal::open`].
-    pub fn exists(disk: &dyn Disk, data_dir: &Path) -> io::Result<bool> {
-        RingName::find(disk, data_dir).map(|found| found.is_some())
     }
 
     /// Reads the journal without changing anything. `dir_of` gives the directory of each log that the caller wants to read.

@@ -223,7 +223,7 @@ impl Log {
         self.compacting.markers_to = offset;
     }
 
-    /// How far this replica has compacted its log. Zero without transactions and repairs, because older leaders accept no such report.
+    /// How far this replica has compacted its log. Zero without transactions and repairs, because no removal waits for the report then.
     pub fn compaction_to_report(&self) -> Offset {
         let is_needed = self.manifest.is_transactional || self.options.repairs_holes;
         if is_needed { self.manifest.compacted_end() } else { Offset::ZERO }

@@ -31,7 +31,7 @@ impl Log {
         self.append_batches(batches, AppendContext { timestamp_type: TimestampType::CreateTime, ..at }, true)
     }
 
-    /// Holds back the first copied frame until the manifest has a newer log version, because older releases treat its flag as damage.
+    /// Holds back the first copied frame until the manifest has the log version that allows its flag.
     pub(super) fn gate_copied_frames(&mut self) -> Result<(), AppendErrorKind> {
         if self.manifest.has_copies {
             return Ok(());

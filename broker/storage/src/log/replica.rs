@@ -75,8 +75,8 @@ impl Log {
         Ok(headers)
     }
 
-    /// Holds back the first compacted frame until the manifest has a newer log version, because older
-    /// releases treat compaction gaps as damage, and until the offset of the leader's removals is stored.
+    /// Holds back the first compacted frame until the manifest has the log version that allows gaps,
+    /// and until the offset of the leader's removals is stored.
     fn gate_compacted_frames(&mut self, headers: &[FrameHeader]) -> Result<(), AppendErrorKind> {
         let is_noted = self.manifest.compacted.is_some() && self.removals.is_inheritance_stored();
         if is_noted || !headers.iter().any(|header| header.is_compacted) {

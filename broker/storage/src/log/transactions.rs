@@ -38,8 +38,8 @@ impl Log {
         if end < self.high_watermark() { to.min(end) } else { to }
     }
 
-    /// Holds back the first transactional frame until the manifest has a newer log version, because older releases would serve aborted
-    /// records. It also gets a new segment if it would start beyond [`FIRST_FRAME_POSITION_LIMIT`].
+    /// Holds back the first transactional frame until the manifest has the log version that makes an open load the transactions.
+    /// The frame also gets a new segment if it would start beyond [`FIRST_FRAME_POSITION_LIMIT`].
     pub(super) fn gate_transactional_frames<'a>(
         &mut self,
         batches: impl Iterator<Item = &'a [u8]> + Clone,

@@ -13,7 +13,8 @@ use quire_broker::config::{BucketUrl, Config};
 use quire_protocol::batch::{BatchHeader, Records};
 use quire_protocol::rpc::control::position::At;
 use quire_protocol::rpc::control::{ListOffsetsRequest, PartitionPosition, Position, request, response};
-use quire_protocol::stream::{Answer, Start};
+use quire_protocol::stream::{Answer, ConsumeHeader, Start};
+use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
 use quire_test_support::{copy_all, eventually, http_get, wait_until};
 use tempfile::TempDir;
@@ -159,7 +160,14 @@ impl Setup {
             let start = Start::After { offset: Offset(offset), last_epoch: Some(LeaderEpoch(epoch)) };
             lines.push(format!("{start:?}: {:?}", self.native.consume(self.partition, start, 0).await?.1));
         }
-        let (mut stream, _) = self.native.consume(self.partition, Start::Beginning, 1 << 20).await?;
+
+        // A committed read differs in form: the archive empties aborted batches, and a local read announces them.
+        let isolation = Some(IsolationLevel::ReadUncommitted);
+        let header =
+            ConsumeHeader { partition: self.partition, start: Start::Beginning, credit: 1 << 20, isolation };
+        let mut request = header.prefix().to_vec();
+        header.encode(&mut request);
+        let (mut stream, _) = self.native.open(&request).await?;
         loop {
             let Answer::Frames(announced) = stream.next_response().await? else { bail!("no frames") };
             let frames = stream.read_frames(self.partition, announced).await?;

@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use anyhow::{Context, Result, bail};
+use anyhow::Result;
 use kafka_protocol::messages::{ConsumerGroupDescribeRequest, ConsumerGroupHeartbeatRequest};
 use quire_broker::{Broker, Config};
-use quire_protocol::rpc::control::{AclOperation, ClusterStatusRequest, request, response};
+use quire_protocol::rpc::control::AclOperation;
 
 use super::groups::{connect_to_coordinator, group_id, start_with_coordinator};
 use super::records::TOPIC;
@@ -28,13 +28,6 @@ async fn start_secured(dir: &Path) -> Result<Broker> {
     (config.network.listen, config.network.peer_listen, config.admin_listen) = (free, free, None);
     config.kafka.listen_at(free)?;
     Ok(Broker::from_config(config).await?)
-}
-
-async fn required_level(admin: &RawClient) -> Result<u32> {
-    match admin.rpc(request::Body::ClusterStatus(ClusterStatusRequest::default())).await? {
-        response::Body::ClusterStatus(status) => Ok(status.feature_level.context("it is reported")?.required),
-        other => bail!("{other:?}"),
-    }
 }
 
 /// Sends a heartbeat without a subscription, and returns the topics of the member's target afterwards.
@@ -68,9 +61,9 @@ async fn a_pattern_follows_topics_and_permissions_across_a_restart() -> Result<(
     assert_eq!(client.call(1, &by_pattern("(")).await?.error_code, 128);
     let invalid = by_pattern(".*").with_rack_id(Some(str_bytes("")));
     assert_eq!(client.call(1, &invalid).await?.error_code, 42);
-    assert_eq!(required_level(&admin).await?, 0, "refused members leave a rollback possible");
+
     let mut epoch = client.call(1, &by_pattern(".*orders")).await?.member_epoch;
-    assert_eq!(required_level(&admin).await?, 2);
+
     assert_eq!(target_after_heartbeat(&mut client, &mut epoch).await?, ["eu.orders"]);
     admin.create_topic("eu.backorders", &[]).await?;
     assert_eq!(target_after_heartbeat(&mut client, &mut epoch).await?, ["eu.backorders", "eu.orders"]);

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use anyhow::Result;
+use kafka_protocol::messages::DeleteRecordsRequest;
 use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
-use kafka_protocol::messages::{ApiVersionsRequest, DeleteRecordsRequest};
 use quire_test_support::wait_until;
 
 use super::cluster::start_three_brokers;
@@ -59,21 +59,6 @@ async fn the_log_starts_at_the_offset() -> Result<()> {
     assert_eq!(record_values(&client.fetch(3).await?)?, ["c", "d", "e"], "a batch is sent whole");
     assert_eq!(client.delete_records(TOPIC, &[(0, -1)]).await?, [(0, 5)]);
     assert_eq!(client.produce(batch(1, &["f"])).await?.base_offset, 5);
-    Ok(())
-}
-
-/// A raised level rules out a rollback.
-#[tokio::test]
-async fn only_a_start_inside_a_batch_raises_the_feature_level() -> Result<()> {
-    let (_broker, mut client) = start_with_topic(&[]).await?;
-    for (offset, level) in [(2, None), (3, Some(3))] {
-        client.produce(batch(1, &["a", "b"])).await?;
-        client.produce(batch(1, &["c", "d"])).await?;
-        assert_eq!(client.delete_records(TOPIC, &[(0, offset)]).await?, [(0, offset)]);
-        let features = client.call(4, &ApiVersionsRequest::default()).await?.finalized_features;
-        let raised = features.iter().find(|feature| feature.name.as_str() == "quire.feature.level");
-        assert_eq!(raised.map(|feature| feature.max_version_level), level);
-    }
     Ok(())
 }
 

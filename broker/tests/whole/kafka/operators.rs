@@ -200,10 +200,10 @@ async fn features_show_the_level_that_the_cluster_uses() -> Result<()> {
     let after = client.call(3, &request).await?;
     assert!(after.supported_features.is_empty(), "version 3 cannot express a range from 0");
     assert!(after.finalized_features_epoch > before.finalized_features_epoch);
-    for (response, expected) in [(before, &[1, 2, 2][..]), (after, &[1, 2, 2, 2])] {
+    for response in [before, after] {
         assert_eq!(
             Vec::from_iter(response.finalized_features.iter().map(|it| it.max_version_level)),
-            expected
+            [1, 6, 2, 2]
         );
     }
     Ok(())

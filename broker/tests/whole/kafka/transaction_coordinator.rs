@@ -121,24 +121,24 @@ async fn a_commit_completes_after_its_topic_was_deleted() -> Result<()> {
     wait_until("the completion", async || Ok(describe(&mut client).await?.1 == "CompleteCommit")).await
 }
 
-/// `kafka-transactions describe` begins with the same lookup as a producer. A raised level rules out a rollback.
+/// `kafka-transactions describe` begins with the same lookup as a producer.
 #[tokio::test]
-async fn only_a_producers_request_raises_the_feature_level() -> Result<()> {
-    let level = async |client: &mut Client| -> Result<i16> {
-        let features = client.call(4, &ApiVersionsRequest::default()).await?.finalized_features;
-        Ok(features
-            .iter()
-            .find(|it| it.name.as_str() == "quire.feature.level")
-            .map_or(0, |it| it.max_version_level))
+async fn only_a_producers_request_creates_the_coordinators_topic() -> Result<()> {
+    let has_topic = async |client: &mut Client| -> Result<bool> {
+        let topics = client
+            .call(12, &kafka_protocol::messages::MetadataRequest::default().with_topics(None))
+            .await?
+            .topics;
+        Ok(topics.iter().any(|topic| topic.name == Some(topic_name("__transaction_state"))))
     };
     let (_broker, mut client) = start_with_topic(&[]).await?;
     assert_eq!((find_coordinator(&mut client).await?, describe(&mut client).await?.0), (0, 105));
-    assert!(level(&mut client).await? < 2);
+    assert!(!has_topic(&mut client).await?);
 
     // A restored Flink job begins with EndTxn, and would repeat it forever after NOT_COORDINATOR.
     let restored = InitProducerIdResponse::default().with_producer_id(7.into());
     wait_until("a final response", async || Ok(commit(&mut client, &restored).await? == 49)).await?;
-    assert_eq!(level(&mut client).await?, 2);
+    assert!(has_topic(&mut client).await?);
     Ok(())
 }
 

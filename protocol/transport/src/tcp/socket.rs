@@ -83,7 +83,7 @@ impl Activity {
     fn record_write(&self, is_blocked: bool) {
         let mut times = self.times();
         times.only_reading_since = None;
-        // Room in a full socket means that the peer acknowledged data. That shows it is alive even if it sends no receipts (0.1.2).
+        // Room in a full socket means that the peer acknowledged data. That shows it is alive even if its receipts are late.
         if self.is_write_blocked.swap(is_blocked, Ordering::Relaxed) && !is_blocked {
             times.last = Instant::now();
         }

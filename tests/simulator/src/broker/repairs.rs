@@ -11,15 +11,14 @@ use quire_shard::{Assignment, Event, RepairFrames, Store};
 use super::{Effect, RunningBroker, TOPICS_DIR};
 
 impl RunningBroker {
-    /// Returns a replica's assignment. Without repairs, the brokers act as they do beside one of an older release.
+    /// Returns a replica's assignment.
     pub(super) fn assignment(&self, image: &Image, topic: TopicId, partition: &Partition) -> Assignment {
         let assignment = Assignment::of(image, partition, self.id, self.registration);
-        let assignment = assignment.in_topic(
+        assignment.in_topic(
             image,
             image.replicated_topic(topic).expect("it has this partition"),
             partition.index,
-        );
-        Assignment { repairs_holes: assignment.repairs_holes && self.repairs_holes, ..assignment }
+        )
     }
 
     /// Serves another replica's request for frames; `None` if that fails.

@@ -116,11 +116,6 @@ impl RunningBroker {
         up.is_dialing = false;
         up.stream = Some(stream);
         up.asked.clear();
-        effects.push(Effect::Send(
-            stream,
-            StreamEnd::Accepter,
-            Message::ToLeader(FollowerMessage::READS_TOMBSTONES),
-        ));
         self.events.push(Event::LinkUp { leader });
         effects.push(Effect::Round);
     }

@@ -325,15 +325,8 @@ impl World {
     }
 
     pub(super) fn send(&mut self, stream: StreamId, to: StreamEnd, wire: Message) {
-        match &wire {
-            Message::ToFollower(LeaderMessage::Removals { .. }, _) => {
-                return self.network.send_with_next(stream, to, wire);
-            }
-            // A follower writes both announcements at once, and they are equal.
-            Message::ToLeader(message) if *message == FollowerMessage::READS_TOMBSTONES => {
-                self.network.send_with_next(stream, to, Message::ToLeader(FollowerMessage::READS_REMOVALS));
-            }
-            _ => {}
+        if let Message::ToFollower(LeaderMessage::Removals { .. }, _) = &wire {
+            return self.network.send_with_next(stream, to, wire);
         }
         let now = self.schedule.now();
         if let Some(due) = self.network.send(now, stream, to, wire) {
@@ -637,7 +630,7 @@ impl World {
             ),
             None => running.apply_entries(&self.quorum.committed_from(0)[..known]),
         };
-        broker.repairs_holes = self.options.repairs_holes;
+
         // Regression seeds lack these bits, and so keep their runs.
         broker.lingers = self.options.seed > u32::MAX.into() && self.options.seed & 0x1_0000 != 0;
         if self.options.seed > u32::MAX.into() {

@@ -82,14 +82,7 @@ impl World {
                     running.wall.awaits_first_check(),
                 )
             });
-        Now {
-            time,
-            timestamp: lead.next_timestamp(time, wall),
-            wall,
-            is_trusted,
-            may_set_back: is_trusted,
-            awaits_verdict,
-        }
+        Now { time, timestamp: lead.next_timestamp(time, wall), wall, is_trusted, awaits_verdict }
     }
 
     /// Checks that timestamps are not old, if the process once had the right time or could compare its clock.

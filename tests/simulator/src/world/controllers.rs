@@ -360,7 +360,6 @@ impl World {
         };
         let times = TimesReport { sync, ..TimesReport::default() };
         let is_slow = is_known && active.slow_brokers.judge(now, &image, broker, &times) != Pace::Normal;
-        let level = quire_engine::controller::Level::of_heartbeat(Some(wall));
         let is_caught_up = controller
             .registered
             .get(&broker)
@@ -393,7 +392,6 @@ impl World {
             is_unreachable: false,
             is_slow,
             clock,
-            level,
         };
         self.monitor_brokers(at, now, None, Some(heartbeat))
     }

@@ -9,10 +9,11 @@ use anyhow::{Result, ensure};
 use futures_util::future::try_join_all;
 use quire_broker::config::HostPort;
 use quire_broker::{Broker, Config};
-use quire_client::{BrokerId, Client, NewTopic, PartitionIndex};
+use quire_client::{BrokerId, Client, NewTopic, Offset, PartitionIndex};
 use quire_test_support::{eventually, reserve_address, unpack_fixture};
 use tempfile::TempDir;
 
+use super::levels::{append, check_floor};
 use super::{EMPTY_TOPIC, PARTITIONS, TOPICS, check_test_data, client_of, record};
 
 const BROKERS: usize = 3;
@@ -25,6 +26,22 @@ fn config(data: &Path) -> Result<Config> {
     config.admin_listen = None;
     config.broker.shards = 1;
     Ok(config)
+}
+
+fn unpack(version: u32) -> Result<Vec<TempDir>> {
+    (1..=BROKERS).map(|number| unpack_fixture(version, &format!("cluster/{number}"))).collect()
+}
+
+fn configs_on_new_ports(folders: &[TempDir]) -> Result<Vec<Config>> {
+    let mut configs: Vec<Config> =
+        folders.iter().map(|folder| config(folder.path())).collect::<Result<_>>()?;
+    let host_port = |at: SocketAddr| HostPort { host: at.ip().to_string(), port: at.port() };
+    let peers = configs.iter().map(|config| host_port(config.network.peer_listen));
+    let moved: Vec<_> = (1..).map(BrokerId).zip(peers).collect();
+    for config in &mut configs {
+        config.network.moved_peers.clone_from(&moved);
+    }
+    Ok(configs)
 }
 
 async fn wait_in_sync(client: &Client) -> Result<()> {
@@ -42,17 +59,9 @@ async fn wait_in_sync(client: &Client) -> Result<()> {
 
 /// Starts the current brokers on the fixture twice, on new ports.
 pub async fn check_fixture_opens(version: u32) -> Result<()> {
-    let unpack = |number| unpack_fixture(version, &format!("cluster/{number}"));
-    let folders: Vec<TempDir> = (1..=BROKERS).map(unpack).collect::<Result<_>>()?;
+    let folders = unpack(version)?;
     for start in 0..2 {
-        let mut configs: Vec<Config> =
-            folders.iter().map(|folder| config(folder.path())).collect::<Result<_>>()?;
-        let host_port = |at: SocketAddr| HostPort { host: at.ip().to_string(), port: at.port() };
-        let peers = configs.iter().map(|config| host_port(config.network.peer_listen));
-        let moved: Vec<_> = (1..).map(BrokerId).zip(peers).collect();
-        for config in &mut configs {
-            config.network.moved_peers.clone_from(&moved);
-        }
+        let configs = configs_on_new_ports(&folders)?;
         // Starts them together, because each waits for a quorum.
         let brokers = try_join_all(configs.into_iter().map(Broker::from_config)).await?;
         let client = client_of(&brokers[0]).await?;
@@ -69,6 +78,38 @@ pub async fn check_fixture_opens(version: u32) -> Result<()> {
         for broker in brokers {
             broker.shutdown().await;
         }
+    }
+    Ok(())
+}
+
+/// Starts two brokers, and the third only later. The missing broker's registration, with its old level, must not hold a feature back.
+pub async fn check_opens_without_a_broker(version: u32) -> Result<()> {
+    let folders = unpack(version)?;
+    let mut configs = configs_on_new_ports(&folders)?;
+    let missing = configs.remove(BROKERS - 1);
+    let mut brokers = try_join_all(configs.into_iter().map(Broker::from_config)).await?;
+    let client = client_of(&brokers[0]).await?;
+    check_test_data(&client, version).await?;
+    check_floor(&client).await?;
+
+    let admin = client.admin();
+    let topic = admin.create_topic(NewTopic::new("misnamed").partitions(1).replicas(2)).await?;
+    append(&client, "misnamed", "before the deletion").await?;
+    admin.delete_topic("misnamed").await?;
+    admin.undelete_topic(topic.id, "renamed").await?;
+    assert_eq!(append(&client, "renamed", "after the undeletion").await?, Offset(1));
+    admin.delete_topic("renamed").await?;
+    append(&client, EMPTY_TOPIC, "for the missing broker to copy").await?;
+    client.close().await;
+
+    let returned = Broker::from_config(missing).await?;
+    let client = client_of(&returned).await?;
+    brokers.push(returned);
+    wait_in_sync(&client).await?;
+    check_test_data(&client, version).await?;
+    client.close().await;
+    for broker in brokers {
+        broker.shutdown().await;
     }
     Ok(())
 }

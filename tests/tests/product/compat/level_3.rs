@@ -8,7 +8,7 @@ use quire_client::mirror::{MirrorState, TopicSelection};
 use quire_client::{Client, Offset, Position};
 use tokio::time::timeout;
 
-use super::levels::{Folders, append, check_numbers, check_transactions, offsets_of};
+use super::levels::{Folders, append, check_floor, check_numbers, check_transactions, offsets_of};
 use crate::support::{TIMEOUT, until};
 
 #[tokio::test]
@@ -39,8 +39,7 @@ async fn the_bucket_restores_a_cluster() -> Result<()> {
 async fn check_directory(fixture: &str) -> Result<()> {
     let folders = Folders::unpack(5, fixture)?;
     let (mut node, client) = folders.start_broker().await?;
-    let level = client.admin().cluster_report().await?.feature_level.context("a level")?;
-    assert_eq!(level.required, 3);
+    check_floor(&client).await?;
     check_archived_state(&client).await?;
     check_finished_records(&client).await?;
     check_negative_offset(&client).await?;

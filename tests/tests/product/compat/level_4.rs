@@ -13,7 +13,7 @@ use quire_client::{Client, Offset, Timestamp};
 use quire_storage::disk::OsDisk;
 use tokio::time::timeout;
 
-use super::levels::{Folders, append, check_numbers, check_transactions, offsets_of};
+use super::levels::{Folders, append, check_floor, check_numbers, check_transactions, offsets_of};
 use crate::support::{TIMEOUT, until};
 
 /// The first checkpoint in the bucket, as `quire archive points --json` lists it.
@@ -64,8 +64,7 @@ async fn the_bucket_restores_a_cluster_and_a_topic_of_an_earlier_point() -> Resu
 async fn check_directory(folders: &Folders) -> Result<()> {
     check_soft_deletion(folders)?;
     let (mut node, client) = folders.start_broker().await?;
-    let level = client.admin().cluster_report().await?.feature_level.context("a level")?;
-    assert_eq!((level.required, level.oldest_rollback.as_deref()), (4, Some("0.1.4")));
+    check_floor(&client).await?;
 
     check_numbers(&client, "journaled", 0..10).await?;
     check_archived_topics(&client).await?;

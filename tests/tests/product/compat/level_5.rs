@@ -12,7 +12,7 @@ use quire_client::{Client, Offset, PartitionIndex};
 use quire_protocol::TopicPartition;
 use quire_storage::disk::OsDisk;
 
-use super::levels::{Folders, append, check_numbers, check_transactions};
+use super::levels::{Folders, append, check_floor, check_numbers, check_transactions};
 
 #[tokio::test]
 async fn a_killed_broker_opens_from_its_metadata_log() -> Result<()> {
@@ -42,8 +42,7 @@ async fn the_bucket_restores_renamed_topics_and_no_record_that_the_return_droppe
 async fn check_directory(folders: &Folders) -> Result<()> {
     check_metadata(folders)?;
     let (mut node, client) = folders.start_broker().await?;
-    let level = client.admin().cluster_report().await?.feature_level.context("a level")?;
-    assert_eq!((level.required, level.oldest_rollback.as_deref()), (5, Some("0.1.5")));
+    check_floor(&client).await?;
 
     check_archived_topics(&client).await?;
     check_undeletions(&client).await?;

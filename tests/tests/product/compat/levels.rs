@@ -34,6 +34,13 @@ impl Folders {
     }
 }
 
+/// Checks that the cluster was raised to the level of the last release when it was opened.
+pub async fn check_floor(client: &Client) -> Result<()> {
+    let level = client.admin().cluster_report().await?.feature_level.context("a level")?;
+    assert_eq!((level.required, level.oldest_rollback.as_deref()), (6, Some("0.1.6")));
+    Ok(())
+}
+
 pub async fn check_numbers(client: &Client, topic: &str, numbers: Range<u64>) -> Result<()> {
     let expected = Vec::from_iter(numbers.map(|number| format!("{number} {number}")));
     assert_eq!(read(client, topic, IsolationLevel::ReadCommitted).await?, expected, "{topic}");

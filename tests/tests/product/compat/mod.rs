@@ -12,9 +12,11 @@
 mod cluster;
 mod compacted;
 mod key_index;
+mod level_1;
 mod level_3;
 mod level_4;
 mod level_5;
+mod level_6;
 mod levels;
 mod transactions;
 
@@ -33,9 +35,12 @@ use quire_tests::repository::repo_root;
 
 use crate::support::wait_in_sync;
 
-/// Versions that must stay readable. The release 338ecd8 wrote `v3`, 00572dba wrote `v4`, 0ddab03c wrote `v5`, c8524c78 wrote `v6`,
-/// and 25c8bece wrote `v7`.
-const VERSIONS: RangeInclusive<u32> = 1..=7;
+/// Versions that must stay readable. `v1` and `v2` are older than the first release. The releases wrote the others:
+///
+/// | `v3` | `v4` | `v5` | `v6` | `v7` | `v8` | `v9` |
+/// |---|---|---|---|---|---|---|
+/// | 0.1.0 | 0.1.2 | 0.1.3 | 0.1.4 | 0.1.5 | 0.1.6 | 0.1.1 |
+const VERSIONS: RangeInclusive<u32> = 1..=9;
 /// Topics with records, named after their sync policy.
 const TOPICS: &[&str] = &["always", "interval"];
 /// An empty topic, whose logs are only markers; since `v2`.
@@ -77,7 +82,7 @@ fn has_group(version: u32) -> bool {
 
 /// Returns whether the version has a compacted topic, a key index and transactions.
 fn has_derived_state(version: u32) -> bool {
-    version >= 4
+    version >= 4 && version != 9
 }
 
 async fn client_of(broker: &Broker) -> Result<Client> {
@@ -234,6 +239,11 @@ async fn clusters_of_every_version_open() -> Result<()> {
         cluster::check_fixture_opens(version).await.with_context(|| format!("v{version}/cluster"))?;
     }
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_of_the_first_release_opens_while_a_broker_is_missing() -> Result<()> {
+    cluster::check_opens_without_a_broker(3).await
 }
 
 /// Has a release write the fixtures of a killed broker, a stopped broker, and a cluster whose last broker was killed.

@@ -263,7 +263,7 @@ async fn read_profile(data: &Path) -> Result<Profile, Failure> {
         return Err(Failure::failed(format!("{} holds no broker", data.display()))
             .hint("name the data directory of a broker that was started on this machine"));
     }
-    // Older versions did not write this file for standalone brokers.
+
     Err(Failure::failed(format!("{} is not there", file.display())).hint(format!(
         "start the broker once more, which writes it: {}",
         advice!("broker --data {}", data.display())

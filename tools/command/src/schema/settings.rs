@@ -1,6 +1,6 @@
 //! A schema registry's address, login and certificates, from a flag, the environment or a profile.
 //!
-//! A profile's settings are in a file beside it, because released clients reject a profile with an unknown field.
+//! A profile's settings are in a file beside it, because the client crate rejects a profile with an unknown field.
 
 use std::fmt;
 use std::io;
@@ -71,8 +71,7 @@ impl RegistrySettings {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             text => text.map_err(|error| Failure::file(&file, &error))?,
         };
-        let text = text.trim_start_matches('\u{feff}');
-        let mut settings: RegistrySettings = toml::from_str(text).map_err(|error| {
+        let mut settings: RegistrySettings = toml::from_str(&text).map_err(|error| {
             let before = text.bytes().take(error.span().map_or(0, |span| span.start));
             let line = before.filter(|byte| *byte == b'\n').count() + 1;
             Failure::usage(format!("{}: line {line} is not a setting of a schema registry", file.display()))
@@ -190,7 +189,7 @@ impl RegistrySettings {
         if self.certificate.is_some() != self.key.is_some() {
             return Err(format!("a client certificate needs both {VARIABLE}_CERTIFICATE and {VARIABLE}_KEY"));
         }
-        if (self.authority.is_some() || self.key.is_some()) && !urls.iter().all(|url| url.is_secure) {
+        if (self.authority.is_some() || self.key.is_some()) && !urls.iter().all(Url::is_secure) {
             return Err(
                 "certificates are set for the schema registry, but its address does not begin with https://"
                     .into(),
@@ -199,7 +198,7 @@ impl RegistrySettings {
         let identity = text(&self.certificate).zip(text(&self.key));
         let config =
             || client_config(text(&self.authority).as_deref(), &format!("{VARIABLE}_AUTHORITY"), identity);
-        urls.iter().any(|url| url.is_secure).then(config).transpose()
+        urls.iter().any(Url::is_secure).then(config).transpose()
     }
 
     /// Returns the value of the `Authorization` header. Reads the secret's file each time, so a renewed token needs no restart.
@@ -238,14 +237,7 @@ fn read_secret(file: &Path) -> Result<String, String> {
     if file.exists() && !file.is_file() {
         return Err(failed("it must be a regular file, because it is read for each request"));
     }
-    let text = whole_file::read_text(file, limits::CONFIG_FILE_BYTES_MAX)
-        .map_err(|error| failed(&describe_io(&error)))?;
-    match text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']) {
-        secret if secret.is_empty() || secret.contains(char::is_control) => {
-            Err(failed("it must hold one line of UTF-8"))
-        }
-        secret => Ok(secret.to_owned()),
-    }
+    whole_file::read_secret(file).map_err(|error| failed(&describe_io(&error)))
 }
 
 #[cfg(test)]

@@ -10,10 +10,11 @@ use quire_protocol::acl::{AclBinding, ResourceType, Subnet};
 use quire_protocol::group_name::control_character;
 use quire_protocol::{is_internal_topic, limits};
 
+use super::Refusal;
 use super::image::acls::AclChange;
 use super::image::records::Record;
 use super::image::{Acl, Image, Role};
-use super::{Feature, Refusal, features};
+use super::refusal::check_count;
 
 const PRINCIPAL_TYPE_BYTES_MAX: usize = 64;
 
@@ -22,8 +23,8 @@ pub(super) fn add_acl(image: &Image, acl: Acl) -> Result<Vec<Record>, Refusal> {
     if image.acls.has_role(&acl) {
         return Ok(Vec::new());
     }
-    let level = features::level_for_count(image.acls.count() + 1, "permissions", limits::ACLS_MAX)?;
-    Ok([features::raise_level(image, level)?, vec![Record::AclAdded(acl)]].concat())
+    check_count(image.acls.count() + 1, "permissions", limits::ACLS_MAX)?;
+    Ok(vec![Record::AclAdded(acl)])
 }
 
 /// Validates a role on a prefix.
@@ -65,7 +66,7 @@ pub(super) fn remove_acl(image: &Image, acl: Acl) -> Result<Vec<Record>, Refusal
     Ok(vec![Record::AclRemoved(acl)])
 }
 
-/// Stores and removes entries. Only storing one raises the feature level.
+/// Stores and removes entries.
 pub(crate) fn change_acls(image: &Image, change: AclChange) -> Result<Vec<Record>, Refusal> {
     let AclChange { mut add, mut remove, mut remove_roles } = change;
     add.iter().try_for_each(check_acl_binding)?;
@@ -79,20 +80,12 @@ pub(crate) fn change_acls(image: &Image, change: AclChange) -> Result<Vec<Record
         return Err(Refusal::UnknownAcl);
     }
     add.retain(|binding| !image.acls.has_binding(binding));
-    let mut records = Vec::new();
     if !add.is_empty() {
-        let level = features::level_for_count(
-            image.acls.count() + add.len() - removed,
-            "permissions",
-            limits::ACLS_MAX,
-        )?;
-        let form =
-            if add.iter().any(AclBinding::has_host) { Feature::AclHosts } else { Feature::AclBindings };
-        records = features::raise_level(image, level.max(form.level()))?;
+        check_count(image.acls.count() + add.len() - removed, "permissions", limits::ACLS_MAX)?;
     }
     // Denials are added first and removed last, so that no state between the records allows more than the result or the start.
     let (denials, grants): (Vec<_>, Vec<_>) = add.into_iter().partition(AclBinding::is_denial);
-    records.extend(denials.into_iter().chain(grants).map(Record::AclBindingAdded));
+    let mut records = Vec::from_iter(denials.into_iter().chain(grants).map(Record::AclBindingAdded));
     records.extend(remove_roles.into_iter().map(Record::AclRemoved));
     let (denials, grants): (Vec<_>, Vec<_>) = remove.into_iter().partition(AclBinding::is_denial);
     records.extend(grants.into_iter().chain(denials).map(Record::AclBindingRemoved));

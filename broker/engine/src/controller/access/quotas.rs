@@ -8,8 +8,8 @@ use quire_protocol::quota::{
 };
 
 use crate::controller::image::acls::Acl;
-use crate::controller::refusal::Result;
-use crate::controller::{Feature, Image, Record, Refusal, features};
+use crate::controller::refusal::{Result, check_count};
+use crate::controller::{Image, Record, Refusal};
 
 /// Kafka treats a value as a whole number if its fraction is at most this.
 const FRACTION_MAX: f64 = 1e-6;
@@ -32,7 +32,7 @@ pub fn check_change(change: &QuotaChange) -> Result<()> {
     Ok(())
 }
 
-/// Applies all changes, or none. Only storing a value raises the feature level.
+/// Applies all changes, or none.
 pub(crate) fn change(image: &Image, changes: Vec<QuotaChange>) -> Result<Vec<Record>> {
     let mut count = image.quotas.entries.len();
     let mut seen = BTreeSet::new();
@@ -56,8 +56,8 @@ pub(crate) fn change(image: &Image, changes: Vec<QuotaChange>) -> Result<Vec<Rec
     if records.is_empty() {
         return Ok(records);
     }
-    let level = features::level_for_count(count, "quota entries", limits::QUOTA_ENTITIES_MAX)?;
-    Ok(features::raise_level(image, level.max(Feature::Quotas.level()))?.into_iter().chain(records).collect())
+    check_count(count, "quota entries", limits::QUOTA_ENTITIES_MAX)?;
+    Ok(records)
 }
 
 /// Checks that the topics of `creator` may get `added` more partitions. Topics without a creator have no quota.

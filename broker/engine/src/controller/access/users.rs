@@ -6,31 +6,23 @@ use std::time::Duration;
 use quire_protocol::acl::AclBinding;
 use quire_protocol::{Timestamp, limits};
 
-use crate::controller::image::features::Feature;
 use crate::controller::image::logins::{
     LoginRecord, LoginRequest, OldPassword, Password, Rotation, ScramCredential, ScramMechanism, Series,
     User, UserChange,
 };
 use crate::controller::image::records::Record;
 use crate::controller::image::{Acl, Image};
-use crate::controller::refusal::Result;
-use crate::controller::{Level, Refusal, access, features};
+use crate::controller::refusal::{Result, check_count};
+use crate::controller::{Refusal, access};
 
 pub(crate) fn decide_login(image: &Image, now: Timestamp, request: LoginRequest) -> Result<Vec<Record>> {
     let set = |rotation| Record::Login(LoginRecord::RotationSet(rotation));
     let rotation = image.logins().rotation();
     match request {
-        LoginRequest::User(
-            name,
-            change @ (UserChange::SetCredential(..) | UserChange::DeleteCredential(_)),
-        ) => {
-            let changed = change_user(image, now, &name, change)?;
-            let level = level_for_user(image, &name)?.max(Feature::ScramCredentials.level());
-            Ok([features::raise_level(image, level)?, changed].concat())
-        }
         LoginRequest::User(name, change) => {
             let changed = change_user(image, now, &name, change)?;
-            Ok([features::raise_level(image, level_for_user(image, &name)?)?, changed].concat())
+            check_room_for_user(image, &name)?;
+            Ok(changed)
         }
         LoginRequest::BeginRotation(_) if rotation.is_some() => Err(Refusal::Rotating),
         LoginRequest::BeginRotation(other)
@@ -184,11 +176,11 @@ fn rotate_password(user: User, password: Arc<Password>, keep_old: Duration, now:
     Ok(User { password: Some(password), old_password, ..user })
 }
 
-fn level_for_user(image: &Image, name: &str) -> Result<Level> {
+fn check_room_for_user(image: &Image, name: &str) -> Result<()> {
     if name == Acl::ADMINISTRATOR || image.logins().user(name).is_some() {
-        return Ok(Level(0));
+        return Ok(());
     }
-    features::level_for_count(image.logins().users.len() + 1, "users", limits::USERS_MAX)
+    check_count(image.logins().users.len() + 1, "users", limits::USERS_MAX)
 }
 
 fn with_credential(user: User, mechanism: ScramMechanism, credential: ScramCredential) -> User {

@@ -8,13 +8,11 @@ use quire_protocol::{LeaderEpoch, Offset, Timestamp, TopicId, TopicPartition, li
 use super::HeadProposal;
 use crate::controller::image::archive::ArchiveChange;
 use crate::controller::refusal::Result;
-use crate::controller::{Feature, Image, Record, Refusal, features, topics};
+use crate::controller::{Image, Record, Refusal, topics};
 use crate::mutant::{self, Mutant};
 
-pub(in crate::controller) fn enable(image: &Image) -> Result<Vec<Record>> {
-    let mut records = features::raise_level(image, Feature::Archive.level())?;
-    records.extend(record_if(image.archive().is_none(), ArchiveChange::Enabled));
-    Ok(records)
+pub(in crate::controller) fn enable(image: &Image) -> Vec<Record> {
+    Vec::from_iter(record_if(image.archive().is_none(), ArchiveChange::Enabled))
 }
 
 pub(in crate::controller) fn commit_heads(

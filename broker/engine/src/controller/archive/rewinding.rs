@@ -12,7 +12,7 @@ use crate::controller::image::archive::ArchiveChange;
 use crate::controller::image::mirrors::Truncation;
 use crate::controller::image::{Image, Topic};
 use crate::controller::refusal::Result;
-use crate::controller::{Feature, Record, Refusal, features};
+use crate::controller::{Record, Refusal};
 
 impl Image {
     /// The truncation by the partition's last return.
@@ -37,14 +37,12 @@ pub(in crate::controller) fn rewind(
     proposals: Vec<HeadProposal>,
 ) -> Result<Option<Vec<Record>>> {
     let mut proposals = proposals.into_iter().map(|proposal| (proposal.partition, proposal)).collect_map();
-    let mut records = Vec::new();
     let mut heads = Vec::new();
     for (id, dropped) in topic.partition_ids().zip(dropped) {
         if image.must_adopt(id) {
             return Err(Refusal::ArchiveNotAdopted { partition: image.partition_name(id) });
         }
         let Some(current) = image.archive_head(id).filter(|head| head.end > dropped.start) else { continue };
-        records = features::raise_level(image, Feature::FollowingStandby.level())?;
 
         // A later leader may have swept the proposal's objects.
         let is_next = |proposal: &HeadProposal| {
@@ -57,6 +55,5 @@ pub(in crate::controller) fn rewind(
     }
 
     let parts = heads.chunks(limits::ARCHIVE_HEADS_MAX);
-    records.extend(parts.map(|heads| Record::Archive(ArchiveChange::Rewound(heads.to_vec()))));
-    Ok(Some(records))
+    Ok(Some(parts.map(|heads| Record::Archive(ArchiveChange::Rewound(heads.to_vec()))).collect()))
 }

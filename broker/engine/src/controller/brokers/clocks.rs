@@ -100,11 +100,6 @@ impl Clocks {
         if now >= *wrong_from { verdict } else { ClockStatus::Pending }
     }
 
-    /// Drops the clock of a broker that sends none, for example after a rollback.
-    pub fn remove_clock(&mut self, broker: BrokerId) {
-        self.brokers.remove(&broker);
-    }
-
     fn classify_offset(&self, image: &Image, broker: BrokerId, offset_ms: i64) -> ClockStatus {
         if self.brokers.len() == 1 {
             // After a power loss the first broker back may have a wrong clock, and the others start later.

@@ -12,8 +12,8 @@ use quire_protocol::BrokerId;
 use super::clocks::ClockStatus;
 use super::slowness;
 use crate::Time;
+use crate::controller::Request;
 use crate::controller::image::{BrokerState, Image};
-use crate::controller::{Feature, Level, Request};
 use crate::machine::EventMachine;
 use crate::mutant::{self, Mutant};
 
@@ -36,8 +36,6 @@ pub struct Heartbeat {
     pub is_slow: bool,
     /// The result of comparing its wall clock with the others.
     pub clock: ClockStatus,
-    /// The feature level that the heartbeat proves.
-    pub level: Level,
 }
 
 /// An event for [`Liveness`].
@@ -128,18 +126,13 @@ impl Liveness {
 
     /// Ignores a heartbeat whose broker epoch differs from the one in the image.
     fn on_heartbeat(&mut self, now: Time, heartbeat: Heartbeat, actions: &mut Vec<Action>) {
-        let Heartbeat { broker, epoch, is_caught_up, wants_drain, level, .. } = heartbeat;
+        let Heartbeat { broker, epoch, is_caught_up, wants_drain, .. } = heartbeat;
         let Some(known) = self.image.broker(broker).filter(|known| known.epoch == epoch) else { return };
-        if known.known_level() < level {
-            actions
-                .push(Action::Propose { broker, request: Request::AnnounceLevel { broker, epoch, level } });
-        }
         let is_slow = heartbeat.is_slow && slowness::may_relieve(&self.image, broker);
         if is_slow != known.is_slow {
             actions.push(Action::Propose { broker, request: Request::MarkSlow { broker, epoch, is_slow } });
         }
         let is_unfit = (known.is_slow || must_give_up_leadership(&heartbeat, known.state))
-            && self.image.supports(Feature::RelievedBrokers)
             && !mutant::is_on(Mutant::RelievedOfLeading);
         let Some(session) = self.sessions.get_mut(&broker) else { return };
         session.ends = now + self.session;

@@ -6,7 +6,7 @@ use quire_protocol::BrokerId;
 
 use crate::controller::image::marks::BrokerMarks;
 use crate::controller::refusal::Result;
-use crate::controller::{Feature, Image, Record, Refusal};
+use crate::controller::{Image, Record, Refusal};
 
 /// Clearing the mark returns the broker to service, so it also gets new replicas again.
 pub(crate) fn keep_drained(image: &Image, broker: BrokerId, is_kept: bool) -> Result<Vec<Record>> {
@@ -23,21 +23,9 @@ pub(crate) fn mark_emptied(image: &Image, emptied: BTreeSet<BrokerId>) -> Result
     replace(image, BrokerMarks { emptied, ..image.marks.clone() })
 }
 
-/// Repeats the marks when a broker registers, because it may have skipped their record during a rollback.
-pub(crate) fn rewrite_record(image: &Image) -> Option<Record> {
-    if image.marks == BrokerMarks::default() {
-        return None;
-    }
-    Some(Record::BrokersMarked { cluster_id: image.cluster_id.clone()?, marks: image.marks.clone() })
-}
-
 fn replace(image: &Image, marks: BrokerMarks) -> Result<Vec<Record>> {
     if marks == image.marks {
         return Ok(Vec::new());
-    }
-    // A mark can be cleared after an older broker has joined.
-    if !marks.drained.is_subset(&image.marks.drained) || !marks.emptied.is_subset(&image.marks.emptied) {
-        image.require_support(Feature::BrokerMarks)?;
     }
     if let Some(unknown) = marks.drained.union(&marks.emptied).find(|id| image.broker(**id).is_none()) {
         return Err(Refusal::UnknownBroker { broker: *unknown });

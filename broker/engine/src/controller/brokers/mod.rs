@@ -20,11 +20,11 @@ use quire_protocol::{BrokerId, CollectBTree, LeaderEpoch, TopicPartition};
 
 use super::image::apply::is_new_directory;
 use super::image::records::Record;
-use super::image::{Broker, BrokerState, Image, KafkaAddress, Partition, Topic};
+use super::image::{Broker, BrokerState, Image, Partition, Topic};
 use super::partitions::leadership::{self, ReconcileContext, reconcile_partition};
 use super::refusal::Result;
-use super::topics::{self, settings};
-use super::{Feature, Refusal, RegisterBroker, events};
+use super::topics;
+use super::{Level, Refusal, RegisterBroker, features};
 use crate::mutant::{self, Mutant};
 
 /// The fields of [`Request::ReportSuspect`](super::Request::ReportSuspect).
@@ -36,7 +36,8 @@ pub(super) struct SuspectReport {
     pub found_in: Option<LeaderEpoch>,
 }
 
-/// Registers a broker and returns its new epoch. The first registration creates the cluster.
+/// Registers a broker and returns its new epoch. The first registration creates the cluster, and every one raises a cluster
+/// of an earlier release to the floor of the feature levels.
 ///
 /// A registering broker has restarted. It stays fenced, without leaderships and outside every ISR, until it
 /// heartbeats and has current metadata. Replicas that may lack acked records stop being eligible leaders.
@@ -52,8 +53,10 @@ pub(super) fn register(image: &Image, request: RegisterBroker) -> Result<(u64, V
     if image.is_broker_removed(request.broker) {
         return Err(Refusal::BrokerRemoved { broker: request.broker });
     }
-    if request.level < image.level() {
-        return Err(Refusal::LevelTooLow { broker: request.broker, needed: image.level() });
+    records.extend(features::raise_level(image, Level::FLOOR)?);
+    let needed = image.level().max(Level::FLOOR);
+    if request.level < needed {
+        return Err(Refusal::LevelTooLow { broker: request.broker, needed });
     }
     let known = image.broker(request.broker);
     if let Some(known) = known.filter(|known| known.incarnation == request.incarnation) {
@@ -91,9 +94,6 @@ pub(super) fn register(image: &Image, request: RegisterBroker) -> Result<(u64, V
     };
     let (id, epoch) = (broker.id, broker.epoch);
     records.push(Record::BrokerRegistered(broker));
-    records.extend(settings::rewrite_defaults_record(image));
-    records.extend(marks::rewrite_record(image));
-    records.extend(events::rewrite_records(image));
     let after = image.with_records(&records);
     records.extend(leadership::change_all_partitions(&after, |topic, partition| {
         if !partition.replicas.contains(&id) {
@@ -110,18 +110,6 @@ pub(super) fn register(image: &Image, request: RegisterBroker) -> Result<(u64, V
         reconcile_partition(context, partition, partition.clone())
     }));
     Ok((epoch, records))
-}
-
-/// Always returns a record, because another broker's image may lack the addresses even if this one has them.
-pub(super) fn advertise_kafka(
-    image: &Image,
-    broker: BrokerId,
-    epoch: u64,
-    addresses: Vec<KafkaAddress>,
-) -> Result<Vec<Record>> {
-    registered_broker(image, broker, epoch)?;
-    let record = |cluster_id| Record::KafkaAdvertised { cluster_id, broker, epoch, addresses };
-    Ok(image.cluster_id.clone().map(record).into_iter().collect())
 }
 
 /// Whether the data directory is an older copy: the broker has served in a later epoch than the stored one. A
@@ -284,7 +272,7 @@ pub(super) fn report_suspect(image: &Image, report: SuspectReport) -> Result<Vec
     }
     if let Some(given) = found_in
         && given < partition.leader_epoch
-        && leads_by_operator_election(image, topic, partition, broker)
+        && leads_by_operator_election(topic, partition, broker)
     {
         return Err(Refusal::LeaderEpoch { partition: id, have: partition.leader_epoch, given });
     }
@@ -293,13 +281,12 @@ pub(super) fn report_suspect(image: &Image, report: SuspectReport) -> Result<Vec
     Ok(leadership::partitions_record(id.topic, changed.into_iter().collect()).into_iter().collect())
 }
 
-/// Whether an operator elected this broker uncleanly, in the current leader epoch. Automatic elections and those of a cluster with
-/// older brokers do not count, because they may choose a replica without reading its log.
-fn leads_by_operator_election(image: &Image, topic: &Topic, partition: &Partition, broker: BrokerId) -> bool {
+/// Whether an operator elected this broker uncleanly, in the current leader epoch. Automatic elections do not count,
+/// because they may choose a replica without reading its log.
+fn leads_by_operator_election(topic: &Topic, partition: &Partition, broker: BrokerId) -> bool {
     partition.leader == Some(broker)
         && partition.unclean_epoch == Some(partition.leader_epoch)
         && !topic.config.is_unclean_election_enabled
-        && image.supports(Feature::ElectionByContents)
 }
 
 /// Returns the broker if it is registered with this epoch.

@@ -16,7 +16,6 @@ use std::time::Duration;
 use quire_protocol::BrokerId;
 
 use crate::Time;
-use crate::controller::Feature;
 use crate::controller::image::{BrokerState, Image};
 
 /// A slow broker takes more than this many times as long as its peers.
@@ -150,7 +149,7 @@ pub fn sync_load(bytes: u64) -> u64 {
 pub fn may_relieve(image: &Image, broker: BrokerId) -> bool {
     let others = image.brokers().filter(|other| other.id != broker && !other.is_slow);
     let fit = others.filter(|other| matches!(other.state, BrokerState::Unfenced | BrokerState::Draining));
-    2 * fit.count() > image.brokers().len() && image.supports(Feature::SlowBrokers)
+    2 * fit.count() > image.brokers().len()
 }
 
 impl SlownessLimits {

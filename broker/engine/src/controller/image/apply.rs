@@ -346,7 +346,7 @@ impl Topic {
             let given = after.partition_epoch;
             let before = self.partition(after.index);
             let before = before.ok_or(Conflict::PartitionEpoch { partition, have: 0, given })?;
-            // From feature level 5 on, an undeletion skips the epochs of the newcomer.
+            // An undeletion skips the epochs of the newcomer.
             let skips_epochs = self.soft_deletion.is_some() && after.leader_epoch > before.leader_epoch;
             let is_next_leadership = after.leader_epoch.0 == before.leader_epoch.0 + 1 || skips_epochs;
             let is_same_leadership =
@@ -354,7 +354,7 @@ impl Topic {
             if given != before.partition_epoch + 1 || !(is_next_leadership || is_same_leadership) {
                 return Err(Conflict::PartitionEpoch { partition, have: before.partition_epoch, given });
             }
-            // An older controller omits the unclean leader epoch once the partition has recovered.
+            // Records of early releases omit the unclean leader epoch once the partition has recovered.
             let unclean_epoch = before.unclean_epoch.max(after.unclean_epoch);
             self.partitions.set(Partition { unclean_epoch, ..after.clone() });
         }

@@ -1,7 +1,6 @@
 //! The stored settings of groups, and their changes. As in Kafka, deleting a group leaves its settings.
 //!
-//! Notes about users are stored among a group's overrides, under names that are not settings. Older releases keep such entries
-//! and show none of them, so the notes need no feature level.
+//! Notes about users are stored among a group's overrides, under names that are not settings.
 
 use std::sync::Arc;
 

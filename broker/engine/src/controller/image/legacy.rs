@@ -1,36 +1,20 @@
-//! Compatibility with brokers that predate feature levels: 0.1.0 (level 0) and 0.1.1 (level 1).
+//! Stored forms that were shaped for the first releases, and that every log may contain.
 //!
-//! These brokers register no level, and stop at a kind of record that they do not know. So three kinds are stored as an *addition* to a
-//! record that changes nothing (the cluster id, repeated), which they skip. Do not add more: a new record is an ordinary body behind a
-//! [`Feature`](super::Feature).
+//! Some kinds of records are stored as an *addition* to a record that changes nothing (the cluster id, repeated). Do not add more: a new
+//! record is an ordinary body behind a [`Feature`](super::features::Feature).
 
 use std::sync::Arc;
 
 use quire_protocol::rpc::metadata as stored;
 use quire_protocol::rpc::metadata::metadata_record::Addition;
-use quire_protocol::{BrokerId, CollectBTree, Timestamp};
+use quire_protocol::{BrokerId, CollectBTree};
 
 use super::events::Event;
 use super::features::Level;
 use super::marks::BrokerMarks;
 use super::records::{DecodeError, Record};
 use super::settings::TopicDefaults;
-use super::{Broker, BrokerState, KafkaAddress};
-
-impl Level {
-    /// Returns the level that a heartbeat proves: brokers send their wall clock from level 1 on.
-    pub fn of_heartbeat(wall_clock: Option<Timestamp>) -> Level {
-        Level(wall_clock.is_some().into())
-    }
-}
-
-impl Broker {
-    /// Returns the highest level that the broker is known to have. Brokers store their epoch on disk from level 1 on, which shows in the
-    /// registration unless a controller of level 0 wrote it.
-    pub fn known_level(&self) -> Level {
-        self.level.max(Level(self.is_remembered.into()))
-    }
-}
+use super::{BrokerState, KafkaAddress};
 
 impl Record {
     pub(crate) fn to_addition(&self) -> Option<Addition> {
@@ -96,7 +80,7 @@ impl Record {
 }
 
 impl BrokerState {
-    /// Stores `Relieved` as `Draining` with a flag beside it, which level 0 ignores.
+    /// Stores `Relieved` as `Draining` with a flag beside it.
     pub(crate) fn to_stored(self) -> stored::BrokerState {
         match self {
             BrokerState::Unfenced => stored::BrokerState::Unfenced,

@@ -118,7 +118,7 @@ pub struct Broker {
     pub served_epoch: u64,
     /// The advertised addresses of the broker's Kafka listeners.
     pub kafka: Vec<KafkaAddress>,
-    /// The highest feature level that it can read; 0 if it sends none, or an older broker dropped it.
+    /// The highest feature level that it can read; 0 in the registrations of early releases.
     pub level: Level,
 }
 
@@ -165,7 +165,7 @@ pub struct Topic {
     pub config: Arc<TopicConfig>,
     /// When the topic was created.
     pub created_at: Timestamp,
-    /// The user whose quota the partitions count against. Internal topics have none, nor have those from older releases.
+    /// The user whose quota the partitions count against. Internal topics have none, nor have those stored below feature level 2.
     pub creator: Option<Arc<str>>,
     /// The partition logs that each broker has reported on its disk.
     pub held: BTreeMap<BrokerId, LogsOnDisk>,
@@ -177,7 +177,7 @@ pub struct Topic {
     pub renamed_id: Option<TopicId>,
     /// The topic's last undeletion.
     pub undeletion: Option<Arc<Undeletion>>,
-    /// `None` if the topic was created before every broker had feature level 6. See [`Topic::origin`].
+    /// `None` if the topic was stored below feature level 6. See [`Topic::origin`].
     pub stored_origin: Option<Origin>,
 }
 
@@ -215,8 +215,8 @@ pub struct Partition {
     pub adding: Vec<BrokerId>,
     /// Replicas that a reassignment removes once all others are in sync.
     pub removing: Vec<BrokerId>,
-    /// The replicas before a reassignment, in their order, which a cancellation restores. Empty if none is under way, or if a
-    /// controller of 0.1.2 or earlier has changed the partition since.
+    /// The replicas before a reassignment, in their order, which a cancellation restores. Empty if none is under way, or if the
+    /// partition was stored below feature level 3.
     pub original: Vec<BrokerId>,
     /// Whether the leader was elected uncleanly, and no follower has caught up with it yet.
     pub is_recovering: bool,

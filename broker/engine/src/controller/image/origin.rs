@@ -7,7 +7,7 @@ use std::sync::Arc;
 use quire_protocol::rpc::metadata::{self as stored, TopicOrigin};
 use quire_protocol::{LeaderEpoch, PartitionIndex, Timestamp, TopicId, limits};
 
-use super::features::Feature;
+use super::features::Level;
 use super::mirrors::MirrorState;
 use super::records::{DecodeError, decode_topic_id};
 use super::{Image, Topic};
@@ -15,6 +15,9 @@ use crate::shared_map::SharedMap;
 
 /// A restore and a recovery skip this many epochs, because the lost cluster may have used them.
 pub const EPOCHS_SKIPPED: u32 = 1 << 16;
+
+/// Former names are remembered from this level on. A log must give the same image in every release, so its older part remembers none.
+const FORMER_NAMES_LEVEL: Level = Level(6);
 
 /// How a topic came to its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,7 +83,7 @@ impl Topic {
         }
     }
 
-    /// Replaces a stored origin. A topic without one gets none, because brokers of older releases may still run.
+    /// Replaces a stored origin. A topic without one gets none, because a log must give the same image in every release.
     pub(super) fn replace_origin(&mut self, origin: Origin) {
         self.stored_origin = self.stored_origin.and(Some(origin));
     }
@@ -99,7 +102,7 @@ impl Image {
 
     /// Remembers the name of a topic that is removed or renamed.
     pub(super) fn remember_name(&mut self, topic: &Topic) {
-        if !self.supports(Feature::TopicOrigins) {
+        if self.supported_level() < FORMER_NAMES_LEVEL {
             return;
         }
 

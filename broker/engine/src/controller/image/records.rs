@@ -133,7 +133,7 @@ pub enum Record {
         created_at: Timestamp,
         /// The user whose quota the partitions count against.
         creator: Option<Arc<str>>,
-        /// `None` if a broker is below feature level 6.
+        /// `None` in a record from below feature level 6.
         origin: Option<Origin>,
     },
     /// Partitions were added to a topic.
@@ -185,7 +185,7 @@ pub enum Record {
         id: TopicId,
         /// The topic's name from here on.
         name: Arc<str>,
-        /// `None` if a broker is below feature level 5.
+        /// `None` in a record from below feature level 5.
         undeletion: Option<Arc<Undeletion>>,
     },
     /// A topic got another name.
@@ -685,7 +685,7 @@ impl Partition {
 
     pub(crate) fn from_stored(stored: stored::PartitionAssignment) -> Partition {
         let ids = |brokers: Vec<u32>| brokers.into_iter().map(BrokerId).collect();
-        // An older controller writes only that the partition is recovering from an unclean election.
+        // Records of early releases say only that the partition is recovering from an unclean election.
         let unclean = stored.unclean_leader_epoch.or(stored.is_recovering.then_some(stored.leader_epoch));
         Partition {
             index: PartitionIndex(stored.partition),

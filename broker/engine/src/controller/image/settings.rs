@@ -1,9 +1,8 @@
 //! Topic settings and the cluster's defaults for them.
 //!
-//! A topic copies the defaults when it is created. So a later change of the defaults shortens no retention,
-//! and brokers and clients that predate defaults agree about the topic.
+//! A topic copies the defaults when it is created. So a later change of the defaults shortens no retention.
 //!
-//! Overrides are always in Quire's ranges, because released brokers and clients parse them. A value that only
+//! Overrides are always in Quire's ranges, because brokers and clients parse them. A value that only
 //! Kafka allows is stored without effect as `NAME.requested`, and the override gets the closest valid one.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -103,7 +102,7 @@ impl Topic {
     pub fn requested_value(&self, name: &str) -> Option<&str> {
         let requested = self.notes.inert.get(&requested_value_key(name))?;
         let effect = self.overrides.get(name)?;
-        // An older controller changes an override without removing the requested value, so that value may be stale.
+        // Early releases changed an override without removing the requested value, so a stored one may be stale.
         let is_current = match name {
             MIN_ISR_KEY => requested.parse().is_ok_and(|min: u32| min > self.config.min_insync_replicas),
             _ if RETENTION_KEYS.contains(&name) => effect == UNLIMITED,

@@ -17,7 +17,7 @@ pub struct Token {
     pub expires_at: Timestamp,
     /// The joiner that redeemed it and the broker id assigned, so that a retry gets the same response.
     pub redeemed: Option<([u8; 32], BrokerId)>,
-    /// `None` for a join by the members' secret, and for a token that a broker below feature level 6 has stored.
+    /// `None` for a join by the members' secret, and for a token that was stored below feature level 6.
     pub issuer: Option<TokenIssuer>,
 }
 
@@ -41,7 +41,7 @@ impl Token {
         self.issuer.as_ref().is_some_and(|issuer| *issuer.principal == *principal)
     }
 
-    /// Whether the issuer is no longer an administrator, or is revoked: a controller below level 6 revokes a user and leaves its tokens.
+    /// Whether the issuer is no longer an administrator, or is revoked.
     pub fn is_suspended(&self, image: &Image) -> bool {
         self.issuer.as_ref().is_some_and(|TokenIssuer { principal, host }| {
             // A revoked `admin` still logs in from a data directory.

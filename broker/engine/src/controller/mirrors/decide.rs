@@ -17,8 +17,8 @@ use crate::Random;
 use crate::controller::image::mirrors::{MirrorChange, MirrorEvent, MirrorState, TopicMirror};
 use crate::controller::image::{Image, Topic};
 use crate::controller::partitions::leadership::raise_leader_epochs;
-use crate::controller::refusal::Result;
-use crate::controller::{Feature, Record, Refusal, features, group_configs, topics};
+use crate::controller::refusal::{Result, check_count};
+use crate::controller::{Record, Refusal, group_configs, topics};
 use crate::mutant::{self, Mutant};
 
 pub(in crate::controller) fn decide(
@@ -171,9 +171,8 @@ fn create(
         return Err(refusal(&topic.name, format!("cannot be mirrored: \"{source}\" is this cluster")));
     }
     topic.config.insert("sync".to_owned(), "always".to_owned());
-    let mut records = features::raise_level(image, Feature::Mirrors.level())?;
     let (id, created) = topics::create(image, now, random, topic, None)?;
-    records.extend(created.into_iter().map(|mut record| {
+    let mut records = Vec::from_iter(created.into_iter().map(|mut record| {
         if let Record::TopicCreated { notes, .. } = &mut record {
             notes.inherited.extend(inherited.iter().cloned());
         }
@@ -284,10 +283,6 @@ fn is_new(mirror: &TopicMirror, index: PartitionIndex, event: &MirrorEvent) -> b
 pub(super) fn find_mirror(image: &Image, id: TopicId) -> Result<(&Topic, &TopicMirror)> {
     let topic = image.topic(id).ok_or(Refusal::UnknownTopicId(id))?;
     Ok((topic, topic.mirror.as_deref().ok_or_else(|| refusal(&topic.name, "is not a mirror"))?))
-}
-
-pub(super) fn check_count(count: usize, what: &'static str, max: usize) -> Result<()> {
-    if count > max { Err(Refusal::TooMany { what, max }) } else { Ok(()) }
 }
 
 pub(super) fn refusal(topic: &str, why: impl Into<Sentence>) -> Refusal {

@@ -132,8 +132,6 @@ pub struct StartMirror {
     pub topic_id: Option<TopicId>,
     /// Whether partitions continue after records that the source has removed.
     pub accepts_gaps: bool,
-    /// Whether the mirror gets a `SourceTracking`, if every broker can read one.
-    pub is_tracked: bool,
     /// The prefix by which the topic was selected.
     pub prefix: Option<String>,
     /// The settings that the source's topic has as defaults. The mirror inherits their values.

@@ -11,6 +11,7 @@ use quire_protocol::{LeaderEpoch, Offset, Timestamp, command, sentence};
 use super::decide::{refusal, skip_to_distant_producer_ids};
 use super::{StartMirror, selection, tracking};
 use crate::Random;
+use crate::controller::Record;
 use crate::controller::archive::{self, HeadProposal};
 use crate::controller::image::mirrors::{
     MirrorChange, MirrorEvent, MirrorState, PartitionMirror, SourceTracking, TopicMirror, Truncation,
@@ -18,7 +19,6 @@ use crate::controller::image::mirrors::{
 use crate::controller::image::{Image, Topic};
 use crate::controller::partitions::leadership::raise_leader_epochs;
 use crate::controller::refusal::Result;
-use crate::controller::{Feature, Record, features};
 
 pub(super) fn begin(
     image: &Image,
@@ -65,8 +65,7 @@ pub(super) fn begin(
         partitions: truncations.collect(),
         ..TopicMirror::default()
     };
-    let mut records = features::raise_level(image, Feature::StandbyPoints.level())?;
-    records.push(Record::MirrorChanged { id: topic.id, change: MirrorChange::Started(mirror) });
+    let mut records = vec![Record::MirrorChanged { id: topic.id, change: MirrorChange::Started(mirror) }];
     // A leader of the new epoch has refused every later batch.
     records.extend(raise_leader_epochs(topic, topic.partitions.iter().map(|it| it.index)));
     records.extend(skip_to_distant_producer_ids(image, random));

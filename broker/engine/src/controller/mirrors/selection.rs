@@ -8,9 +8,10 @@ use std::time::Duration;
 use quire_protocol::topic_config::DELETION_PROTECTION;
 use quire_protocol::{Timestamp, TopicId, command};
 
-use super::decide::{self, check_count, refusal};
+use super::decide::{self, refusal};
 use super::{StartMirror, tracking};
 use crate::Random;
+use crate::controller::Record;
 use crate::controller::image::Image;
 use crate::controller::image::mirrors::{
     Halt, HaltKind, MirrorChange, MirrorEvent, MirrorState, Selection, SourceTracking,
@@ -18,10 +19,9 @@ use crate::controller::image::mirrors::{
 use crate::controller::image::soft_deletion::TopicSize;
 use crate::controller::image::undeletion::LogOffsets;
 use crate::controller::partitions::leadership::raise_leader_epochs;
-use crate::controller::refusal::Result;
+use crate::controller::refusal::{Result, check_count};
 use crate::controller::topics::soft_deletion;
 use crate::controller::topics::undeletion::{self, Undelete};
-use crate::controller::{Feature, Record, features};
 
 const SELECTIONS_MAX: usize = 64;
 /// For each selection. It bounds the size of their record.
@@ -42,9 +42,7 @@ pub(super) fn follow(image: &Image, selection: Selection) -> Result<Vec<Record>>
     check_count(all.len(), "prefixes that mirrors follow or have followed", SELECTIONS_MAX)?;
     all.iter_mut().for_each(|selection| note_promoted_topics(image, selection));
 
-    let mut records = features::raise_level(image, Feature::FollowingStandby.level())?;
-    records.extend(replace(image, all));
-    Ok(records)
+    Ok(Vec::from_iter(replace(image, all)))
 }
 
 pub(super) fn unfollow(image: &Image, source: &str, prefix: &str) -> Result<Vec<Record>> {

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use quire_protocol::{TopicId, limits};
 
-use super::decide::{check_count, find_mirror, refusal};
+use super::decide::{find_mirror, refusal};
+use crate::controller::Record;
 use crate::controller::image::Image;
 use crate::controller::image::mirrors::{MirrorChange, MirrorPoint, MirrorState};
-use crate::controller::refusal::Result;
-use crate::controller::{Feature, Record, features};
+use crate::controller::refusal::{Result, check_count};
 
 pub(super) fn store(image: &Image, points: Vec<(TopicId, Option<Arc<MirrorPoint>>)>) -> Result<Vec<Record>> {
     let bytes = points.iter().flat_map(|(_, point)| point).map(|point| point.stored_bytes()).sum();
@@ -18,7 +18,7 @@ pub(super) fn store(image: &Image, points: Vec<(TopicId, Option<Arc<MirrorPoint>
         "bytes in the restore point of topics that share transactions",
         limits::MIRROR_POINT_BYTES_MAX,
     )?;
-    let mut records = features::raise_level(image, Feature::StandbyPoints.level())?;
+    let mut records = Vec::new();
     for (id, point) in points {
         let (topic, mirror) = find_mirror(image, id)?;
         let next_serial = mirror.point.as_ref().map_or(0, |stored| stored.serial + 1);

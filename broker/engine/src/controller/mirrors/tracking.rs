@@ -13,14 +13,12 @@ use crate::controller::image::mirrors::{MirrorChange, MirrorState, SourceTrackin
 use crate::controller::image::{Image, Topic};
 use crate::controller::refusal::Result;
 use crate::controller::topics::settings::SettingsBuilder;
-use crate::controller::{Feature, Record, features, topics};
+use crate::controller::{Record, topics};
 use crate::mirror::settings::{CLEANUP_POLICY, compacts};
 
 /// Returns the records that store a start's prefix, and that follow the settings which it has read.
 pub(super) fn start(image: &Image, topic: &Topic, request: &StartMirror) -> Result<Vec<Record>> {
-    let Some(mirror) =
-        topic.mirror.as_ref().filter(|_| request.is_tracked && image.supports(Feature::MirrorTracking))
-    else {
+    let Some(mirror) = &topic.mirror else {
         return Ok(Vec::new());
     };
     let stored = mirror.tracking.as_deref();
@@ -33,7 +31,6 @@ pub(super) fn start(image: &Image, topic: &Topic, request: &StartMirror) -> Resu
     // A partition that resumes must not halt again for the settings that the source had before.
     let mut records = follow(image, topic, mirror, tracking.settings.clone(), tracking.inherited.clone())?;
     if stored.is_none_or(|stored| stored.prefix != tracking.prefix) {
-        records.extend(features::raise_level(image, Feature::MirrorTracking.level())?);
         records
             .push(Record::MirrorChanged { id: topic.id, change: MirrorChange::Tracked(Arc::new(tracking)) });
     }

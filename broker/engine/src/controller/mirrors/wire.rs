@@ -135,7 +135,7 @@ impl StartMirror {
             cluster_id: self.cluster_id.to_string(),
             topic_id: self.topic_id.map(|id| id.0.to_vec()),
             accepts_gaps: self.accepts_gaps,
-            is_tracked: self.is_tracked,
+            is_tracked: true,
             prefix: self.prefix,
             inherited: self.inherited.into_iter().collect(),
         }
@@ -148,7 +148,6 @@ impl StartMirror {
             cluster_id: sent.cluster_id.into(),
             topic_id: sent.topic_id.as_deref().map(decode_topic_id).transpose()?,
             accepts_gaps: sent.accepts_gaps,
-            is_tracked: sent.is_tracked,
             prefix: sent.prefix,
             inherited: sent.inherited.into_iter().collect_set(),
         })

@@ -17,7 +17,7 @@ use super::reassignment;
 use super::successors::LeaderChooser;
 use crate::controller::image::records::Record;
 use crate::controller::image::{Image, Partition, Topic};
-use crate::controller::{Feature, Refusal, topics};
+use crate::controller::{Refusal, topics};
 use crate::mutant::{self, Mutant};
 
 #[derive(Debug, Clone, Copy)]
@@ -128,7 +128,7 @@ fn election_needs_logs(image: &Image, partition: &Partition) -> bool {
     let is_intact = |id: &BrokerId| {
         image.is_active(*id) && !partition.suspects.contains(id) && !is_adding_replica(partition, *id)
     };
-    image.supports(Feature::ElectionByContents) && !partition.replicas.iter().any(is_intact)
+    !partition.replicas.iter().any(is_intact)
 }
 
 /// Whether a reassignment adds this replica, which may have no record yet.
@@ -265,9 +265,7 @@ pub(crate) fn elect_replica(
 ) -> Result<Vec<Record>, Refusal> {
     let (topic, before) = topics::find_partition(image, id)?;
     // An in-sync replica has every committed record, except in its holes. An operator elects one to give those up.
-    let gives_up_holes = before.leader_epoch == read_in
-        && before.in_sync.contains(&leader)
-        && image.supports(Feature::RepairByRange);
+    let gives_up_holes = before.leader_epoch == read_in && before.in_sync.contains(&leader);
     if let Some(leader) = before.leader.filter(|_| before.replicas.len() > 1 && !gives_up_holes) {
         return Err(Refusal::HasLeader { partition: image.partition_name(id), leader });
     }

@@ -6,10 +6,9 @@ use quire_protocol::topic_config::{
 };
 
 use crate::controller::image::Image;
-use crate::controller::image::features::Feature;
 use crate::controller::image::records::Record;
 use crate::controller::image::throttles::{RATE_NAMES, Rates};
-use crate::controller::{ConfigNotes, Refusal, features};
+use crate::controller::{ConfigNotes, Refusal};
 
 /// How long a list of throttled replicas may be for each partition of its topic (bytes). Every broker keeps the lists in memory.
 const LIST_BYTES_PER_PARTITION: usize = 128;
@@ -25,7 +24,7 @@ pub struct ChangeThrottles {
     pub unset: Vec<String>,
 }
 
-/// Returns no records if nothing changes, so that removing a throttle that was never set does not raise the feature level.
+/// Returns no records if nothing changes.
 pub(crate) fn change(image: &Image, request: ChangeThrottles) -> Result<Vec<Record>, Refusal> {
     let ChangeThrottles { broker, set, unset } = request;
     if let Some(broker) = broker.filter(|id| image.broker(*id).is_none()) {
@@ -43,9 +42,7 @@ pub(crate) fn change(image: &Image, request: ChangeThrottles) -> Result<Vec<Reco
     if rates == before {
         return Ok(Vec::new());
     }
-    let mut records = features::raise_level(image, Feature::Throttles.level())?;
-    records.push(Record::ThrottlesChanged { broker, rates });
-    Ok(records)
+    Ok(vec![Record::ThrottlesChanged { broker, rates }])
 }
 
 /// Fails if a list of throttled replicas is longer than a topic with this many partitions needs.

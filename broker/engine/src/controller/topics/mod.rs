@@ -25,9 +25,9 @@ use super::partitions::leadership::{self, ReconcileContext, reconcile_partition}
 use super::partitions::placement::{Placement, new_partition};
 use super::partitions::throttles;
 use super::refusal::Result;
-use super::{AlterTopic, CreateTopic, Feature, Refusal, archive, features, mirrors};
+use super::{AlterTopic, CreateTopic, Refusal, archive, mirrors};
 use crate::Random;
-use crate::controller::image::origin::{EPOCHS_SKIPPED, Origin};
+use crate::controller::image::origin::Origin;
 use settings::SettingsBuilder;
 
 /// Creates a topic. `chosen` is a manual replica assignment.
@@ -48,23 +48,16 @@ pub(super) fn create(
     let mut settings = SettingsBuilder::of_new_topic(image, &request.name, replicas);
     settings.set(request.config)?;
     let (config, mut notes) = settings.finish()?;
-    notes.is_auto_created = request.is_automatic && image.supports(Feature::UndeletionNotes);
+    notes.is_auto_created = request.is_automatic;
     throttles::check_lists(&notes, request.partitions)?;
-    // Older brokers drop the creator, so it is stored only once every broker keeps it. That needs no higher feature level.
-    let creator = request.creator.filter(|_| image.supports(Feature::Quotas));
+    let creator = request.creator;
     quotas::check_partitions(image, creator.as_deref(), request.partitions)?;
     let id = random_topic_id(image, random);
     let mut partitions = assign_replicas(image, random, None, 0..request.partitions, replicas, chosen)?;
     inherit_leader_epochs(image, &request.name, &mut partitions);
-    let origin = image.supports(Feature::TopicOrigins).then(|| origin_of_new_topic(image, &request.name));
+    let origin = Some(origin_of_new_topic(image, &request.name));
     let name = request.name.into();
-    let mut records = settings::raise_level_for(image, &config)?;
-    records.extend(protection::raise_level_for(image, &notes)?);
-    if origin == Some(Origin::Successor) {
-        // Running groups need a hold to move to the successor's start. A purge has not raised that level.
-        records.extend(features::raise_level(&image.with_records(&records), Feature::GroupHolds.level())?);
-    }
-    records.push(Record::TopicCreated {
+    let records = vec![Record::TopicCreated {
         id,
         name,
         replicas,
@@ -74,7 +67,7 @@ pub(super) fn create(
         created_at: now,
         creator,
         origin,
-    });
+    }];
     if image.archive().is_some() {
         archive::check_settings(
             image,
@@ -125,8 +118,6 @@ pub(super) fn change_settings(
 ) -> Result<Vec<Record>> {
     let mut records = Vec::new();
     if (&config, &notes) != (&topic.overrides, &topic.notes) {
-        records.extend(settings::raise_level_for(image, &config)?);
-        records.extend(protection::raise_level_for(image, &notes)?);
         records.push(Record::TopicConfigChanged { id: topic.id, config, notes });
         let after = image.with_records(&records);
         records.extend(reconcile_topic(&after, topic.id));
@@ -164,13 +155,10 @@ fn origin_of_new_topic(image: &Image, name: &str) -> Origin {
 fn inherit_leader_epochs(image: &Image, name: &str, partitions: &mut [Partition]) {
     let deleted = Vec::from_iter(image.soft_deleted_topics().filter(|topic| *topic.name == *name));
     let former = image.former_name(name).map(|former| former.leader_epoch);
-    // Older brokers would treat a topic with the epochs of a restore as restored, and its groups would not move to its start.
-    let epoch_limit = if image.supports(Feature::TopicOrigins) { u32::MAX } else { EPOCHS_SKIPPED };
 
     for partition in partitions {
         let earlier = deleted.iter().filter_map(|topic| topic.partition(partition.index));
-        let epochs =
-            earlier.map(|earlier| earlier.leader_epoch).chain(former).filter(|epoch| epoch.0 < epoch_limit);
+        let epochs = earlier.map(|earlier| earlier.leader_epoch).chain(former);
         partition.leader_epoch = epochs.fold(partition.leader_epoch, Ord::max);
     }
 }

@@ -1,11 +1,10 @@
 //! The setting `deletion.protection.enable`: a protected topic refuses the requests that would delete its records.
 
-use quire_protocol::topic_config::{DELETION_PROTECTION, archive};
+use quire_protocol::topic_config::DELETION_PROTECTION;
 
-use crate::controller::image::records::Record;
-use crate::controller::image::{Image, Topic};
+use crate::controller::image::Topic;
 use crate::controller::refusal::Result;
-use crate::controller::{AlterTopic, ConfigNotes, Feature, Refusal, features};
+use crate::controller::{AlterTopic, Refusal};
 
 impl Topic {
     /// Checks a request that deletes records.
@@ -41,14 +40,6 @@ pub(crate) fn check_settings(before: &Topic, after: &Topic) -> Result<()> {
         || (new.cleanup.compacts() && !old.cleanup.compacts());
     refuse_if(before, has_new_policy, "get a cleanup policy that deletes more")?;
     refuse_if(before, before.requests_archive() && !after.requests_archive(), "lose its archive")
-}
-
-/// Returns the records that must precede the setting, because older brokers would not enforce it.
-pub(crate) fn raise_level_for(image: &Image, notes: &ConfigNotes) -> Result<Vec<Record>> {
-    match archive::is_on(&notes.inert, DELETION_PROTECTION) {
-        true => features::raise_level(image, Feature::DeletionProtection.level()),
-        false => Ok(Vec::new()),
-    }
 }
 
 /// `None` is no limit.

@@ -4,7 +4,6 @@
 
 use quire_protocol::{LeaderEpoch, PartitionIndex, is_internal_topic, limits};
 
-use super::protection;
 use crate::Random;
 use crate::controller::image::archive::ArchiveChange;
 use crate::controller::image::logins::LoginRecord;
@@ -13,7 +12,7 @@ use crate::controller::image::settings::{MIN_ISR_KEY, requested_value_key};
 use crate::controller::image::{Image, Partition};
 use crate::controller::partitions::placement::new_partition;
 use crate::controller::refusal::Result;
-use crate::controller::{Feature, Record, Refusal, archive, topics};
+use crate::controller::{Record, Refusal, archive, topics};
 
 /// A restore skips this many producer ids. A broker drops a block that lies this far behind.
 pub const PRODUCER_IDS_SKIPPED: u64 = 1 << 32;
@@ -39,14 +38,9 @@ pub(crate) fn decide(image: &Image, random: &mut dyn Random, given: Vec<Record>)
             max: limits::ACCESS_ITEMS_AT_ONCE,
         });
     }
-    let mut records = archive::enable(image)?;
+    let mut records = archive::enable(image);
     let mut after = image.with_records(&records);
     for record in given {
-        if let Record::TopicCreated { notes, .. } = &record {
-            let raised = protection::raise_level_for(&after, notes)?;
-            after = after.with_records(&raised);
-            records.extend(raised);
-        }
         if let Some(record) = adapt(image, &after, random, record)? {
             after.apply(&record).map_err(refusal)?;
             records.push(record);
@@ -90,7 +84,7 @@ fn adapt(
                 *partition = placed;
             }
             topics::inherit_leader_epochs(image, name, partitions);
-            *origin = image.supports(Feature::TopicOrigins).then_some(Origin::Restored);
+            *origin = Some(Origin::Restored);
             if let Some(min) =
                 config.get_mut(MIN_ISR_KEY).filter(|min| min.parse().is_ok_and(|min: u32| min > *replicas))
             {

@@ -8,13 +8,12 @@ use quire_protocol::topic_config::{
 };
 use quire_protocol::{CollectBTree, is_internal_topic, limits};
 
-use crate::controller::image::features::Feature;
+use crate::controller::Refusal;
 use crate::controller::image::records::Record;
 use crate::controller::image::settings::{
     ConfigNotes, MIN_ISR_KEY, RETENTION_KEYS, TopicDefaults, UNLIMITED, is_count_setting, requested_value_key,
 };
 use crate::controller::image::{Image, Topic};
-use crate::controller::{Refusal, features};
 
 /// The most overrides that a topic may have; more than there are keys.
 const OVERRIDES_MAX: usize = 64;
@@ -207,29 +206,7 @@ pub(crate) fn change_defaults(
     {
         defaults.0.remove(KEY_INDEX);
     }
-    let mut records = raise_level_for(image, &defaults.0)?;
-    records.extend(defaults_record(image, defaults));
-    Ok(records)
-}
-
-/// Returns the records that must precede these overrides, because older brokers cannot parse `key.index.enable`.
-///
-/// That setting is an override only while it is on; `false` is stored among the notes. Some Kafka clients send back
-/// every default with an alteration, and that must not prevent a rollback.
-pub(crate) fn raise_level_for(
-    image: &Image,
-    config: &BTreeMap<String, String>,
-) -> Result<Vec<Record>, Refusal> {
-    match config.contains_key(KEY_INDEX) {
-        true => features::raise_level(image, Feature::KeyIndex.level()),
-        false => Ok(Vec::new()),
-    }
-}
-
-/// Repeats the defaults when a broker registers: it may have skipped that record while it ran at level 0.
-pub(crate) fn rewrite_defaults_record(image: &Image) -> Option<Record> {
-    let defaults = Some(image.topic_defaults()).filter(|defaults| !defaults.0.is_empty())?;
-    defaults_record(image, defaults.clone())
+    Ok(Vec::from_iter(defaults_record(image, defaults)))
 }
 
 fn parse_topic_config(config: &BTreeMap<String, String>, replicas: u32) -> Result<TopicConfig, Refusal> {

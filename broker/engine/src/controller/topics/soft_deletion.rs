@@ -14,7 +14,7 @@ use crate::controller::image::records::{DecodeError, Record, decode_topic_id};
 use crate::controller::image::soft_deletion::{SoftDeletion, TopicSize};
 use crate::controller::image::{Image, Topic};
 use crate::controller::refusal::Result;
-use crate::controller::{Feature, Refusal, features, topics};
+use crate::controller::{Refusal, topics};
 
 /// A request about soft-deleted topics.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,17 +52,14 @@ pub(crate) fn soft_delete(
         return Err(Refusal::UnknownTopicId(id));
     }
     protection::check_deletion(topic)?;
-    let mut records = features::raise_level(image, Feature::SoftDeletion.level())?;
     let keep_ms = i64::try_from(keep_for.as_millis()).unwrap_or(i64::MAX);
-    let has_notes = image.supports(Feature::UndeletionNotes);
-    let (size, replicas) = if has_notes { (size, Some(topic.replicas)) } else { (None, None) };
     let deletion = SoftDeletion {
         deleted_at: now,
         expires_at: Timestamp(now.0.saturating_add(keep_ms)),
         size,
-        replicas,
+        replicas: Some(topic.replicas),
     };
-    records.push(Record::TopicSoftDeleted { id: topic.id, deletion });
+    let mut records = vec![Record::TopicSoftDeleted { id: topic.id, deletion }];
 
     let after = image.with_records(&records);
     let mut count = after.soft_deleted_topics().len();
@@ -97,10 +94,7 @@ pub(crate) fn purge(image: &Image, ids: Vec<TopicId>) -> Result<Vec<Record>> {
             archived.push(Record::Archive(ArchiveChange::Purged(id)));
         }
     }
-    if !archived.is_empty() {
-        records.extend(features::raise_level(image, Feature::SoftDeletion.level())?);
-        records.extend(archived);
-    }
+    records.extend(archived);
     Ok(records)
 }
 

@@ -22,7 +22,7 @@ use crate::controller::image::undeletion::{LogOffsets, Undeletion, decode_offset
 use crate::controller::image::{Image, Partition, Topic};
 use crate::controller::partitions::leadership;
 use crate::controller::refusal::Result;
-use crate::controller::{Feature, Refusal, access, features, topics};
+use crate::controller::{Refusal, access, topics};
 
 /// A request to undelete a topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,7 +75,7 @@ pub(crate) fn undelete(
 
     // A free name proves nothing: a newcomer may have had the clients, and its name may have been forgotten since its purge.
     let mut first_epochs = Vec::new();
-    if keeps_name && image.supports(Feature::UndeletionNotes) {
+    if keeps_name {
         let namesakes = Vec::from_iter(
             image.soft_deleted_topics().filter(|other| other.name == topic.name).chain(newcomer),
         );
@@ -98,8 +98,7 @@ pub(crate) fn undelete(
         offsets,
         replicas,
     };
-    let undeletion = image.supports(Feature::UndeletionNotes).then(|| Arc::new(undeletion));
-    records.push(Record::TopicUndeleted { id, name: name.into(), undeletion });
+    records.push(Record::TopicUndeleted { id, name: name.into(), undeletion: Some(Arc::new(undeletion)) });
     Ok(records)
 }
 
@@ -140,9 +139,8 @@ fn rename(image: &Image, random: &mut dyn Random, topic: &Topic, name: &str) -> 
         return Err(Refusal::Mirror { topic: topic.name.clone(), why });
     }
 
-    let mut records = features::raise_level(image, Feature::TopicRenames.level())?;
     let public_id = topics::random_topic_id(image, random);
-    records.push(Record::TopicRenamed { id: topic.id, name: name.into(), public_id });
+    let mut records = vec![Record::TopicRenamed { id: topic.id, name: name.into(), public_id }];
     records.extend(leadership::raise_leader_epochs(
         topic,
         topic.partitions.iter().map(|partition| partition.index),

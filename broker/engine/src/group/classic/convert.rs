@@ -47,9 +47,6 @@ impl GroupTransition<'_> {
         let joining = self.change.groups.joining_member(request)?;
         self.check_joining_identity(request)?;
         let members = self.converted_members(&protocol)?;
-        if !self.now.supports_mixed_groups {
-            return Err(CoordinatorError::OlderBrokers);
-        }
         self.check_conversion_fits(&joining, &members)?;
         let joins = self.timers.take_joins();
         let (group, generation) = (self.change.id.clone(), self.generation());
@@ -236,7 +233,7 @@ impl ClassicMember {
             session: self.session,
             rebalance: self.rebalance.max(self.session),
             principal: Some(self.principal.clone()),
-            // The classic record already marks the member as classic. `Native` avoids a record version that older brokers cannot read.
+            // The classic record already marks the member as classic.
             kind: MemberKind::Native,
             pattern: None,
         }

@@ -94,9 +94,6 @@ impl GroupTransition<'_> {
             return Err(CoordinatorError::Loading);
         }
         let Some(protocol) = self.protocol() else {
-            if self.now.has_older_brokers {
-                return Err(CoordinatorError::OlderBrokers);
-            }
             return match state.has_no_records() {
                 true => self.change.groups.check_can_create_group(&request.principal),
                 false => Ok(()),

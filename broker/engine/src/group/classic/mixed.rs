@@ -62,9 +62,6 @@ impl GroupTransition<'_> {
             let have = "consumer, with the coordinator's assignor".into();
             return Err(CoordinatorError::OtherProtocol { group: request.group.clone(), have });
         };
-        if self.members().is_empty() && !self.now.supports_mixed_groups {
-            return Err(CoordinatorError::OlderBrokers);
-        }
         let JoiningMember { member, replaces } = self.resolve_member_id(random, request)?;
         let known = replaces.as_ref().unwrap_or(&member);
         let mut record = classic.to_member_record(&subscription);

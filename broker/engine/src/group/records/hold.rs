@@ -1,4 +1,4 @@
-//! The values of a group's hold and of its last reset. Both need feature level 4.
+//! The values of a group's hold and of its last reset.
 //!
 //! ```text
 //! hold        | phase | pause: by, at   | reset: id, by, is_skip, is_applied, positions |
@@ -93,8 +93,8 @@ impl LiveReset {
 }
 
 impl LastReset {
-    /// Returns the id that marks the last reset while the live reset `undo` takes it back. Older coordinators can read this mark, which
-    /// a new field would prevent. It differs from `undo`, because clients treat that id as proof that the offsets are written.
+    /// Returns the id that marks the last reset while the live reset `undo` takes it back. It differs from `undo`,
+    /// because clients treat that id as proof that the offsets are written.
     pub fn id_during_undo(undo: u64) -> u64 {
         !undo
     }

@@ -26,26 +26,24 @@ fn has_role(image: &Image, principal: &str, role: Role, name: &str) -> bool {
 }
 
 #[test]
-fn entries_raise_the_level_and_survive_snapshots_and_roles_do_not_raise_it() {
+fn a_role_is_split_into_entries_which_survive_snapshots() {
     let read = AclBinding::new("billing", Operation::Read, ResourceType::Group, "g").prefixed();
     let change = |change| Request::decode(&Request::ChangeAcls(change).encode()).expect("a request");
     let add = change(AclChange { add: [read.clone().denied()].into(), ..AclChange::default() });
-    let (mut older, _) = Cluster::with_three_brokers("2");
-    assert!(matches!(older.try_request(add.clone()), Err(Refusal::OlderBroker { .. })));
 
-    let mut cluster = Cluster::with_upgraded_brokers();
+    let mut cluster = Cluster::with_three_brokers("2").0;
     let join = acl("billing", Role::Join, "g");
     cluster.request(Request::AddAcl(join.clone()));
     let split = change(cluster.image().acls().plan_deletion(&[read].into()));
     cluster.request(change(cluster.image().acls().plan_deletion(&join.bindings().collect())));
-    assert_eq!((cluster.image().level().0, cluster.image().acls().count()), (0, 0));
+    assert_eq!(cluster.image().acls().count(), 0);
     assert_eq!(cluster.try_request(split.clone()), Err(Refusal::UnknownAcl), "the role is revoked");
 
     cluster.request(Request::AddAcl(join));
     cluster.request(split);
     cluster.request(add);
     let image = cluster.image();
-    assert_eq!((image.level().0, image.acls().roles().count(), image.acls().bindings().count()), (2, 0, 2));
+    assert_eq!((image.acls().roles().count(), image.acls().bindings().count()), (0, 2));
     assert_eq!(Image::decode_snapshot(&image.encode_snapshot()).expect("a snapshot").acls(), image.acls());
 }
 
@@ -56,12 +54,9 @@ fn entries_and_roles_share_one_limit() {
     let add = |indexes: std::ops::Range<usize>| {
         Request::ChangeAcls(AclChange { add: indexes.map(entry).collect(), ..AclChange::default() })
     };
-    let mut cluster = Cluster::with_upgraded_brokers();
+    let mut cluster = Cluster::with_three_brokers("2").0;
     cluster.request(Request::AddAcl(acl("billing", Role::Join, "g")));
-    cluster.request(add(1..limits::ACCESS_ITEMS_AT_ONCE));
-    assert_eq!(cluster.image().level().0, 2);
-    cluster.request(add(limits::ACCESS_ITEMS_AT_ONCE..limits::ACLS_MAX));
-    assert_eq!(cluster.image().level().0, 3);
+    cluster.request(add(1..limits::ACLS_MAX));
     cluster.request(add(1..3));
     for request in [add(0..2), Request::AddAcl(acl("billing", Role::Join, "h"))] {
         assert!(matches!(cluster.try_request(request), Err(Refusal::TooMany { .. })));
@@ -162,23 +157,18 @@ fn stored_acl_has_either_a_topic_or_a_group_prefix() {
 }
 
 #[test]
-fn a_host_needs_level_3_and_a_request_that_older_controllers_reject() {
-    use quire_protocol::rpc::controller::{self as sent, request::Body};
+fn a_host_is_checked_and_stored() {
     let add = |host: &str| {
         let entry = AclBinding::new("billing", Operation::Read, ResourceType::Topic, "t").with_host(host);
         Request::ChangeAcls(AclChange { add: [entry].into(), ..AclChange::default() })
     };
-    let mut cluster = Cluster::with_upgraded_brokers();
+    let mut cluster = Cluster::with_three_brokers("2").0;
     for host in ["", "10.0.0.0/33", "example.org/8", "::ffff:10.0.0.0/8", &"h".repeat(129)] {
         assert!(matches!(cluster.try_request(add(host)), Err(Refusal::InvalidAcl { .. })), "{host}");
     }
-    for (host, level) in [("*", 2), ("10.0.0.0/8", 3), ("example.org", 3)] {
-        let bytes = add(host).encode();
-        assert_eq!(Request::decode(&bytes), Ok(add(host)));
-        let body = sent::Request::decode(&bytes[..]).expect("a request").body;
-        assert_eq!(matches!(body, Some(Body::ChangeAcls(_))), level == 2);
+    for host in ["*", "10.0.0.0/8", "example.org"] {
+        assert_eq!(Request::decode(&add(host).encode()), Ok(add(host)));
         cluster.request(add(host));
-        assert_eq!(cluster.image().level().0, level);
     }
     assert_eq!(Image::decode_snapshot(&cluster.image().encode_snapshot()).as_ref(), Ok(cluster.image()));
 }

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use quire_engine::controller::Level;
 use quire_engine::controller::archive::HeadProposal;
 use quire_engine::controller::brokers::recovery::recover_from_survivor;
 use quire_engine::controller::image::archive::ArchivePolicy;
@@ -44,10 +43,7 @@ fn head(generation: u64, start: u64, end: u64) -> ArchiveHead {
 
 impl Archived {
     fn before_enabling(text: &str) -> Archived {
-        let mut cluster = Cluster::empty(1);
-        let registration = RegisterBroker { level: Level::CURRENT, ..cluster.registration(0) };
-        cluster.request(Request::RegisterBroker(registration));
-        cluster.unfence(0);
+        let mut cluster = Cluster::with_brokers(1, 1);
         let config = settings(&format!("remote.storage.enable=true {text}"));
         Archived { id: cluster.create_topic(CreateTopic { config, ..small_topic("t") }), cluster }
     }
@@ -107,15 +103,8 @@ impl Archived {
 
 #[test]
 fn stored_settings_have_no_effect_until_the_archive_is_enabled() {
-    assert!(matches!(
-        Cluster::with_brokers(1, 1).try_request(Request::EnableArchive),
-        Err(Refusal::OlderBroker { .. })
-    ));
     let mut it = Archived::before_enabling("local.retention.ms=1h retention.bytes=5000");
-    assert_eq!(
-        (it.policy("t"), it.image().archived_topics().count(), it.image().level()),
-        (None, 0, Level(0))
-    );
+    assert_eq!((it.policy("t"), it.image().archived_topics().count()), (None, 0));
     assert!(!it.commit(1, head(1, 0, 10)) && !it.send(it.trim(1, 3)));
     assert!(it.send(Request::EnableArchive) && !it.send(Request::EnableArchive));
     let policy = ArchivePolicy {
@@ -125,10 +114,7 @@ fn stored_settings_have_no_effect_until_the_archive_is_enabled() {
         local_retention: Some(Duration::from_secs(3600)),
         local_retention_bytes: Some(5000),
     };
-    assert_eq!(
-        (it.policy("t"), it.image().archived_topics().count(), it.image().level()),
-        (Some(policy), 1, Level(3))
-    );
+    assert_eq!((it.policy("t"), it.image().archived_topics().count()), (Some(policy), 1));
 }
 
 #[test]

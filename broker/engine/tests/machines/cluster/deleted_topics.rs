@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use quire_engine::controller::Level;
 use quire_engine::controller::image::soft_deletion::TopicSize;
 use quire_engine::controller::topics::deleted_replicas;
 use quire_engine::controller::topics::soft_deletion::DeletionRequest;
@@ -12,18 +11,6 @@ use quire_protocol::limits;
 use super::*;
 
 const PROTECTION: &str = "deletion.protection.enable";
-
-pub(super) fn upgraded(brokers: u32) -> Cluster {
-    let mut cluster = Cluster::empty(1);
-    (0..brokers).for_each(|broker| add_broker(&mut cluster, broker, Level::CURRENT));
-    cluster
-}
-
-pub(super) fn add_broker(cluster: &mut Cluster, broker: u32, level: Level) {
-    let registration = RegisterBroker { level, ..cluster.registration(broker) };
-    cluster.request(Request::RegisterBroker(registration));
-    cluster.unfence(broker);
-}
 
 pub(super) fn soft_delete(name: &str) -> Request {
     soft_delete_with(name, 1000)
@@ -65,7 +52,7 @@ fn alter(key: &str, value: &str) -> Request {
 
 #[test]
 fn a_deleted_topic_frees_its_name_gets_new_leaders_and_returns_unchanged() {
-    let mut cluster = upgraded(3);
+    let mut cluster = Cluster::with_brokers(3, 1);
     let id = cluster.create_topic(CreateTopic { replicas: Some(3), ..small_topic("flights") });
     cluster.set_topic_config("retention.ms", "5000");
     let (config, leader) =
@@ -90,7 +77,7 @@ fn a_deleted_topic_frees_its_name_gets_new_leaders_and_returns_unchanged() {
 
 #[test]
 fn expiry_takes_only_deleted_topics_and_a_purge_takes_any() {
-    let mut cluster = upgraded(1);
+    let mut cluster = Cluster::with_brokers(1, 1);
     let [deleted, live] = ["deleted", "live"].map(|name| cluster.create_topic(small_topic(name)));
     cluster.request(soft_delete("deleted"));
     cluster.request(Request::Deletion(DeletionRequest::Expire(vec![deleted.topic, live.topic])));
@@ -105,7 +92,7 @@ fn expiry_takes_only_deleted_topics_and_a_purge_takes_any() {
 
 #[test]
 fn deleted_topics_are_bounded_and_one_user_does_not_push_out_another() {
-    let mut cluster = upgraded(1);
+    let mut cluster = Cluster::with_brokers(1, 1);
     let precious =
         cluster.create_topic(CreateTopic { creator: Some("shop".into()), ..small_topic("orders") });
     cluster.request(soft_delete("orders"));
@@ -119,7 +106,7 @@ fn deleted_topics_are_bounded_and_one_user_does_not_push_out_another() {
 
 #[test]
 fn a_protected_topic_refuses_whatever_deletes_records_until_the_protection_is_removed() {
-    let mut cluster = upgraded(1);
+    let mut cluster = Cluster::with_brokers(1, 1);
     let id = cluster.create_topic(small_topic("flights"));
     cluster.set_topic_config(PROTECTION, "true");
     let both =
@@ -154,7 +141,7 @@ fn a_protected_topic_refuses_whatever_deletes_records_until_the_protection_is_re
 fn a_protected_topic_refuses_earlier_compaction_if_it_is_compacted() {
     for key in ["min.compaction.lag.ms", "delete.retention.ms"] {
         for (policy, is_refused) in [("compact", true), ("delete", false)] {
-            let mut cluster = upgraded(1);
+            let mut cluster = Cluster::with_brokers(1, 1);
             cluster.create_topic(small_topic("flights"));
             cluster.request(alter("cleanup.policy", policy));
             cluster.request(alter(PROTECTION, "true"));
@@ -172,7 +159,7 @@ fn a_protected_topic_refuses_earlier_compaction_if_it_is_compacted() {
 #[test]
 fn a_newcomer_gives_way_if_a_client_created_it_or_the_request_is_forced() {
     for is_automatic in [true, false] {
-        let mut cluster = upgraded(1);
+        let mut cluster = Cluster::with_brokers(1, 1);
         let old = cluster.create_topic(small_topic("flights"));
         cluster.request(soft_delete("flights"));
         let new = cluster.create_topic(CreateTopic { is_automatic, ..small_topic("flights") });
@@ -192,23 +179,8 @@ fn a_newcomer_gives_way_if_a_client_created_it_or_the_request_is_forced() {
 }
 
 #[test]
-fn only_a_renaming_needs_and_raises_level_5() {
-    for level in [Level(4), Level(5)] {
-        let mut cluster = upgraded(1);
-        add_broker(&mut cluster, 1, level);
-        let id = cluster.create_topic(CreateTopic { is_automatic: true, ..small_topic("flights") });
-        for request in [soft_delete("flights"), undelete_in_place(id, false), soft_delete("flights")] {
-            cluster.request(request);
-        }
-        assert_eq!(cluster.image().level(), Level(4));
-        assert_eq!(cluster.try_request(undelete(id, "saved")).is_ok(), level == Level(5));
-        assert_eq!(cluster.image().level(), level);
-    }
-}
-
-#[test]
 fn the_time_of_each_deletion_does_not_count_against_retention() {
-    let mut cluster = upgraded(1);
+    let mut cluster = Cluster::with_brokers(1, 1);
     let id = cluster.create_topic(small_topic("flights"));
     cluster.set_topic_config("retention.ms", "20000");
     let at = |seconds: i64| Timestamp(NOW.0 + 1000 * seconds);
@@ -232,7 +204,7 @@ fn the_time_of_each_deletion_does_not_count_against_retention() {
 #[test]
 fn the_empty_or_tiny_topics_of_tests_do_not_push_out_a_real_one() {
     for offsets in [0, 3] {
-        let mut cluster = upgraded(1);
+        let mut cluster = Cluster::with_brokers(1, 1);
         let real = cluster.create_topic(CreateTopic { partitions: 2000, ..small_topic("orders") });
         cluster.request(soft_delete("orders"));
         for _ in 0..10 {
@@ -247,15 +219,15 @@ fn the_empty_or_tiny_topics_of_tests_do_not_push_out_a_real_one() {
 #[test]
 fn a_removed_brokers_replica_is_replaced_at_once_or_at_the_undeletion() {
     for has_spare_broker in [true, false] {
-        let mut cluster = upgraded(3);
+        let mut cluster = Cluster::with_brokers(3, 1);
         let id = cluster.create_topic(small_topic("flights"));
         cluster.request(soft_delete("flights"));
         if has_spare_broker {
-            add_broker(&mut cluster, 3, Level::CURRENT);
+            cluster.start_broker(3);
         }
         cluster.request(Request::RemoveBroker { broker: BrokerId(2) });
         if !has_spare_broker {
-            add_broker(&mut cluster, 3, Level::CURRENT);
+            cluster.start_broker(3);
             cluster.request(undelete(id, "flights"));
         }
         let mut replicas = cluster.partition(id).replicas;
@@ -266,10 +238,10 @@ fn a_removed_brokers_replica_is_replaced_at_once_or_at_the_undeletion() {
 
 #[test]
 fn the_only_replica_of_a_deleted_topic_moves_before_its_broker_is_removed() {
-    let mut cluster = upgraded(1);
+    let mut cluster = Cluster::with_brokers(1, 1);
     let id = cluster.create_topic(small_topic("flights"));
     cluster.request(soft_delete("flights"));
-    add_broker(&mut cluster, 1, Level::CURRENT);
+    cluster.start_broker(1);
     let broker = BrokerId(0);
     assert!(matches!(
         cluster.try_request(Request::RemoveBroker { broker }),
@@ -287,7 +259,7 @@ fn the_only_replica_of_a_deleted_topic_moves_before_its_broker_is_removed() {
 
 #[test]
 fn the_leader_epoch_of_a_name_does_not_go_back() {
-    let mut cluster = upgraded(2);
+    let mut cluster = Cluster::with_brokers(2, 1);
     let create = |cluster: &mut Cluster, broker| {
         let topic = CreateTopic { replicas: Some(1), ..small_topic("flights") };
         cluster.request(Request::CreateTopicOn { topic, replicas: vec![broker_ids(&[broker])] });
@@ -325,7 +297,7 @@ fn new_and_added_partitions_inherit_the_leader_epochs_of_their_name() {
         let topic = cluster.image().topic_named(name).expect("it exists");
         Vec::from_iter(topic.partitions.iter().map(|partition| partition.leader_epoch.0))
     };
-    let mut cluster = upgraded(1);
+    let mut cluster = Cluster::with_brokers(1, 1);
     cluster.create_topic(CreateTopic { partitions: 2, ..small_topic("flights") });
     cluster.fence(0);
     cluster.unfence(0);
@@ -350,7 +322,7 @@ fn new_and_added_partitions_inherit_the_leader_epochs_of_their_name() {
 /// A purged newcomer leaves no trace in the metadata.
 #[test]
 fn a_free_name_may_have_had_a_newcomer() {
-    let mut cluster = upgraded(1);
+    let mut cluster = Cluster::with_brokers(1, 1);
     let id = cluster.create_topic(small_topic("flights"));
     cluster.request(soft_delete("flights"));
     cluster.request(undelete(id, "flights"));

@@ -1,6 +1,5 @@
 //! Unclean elections based on the intact records in each log.
 
-use quire_engine::controller::Level;
 use quire_engine::controller::partitions::election;
 use quire_protocol::Offset;
 use quire_protocol::contents::{LogContents, Run};
@@ -123,12 +122,11 @@ fn a_partition_without_an_intact_record_can_continue_empty() {
     assert_eq!(plan_election(None, []), None);
 }
 
-/// Three upgraded brokers that are alive, with suspect replicas.
+/// Three brokers that are alive, with suspect replicas.
 fn all_suspect_cluster(allows_unclean: bool) -> (Cluster, TopicPartition) {
     let (mut cluster, id) = Cluster::with_three_brokers("2");
     for broker in 0..3 {
-        let registration =
-            RegisterBroker { suspects: vec![id], level: Level::CURRENT, ..cluster.registration(broker) };
+        let registration = RegisterBroker { suspects: vec![id], ..cluster.registration(broker) };
         cluster.request(Request::RegisterBroker(registration));
     }
     cluster.set_topic_config("unclean.leader.election.enable", &allows_unclean.to_string());
@@ -164,12 +162,6 @@ fn election_plan_applies_only_in_the_leader_epoch_of_its_survey() {
 #[test]
 fn holes_are_given_up_only_if_every_in_sync_replica_has_some() {
     let (mut cluster, partition) = Cluster::with_three_brokers("2");
-    for broker in 0..3 {
-        let registration = RegisterBroker { level: Level::CURRENT, ..cluster.registration(broker) };
-        cluster.request(Request::RegisterBroker(registration));
-        cluster.unfence(broker);
-        cluster.expand_isr_to_all(partition);
-    }
     let before = cluster.partition(partition);
     let log = |runs: &[(u64, u64)], end| {
         let run = |(from, to): &(u64, u64)| Run {
@@ -265,9 +257,4 @@ fn a_late_report_counts_unless_an_operators_election_covers_it() {
     let (mut cluster, id) = all_suspect_cluster(true);
     let read_in = Some(elect_suspect(&mut cluster, id));
     assert!(report_own(&mut cluster, id, 2, read_in), "the election may have been automatic");
-
-    let (mut cluster, id) = all_suspect_cluster(false);
-    cluster.start_broker(3);
-    let read_in = Some(elect_suspect(&mut cluster, id));
-    assert!(report_own(&mut cluster, id, 2, read_in), "with an older broker, logs are not read");
 }

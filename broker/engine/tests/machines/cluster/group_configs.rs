@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quire_engine::controller::{ChangeGroupConfig, Level};
+use quire_engine::controller::ChangeGroupConfig;
 use quire_engine::group_config::keys::{self, KEYS};
 use quire_engine::group_config::{GroupConfig, MemberTiming, OffsetReset, Overrides, ShareConfig};
 use quire_protocol::limits;
@@ -32,7 +32,7 @@ fn change_by(user: &str, group: &str, set: &[(&str, &str)], unset: &[&str]) -> R
 
 #[test]
 fn settings_are_typed_and_survive_replay() {
-    let mut cluster = Cluster::with_upgraded_brokers();
+    let mut cluster = Cluster::with_three_brokers("2").0;
     let set = [
         ("consumer.session.timeout.ms", "6000"),
         ("errors.deadletterqueue.copy.record.enable", "TRUE"),
@@ -78,8 +78,8 @@ fn described_defaults_are_valid_and_in_effect() {
 }
 
 #[test]
-fn an_invalid_change_names_its_cause_and_leaves_the_feature_level() {
-    let mut cluster = Cluster::with_upgraded_brokers();
+fn an_invalid_change_names_its_cause_and_changes_nothing() {
+    let mut cluster = Cluster::with_three_brokers("2").0;
     for (name, value, cause) in [
         ("auto.offset.reset", "earliest", "did you mean share.auto.offset.reset?"),
         ("share.auto.offset.reset", "none", "expected earliest, latest"),
@@ -95,11 +95,7 @@ fn an_invalid_change_names_its_cause_and_leaves_the_feature_level() {
         assert!(refusal.to_string().contains(cause), "{refusal}");
     }
     cluster.request(change("g", &[], &[LIMIT, "colour"]));
-    assert_eq!(cluster.image().level(), Level(0));
-    let set = change("g", &[(LIMIT, "3")], &[]);
-    cluster.request(set.clone());
-    assert_eq!(cluster.image().level(), Level(3));
-    assert!(matches!(Cluster::with_three_brokers("2").0.try_request(set), Err(Refusal::OlderBroker { .. })));
+    assert_eq!(cluster.image().configured_groups().count(), 0);
 }
 
 #[test]
@@ -158,7 +154,7 @@ fn one_user_leaves_room_for_the_settings_of_others() {
 #[test]
 fn copies_need_the_permission_of_the_user_who_last_set_them_up() {
     const COPY: &str = "errors.deadletterqueue.copy.record.enable";
-    let mut cluster = Cluster::with_upgraded_brokers();
+    let mut cluster = Cluster::with_three_brokers("2").0;
     for (user, setting, barring) in [
         ("tuner", (keys::DEAD_LETTER_TOPIC, "dlq.a"), None),
         ("tuner", (COPY, "true"), Some("tuner")),
@@ -167,7 +163,7 @@ fn copies_need_the_permission_of_the_user_who_last_set_them_up() {
         ("tuner", (LIMIT, "4"), None),
         ("tuner", (keys::DEAD_LETTER_TOPIC, "dlq.b"), Some("tuner")),
         ("tuner", (COPY, "false"), None),
-        // An older broker names no user.
+        // Settings that are copied from Kafka name no user.
         ("", (COPY, "true"), None),
         ("tuner", (COPY, "true"), None),
         ("tuner", (keys::DEAD_LETTER_TOPIC, "dlq.c"), Some("tuner")),
@@ -179,7 +175,7 @@ fn copies_need_the_permission_of_the_user_who_last_set_them_up() {
 
 #[test]
 fn a_restore_keeps_the_settings_that_the_new_cluster_has() {
-    let mut cluster = Cluster::with_upgraded_brokers();
+    let mut cluster = Cluster::with_three_brokers("2").0;
     cluster.request(change("a", &[(LIMIT, "3")], &[]));
     let lost = ["a", "b"].map(|group| Record::GroupConfigChanged {
         group: group.to_owned(),

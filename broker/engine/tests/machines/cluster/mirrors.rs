@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 
-use quire_engine::controller::Level;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::image::mirrors::{
-    Gap, Halt, HaltKind, MirrorEvent, MirrorState, PartitionMirror,
+    Gap, Halt, HaltKind, MirrorChange, MirrorEvent, MirrorState, PartitionMirror,
 };
 use quire_engine::controller::mirrors::{DISTANT_PRODUCER_IDS, MirrorReport, MirrorRequest, StartMirror};
 use quire_engine::mirror::CopyProgress;
@@ -27,7 +26,6 @@ fn start(change: impl FnOnce(&mut StartMirror)) -> Request {
 
 fn tracked_start(prefix: Option<&str>, source_settings: &str) -> Request {
     start(|it| {
-        it.is_tracked = true;
         it.prefix = prefix.map(str::to_owned);
         it.topic.config = settings(source_settings);
     })
@@ -44,10 +42,7 @@ fn halt(kind: HaltKind) -> MirrorEvent {
 
 impl Cluster {
     fn with_mirror(partitions: u32) -> Cluster {
-        let mut cluster = Cluster::empty(1);
-        let registration = RegisterBroker { level: Level::CURRENT, ..cluster.registration(0) };
-        cluster.request(Request::RegisterBroker(registration));
-        cluster.unfence(0);
+        let mut cluster = Cluster::with_brokers(1, 1);
         let set = [("sync".into(), "interval".into())].into();
         cluster.request(Request::ChangeTopicDefaults { set, unset: Vec::new() });
         cluster.forward(&start(|it| it.topic.partitions = partitions));
@@ -106,9 +101,7 @@ impl Cluster {
 
 #[test]
 fn start_creates_the_topic_once_and_leaves_the_sources_producer_ids() {
-    Cluster::with_brokers(1, 1).assert_refusal_says(start(|_| ()), "feature level 3");
     let mut cluster = Cluster::with_mirror(2);
-    assert_eq!(cluster.image().level(), Level(3));
     assert_eq!(cluster.mirrored().overrides["sync"], "always");
     let next_id = cluster.image().next_producer_id();
     assert!(DISTANT_PRODUCER_IDS.contains(&next_id));
@@ -133,7 +126,10 @@ fn start_creates_the_topic_once_and_leaves_the_sources_producer_ids() {
 
 #[test]
 fn mirror_applies_the_sources_changes_and_keeps_an_operators_own_value() {
-    let mut cluster = Cluster::with_mirror(1);
+    let mut cluster = Cluster::with_mirror(1).with_rewritten_log(|record| match record {
+        Record::MirrorChanged { change: MirrorChange::Tracked(_), .. } => None,
+        other => Some(other),
+    });
     let id = cluster.mirrored().id;
     let follow = |text| {
         Request::Mirror(MirrorRequest::FollowSettings {
@@ -148,7 +144,6 @@ fn mirror_applies_the_sources_changes_and_keeps_an_operators_own_value() {
     };
     assert!(!cluster.forward(&follow("retention.ms=-1")), "a mirror without stored settings follows nothing");
     cluster.forward(&tracked_start(None, "cleanup.policy=delete retention.ms=604800000 retention.bytes=-1"));
-    assert_eq!(cluster.image().level(), Level(4));
     cluster.set_topic_config("retention.bytes", "9000");
     for (source, expected) in [
         ("cleanup.policy=delete retention.ms=-1 retention.bytes=-1", "delete -1 9000"),
@@ -165,14 +160,8 @@ fn mirror_applies_the_sources_changes_and_keeps_an_operators_own_value() {
 }
 
 #[test]
-fn start_stores_its_widest_prefix_once_every_broker_can_read_it() {
+fn start_stores_its_widest_prefix() {
     let prefix = |cluster: &Cluster| cluster.mirrored().mirror.as_ref()?.tracking.as_ref()?.prefix.clone();
-    let mut cluster = Cluster::empty(1);
-    let registration = RegisterBroker { level: Level(3), ..cluster.registration(0) };
-    cluster.request(Request::RegisterBroker(registration));
-    cluster.unfence(0);
-    cluster.forward(&tracked_start(Some("f"), ""));
-    assert_eq!((cluster.image().level(), prefix(&cluster)), (Level(3), None));
 
     let mut cluster = Cluster::with_mirror(1);
     for (given, stored) in [(Some("fl"), "fl"), (None, "fl"), (Some(""), ""), (Some("f"), "")] {
@@ -344,16 +333,17 @@ fn planned_promotion_needs_a_complete_copy_of_a_quiet_source() {
         (|_, copy| copy.progress.error = Some("denied".into()), "wait: flights-0: denied"),
         (|_, copy| copy.open_transactions = 1, "wait: flights-0: a transaction has ended at the source"),
     ];
-    let mut cluster = Cluster::with_mirror(1);
+    // A mirror that an early release has started does not follow its source's settings.
+    let is_tracking =
+        |record: &Record| matches!(record, Record::MirrorChanged { change: MirrorChange::Tracked(_), .. });
+    let mut cluster = Cluster::with_mirror(1)
+        .with_rewritten_log(|record| Some(record).filter(|record| !is_tracking(record)));
     for (fault, expected) in cases {
         let decision = check(&cluster, *fault);
         assert!(decision.starts_with(expected), "{decision}; expected {expected}");
     }
     cluster.set_topic_config("retention.bytes", "4000");
-    assert!(
-        check(&cluster, |_, copy| copy.size_bytes = 0)
-            .starts_with("wait: flights: a leader does not report its size")
-    );
+
     let oversized: Fault = |_, copy| (copy.size_bytes, copy.bytes_after_first_segment) = (5000, 4000);
     assert!(check(&cluster, oversized).ends_with("quire topic alter flights --config retention.bytes=5000"));
     assert_eq!(
@@ -385,9 +375,8 @@ fn the_sources_defaults_are_inherited_values_of_the_mirror() {
         ["retention.ms", "retention.bytes"].map(|name| cluster.mirrored().has_own_value(name))
     };
     let source = "retention.ms=-1 retention.bytes=7000";
-    let mut cluster = super::deleted_topics::upgraded(1);
+    let mut cluster = Cluster::with_brokers(1, 1);
     cluster.forward(&start(|it| {
-        it.is_tracked = true;
         it.topic.config = settings(source);
         it.inherited = names("retention.ms");
     }));

@@ -6,6 +6,7 @@ mod copies;
 mod deleted_topics;
 mod election;
 mod features;
+mod frozen;
 mod group_configs;
 mod membership;
 mod mirrors;
@@ -34,8 +35,8 @@ use quire_engine::controller::brokers::usage::Usage;
 use quire_engine::controller::image::{Acl, BrokerState, Partition, Role};
 use quire_engine::controller::partitions::rebalance;
 use quire_engine::controller::{
-    AlterTopic, ChangeInSync, Controller, CreateTopic, Image, Reassign, Record, Refusal, RegisterBroker,
-    Request, Response,
+    AlterTopic, ChangeInSync, Controller, CreateTopic, Image, Level, Reassign, Record, Refusal,
+    RegisterBroker, Request, Response,
 };
 use quire_engine::machine::ReplicatedMachine;
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, Timestamp, TopicId, TopicPartition};
@@ -78,6 +79,16 @@ impl Cluster {
         cluster
     }
 
+    /// Returns the cluster whose log has these records changed or left out, as an earlier release would have written it.
+    fn with_rewritten_log(self, rewrite: impl FnMut(Record) -> Option<Record>) -> Cluster {
+        let log = Vec::from_iter(self.log.into_iter().filter_map(rewrite));
+        let mut controller = Controller::new();
+        for record in &log {
+            controller.apply(record).expect("the record fits");
+        }
+        Cluster { controller, log, ..self }
+    }
+
     fn try_request(&mut self, request: Request) -> Result<Response, Refusal> {
         let decision = self.controller.decide(NOW, &mut self.random, request)?;
         for record in &decision.records {
@@ -110,6 +121,7 @@ impl Cluster {
             rack: format!("rack-{broker}"),
             incarnation: [self.starts; 16],
             directory: [broker as u8 + 1; 16],
+            level: Level::CURRENT,
             ..RegisterBroker::default()
         }
     }
@@ -436,7 +448,7 @@ fn registration_is_idempotent_and_a_stale_epoch_is_fenced() {
         let answer = cluster.request(Request::RegisterBroker(registration.clone()));
         assert_eq!(answer, Response::BrokerRegistered { epoch: 1 });
     }
-    assert_eq!(cluster.log.len(), 2, "the cluster, and the broker once");
+    assert_eq!(cluster.log.len(), 3, "the cluster, its level, and the broker once");
     cluster.start_broker(0);
     let late = cluster.try_request(Request::UnfenceBroker { broker: BrokerId(0), epoch: 1 });
     assert_eq!(late.map_err(|refusal| refusal.code()), Err(ErrorCode::FencedBrokerEpoch));
@@ -838,53 +850,6 @@ fn check_replay(cluster: &Cluster, seed: u64) {
     assert_eq!(restored.encode_snapshot(), bytes, "one image, one encoding");
     apply(&mut restored, &cluster.log[split..]);
     assert_eq!(restored, *cluster.image(), "seed {seed}");
-}
-
-#[test]
-fn a_frozen_snapshot_is_still_read() {
-    let image = frozen_image();
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/snapshot-v1.hex");
-    let hex: String = image.encode_snapshot().iter().map(|byte| format!("{byte:02x}")).collect();
-    if std::env::var_os("QUIRE_FREEZE").is_some() && !std::path::Path::new(path).exists() {
-        std::fs::write(path, format!("{hex}\n")).expect("it can be written");
-    }
-    let frozen = std::fs::read_to_string(path).expect("it is there");
-    assert_eq!(frozen.trim(), hex, "the snapshot encoding is stable");
-    let bytes: Vec<u8> = (0..frozen.trim().len() / 2)
-        .map(|at| u8::from_str_radix(&frozen[2 * at..2 * at + 2], 16).expect("hexadecimal"))
-        .collect();
-    assert_eq!(Image::decode_snapshot(&bytes), Ok(image));
-    for end in 0..bytes.len() {
-        // A truncated snapshot is rejected or gives a smaller image, and never panics.
-        let _ = Image::decode_snapshot(&bytes[..end]);
-    }
-}
-
-/// Returns an image with one of every kind of state.
-fn frozen_image() -> Image {
-    let (mut cluster, id) = Cluster::with_three_brokers("2");
-    cluster.fence(0);
-    cluster.fence(1);
-    cluster.start_broker(3);
-    cluster.drain(3);
-    cluster.reassign_on_older_controller(id, &[3, 2]);
-    let missing = BTreeSet::new();
-    cluster.request(Request::HoldTopic { id: id.topic, broker: BrokerId(2), partitions: 1, missing });
-    cluster.create_topic(small_topic("gone"));
-    cluster.request(Request::DeleteTopic { name: "gone".into() });
-    cluster.start_broker(9);
-    cluster.request(Request::RemoveBroker { broker: BrokerId(9) });
-    let epoch = cluster.broker_epoch(2);
-    cluster.request(Request::AllocateProducerIds { broker: BrokerId(2), epoch });
-    let acl = Acl { principal: "billing".into(), operation: Role::Consume, prefix: "bill.".into() };
-    cluster.request(Request::AddAcl(acl));
-    for hash in [[1; 32], [2; 32]] {
-        cluster.request(Request::IssueToken { hash, expires_at: Timestamp(NOW.0 + 5), issuer: None });
-    }
-    cluster.request(Request::RedeemToken { hash: [2; 32], redeemer: [3; 32] });
-    cluster.request(Request::SetAuthority { sealed: [7; 3].as_slice().into() });
-    cluster.request(Request::RevokeCertificate { serial: [8; 4].as_slice().into() });
-    Image::clone(cluster.image())
 }
 
 #[test]

@@ -3,17 +3,9 @@
 use quire_engine::controller::brokers::recovery::recover_from_survivor;
 use quire_engine::controller::image::events::Event;
 use quire_engine::controller::partitions::handover::departing_leaders;
-use quire_engine::controller::{Level, Record};
 use quire_protocol::limits;
 
 use super::*;
-
-fn upgraded(mut cluster: Cluster) -> Cluster {
-    for (broker, epoch) in Vec::from_iter(cluster.image().brokers().map(|broker| (broker.id, broker.epoch))) {
-        cluster.request(Request::AnnounceLevel { broker, epoch, level: Level::CURRENT });
-    }
-    cluster
-}
 
 fn store(cluster: &mut Cluster, summary: &str) {
     cluster.request(Request::StoreEvent(Event { summary: summary.to_owned(), ..Event::default() }));
@@ -25,7 +17,7 @@ fn numbers(cluster: &Cluster) -> Vec<u64> {
 
 #[test]
 fn a_repeated_event_is_not_dismissed_by_its_earlier_number() {
-    let mut cluster = upgraded(Cluster::with_brokers(3, 1));
+    let mut cluster = Cluster::with_brokers(3, 1);
     ["a", "b", "a"].into_iter().for_each(|summary| store(&mut cluster, summary));
     cluster.request(Request::DismissEvents([1, 2].into()));
     assert_eq!(numbers(&cluster), [3]);
@@ -36,26 +28,18 @@ fn a_repeated_event_is_not_dismissed_by_its_earlier_number() {
 
 #[test]
 fn many_events_of_one_check_do_not_push_out_another() {
-    let mut cluster = upgraded(Cluster::with_brokers(3, 1));
+    let mut cluster = Cluster::with_brokers(3, 1);
     cluster.request(Request::StoreEvent(Event { check: "rare".to_owned(), ..Event::default() }));
     (0..limits::STORED_EVENTS_MAX).for_each(|number| store(&mut cluster, &number.to_string()));
     assert_eq!(numbers(&cluster)[..2], [1, 3]);
 }
 
 #[test]
-fn a_registration_repeats_the_events_and_marks_unchanged() {
-    let mut cluster = upgraded(Cluster::with_brokers(3, 1));
+fn a_dismissed_events_number_is_not_used_again() {
+    let mut cluster = Cluster::with_brokers(3, 1);
     ["a", "b", "c"].into_iter().for_each(|summary| store(&mut cluster, summary));
     cluster.request(Request::DismissEvents([3].into()));
-    cluster.request(Request::MarkEmptied([BrokerId(2)].into()));
 
-    let written = cluster.log.len();
-    cluster.start_broker(1);
-    let is_repeated =
-        |record: &&Record| matches!(record, Record::EventStored { .. } | Record::BrokersMarked { .. });
-    assert_eq!(cluster.log[written..].iter().filter(is_repeated).count(), 3);
-
-    let mut cluster = upgraded(cluster);
     store(&mut cluster, "d");
     assert_eq!(numbers(&cluster), [1, 2, 4]);
 }
@@ -63,15 +47,15 @@ fn a_registration_repeats_the_events_and_marks_unchanged() {
 /// Regression: the mark of a removed broker could not be cleared, and made every later mark fail.
 #[test]
 fn a_recovery_clears_the_marks() {
-    let mut cluster = upgraded(Cluster::with_brokers(3, 1));
+    let mut cluster = Cluster::with_brokers(3, 1);
     cluster.request(Request::KeepDrained { broker: BrokerId(2), is_kept: true });
     let recovery = recover_from_survivor(cluster.image(), BrokerId(0)).expect("it is a broker");
     assert!(recovery.image.marks().drained.is_empty());
 }
 
 #[test]
-fn events_and_marks_are_stored_whole_and_allow_a_rollback() {
-    let mut cluster = upgraded(Cluster::with_brokers(3, 1));
+fn events_and_marks_are_stored_whole() {
+    let mut cluster = Cluster::with_brokers(3, 1);
     ["a", "b"].into_iter().for_each(|summary| store(&mut cluster, summary));
     cluster.request(Request::DismissEvents([2].into()));
     cluster.request(Request::KeepDrained { broker: BrokerId(1), is_kept: true });
@@ -79,30 +63,14 @@ fn events_and_marks_are_stored_whole_and_allow_a_rollback() {
 
     assert_eq!(Image::decode_snapshot(&cluster.image().encode_snapshot()).as_ref(), Ok(cluster.image()));
     cluster.log.iter().for_each(|record| assert_eq!(Record::decode(&record.encode()).as_ref(), Ok(record)));
-    assert_eq!(cluster.image().level(), Level(0));
-}
-
-#[test]
-fn events_and_marks_wait_for_older_brokers() {
-    let mut cluster = upgraded(Cluster::with_brokers(2, 1));
-    let older = RegisterBroker { level: Level(5), ..cluster.registration(2) };
-    cluster.request(Request::RegisterBroker(older));
-    for request in [Request::StoreEvent(Event::default()), Request::MarkEmptied([BrokerId(1)].into())] {
-        assert_eq!(
-            cluster.try_request(request),
-            Err(Refusal::OlderBroker { broker: BrokerId(2), level: Level(6) })
-        );
-    }
 }
 
 #[test]
 fn a_kept_drain_outlasts_a_restart_and_still_leads_what_no_other_broker_can() {
-    let (cluster, id) = Cluster::with_three_brokers("2");
-    let mut cluster = upgraded(cluster);
+    let (mut cluster, id) = Cluster::with_three_brokers("2");
     cluster.request(Request::KeepDrained { broker: BrokerId(0), is_kept: true });
     [1, 2, 0].into_iter().for_each(|broker| cluster.fence(broker));
     cluster.start_broker(0);
-    let mut cluster = upgraded(cluster);
     assert_eq!(cluster.image().broker(BrokerId(0)).map(|broker| broker.state), Some(BrokerState::Draining));
     assert_eq!(cluster.partition(id).leader, Some(BrokerId(0)));
 
@@ -120,7 +88,7 @@ fn a_kept_drain_outlasts_a_restart_and_still_leads_what_no_other_broker_can() {
 #[test]
 fn an_emptied_broker_gets_no_new_replicas() {
     for brokers in [3, 4] {
-        let mut cluster = upgraded(Cluster::with_brokers(brokers, 1));
+        let mut cluster = Cluster::with_brokers(brokers, 1);
         cluster.request(Request::MarkEmptied([BrokerId(0)].into()));
         cluster.create_topic(CreateTopic { name: "t".into(), partitions: 12, ..CreateTopic::default() });
         assert_eq!(cluster.image().broker_totals(BrokerId(0)).replicas, 0);

@@ -5,10 +5,9 @@ use std::time::Duration;
 use quire_engine::controller::image::origin::Origin;
 use quire_engine::controller::mirrors::{MirrorRequest, StartMirror};
 use quire_engine::controller::topics::soft_deletion::DeletionRequest;
-use quire_engine::controller::{Feature, Level};
 use quire_protocol::{LeaderEpoch, limits};
 
-use super::deleted_topics::{add_broker, soft_delete, undelete, upgraded};
+use super::deleted_topics::{soft_delete, undelete};
 use super::*;
 
 impl Cluster {
@@ -52,7 +51,7 @@ impl Cluster {
 
 #[test]
 fn a_topic_knows_whether_its_name_was_used_before() {
-    let mut cluster = upgraded(1);
+    let mut cluster = Cluster::with_brokers(1, 1);
     let first = cluster.create_topic(small_topic("flights"));
     assert_eq!(cluster.origin("flights"), Origin::New);
 
@@ -67,17 +66,6 @@ fn a_topic_knows_whether_its_name_was_used_before() {
     cluster.create_topic(small_topic("flights"));
     assert_eq!(cluster.origin("flights"), Origin::Successor, "no topic with the name is left");
     (0..cluster.log.len() as u64).for_each(|seed| check_replay(&cluster, seed));
-}
-
-/// Without that level, running groups kept their positions in the purged topic, and skipped the successor's first records.
-#[test]
-fn the_successor_of_a_purged_topic_enables_the_move_of_groups() {
-    let mut cluster = upgraded(1);
-    let id = cluster.create_topic(small_topic("flights"));
-    cluster.purge(id);
-    assert!(!cluster.image().is_enabled(Feature::GroupHolds));
-    cluster.create_topic(small_topic("flights"));
-    assert!(cluster.image().is_enabled(Feature::GroupHolds));
 }
 
 /// librdkafka ignores a leader whose epoch is lower than one that it has seen for the name.
@@ -95,7 +83,7 @@ fn leader_epochs_of_a_name_never_fall() {
         },
     ];
     for remove in removals {
-        let mut cluster = upgraded(3);
+        let mut cluster = Cluster::with_brokers(3, 1);
         let (id, epoch) = cluster.create_and_fail_over("flights");
         remove(&mut cluster, id);
         let successor = cluster.create_topic(small_topic("flights"));
@@ -106,7 +94,7 @@ fn leader_epochs_of_a_name_never_fall() {
 
 #[test]
 fn only_the_last_names_are_remembered() {
-    let mut cluster = upgraded(1);
+    let mut cluster = Cluster::with_brokers(1, 1);
     for number in (0..=limits::FORMER_NAMES_MAX).chain([1, limits::FORMER_NAMES_MAX + 1]) {
         let id = cluster.create_topic(small_topic(&format!("scratch-{number}")));
         cluster.purge(id);
@@ -124,7 +112,7 @@ fn a_name_remembers_its_newest_mirror_in_any_order_of_purges() {
     let older_source = TopicId([1; 16]);
     let newer_source = TopicId([2; 16]);
     for order in [[0, 1], [1, 0]] {
-        let mut cluster = upgraded(1);
+        let mut cluster = Cluster::with_brokers(1, 1);
         let older = cluster.start_mirror("flights", older_source, NOW);
         cluster.request(soft_delete("flights"));
         let newer = cluster.start_mirror("flights", newer_source, Timestamp(NOW.0 + 1));
@@ -136,18 +124,8 @@ fn a_name_remembers_its_newest_mirror_in_any_order_of_purges() {
 }
 
 #[test]
-fn nothing_new_is_stored_while_an_older_broker_may_run() {
-    let mut cluster = Cluster::empty(1);
-    add_broker(&mut cluster, 0, Level(5));
-    let id = cluster.create_topic(small_topic("flights"));
-    assert_eq!(cluster.origin("flights"), Origin::Successor, "the guess that skips no record");
-    cluster.purge(id);
-    assert_eq!(cluster.image().former_names().len(), 0);
-}
-
-#[test]
 fn a_late_deletion_spares_the_next_topic_with_the_name() {
-    let mut cluster = upgraded(1);
+    let mut cluster = Cluster::with_brokers(1, 1);
     let first = cluster.create_topic(small_topic("flights"));
     let deletion = Request::Deletion(DeletionRequest::SoftDelete {
         name: "flights".into(),

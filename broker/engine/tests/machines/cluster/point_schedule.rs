@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_engine::controller::Level;
 use quire_engine::restore_point::{PointPlan, PointSchedule, PointStep, carry_forward, is_overtaken};
 use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::cut::{Cut, CutNotes, CutOffset, GroupCut, Participants, PartitionCut, TransactionLinks};
@@ -24,10 +23,7 @@ struct Archiving {
 
 impl Archiving {
     fn new() -> (Archiving, TopicPartition) {
-        let mut cluster = Cluster::empty(1);
-        let registration = RegisterBroker { level: Level::CURRENT, ..cluster.registration(0) };
-        cluster.request(Request::RegisterBroker(registration));
-        cluster.unfence(0);
+        let mut cluster = Cluster::with_brokers(1, 1);
         cluster.request(Request::EnableArchive);
         let schedule =
             PointSchedule::new(None, SECOND, ExponentialBackoff { first: SECOND, longest: SECOND });

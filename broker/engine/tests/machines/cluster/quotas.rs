@@ -1,8 +1,8 @@
 //! Client quotas: precedence, validation, storage, and the quota on partitions.
 
+use quire_engine::controller::AlterTopic;
 use quire_engine::controller::access::quotas::check_change;
 use quire_engine::controller::image::quotas::Quota;
-use quire_engine::controller::{AlterTopic, Level};
 use quire_protocol::limits;
 use quire_protocol::quota::QuotaKind::{Connections, ConsumeBytes, Partitions, ProduceBytes};
 use quire_protocol::quota::{QuotaChange, QuotaEntity, QuotaName, QuotaValue};
@@ -52,7 +52,7 @@ fn the_most_specific_of_eight_entries_applies() {
         (None, default()),
     ]
     .map(|(user, client_id)| QuotaEntity::new(user, client_id));
-    let mut cluster = Cluster::with_upgraded_brokers();
+    let mut cluster = Cluster::with_three_brokers("2").0;
     let set =
         |(entity, limit): (&QuotaEntity, u64)| QuotaChange::new(entity.clone()).set(ProduceBytes, limit);
     cluster.request(change(levels.iter().zip(1..).map(set)));
@@ -73,7 +73,7 @@ fn the_most_specific_of_eight_entries_applies() {
 
 #[test]
 fn the_administrator_can_always_connect() {
-    let mut cluster = Cluster::with_upgraded_brokers();
+    let mut cluster = Cluster::with_three_brokers("2").0;
     let any_client = QuotaChange::new(QuotaEntity::client_id(QuotaName::Default)).set(Connections, 1);
     cluster
         .request(change([of_user(QuotaName::Default).set(Connections, 1).set(ProduceBytes, 5), any_client]));
@@ -113,30 +113,22 @@ fn keys_and_values_are_checked_as_in_kafka() {
 }
 
 #[test]
-fn only_a_stored_quota_raises_the_level_and_entries_have_a_limit() {
+fn entries_have_a_limit() {
     let set = |index: usize| of_user(&*index.to_string()).set(ProduceBytes, 1);
-    let (mut older, _) = Cluster::with_three_brokers("2");
-    assert!(matches!(older.try_request(change([set(0)])), Err(Refusal::OlderBroker { .. })));
-    older.request(create("mixed", Some("billing"), 1));
-    assert_eq!(older.image().partitions_created_by("billing"), 0, "an older broker would drop the creator");
 
-    let mut cluster = Cluster::with_upgraded_brokers();
+    let mut cluster = Cluster::with_three_brokers("2").0;
     cluster.request(create("early", Some("billing"), 1));
     cluster.request(change([of_user("0").unset(ProduceBytes)]));
     assert!(cluster.try_request(change([set(0), set(0)])).is_err());
-    assert_eq!(cluster.image().level(), Level(0));
     let max = limits::QUOTA_ENTITIES_MAX;
-    cluster.request(change((0..limits::ACCESS_ITEMS_AT_ONCE).map(set)));
-    assert_eq!(cluster.image().level(), Level(2));
     cluster.request(change((0..max).map(set)));
-    assert_eq!(cluster.image().level(), Level(3));
     assert!(matches!(cluster.try_request(change([set(max)])), Err(Refusal::TooMany { .. })));
     cluster.request(change([set(max), of_user("0").unset(ProduceBytes)]));
 }
 
 #[test]
 fn a_users_topics_hold_at_most_its_quota_of_partitions() {
-    let mut cluster = Cluster::with_upgraded_brokers();
+    let mut cluster = Cluster::with_three_brokers("2").0;
     cluster.request(create("before", Some("billing"), 2));
     cluster.request(create("unowned", None, 2));
     cluster.request(change([of_user(QuotaName::Default).set(Partitions, 4)]));

@@ -1,6 +1,5 @@
 //! The controller's part of a restore.
 
-use quire_engine::controller::Level;
 use quire_engine::controller::image::archive::ArchiveChange;
 use quire_engine::controller::image::origin::Origin;
 use quire_engine::controller::topics::restore::unplaced_partitions;
@@ -14,11 +13,7 @@ use crate::fixtures::settings_map;
 const FIRST: TopicPartition = TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(0) };
 
 fn new_cluster() -> Cluster {
-    let mut cluster = Cluster::empty(1);
-    let registration = RegisterBroker { level: Level::CURRENT, ..cluster.registration(0) };
-    cluster.request(Request::RegisterBroker(registration));
-    cluster.unfence(0);
-    cluster
+    Cluster::with_brokers(1, 1)
 }
 
 fn restore_topic(partitions: u32, end: u64) -> Request {

@@ -1,9 +1,7 @@
 //! Topic defaults, settings without effect, manual replica assignment, and their compatibility with 0.1.0.
 
-use prost::Message;
-use quire_engine::controller::image::{KafkaAddress, Topic};
+use quire_engine::controller::image::Topic;
 use quire_protocol::OFFSETS_TOPIC;
-use quire_protocol::rpc::metadata::MetadataRecord;
 
 use super::*;
 use crate::fixtures::settings_map;
@@ -130,13 +128,8 @@ fn manual_assignment_is_validated_and_keeps_its_order() {
 }
 
 #[test]
-fn additions_are_stored_so_that_the_first_release_can_skip_them() {
+fn defaults_and_settings_without_effect_are_stored() {
     let (mut cluster, _) = Cluster::with_three_brokers("2");
-    let addresses = vec![KafkaAddress { listener: "lan".into(), host: "h".into(), port: 9092 }];
-    let advertise =
-        |epoch| Request::AdvertiseKafka { broker: BrokerId(1), epoch, addresses: addresses.clone() };
-    assert_eq!(cluster.send_encoded(advertise(9)), Err(ErrorCode::FencedBrokerEpoch));
-    cluster.send_encoded(advertise(1)).expect("its epoch");
     cluster.request(set_defaults(&[("partitions", "6")]));
     let create = |value| {
         let config = settings_map(&[("flush.ms", value)]);
@@ -147,23 +140,10 @@ fn additions_are_stored_so_that_the_first_release_can_skip_them() {
     assert_eq!(cluster.topic_named("inert").notes.inert, settings_map(&[("flush.ms", "5")]));
     assert!(!cluster.topic_named("inert").overrides.contains_key("flush.ms"));
 
-    let mut skipping = Image::default();
-    for record in std::mem::take(&mut cluster.log) {
-        assert_eq!(Record::decode(&record.encode()).as_ref(), Ok(&record));
-        let stored = MetadataRecord::decode(&record.encode()[..]).expect("a record");
-        let known = Record::decode(&MetadataRecord { addition: None, ..stored }.encode_to_vec());
-        skipping.apply(&known.expect("a known kind")).expect("it fits");
-    }
-    assert_eq!(skipping.topic_defaults().partitions(), None);
-    // The older broker is upgraded, and registers.
-    let registration = RegisterBroker { kafka: addresses.clone(), ..cluster.registration(2) };
-    cluster.send_encoded(Request::RegisterBroker(registration)).expect("it restarted");
-    cluster.request(advertise(1));
     for record in &cluster.log {
-        skipping.apply(&Record::decode(&record.encode()).expect("a record")).expect("it fits");
+        assert_eq!(Record::decode(&record.encode()).as_ref(), Ok(record));
     }
-    assert_eq!(&skipping, cluster.image());
-    assert_eq!(Image::decode_snapshot(&skipping.encode_snapshot()), Ok(skipping));
+    check_replay(&cluster, 0);
 }
 
 #[test]

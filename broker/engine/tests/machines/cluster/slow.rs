@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_engine::controller::Level;
 use quire_engine::controller::brokers::clocks::ClockStatus;
 use quire_engine::controller::brokers::liveness::{Action, Heartbeat, Input, Liveness};
 use quire_engine::controller::brokers::rolling::{RestartBlocker, Voters, find_restart_blocker};
@@ -39,16 +38,12 @@ fn syncs(millis: u64) -> TimesReport {
 
 impl TimedCluster {
     fn new(brokers: u32) -> TimedCluster {
-        TimedCluster::of(Cluster::with_brokers(brokers, 1), Level::CURRENT)
+        TimedCluster::of(Cluster::with_brokers(brokers, 1))
     }
 
-    fn of(mut cluster: Cluster, level: Level) -> TimedCluster {
-        let brokers: Vec<_> = cluster.image().brokers().map(|it| (it.id, it.epoch)).collect();
-        for (broker, epoch) in brokers.iter().copied() {
-            cluster.request(Request::AnnounceLevel { broker, epoch, level });
-        }
+    fn of(cluster: Cluster) -> TimedCluster {
         let liveness = Liveness::new(Time::ZERO, Duration::MAX, cluster.controller.image().clone(), None);
-        let paces = vec![Pace::Normal; brokers.len()];
+        let paces = vec![Pace::Normal; cluster.image().brokers().len()];
         TimedCluster { cluster, judge: new_judge(), liveness, now: Time::ZERO, paces }
     }
 
@@ -71,7 +66,6 @@ impl TimedCluster {
                 is_unreachable: false,
                 is_slow: pace != Pace::Normal,
                 clock: ClockStatus::Right,
-                level: Level(0),
             };
             self.liveness.on(self.now, Input::Image(image));
             for Action::Propose { request, .. } in self.liveness.on(self.now, Input::Heartbeat(heartbeat)) {
@@ -114,7 +108,7 @@ impl TimedCluster {
 #[test]
 fn a_slow_leader_is_relieved_within_seconds_and_returns() {
     let (cluster, id) = Cluster::with_three_brokers("2");
-    let mut timed = TimedCluster::of(cluster, Level::CURRENT);
+    let mut timed = TimedCluster::of(cluster);
     timed.run_syncs(10, &[2, 2, 3]);
     assert_eq!(timed.run_until_marked(&[0], &[300, 2, 3]), 4);
     timed.run_syncs(600, &[300, 2, 3]);
@@ -126,7 +120,6 @@ fn a_slow_leader_is_relieved_within_seconds_and_returns() {
     timed.cluster.assert_state_ends(id, " 1,2 ()");
     let blocker = find_restart_blocker(timed.cluster.image(), &Voters::new());
     assert_eq!(blocker, Some(RestartBlocker::Slow(BrokerId(0))));
-    assert_eq!(timed.cluster.image().level(), Level(0), "a rollback is still possible");
     assert_eq!(timed.run_until_marked(&[], &[2, 2, 3]), 13);
     timed.run_syncs(1, &[2, 2, 3]);
     assert_eq!(timed.state(0), Some(BrokerState::Unfenced));
@@ -310,13 +303,6 @@ fn the_mark_outlasts_a_new_controller_a_fence_and_a_drain_but_no_restart() {
     timed.cluster.start_broker(0);
     timed.run_syncs(1, &[2, 2, 2]);
     assert!(timed.are_all_normal() && timed.marked().is_empty());
-}
-
-#[test]
-fn no_broker_is_marked_in_a_cluster_with_older_brokers() {
-    let mut timed = TimedCluster::of(Cluster::with_brokers(3, 1), Level(3));
-    timed.run_syncs(30, &[300, 2, 2]);
-    assert!(timed.marked().is_empty() && timed.paces[0] != Pace::Normal);
 }
 
 /// Equal volumes of 125 MB/s, whose syncs queue as the load nears that. Loads shift, and each broker stalls for up to 3 s at times.

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_engine::controller::Level;
 use quire_engine::controller::archive::HeadProposal;
 use quire_engine::controller::image::mirrors::{
     CopyNote, Halt, HaltKind, MirrorEvent, MirrorPoint, MirrorState, Selection, TopicMirror, Truncation,
@@ -37,7 +36,6 @@ fn start(name: &str) -> StartMirror {
         source: "primary".into(),
         cluster_id: "p-1".into(),
         topic_id: Some(source_id(name)),
-        is_tracked: true,
         ..StartMirror::default()
     }
 }
@@ -52,10 +50,7 @@ fn copied_end(end: u64, unbroken_since: Time) -> CopiedEnd {
 
 impl Standby {
     fn empty() -> Standby {
-        let mut cluster = Cluster::empty(1);
-        let registration = RegisterBroker { level: Level::CURRENT, ..cluster.registration(0) };
-        cluster.request(Request::RegisterBroker(registration));
-        cluster.unfence(0);
+        let cluster = Cluster::with_brokers(1, 1);
         Standby { tracker: PointTracker::new("primary".into(), cluster.image()), cluster }
     }
 

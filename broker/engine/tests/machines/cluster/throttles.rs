@@ -1,6 +1,5 @@
 //! Throttle rates of brokers, and the shares that replicas get of them.
 
-use quire_engine::controller::Level;
 use quire_engine::controller::image::throttles::{FOLLOWER_RATE, LEADER_RATE};
 use quire_engine::controller::partitions::throttles::ChangeThrottles;
 use quire_protocol::topic_config::{THROTTLED_FOLLOWERS, THROTTLED_LEADERS};
@@ -22,7 +21,7 @@ fn shares(cluster: &Cluster, broker: u32) -> Vec<(u32, u64)> {
 
 #[test]
 fn a_rate_is_shared_by_the_listed_replicas_that_catch_up() {
-    let mut cluster = Cluster::with_upgraded_brokers();
+    let mut cluster = Cluster::with_three_brokers("2").0;
     (0..3).for_each(|broker| cluster.unfence(broker));
     let config = settings_map(&[(THROTTLED_LEADERS, "*"), (THROTTLED_FOLLOWERS, "0:1,1:1,2:2,:")]);
     let topic = CreateTopic { partitions: 4, replicas: Some(1), config, ..small_topic("moved") };
@@ -53,18 +52,14 @@ fn a_rate_is_shared_by_the_listed_replicas_that_catch_up() {
 }
 
 #[test]
-fn only_a_rate_that_is_set_raises_the_feature_level() {
-    let (mut older, _) = Cluster::with_three_brokers("2");
-    let set = change_rate(Some(1), LEADER_RATE, Some(5));
-    assert!(matches!(older.try_request(set.clone()), Err(Refusal::OlderBroker { .. })));
-    let mut cluster = Cluster::with_upgraded_brokers();
+fn a_rate_needs_a_known_broker_and_name() {
+    let mut cluster = Cluster::with_brokers(3, 1);
+    let records = cluster.log.len();
     cluster.request(change_rate(Some(1), LEADER_RATE, None));
     for wrong in [change_rate(Some(9), LEADER_RATE, Some(5)), change_rate(None, "colour", Some(5))] {
         assert!(cluster.try_request(wrong).is_err());
     }
-    assert_eq!(cluster.image().level(), Level(0));
-    cluster.request(set);
-    assert_eq!(cluster.image().level(), Level(2));
+    assert_eq!(cluster.log.len(), records);
 }
 
 #[test]

@@ -10,7 +10,7 @@ use quire_engine::controller::image::logins::{
     UserChange,
 };
 use quire_engine::controller::image::tokens::TokenIssuer;
-use quire_engine::controller::{Image, Level, Refusal, Request};
+use quire_engine::controller::{Image, Refusal, Request};
 use quire_protocol::{BrokerId, Timestamp};
 
 use super::{Cluster, NOW};
@@ -34,7 +34,7 @@ fn credential(salt: u8, key: u8) -> ScramCredential {
 #[test]
 fn credentials_are_set_and_deleted_one_at_a_time() {
     use ScramMechanism::{Sha256, Sha512};
-    let mut cluster = Cluster::with_upgraded_brokers();
+    let mut cluster = Cluster::with_three_brokers("2").0;
     let mut change = |name: &str, change| -> Result<_, Refusal> {
         submit(&mut cluster, LoginRequest::User(name.into(), change))?;
         let user = cluster.image().logins().user(name);
@@ -63,23 +63,17 @@ fn credentials_are_set_and_deleted_one_at_a_time() {
 }
 
 #[test]
-fn only_a_single_credential_raises_the_level() {
+fn a_password_for_both_mechanisms_keeps_its_stored_form() {
     let of_admin = |change| LoginRequest::User("admin".into(), change);
-    let single = of_admin(UserChange::SetCredential(ScramMechanism::Sha256, credential(1, 1), Series(1)));
-    let (mut older, _) = Cluster::with_three_brokers("2");
-    assert!(matches!(submit(&mut older, single.clone()), Err(Refusal::OlderBroker { .. })));
 
-    let mut cluster = Cluster::with_upgraded_brokers();
+    let mut cluster = Cluster::with_three_brokers("2").0;
     let password = Password(ScramMechanism::ALL.map(|mechanism| (mechanism, credential(1, 2))).into());
     assert_eq!(submit(&mut cluster, of_admin(UserChange::SetPassword(Arc::new(password)))), Ok(()));
-    assert_eq!(cluster.image().required_level(), Level(1));
-    // Fields 1 to 6 of the stored password, which are those that level 1 reads.
+    // Fields 1 to 6 of the stored password.
     let released_form = [10, 1, 1, 16, 1, 26, 1, 2, 34, 1, 12, 42, 1, 2, 50, 1, 12];
     assert!(
         cluster.image().encode_snapshot().windows(released_form.len()).any(|bytes| bytes == released_form)
     );
-    assert_eq!(submit(&mut cluster, single), Ok(()));
-    assert_eq!(cluster.image().level(), Level(2));
 }
 
 #[test]
@@ -123,14 +117,12 @@ fn rotation_waits_for_fenced_brokers() {
 }
 
 #[test]
-fn more_users_than_older_brokers_store_raise_the_level() {
-    let mut cluster = Cluster::with_upgraded_brokers();
+fn only_a_change_of_credentials_counts_as_one_among_many_users() {
+    let mut cluster = Cluster::with_three_brokers("2").0;
     let issued = IssuedCertificate { series: Series(7), expires_at: Timestamp(100) };
     for index in 0..=quire_protocol::limits::ACCESS_ITEMS_AT_ONCE {
-        assert_eq!(cluster.image().level(), Level(0));
         cluster.request(Request::Login(LoginRequest::User(index.to_string(), UserChange::Create(issued))));
     }
-    assert_eq!(cluster.image().level(), Level(3));
     for (change, is_same) in
         [(UserChange::Seen, true), (UserChange::Revoke(Series(8)), false), (UserChange::Delete, false)]
     {
@@ -149,7 +141,7 @@ const CREATE: UserChange =
 
 #[test]
 fn a_rotation_keeps_one_old_password_and_can_be_repeated() {
-    let mut cluster = Cluster::with_upgraded_brokers();
+    let mut cluster = Cluster::with_three_brokers("2").0;
     change_user(&mut cluster, "billing", CREATE).expect("created");
     let password =
         |salt, key| Arc::new(Password(ScramMechanism::ALL.map(|one| (one, credential(salt, key))).into()));
@@ -176,7 +168,7 @@ fn a_rotation_keeps_one_old_password_and_can_be_repeated() {
 
 #[test]
 fn a_name_without_a_user_can_be_revoked_or_reserved() {
-    let mut cluster = Cluster::with_upgraded_brokers();
+    let mut cluster = Cluster::with_three_brokers("2").0;
     let mut change = |name: &str, change| -> Result<_, Refusal> {
         change_user(&mut cluster, name, change)?;
         Ok(cluster.image().logins().user(name).map(|user| (user.is_revoked(), user.is_reserved)))
@@ -208,7 +200,7 @@ fn a_join_token_ends_with_its_issuer() {
         (Request::RemoveAcl(role.clone()), true),
         (Request::WithdrawToken { hash: [1; 32] }, true),
     ] {
-        let mut cluster = Cluster::with_upgraded_brokers();
+        let mut cluster = Cluster::with_three_brokers("2").0;
         change_user(&mut cluster, "carl", CREATE).expect("created");
         cluster.request(Request::AddAcl(role.clone()));
         let issuer = Some(TokenIssuer { principal: "carl".into(), host: Some([127, 0, 0, 1].into()) });

@@ -95,14 +95,7 @@ fn failed_append_discards_uncommitted_state() {
 
 #[test]
 fn follower_and_loading_coordinator_reject_requests() {
-    let now = Now {
-        time: Time::ZERO,
-        wall: Timestamp(0),
-        is_trusted: true,
-        has_older_brokers: false,
-        supports_mixed_groups: true,
-        remembers_resets: false,
-    };
+    let now = Now { time: Time::ZERO, wall: Timestamp(0), is_trusted: true };
     let (mut coordinator, mut random) =
         (Coordinator::new(GroupMachine::new(GroupSettings::default())), SplitMix64::new(1));
     let mut give = |input| {

@@ -219,7 +219,6 @@ fn an_offset_from_before_a_return_is_listed_until_the_source_confirms_or_lacks_i
 #[test]
 fn a_group_that_the_source_has_deleted_since_the_failover_is_removed_despite_its_owner() {
     let mut rig = Rig::with_topics(topics(&[("a", 1)]));
-    rig.now.remembers_resets = true;
     let reset =
         ResetOffsets { principal: "ada".into(), ..reset_request(GROUP, vec![offset(partition("a", 0), 40)]) };
     rig.request(Request::ResetOffsets(reset)).expect("the group is empty");

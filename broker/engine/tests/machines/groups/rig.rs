@@ -163,9 +163,6 @@ impl Rig {
             time: Time::after_origin(Duration::from_secs(1000)),
             wall: Timestamp(1_700_000_000_000),
             is_trusted: true,
-            has_older_brokers: false,
-            supports_mixed_groups: true,
-            remembers_resets: false,
         };
         let mut rig = Rig {
             driver: Driver::new(GroupMachine::new(settings)),

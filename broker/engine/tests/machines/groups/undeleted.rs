@@ -143,7 +143,6 @@ fn every_partition_gets_an_offset_although_a_leader_and_the_coordinator_fail() {
 fn a_position_in_a_deleted_topic_does_not_become_the_offset_of_its_successor() {
     for changes_coordinator in [false, true] {
         let mut classic = ClassicRig::with_topics(topics(&[("a", 1)]));
-        classic.rig.now.remembers_resets = true;
         let member = classic.join_now(consumer_join("c0")).member;
         let generation = classic.rig.describe().summary.generation.0;
         let assignments = vec![(member.clone(), assignment(&[("a", &[0])]))];
@@ -174,7 +173,6 @@ fn a_position_in_a_deleted_topic_does_not_become_the_offset_of_its_successor() {
 fn a_group_is_not_rewound_in_a_topic_with_a_new_name() {
     for (origin, is_rewound) in [(Origin::New, false), (Origin::Successor, true)] {
         let mut classic = ClassicRig::with_topics(topics(&[("a", 1)]));
-        classic.rig.now.remembers_resets = true;
         let member = classic.join_now(consumer_join("c0")).member;
         let generation = classic.rig.describe().summary.generation.0;
         let assignments = vec![(member.clone(), assignment(&[("a", &[0])]))];
@@ -203,7 +201,6 @@ fn a_group_is_not_rewound_in_a_topic_with_a_new_name() {
 #[test]
 fn a_new_coordinator_does_not_move_a_mixed_group_that_was_assigned_the_new_topic() {
     let mut classic = ClassicRig::with_topics(topics(&[]));
-    classic.rig.now.remembers_resets = true;
     classic.handle(Input::Topics(topics(&[("a", 1)])));
     let member = classic.join_now(consumer_join("c0")).member;
     let generation = classic.rig.describe().summary.generation.0;

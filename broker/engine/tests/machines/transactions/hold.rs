@@ -50,7 +50,7 @@ fn a_hold_delays_commits_until_its_release_and_no_abort() {
     rig.pass(limits::CUT_HOLD_TIME_MAX - MILLISECOND);
     assert!(rig.call(Request::ReleaseCommits(PointId(2))).is_err());
     assert!(!rig.replies.contains_key(&commit));
-    assert_eq!(rig.call(RELEASE), Ok(Response::Done));
+    assert!(matches!(rig.call(RELEASE), Ok(Response::Links(_))));
     assert_eq!(rig.replies[&commit], producer(1, 2));
 }
 
@@ -78,11 +78,11 @@ fn a_release_fails_if_a_held_commit_has_gone_on() {
 }
 
 #[test]
-fn a_hold_by_set_reports_a_marker_that_has_failed_instead_of_waiting_for_it() {
+fn a_hold_reports_a_marker_that_has_failed_instead_of_waiting_for_it() {
     let mut rig = open();
     rig.send(end(identity(1, 0), Commit, V2));
     rig.commit_all();
-    let (hold, markers) = (rig.send(Request::HoldCommitsBySet(PointId(1))), rig.markers.remove(0));
+    let (hold, markers) = (rig.send(HOLD), rig.markers.remove(0));
     for (index, is_written) in [(0, true), (1, false)] {
         assert!(!rig.replies.contains_key(&hold));
         rig.report(Markers { participants: vec![partition(index)], ..markers.clone() }, is_written);

@@ -44,14 +44,7 @@ pub struct Rig {
 
 impl Rig {
     pub fn new(settings: TransactionSettings) -> Rig {
-        let now = Now {
-            time: Time::ZERO,
-            wall: Timestamp(1_000_000),
-            is_trusted: true,
-            has_older_brokers: false,
-            supports_mixed_groups: true,
-            remembers_resets: false,
-        };
+        let now = Now { time: Time::ZERO, wall: Timestamp(1_000_000), is_trusted: true };
         let (leader_epoch, last_request, log, in_flight, markers, notices, replies) = Default::default();
         let driver = Driver::new(TransactionMachine::new(settings));
         let mut rig =

@@ -18,14 +18,14 @@ use kafka_protocol::messages::{
 };
 use quire_engine::group::request::{Request, Response};
 use quire_engine::group::{CoordinatorError, ShareRequest, ShareResponse};
-use quire_protocol::{CollectBTree, ErrorCode, Offset, TopicId};
+use quire_protocol::{CollectBTree, Offset, TopicId};
 use uuid::Uuid;
 
 use crate::handlers::share::offsets;
 use crate::listeners::kafka::classic_group::{GroupError, send_to_group};
 use crate::listeners::kafka::client::Client;
 use crate::listeners::kafka::concurrently::concurrently;
-use crate::listeners::kafka::errors::{self, Failure, RequestKind};
+use crate::listeners::kafka::errors::{self, Failure};
 use crate::listeners::kafka::metadata::{str_bytes, topic_uuid};
 use crate::listeners::kafka::partitions::{authorize_consume, authorize_describe, topic_partition};
 
@@ -117,10 +117,6 @@ async fn alter_topics(
     client: &Client,
     request: AlterShareGroupOffsetsRequest,
 ) -> Result<Vec<AlterShareGroupOffsetsResponseTopic>, Failure> {
-    offsets::prepare_reset(&client.caller, &request.group_id).await.map_err(|error| match error.code {
-        ErrorCode::NotPossible => Failure::new(errors::UNSUPPORTED_VERSION, error.message),
-        code => Failure::new(errors::error_code(code, RequestKind::Group), error.message),
-    })?;
     let image = client.caller.image();
     let (mut topics, mut starts, mut forget) = (Vec::new(), Vec::new(), Vec::new());
     for topic in request.topics {

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quire_engine::controller::Level;
 use quire_engine::controller::brokers::usage::DiskSpace;
 use quire_engine::controller::image::events::Event;
 use quire_engine::controller::image::{self, BrokerState};
 use quire_protocol::advice::Sentence;
+use quire_protocol::release::OLDEST_SUPPORTED;
 use quire_protocol::rpc::control::{
     self, BrokerStatus, ClusterStatusResponse, CreateJoinTokenRequest, CreateJoinTokenResponse,
     DescribeClusterResponse, DrainBrokerRequest, DrainBrokerResponse, PartitionMove, PlanRebalanceRequest,
@@ -109,8 +111,8 @@ pub(super) async fn status(
         kafka_addresses: kafka_addresses.collect(),
         feature_level: Some(control::FeatureLevel {
             supported: image.supported_level().0,
-            required: image.required_level().0,
-            oldest_rollback: image.required_level().first_release().map(str::to_owned),
+            required: image.level().0,
+            oldest_rollback: (image.level() <= Level::FLOOR).then(|| OLDEST_SUPPORTED.to_string()),
         }),
     })
 }

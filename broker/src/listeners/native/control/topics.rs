@@ -114,7 +114,7 @@ pub(super) async fn list_deleted(caller: &Caller) -> control::ListDeletedTopicsR
         offsets: deletion.size.map(|size| size.offsets),
         size_bytes: deletion.size.map(|size| size.bytes),
     });
-    let undelete_ms = deletion::undelete_time(&caller.context).as_millis() as u64;
+    let undelete_ms = caller.context.settings.broker.undelete_time.as_millis() as u64;
     let image = caller.image();
     let undeleted =
         describe::visible_topics(caller, &image).filter_map(|topic| encode_undeleted(&image, topic));

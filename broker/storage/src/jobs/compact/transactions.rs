@@ -1,10 +1,9 @@
 //! Compacts transactions: finds the aborted batches, and decides which markers are still needed.
 //!
 //! The sources end at or below the last stable offset, so every transaction in them has an outcome. A marker stays while a record of
-//! its transaction does. An abort marker and a producer's last marker also stay until every replica has compacted those records: a new
-//! replica of an earlier release may copy them from one leader and continue from another. Without the marker it would give them the outcome
-//! of the producer's next transaction, or keep their transaction open forever. A repair joins two logs at any offset, so every marker
-//! waits like that where replicas repair each other.
+//! its transaction does. An abort marker and a producer's last marker also stay until every replica has compacted those records, because a
+//! replica that has the records without the marker would give them the outcome of the producer's next transaction, or keep their
+//! transaction open forever. A repair joins two logs at any offset, so every marker waits like that where replicas repair each other.
 
 use std::collections::HashSet;
 use std::ops::Range;

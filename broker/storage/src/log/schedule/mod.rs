@@ -293,7 +293,7 @@ impl Log {
         let (disk, dir) = (&*self.shared.disk, self.shared.dir.as_path());
         let checkpoint =
             stored.inspect_err(|_| synced_end::write_marker(disk, dir, self.durable.next_offset))?;
-        // A clean open removes nothing, and an older release would keep the note when it truncates the log.
+        // A clean open removes nothing, so the note would outlast a later truncation.
         synced_end::remove(disk, dir)
             .map_err(|source| CloseError::Io { operation: "removing the note of the synced end", source })?;
         checkpoint

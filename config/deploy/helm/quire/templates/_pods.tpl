@@ -1,7 +1,7 @@
 {{/*
 The parts that the pods of the brokers, the console and the Job share.
 
-'helm upgrade --reuse-values' keeps the older chart's values.yaml. So every value that 0.1.2 lacks may be missing, and the templates
+'helm upgrade --reuse-values' keeps the values.yaml of the chart that was installed first. So a value may be missing, and the templates
 repeat its default.
 */}}
 

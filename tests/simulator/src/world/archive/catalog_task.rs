@@ -282,12 +282,11 @@ impl World {
                 let cut = leader
                     .filter(|it| is_archived && it.is_continuing_archive())
                     .and_then(|it| it.reader().cut());
-                let is_noted = cut.map(|cut| attempt.notes.partitions.insert(id, cut)).is_some();
-                return Ok(is_noted || attempt.plan.is_by_set());
+                attempt.notes.partitions.extend(cut.map(|cut| (id, cut)));
+                return Ok(true);
             }
             PointStep::Collect => return Ok(true),
             _ if !running.coordinates_transactions(id, epoch) => return Ok(false),
-            PointStep::Hold if attempt.plan.is_by_set() => TransactionRequest::HoldCommitsBySet(attempt.id),
             PointStep::Hold => TransactionRequest::HoldCommits(attempt.id),
             PointStep::Release => TransactionRequest::ReleaseCommits(attempt.id),
         };

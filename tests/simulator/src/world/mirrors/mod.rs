@@ -190,7 +190,6 @@ impl Mirror {
             source: SOURCE.into(),
             cluster_id: SOURCE.into(),
             topic_id: self.standby.as_ref().map(|_| standby::SOURCE_TOPIC),
-            is_tracked: self.standby.is_some(),
             accepts_gaps: true,
             ..StartMirror::default()
         })

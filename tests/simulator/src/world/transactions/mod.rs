@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_engine::controller::{CreateTopic, Feature, Request};
+use quire_engine::controller::{CreateTopic, Request};
 use quire_engine::coordination::offsets_topic_config;
 use quire_engine::transaction::TransactionSettings;
 use quire_engine::transaction::request::Participant;
@@ -233,10 +233,6 @@ impl World {
         }
         if self.image().topic_named(OFFSETS_TOPIC).is_none() {
             self.create_offsets_topic();
-        }
-        if !self.image().is_enabled(Feature::Transactions) {
-            self.submit(Request::enable_feature(Feature::Transactions));
-            return;
         }
         let topics = [
             (TRANSACTIONS_TOPIC, 1, offsets_topic_config()),

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::{Offset, Timestamp, TopicId, TopicPartition};
 
-use super::features::Feature;
 use super::{Image, Topic};
 use crate::shared_map::{Difference, SharedMap};
 pub use policy::ArchivePolicy;
@@ -122,11 +121,9 @@ impl Image {
     }
 
     /// Whether one of [`Image::archive_removals`] waits for the restore points that have the topic. A topic that still exists does not,
-    /// because it cannot be archived again until then. Nor does any topic while older brokers prevent a purge.
+    /// because it cannot be archived again until then.
     pub fn keeps_for_restore_points(&self, topic: TopicId) -> bool {
-        self.supports(Feature::SoftDeletion)
-            && self.replicated_topic(topic).is_none()
-            && !self.archive.purged.contains_key(&topic)
+        self.replicated_topic(topic).is_none() && !self.archive.purged.contains_key(&topic)
     }
 
     /// Whether the topic's objects still await their removal, which would also remove new ones.

@@ -155,7 +155,7 @@ fn encode_user_change(change: &UserChange) -> Asked {
     }
 }
 
-/// Writes the form of feature level 1 if it can hold the password, as it can for each one of `quire user password`.
+/// Writes the short form with one salt if it can hold the password, as it can for each one of `quire user password`.
 fn encode_password(password: &Password) -> stored::Password {
     match ScramMechanism::ALL.map(|mechanism| password.0.get(&mechanism).cloned()) {
         [Some(sha256), Some(sha512)]

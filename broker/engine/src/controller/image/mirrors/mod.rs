@@ -45,7 +45,7 @@ pub struct TopicMirror {
     pub started_at: Timestamp,
     /// The partitions about which something is stored.
     pub partitions: SharedMap<PartitionIndex, Arc<PartitionMirror>>,
-    /// `None` if the mirror was started before every broker had feature level 4.
+    /// `None` if the mirror was stored below feature level 4, and has not been started again.
     pub tracking: Option<Arc<SourceTracking>>,
     /// `None` if the source serves no restore points, or the promotion did not go back to one.
     pub point: Option<Arc<MirrorPoint>>,

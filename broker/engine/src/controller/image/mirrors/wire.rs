@@ -132,7 +132,6 @@ impl PartitionMirror {
             self.truncation.clone().map(MirrorEvent::Truncated),
             self.promotion_offset.map(MirrorEvent::Promoted),
         ];
-        // An older broker keeps only the last truncation of this list.
         let earlier = self.earlier_truncations.iter().cloned().map(MirrorEvent::Truncated);
         let events = self
             .gaps

@@ -299,19 +299,6 @@ fn a_group_that_needs_its_own_assignor_is_not_converted() {
 }
 
 #[test]
-fn no_group_becomes_mixed_while_an_older_broker_may_have_to_coordinate_it() {
-    let (mut classic, member) = group_owning_all(consumer_join("c0"));
-    classic.rig.now.supports_mixed_groups = false;
-    assert_eq!(classic.rig.heartbeat(join_request("m1", &["a"])), Err(CoordinatorError::OlderBrokers));
-    classic.leave(vec![leaving_member(&member)]);
-    classic.rig.join("m1", &["a"]);
-    assert_eq!(
-        classic.request(ClassicRequest::Join(consumer_join("c1"))),
-        Err(CoordinatorError::OlderBrokers)
-    );
-}
-
-#[test]
 fn a_mixed_group_has_the_limits_of_both_protocols() {
     let limited = |members_max, bytes_max, count| {
         let (first_rebalance_delay, rest) = (Duration::ZERO, GroupSettings::default());

@@ -11,8 +11,7 @@ use quire_engine::group::{CoordinatorError, Generation, GroupSettings, Request, 
 use quire_protocol::{ErrorCode, limits};
 
 use super::rig::{
-    ClassicRig, assignment, consumer_join, leaving_member, member_ref, protocols, rejoin, stable_group,
-    sync_group,
+    ClassicRig, assignment, consumer_join, leaving_member, member_ref, protocols, stable_group, sync_group,
 };
 use crate::groups::rig::{
     error_code, heartbeat_request, join_request, offset, partition, partitions, topics,
@@ -36,29 +35,6 @@ fn an_empty_group_changes_its_protocol_and_keeps_its_offsets() {
     classic.rig.try_heartbeat(heartbeat_request("m1", -1));
     assert_eq!(classic.join_now(consumer_join("c1")).generation.0, generation + 3);
     assert_eq!(classic.rig.offsets(), [(partition("a", 0), 5)].into());
-}
-
-/// A broker that cannot read a group's log cannot coordinate any group of that partition.
-#[test]
-fn no_group_becomes_classic_while_an_older_broker_may_have_to_read_it() {
-    let mut classic = ClassicRig::with_topics(topics(&[("a", 2)]));
-    classic.rig.now.has_older_brokers = true;
-    let refused = classic.request(ClassicRequest::Join(consumer_join("c0")));
-    assert_eq!(refused, Err(CoordinatorError::OlderBrokers));
-    assert!(CoordinatorError::OlderBrokers.code().is_retriable());
-    classic.rig.now.has_older_brokers = false;
-    let (members, generation) = classic.form_stable_group(1);
-    // A broker that has just started does not know yet which versions the others have.
-    classic.rig.now.has_older_brokers = true;
-    assert!(classic.heartbeat(&members[0], generation).is_ok());
-    let second = classic.join(consumer_join("c1"));
-    assert_eq!(
-        classic.join_now(rejoin(&members[0])).generation,
-        classic.take_join_response(second).generation
-    );
-    let records =
-        classic.rig.log.iter().filter(|(_, value)| value.as_ref().is_some_and(|value| value[0] > 1));
-    assert!(records.count() > 0, "older versions do not read these");
 }
 
 #[test]

@@ -245,9 +245,8 @@ fn the_commits_of_kafkas_tools_can_be_undone_and_those_of_a_consumer_are_no_rese
         rig.previous_offsets().and_then(|previous| previous[0])
     };
     commit(&mut rig, 20, OffsetChange::Set);
-    assert_eq!(commit(&mut rig, 10, OffsetChange::Reset), None, "an older broker could not load the record");
-    rig.now.remembers_resets = true;
-    assert_eq!(commit(&mut rig, 30, OffsetChange::Set), None);
+    assert_eq!(commit(&mut rig, 10, OffsetChange::Reset), Some(20));
+    assert_eq!(commit(&mut rig, 30, OffsetChange::Set), Some(20));
     assert_eq!(commit(&mut rig, 90, OffsetChange::Reset), Some(30));
     assert_eq!(commit(&mut rig, 90, OffsetChange::Reset), Some(30), "a repetition moves nothing");
     assert_eq!(commit(&mut rig, 5, OffsetChange::Set), Some(90));
@@ -261,7 +260,6 @@ fn the_commits_of_kafkas_tools_can_be_undone_and_those_of_a_consumer_are_no_rese
 fn an_undo_of_some_partitions_leaves_the_others_to_the_next_undo() {
     for is_live in [false, true] {
         let mut rig = Rig::with_topics(topics(&[("a", 2)]));
-        rig.now.remembers_resets = true;
         let offsets =
             |indexes: Range<u32>, to| Vec::from_iter(indexes.map(|index| offset(partition("a", index), to)));
         rig.request(Request::Commit(kafka_commit(None, offsets(0..2, 40)))).expect("the group is empty");

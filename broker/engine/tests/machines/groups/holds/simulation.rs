@@ -78,7 +78,7 @@ impl World {
                 .map(|_| Protocol::ALL[random.next_u64() as usize % Protocol::ALL.len()]),
         );
         let mut rig = Rig::with_topics(topics.clone());
-        (rig.now.remembers_resets, rig.holds_appends) = (true, true);
+        rig.holds_appends = true;
         World {
             rig,
             topics,

@@ -260,14 +260,7 @@ impl World {
 
     fn drive_coordinator(&mut self, node: usize, report: DriverEvent) -> Result<(), String> {
         let wall = Timestamp(1_700_000_000_000 + self.now.since(Time::ZERO).as_millis() as i64);
-        let now = Now {
-            time: self.now,
-            wall,
-            is_trusted: true,
-            has_older_brokers: false,
-            supports_mixed_groups: true,
-            remembers_resets: false,
-        };
+        let now = Now { time: self.now, wall, is_trusted: true };
         for command in self.nodes[node].driver.handle(now, report, &mut self.random) {
             match command {
                 Command::Drain(load) => self.drain_appends(node, load)?,
